@@ -95,7 +95,7 @@ async fn found(member: &Member, settings: &Settings) -> anyhow::Result<Bootstrap
         log.propose(LedgerCommand::Genesis(genesis)).await??;
         trust_domain
     };
-    member.found_member_authority()?;
+    member.create_member_ca()?;
     let authority = Arc::new(CaSigner::open(&custody, member.ledger())?);
     let limits = ca::Limits::default();
     let admin_ttl = limits.admin_ttl;

@@ -1,6 +1,7 @@
 //! The crates are as ARCHITECTURE.md says: their dependencies, their size, and no import cycles inside them.
 //!
-//! `make demo` builds this program, too. So it uses no crate of the workspace, and reads tokens instead of syntax trees.
+//! `make demo` builds this program, too. So it uses no crate of the workspace, and reads tokens instead of syntax
+//! trees.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking; all of this is tests")]
 
@@ -30,10 +31,10 @@ fn the_table_of_crates_has_the_real_dependencies() {
     let names: BTreeSet<_> = crates.iter().map(|one| one.name.clone()).collect();
     let row = |one: &Crate| {
         let all = one.dependencies.union(&one.test_dependencies);
-        (one.folder.clone(), all.filter(|name| names.contains(*name) && **name != one.name).cloned().collect())
+        (one.dir.clone(), all.filter(|name| names.contains(*name) && **name != one.name).cloned().collect())
     };
     // The binary may use all crates.
-    let real: BTreeMap<_, _> = crates.iter().filter(|one| !one.folder.is_empty()).map(row).collect();
+    let real: BTreeMap<_, _> = crates.iter().filter(|one| !one.dir.is_empty()).map(row).collect();
     assert_eq!(documented_crates(), real, "left: ARCHITECTURE.md, right: the Cargo.toml files");
 }
 
@@ -77,36 +78,36 @@ fn a_planted_cycle_is_found() {
         ("c.rs", "mod inline { fn g(_: crate::Renamed) {} }"),
         ("d.rs", "// crate::a\nconst S: &str = \"crate::a\";\n#[cfg(test)]\nmod tests {\n    use crate::a;\n}\n"),
     ];
-    let folder = tempfile::tempdir().unwrap();
-    fs::create_dir(folder.path().join("b")).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir(dir.path().join("b")).unwrap();
     for (name, text) in files {
-        fs::write(folder.path().join(name), text).unwrap();
+        fs::write(dir.path().join(name), text).unwrap();
     }
-    let sources = Sources::read(&folder.path().join("lib.rs"));
+    let sources = Sources::read(&dir.path().join("lib.rs"));
     let expected = ["a -> b (a uses b::self)", "b -> c (b::deep uses c::g)", "c -> a (c::inline uses Renamed)"];
     assert_eq!(sources.imports_in_cycles(), expected);
     assert_eq!(sources.lines, 7);
 }
 
-/// The folder of each row, with the names in its last cell. The rows of the binary and of tests are left out.
+/// The directory of each row, with the names in its last cell. The rows of the binary and of tests are left out.
 fn documented_crates() -> BTreeMap<String, BTreeSet<String>> {
     let text = fs::read_to_string(Path::new(ROOT).join("ARCHITECTURE.md")).unwrap();
     let section = text.split("\n## ").find(|section| section.starts_with("Crates\n")).expect("a section Crates");
     let rows = section.lines().skip_while(|line| *line != "| crate | contains | depends on |").skip(2);
     let rows = rows.take_while(|line| line.starts_with('|')).map(|row| {
         let cells: Vec<_> = row.trim_matches('|').split('|').map(|cell| cell.trim().trim_matches('`')).collect();
-        let [folder, _, dependencies] = <[&str; 3]>::try_from(cells).expect("a row has three cells");
+        let [dir, _, dependencies] = <[&str; 3]>::try_from(cells).expect("a row has three cells");
         let dependencies = dependencies.split(' ').filter(|name| *name != "–").map(str::to_owned).collect();
-        (folder.trim_end_matches('/').to_owned(), dependencies)
+        (dir.trim_end_matches('/').to_owned(), dependencies)
     });
-    rows.filter(|(folder, _)| folder != "src" && !folder.starts_with("tests/")).collect()
+    rows.filter(|(dir, _)| dir != "src" && !dir.starts_with("tests/")).collect()
 }
 
 /// A package of the workspace. Names are without the prefix `meshstore-`.
 struct Crate {
     name: String,
     /// From the root of the repository; empty for the binary.
-    folder: String,
+    dir: String,
     /// Its `lib.rs` or `main.rs`.
     root: PathBuf,
     dependencies: BTreeSet<String>,
@@ -124,21 +125,21 @@ fn product_crates() -> Vec<Crate> {
     let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo metadata prints JSON");
     let workspace = metadata["workspace_root"].as_str().unwrap();
     let crates = metadata["packages"].as_array().unwrap().iter().map(|package| {
-        let folder = Path::new(package["manifest_path"].as_str().unwrap()).parent().unwrap();
+        let dir = Path::new(package["manifest_path"].as_str().unwrap()).parent().unwrap();
         let dependencies = |for_tests: bool| {
             let all = package["dependencies"].as_array().unwrap().iter();
             all.filter(|one| (one["kind"] == "dev") == for_tests).map(short_name).collect()
         };
-        let library = folder.join("src/lib.rs");
+        let library = dir.join("src/lib.rs");
         Crate {
             name: short_name(package),
-            folder: folder.strip_prefix(workspace).unwrap().display().to_string(),
-            root: if library.exists() { library } else { folder.join("src/main.rs") },
+            dir: dir.strip_prefix(workspace).unwrap().display().to_string(),
+            root: if library.exists() { library } else { dir.join("src/main.rs") },
             dependencies: dependencies(false),
             test_dependencies: dependencies(true),
         }
     });
-    crates.filter(|one| !one.folder.starts_with("tests/")).collect()
+    crates.filter(|one| !one.dir.starts_with("tests/")).collect()
 }
 
 fn short_name(package: &Value) -> String {

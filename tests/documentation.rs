@@ -60,12 +60,12 @@ fn every_path_in_the_architecture_and_its_decisions_exists() {
     }
 }
 
-/// All Markdown files of a folder and its subfolders.
-fn documents(folder: &str) -> Vec<(PathBuf, String)> {
-    let entries = fs::read_dir(Path::new(ROOT).join(folder)).expect("a folder");
+/// All Markdown files of a directory and its subdirectories.
+fn documents(dir: &str) -> Vec<(PathBuf, String)> {
+    let entries = fs::read_dir(Path::new(ROOT).join(dir)).expect("a directory");
     let paths = entries.map(|entry| entry.expect("readable").path());
     let read = |path: PathBuf| {
-        let name = format!("{folder}/{}", path.file_name().expect("a name").display());
+        let name = format!("{dir}/{}", path.file_name().expect("a name").display());
         match path.extension().and_then(OsStr::to_str) {
             Some("md") => vec![document(&name)],
             _ if path.is_dir() => documents(&name),

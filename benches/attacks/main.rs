@@ -1,8 +1,8 @@
 //! Question: what does an attack cost the server's other callers, and its memory?
 //!
-//! Load: one member with a mesh. A well-behaved client writes a key, then opens a new connection as the administrator and
-//! asks for the last certificate, in a closed loop: first alone, then during each attack. All share the machine's cores.
-//! Unit: milliseconds (p50 and p99), and MiB by which the server's memory grew until the end of the attack.
+//! Load: one member with a mesh. A well-behaved client writes a key, then opens a new connection as the administrator
+//! and requests the last certificate, in a closed loop: first alone, then during each attack. All share the machine's
+//! cores. Unit: milliseconds (p50 and p99), and MiB by which the server's memory grew until the end of the attack.
 //!
 //! `cargo bench --bench attacks -- --seconds 5 idle`.
 
@@ -45,7 +45,7 @@ struct Args {
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Attack {
     /// Without a certificate: 80 connections with large requests that never end, on the mesh port.
-    Strangers,
+    Unauthenticated,
     /// The same on the client port: 16 connections with 64 requests each.
     Clients,
     /// 9,000 connections without a certificate that do nothing.
@@ -54,7 +54,7 @@ enum Attack {
     Registrations,
     /// A workload opens 400 streams, and subscribes on eight of them to half a million names each.
     Subscriptions,
-    /// A workload asks for certificates without pause.
+    /// A workload requests certificates without pause.
     Certificates,
 }
 
@@ -122,7 +122,7 @@ async fn begin(attack: Attack, mesh: &Mesh) -> anyhow::Result<Attackers> {
     let mut attackers = Attackers::default();
     let (callers, tasks) = (&mut attackers.callers, &mut attackers.tasks);
     match attack {
-        Attack::Strangers => {
+        Attack::Unauthenticated => {
             for _ in 0..80 {
                 let mut caller = Caller::tls(mesh.address(), &mesh.roots()).await;
                 caller.send_unfinished("/meshstore.mesh.v1.Mesh/Apply", APPLY_BYTES).await;

@@ -74,9 +74,9 @@ impl Workload {
         loop {
             let account = self.account.clone();
             let requests = stream::iter(0..).map(move |round| request(account.clone(), round));
-            if let Ok(answers) = WorkloadsClient::new(self.channel.clone()).register(requests).await {
-                let mut answers = answers.into_inner();
-                while let Ok(Some(_)) = answers.message().await {}
+            if let Ok(responses) = WorkloadsClient::new(self.channel.clone()).register(requests).await {
+                let mut responses = responses.into_inner();
+                while let Ok(Some(_)) = responses.message().await {}
             }
         }
     }
@@ -93,20 +93,20 @@ impl Workload {
         let mut ads = AggregatedDiscoveryServiceClient::new(self.channel);
         loop {
             let requests = stream::iter(0..messages).map(request.clone()).chain(stream::pending());
-            if let Ok(answers) = ads.delta_aggregated_resources(requests).await {
-                let mut answers = answers.into_inner();
-                while let Ok(Some(_)) = answers.message().await {}
+            if let Ok(responses) = ads.delta_aggregated_resources(requests).await {
+                let mut responses = responses.into_inner();
+                while let Ok(Some(_)) = responses.message().await {}
             }
             sleep(AGAIN).await;
         }
     }
 
-    /// Asks for certificates without pause.
+    /// Requests certificates without pause.
     pub(crate) async fn renew(self) {
-        let mut authority = IstioCertificateServiceClient::new(self.channel);
+        let mut ca_client = IstioCertificateServiceClient::new(self.channel);
         loop {
             let request = IstioCertificateRequest { csr: self.csr.clone(), ..IstioCertificateRequest::default() };
-            let _refused = authority.create_certificate(request).await;
+            let _refused = ca_client.create_certificate(request).await;
         }
     }
 }

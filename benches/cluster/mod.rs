@@ -21,8 +21,8 @@ use crate::client::Client;
 pub(crate) const MEMBERS: usize = 3;
 /// Longest time until all members of a cluster serve.
 const READY_WITHIN: Duration = Duration::from_mins(1);
-/// Longest wait for one answer meanwhile.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// Longest wait for one response meanwhile.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The member whose disk can be slow. It is never the leader.
@@ -36,7 +36,7 @@ pub(crate) struct Cluster {
     sync_delay: Option<Duration>,
     members: Vec<Member>,
     certificates: Vec<String>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 struct Member {
@@ -59,12 +59,12 @@ impl Cluster {
     }
 
     async fn start(name: &'static str, program: String, sync_delay: Option<Duration>) -> anyhow::Result<Self> {
-        let folder = tempfile::tempdir()?;
-        let mut certificates = peer_certificates(folder.path());
+        let dir = tempfile::tempdir()?;
+        let mut certificates = peer_certificates(dir.path());
         certificates.push("--peer-client-cert-auth=true".to_owned());
         let member = |_| Member { client: free_port(), peer: free_port(), mesh: free_port(), process: None };
         let members = (0..MEMBERS).map(member).collect();
-        let mut cluster = Self { name, program, sync_delay, members, certificates, folder };
+        let mut cluster = Self { name, program, sync_delay, members, certificates, dir };
         for at in 0..MEMBERS {
             cluster.start_member(at);
         }
@@ -89,7 +89,7 @@ impl Cluster {
             self.members.iter().enumerate().map(|(at, member)| format!("m{at}=https://{}", member.peer)).collect();
         let member = &mut self.members[at];
         let (client, peer) = (format!("http://{}", member.client), format!("https://{}", member.peer));
-        let data = self.folder.path().join(format!("data-{at}"));
+        let data = self.dir.path().join(format!("data-{at}"));
         let mut words = vec![
             format!("--name=m{at}"),
             format!("--data-dir={}", data.display()),
@@ -111,7 +111,7 @@ impl Cluster {
             let strace = ["-D", "-f", "-qq", "--seccomp-bpf", "-o/dev/null", "-etrace=fdatasync,fsync", "-e", &slowed];
             words.splice(0..0, strace.map(str::to_owned));
         }
-        member.process = Some(Process::start(&format!("{}-{at}", self.name), program, words, self.folder.path()));
+        member.process = Some(Process::start(&format!("{}-{at}", self.name), program, words, self.dir.path()));
     }
 
     /// SIGKILL. Waits until the process has exited.
@@ -147,7 +147,7 @@ impl Cluster {
     async fn leader(&self) -> Option<usize> {
         let (mut leaders, mut leading) = (Vec::new(), None);
         for at in 0..MEMBERS {
-            let status = timeout(ANSWER_WITHIN, self.write_and_status(at)).await.ok()?.ok()?;
+            let status = timeout(RESPONSE_TIMEOUT, self.write_and_status(at)).await.ok()?.ok()?;
             let own = status.header?.member_id;
             leaders.push(status.leader);
             if status.leader == own {

@@ -1,8 +1,8 @@
 //! Question: does one changed weight cost the same in a small mesh and in a large one?
 //!
-//! Load: one member with 100, 1,000 and 10,000 services, each with a `DestinationRule` and a `VirtualService`, applied as
-//! one file. One of our sidecars calls ten of them, and the weights of one of these change repeatedly. Then 1,000 xDS
-//! clients subscribe to that service and nine others each, and its weights change again.
+//! Load: one member with 100, 1,000 and 10,000 services, each with a `DestinationRule` and a `VirtualService`, applied
+//! as one file. One of our sidecars calls ten of them, and the weights of one of these change repeatedly. Then 1,000
+//! xDS clients subscribe to that service and nine others each, and its weights change again.
 //! Unit: milliseconds for each change, and MiB. Linux only.
 //!
 //! `cargo bench --bench mesh_size`
@@ -90,9 +90,9 @@ async fn with_sidecar(mesh: &Mesh, admin: &Client, changes: u32) -> anyhow::Resu
     let mut first_calls = Vec::new();
     for number in 0..CALLED {
         let sent = Instant::now();
-        let answer = sidecar.call(&format!("s{number}")).await;
+        let response = sidecar.call(&format!("s{number}")).await;
         first_calls.push(sent.elapsed());
-        ensure!(answer == "200 v1", "s{number} answers {answer}");
+        ensure!(response == "200 v1", "s{number} returns {response}");
     }
     let (server, proxy) = (mesh.server_id(), sidecar.process.id());
     let (server_before, proxy_before) = (cpu(server)?, cpu(proxy)?);
@@ -135,7 +135,7 @@ async fn apply(admin: &Client, text: String) -> anyhow::Result<Duration> {
     Ok(sent.elapsed())
 }
 
-/// The CPU time of a process so far, with that of threads that have ended. Source: proc(5), in ticks of 10 ms.
+/// The CPU time of a process so far, with that of threads that have exited. Source: proc(5), in ticks of 10 ms.
 fn cpu(process: u32) -> anyhow::Result<Duration> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
     let (_, fields) = stat.rsplit_once(')').context("no name in stat")?;

@@ -42,7 +42,8 @@ pub(crate) struct Subscribers {
 }
 
 impl Subscribers {
-    /// Returns when all have their configuration. Each calls `s0`, and other ones of the `services` than its neighbours.
+    /// Returns when all have their configuration. Each calls `s0`, and other ones of the `services` than its
+    /// neighbours.
     pub(crate) async fn connect(mesh: &Mesh, count: usize, services: usize) -> anyhow::Result<Self> {
         let open_files = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: open_files.maximum, ..open_files })?;

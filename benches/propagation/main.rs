@@ -2,9 +2,10 @@
 //! the revocation of a workload until our proxy has closed its connection?
 //!
 //! Load: one member, one of our sidecars, and an unmodified Envoy on delta xDS with the same configuration. A route is
-//! changed repeatedly. A client at each proxy sends requests over one connection until it gets the new answer.
-//! Unit: milliseconds to the first new answer, from sending the apply call (which includes validation, the transaction
-//! and its fsync), and from the call's return. The latter is 0 if the traffic changed before the call returned.
+//! changed repeatedly. A client at each proxy sends requests over one connection until it gets the new response.
+//! Unit: milliseconds to the first new response, from sending the apply call (which includes validation, the
+//! transaction and its fsync), and from the call's return. The latter is 0 if the traffic changed before the call
+//! returned.
 //!
 //! `cargo bench --bench propagation -- --flips 200`. `scripts/setup.sh test` installs Envoy.
 
@@ -117,9 +118,10 @@ struct Sample {
 
 /// Applies the next route and waits until all proxies use it.
 async fn flip(admin: &Client, proxies: &[SocketAddr], number: usize) -> anyhow::Result<Vec<Sample>> {
-    let answer = format!("flip-{number}");
-    let watchers: Vec<_> = proxies.iter().map(|&proxy| tokio::spawn(first_new_answer(proxy, answer.clone()))).collect();
-    let source = Source { name: "flip.yaml".to_owned(), text: route(&answer) };
+    let response = format!("flip-{number}");
+    let watchers: Vec<_> =
+        proxies.iter().map(|&proxy| tokio::spawn(first_new_response(proxy, response.clone()))).collect();
+    let source = Source { name: "flip.yaml".to_owned(), text: route(&response) };
     let request = ApplyRequest { sources: vec![source], ..ApplyRequest::default() };
     let sent = Instant::now();
     let applied = admin.mesh_apply(request).await?;
@@ -134,26 +136,26 @@ async fn flip(admin: &Client, proxies: &[SocketAddr], number: usize) -> anyhow::
     Ok(samples)
 }
 
-/// Sends requests until the answer is the new one.
-async fn first_new_answer(proxy: SocketAddr, expected: String) -> anyhow::Result<Instant> {
+/// Sends requests until the response is the new one.
+async fn first_new_response(proxy: SocketAddr, expected: String) -> anyhow::Result<Instant> {
     let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new())
         .build::<_, Empty<Bytes>>(HttpConnector::new());
     loop {
         let request = http::Request::get(format!("http://{proxy}/flip")).header(http::header::HOST, "ratings:9080");
-        let answer = client.request(request.body(Empty::new())?).await?;
-        if answer.into_body().collect().await?.to_bytes() == expected.as_bytes() {
+        let response = client.request(request.body(Empty::new())?).await?;
+        if response.into_body().collect().await?.to_bytes() == expected.as_bytes() {
             return Ok(Instant::now());
         }
     }
 }
 
 /// A route with a direct response, so that no upstream affects the measurement.
-fn route(answer: &str) -> String {
+fn route(response: &str) -> String {
     format!(
         "apiVersion: networking.istio.io/v1\n\
          kind: VirtualService\n\
          metadata: {{name: flip, namespace: default}}\n\
-         spec:\n  hosts: [ratings]\n  http:\n  - directResponse: {{status: 200, body: {{string: {answer}}}}}\n"
+         spec:\n  hosts: [ratings]\n  http:\n  - directResponse: {{status: 200, body: {{string: {response}}}}}\n"
     )
 }
 

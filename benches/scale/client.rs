@@ -55,8 +55,8 @@ impl Client {
     /// Puts a key. Returns the revision.
     pub(crate) async fn put(&self, key: &str, value_bytes: usize) -> anyhow::Result<i64> {
         let put = put(key.to_owned(), value_bytes, 0);
-        let answer = self.kv().put(put).await?.into_inner();
-        Ok(answer.header.context("no header")?.revision)
+        let response = self.kv().put(put).await?.into_inner();
+        Ok(response.header.context("no header")?.revision)
     }
 
     /// Puts keys `PREFIX000000000…`, many in each transaction. Attaches them to `lease` unless that is 0.
@@ -78,14 +78,14 @@ impl Client {
         Ok(())
     }
 
-    /// Reads all keys in one answer, in key order or newest first. Returns the bytes of their values.
+    /// Reads all keys in one response, in key order or newest first. Returns the bytes of their values.
     pub(crate) async fn whole(&self, newest_first: bool) -> anyhow::Result<usize> {
         let mut request = everything(Vec::new());
         if newest_first {
             (request.sort_target, request.sort_order) = (SortTarget::Mod.into(), SortOrder::Descend.into());
         }
-        let answer = self.kv().range(request).await?.into_inner();
-        Ok(answer.kvs.iter().map(|kv| kv.value.len()).sum())
+        let response = self.kv().range(request).await?.into_inner();
+        Ok(response.kvs.iter().map(|kv| kv.value.len()).sum())
     }
 
     /// Reads all keys page by page at one revision. With `is_written`, puts a key before each next page.
@@ -93,16 +93,16 @@ impl Client {
         let (mut bytes, mut key, mut revision) = (0, Vec::new(), 0);
         loop {
             let page = RangeRequest { limit: PAGE_KEYS, revision, ..everything(key) };
-            let answer = self.kv().range(page).await?.into_inner();
-            bytes += answer.kvs.iter().map(|kv| kv.value.len()).sum::<usize>();
+            let response = self.kv().range(page).await?.into_inner();
+            bytes += response.kvs.iter().map(|kv| kv.value.len()).sum::<usize>();
             if revision == 0 {
-                revision = answer.header.context("no header")?.revision;
+                revision = response.header.context("no header")?.revision;
             }
             if is_written {
                 self.put("meanwhile", 1).await?;
             }
-            match answer.kvs.last() {
-                Some(last) if answer.more => key = [&last.key[..], b"\0"].concat(),
+            match response.kvs.last() {
+                Some(last) if response.more => key = [&last.key[..], b"\0"].concat(),
                 _ => return Ok(bytes),
             }
         }
@@ -110,10 +110,11 @@ impl Client {
 
     /// Reads all keys by `RangeStream`.
     pub(crate) async fn streamed(&self) -> anyhow::Result<usize> {
-        let mut answers = self.kv().range_stream(everything(Vec::new())).await?.into_inner();
+        let mut responses = self.kv().range_stream(everything(Vec::new())).await?.into_inner();
         let mut bytes = 0;
-        while let Some(answer) = answers.message().await? {
-            bytes += answer.range_response.iter().flat_map(|piece| &piece.kvs).map(|kv| kv.value.len()).sum::<usize>();
+        while let Some(response) = responses.message().await? {
+            bytes +=
+                response.range_response.iter().flat_map(|chunk| &chunk.kvs).map(|kv| kv.value.len()).sum::<usize>();
         }
         Ok(bytes)
     }
@@ -121,10 +122,10 @@ impl Client {
     /// Reads a snapshot. Returns its size in bytes.
     pub(crate) async fn snapshot(&self) -> anyhow::Result<usize> {
         let maintenance = MaintenanceClient::new(self.0.clone()).max_decoding_message_size(usize::MAX);
-        let mut pieces = maintenance.clone().snapshot(SnapshotRequest {}).await?.into_inner();
+        let mut chunks = maintenance.clone().snapshot(SnapshotRequest {}).await?.into_inner();
         let mut bytes = 0;
-        while let Some(piece) = pieces.message().await? {
-            bytes += piece.blob.len();
+        while let Some(chunk) = chunks.message().await? {
+            bytes += chunk.blob.len();
         }
         Ok(bytes)
     }
@@ -132,7 +133,7 @@ impl Client {
     /// Grants a lease with this ID.
     pub(crate) async fn grant(&self, id: i64, ttl: i64) -> anyhow::Result<()> {
         let granted = self.lease().lease_grant(LeaseGrantRequest { ttl, id }).await?.into_inner();
-        ensure!(granted.ttl == ttl, "asked for {ttl} s, granted {} s", granted.ttl);
+        ensure!(granted.ttl == ttl, "requested {ttl} s, granted {} s", granted.ttl);
         Ok(())
     }
 

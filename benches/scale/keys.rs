@@ -1,5 +1,5 @@
 //! Many small keys: values of 256 bytes, loaded in transactions of 128 puts. The restart time is the median of five
-//! restarts by SIGTERM, from the start of the new process to its first answer to a linearizable read.
+//! restarts by SIGTERM, from the start of the new process to its first response to a linearizable read.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Leases: (1) many leases on a few streams, renewed after a third of their TTL; (2) half as many that expire together,
 //! each with a watched key; (3) one lease with very many keys, revoked. Small requests run at the same time.
 //!
-//! A lease ends early if its key disappears before its TTL has passed since the last renewal request. It ends late by
-//! the time that its key exists longer than its TTL after the answer to that renewal.
+//! A lease expires early if its key disappears before its TTL has passed since the last renewal request. It expires
+//! late by the time that its key exists longer than its TTL after the response to that renewal.
 
 use std::time::{Duration, Instant};
 
@@ -48,30 +48,30 @@ async fn grant(client: &Client, leases: usize, ttl: i64) -> anyhow::Result<()> {
     stream::iter(grants).buffer_unordered(GRANTING).try_collect().await
 }
 
-/// Renews leases one after the other. Returns the times of each request and answer. Fails if a lease has expired.
+/// Renews leases one after the other. Returns the times of each request and response. Fails if a lease has expired.
 async fn renew(client: &Client, ids: Vec<i64>) -> anyhow::Result<Vec<(Instant, Instant)>> {
     let (requests, queue) = mpsc::channel(64);
     let sending = tokio::spawn({
         let ids = ids.clone();
         async move {
-            let mut asked = Vec::with_capacity(ids.len());
+            let mut sent_at = Vec::with_capacity(ids.len());
             for id in ids {
-                asked.push(Instant::now());
+                sent_at.push(Instant::now());
                 if requests.send(LeaseKeepAliveRequest { id }).await.is_err() {
                     break;
                 }
             }
-            asked
+            sent_at
         }
     });
-    let mut answers = client.lease().lease_keep_alive(ReceiverStream::new(queue)).await?.into_inner();
-    let mut answered = Vec::with_capacity(ids.len());
+    let mut responses = client.lease().lease_keep_alive(ReceiverStream::new(queue)).await?.into_inner();
+    let mut renewed_at = Vec::with_capacity(ids.len());
     for id in ids {
-        let answer = answers.message().await?.context("the stream ended")?;
-        ensure!(answer.id == id && answer.ttl > 0, "lease {id} has ended before its time: {answer:?}");
-        answered.push(Instant::now());
+        let response = responses.message().await?.context("the stream ended")?;
+        ensure!(response.id == id && response.ttl > 0, "lease {id} has ended before its time: {response:?}");
+        renewed_at.push(Instant::now());
     }
-    Ok(sending.await?.into_iter().zip(answered).collect())
+    Ok(sending.await?.into_iter().zip(renewed_at).collect())
 }
 
 async fn kept(program: &Program, server: &Server, leases: usize) -> anyhow::Result<()> {
@@ -136,9 +136,9 @@ async fn ended(program: &Program, server: &Server, leases: usize) -> anyhow::Res
     while late.len() < leases {
         let gone = tokio::time::timeout(ENDING_MAX, watch.recv()).await?.context("the watch ended")?;
         for (id, at) in gone {
-            let (asked, answered) = renewed[id - 1];
-            early += usize::from(at < asked + ttl);
-            late.push(at.saturating_duration_since(answered + ttl));
+            let (sent_at, renewed_at) = renewed[id - 1];
+            early += usize::from(at < sent_at + ttl);
+            late.push(at.saturating_duration_since(renewed_at + ttl));
         }
     }
     late.sort();
@@ -175,13 +175,13 @@ async fn watch(server: &Server) -> anyhow::Result<mpsc::Receiver<Vec<(usize, Ins
     let (requests, queue) = mpsc::channel(1);
     let create = WatchCreateRequest { key: "leased/".into(), range_end: "leased0".into(), ..Default::default() };
     requests.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await?;
-    let mut answers = server.client().await?.watch().watch(ReceiverStream::new(queue)).await?.into_inner();
-    ensure!(answers.message().await?.is_some_and(|answer| answer.created), "no watch");
-    let (gone, told) = mpsc::channel(1_000);
+    let mut responses = server.client().await?.watch().watch(ReceiverStream::new(queue)).await?.into_inner();
+    ensure!(responses.message().await?.is_some_and(|response| response.created), "no watch");
+    let (gone, reported) = mpsc::channel(1_000);
     tokio::spawn(async move {
-        while let Ok(Some(answer)) = answers.message().await {
+        while let Ok(Some(response)) = responses.message().await {
             let at = Instant::now();
-            let deleted = answer.events.iter().filter(|event| event.r#type == i32::from(EventType::Delete));
+            let deleted = response.events.iter().filter(|event| event.r#type == i32::from(EventType::Delete));
             let key = |event: &proto::mvccpb::Event| event.kv.as_ref().map(|kv| kv.key.clone()).unwrap_or_default();
             let id = |event| String::from_utf8_lossy(&key(event)).split('/').nth(1)?.parse().ok();
             if gone.send(deleted.filter_map(id).map(|id| (id, at)).collect()).await.is_err() {
@@ -191,7 +191,7 @@ async fn watch(server: &Server) -> anyhow::Result<mpsc::Receiver<Vec<(usize, Ins
         // Dropping the sender would end the stream.
         drop(requests);
     });
-    Ok(told)
+    Ok(reported)
 }
 
 async fn revoked(program: &Program, server: &Server, keys: usize) -> anyhow::Result<()> {

@@ -1,7 +1,7 @@
 //! Question: what do a million keys, a range of a gigabyte, a hundred thousand leases and a compaction cost, in memory,
 //! disk space and latency of other requests, compared with etcd in the same run?
 //!
-//! Load: see the module of each question. Servers run one after another, on a disk, with fsync on.
+//! Load: see the module of each scenario. Servers run one after another, on a disk, with fsync on.
 //! Unit: MiB of resident memory as in proc(5), which for etcd includes mapped pages of its file; milliseconds; seconds.
 //!
 //! `cargo bench --bench scale -- --help`. Without an etcd in the PATH or in `ETCD`, only meshstore is measured.
@@ -25,7 +25,7 @@ use self::server::Program;
 #[derive(Debug, Parser)]
 struct Args {
     /// What to measure. By default everything.
-    questions: Vec<Question>,
+    scenarios: Vec<Scenario>,
     /// The meshstore program.
     #[arg(long, env = "MESHSTORE", default_value = env!("CARGO_BIN_EXE_meshstore"))]
     meshstore: String,
@@ -47,7 +47,7 @@ struct Args {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Question {
+enum Scenario {
     /// Memory, disk and restart with many small keys.
     Keys,
     /// Disk space and latency after all keys were overwritten many times and the history is compacted.
@@ -61,17 +61,17 @@ enum Question {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let asked = if args.questions.is_empty() { Question::value_variants().to_vec() } else { args.questions };
+    let selected = if args.scenarios.is_empty() { Scenario::value_variants().to_vec() } else { args.scenarios };
     let programs = [Program::Etcd(args.etcd), Program::Meshstore(args.meshstore)];
     let programs: Vec<_> = programs.into_iter().filter(Program::is_there).collect();
-    for question in asked {
-        println!("\n{question:?}");
+    for scenario in selected {
+        println!("\n{scenario:?}");
         for program in &programs {
-            match question {
-                Question::Keys => keys::measure(program, args.keys).await?,
-                Question::Overwrites => overwrites::measure(program, args.keys).await?,
-                Question::Range => range::measure(program, args.range_mib).await?,
-                Question::Leases => leases::measure(program, args.leases).await?,
+            match scenario {
+                Scenario::Keys => keys::measure(program, args.keys).await?,
+                Scenario::Overwrites => overwrites::measure(program, args.keys).await?,
+                Scenario::Range => range::measure(program, args.range_mib).await?,
+                Scenario::Leases => leases::measure(program, args.leases).await?,
             }
         }
     }

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use super::client::Client;
 
-/// Longest time until a server answers.
+/// Longest time until a server responds.
 const START_MAX: Duration = Duration::from_mins(5);
 /// More than any benchmark stores.
 const QUOTA_BYTES: &str = "17179869184";
@@ -68,26 +68,26 @@ pub(crate) struct Server {
     address: String,
     other: String,
     process: Child,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Server {
     /// Starts a server without data.
     pub(crate) async fn start(program: &Program) -> anyhow::Result<Self> {
-        let folder = tempfile::tempdir()?;
+        let dir = tempfile::tempdir()?;
         let (address, other) = (free_address()?, free_address()?);
-        let process = run(program, &address, &other, folder.path())?;
-        let server = Self { program: program.clone(), address, other, process, folder };
+        let process = run(program, &address, &other, dir.path())?;
+        let server = Self { program: program.clone(), address, other, process, dir };
         server.client().await?;
         Ok(server)
     }
 
-    /// Restarts the server by SIGTERM. Returns the time until the new process has answered a linearizable read.
+    /// Restarts the server by SIGTERM. Returns the time until the new process has served a linearizable read.
     pub(crate) async fn restart(&mut self) -> anyhow::Result<Duration> {
         kill_process(Pid::from_child(&self.process), Signal::TERM)?;
         self.process.wait()?;
         let begun = Instant::now();
-        self.process = run(&self.program, &self.address, &self.other, self.folder.path())?;
+        self.process = run(&self.program, &self.address, &self.other, self.dir.path())?;
         self.client().await?;
         Ok(begun.elapsed())
     }
@@ -101,13 +101,13 @@ impl Server {
             {
                 return Ok(client);
             }
-            ensure!(begun.elapsed() < START_MAX, "{} does not answer: {}", self.program.name(), self.log());
+            ensure!(begun.elapsed() < START_MAX, "{} does not respond: {}", self.program.name(), self.log());
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
     fn log(&self) -> String {
-        fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
+        fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 
     /// Resident memory, MiB.
@@ -133,7 +133,7 @@ impl Server {
 
     /// Disk space of the data directory, MiB.
     pub(crate) fn disk_mib(&self) -> u64 {
-        bytes_below(&self.folder.path().join("data")) >> 20
+        bytes_below(&self.dir.path().join("data")) >> 20
     }
 }
 
@@ -145,17 +145,17 @@ impl Drop for Server {
     }
 }
 
-fn run(program: &Program, address: &str, other: &str, folder: &Path) -> anyhow::Result<Child> {
-    let log = fs::File::create(folder.join("log"))?;
-    let mut command = program.command(address, other, &folder.join("data"));
+fn run(program: &Program, address: &str, other: &str, dir: &Path) -> anyhow::Result<Child> {
+    let log = fs::File::create(dir.join("log"))?;
+    let mut command = program.command(address, other, &dir.join("data"));
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
     command.spawn().with_context(|| format!("cannot start {}", program.name()))
 }
 
-/// Bytes of all blocks of the files in a folder. Files that disappear meanwhile do not count.
-fn bytes_below(folder: &Path) -> u64 {
+/// Bytes of all blocks of the files in a directory. Files that disappear meanwhile do not count.
+fn bytes_below(dir: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
-    let Ok(entries) = fs::read_dir(folder) else { return 0 };
+    let Ok(entries) = fs::read_dir(dir) else { return 0 };
     let bytes = |entry: fs::DirEntry| match entry.metadata() {
         Ok(metadata) if metadata.is_dir() => bytes_below(&entry.path()),
         Ok(metadata) => metadata.blocks() * 512,

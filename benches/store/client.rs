@@ -1,4 +1,4 @@
-//! The requests of this benchmark. Each one checks its answer.
+//! The requests of this benchmark. Each one checks its response.
 
 use anyhow::{Context, ensure};
 use proto::{
@@ -11,7 +11,7 @@ use proto::{
     mvccpb::KeyValue,
 };
 
-use super::grpc::{Answers, Connection, Requests};
+use super::grpc::{Connection, Requests, Responses};
 
 /// Keys written and read.
 pub(crate) const KEYS: usize = 10_000;
@@ -56,8 +56,8 @@ impl Client {
     /// Creates a counter. Returns the revision.
     pub(crate) async fn counter(&self, number: usize) -> anyhow::Result<i64> {
         let put = PutRequest { key: counter(number).into(), value: "0".into(), ..Default::default() };
-        let answer: PutResponse = self.0.call("/etcdserverpb.KV/Put", &put).await?;
-        Ok(answer.header.context("no header")?.revision)
+        let response: PutResponse = self.0.call("/etcdserverpb.KV/Put", &put).await?;
+        Ok(response.header.context("no header")?.revision)
     }
 
     /// Writes the counter if its last revision is `revision`, which must hold. Returns the new revision.
@@ -72,24 +72,24 @@ impl Client {
             PutRequest { key: counter(number).into(), value: vec![b'v'; VALUE_BYTES].into(), ..Default::default() };
         let write = RequestOp { request: Some(request_op::Request::RequestPut(put)) };
         let txn = TxnRequest { compare: vec![compare], success: vec![write], failure: Vec::new() };
-        let answer: TxnResponse = self.0.call("/etcdserverpb.KV/Txn", &txn).await?;
-        ensure!(answer.succeeded, "another client has written this counter");
-        Ok(answer.header.context("no header")?.revision)
+        let response: TxnResponse = self.0.call("/etcdserverpb.KV/Txn", &txn).await?;
+        ensure!(response.succeeded, "another client has written this counter");
+        Ok(response.header.context("no header")?.revision)
     }
 
     pub(crate) async fn lease(&self) -> anyhow::Result<Lease> {
         let grant = LeaseGrantRequest { ttl: 60, id: 0 };
         let LeaseGrantResponse { id, .. } = self.0.call("/etcdserverpb.Lease/LeaseGrant", &grant).await?;
         let first = LeaseKeepAliveRequest { id };
-        let (requests, mut answers) = self.0.stream("/etcdserverpb.Lease/LeaseKeepAlive", &first).await?;
-        renewed(&mut answers).await?;
-        Ok(Lease { id, requests, answers })
+        let (requests, mut responses) = self.0.stream("/etcdserverpb.Lease/LeaseKeepAlive", &first).await?;
+        renewed(&mut responses).await?;
+        Ok(Lease { id, requests, responses })
     }
 
     async fn read(&self, range: RangeRequest) -> anyhow::Result<Vec<KeyValue>> {
-        let answer: RangeResponse = self.0.call("/etcdserverpb.KV/Range", &range).await?;
-        ensure!(answer.kvs.iter().all(|found| found.value.len() == VALUE_BYTES), "a value has the wrong length");
-        Ok(answer.kvs)
+        let response: RangeResponse = self.0.call("/etcdserverpb.KV/Range", &range).await?;
+        ensure!(response.kvs.iter().all(|found| found.value.len() == VALUE_BYTES), "a value has the wrong length");
+        Ok(response.kvs)
     }
 }
 
@@ -97,19 +97,19 @@ impl Client {
 pub(crate) struct Lease {
     id: i64,
     requests: Requests,
-    answers: Answers,
+    responses: Responses,
 }
 
 impl Lease {
     pub(crate) async fn renew(&mut self) -> anyhow::Result<()> {
         self.requests.send(&LeaseKeepAliveRequest { id: self.id })?;
-        renewed(&mut self.answers).await
+        renewed(&mut self.responses).await
     }
 }
 
-async fn renewed(answers: &mut Answers) -> anyhow::Result<()> {
-    let answer: LeaseKeepAliveResponse = answers.next().await?.context("the keep-alive stream ended")?;
-    ensure!(answer.ttl > 0, "lease {} is gone", answer.id);
+async fn renewed(responses: &mut Responses) -> anyhow::Result<()> {
+    let response: LeaseKeepAliveResponse = responses.next().await?.context("the keep-alive stream ended")?;
+    ensure!(response.ttl > 0, "lease {} is gone", response.id);
     Ok(())
 }
 

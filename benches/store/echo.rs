@@ -1,4 +1,5 @@
-//! The upper limit: a server that stores nothing and answers at once, with the same gRPC stack and threads as a member.
+//! The upper limit: a server that stores nothing and responds at once, with the same gRPC stack and threads as a
+//! member.
 
 use std::{
     net::SocketAddr,
@@ -142,12 +143,12 @@ impl Watch for Echo {
                 Ok(response(watchers.fetch_add(1, Ordering::Relaxed), Vec::new()))
             })
         };
-        let told = events().ready_chunks(TOGETHER_MAX).flat_map(move |events| {
+        let reported = events().ready_chunks(TOGETHER_MAX).flat_map(move |events| {
             stream::iter(
                 (0..watchers.load(Ordering::Relaxed)).map(move |watcher| Ok(response(watcher, events.clone()))),
             )
         });
-        Ok(Response::new(stream::select(created, told).boxed()))
+        Ok(Response::new(stream::select(created, reported).boxed()))
     }
 }
 

@@ -47,17 +47,17 @@ impl Connection {
     pub(crate) async fn call<A: Message + Default>(&self, path: &str, request: &impl Message) -> anyhow::Result<A> {
         let (response, mut sender) = self.start(path).await?;
         sender.send_data(framed(request), true)?;
-        let mut answers = Answers::new(response).await?;
-        let answer = answers.next().await?.context("the server sent no message")?;
-        answers.end().await?;
-        Ok(answer)
+        let mut responses = Responses::new(response).await?;
+        let reply = responses.next().await?.context("the server sent no message")?;
+        responses.end().await?;
+        Ok(reply)
     }
 
     /// Opens a bidirectional stream.
-    pub(crate) async fn stream(&self, path: &str, first: &impl Message) -> anyhow::Result<(Requests, Answers)> {
+    pub(crate) async fn stream(&self, path: &str, first: &impl Message) -> anyhow::Result<(Requests, Responses)> {
         let (response, mut sender) = self.start(path).await?;
         sender.send_data(framed(first), false)?;
-        Ok((Requests(sender), Answers::new(response).await?))
+        Ok((Requests(sender), Responses::new(response).await?))
     }
 
     async fn start(&self, path: &str) -> anyhow::Result<(ResponseFuture, SendStream<Bytes>)> {
@@ -82,13 +82,13 @@ impl Requests {
 }
 
 /// The receiving side of a stream.
-pub(crate) struct Answers {
+pub(crate) struct Responses {
     body: RecvStream,
     /// Received data that was not read yet.
     rest: BytesMut,
 }
 
-impl Answers {
+impl Responses {
     async fn new(response: ResponseFuture) -> anyhow::Result<Self> {
         let response = response.await?;
         if let Some(status) = response.headers().get("grpc-status") {

@@ -23,7 +23,7 @@ pub(crate) struct Server {
 }
 
 enum Running {
-    One { endpoint: String, process: Child, _folder: TempDir },
+    One { endpoint: String, process: Child, _dir: TempDir },
     Three(Cluster),
 }
 
@@ -40,8 +40,8 @@ impl Server {
             Running::One { endpoint, .. } => Ok(vec![endpoint.clone()]),
             Running::Three(cluster) => {
                 let leader = cluster.ready().await?;
-                let asked = cluster.fast_members().filter(|at| !is_reading || *at != leader);
-                Ok(asked.map(|at| cluster.endpoint(at)).collect())
+                let requested = cluster.fast_members().filter(|at| !is_reading || *at != leader);
+                Ok(requested.map(|at| cluster.endpoint(at)).collect())
             }
         }
     }
@@ -75,14 +75,14 @@ impl Server {
     }
 
     async fn start(name: &'static str, command: impl FnOnce(&str, &str, &Path) -> Command) -> anyhow::Result<Self> {
-        let folder = tempfile::tempdir()?;
+        let dir = tempfile::tempdir()?;
         let (endpoint, other) = (free_address()?, free_address()?);
-        let log = fs::File::create(folder.path().join("log"))?;
-        let mut command = command(&endpoint, &other, &folder.path().join("data"));
+        let log = fs::File::create(dir.path().join("log"))?;
+        let mut command = command(&endpoint, &other, &dir.path().join("data"));
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let process = command.spawn().with_context(|| format!("cannot start {name}"))?;
         ready(name, &endpoint).await?;
-        Ok(Self { name, running: Running::One { endpoint, process, _folder: folder } })
+        Ok(Self { name, running: Running::One { endpoint, process, _dir: dir } })
     }
 
     /// The CPU time that all members have used so far.
@@ -113,7 +113,7 @@ async fn ready(name: &str, endpoint: &str) -> anyhow::Result<()> {
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    anyhow::bail!("{name} did not answer within 10 s")
+    anyhow::bail!("{name} did not respond within 10 s")
 }
 
 fn listening(mut command: Command, endpoint: &str) -> Command {

@@ -97,11 +97,11 @@ impl Workload {
                 watching.spawn_on(count, threads.of(number));
             }
         }
-        let askers = if self.operation == Operation::Watch { WRITERS } else { self.clients };
-        for number in 0..askers {
+        let client_tasks = if self.operation == Operation::Watch { WRITERS } else { self.clients };
+        for number in 0..client_tasks {
             let connection = number % connections.len();
-            let asking = closed_loop(connections[connection].clone(), self.operation, number, begin, end);
-            loops.spawn_on(asking, threads.of(connection));
+            let client_loop = closed_loop(connections[connection].clone(), self.operation, number, begin, end);
+            loops.spawn_on(client_loop, threads.of(connection));
         }
         tokio::time::sleep_until(begin.into()).await;
         let cpu = || anyhow::Ok((server.cpu()?, cluster::cpu(std::process::id())?));
@@ -155,7 +155,7 @@ async fn closed_loop(
     let mut counter = if operation == Operation::Txn { client.counter(number).await? } else { 0 };
     while Instant::now() < end {
         at = (at + STRIDE) % KEYS;
-        let asked = Instant::now();
+        let started = Instant::now();
         match operation {
             Operation::Put => client.put(at).await?,
             Operation::Watch => client.put(watchers::KEY).await?,
@@ -165,8 +165,8 @@ async fn closed_loop(
             Operation::Txn => counter = client.increment(number, counter).await?,
             Operation::KeepAlive => lease.as_mut().context("granted above")?.renew().await?,
         }
-        if asked >= begin {
-            latencies.push(asked.elapsed());
+        if started >= begin {
+            latencies.push(started.elapsed());
         }
     }
     ensure!(!latencies.is_empty(), "not one {operation:?} came back in time");
@@ -176,7 +176,7 @@ async fn closed_loop(
 /// The results of a round.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Measured {
-    /// Number of answers, or of events delivered to watchers.
+    /// Number of responses, or of events delivered to watchers.
     pub(crate) ops_per_second: f64,
     pub(crate) p50_ms: f64,
     pub(crate) p99_ms: f64,

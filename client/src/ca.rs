@@ -66,8 +66,8 @@ impl Client {
         Ok(JoinToken { token: made.token, spiffe_id, expires_at: made.expires_at })
     }
 
-    /// Issues a certificate to another administrator. `name`: a DNS label; `csr`: PEM. Returns the certificates, PEM: the
-    /// administrator's first, the root last.
+    /// Issues a certificate to another administrator. `name`: a DNS label; `csr`: PEM. Returns the certificates, PEM:
+    /// the administrator's first, the root last.
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is an administrator.

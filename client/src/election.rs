@@ -17,7 +17,8 @@ pub struct Leadership {
 }
 
 impl Session {
-    /// Waits until this session is the leader, and publishes `proposal` to all observers. To stop waiting, close the session.
+    /// Waits until this session is the leader, and publishes `proposal` to all observers. To stop waiting, close the
+    /// session.
     ///
     /// # Errors
     /// [`ClientError::Refused`] if the session ended meanwhile.
@@ -27,9 +28,9 @@ impl Session {
         proposal: impl Into<Bytes>,
     ) -> Result<Leadership, ClientError> {
         let proposal = proposal.into();
-        let place = self.queue(&prefix(name.as_ref()), proposal.clone()).await?;
+        let entry = self.queue(&prefix(name.as_ref()), proposal.clone()).await?;
         let won =
-            Leadership { client: self.client().clone(), key: place.key, created: place.created, lease: self.lease() };
+            Leadership { client: self.client().clone(), key: entry.key, created: entry.created, lease: self.lease() };
         won.proclaim_if_other(proposal).await?;
         Ok(won)
     }

@@ -13,7 +13,8 @@ pub enum ClientError {
         /// The error of the last endpoint.
         text: String,
     },
-    /// A write was sent, but its response was lost. It may have happened, or may still happen. Read before writing again.
+    /// A write was sent, but its response was lost. It may have happened, or may still happen. Read before writing
+    /// again.
     #[error("{text} (the outcome of the write is unknown)")]
     Uncertain {
         /// Why there is no response.
@@ -113,7 +114,7 @@ pub(crate) enum FailureKind {
     /// The request was sent, and its outcome is unknown.
     Lost,
     /// The server responded.
-    Answered,
+    Responded,
 }
 
 impl FailureKind {
@@ -127,9 +128,9 @@ impl FailureKind {
             }
             link = error.source();
         }
-        // These codes do not tell whether a write happened.
+        // These codes do not show whether a write happened.
         let is_ambiguous = matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded);
-        if has_cause || is_ambiguous { Self::Lost } else { Self::Answered }
+        if has_cause || is_ambiguous { Self::Lost } else { Self::Responded }
     }
 }
 
@@ -197,7 +198,7 @@ mod tests {
         assert_eq!(FailureKind::of(&Status::deadline_exceeded("context deadline exceeded")), FailureKind::Lost);
         assert_eq!(
             FailureKind::of(&Status::invalid_argument("etcdserver: key is not provided")),
-            FailureKind::Answered
+            FailureKind::Responded
         );
     }
 }

@@ -29,7 +29,8 @@ impl Client {
     /// Issues a certificate to a program without a proxy, on the administrator's request.
     ///
     /// # Errors
-    /// [`ClientError::Denied`] unless the caller is an administrator, and for the identities of servers and administrators.
+    /// [`ClientError::Denied`] unless the caller is an administrator, and for the identities of servers and
+    /// administrators.
     pub async fn issue_certificate(
         &self,
         request: IssueCertificateRequest,
@@ -46,7 +47,8 @@ impl Client {
         rpc!(self, Retry::Always, CertificateAuthorityClient::prove(request))
     }
 
-    /// The trust domain's bundle: what verifies its certificates and tokens. Returns SPIFFE's format, a JSON Web Key Set.
+    /// The trust domain's bundle: what verifies its certificates and tokens. Returns SPIFFE's format, a JSON Web Key
+    /// Set.
     ///
     /// # Errors
     /// See [`ClientError`].

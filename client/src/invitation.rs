@@ -1,4 +1,5 @@
-//! Invites new members to a cluster, and joins by invitation. To invite, the client needs the administrator's certificate.
+//! Invites new members to a cluster, and joins by invitation. To invite, the client needs the administrator's
+//! certificate.
 //!
 //! The messages are documented in `meshstore/member.proto`.
 
@@ -60,8 +61,8 @@ impl Client {
         Ok(Invitation { token: made.token, expires_at: made.expires_at, ca_cert_hash: made.ca_cert_hash })
     }
 
-    /// Joins a cluster by invitation. The response has the private keys that all members share. The same request can be sent
-    /// again, and gets the same response.
+    /// Joins a cluster by invitation. The response has the private keys that all members share. The same request can be
+    /// sent again, and gets the same response.
     ///
     /// # Errors
     /// [`ClientError::Denied`] if the invitation is not accepted; [`ClientError::Refused`] if name or addresses are

@@ -1,8 +1,8 @@
 //! Work that only one member of a cluster does at a time.
 //!
 //! - The leader of the work holds a [`Lock`](crate::Lock). It need not be Raft's leader.
-//! - A leader may lose the lock without noticing in time. So each of its writes carries a fence: the condition that it still
-//!   holds the lock. The store refuses the writes of a deposed leader.
+//! - A leader may lose the lock without noticing in time. So each of its writes carries a fence: the condition that it
+//!   still holds the lock. The store refuses the writes of a deposed leader.
 
 use crate::{Client, ClientError, Code, Comparison, Op, Txn};
 use std::time::Duration;
@@ -14,7 +14,8 @@ use tracing::{debug, warn};
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(4));
 
 impl Client {
-    /// Competes for the lock `name` whenever `needed` has returned, and runs `work` while it holds the lock. Never returns.
+    /// Competes for the lock `name` whenever `needed` has returned, and runs `work` while it holds the lock. Never
+    /// returns.
     ///
     /// `work` gets the fence that each of its writes must carry. It returns when there is nothing left to do, and is dropped when
     /// the lock is lost. After an error, all members compete again. `ttl`: another member takes over this long after a leader has

@@ -76,8 +76,8 @@ fn lease_id(value: i64) -> Result<LeaseId, ClientError> {
 }
 
 impl Client {
-    /// Creates a lease. `ttl`: whole seconds, at most 9,000,000,000. The server raises short ones. `id`: `None` lets the
-    /// server choose. Source: etcd v3 `Lease.LeaseGrant`.
+    /// Creates a lease. `ttl`: whole seconds, at most 9,000,000,000. The server raises short ones. `id`: `None` lets
+    /// the server choose. Source: etcd v3 `Lease.LeaseGrant`.
     ///
     /// # Errors
     /// [`ClientError::Refused`] if the id is taken or the TTL is too long.
@@ -120,7 +120,7 @@ impl Client {
     pub async fn lease_keep_alive(&self, id: LeaseId) -> Result<LeaseKeepAlive, ClientError> {
         let sent = Instant::now();
         let first = self.lease_keep_alive_once(id).await?;
-        let (sender, state) = watch::channel(State::Held(first));
+        let (sender, state) = watch::channel(KeepAliveState::Held(first));
         let task = tokio::spawn(keep(self.clone(), id, sent, first.ttl, sender));
         Ok(LeaseKeepAlive { id, state, _task: AbortOnDropHandle::new(task) })
     }
@@ -178,7 +178,7 @@ pub enum LeaseLost {
 }
 
 #[derive(Clone, Debug)]
-enum State {
+enum KeepAliveState {
     Held(LeaseResponse),
     Lost(LeaseLost),
 }
@@ -187,7 +187,7 @@ enum State {
 #[derive(Debug)]
 pub struct LeaseKeepAlive {
     id: LeaseId,
-    state: watch::Receiver<State>,
+    state: watch::Receiver<KeepAliveState>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -199,10 +199,10 @@ impl LeaseKeepAlive {
 
     /// Waits until the lease is lost. Cancel-safe.
     pub async fn lost(&mut self) -> LeaseLost {
-        let state = self.state.wait_for(|state| matches!(state, State::Lost(_))).await;
+        let state = self.state.wait_for(|state| matches!(state, KeepAliveState::Lost(_))).await;
         match state.as_deref() {
-            Ok(State::Lost(lost)) => lost.clone(),
-            Ok(State::Held(_)) | Err(_) => LeaseLost::Gone,
+            Ok(KeepAliveState::Lost(lost)) => lost.clone(),
+            Ok(KeepAliveState::Held(_)) | Err(_) => LeaseLost::Gone,
         }
     }
 
@@ -211,20 +211,20 @@ impl LeaseKeepAlive {
     /// # Errors
     /// Why the lease is lost.
     pub async fn renewed(&mut self) -> Result<LeaseResponse, LeaseLost> {
-        if let State::Lost(lost) = &*self.state.borrow() {
+        if let KeepAliveState::Lost(lost) = &*self.state.borrow() {
             return Err(lost.clone());
         }
         let changed = self.state.changed().await;
         match &*self.state.borrow_and_update() {
-            State::Lost(lost) => Err(lost.clone()),
-            State::Held(response) if changed.is_ok() => Ok(*response),
-            State::Held(_) => Err(LeaseLost::Gone),
+            KeepAliveState::Lost(lost) => Err(lost.clone()),
+            KeepAliveState::Held(response) if changed.is_ok() => Ok(*response),
+            KeepAliveState::Held(_) => Err(LeaseLost::Gone),
         }
     }
 }
 
 /// Renews after a third of the TTL, and retries failed renewals until the TTL is over.
-async fn keep(client: Client, id: LeaseId, sent: Instant, ttl: Duration, state: watch::Sender<State>) {
+async fn keep(client: Client, id: LeaseId, sent: Instant, ttl: Duration, state: watch::Sender<KeepAliveState>) {
     let mut sent = sent;
     let mut ttl = ttl;
     loop {
@@ -232,10 +232,10 @@ async fn keep(client: Client, id: LeaseId, sent: Instant, ttl: Duration, state: 
         match renew_within(&client, id, sent + ttl).await {
             Ok((at, response)) => {
                 (sent, ttl) = (at, response.ttl);
-                state.send_replace(State::Held(response));
+                state.send_replace(KeepAliveState::Held(response));
             }
             Err(lost) => {
-                state.send_replace(State::Lost(lost));
+                state.send_replace(KeepAliveState::Lost(lost));
                 return;
             }
         }

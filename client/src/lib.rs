@@ -88,8 +88,8 @@ impl Client {
         Ok(Self { transport: Transport::network(config)? })
     }
 
-    /// Creates a client with its own network, such as a simulated one. `dial` creates a lazy and reconnecting channel to an
-    /// endpoint. Connect timeout, TLS and keepalive are up to `dial`.
+    /// Creates a client with its own network, such as a simulated one. `dial` creates a lazy and reconnecting channel
+    /// to an endpoint. Connect timeout, TLS and keepalive are up to `dial`.
     ///
     /// # Errors
     /// [`ClientError::Config`] if there is no endpoint.

@@ -24,13 +24,13 @@ impl Session {
     /// [`ClientError::Refused`] if the session ended meanwhile.
     pub async fn lock(&self, name: impl AsRef<[u8]>) -> Result<Lock, ClientError> {
         let prefix = [name.as_ref(), b"/"].concat();
-        let place = self.queue(&prefix, Bytes::new()).await?;
+        let entry = self.queue(&prefix, Bytes::new()).await?;
         Ok(Lock {
             client: self.client().clone(),
-            key: place.key,
-            created: place.created,
-            header: place.position.header,
-            revision: place.position.revision,
+            key: entry.key,
+            created: entry.created,
+            header: entry.position.header,
+            revision: entry.position.revision,
         })
     }
 }

@@ -115,8 +115,8 @@ impl Login {
 
     fn state_after(&self, response: Result<Response<AuthenticateResponse>, Status>) -> Result<LoginState, Status> {
         match response {
-            Ok(answer) => {
-                let mut token = HeaderValue::try_from(answer.into_inner().token)
+            Ok(reply) => {
+                let mut token = HeaderValue::try_from(reply.into_inner().token)
                     .map_err(|_| Status::internal("the server sent an invalid token"))?;
                 token.set_sensitive(true);
                 tracing::debug!(user = %self.user.name, "logged in");

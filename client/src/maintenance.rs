@@ -157,7 +157,8 @@ impl Client {
         Ok(())
     }
 
-    /// Hashes a member's keys and their history, up to `revision` or to the latest. Source: etcd v3 `Maintenance.HashKV`.
+    /// Hashes a member's keys and their history, up to `revision` or to the latest. Source: etcd v3
+    /// `Maintenance.HashKV`.
     ///
     /// # Errors
     /// [`ClientError::Compacted`] if `revision` is compacted, `Refused` if it is in the future.

@@ -20,7 +20,8 @@ impl Client {
     /// Validates all documents, and stores them in one transaction. A dry run only validates them.
     ///
     /// # Errors
-    /// See [`ClientError`]. Invalid documents are no error: they are in `problems` of the response, and nothing is stored.
+    /// See [`ClientError`]. Invalid documents are no error: they are in `problems` of the response, and nothing is
+    /// stored.
     pub async fn mesh_apply(&self, request: ApplyRequest) -> Result<ApplyResponse, ClientError> {
         let retry = if request.dry_run { Retry::Always } else { Retry::IfUnsent };
         rpc!(self, retry, MeshClient::apply(request))
@@ -58,7 +59,7 @@ impl Client {
         rpc!(self, Retry::Always, ObserveClient::proxies(ObserveRequest::default()))
     }
 
-    /// The traffic between workloads, in the whole cluster. The default request asks for the last minute.
+    /// The traffic between workloads, in the whole cluster. The default request requests the last minute.
     ///
     /// # Errors
     /// As for [`Client::mesh_proxies`].
@@ -66,7 +67,7 @@ impl Client {
         rpc!(self, Retry::Always, ObserveClient::traffic(request))
     }
 
-    /// All services with their traffic and health. The default request asks for the last minute.
+    /// All services with their traffic and health. The default request requests the last minute.
     ///
     /// # Errors
     /// As for [`Client::mesh_proxies`].

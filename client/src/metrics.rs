@@ -12,7 +12,8 @@ impl Client {
     /// The metrics of the first endpoint in Prometheus' text format.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] if it cannot be reached or has no metrics, `Config` for a client within one process.
+    /// [`ClientError::Unavailable`] if it cannot be reached or has no metrics, `Config` for a client within one
+    /// process.
     pub async fn metrics(&self) -> Result<String, ClientError> {
         let source = self.transport.metrics_source();
         let (http, url) =

@@ -1,6 +1,7 @@
 //! Copies a prefix of keys to another cluster, and keeps the copy up to date.
 //!
-//! - It first copies all existing keys at one revision. Then it writes each later revision as one transaction, in order.
+//! - It first copies all existing keys at one revision. Then it writes each later revision as one transaction, in
+//!   order.
 //! - After an error, it can continue from its last revision. It is safe to write a revision twice.
 
 use crate::{Client, ClientError, Delete, Event, Get, Op, Put, Txn, WatchOptions};
@@ -33,8 +34,8 @@ pub struct Mirrored {
 }
 
 impl Mirror {
-    /// Mirrors the keys with `prefix` from `source` to `destination`, where `destination_prefix` replaces it. `txn_ops_max`:
-    /// most operations in a transaction at the destination. Larger revisions are split.
+    /// Mirrors the keys with `prefix` from `source` to `destination`, where `destination_prefix` replaces it.
+    /// `txn_ops_max`: most operations in a transaction at the destination. Larger revisions are split.
     pub fn new(
         (source, prefix): (Client, impl Into<Bytes>),
         (destination, destination_prefix): (Client, impl Into<Bytes>),

@@ -1,8 +1,8 @@
 //! Sessions, and the queues for locks and elections.
 //!
 //! A session is a lease that its holder renews. Locks and elections are queues: each waiting session has a key under a
-//! common prefix, attached to its lease. The oldest key is first. A session only waits for the key right before its own,
-//! so that a deleted key wakes up a single session.
+//! common prefix, attached to its lease. The oldest key is first. A session only waits for the key right before its
+//! own, so that a deleted key wakes up a single session.
 
 use crate::{
     Client, ClientError, Compare, Event, Get, Header, LeaseKeepAlive, LeaseLost, Op, OpResponse, Put, SortBy,
@@ -13,7 +13,8 @@ use futures_util::StreamExt;
 use std::time::Duration;
 use types::{KeyRange, LeaseId, Revision};
 
-/// A lease that is renewed until dropped. Its locks and leaderships expire with it, or end at once by [`Session::close`].
+/// A lease that is renewed until dropped. Its locks and leaderships expire with it, or end at once by
+/// [`Session::close`].
 #[derive(Debug)]
 pub struct Session {
     client: Client,
@@ -55,17 +56,17 @@ impl Session {
         &self.client
     }
 
-    /// Enters the queue of `prefix`, which ends with `/`, and waits until this session is first. To stop waiting, close the
-    /// session.
+    /// Enters the queue of `prefix`, which ends with `/`, and waits until this session is first. To stop waiting, close
+    /// the session.
     pub(crate) async fn queue(&self, prefix: &[u8], value: Bytes) -> Result<QueueEntry, ClientError> {
         let mut key = prefix.to_vec();
         key.extend_from_slice(format!("{:x}", self.lease().get()).as_bytes());
-        let mut place = self.enter(prefix, key.into(), value).await?;
-        if place.is_first {
-            return Ok(place.place);
+        let mut entry = self.enter(prefix, key.into(), value).await?;
+        if entry.is_first {
+            return Ok(entry.entry);
         }
-        place.place.position = self.wait_behind(prefix, &place.place).await?;
-        Ok(place.place)
+        entry.entry.position = self.wait_behind(prefix, &entry.entry).await?;
+        Ok(entry.entry)
     }
 
     /// Enters the queue, or finds the existing entry.
@@ -92,30 +93,30 @@ impl Session {
         let created = own.map_or(response.revision, |own| own.create_revision);
         let is_first = front.is_none_or(|front| front.create_revision == created);
         let position = Position { header: response.header, revision: response.revision };
-        Ok(Enqueued { is_first, place: QueueEntry { key, created, position } })
+        Ok(Enqueued { is_first, entry: QueueEntry { key, created, position } })
     }
 
-    /// Waits until `place` is first. Fails if its key is gone by then.
-    async fn wait_behind(&self, prefix: &[u8], place: &QueueEntry) -> Result<Position, ClientError> {
+    /// Waits until `entry` is first. Fails if its key is gone by then.
+    async fn wait_behind(&self, prefix: &[u8], entry: &QueueEntry) -> Result<Position, ClientError> {
         loop {
             let before = Get {
                 limit: Some(1),
                 sort: Some((SortBy::CreateRevision, SortOrder::Descending)),
-                max_create_revision: place.created.previous(),
+                max_create_revision: entry.created.previous(),
                 ..Get::prefix(Bytes::copy_from_slice(prefix))
             };
             let found = self.client.get(before).await?;
             match found.kvs.into_iter().next() {
                 Some(one) => self.client.deleted(one.key, found.revision.next()).await?,
-                None => return self.still_there(place).await,
+                None => return self.still_there(entry).await,
             }
         }
     }
 
-    async fn still_there(&self, place: &QueueEntry) -> Result<Position, ClientError> {
-        let own = self.client.get(Get::key(place.key.clone())).await?;
+    async fn still_there(&self, entry: &QueueEntry) -> Result<Position, ClientError> {
+        let own = self.client.get(Get::key(entry.key.clone())).await?;
         match own.kvs.first() {
-            Some(kv) if kv.create_revision == place.created => {
+            Some(kv) if kv.create_revision == entry.created => {
                 Ok(Position { header: own.header, revision: own.revision })
             }
             _ => Err(ClientError::Refused { code: tonic::Code::Unknown, text: "mutex: session is expired".to_owned() }),
@@ -164,5 +165,5 @@ pub(crate) struct QueueEntry {
 
 struct Enqueued {
     is_first: bool,
-    place: QueueEntry,
+    entry: QueueEntry,
 }

@@ -35,8 +35,8 @@ impl Snapshot {
     /// The next bytes. `None` after the last ones, if the checksum matches.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] if the connection is lost, [`ClientError::Protocol`] if the checksum does not match. The
-    /// snapshot is then useless.
+    /// [`ClientError::Unavailable`] if the connection is lost, [`ClientError::Protocol`] if the checksum does not
+    /// match. The snapshot is then useless.
     pub async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
         match self.chunks.message().await.map_err(|status| incomplete(&status))? {
             Some(chunk) => {
@@ -57,7 +57,7 @@ impl Snapshot {
 
 fn incomplete(status: &Status) -> ClientError {
     match crate::error::FailureKind::of(status) {
-        crate::error::FailureKind::Answered => ClientError::from_server(status),
+        crate::error::FailureKind::Responded => ClientError::from_server(status),
         _ => ClientError::Unavailable { text: format!("the snapshot is incomplete: {}", status.message()) },
     }
 }

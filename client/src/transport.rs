@@ -268,7 +268,7 @@ impl Preferred<'_> {
     /// `Err` ends the call. `Ok` allows a retry, and is the error if there is no time for one.
     fn failed(&self, retry: Retry, status: &Status) -> Result<ClientError, ClientError> {
         let failure = FailureKind::of(status);
-        if failure == FailureKind::Answered {
+        if failure == FailureKind::Responded {
             return Err(ClientError::from_server(status));
         }
         self.move_on();
@@ -323,7 +323,7 @@ fn address(name: &str, tls: bool) -> Result<Uri, ClientError> {
     }
 }
 
-/// Adds a connect timeout. tonic's own timeout does not tell that no request was sent.
+/// Adds a connect timeout. tonic's own timeout does not show that no request was sent.
 fn bounded(
     connector: &Connector,
     limit: Duration,

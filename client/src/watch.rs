@@ -3,8 +3,8 @@
 //! Owns: the connection of each watch, and the next revision to receive.
 //!
 //! - A watch yields each matching event once, in the order of revisions. Events of one revision come in one batch.
-//! - After a lost connection, it continues on any endpoint after the last complete revision. Progress notifications count
-//!   as complete revisions. An incomplete revision is dropped and received again.
+//! - After a lost connection, it continues on any endpoint after the last complete revision. Progress notifications
+//!   count as complete revisions. An incomplete revision is dropped and received again.
 //! - It reads no further ahead than the flow control window of the connection.
 //! - Dropping the watch cancels it on the server.
 
@@ -161,7 +161,8 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Requests a notification. There is none if the watch is behind, without a connection, or has an open request already.
+    /// Requests a notification. There is none if the watch is behind, without a connection, or has an open request
+    /// already.
     pub fn request(&self) {
         let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
         // This comes before sending, because the response may be faster than this function.
@@ -203,12 +204,12 @@ impl fmt::Debug for Watch {
 }
 
 impl Client {
-    /// Watches a range. Returns when the server has created the watch, so that no later change is missed. Source: etcd v3
-    /// `Watch.Watch`.
+    /// Watches a range. Returns when the server has created the watch, so that no later change is missed. Source: etcd
+    /// v3 `Watch.Watch`.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] if no endpoint responds within the request timeout, `Denied` and `Refused` as for a read.
-    /// If `options.start` is compacted, the stream returns the error.
+    /// [`ClientError::Unavailable`] if no endpoint responds within the request timeout, `Denied` and `Refused` as for a
+    /// read. If `options.start` is compacted, the stream returns the error.
     pub async fn watch(&self, range: KeyRange, options: WatchOptions) -> Result<Watch, ClientError> {
         let mut cursor = Cursor {
             transport: self.transport.clone(),
@@ -325,7 +326,7 @@ impl Cursor {
     async fn open(&mut self) -> Result<(Connection, Revision), WatchBreak> {
         let link = self.transport.preferred().watches();
         let (requests, outgoing) = mpsc::channel(1);
-        requests.try_send(self.create_request()).expect("a new channel has room for one");
+        requests.try_send(self.create_request()).expect("a new channel has capacity for one");
         let mut request = tonic::Request::new(ReceiverStream::new(outgoing));
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         let open = async {
@@ -365,7 +366,7 @@ impl Cursor {
         pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
     }
 
-    /// Handles the server's first response. It tells the first revision of a watch from now on.
+    /// Handles the server's first response. It carries the first revision of a watch from now on.
     fn created(&mut self, response: &pb::WatchResponse) -> Result<Revision, WatchBreak> {
         if response.canceled {
             return Err(canceled(response));
@@ -445,7 +446,7 @@ impl WatchBreak {
         match status.code() {
             InvalidArgument | PermissionDenied | Unauthenticated | Unimplemented | OutOfRange | NotFound
             | FailedPrecondition | DataLoss
-                if FailureKind::of(&status) == FailureKind::Answered =>
+                if FailureKind::of(&status) == FailureKind::Responded =>
             {
                 Self::Watch(ClientError::from_server(&status))
             }

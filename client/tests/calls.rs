@@ -65,7 +65,7 @@ async fn calls_move_to_another_endpoint() {
 }
 
 #[tokio::test]
-async fn a_read_waits_for_a_server_that_comes_back() {
+async fn a_read_waits_for_a_restarting_server() {
     let fake = Fake::new();
     let mut node = Node::start(&fake);
     let client = client([node.endpoint()]);
@@ -110,7 +110,7 @@ async fn a_write_with_an_unknown_outcome_is_not_retried() {
     let second = Node::start(&fake);
     let client = client([first.endpoint(), second.endpoint()]);
     let text = "etcdserver: request timed out".to_owned();
-    fake.state().put_faults.push_back(PutFault::AnswerWith(Code::Unavailable, text.clone()));
+    fake.state().put_faults.push_back(PutFault::RespondWith(Code::Unavailable, text.clone()));
     let error = client.put(Put::new("a", "1")).await.unwrap_err();
     assert!(matches!(&error, ClientError::Uncertain { text: actual } if actual.contains(&text)), "{error:?}");
     assert_eq!(fake.state().revision, 2, "written once");
@@ -123,7 +123,7 @@ async fn a_write_is_not_retried_after_a_lost_connection() {
     let second = Node::start(&fake);
     let client = client([first.endpoint(), second.endpoint()]);
     client.get(Get::key("warm-up")).await.unwrap();
-    fake.state().put_faults.push_back(PutFault::NeverAnswer);
+    fake.state().put_faults.push_back(PutFault::NeverRespond);
     let writer = client.clone();
     let write = tokio::spawn(async move { writer.put(Put::new("a", "1")).await });
     until("the write arrived", || fake.state().revision == 2).await;
@@ -141,7 +141,7 @@ async fn a_write_without_a_response_is_uncertain() {
     let config = Config { request_timeout: Duration::from_millis(300), ..Config::new([node.endpoint()]) };
     let client = Client::connect(&config).unwrap();
     client.get(Get::key("warm-up")).await.unwrap();
-    fake.state().put_faults.push_back(PutFault::NeverAnswer);
+    fake.state().put_faults.push_back(PutFault::NeverRespond);
     let error = client.put(Put::new("a", "1")).await.unwrap_err();
     assert!(matches!(error, ClientError::Uncertain { .. }), "{error:?}");
 }

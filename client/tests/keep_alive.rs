@@ -17,7 +17,7 @@ fn lease() -> LeaseId {
 }
 
 #[tokio::test]
-async fn a_kept_lease_is_renewed_until_it_is_gone() {
+async fn a_lease_is_kept_alive_until_it_is_revoked() {
     let fake = Fake::new();
     let client = Client::in_process(fake.routes());
     client.lease_grant(TTL, Some(lease())).await.unwrap();
@@ -42,11 +42,11 @@ async fn a_lease_without_renewals_is_lost_within_its_ttl() {
     let killed = Instant::now();
     let lost = timeout(2 * TTL, keep_alive.lost()).await.unwrap();
     assert!(matches!(lost, LeaseLost::Unconfirmed(_)), "{lost:?}");
-    assert!(killed.elapsed() <= TTL + Duration::from_millis(100), "told after {:?}", killed.elapsed());
+    assert!(killed.elapsed() <= TTL + Duration::from_millis(100), "notified after {:?}", killed.elapsed());
 }
 
 #[tokio::test]
-async fn a_keeper_survives_the_loss_of_one_endpoint() {
+async fn a_keep_alive_survives_the_loss_of_one_endpoint() {
     let fake = Fake::new();
     let mut first = Node::start(&fake);
     let second = Node::start(&fake);
@@ -60,7 +60,7 @@ async fn a_keeper_survives_the_loss_of_one_endpoint() {
 }
 
 #[tokio::test]
-async fn a_dropped_keeper_renews_no_more() {
+async fn a_dropped_keep_alive_stops_renewing() {
     let fake = Fake::new();
     let client = Client::in_process(fake.routes());
     client.lease_grant(TTL, Some(lease())).await.unwrap();

@@ -125,7 +125,7 @@ async fn a_client_logs_in_once_and_again_after_a_refused_token() {
     auth.set_token("two");
     let calls = (0..8).map(|_| client.get(Get::key("a")));
     assert!(futures_util::future::join_all(calls).await.iter().all(Result::is_ok));
-    assert_eq!(auth.logins(), 2, "whoever is refused first logs in for all");
+    assert_eq!(auth.logins(), 2, "the first rejected call logs in for all");
     auth.set_token("three");
     client.put(Put::new("b", "2")).await.unwrap();
     assert_eq!((auth.logins(), fake.state().revision), (3, 3), "a refused write is made once");
@@ -152,7 +152,7 @@ async fn a_login_with_a_wrong_password_is_not_retried() {
     let client = client(serve(&fake, &auth).await, "wrong");
     let refused = client.put(Put::new("a", "1")).await;
     let text = "etcdserver: authentication failed, invalid user ID or password";
-    assert!(matches!(&refused, Err(ClientError::Refused { text: told, .. }) if told == text), "{refused:?}");
+    assert!(matches!(&refused, Err(ClientError::Refused { text: reported, .. }) if reported == text), "{refused:?}");
     assert_eq!((auth.logins(), fake.state().revision), (1, 1));
 }
 

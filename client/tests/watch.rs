@@ -21,7 +21,8 @@ async fn next(watch: &mut Watch) -> Option<Result<WatchBatch, ClientError>> {
     timeout(Duration::from_secs(10), watch.next()).await.expect("a batch in time")
 }
 
-/// Reads up to revision `last`, and checks that revisions are complete and in order. Returns `(revision, keys)` of each.
+/// Reads up to revision `last`, and checks that revisions are complete and in order. Returns `(revision, keys)` of
+/// each.
 async fn read_until(watch: &mut Watch, last: i64) -> Vec<(i64, Vec<String>)> {
     let mut seen: Vec<(i64, Vec<String>)> = Vec::new();
     while seen.last().is_none_or(|(revision, _)| *revision < last) {
@@ -42,7 +43,7 @@ async fn read_until(watch: &mut Watch, last: i64) -> Vec<(i64, Vec<String>)> {
 }
 
 #[tokio::test]
-async fn a_watch_from_now_sees_what_comes_after_it() {
+async fn a_watch_without_a_start_revision_sees_later_events() {
     let fake = Fake::new();
     fake.write(&["before"]);
     let mut watch = watch_from(&Client::in_process(fake.routes()), None).await;
@@ -62,7 +63,7 @@ async fn a_watch_from_now_that_breaks_before_any_event_still_misses_none() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_at_another_endpoint() {
+async fn a_watch_resumes_at_another_endpoint() {
     let fake = Fake::new();
     let mut first = Node::start(&fake);
     let second = Node::start(&fake);
@@ -198,7 +199,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn every_event_comes_once_whatever_breaks(
+    fn every_event_is_delivered_once_despite_faults(
         writes in prop::collection::vec(1_usize..6, 1..12),
         early in 0_usize..12,
         faults in prop::collection::vec(any_fault(), 0..4),

@@ -1,7 +1,7 @@
 //! How many proposals a second does one member agree on with a real disk, how long does each take, and how long does a
 //! restart on the resulting log take?
 //!
-//! Load: N clients, each of which proposes 256 random bytes and waits for the answer. The state machine stores every
+//! Load: N clients, each of which proposes 256 random bytes and waits for the response. The state machine stores every
 //! command. Units: proposals a second, milliseconds. Run `cargo bench -p meshstore-raft --profile dev [-- SECONDS]`.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints what it measured")]
@@ -26,7 +26,7 @@ struct Store {
 }
 
 impl StateMachine for Store {
-    type Answer = u64;
+    type Response = u64;
 
     fn record(&self) -> Result<Option<Bytes>, MachineError> {
         self.engine.get(STATE, b"record").map_err(MachineError::new)
@@ -34,18 +34,18 @@ impl StateMachine for Store {
 
     fn apply(&mut self, entries: Vec<CommittedEntry>, record: Bytes) -> Result<Vec<Vec<u64>>, MachineError> {
         let mut batch = Batch::new();
-        let mut answers = Vec::with_capacity(entries.len());
+        let mut responses = Vec::with_capacity(entries.len());
         for entry in entries {
             let first = self.next;
             for command in entry.commands {
                 batch.put(STATE, Bytes::copy_from_slice(&self.next.to_be_bytes()), command);
                 self.next += 1;
             }
-            answers.push((first..self.next).collect());
+            responses.push((first..self.next).collect());
         }
         batch.put(STATE, "record", record);
         self.engine.write(batch, Durability::Buffered).map_err(MachineError::new)?;
-        Ok(answers)
+        Ok(responses)
     }
 
     fn sync(&self) -> impl Future<Output = Result<(), MachineError>> + Send + 'static {
@@ -93,7 +93,7 @@ async fn measure(dir: &Path, clients: usize, span: Duration) -> Result<(), Box<d
         f64::from(count) / f64::from(u32::try_from(entries)?),
         percentile(50),
         percentile(99),
-        folder_bytes(&dir.join("log"))? >> 20,
+        dir_bytes(&dir.join("log"))? >> 20,
         restart.as_millis(),
     );
     Ok(())
@@ -105,7 +105,7 @@ async fn start(dir: &Path) -> Result<Raft<Store>, Box<dyn std::error::Error>> {
     Ok(Raft::start(Config::new(ClusterId(1), MemberId(1)), log, Store { engine, next: 0 }, Arc::new(NoPeers)).await?)
 }
 
-fn folder_bytes(dir: &Path) -> std::io::Result<u64> {
+fn dir_bytes(dir: &Path) -> std::io::Result<u64> {
     std::fs::read_dir(dir)?.map(|file| Ok(file?.metadata()?.len())).sum()
 }
 
@@ -114,9 +114,9 @@ async fn propose_until(raft: Raft<Store>, noise: Bytes, client: usize, end: Inst
     let (mut at, mut latencies) = (client * COMMAND_BYTES, Vec::new());
     while Instant::now() < end {
         at = (at + 4_099) % (noise.len() - COMMAND_BYTES);
-        let asked = Instant::now();
+        let started = Instant::now();
         if raft.propose(noise.slice(at..at + COMMAND_BYTES)).await.is_ok() {
-            latencies.push(asked.elapsed());
+            latencies.push(started.elapsed());
         }
     }
     latencies

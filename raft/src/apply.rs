@@ -2,15 +2,15 @@
 //!
 //! Owns: the state machine, on a thread of its own, and the position up to which it has applied the log.
 //! In:   committed entries from openraft, in log order.
-//! Out:  answers to [`PendingProposals`]; the applied position, the members and the cluster's version to their
+//! Out:  results to [`PendingProposals`]; the applied position, the members and the cluster's version to their
 //!       watchers.
 //!
 //! - All committed entries that are queued are applied in one batch.
 //! - openraft runs ahead: it considers an entry applied as soon as it is queued here. Reads, snapshots and the position
-//!   after a restart need the true position, so they ask this thread, and are answered after the entries queued before
+//!   after a restart need the true position, so they query this thread, and are served after the entries queued before
 //!   them.
 //! - No entry is applied twice. If an entry comes again, the member stops.
-//! - While an image is sent to another member, the entries that follow it stay in the log, up to a limit.
+//! - While a checkpoint is sent to another member, the entries that follow it stay in the log, up to a limit.
 
 use std::{
     io,
@@ -30,14 +30,14 @@ use tracing::info;
 use types::Release;
 
 use crate::{
-    CommittedEntry, Config, Image, ImageReceiver, MachineError, ProposeError, RaftError, StateMachine,
+    Checkpoint, CheckpointReceiver, CommittedEntry, Config, MachineError, ProposeError, RaftError, StateMachine,
     codec::{self, Record, payload_bytes},
     fatal::Fatal,
-    membership::Roster,
+    membership::MemberSet,
     pending_proposals::PendingProposals,
     release::check_not_too_old,
     threads::WorkLoop,
-    types::{Entry, LogId, ReceivedImage, Snapshot, SnapshotContent, SnapshotMeta, StoredMembership, Tag, Types},
+    types::{Entry, LogId, ReceivedCheckpoint, Snapshot, SnapshotContent, SnapshotMeta, StoredMembership, Tag, Types},
 };
 
 /// Capacity of the queue. openraft waits when it is full.
@@ -50,7 +50,7 @@ pub(crate) type Openraft = openraft::Raft<Types, ApplyHandle>;
 
 enum Request {
     Apply(Vec<Entry>),
-    Ask(Query),
+    Query(Query),
 }
 
 enum Query {
@@ -62,28 +62,28 @@ enum Query {
     Synced(SnapshotMeta, Result<(), MachineError>, oneshot::Sender<()>),
     /// Asks what the last snapshot holds.
     Snapshot(oneshot::Sender<Option<SnapshotMeta>>),
-    /// Asks for an image of the applied state.
-    Image(oneshot::Sender<Arc<SharedImage>>),
-    /// Starts to receive another member's image of this name.
-    ReceiveImage(String, oneshot::Sender<Result<Box<dyn ImageReceiver>, MachineError>>),
-    /// Replaces the state by a received image.
-    Install(Box<SnapshotMeta>, ReceivedImage, oneshot::Sender<()>),
+    /// Requests a checkpoint of the applied state.
+    Checkpoint(oneshot::Sender<Arc<SharedCheckpoint>>),
+    /// Starts to receive another member's checkpoint of this name.
+    ReceiveCheckpoint(String, oneshot::Sender<Result<Box<dyn CheckpointReceiver>, MachineError>>),
+    /// Replaces the state by a received checkpoint.
+    Install(Box<SnapshotMeta>, ReceivedCheckpoint, oneshot::Sender<()>),
 }
 
 /// Ends when everything that was applied is on stable storage.
 type Syncing = BoxFuture<'static, Result<(), MachineError>>;
 
-/// An image, shared by all transfers that send it.
-pub(crate) struct SharedImage {
-    /// What the image holds.
+/// A checkpoint, shared by all transfers that send it.
+pub(crate) struct SharedCheckpoint {
+    /// What the checkpoint holds.
     pub(crate) record: Record,
-    pub(crate) data: Arc<dyn Image>,
-    /// The log no longer keeps the entries that follow the image.
+    pub(crate) data: Arc<dyn Checkpoint>,
+    /// The log no longer keeps the entries that follow the checkpoint.
     is_stale: AtomicBool,
 }
 
-impl SharedImage {
-    /// Whether the log still has the entries that follow the image.
+impl SharedCheckpoint {
+    /// Whether the log still has the entries that follow the checkpoint.
     pub(crate) fn is_recent(&self) -> bool {
         !self.is_stale.load(Ordering::Relaxed)
     }
@@ -99,10 +99,10 @@ pub(crate) struct ApplyHandle(mpsc::Sender<Request>);
 pub(crate) struct WeakApplyHandle(mpsc::WeakSender<Request>);
 
 impl WeakApplyHandle {
-    /// Starts to receive an image of this name.
-    pub(crate) async fn receive_image(&self, id: String) -> io::Result<Box<dyn ImageReceiver>> {
+    /// Starts to receive a checkpoint of this name.
+    pub(crate) async fn receive_checkpoint(&self, id: String) -> io::Result<Box<dyn CheckpointReceiver>> {
         let apply_handle = ApplyHandle(self.0.upgrade().ok_or_else(apply_thread_stopped)?);
-        apply_handle.ask(|asked| Query::ReceiveImage(id, asked)).await?.map_err(io::Error::other)
+        apply_handle.query(|reply_to| Query::ReceiveCheckpoint(id, reply_to)).await?.map_err(io::Error::other)
     }
 }
 
@@ -111,14 +111,14 @@ pub(crate) struct ApplyThread<M: StateMachine> {
     machine: M,
     record: Record,
     snapshot: Option<SnapshotMeta>,
-    /// The image that is being sent, if any.
-    image: Weak<SharedImage>,
-    /// After this many further entries the log no longer waits for the transfer of an image.
-    image_entries_max: u64,
+    /// The checkpoint that is being sent, if any.
+    checkpoint: Weak<SharedCheckpoint>,
+    /// After this many further entries the log no longer waits for the transfer of a checkpoint.
+    checkpoint_entries_max: u64,
     requests: mpsc::Receiver<Request>,
-    pending: Arc<PendingProposals<M::Answer>>,
+    pending: Arc<PendingProposals<M::Response>>,
     applied: watch::Sender<Option<LogId>>,
-    roster: watch::Sender<Arc<Roster>>,
+    member_set: watch::Sender<Arc<MemberSet>>,
     version: watch::Sender<Option<Release>>,
     release: Release,
     fatal: Fatal,
@@ -129,7 +129,7 @@ pub(crate) struct Progress {
     /// The last applied entry.
     pub(crate) applied: watch::Receiver<Option<LogId>>,
     /// The members as of that entry.
-    pub(crate) roster: watch::Receiver<Arc<Roster>>,
+    pub(crate) member_set: watch::Receiver<Arc<MemberSet>>,
     /// The cluster's version as of that entry.
     pub(crate) version: watch::Receiver<Option<Release>>,
 }
@@ -138,30 +138,31 @@ pub(crate) struct Progress {
 pub(crate) fn new_apply_thread<M: StateMachine>(
     machine: M,
     record: Record,
-    pending: Arc<PendingProposals<M::Answer>>,
+    pending: Arc<PendingProposals<M::Response>>,
     config: &Config,
     fatal: Fatal,
 ) -> (ApplyHandle, ApplyThread<M>, Progress) {
     let (sender, requests) = mpsc::channel(REQUESTS_MAX);
     let (applied, position) = watch::channel(record.applied);
-    let (roster, members) = watch::channel(Arc::new(record.roster.clone()));
+    let (member_set, members) = watch::channel(Arc::new(record.member_set.clone()));
     let (version, agreed) = watch::channel(machine.version());
-    let image_entries_max = config.snapshot_every_entries.saturating_mul(10).saturating_add(config.catch_up_entries);
+    let checkpoint_entries_max =
+        config.snapshot_every_entries.saturating_mul(10).saturating_add(config.catch_up_entries);
     let thread = ApplyThread {
         machine,
         record,
         snapshot: None,
-        image: Weak::new(),
-        image_entries_max,
+        checkpoint: Weak::new(),
+        checkpoint_entries_max,
         requests,
         pending,
         applied,
-        roster,
+        member_set,
         version,
         release: config.release,
         fatal,
     };
-    (ApplyHandle(sender), thread, Progress { applied: position, roster: members, version: agreed })
+    (ApplyHandle(sender), thread, Progress { applied: position, member_set: members, version: agreed })
 }
 
 impl<M: StateMachine> ApplyThread<M> {
@@ -181,7 +182,7 @@ impl<M: StateMachine> ApplyThread<M> {
                     let entries = self.batch_with_queued(entries, &mut next);
                     self.apply(entries)
                 }
-                Request::Ask(query) => self.answer_query(query),
+                Request::Query(query) => self.run_query(query),
             };
             if let Err(error) = done {
                 return self.fatal.report(error);
@@ -217,15 +218,15 @@ impl<M: StateMachine> ApplyThread<M> {
             tags.push(tag);
         }
         let expected: Vec<usize> = committed.iter().map(|entry| entry.commands.len()).collect();
-        let answers = self.machine.apply(committed, codec::encode_record(&self.record))?;
+        let responses = self.machine.apply(committed, codec::encode_record(&self.record))?;
         self.check_version()?;
-        if !answers.iter().map(Vec::len).eq(expected) {
-            return Err(MachineError::new("it did not return one answer for each command").into());
+        if !responses.iter().map(Vec::len).eq(expected) {
+            return Err(MachineError::new("it did not return one result for each command").into());
         }
         let before = self.publish();
-        for (tag, answers) in tags.into_iter().zip(answers) {
+        for (tag, responses) in tags.into_iter().zip(responses) {
             if let Some(tag) = tag {
-                self.pending.answer(tag, answers);
+                self.pending.complete(tag, responses);
             }
         }
         let term = |applied: Option<LogId>| applied.map(|applied| applied.leader_id.term);
@@ -237,11 +238,11 @@ impl<M: StateMachine> ApplyThread<M> {
 
     /// Publishes the new position, and returns the position before it.
     fn publish(&self) -> Option<LogId> {
-        let roster = &self.record.roster;
-        self.roster.send_if_modified(|before| {
-            let changed = before.membership.log_id() != roster.membership.log_id();
+        let member_set = &self.record.member_set;
+        self.member_set.send_if_modified(|before| {
+            let changed = before.membership.log_id() != member_set.membership.log_id();
             if changed {
-                *before = Arc::new(roster.clone());
+                *before = Arc::new(member_set.clone());
             }
             changed
         });
@@ -267,76 +268,77 @@ impl<M: StateMachine> ApplyThread<M> {
             EntryPayload::Blank => (None, Vec::new()),
             EntryPayload::Normal(proposal) => (Some(proposal.tag), proposal.commands.to_vec()),
             EntryPayload::Membership(membership) => {
-                self.record.roster = self.record.roster.next(log_id, membership);
+                self.record.member_set = self.record.member_set.next(log_id, membership);
                 (None, Vec::new())
             }
         };
         Ok((CommittedEntry { index: log_id.index, term: log_id.leader_id.term, commands }, tag))
     }
 
-    /// Answers a query. If the asker is gone, the answer is dropped.
-    fn answer_query(&mut self, query: Query) -> Result<(), RaftError> {
+    /// Handles a query. If the asker is gone, the response is dropped.
+    fn run_query(&mut self, query: Query) -> Result<(), RaftError> {
         match query {
-            Query::Position(asked) => drop(asked.send(self.record.clone())),
-            Query::Snapshot(asked) => drop(asked.send(self.snapshot.clone())),
-            Query::Sync(asked) => {
-                let meta = meta(self.current_image().as_deref().map_or(&self.record, |image| &image.record));
-                drop(asked.send((meta, self.machine.sync().boxed())));
+            Query::Position(reply_to) => drop(reply_to.send(self.record.clone())),
+            Query::Snapshot(reply_to) => drop(reply_to.send(self.snapshot.clone())),
+            Query::Sync(reply_to) => {
+                let meta =
+                    meta(self.current_checkpoint().as_deref().map_or(&self.record, |checkpoint| &checkpoint.record));
+                drop(reply_to.send((meta, self.machine.sync().boxed())));
             }
-            Query::Synced(meta, synced, asked) => {
+            Query::Synced(meta, synced, reply_to) => {
                 synced?;
-                // An image of another member may have been installed meanwhile.
+                // A checkpoint of another member may have been installed meanwhile.
                 if self.snapshot.as_ref().is_none_or(|last| last.last_log_id < meta.last_log_id) {
                     self.snapshot = Some(meta);
                 }
-                asked.send(()).ok();
+                reply_to.send(()).ok();
             }
-            Query::Image(asked) => {
-                let image = match self.current_image() {
-                    Some(image) => image,
-                    None => self.new_image()?,
+            Query::Checkpoint(reply_to) => {
+                let checkpoint = match self.current_checkpoint() {
+                    Some(checkpoint) => checkpoint,
+                    None => self.new_checkpoint()?,
                 };
-                drop(asked.send(image));
+                drop(reply_to.send(checkpoint));
             }
-            Query::ReceiveImage(id, asked) => drop(asked.send(self.machine.receive_image(&id))),
-            Query::Install(meta, received, asked) => {
+            Query::ReceiveCheckpoint(id, reply_to) => drop(reply_to.send(self.machine.receive_checkpoint(&id))),
+            Query::Install(meta, received, reply_to) => {
                 self.install(&meta, received)?;
-                asked.send(()).ok();
+                reply_to.send(()).ok();
             }
         }
         Ok(())
     }
 
-    /// The image that is being sent, unless it is too far behind the log.
-    fn current_image(&self) -> Option<Arc<SharedImage>> {
+    /// The checkpoint that is being sent, unless it is too far behind the log.
+    fn current_checkpoint(&self) -> Option<Arc<SharedCheckpoint>> {
         let index = |record: &Record| record.applied.map_or(0, |applied| applied.index);
-        let image = self.image.upgrade()?;
-        if index(&self.record) - index(&image.record) > self.image_entries_max {
-            image.is_stale.store(true, Ordering::Relaxed);
+        let checkpoint = self.checkpoint.upgrade()?;
+        if index(&self.record) - index(&checkpoint.record) > self.checkpoint_entries_max {
+            checkpoint.is_stale.store(true, Ordering::Relaxed);
         }
-        Some(image).filter(|image| image.is_recent())
+        Some(checkpoint).filter(|checkpoint| checkpoint.is_recent())
     }
 
-    fn new_image(&mut self) -> Result<Arc<SharedImage>, RaftError> {
-        let (record, image) = (self.record.clone(), self.machine.image()?);
-        let image = Arc::new(SharedImage { record, data: image, is_stale: AtomicBool::new(false) });
-        self.image = Arc::downgrade(&image);
-        Ok(image)
+    fn new_checkpoint(&mut self) -> Result<Arc<SharedCheckpoint>, RaftError> {
+        let (record, checkpoint) = (self.record.clone(), self.machine.checkpoint()?);
+        let checkpoint = Arc::new(SharedCheckpoint { record, data: checkpoint, is_stale: AtomicBool::new(false) });
+        self.checkpoint = Arc::downgrade(&checkpoint);
+        Ok(checkpoint)
     }
 
-    /// Callers whose proposals are in the image get no answer: their entries were never applied here one by one.
-    fn install(&mut self, meta: &SnapshotMeta, received: ReceivedImage) -> Result<(), RaftError> {
-        let ReceivedImage { receiver, only, .. } = received;
+    /// Callers whose proposals are in the checkpoint get no response: their entries were never applied here one by one.
+    fn install(&mut self, meta: &SnapshotMeta, received: ReceivedCheckpoint) -> Result<(), RaftError> {
+        let ReceivedCheckpoint { receiver, only, .. } = received;
         self.machine.install(receiver)?;
         drop(only);
         let record = read_record(&self.machine)?;
-        let holds = (record.applied, record.roster.membership.log_id());
+        let holds = (record.applied, record.member_set.membership.log_id());
         if holds != (meta.last_log_id, meta.last_membership.log_id()) {
             let reason = format!("it ends at {:?}, but {:?} was offered", record.applied, meta.last_log_id);
-            return Err(RaftError::Corrupt { what: "image".to_owned(), reason });
+            return Err(RaftError::Corrupt { what: "checkpoint".to_owned(), reason });
         }
         self.check_version()?;
-        info!(index = record.applied.map_or(0, |applied| applied.index), "installed an image of the leader's state");
+        info!(index = record.applied.map_or(0, |applied| applied.index), "installed a checkpoint from the leader");
         self.record = record;
         self.snapshot = Some(meta.clone());
         self.pending.fail_all(&ProposeError::Unknown);
@@ -346,10 +348,10 @@ impl<M: StateMachine> ApplyThread<M> {
 }
 
 fn meta(record: &Record) -> SnapshotMeta {
-    SnapshotMeta { last_log_id: record.applied, last_membership: record.roster.membership.clone() }
+    SnapshotMeta { last_log_id: record.applied, last_membership: record.member_set.membership.clone() }
 }
 
-/// However the thread ends, all callers get an answer or an error: nothing can be queued after the queue is closed.
+/// However the thread exits, all callers get a response or an error: nothing can be queued after the queue is closed.
 impl<M: StateMachine> Drop for ApplyThread<M> {
     fn drop(&mut self) {
         self.requests.close();
@@ -368,15 +370,15 @@ impl ApplyHandle {
         self.0.send(request).await.map_err(|_| apply_thread_stopped())
     }
 
-    async fn ask<T>(&self, query: impl FnOnce(oneshot::Sender<T>) -> Query) -> io::Result<T> {
-        let (asked, reply) = oneshot::channel();
-        self.send(Request::Ask(query(asked))).await?;
+    async fn query<T>(&self, query: impl FnOnce(oneshot::Sender<T>) -> Query) -> io::Result<T> {
+        let (reply_to, reply) = oneshot::channel();
+        self.send(Request::Query(query(reply_to))).await?;
         reply.await.map_err(|_| apply_thread_stopped())
     }
 
-    /// An image of the applied state. Transfers that run at the same time share it.
-    pub(crate) async fn image(&self) -> io::Result<Arc<SharedImage>> {
-        self.ask(Query::Image).await
+    /// A checkpoint of the applied state. Transfers that run at the same time share it.
+    pub(crate) async fn checkpoint(&self) -> io::Result<Arc<SharedCheckpoint>> {
+        self.query(Query::Checkpoint).await
     }
 
     pub(crate) fn downgrade(&self) -> WeakApplyHandle {
@@ -393,8 +395,8 @@ impl RaftStateMachine<Types> for ApplyHandle {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let record = self.ask(Query::Position).await?;
-        Ok((record.applied, record.roster.membership))
+        let record = self.query(Query::Position).await?;
+        Ok((record.applied, record.member_set.membership))
     }
 
     async fn apply<S>(&mut self, entries: S) -> io::Result<()>
@@ -403,7 +405,7 @@ impl RaftStateMachine<Types> for ApplyHandle {
     {
         let (entries, responders): (Vec<_>, Vec<_>) = entries.try_collect::<Vec<_>>().await?.into_iter().unzip();
         self.send(Request::Apply(entries)).await?;
-        // openraft's own responders only report failures. Callers get their answers by the entry's tag.
+        // openraft's own responders only report failures. Callers get their responses by the entry's tag.
         responders.into_iter().flatten().for_each(|responder| responder.send(()));
         Ok(())
     }
@@ -415,14 +417,14 @@ impl RaftStateMachine<Types> for ApplyHandle {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotContent) -> io::Result<()> {
         match snapshot {
             SnapshotContent::OwnState => Ok(()),
-            SnapshotContent::Image(received) => {
-                self.ask(|asked| Query::Install(Box::new(meta.clone()), received, asked)).await
+            SnapshotContent::Checkpoint(received) => {
+                self.query(|reply_to| Query::Install(Box::new(meta.clone()), received, reply_to)).await
             }
         }
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let meta = self.ask(Query::Snapshot).await?;
+        let meta = self.query(Query::Snapshot).await?;
         Ok(meta.map(|meta| Snapshot { meta, snapshot: SnapshotContent::OwnState }))
     }
 }
@@ -432,9 +434,9 @@ impl RaftSnapshotBuilder<Types> for ApplyHandle {
     type SnapshotData = SnapshotContent;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let (meta, syncing) = self.ask(Query::Sync).await?;
+        let (meta, syncing) = self.query(Query::Sync).await?;
         let synced = syncing.await;
-        self.ask(|asked| Query::Synced(meta.clone(), synced, asked)).await?;
+        self.query(|reply_to| Query::Synced(meta.clone(), synced, reply_to)).await?;
         Ok(Snapshot { meta, snapshot: SnapshotContent::OwnState })
     }
 }

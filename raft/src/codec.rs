@@ -19,7 +19,7 @@ use openraft::EntryPayload;
 
 use crate::{
     Node, RaftError,
-    membership::Roster,
+    membership::MemberSet,
     start_history::{Disk, HeldEntry, LastSeen, SESSIONS_MAX},
     types::{COUNT_MAX, Entry, LogId, Membership, Proposal, StoredMembership, Tag, Vote, log_id},
 };
@@ -84,7 +84,7 @@ pub(crate) struct Sessions {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) applied: Option<LogId>,
-    pub(crate) roster: Roster,
+    pub(crate) member_set: MemberSet,
 }
 
 pub(crate) fn encode_entry(entry: &Entry) -> Bytes {
@@ -240,7 +240,7 @@ pub(crate) fn decode_last_seen(bytes: Bytes) -> Result<LastSeen, Damage> {
 }
 
 pub(crate) fn encode_record(record: &Record) -> Bytes {
-    let Roster { membership, removed } = &record.roster;
+    let MemberSet { membership, removed } = &record.member_set;
     seal(256, |out| {
         put_optional_log_id(out, record.applied.as_ref());
         put_optional_log_id(out, membership.log_id().as_ref());
@@ -255,7 +255,7 @@ pub(crate) fn decode_record(bytes: Bytes) -> Result<Record, Damage> {
         let changed_at = fields.optional_log_id()?;
         let membership = StoredMembership::new(changed_at, fields.membership()?);
         let removed = if fields.format > 1 { fields.members()? } else { BTreeSet::new() };
-        Ok(Record { applied, roster: Roster { membership, removed } })
+        Ok(Record { applied, member_set: MemberSet { membership, removed } })
     })
 }
 

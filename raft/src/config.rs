@@ -34,10 +34,10 @@ pub struct Config {
     /// Interval of the leader's heartbeats. Default 100 ms; whole milliseconds, at least 1.
     pub heartbeat: Duration,
     /// Without heartbeats, a follower stands for election after a random time between five eighths of this and all of
-    /// it. A leader accepts no proposals after half of this without answers from a quorum. Default 1 s; at least five
+    /// it. A leader accepts no proposals after half of this without responses from a quorum. Default 1 s; at least five
     /// times `heartbeat`.
     pub election_timeout: Duration,
-    /// How long a command or a read waits for a leader, and an entry for its answer. Default 7 s.
+    /// How long a command or a read waits for a leader, and an entry for its response. Default 7 s.
     pub request_timeout: Duration,
     /// Commands that may wait to be packed into an entry. More are refused with [`crate::ProposeError::Busy`]. Default
     /// 10 000.
@@ -58,10 +58,10 @@ pub struct Config {
     pub entries_in_flight_max: u32,
     /// Most bytes of entries in one append request, unless a single entry is longer. Default 1 MiB.
     pub append_bytes_max: usize,
-    /// Size of the chunks in which an image is sent. Default 512 KiB; at most 4 MiB.
-    pub image_chunk_bytes: usize,
-    /// Most bytes of an image that are sent in a second. Default 64 MiB.
-    pub image_bytes_per_second: u64,
+    /// Size of the chunks in which a checkpoint is sent. Default 512 KiB; at most 4 MiB.
+    pub checkpoint_chunk_bytes: usize,
+    /// Most bytes of a checkpoint that are sent in a second. Default 64 MiB.
+    pub checkpoint_bytes_per_second: u64,
     /// Memory for recent entries, so that replication and apply need not read the disk. Default 32 MiB.
     pub cache_bytes_max: usize,
     /// After this many entries the state machine's state is made durable, and the log is purged. Default 10 000.
@@ -72,8 +72,8 @@ pub struct Config {
 }
 
 impl Config {
-    /// Upper limit of [`Config::image_chunk_bytes`].
-    pub(crate) const IMAGE_CHUNK_BYTES_MAX: usize = 4 << 20;
+    /// Upper limit of [`Config::checkpoint_chunk_bytes`].
+    pub(crate) const CHECKPOINT_CHUNK_BYTES_MAX: usize = 4 << 20;
 
     /// The default limits for this member of this cluster.
     pub const fn new(cluster: ClusterId, member: MemberId) -> Self {
@@ -95,8 +95,8 @@ impl Config {
             entry_bytes_max: 1 << 20,
             entries_in_flight_max: 16,
             append_bytes_max: 1 << 20,
-            image_chunk_bytes: 512 << 10,
-            image_bytes_per_second: 64 << 20,
+            checkpoint_chunk_bytes: 512 << 10,
+            checkpoint_bytes_per_second: 64 << 20,
             cache_bytes_max: 32 << 20,
             snapshot_every_entries: 10_000,
             catch_up_entries: 5_000,
@@ -113,8 +113,8 @@ impl Config {
             ("entry_bytes_max", self.entry_bytes_max),
             ("entries_in_flight_max", self.entries_in_flight_max as usize),
             ("append_bytes_max", self.append_bytes_max),
-            ("image_chunk_bytes", self.image_chunk_bytes),
-            ("image_bytes_per_second", usize::try_from(self.image_bytes_per_second).unwrap_or(usize::MAX)),
+            ("image_chunk_bytes", self.checkpoint_chunk_bytes),
+            ("image_bytes_per_second", usize::try_from(self.checkpoint_bytes_per_second).unwrap_or(usize::MAX)),
         ];
         if let Some((name, _)) = at_least_one.into_iter().find(|(_, value)| *value == 0) {
             return Err(RaftError::Config { reason: format!("{name} must be at least 1") });
@@ -133,27 +133,27 @@ impl Config {
             let reason = "heartbeat must be at least 1 ms, and election_timeout at least five times as long".to_owned();
             return Err(RaftError::Config { reason });
         }
-        if self.image_chunk_bytes > Self::IMAGE_CHUNK_BYTES_MAX {
-            let reason = format!("image_chunk_bytes must be at most {}", Self::IMAGE_CHUNK_BYTES_MAX);
+        if self.checkpoint_chunk_bytes > Self::CHECKPOINT_CHUNK_BYTES_MAX {
+            let reason = format!("image_chunk_bytes must be at most {}", Self::CHECKPOINT_CHUNK_BYTES_MAX);
             return Err(RaftError::Config { reason });
         }
-        self.founders().map(drop)
+        self.initial_voters().map(drop)
     }
 
     /// The voters of the new cluster, if this member forms one.
-    pub(crate) fn founders(&self) -> Result<Option<BTreeMap<u64, Node>>, RaftError> {
-        let Formation::NewCluster(founders) = &self.formation else { return Ok(None) };
-        if founders.is_empty() {
+    pub(crate) fn initial_voters(&self) -> Result<Option<BTreeMap<u64, Node>>, RaftError> {
+        let Formation::NewCluster(initial_voters) = &self.formation else { return Ok(None) };
+        if initial_voters.is_empty() {
             return Ok(Some(BTreeMap::from([(self.member.0, Node::default())])));
         }
-        let fault = if founders.contains_key(&self.member) {
-            founders.values().find_map(Node::fault)
+        let fault = if initial_voters.contains_key(&self.member) {
+            initial_voters.values().find_map(Node::fault)
         } else {
             Some(format!("member {} is missing among the voters of the new cluster", self.member))
         };
         match fault {
             Some(reason) => Err(RaftError::Config { reason }),
-            None => Ok(Some(founders.iter().map(|(member, node)| (member.0, node.clone())).collect())),
+            None => Ok(Some(initial_voters.iter().map(|(member, node)| (member.0, node.clone())).collect())),
         }
     }
 }
@@ -176,7 +176,7 @@ mod tests {
             Config { entry_bytes_max: 0, ..good.clone() },
             Config { entries_in_flight_max: 0, ..good.clone() },
             Config { snapshot_every_entries: 0, ..good.clone() },
-            Config { image_chunk_bytes: 5 << 20, ..good.clone() },
+            Config { checkpoint_chunk_bytes: 5 << 20, ..good.clone() },
             Config {
                 formation: Formation::NewCluster(BTreeMap::from([(MemberId(2), Node::default())])),
                 ..good.clone()

@@ -8,13 +8,13 @@ use crate::{Config, MemberId, Node};
 
 /// The purpose of a connection. Each purpose has a connection of its own, so that none waits for another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lane {
+pub enum ConnectionClass {
     /// Entries, proposals and read index requests.
     Log,
     /// Heartbeats, votes and pings: small and urgent.
     Heartbeat,
-    /// Images of the state.
-    Images,
+    /// Checkpoints of the state.
+    Checkpoints,
 }
 
 /// Why a member cannot be dialed.
@@ -22,13 +22,13 @@ pub type DialError = Box<dyn Error + Send + Sync>;
 
 /// Makes connections to other members.
 pub trait Dialer: Send + Sync + 'static {
-    /// Returns a channel to a member, which connects lazily and reconnects. Called once for each lane, and again when
-    /// the member's URLs change. The connection must authenticate both sides as members of the cluster. Apply
-    /// [`tune_endpoint`] to the endpoint, so that a dead connection is noticed in time.
+    /// Returns a channel to a member, which connects lazily and reconnects. Called once for each connection class, and
+    /// again when the member's URLs change. The connection must authenticate both sides as members of the cluster.
+    /// Apply [`tune_endpoint`] to the endpoint, so that a dead connection is noticed in time.
     ///
     /// # Errors
     /// If the member's URLs are unusable. The member then counts as unreachable, and is dialed again later.
-    fn dial(&self, member: MemberId, node: &Node, lane: Lane) -> Result<Channel, DialError>;
+    fn dial(&self, member: MemberId, node: &Node, class: ConnectionClass) -> Result<Channel, DialError>;
 }
 
 /// The dialer of a member that is alone in its cluster.
@@ -36,12 +36,12 @@ pub trait Dialer: Send + Sync + 'static {
 pub struct NoPeers;
 
 impl Dialer for NoPeers {
-    fn dial(&self, member: MemberId, _node: &Node, _lane: Lane) -> Result<Channel, DialError> {
+    fn dial(&self, member: MemberId, _node: &Node, _class: ConnectionClass) -> Result<Channel, DialError> {
         Err(format!("this member was started without connections to others: cannot reach member {member}").into())
     }
 }
 
-/// Large enough for a chunk of an image or a burst of entries.
+/// Large enough for a chunk of a checkpoint or a burst of entries.
 const WINDOW_BYTES: u32 = 8 << 20;
 
 /// Shortest connect timeout. On an overloaded machine a handshake takes long, and starting all of them again would make

@@ -125,7 +125,7 @@ impl MachineError {
     }
 }
 
-/// Why a proposal has no answer.
+/// Why a proposal has no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Not appended: no leader accepted it within [`crate::Config::request_timeout`]. Try again.
@@ -142,7 +142,7 @@ pub enum ProposeError {
         /// The longest allowed.
         bytes_max: usize,
     },
-    /// The command may have been applied, may be applied later, or never: there was no answer within
+    /// The command may have been applied, may be applied later, or never: there was no response within
     /// [`crate::Config::request_timeout`], or the member stopped.
     #[error("the outcome of the proposal is unknown")]
     Unknown,

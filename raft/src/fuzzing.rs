@@ -14,7 +14,7 @@ use crate::{
     codec::{self, Damage},
     log,
     peer::wire,
-    service::ImageOffer,
+    service::CheckpointOffer,
     types::{COUNT_MAX, log_id},
 };
 
@@ -71,7 +71,7 @@ pub fn messages(bytes: &[u8]) {
     }
     if let Ok(mut offer) = pb::ImageOffer::decode(bytes) {
         offer.record = sealed(&offer.record);
-        let _refusal = ImageOffer::read(offer).err();
+        let _refusal = CheckpointOffer::read(offer).err();
     }
     // An error is a valid result.
     let _vote = pb::VoteRequest::decode(bytes).map(|request| wire::vote_request_from_wire(&request));

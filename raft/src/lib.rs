@@ -5,8 +5,8 @@
 //!       `openraft`, and none of its types is public here.
 //! In:   commands from [`Raft::propose`], reads from [`Raft::read_barrier`], membership changes; connections to other
 //!       members from a [`Dialer`], and their calls at [`Raft::service`].
-//! Out:  committed entries to [`StateMachine::apply`]; each command's answer to its caller; an [`Image`] of the state to
-//!       a member that is far behind.
+//! Out:  committed entries to [`StateMachine::apply`]; each command's response to its caller; an [`Checkpoint`] of the
+//!       state to a member that is far behind.
 //!
 //! - Nothing is acknowledged before a quorum has it on stable storage, the local disk included.
 //! - Each committed entry is applied exactly once and in log order, also after a crash: the state machine stores the
@@ -47,13 +47,13 @@ mod watchdog;
 use engine::Space;
 
 pub use config::{Config, Formation};
-pub use dialer::{DialError, Dialer, Lane, NoPeers, tune_endpoint};
+pub use dialer::{ConnectionClass, DialError, Dialer, NoPeers, tune_endpoint};
 pub use error::{ChangeError, MachineError, ProposeError, RaftError, ReadError};
 pub use identity::{ClusterId, MemberId, Node};
 pub use member::Raft;
 pub use membership::{Member, Role};
 pub use service::AuthenticatedPeer;
-pub use state_machine::{CommittedEntry, Image, ImagePart, ImageReceiver, StateMachine};
+pub use state_machine::{Checkpoint, CheckpointPart, CheckpointReceiver, CommittedEntry, StateMachine};
 pub use status::{Leadership, Progress, Status};
 
 /// The key spaces that the engine for [`Raft::start`] must have.

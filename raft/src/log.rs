@@ -4,7 +4,7 @@
 //! In:   entries, votes, truncations and purges from openraft, one after another.
 //! Out:  entries, for replication and for the apply thread.
 //!
-//! - An appended entry can be read at once. openraft is told when the entry is on stable storage.
+//! - An appended entry can be read at once. openraft is notified when the entry is on stable storage.
 //! - One thread does all writes, in their order.
 //! - Entries that are not written yet are always in memory. The disk is read only for older entries.
 
@@ -56,7 +56,7 @@ const OPERATIONS_MAX: usize = 256;
 
 /// The state of the log, known without reading the disk.
 #[derive(Debug)]
-struct State {
+struct CachedState {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
@@ -69,9 +69,9 @@ struct State {
 
 /// Shared by the log store, its readers and its writer.
 #[derive(Debug)]
-struct Shared {
+struct SharedLog {
     engine: Engine,
-    state: Mutex<State>,
+    state: Mutex<CachedState>,
     fatal: Fatal,
     /// How long synced writes took.
     syncs: Arc<Durations>,
@@ -93,10 +93,10 @@ impl Closed {
     }
 }
 
-/// openraft's log storage. The writer thread ends when this is dropped.
+/// openraft's log storage. The writer thread exits when this is dropped.
 #[derive(Debug)]
 pub(crate) struct LogStore {
-    shared: Arc<Shared>,
+    shared: Arc<SharedLog>,
     operations: mpsc::Sender<Operation>,
 }
 
@@ -110,9 +110,9 @@ impl LogStore {
         fatal: Fatal,
     ) -> (Self, Writer, Closed) {
         let Recovered { vote, committed, purged, last, cache, .. } = recovered;
-        let state = State { vote, committed, purged, last, cache, removals: 0 };
+        let state = CachedState { vote, committed, purged, last, cache, removals: 0 };
         let (sender, closed) = oneshot::channel();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedLog {
             engine,
             state: Mutex::new(state),
             fatal,
@@ -130,17 +130,17 @@ impl LogStore {
         Arc::clone(&self.shared.syncs)
     }
 
-    /// Tells how long the current write has taken.
+    /// Reports how long the current write has taken.
     pub(crate) fn stall(&self) -> DiskStall {
         DiskStall(Arc::downgrade(&self.shared))
     }
 
-    /// Tells which entries are purged.
+    /// Reports which entries are purged.
     pub(crate) fn purged(&self) -> Purged {
         Purged(Arc::downgrade(&self.shared))
     }
 
-    /// Tells this member's last vote.
+    /// Reports this member's last vote.
     pub(crate) fn last_vote(&self) -> LastVote {
         LastVote(Arc::downgrade(&self.shared))
     }
@@ -169,7 +169,7 @@ async fn change_and_wait(operations: &mpsc::Sender<Operation>, change: Change) -
 
 /// Measures the current write. Does not keep the log open.
 #[derive(Clone, Debug)]
-pub(crate) struct DiskStall(Weak<Shared>);
+pub(crate) struct DiskStall(Weak<SharedLog>);
 
 impl DiskStall {
     /// How long the current write has taken. Zero if there is none.
@@ -181,7 +181,7 @@ impl DiskStall {
 
 /// Which entries are purged. Does not keep the log open.
 #[derive(Clone, Debug)]
-pub(crate) struct Purged(Weak<Shared>);
+pub(crate) struct Purged(Weak<SharedLog>);
 
 impl Purged {
     /// Whether entries after `before` are purged.
@@ -192,7 +192,7 @@ impl Purged {
 
 /// This member's last vote, updated before the vote is sent. Does not keep the log open.
 #[derive(Clone, Debug)]
-pub(crate) struct LastVote(Weak<Shared>);
+pub(crate) struct LastVote(Weak<SharedLog>);
 
 impl LastVote {
     /// `None` if this member never voted, or the log is closed.
@@ -310,7 +310,7 @@ impl RaftLogStorage<Types> for LogStore {
 /// Reads the log while it is written. Each replication stream has its own reader.
 #[derive(Debug)]
 pub(crate) struct LogReader {
-    shared: Arc<Shared>,
+    shared: Arc<SharedLog>,
 }
 
 impl LogReader {

@@ -31,12 +31,12 @@ use crate::{
     log::Closed,
     member::parts::{Parts, openraft_config, prepare, stop_on_fatal, stopped},
     member_state::{MemberState, watch_leadership},
-    membership::Roster,
+    membership::MemberSet,
     membership_change::{Change, Changes},
     peer::{self, KnownPeers, Network, PingResults},
     propose::{Batcher, Queue},
     read::{LeaderCheck, Reader, Rounds},
-    service::{self, ImageSlot, Service},
+    service::{self, CheckpointSlot, Service},
     threads::Threads,
     types::{LogId, Types},
     watchdog::Watchdog,
@@ -49,10 +49,10 @@ pub struct Raft<M: StateMachine>(Arc<Inner<M>>);
 struct Inner<M: StateMachine> {
     member: MemberId,
     openraft: Openraft,
-    commands: Queue<M::Answer>,
+    commands: Queue<M::Response>,
     readers: mpsc::Sender<Reader>,
     applied: watch::Receiver<Option<LogId>>,
-    roster: watch::Receiver<Arc<Roster>>,
+    member_set: watch::Receiver<Arc<MemberSet>>,
     leadership: watch::Receiver<Leadership>,
     member_state: Arc<MemberState>,
     election_timeout: Duration,
@@ -78,16 +78,16 @@ struct Running {
 
 impl<M: StateMachine> Inner<M> {
     /// Whether `leader`, the last leader that this member heard of, is still one. This member itself leads if a quorum
-    /// has answered it lately; another member leads if it has sent something lately. openraft keeps a leader's name
-    /// until it hears of the next one.
-    fn is_in_touch(&self, leader: u64, metrics: &RaftMetrics<Types>) -> bool {
+    /// has acknowledged it recently; another member leads if it has sent something recently. openraft keeps a leader's
+    /// name until it hears of the next one.
+    fn is_active(&self, leader: u64, metrics: &RaftMetrics<Types>) -> bool {
         // An election begins after one to two timeouts.
-        let lately = self.election_timeout * 2;
+        let window = self.election_timeout * 2;
         if leader != self.member.0 {
-            return self.member_state.has_heard_from_leader(metrics.current_term, lately);
+            return self.member_state.has_heard_from_leader(metrics.current_term, window);
         }
         let is_alone = metrics.membership_config.voter_ids().all(|voter| voter == leader);
-        is_alone || metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < lately)
+        is_alone || metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < window)
     }
 }
 
@@ -121,9 +121,9 @@ impl<M: StateMachine> Raft<M> {
         let member = parts.config.member;
         let openraft = Openraft::new(member.0, openraft_config, network, store, parts.apply_handle.clone()).await;
         let openraft = openraft.map_err(|error| fatal.get().unwrap_or_else(|| stopped(&error)))?;
-        let founders = parts.config.founders()?;
+        let initial_voters = parts.config.initial_voters()?;
         let raft = Self::run(parts, openraft);
-        if let Err(error) = raft.form_or_join(founders).await {
+        if let Err(error) = raft.form_or_join(initial_voters).await {
             // Its error, if there is one, is `error`.
             drop(raft.shutdown().await);
             return Err(error);
@@ -132,10 +132,10 @@ impl<M: StateMachine> Raft<M> {
     }
 
     /// Starts the tasks around openraft.
-    fn run(parts: Parts<M::Answer>, openraft: Openraft) -> Self {
+    fn run(parts: Parts<M::Response>, openraft: Openraft) -> Self {
         let Parts { config, fatal, pending, apply_handle, progress, peers, stall, last_vote, log_syncs, threads, log } =
             parts;
-        let apply::Progress { applied, roster, version: _ } = progress;
+        let apply::Progress { applied, member_set, version: _ } = progress;
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
         let member_state = Arc::new(MemberState::new(config.member));
         let leadership = watch_leadership(&openraft, Arc::clone(&member_state), applied.clone(), fatal.clone(), &tasks);
@@ -157,15 +157,15 @@ impl<M: StateMachine> Raft<M> {
         };
         tasks.spawn(fatal.clone().guard("raft-reads", rounds.run(queue, stop.clone())));
         let ping_results = Arc::new(PingResults::default());
-        let greeting =
+        let pings =
             peer::ping_peers(Arc::clone(&peers), openraft.server_metrics(), Arc::clone(&ping_results), stop.clone());
-        tasks.spawn(fatal.clone().guard("raft-pings", greeting));
+        tasks.spawn(fatal.clone().guard("raft-pings", pings));
         let changes = Arc::new(Changes {
             config: config.clone(),
             raft: openraft.clone(),
             member_state: Arc::clone(&member_state),
             leadership: leadership.clone(),
-            roster: roster.clone(),
+            member_set: member_set.clone(),
             peers: Arc::clone(&peers),
             one_at_a_time: Mutex::default(),
         });
@@ -173,7 +173,7 @@ impl<M: StateMachine> Raft<M> {
             config: config.clone(),
             changes: Arc::clone(&changes),
             stall,
-            roster: roster.clone(),
+            member_set: member_set.clone(),
             fatal: fatal.clone(),
         };
         tasks.spawn(fatal.clone().guard("raft-watchdog", watchdog.run(stop.clone())));
@@ -191,7 +191,7 @@ impl<M: StateMachine> Raft<M> {
             leadership: leadership.clone(),
             applied: applied.clone(),
             member_state: Arc::clone(&member_state),
-            image_slot: ImageSlot::new(peers.workers),
+            checkpoint_slot: CheckpointSlot::new(peers.workers),
         });
         let running = Mutex::new(Some(Running { batcher, threads, log }));
         let stop_on_drop = stop.clone().drop_guard();
@@ -201,7 +201,7 @@ impl<M: StateMachine> Raft<M> {
             commands,
             readers,
             applied,
-            roster,
+            member_set,
             leadership,
             member_state,
             election_timeout,
@@ -225,12 +225,12 @@ impl<M: StateMachine> Raft<M> {
         self.0.service.clone().server()
     }
 
-    /// Replicates and applies `command`, and returns the state machine's answer. Works on any member. Dropping the
+    /// Replicates and applies `command`, and returns the state machine's response. Works on any member. Dropping the
     /// future does not cancel a command that is already packed into an entry.
     ///
     /// # Errors
     /// After [`ProposeError::Unknown`] the command may or may not be applied. After any other error it never is.
-    pub async fn propose(&self, command: Bytes) -> Result<M::Answer, ProposeError> {
+    pub async fn propose(&self, command: Bytes) -> Result<M::Response, ProposeError> {
         self.propose_with_deadline(command, None).await
     }
 
@@ -243,12 +243,12 @@ impl<M: StateMachine> Raft<M> {
         &self,
         command: Bytes,
         until: Option<Instant>,
-    ) -> Result<M::Answer, ProposeError> {
+    ) -> Result<M::Response, ProposeError> {
         if self.0.member_state.is_stalled() {
             return Err(ProposeError::NoLeader);
         }
-        let answer = self.0.commands.add(command, until)?;
-        answer.await.unwrap_or(Err(ProposeError::Unknown))
+        let response = self.0.commands.add(command, until)?;
+        response.await.unwrap_or(Err(ProposeError::Unknown))
     }
 
     /// Returns when this member's state includes everything that was acknowledged before the call, so that a read of it
@@ -294,7 +294,7 @@ impl<M: StateMachine> Raft<M> {
         let commit_index = metrics.local_committed.map_or(0, |committed| committed.index).max(applied_index);
         Status {
             member: self.0.member,
-            leader: metrics.current_leader.filter(|leader| self.0.is_in_touch(*leader, &metrics)).map(MemberId),
+            leader: metrics.current_leader.filter(|leader| self.0.is_active(*leader, &metrics)).map(MemberId),
             term: metrics.current_term,
             log_index: metrics.last_log_index.unwrap_or(0).max(commit_index),
             commit_index,
@@ -319,7 +319,7 @@ impl<M: StateMachine> Raft<M> {
 
     /// The members as of the last applied entry, ordered by id. Empty on a member that waits to be added.
     pub fn members(&self) -> Vec<Member> {
-        self.0.roster.borrow().members()
+        self.0.member_set.borrow().members()
     }
 
     /// Whether a change of voters is in progress, as far as this member knows. Until it is complete, a quorum of both
@@ -398,7 +398,7 @@ impl<M: StateMachine> Raft<M> {
         self.0.changes.change(Change::Transfer(member)).await
     }
 
-    /// Purges all applied entries from the log, so that a new member gets an image of the state. Needed once if the
+    /// Purges all applied entries from the log, so that a new member gets a checkpoint of the state. Needed once if the
     /// initial state did not come from the log, as after a restore: call it before any member joins, because the log
     /// alone would give another state.
     ///
@@ -467,12 +467,12 @@ impl<M: StateMachine> Raft<M> {
     }
 
     /// Forms the cluster if the configuration says so. The only voter of a cluster returns when it leads.
-    async fn form_or_join(&self, founders: Option<BTreeMap<u64, Node>>) -> Result<(), RaftError> {
+    async fn form_or_join(&self, initial_voters: Option<BTreeMap<u64, Node>>) -> Result<(), RaftError> {
         let Inner { openraft, member, fatal, .. } = &*self.0;
         let failed = |error: RaftError| fatal.get().unwrap_or(error);
         let is_new = !openraft.is_initialized().await.map_err(|error| failed(stopped(&error)))?;
-        if is_new && let Some(founders) = founders {
-            openraft.initialize(founders).await.map_err(|error| failed(stopped(&error)))?;
+        if is_new && let Some(initial_voters) = initial_voters {
+            openraft.initialize(initial_voters).await.map_err(|error| failed(stopped(&error)))?;
         }
         // Not before: an election that overtakes the first entry makes openraft warn of ignored messages.
         openraft.runtime_config().elect(true);
@@ -518,7 +518,7 @@ impl<M: StateMachine> Raft<M> {
         &self.0.known_peers
     }
 
-    /// How many members answered the last ping.
+    /// How many members responded to the last ping.
     pub(crate) fn pinged(&self) -> usize {
         self.0.ping_results.last().len()
     }

@@ -81,7 +81,7 @@ impl MemberState {
         self.is_stalled.store(is_stalled, Ordering::Relaxed);
     }
 
-    /// Notes that the leader of `term` has just sent something.
+    /// Records that the leader of `term` has just sent something.
     pub(crate) fn heard_from_leader(&self, term: u64) {
         let mut heard = self.heard.lock();
         if heard.is_none_or(|(latest, _)| latest <= term) {
@@ -89,9 +89,9 @@ impl MemberState {
         }
     }
 
-    /// Whether the leader of `term` has sent something within `lately`.
-    pub(crate) fn has_heard_from_leader(&self, term: u64, lately: Duration) -> bool {
-        self.heard.lock().is_some_and(|(of, at)| of == term && at.elapsed() < lately)
+    /// Whether the leader of `term` has sent something within `window`.
+    pub(crate) fn has_heard_from_leader(&self, term: u64, window: Duration) -> bool {
+        self.heard.lock().is_some_and(|(of, at)| of == term && at.elapsed() < window)
     }
 
     /// Begins a change of voters. Until the guard is dropped, this member does not rely on being the only voter.

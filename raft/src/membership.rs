@@ -29,14 +29,14 @@ pub struct Member {
 
 /// The members as of one entry of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Roster {
+pub(crate) struct MemberSet {
     pub(crate) membership: StoredMembership,
     /// Ids of former members. They are never used again.
     pub(crate) removed: BTreeSet<u64>,
 }
 
-impl Roster {
-    /// The roster after an entry changed the membership.
+impl MemberSet {
+    /// The member set after an entry changed the membership.
     pub(crate) fn next(&self, log_id: LogId, membership: crate::types::Membership) -> Self {
         let gone = self.membership.nodes().map(|(id, _)| *id).filter(|id| membership.get_node(id).is_none());
         let removed = self.removed.iter().copied().chain(gone).collect();

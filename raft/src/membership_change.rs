@@ -28,7 +28,7 @@ use crate::{
     ChangeError, Config, Leadership, MemberId, Node,
     apply::Openraft,
     member_state::MemberState,
-    membership::Roster,
+    membership::MemberSet,
     peer::{Peers, wire},
     types::Types,
 };
@@ -49,7 +49,7 @@ pub(crate) struct Changes {
     pub(crate) raft: Openraft,
     pub(crate) member_state: Arc<MemberState>,
     pub(crate) leadership: watch::Receiver<Leadership>,
-    pub(crate) roster: watch::Receiver<Arc<Roster>>,
+    pub(crate) member_set: watch::Receiver<Arc<MemberSet>>,
     pub(crate) peers: Arc<Peers>,
     /// Held during a change.
     pub(crate) one_at_a_time: tokio::sync::Mutex<()>,
@@ -107,7 +107,7 @@ impl Changes {
             match made {
                 // A removed member may never see the entry that removed it.
                 Ok(_) if change == Change::Remove(self.member_state.member()) => return Ok(()),
-                Ok(index) => return self.wait_for_roster(index, until).await,
+                Ok(index) => return self.wait_for_member_set(index, until).await,
                 Err(ChangeError::NoLeader) if Instant::now() < until => {}
                 Err(error) => return Err(error),
             }
@@ -155,8 +155,8 @@ impl Changes {
     /// Returns when the last membership change is applied here: only then are all removed members known.
     async fn wait_until_applied(&self) -> Result<(), ChangeError> {
         let last = *self.metrics().membership_config.log_id();
-        let mut roster = self.roster.clone();
-        let applied = roster.wait_for(|roster| *roster.membership.log_id() >= last);
+        let mut member_set = self.member_set.clone();
+        let applied = member_set.wait_for(|member_set| *member_set.membership.log_id() >= last);
         match timeout(self.config.request_timeout, applied).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ChangeError::Stopped),
@@ -169,8 +169,8 @@ impl Changes {
         if !self.leadership.borrow().acting {
             return Err(ChangeError::NoLeader);
         }
-        let (metrics, roster) = (self.metrics(), self.roster.borrow().clone());
-        let view = ClusterView { metrics: &metrics, roster: &roster, config: &self.config };
+        let (metrics, member_set) = (self.metrics(), self.member_set.borrow().clone());
+        let view = ClusterView { metrics: &metrics, member_set: &member_set, config: &self.config };
         match change {
             Change::AddLearner(member, node) => view.check_add(*member, node),
             Change::Promote(member) => view.check_promote(*member),
@@ -239,7 +239,8 @@ impl Changes {
     pub(crate) async fn hand_over_leadership(&self) -> Result<Option<MemberId>, ChangeError> {
         let next = {
             let metrics = self.metrics();
-            ClusterView { metrics: &metrics, roster: &self.roster.borrow().clone(), config: &self.config }.next_leader()
+            ClusterView { metrics: &metrics, member_set: &self.member_set.borrow().clone(), config: &self.config }
+                .next_leader()
         };
         match next {
             Some(next) => self.transfer(next).await.map(Some),
@@ -251,9 +252,10 @@ impl Changes {
         self.raft.metrics().borrow_watched().clone()
     }
 
-    async fn wait_for_roster(&self, index: u64, until: Instant) -> Result<(), ChangeError> {
-        let mut roster = self.roster.clone();
-        let applied = roster.wait_for(|roster| roster.membership.log_id().map_or(0, |changed| changed.index) >= index);
+    async fn wait_for_member_set(&self, index: u64, until: Instant) -> Result<(), ChangeError> {
+        let mut member_set = self.member_set.clone();
+        let applied = member_set
+            .wait_for(|member_set| member_set.membership.log_id().map_or(0, |changed| changed.index) >= index);
         match timeout_at(until, applied).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ChangeError::Stopped),
@@ -265,7 +267,7 @@ impl Changes {
 /// The leader's view of the cluster, to check a change against.
 struct ClusterView<'a> {
     metrics: &'a RaftMetrics<Types>,
-    roster: &'a Roster,
+    member_set: &'a MemberSet,
     config: &'a Config,
 }
 
@@ -278,8 +280,8 @@ impl ClusterView<'_> {
         self.metrics.membership_config.voter_ids().any(|voter| voter == member.0)
     }
 
-    /// Whether it is this member, or a member that has answered lately.
-    fn is_in_touch(&self, member: u64) -> bool {
+    /// Whether it is this member, or a member that has responded recently.
+    fn is_active(&self, member: u64) -> bool {
         let heard = self.metrics.heartbeat.as_ref().and_then(|heard| heard.get(&member).copied().flatten());
         member == self.metrics.id || heard.is_some_and(|heard| heard.elapsed() < self.config.election_timeout * 2)
     }
@@ -293,7 +295,7 @@ impl ClusterView<'_> {
         if member.0 == 0 {
             return Err(ChangeError::Invalid("member id 0 is reserved".to_owned()));
         }
-        if self.roster.removed.contains(&member.0) {
+        if self.member_set.removed.contains(&member.0) {
             return Err(ChangeError::Removed(member));
         }
         if self.node(member).is_some() {
@@ -328,7 +330,7 @@ impl ClusterView<'_> {
             return Err(ChangeError::NotLearner(member));
         }
         let (matched, last) = (self.matched(member.0), self.metrics.last_log_index.unwrap_or(0));
-        if u128::from(matched) * 10 < u128::from(last) * 9 || !self.is_in_touch(member.0) {
+        if u128::from(matched) * 10 < u128::from(last) * 9 || !self.is_active(member.0) {
             return Err(ChangeError::NotReady { member, matched, last });
         }
         self.check_quorum(&self.voters().chain([member.0]).collect())
@@ -348,7 +350,7 @@ impl ClusterView<'_> {
         if !self.is_voter(member) {
             return Err(ChangeError::NotVoter(member));
         }
-        if self.is_in_touch(member.0) { Ok(()) } else { Err(ChangeError::WouldLoseQuorum) }
+        if self.is_active(member.0) { Ok(()) } else { Err(ChangeError::WouldLoseQuorum) }
     }
 
     fn voters(&self) -> impl Iterator<Item = u64> {
@@ -356,13 +358,13 @@ impl ClusterView<'_> {
     }
 
     fn check_quorum(&self, voters: &BTreeSet<u64>) -> Result<(), ChangeError> {
-        let in_touch = voters.iter().filter(|voter| self.is_in_touch(**voter)).count();
-        if in_touch > voters.len() / 2 { Ok(()) } else { Err(ChangeError::WouldLoseQuorum) }
+        let active = voters.iter().filter(|voter| self.is_active(**voter)).count();
+        if active > voters.len() / 2 { Ok(()) } else { Err(ChangeError::WouldLoseQuorum) }
     }
 
     /// The other reachable voter that has most of the log.
     fn next_leader(&self) -> Option<MemberId> {
-        let others = self.voters().filter(|voter| *voter != self.metrics.id && self.is_in_touch(*voter));
+        let others = self.voters().filter(|voter| *voter != self.metrics.id && self.is_active(*voter));
         others.max_by_key(|voter| self.matched(*voter)).map(MemberId)
     }
 }

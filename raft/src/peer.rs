@@ -4,14 +4,14 @@
 //! In:   openraft's calls to other members; the headers of calls that [`crate::service`] receives.
 //! Out:  calls to the gRPC service `meshstore.peer.v1.Peer` of other members; refusals.
 //!
-//! - Every call is checked before it is answered. The caller must belong to this cluster, still be a member, and run on
+//! - Every call is checked before it is handled. The caller must belong to this cluster, still be a member, and run on
 //!   its original disk; and it must mean this member, on this disk. Both sides thereby notice a voter that forgot its
 //!   votes.
-//! - Heartbeats and votes have a connection of their own, and so do images.
+//! - Heartbeats and votes have a connection of their own, and so do checkpoints.
 //! - Data from another member has size limits, and is either valid or an error. It never causes a panic.
 
+mod checkpoint_sender;
 mod client;
-mod image_sender;
 mod known_peers;
 mod network;
 mod ping;

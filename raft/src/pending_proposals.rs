@@ -1,14 +1,14 @@
-//! Callers that wait for the answers to their proposals.
+//! Callers that wait for the responses to their proposals.
 //!
 //! Owns: the callers of every entry that was proposed here and is not applied yet.
-//! In:   callers from the batcher, before their entry is sent; answers from the apply thread, by the entry's tag.
-//! Out:  one answer or error to each caller; to the batcher, the entries that may be sent again.
+//! In:   callers from the batcher, before their entry is sent; results from the apply thread, by the entry's tag.
+//! Out:  one response or error to each caller; to the batcher, the entries that may be sent again.
 //!
-//! - Each caller gets exactly one answer, or an error if there can be no answer.
+//! - Each caller gets exactly one response, or an error if there can be no response.
 //! - An entry is sent to the leader of one term, which appends it in that term or never. After an entry of a later term
-//!   is applied, no more entries of the earlier term are applied: those without an answer by then are lost for certain,
-//!   and can be sent again.
-//! - Answers to entries of other members, or of an earlier start of this member, are ignored.
+//!   is applied, no more entries of the earlier term are applied: those without a response by then are lost for
+//!   certain, and can be sent again.
+//! - Results of entries of other members, or of an earlier start of this member, are ignored.
 
 use std::{
     collections::BTreeMap,
@@ -25,15 +25,15 @@ use crate::{ProposeError, types::Tag};
 
 /// One caller, and its deadline.
 pub(crate) struct Caller<A> {
-    answer: oneshot::Sender<Result<A, ProposeError>>,
+    response: oneshot::Sender<Result<A, ProposeError>>,
     deadline: Instant,
 }
 
 impl<A> Caller<A> {
-    /// A caller, and the receiver of its answer.
+    /// A caller, and the receiver of its response.
     pub(crate) fn new(deadline: Instant) -> (Self, oneshot::Receiver<Result<A, ProposeError>>) {
-        let (answer, answered) = oneshot::channel();
-        (Self { answer, deadline }, answered)
+        let (response, receiver) = oneshot::channel();
+        (Self { response, deadline }, receiver)
     }
 
     /// When the caller stops waiting.
@@ -43,23 +43,23 @@ impl<A> Caller<A> {
 
     /// Whether the deadline has passed, or the caller has gone away.
     pub(crate) fn has_expired(&self, now: Instant) -> bool {
-        self.deadline <= now || self.is_gone()
+        self.deadline <= now || self.is_dropped()
     }
 
-    fn is_gone(&self) -> bool {
-        self.answer.is_closed()
+    fn is_dropped(&self) -> bool {
+        self.response.is_closed()
     }
 
-    /// Sends the answer. A caller that went away is ignored.
-    pub(crate) fn reply(self, answer: Result<A, ProposeError>) {
-        drop(self.answer.send(answer));
+    /// Sends the response. A caller that went away is ignored.
+    pub(crate) fn reply(self, response: Result<A, ProposeError>) {
+        drop(self.response.send(response));
     }
 }
 
 /// The callers of one entry, in the order of its commands.
 pub(crate) struct PendingEntry<A> {
     pub(crate) callers: Vec<Caller<A>>,
-    /// The entry's slot among those in flight, released when the callers are answered.
+    /// The entry's slot among those in flight, released when the callers get their results.
     pub(crate) slot: OwnedSemaphorePermit,
     /// The term whose leader may have the entry in its log. `None` if no leader has it.
     pub(crate) term: Option<u64>,
@@ -68,8 +68,8 @@ pub(crate) struct PendingEntry<A> {
 /// Where an entry is that was proposed here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EntryState {
-    /// Its callers were answered, or have gone away.
-    Answered,
+    /// Its callers have their results, or were dropped.
+    Completed,
     /// No leader has it in its log.
     Unsent,
     /// The leader of this term may have it in its log.
@@ -81,7 +81,7 @@ pub(crate) struct PendingProposals<A> {
     member: u64,
     session: u64,
     entries: Mutex<BTreeMap<u64, PendingEntry<A>>>,
-    /// The apply thread has ended. Changed only while `entries` is locked.
+    /// The apply thread has exited. Changed only while `entries` is locked.
     is_closed: AtomicBool,
     /// The term of the last applied entry. Changed only while `entries` is locked.
     term: AtomicU64,
@@ -101,7 +101,8 @@ impl<A> PendingProposals<A> {
         Tag { member: self.member, session: self.session, sequence }
     }
 
-    /// Adds the callers of an entry, before the entry can be applied. If the apply thread has ended, they fail at once.
+    /// Adds the callers of an entry, before the entry can be applied. If the apply thread has exited, they fail at
+    /// once.
     pub(crate) fn add(&self, sequence: u64, entry: PendingEntry<A>) {
         let mut entries = self.entries.lock();
         if self.is_closed.load(Ordering::Relaxed) {
@@ -115,10 +116,10 @@ impl<A> PendingProposals<A> {
     /// later leader is applied already.
     pub(crate) fn send(&self, sequence: u64, term: u64) -> EntryState {
         let mut entries = self.entries.lock();
-        let Some(entry) = entries.get_mut(&sequence) else { return EntryState::Answered };
-        if entry.callers.iter().all(Caller::is_gone) {
+        let Some(entry) = entries.get_mut(&sequence) else { return EntryState::Completed };
+        if entry.callers.iter().all(Caller::is_dropped) {
             entries.remove(&sequence);
-            return EntryState::Answered;
+            return EntryState::Completed;
         }
         if term < self.term.load(Ordering::Relaxed) {
             return EntryState::Unsent;
@@ -156,7 +157,7 @@ impl<A> PendingProposals<A> {
         self.entries.lock().get(&sequence)?.callers.iter().map(Caller::deadline).min()
     }
 
-    /// The leader of `term` did not append the entry, and never will. Returns `false` if the entry was answered or was
+    /// The leader of `term` did not append the entry, and never will. Returns `false` if the entry has completed or was
     /// sent to another leader since.
     pub(crate) fn not_appended(&self, sequence: u64, term: u64) -> bool {
         let mut entries = self.entries.lock();
@@ -164,7 +165,8 @@ impl<A> PendingProposals<A> {
         entry.map(|entry| entry.term = None).is_some()
     }
 
-    /// An entry of `term` was applied, and all entries before it are answered: entries sent in earlier terms are lost.
+    /// An entry of `term` was applied, and all entries before it have completed: entries sent in earlier terms are
+    /// lost.
     pub(crate) fn mark_lost_before(&self, term: u64) {
         let mut entries = self.entries.lock();
         self.term.fetch_max(term, Ordering::Relaxed);
@@ -184,20 +186,20 @@ impl<A> PendingProposals<A> {
     /// The state of an entry.
     pub(crate) fn entry_state(&self, sequence: u64) -> EntryState {
         match self.entries.lock().get(&sequence).map(|entry| entry.term) {
-            None => EntryState::Answered,
+            None => EntryState::Completed,
             Some(None) => EntryState::Unsent,
             Some(Some(term)) => EntryState::Sent(term),
         }
     }
 
-    /// Sends the answers of an applied entry to its callers.
-    pub(crate) fn answer(&self, tag: Tag, answers: Vec<A>) {
+    /// Sends the responses of an applied entry to its callers.
+    pub(crate) fn complete(&self, tag: Tag, responses: Vec<A>) {
         if (tag.member, tag.session) != (self.member, self.session) {
             return;
         }
         let Some(PendingEntry { callers, slot, .. }) = self.entries.lock().remove(&tag.sequence) else { return };
-        for (caller, answer) in callers.into_iter().zip(answers) {
-            caller.reply(Ok(answer));
+        for (caller, response) in callers.into_iter().zip(responses) {
+            caller.reply(Ok(response));
         }
         drop(slot);
     }
@@ -249,34 +251,34 @@ mod tests {
         slots: &Arc<Semaphore>,
         untils: [Instant; 2],
     ) -> (PendingEntry<u32>, Vec<oneshot::Receiver<Result<u32, ProposeError>>>) {
-        let (callers, answers) = untils.into_iter().map(Caller::new).unzip();
-        (PendingEntry { callers, slot: Arc::clone(slots).try_acquire_owned().unwrap(), term: None }, answers)
+        let (callers, responses) = untils.into_iter().map(Caller::new).unzip();
+        (PendingEntry { callers, slot: Arc::clone(slots).try_acquire_owned().unwrap(), term: None }, responses)
     }
 
     #[test]
-    fn each_caller_gets_its_own_answer_once() {
+    fn each_caller_gets_its_own_result_once() {
         let (slots, pending) = (Arc::new(Semaphore::new(3)), PendingProposals::new(7, 2));
-        let (entry, mut answers) = entry(&slots);
+        let (entry, mut responses) = entry(&slots);
         pending.add(1, entry);
         let earlier = [Tag { member: 8, ..pending.tag(1) }, Tag { session: 1, ..pending.tag(1) }, pending.tag(2)];
         for tag in earlier {
-            pending.answer(tag, vec![0, 0]);
+            pending.complete(tag, vec![0, 0]);
         }
         assert_eq!(slots.available_permits(), 2);
-        pending.answer(pending.tag(1), vec![10, 11]);
+        pending.complete(pending.tag(1), vec![10, 11]);
         pending.fail(1, &ProposeError::Unknown);
-        assert_eq!(answers[0].try_recv().unwrap(), Ok(10));
-        assert_eq!(answers[1].try_recv().unwrap(), Ok(11));
+        assert_eq!(responses[0].try_recv().unwrap(), Ok(10));
+        assert_eq!(responses[1].try_recv().unwrap(), Ok(11));
         assert_eq!(slots.available_permits(), 3);
     }
 
     #[test]
     fn a_dropped_caller_frees_its_slot() {
         let (slots, pending) = (Arc::new(Semaphore::new(1)), PendingProposals::new(7, 2));
-        let (entry, answers) = entry(&slots);
+        let (entry, responses) = entry(&slots);
         pending.add(1, entry);
-        drop(answers);
-        pending.answer(pending.tag(1), vec![10, 11]);
+        drop(responses);
+        pending.complete(pending.tag(1), vec![10, 11]);
         assert_eq!(slots.available_permits(), 1);
         assert!(pending.entries.lock().is_empty());
     }
@@ -284,7 +286,7 @@ mod tests {
     #[test]
     fn sent_entries_are_lost_once_a_later_term_is_applied() {
         let (slots, pending) = (Arc::new(Semaphore::new(3)), PendingProposals::new(7, 2));
-        let (entries, _answers): (Vec<_>, Vec<_>) = (0..3).map(|_| entry(&slots)).unzip();
+        let (entries, _responses): (Vec<_>, Vec<_>) = (0..3).map(|_| entry(&slots)).unzip();
         for (sequence, entry) in (1..).zip(entries) {
             pending.add(sequence, entry);
         }
@@ -300,16 +302,16 @@ mod tests {
         assert!(!pending.not_appended(1, 4));
         assert!(pending.not_appended(1, 5));
         let others = [2, 3, 4].map(|sequence| pending.entry_state(sequence));
-        assert_eq!(others, [EntryState::Unsent, EntryState::Unsent, EntryState::Answered]);
+        assert_eq!(others, [EntryState::Unsent, EntryState::Unsent, EntryState::Completed]);
     }
 
     #[test]
     fn an_entry_without_callers_is_not_sent_again() {
         let (slots, pending) = (Arc::new(Semaphore::new(1)), PendingProposals::new(7, 2));
-        let (entry, answers) = entry(&slots);
+        let (entry, responses) = entry(&slots);
         pending.add(1, entry);
-        drop(answers);
-        assert_eq!(pending.send(1, 4), EntryState::Answered);
+        drop(responses);
+        assert_eq!(pending.send(1, 4), EntryState::Completed);
         assert_eq!(slots.available_permits(), 1);
     }
 
@@ -318,7 +320,7 @@ mod tests {
         let (slots, pending) = (Arc::new(Semaphore::new(1)), PendingProposals::new(7, 2));
         let now = Instant::now();
         let (soon, later) = (now + Duration::from_secs(1), now + Duration::from_secs(9));
-        let (entry, mut answers) = waiting_until(&slots, [soon, later]);
+        let (entry, mut responses) = waiting_until(&slots, [soon, later]);
         pending.add(1, entry);
         assert_eq!((pending.deadline(1), pending.deadline(2)), (Some(soon), None));
         assert_eq!(pending.drop_expired(1, now), None);
@@ -326,35 +328,35 @@ mod tests {
         assert_eq!(pending.drop_expired(1, soon), None, "a leader may have it in the log");
         assert!(pending.not_appended(1, 4));
         assert_eq!(pending.drop_expired(1, soon), Some(vec![1]));
-        assert_eq!(answers[0].try_recv().unwrap(), Err(ProposeError::Expired));
+        assert_eq!(responses[0].try_recv().unwrap(), Err(ProposeError::Expired));
         assert_eq!((pending.deadline(1), pending.drop_expired(1, soon)), (Some(later), None));
-        pending.answer(pending.tag(1), vec![11]);
-        assert_eq!(answers[1].try_recv().unwrap(), Ok(11));
+        pending.complete(pending.tag(1), vec![11]);
+        assert_eq!(responses[1].try_recv().unwrap(), Ok(11));
     }
 
     #[test]
     fn entries_added_after_close_fail_at_once() {
         let (slots, pending) = (Arc::new(Semaphore::new(2)), PendingProposals::new(7, 2));
-        let (early, mut early_answers) = entry(&slots);
-        let (late, mut late_answers) = entry(&slots);
+        let (early, mut early_responses) = entry(&slots);
+        let (late, mut late_responses) = entry(&slots);
         pending.add(1, early);
         pending.close();
         pending.add(2, late);
-        assert_eq!(early_answers[0].try_recv().unwrap(), Err(ProposeError::Unknown));
-        assert_eq!(late_answers[0].try_recv().unwrap(), Err(ProposeError::Stopped), "it was not sent anywhere");
-        assert_eq!((slots.available_permits(), pending.entry_state(2)), (2, EntryState::Answered));
+        assert_eq!(early_responses[0].try_recv().unwrap(), Err(ProposeError::Unknown));
+        assert_eq!(late_responses[0].try_recv().unwrap(), Err(ProposeError::Stopped), "it was not sent anywhere");
+        assert_eq!((slots.available_permits(), pending.entry_state(2)), (2, EntryState::Completed));
     }
 
     #[test]
     fn fail_all_fails_every_caller() {
         let (slots, pending) = (Arc::new(Semaphore::new(2)), PendingProposals::new(7, 2));
-        let (first, mut first_answers) = entry(&slots);
-        let (second, mut second_answers) = entry(&slots);
+        let (first, mut first_responses) = entry(&slots);
+        let (second, mut second_responses) = entry(&slots);
         pending.add(1, first);
         pending.add(2, second);
         pending.fail_all(&ProposeError::Unknown);
-        for answer in first_answers.iter_mut().chain(&mut second_answers) {
-            assert_eq!(answer.try_recv().unwrap(), Err(ProposeError::Unknown));
+        for response in first_responses.iter_mut().chain(&mut second_responses) {
+            assert_eq!(response.try_recv().unwrap(), Err(ProposeError::Unknown));
         }
     }
 }

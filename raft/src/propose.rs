@@ -47,25 +47,25 @@ use crate::{
     types::Proposal,
 };
 
-/// A command, and the caller that waits for its answer.
+/// A command, and the caller that waits for its response.
 struct Queued<A> {
     command: Bytes,
     caller: Caller<A>,
     /// The command's share of `queue_bytes_max`, released when this is dropped.
-    _room: OwnedSemaphorePermit,
+    _queue_bytes: OwnedSemaphorePermit,
 }
 
 /// The queue of commands, bounded in number and in bytes.
 pub(crate) struct Queue<A> {
     commands: mpsc::Sender<Queued<A>>,
-    room: Arc<Semaphore>,
+    free_bytes: Arc<Semaphore>,
     command_bytes_max: usize,
     request_timeout: Duration,
 }
 
 impl<A> Queue<A> {
-    /// Adds a command if there is room, and returns the receiver of its answer. The caller waits until `deadline`, and
-    /// at most for `request_timeout`.
+    /// Adds a command if there is room, and returns the receiver of its response. The caller waits until `deadline`,
+    /// and at most for `request_timeout`.
     pub(crate) fn add(
         &self,
         command: Bytes,
@@ -73,12 +73,12 @@ impl<A> Queue<A> {
     ) -> Result<oneshot::Receiver<Result<A, ProposeError>>, ProposeError> {
         let too_large = ProposeError::TooLarge { bytes: command.len(), bytes_max: self.command_bytes_max };
         let bytes = u32::try_from(command.len()).ok().filter(|_| command.len() <= self.command_bytes_max);
-        let room = Arc::clone(&self.room).try_acquire_many_owned(bytes.ok_or(too_large)?);
-        let room = room.map_err(|_| ProposeError::Busy)?;
+        let queue_bytes = Arc::clone(&self.free_bytes).try_acquire_many_owned(bytes.ok_or(too_large)?);
+        let queue_bytes = queue_bytes.map_err(|_| ProposeError::Busy)?;
         let latest = Instant::now() + self.request_timeout;
-        let (caller, answer) = Caller::new(deadline.map_or(latest, |deadline| deadline.min(latest)));
-        match self.commands.try_send(Queued { command, caller, _room: room }) {
-            Ok(()) => Ok(answer),
+        let (caller, response) = Caller::new(deadline.map_or(latest, |deadline| deadline.min(latest)));
+        match self.commands.try_send(Queued { command, caller, _queue_bytes: queue_bytes }) {
+            Ok(()) => Ok(response),
             Err(TrySendError::Full(_)) => Err(ProposeError::Busy),
             Err(TrySendError::Closed(_)) => Err(ProposeError::Stopped),
         }
@@ -159,10 +159,10 @@ impl<A: Send + 'static> Batcher<A> {
         peers: Arc<Peers>,
     ) -> (Queue<A>, Self) {
         let (commands, queue) = mpsc::channel(config.queue_commands_max);
-        let room = Arc::new(Semaphore::new(config.queue_bytes_max));
+        let free_bytes = Arc::new(Semaphore::new(config.queue_bytes_max));
         let limits = Limits::of(config);
         let (command_bytes_max, request_timeout) = (config.command_bytes_max, limits.request_timeout);
-        let sender = Queue { commands, room, command_bytes_max, request_timeout };
+        let sender = Queue { commands, free_bytes, command_bytes_max, request_timeout };
         let batcher = Self {
             raft,
             queue,
@@ -217,7 +217,7 @@ impl<A: Send + 'static> Batcher<A> {
             return;
         }
         while let Some(first) = self.in_flight.first_entry()
-            && self.pending.entry_state(*first.key()) == EntryState::Answered
+            && self.pending.entry_state(*first.key()) == EntryState::Completed
         {
             first.remove();
         }
@@ -236,7 +236,7 @@ impl<A: Send + 'static> Batcher<A> {
         match self.pending.send(sequence, term) {
             EntryState::Sent(_) => {}
             EntryState::Unsent => return self.retry_later(sequence),
-            EntryState::Answered => return drop(self.in_flight.remove(&sequence)),
+            EntryState::Completed => return drop(self.in_flight.remove(&sequence)),
         }
         match self.leader_link.send(proposal, || self.pending.deadline(sequence)) {
             SendOutcome::Forwarded => {}
@@ -257,7 +257,7 @@ impl<A: Send + 'static> Batcher<A> {
             .push(Box::pin(async move { WriteResult { sequence, term, refused: is_refusal(&result.await) } }));
     }
 
-    /// A success needs no action: the apply thread answers the callers.
+    /// A success needs no action: the apply thread sends the results to the callers.
     fn on_write_result(&mut self, result: &WriteResult) {
         if result.refused {
             self.on_refused(result.sequence, result.term);
@@ -292,7 +292,7 @@ impl<A: Send + 'static> Batcher<A> {
 
     /// Sends entries again that an earlier leader lost: a later leader is at work, and its log does not have them.
     fn retry_lost(&mut self) {
-        self.forget_answered();
+        self.forget_completed();
         let lost = self.in_flight.keys().filter(|sequence| self.pending.entry_state(**sequence) == EntryState::Unsent);
         let lost: Vec<u64> = lost.copied().filter(|sequence| !self.retries.contains(sequence)).collect();
         self.retries.extend(lost);
@@ -321,21 +321,21 @@ impl<A: Send + 'static> Batcher<A> {
         }
     }
 
-    fn forget_answered(&mut self) {
+    fn forget_completed(&mut self) {
         let pending = &self.pending;
-        self.in_flight.retain(|sequence, _| pending.entry_state(*sequence) != EntryState::Answered);
+        self.in_flight.retain(|sequence, _| pending.entry_state(*sequence) != EntryState::Completed);
     }
 
     /// Fails the callers that have waited for `request_timeout`.
     fn fail_overdue(&mut self) {
-        self.forget_answered();
+        self.forget_completed();
         let long_ago = Instant::now().checked_sub(self.limits.request_timeout);
         let Some(long_ago) = long_ago else { return };
         for (sequence, _) in self.in_flight.iter().filter(|(_, (_, since))| *since < long_ago) {
             let unsent = self.pending.entry_state(*sequence) == EntryState::Unsent;
             self.pending.fail(*sequence, if unsent { &ProposeError::NoLeader } else { &ProposeError::Unknown });
         }
-        self.forget_answered();
+        self.forget_completed();
         let in_flight = &self.in_flight;
         self.retries.retain(|sequence| in_flight.contains_key(sequence));
         if !self.leader_link.is_connected() {

@@ -4,10 +4,10 @@
 //! In:   callers from [`crate::Raft::read_barrier`], and requests of other members if this one leads.
 //! Out:  the read index, to each caller.
 //!
-//! - One round asks for the read index on behalf of all callers that arrived before it began.
-//! - The leader asks a quorum whether it still leads (see [`leader_check`]). A follower asks the leader, and tells it
-//!   the term in which it voted for it. The follower thereby counts towards the quorum: in a cluster of three, the
-//!   leader need not ask anybody else.
+//! - One round requests the read index on behalf of all callers that arrived before it began.
+//! - The leader asks a quorum whether it still leads (see [`leader_check`]). A follower sends the leader a read index
+//!   request with the term in which it voted for it. The follower thereby counts towards the quorum: in a cluster of
+//!   three, the leader need not contact another voter.
 //! - A round that finds no leader is repeated until [`crate::Config::request_timeout`].
 
 mod leader_check;
@@ -37,7 +37,7 @@ pub(crate) struct Rounds {
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) last_vote: LastVote,
     pub(crate) peers: Arc<Peers>,
-    /// The open stream to the leader that was asked last.
+    /// The open stream to the leader of the last request.
     pub(crate) read_index_stream: Option<ReadIndexStream>,
 }
 
@@ -76,7 +76,7 @@ impl Rounds {
                 changed = timeout_at(until, self.leadership.changed()) => if let Ok(Err(_)) = changed {
                     return Err(ReadError::Stopped);
                 },
-                // The leader may not have been ready, or its answer was lost.
+                // The leader may not have been ready, or its response was lost.
                 () = sleep_until(soon), if leader.is_some() => {}
             }
         }

@@ -38,8 +38,8 @@ impl Releases {
         *self.version.borrow()
     }
 
-    /// Notes the release that a member reports, and returns the cluster's version to compare it with.
-    pub(crate) fn note(&self, member: u64, release: Release) -> Option<Release> {
+    /// Records the release that a member reports, and returns the cluster's version to compare it with.
+    pub(crate) fn record(&self, member: u64, release: Release) -> Option<Release> {
         self.others.lock().insert(member, release);
         self.version()
     }
@@ -90,9 +90,9 @@ mod tests {
     fn the_last_reported_release_counts() {
         let (applied, version) = watch::channel(None);
         let releases = Releases::new(Release::THIS, version);
-        assert_eq!(releases.note(2, Release::FIRST), None);
+        assert_eq!(releases.record(2, Release::FIRST), None);
         applied.send_replace(Some(Release::FIRST));
-        assert_eq!(releases.note(2, Release::THIS), Some(Release::FIRST));
+        assert_eq!(releases.record(2, Release::THIS), Some(Release::FIRST));
         assert_eq!(releases.of(MemberId(2)), Some(Release::THIS));
         assert_eq!(releases.of(MemberId(4)), None);
     }

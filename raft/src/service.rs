@@ -1,6 +1,6 @@
 //! The server side of calls from other members.
 
-mod image_receiver;
+mod checkpoint_receiver;
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use tokio::{
 use tonic::{Request, Response, Status, Streaming};
 use types::Release;
 
-pub(crate) use self::image_receiver::{ImageOffer, ImageSlot};
+pub(crate) use self::checkpoint_receiver::{CheckpointOffer, CheckpointSlot};
 use crate::{
     ChangeError, Config, Leadership, MemberId, ReadError,
     apply::{Openraft, WeakApplyHandle},
@@ -31,7 +31,7 @@ use crate::{
     },
     propose::is_refusal,
     read::{Reader, read_index_with_vote},
-    types::{LogId, Proposal, ReceivedImage, Types},
+    types::{LogId, Proposal, ReceivedCheckpoint, Types},
 };
 
 /// Proposals of one member that are appended at the same time.
@@ -52,7 +52,7 @@ pub(crate) struct Inner {
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) applied: watch::Receiver<Option<LogId>>,
     pub(crate) member_state: Arc<MemberState>,
-    pub(crate) image_slot: ImageSlot,
+    pub(crate) checkpoint_slot: CheckpointSlot,
 }
 
 impl Service {
@@ -135,11 +135,11 @@ impl Inner {
         response.map(|response| wire::vote_response_to_wire(&response)).map_err(stopped)
     }
 
-    /// Whether the leader only asks if this member follows it, and it does. openraft would answer only after all
+    /// Whether the leader only asks if this member follows it, and it does. openraft would respond only after all
     /// earlier entries are on disk.
-    fn only_asks_if_followed(&self, request: &AppendEntriesRequest<Types>) -> bool {
-        let asks_only = request.entries.is_empty() && request.prev_log_id.max(request.leader_commit).is_none();
-        asks_only && self.last_vote.vote() == Some(request.vote)
+    fn is_leader_check(&self, request: &AppendEntriesRequest<Types>) -> bool {
+        let is_empty = request.entries.is_empty() && request.prev_log_id.max(request.leader_commit).is_none();
+        is_empty && self.last_vote.vote() == Some(request.vote)
     }
 
     /// Appends a proposal, unless its deadline has passed.
@@ -230,25 +230,25 @@ impl Inner {
         })
     }
 
-    async fn receive_image(
+    async fn receive_checkpoint(
         &self,
         offer: pb::ImageOffer,
         mut requests: Streaming<pb::ImageRequest>,
         held: Held,
-    ) -> ImageOutcome {
-        let (only, end) = self.image_slot.acquire(self.config.election_timeout).await?;
-        let offer = ImageOffer::read(offer).map_err(|refusal| self.refuse_unreadable(&refusal))?;
-        let partial = self.apply_handle.receive_image(offer.id.clone()).await;
+    ) -> CheckpointOutcome {
+        let (only, end) = self.checkpoint_slot.acquire(self.config.election_timeout).await?;
+        let offer = CheckpointOffer::read(offer).map_err(|refusal| self.refuse_unreadable(&refusal))?;
+        let partial = self.apply_handle.receive_checkpoint(offer.id.clone()).await;
         let partial = partial.map_err(|error| Status::internal(error.to_string()))?;
-        let (bytes, received) = image_receiver::held_bytes(
+        let (bytes, received) = checkpoint_receiver::held_bytes(
             offer.parts.clone(),
-            ReceivedImage { receiver: partial, workers: self.image_slot.workers, only },
+            ReceivedCheckpoint { receiver: partial, workers: self.checkpoint_slot.workers, only },
         )
         .await?;
         if held.send(pb::ImageHeld { bytes }).is_err() {
             return Err(Status::cancelled("the sender is gone"));
         }
-        let received = image_receiver::receive_chunks(&offer.parts, received, &mut requests, &end).await?;
+        let received = checkpoint_receiver::receive_chunks(&offer.parts, received, &mut requests, &end).await?;
         let (vote, snapshot) = offer.snapshot(received);
         let installed = self.raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
         Ok(wire::vote_to_wire(&installed.vote))
@@ -268,9 +268,9 @@ struct ProposalSource {
 /// Resolves when a proposal is appended or refused, with the refusal if there is one.
 type ProposalOutcome = BoxFuture<'static, Option<pb::ForwardResponse>>;
 type Held = oneshot::Sender<pb::ImageHeld>;
-type ImageOutcome = Result<pb::Vote, Status>;
+type CheckpointOutcome = Result<pb::Vote, Status>;
 
-fn image_response(step: pb::image_response::Step) -> pb::ImageResponse {
+fn checkpoint_response(step: pb::image_response::Step) -> pb::ImageResponse {
     pb::ImageResponse { step: Some(step) }
 }
 
@@ -332,10 +332,10 @@ impl Peer for Service {
         let member_state = Arc::clone(&self.0.member_state);
         let requests = requests.inspect(move |request| member_state.heard_from_leader(request.vote.leader_id.term));
         let starts = self.0.peers.known.own().disk.starts;
-        let (only_news, mut told) = (opening.only_news, None);
+        let (only_news, mut last_sent) = (opening.only_news, None);
         let outcomes = self.0.raft.stream_append(requests).filter_map(move |outcome| {
             let outcome = match outcome {
-                Ok(Ok(matched)) if only_news && told.replace(matched) == Some(matched) => None,
+                Ok(Ok(matched)) if only_news && last_sent.replace(matched) == Some(matched) => None,
                 Ok(result) => Some(Ok(wire::append_result_to_wire(&result, starts))),
                 Err(fatal) => Some(Err(stopped(fatal))),
             };
@@ -353,7 +353,7 @@ impl Peer for Service {
         let request = wire::append_from_wire(request).map_err(|fault| self.0.refuse_unreadable(&fault.into()))?;
         self.0.member_state.heard_from_leader(request.vote.leader_id.term);
         let starts = self.0.peers.known.own().disk.starts;
-        if self.0.only_asks_if_followed(&request) {
+        if self.0.is_leader_check(&request) {
             return Ok(Response::new(wire::append_result_to_wire(&Ok(None), starts)));
         }
         let mut outcome = Box::pin(self.0.raft.stream_append(futures_util::stream::once(async { request })));
@@ -365,6 +365,7 @@ impl Peer for Service {
 
     type ImageStream = BoxStream<'static, Result<pb::ImageResponse, Status>>;
 
+    /// Receives a checkpoint. The method keeps the name that it has on the wire.
     async fn image(
         &self,
         request: Request<Streaming<pb::ImageRequest>>,
@@ -378,12 +379,12 @@ impl Peer for Service {
         Inner::own_vote(sender, offer.vote.as_ref())?;
         let (held, is_held) = oneshot::channel();
         let inner = Arc::clone(&self.0);
-        let taking = async move { inner.receive_image(*offer, requests, held).await };
+        let taking = async move { inner.receive_checkpoint(*offer, requests, held).await };
         // The transfer ends when the sender stops listening.
-        let steps = ImageSteps { is_held: Some(is_held), taking: Some(Box::pin(taking)) };
+        let steps = CheckpointSteps { is_held: Some(is_held), taking: Some(Box::pin(taking)) };
         let responses = futures_util::stream::unfold(steps, |mut steps| async move {
             let step = steps.next().await?;
-            Some((step.map(image_response), steps))
+            Some((step.map(checkpoint_response), steps))
         });
         Ok(Response::new(responses.boxed()))
     }
@@ -426,11 +427,11 @@ impl Peer for Service {
         let sender = self.0.check_caller(authenticated, opening.header.as_ref()).await?;
         let inner = Arc::clone(&self.0);
         let requests = futures_util::stream::iter([Ok(opening)]).chain(requests);
-        let answers = requests.then(move |request| {
+        let responses = requests.then(move |request| {
             let inner = Arc::clone(&inner);
             async move { inner.read_index(sender, request?.term).await.map(|index| pb::ReadIndexResponse { index }) }
         });
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 
     async fn change(&self, request: Request<pb::ChangeRequest>) -> Result<Response<pb::ChangeResponse>, Status> {
@@ -466,7 +467,7 @@ fn appended(
                 Ok(request) => request.map(|request| (request, (requests, fault))),
                 Err(status) => {
                     if let Some(fault) = fault.take() {
-                        // If nobody receives it, the stream itself is gone.
+                        // If the receiver is closed, the stream itself is gone.
                         drop(fault.send(status));
                     }
                     None
@@ -476,13 +477,13 @@ fn appended(
     })
 }
 
-/// The responses to one image: first what is already there, then that it is installed.
-struct ImageSteps {
+/// The responses to one checkpoint: first what is already there, then that it is installed.
+struct CheckpointSteps {
     is_held: Option<oneshot::Receiver<pb::ImageHeld>>,
-    taking: Option<BoxFuture<'static, ImageOutcome>>,
+    taking: Option<BoxFuture<'static, CheckpointOutcome>>,
 }
 
-impl ImageSteps {
+impl CheckpointSteps {
     async fn next(&mut self) -> Option<Result<pb::image_response::Step, Status>> {
         use pb::image_response::Step;
         let taking = self.taking.as_mut()?;

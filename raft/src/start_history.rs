@@ -5,7 +5,7 @@
 //! - Each start of a member gets a random number, the session, which is stored before the member sends anything. If a
 //!   copy of its disk is started, that start has another session, and members that remember the first one notice.
 //! - A member sends the sessions of its last starts. So a copy is noticed even if it was started several times without
-//!   reaching anybody.
+//!   reaching a peer.
 //! - A member never loses committed entries. If a copy was made while the member ran, its log ends before an entry that
 //!   other members know the member has.
 //! - Release 0.1 does not send all of this. Missing values are not compared.
@@ -138,7 +138,7 @@ impl StartHistory {
 
 impl LastSeen {
     /// Remembers an entry that the member has, if it is later than the one known. Returns whether it is.
-    pub(crate) fn note_held(&mut self, held: HeldEntry) -> bool {
+    pub(crate) fn record_held(&mut self, held: HeldEntry) -> bool {
         let more = self.held.is_none_or(|known| known.log_id < held.log_id);
         if more {
             self.held = Some(held);
@@ -174,15 +174,15 @@ mod tests {
             ("the same", now.clone(), seen(6, 66, Some((6, 900))), None),
             ("a restart", now.clone(), seen(5, 55, Some((5, 100))), None),
             ("two restarts", now.clone(), seen(4, 44, Some((3, 90))), None),
-            ("more than are told", now.clone(), seen(3, 33, None), None),
+            ("more than are reported", now.clone(), seen(3, 33, None), None),
             ("two starts ago", now.clone(), seen(7, 77, None), Some(Mismatch::Starts { now: 6, before: 7 })),
             ("one start ago", now.clone(), seen(6, 99, None), session(6)),
             ("one start ago, started again", now.clone(), seen(5, 99, None), session(5)),
             ("a copy of a running member", now.clone(), seen(5, 55, Some((5, 101))), log(100, 101)),
             ("the same, known already", now.clone(), seen(6, 66, Some((5, 101))), log(100, 101)),
-            ("none was told", now.clone(), seen(6, 0, None), None),
+            ("none was reported", now.clone(), seen(6, 0, None), None),
             (
-                "none is told",
+                "none is reported",
                 StartHistory { sessions: vec![], log_end: None, ..now.clone() },
                 seen(6, 66, Some((5, 900))),
                 None,
@@ -200,8 +200,8 @@ mod tests {
     fn an_earlier_held_entry_does_not_replace_a_later_one() {
         let mut record = seen(6, 66, None);
         let held = |index| HeldEntry { starts: 6, log_id: log_id(1, index) };
-        assert!(record.note_held(held(5)));
-        assert!(!record.note_held(held(4)));
+        assert!(record.record_held(held(5)));
+        assert!(!record.record_held(held(4)));
         assert_eq!(record.held, Some(held(5)));
     }
 }

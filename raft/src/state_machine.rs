@@ -7,16 +7,16 @@ use types::Release;
 
 use crate::MachineError;
 
-/// A deterministic state machine: the same entries in the same order give the same state and answers on every member.
+/// A deterministic state machine: the same entries in the same order give the same state and results on every member.
 pub trait StateMachine: Send + 'static {
     /// The result of one command, refusals included. Returned to the caller that proposed it.
-    type Answer: Send + 'static;
+    type Response: Send + 'static;
 
     /// The record that the last [`StateMachine::apply`] or [`StateMachine::install`] stored with the state. `None` if
     /// nothing was ever applied.
     ///
     /// # Errors
-    /// Of the disk. The member does not start, or stops.
+    /// A disk error. The member does not start, or stops.
     fn record(&self) -> Result<Option<Bytes>, MachineError>;
 
     /// The cluster's version as of the last applied entry. All members are of this release or a later one, so from here
@@ -27,7 +27,7 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Applies committed entries in order, and stores `record`, which is opaque to the state machine, in the same
-    /// atomic write. Returns the answers of each entry, one for each command.
+    /// atomic write. Returns the responses of each entry, one for each command.
     ///
     /// Called only on the apply thread. The write need not be synced: until [`StateMachine::sync`] the log can restore
     /// it.
@@ -35,52 +35,54 @@ pub trait StateMachine: Send + 'static {
     /// # Errors
     /// Only failures that do not depend on the state, such as a failed disk or an undecodable command. The member
     /// stops.
-    fn apply(&mut self, entries: Vec<CommittedEntry>, record: Bytes) -> Result<Vec<Vec<Self::Answer>>, MachineError>;
+    fn apply(&mut self, entries: Vec<CommittedEntry>, record: Bytes) -> Result<Vec<Vec<Self::Response>>, MachineError>;
 
     /// Makes everything durable that was applied before the call, so that the log up to there can be purged. Called
     /// only on the apply thread. The returned future is awaited in an async task, so it must not block.
     ///
     /// # Errors
-    /// Of the disk. The member stops.
+    /// A disk error. The member stops.
     fn sync(&self) -> impl Future<Output = Result<(), MachineError>> + Send + 'static;
 
-    /// Makes an image of the applied state, record included. The image is on stable storage, and later applies do not
-    /// change it. It is dropped when no member needs it any more, and must then free its space.
+    /// Makes a checkpoint of the applied state, record included. The checkpoint is on stable storage, and later applies
+    /// do not change it. It is dropped when no member needs it any more, and must then free its space.
     ///
     /// Called only on the apply thread, which waits for it: it must not copy large amounts of data.
     ///
     /// # Errors
-    /// Of the disk. The member stops. The default, which makes no images, suits a member that is alone in its cluster.
-    fn image(&mut self) -> Result<Arc<dyn Image>, MachineError> {
-        Err(MachineError::new("this state machine does not make images"))
+    /// A disk error. The member stops. The default, which makes no checkpoints, suits a member that is alone in its
+    /// cluster.
+    fn checkpoint(&mut self) -> Result<Arc<dyn Checkpoint>, MachineError> {
+        Err(MachineError::new("this state machine does not create checkpoints"))
     }
 
-    /// Starts or continues to receive another member's image, beside the current state. If the same image was received
-    /// in part before, that part is still there. Parts of other images are deleted. Called only on the apply thread.
+    /// Starts or continues to receive another member's checkpoint, beside the current state. If the same checkpoint was
+    /// received in part before, that part is still there. Parts of other checkpoints are deleted. Called only on the
+    /// apply thread.
     ///
-    /// `id` is the image's [`Image::id`] as another member sent it. Do not trust it as part of a path.
+    /// `id` is the checkpoint's [`Checkpoint::id`] as another member sent it. Do not trust it as part of a path.
     ///
     /// # Errors
-    /// Of the disk. The image is not received, and the member goes on.
-    fn receive_image(&mut self, id: &str) -> Result<Box<dyn ImageReceiver>, MachineError> {
-        Err(MachineError::new(format!("this state machine does not accept images, and refuses {id:?}")))
+    /// A disk error. The checkpoint is not received, and the member goes on.
+    fn receive_checkpoint(&mut self, id: &str) -> Result<Box<dyn CheckpointReceiver>, MachineError> {
+        Err(MachineError::new(format!("this state machine does not accept checkpoints, and refuses {id:?}")))
     }
 
-    /// Atomically replaces the whole state by a received and finished image. [`StateMachine::record`] then returns the
-    /// image's record. Called only on the apply thread.
+    /// Atomically replaces the whole state by a received and finished checkpoint. [`StateMachine::record`] then returns
+    /// the checkpoint's record. Called only on the apply thread.
     ///
     /// # Errors
     /// Any error stops the member.
-    fn install(&mut self, received: Box<dyn ImageReceiver>) -> Result<(), MachineError> {
+    fn install(&mut self, received: Box<dyn CheckpointReceiver>) -> Result<(), MachineError> {
         drop(received);
-        Err(MachineError::new("this state machine does not accept images"))
+        Err(MachineError::new("this state machine does not accept checkpoints"))
     }
 }
 
-/// One part of an image, such as a file.
+/// One part of a checkpoint, such as a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ImagePart {
-    /// Unique within the image. If it comes from another member, do not trust it as part of a path.
+pub struct CheckpointPart {
+    /// Unique within the checkpoint. If it comes from another member, do not trust it as part of a path.
     pub name: String,
     /// Its length.
     pub bytes: u64,
@@ -88,38 +90,38 @@ pub struct ImagePart {
 
 /// The state machine's state at one moment: the snapshot that is sent to a member that is far behind. Its parts can be
 /// read in any order, concurrently, on any thread.
-pub trait Image: Send + Sync + 'static {
-    /// A globally unique name of this image.
+pub trait Checkpoint: Send + Sync + 'static {
+    /// A globally unique name of this checkpoint.
     fn id(&self) -> &str;
 
     /// Its parts, in the order in which they are sent.
-    fn parts(&self) -> &[ImagePart];
+    fn parts(&self) -> &[CheckpointPart];
 
-    /// Reads up to `bytes` bytes of the part at position `part` of [`Image::parts`], from `offset` on. Returns fewer
-    /// only at the end of the part.
+    /// Reads up to `bytes` bytes of the part at position `part` of [`Checkpoint::parts`], from `offset` on. Returns
+    /// fewer only at the end of the part.
     ///
     /// # Errors
-    /// Of the disk, or if the part is damaged.
+    /// On a disk error, or if the part is damaged.
     fn read(&self, part: usize, offset: u64, bytes: usize) -> Result<Bytes, MachineError>;
 }
 
-/// Receives another member's image. [`StateMachine::install`] gets it back, and can downcast it to its own type. If it
-/// is dropped before it is finished, it keeps what was received for a later attempt.
-pub trait ImageReceiver: Any + Send {
+/// Receives another member's checkpoint. [`StateMachine::install`] gets it back, and can downcast it to its own type.
+/// If it is dropped before it is finished, it keeps what was received for a later attempt.
+pub trait CheckpointReceiver: Any + Send {
     /// How many bytes of `part` were received, from its start.
-    fn held(&self, part: &ImagePart) -> u64;
+    fn held(&self, part: &CheckpointPart) -> u64;
 
-    /// Appends `data` to `part`. `offset` equals [`ImageReceiver::held`].
+    /// Appends `data` to `part`. `offset` equals [`CheckpointReceiver::held`].
     ///
     /// # Errors
-    /// Of the disk, or if no image of this state machine has such a part.
-    fn write(&mut self, part: &ImagePart, offset: u64, data: Bytes) -> Result<(), MachineError>;
+    /// On a disk error, or if no checkpoint of this state machine has such a part.
+    fn write(&mut self, part: &CheckpointPart, offset: u64, data: Bytes) -> Result<(), MachineError>;
 
-    /// All of `parts` were received: makes them durable, and checks that they are a complete image.
+    /// All of `parts` were received: makes them durable, and checks that they are a complete checkpoint.
     ///
     /// # Errors
-    /// Of the disk, or if the image is invalid. Nothing of it is kept then.
-    fn finish(&mut self, parts: &[ImagePart]) -> Result<(), MachineError>;
+    /// On a disk error, or if the checkpoint is invalid. Nothing of it is kept then.
+    fn finish(&mut self, parts: &[CheckpointPart]) -> Result<(), MachineError>;
 }
 
 /// An entry of the log that a quorum has on stable storage.

@@ -13,7 +13,7 @@ pub struct Status {
     /// This member.
     pub member: MemberId,
     /// The leader, as far as this member knows. `None` after two election timeouts without a message from the leader,
-    /// or, on the leader, without answers from a quorum.
+    /// or, on the leader, without responses from a quorum.
     pub leader: Option<MemberId>,
     /// The term that this member is in.
     pub term: u64,
@@ -44,9 +44,9 @@ pub struct Progress {
     pub member: MemberId,
     /// On the leader: the last entry that the member is known to have on stable storage.
     pub matched: Option<u64>,
-    /// On the leader: age of the last request that the member has answered.
+    /// On the leader: age of the last request that the member has responded.
     pub last_contact: Option<Duration>,
-    /// Round trip of the last ping, about every ten seconds, if the member answered it.
+    /// Round trip of the last ping, about every ten seconds, if the member responded.
     pub round_trip: Option<Duration>,
     /// The last entry that the member had applied at that ping.
     pub applied_index: Option<u64>,

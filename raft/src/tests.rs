@@ -1,10 +1,10 @@
 //! Tests of the whole crate, with a small state machine that keeps a journal of the commands it applied.
 
+mod checkpoints;
 mod cluster;
 mod copies;
 mod elections;
 mod forced;
-mod images;
 pub(crate) mod journal;
 mod membership;
 mod net;
@@ -18,7 +18,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 use bytes::Bytes;
 use engine::{Batch, Durability, Engine, Options, Read, Space};
 
-use self::journal::{Journal, PartialImages};
+use self::journal::{Journal, PartialCheckpoints};
 use crate::{ClusterId, Config, MemberId, NoPeers, Raft, RaftError, SPACES};
 
 /// A member's disk.
@@ -26,7 +26,7 @@ use crate::{ClusterId, Config, MemberId, NoPeers, Raft, RaftError, SPACES};
 pub(crate) struct Disk {
     pub(crate) log: Engine,
     pub(crate) state: Engine,
-    pub(crate) partial_images: PartialImages,
+    pub(crate) partial_checkpoints: PartialCheckpoints,
 }
 
 impl Disk {
@@ -34,7 +34,7 @@ impl Disk {
         Self {
             log: Engine::in_memory(SPACES),
             state: Engine::in_memory(journal::SPACES),
-            partial_images: PartialImages::default(),
+            partial_checkpoints: PartialCheckpoints::default(),
         }
     }
 
@@ -43,7 +43,7 @@ impl Disk {
         Self {
             log: Engine::open(&dir.join("log"), SPACES, &options).unwrap(),
             state: Engine::open(&dir.join("state"), journal::SPACES, &options).unwrap(),
-            partial_images: PartialImages::default(),
+            partial_checkpoints: PartialCheckpoints::default(),
         }
     }
 
@@ -53,7 +53,7 @@ impl Disk {
             // Copied in this order, the log has everything that is applied, even if the member writes meanwhile.
             state: copy(&self.state, journal::SPACES),
             log: copy(&self.log, SPACES),
-            partial_images: PartialImages::default(),
+            partial_checkpoints: PartialCheckpoints::default(),
         }
     }
 

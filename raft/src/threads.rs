@@ -2,7 +2,7 @@
 //!
 //! - In a simulation they are tasks of the member's runtime instead, so that everything runs on one thread.
 //! - They end when their queue is closed or when this is dropped, which waits for them. RocksDB's files are closed by
-//!   the last thread that holds them. If the process ended during that, RocksDB's own static destructors would run
+//!   the last thread that holds them. If the process exited during that, RocksDB's own static destructors would run
 //!   first, and it would abort.
 
 use std::thread::{self, Builder};
@@ -22,7 +22,7 @@ pub(crate) struct Threads {
     end: CancellationToken,
 }
 
-/// How a thread gets its next piece of work, until it is told to end.
+/// How a thread gets its next work item, until shutdown.
 #[derive(Default)]
 pub(crate) struct WorkLoop {
     end: CancellationToken,
@@ -61,7 +61,7 @@ impl Threads {
         Ok(())
     }
 
-    /// Waits until the threads have ended by themselves.
+    /// Waits until the threads have exited by themselves.
     pub(crate) async fn ended(mut self) {
         let handles = std::mem::take(&mut self.handles);
         drop(self.workers.run_blocking(|| join(handles)).await);

@@ -7,10 +7,10 @@ use engine::ExecutionMode;
 use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::{ImageReceiver, Node};
+use crate::{CheckpointReceiver, Node};
 
 openraft::declare_raft_types!(
-    /// There is one leader a term, so a term alone is a fencing token. Answers do not go through openraft (see
+    /// There is one leader a term, so a term alone is a fencing token. Results do not go through openraft (see
     /// [`crate::pending_proposals`]).
     pub(crate) Types:
         D = Proposal,
@@ -40,18 +40,18 @@ pub(crate) fn log_id(term: u64, index: u64) -> LogId {
 
 /// The data of a snapshot. A member's only snapshot of its own is the durable state of its state machine.
 pub(crate) enum SnapshotContent {
-    /// This member's state. An image of it is made only when it is sent.
+    /// This member's state. A checkpoint of it is made only when it is sent.
     OwnState,
-    /// Another member's image, ready to be installed.
-    Image(ReceivedImage),
+    /// Another member's checkpoint, ready to be installed.
+    Checkpoint(ReceivedCheckpoint),
 }
 
-/// Another member's image, received in part or completely.
-pub(crate) struct ReceivedImage {
-    pub(crate) receiver: Box<dyn ImageReceiver>,
+/// Another member's checkpoint, received in part or completely.
+pub(crate) struct ReceivedCheckpoint {
+    pub(crate) receiver: Box<dyn CheckpointReceiver>,
     /// Where the receiver does its work.
     pub(crate) workers: ExecutionMode,
-    /// Held so that only one image is received at a time.
+    /// Held so that only one checkpoint is received at a time.
     pub(crate) only: OwnedSemaphorePermit,
 }
 
@@ -59,7 +59,7 @@ impl fmt::Debug for SnapshotContent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::OwnState => "OwnState",
-            Self::Image(_) => "Image",
+            Self::Checkpoint(_) => "Checkpoint",
         })
     }
 }

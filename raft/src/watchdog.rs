@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{
-    Config, RaftError, fatal::Fatal, log::DiskStall, membership::Roster, membership_change::Changes, types::LogId,
+    Config, RaftError, fatal::Fatal, log::DiskStall, membership::MemberSet, membership_change::Changes, types::LogId,
 };
 
 /// Everything that the checks need.
@@ -24,7 +24,7 @@ pub(crate) struct Watchdog {
     pub(crate) config: Config,
     pub(crate) changes: Arc<Changes>,
     pub(crate) stall: DiskStall,
-    pub(crate) roster: watch::Receiver<Arc<Roster>>,
+    pub(crate) member_set: watch::Receiver<Arc<MemberSet>>,
     pub(crate) fatal: Fatal,
 }
 
@@ -37,10 +37,10 @@ impl Watchdog {
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(pause) => {}
-                Ok(()) = self.roster.changed() => {}
+                Ok(()) = self.member_set.changed() => {}
             }
             if self.is_removed() {
-                // The caller that asked for the removal may be waiting for this member's answer.
+                // The caller that requested the removal may be waiting for this member's response.
                 tokio::time::sleep(self.config.election_timeout).await;
                 return self.fatal.report(RaftError::Removed);
             }
@@ -57,7 +57,7 @@ impl Watchdog {
     }
 
     fn is_removed(&mut self) -> bool {
-        self.roster.borrow_and_update().removed.contains(&self.config.member.0)
+        self.member_set.borrow_and_update().removed.contains(&self.config.member.0)
     }
 
     async fn hand_over_if_stalled(&self) {
@@ -74,7 +74,7 @@ impl Watchdog {
         }
     }
 
-    /// Completes a joint membership that was already there at the previous check: nobody else is completing it.
+    /// Completes a joint membership that was already there at the previous check: no other task is completing it.
     async fn complete_voter_change(&self, seen: Option<LogId>) -> Option<LogId> {
         let joint = {
             let metrics = self.changes.raft.server_metrics();

@@ -185,7 +185,7 @@ impl Member {
         }
         let new_sweeper = sweeper.factory();
         self.background.spawn_restarting("history-sweep", move || sweep(new_sweeper()));
-        if let Some(security @ PeerSecurity::ClusterAuthority { .. }) = self.security.clone() {
+        if let Some(security @ PeerSecurity::ClusterCa { .. }) = self.security.clone() {
             self.background.spawn("peer-certificate", security.renew_certificate());
         }
     }
@@ -199,7 +199,7 @@ impl Member {
     }
 
     async fn open(resources: Resources, config: Config, salvage: bool) -> Result<(Self, BackgroundParts), ServerError> {
-        let Resources { identity, formation, state, log, folders, security, dialer, traffic } = resources;
+        let Resources { identity, formation, state, log, dirs, security, dialer, traffic } = resources;
         let (cluster, member) = (identity.cluster(), identity.member());
         let clock = Clock::start();
         let (store, view) = Store::open(state.engine(), config.store.clone())?;
@@ -226,7 +226,7 @@ impl Member {
         let raft = Raft::start(raft_config, log, machine, dialer_or_none).await?;
         info!(%member, %cluster, revision = %view.revision(), data_dir = %config.data_dir.display(), "member started");
 
-        let space = SpaceQuota::new(state.clone(), folders, config.store.quota_backend_bytes);
+        let space = SpaceQuota::new(state.clone(), dirs, config.store.quota_backend_bytes);
         let space =
             Arc::new(space.map_err(|source| ServerError::Engine { path: config.data_dir.join(STATE), source })?);
         let core = Arc::new(Core::new(
@@ -311,7 +311,7 @@ impl Member {
         let traffic = &self.core.metrics.traffic;
         let log = MembersOnly::new(security, traffic, self.core.raft.service());
         let routes = Routes::new(log).add_service(MembersOnly::new(security, traffic, peers));
-        let proves_members = matches!(security, PeerSecurity::ClusterAuthority { .. });
+        let proves_members = matches!(security, PeerSecurity::ClusterCa { .. });
         Ok(Some(PeerPort { tls: security.server_config()?, proves_members, routes }))
     }
 
@@ -325,14 +325,14 @@ impl Member {
         self.core.raft.is_changing_voters()
     }
 
-    /// Creates the authority that issues the members' certificates, unless it exists. The member uses it from its next
+    /// Creates the CA that issues the members' certificates, unless it exists. The member uses it from its next
     /// start.
     ///
     /// # Errors
-    /// [`ServerError::Authority`] if its keys cannot be written, or belong to another cluster.
-    pub fn found_member_authority(&self) -> Result<(), ServerError> {
-        let custody = member_ca_keys(&self.core.config.data_dir);
-        MemberCa::create(&custody, &members_trust_domain(self.core.cluster), Time::now())?;
+    /// [`ServerError::Ca`] if its keys cannot be written, or belong to another cluster.
+    pub fn create_member_ca(&self) -> Result<(), ServerError> {
+        let key_store = member_ca_keys(&self.core.config.data_dir);
+        MemberCa::create(&key_store, &members_trust_domain(self.core.cluster), Time::now())?;
         Ok(())
     }
 
@@ -359,8 +359,8 @@ impl Member {
         self.ledger.clone()
     }
 
-    /// Revokes all unused join tokens and all invitations. For a member that continues without the latest writes, among which
-    /// may be their last use.
+    /// Revokes all unused join tokens and all invitations. For a member that continues without the latest writes, among
+    /// which may be their last use.
     pub(crate) async fn revoke_secrets(&self) -> Result<ca::OpenSecrets, ServerError> {
         let revoked = ca_log::revoke_secrets(&self.core, &self.ledger).await?;
         if !revoked.is_empty() {
@@ -441,7 +441,7 @@ impl Member {
         self.core.view.clone()
     }
 
-    /// Ends all streams and stops expiring leases. Requests are still answered until [`Member::shutdown`].
+    /// Ends all streams and stops expiring leases. Requests are still served until [`Member::shutdown`].
     pub fn end_streams(&self) {
         self.core.stop.cancel();
     }

@@ -38,7 +38,7 @@ impl WebSite for DashboardSite {
         if self.only_metrics { path.starts_with(METRICS) } else { is_dashboard_path(path) }
     }
 
-    fn answer(&self, request: Request<Body>, secure: bool) -> BoxFuture<'static, Response<Body>> {
+    fn handle(&self, request: Request<Body>, secure: bool) -> BoxFuture<'static, Response<Body>> {
         // Programs that look at `/` expect etcd, which has nothing there.
         if request.uri().path() == "/" && !is_browser(&request) {
             return std::future::ready(text(StatusCode::NOT_FOUND, "404 page not found\n")).boxed();

@@ -106,11 +106,11 @@ impl Service<Request<Incoming>> for Dispatcher {
         let request = RequestBody::wrap(request, self.budget.as_ref(), body_kind);
         let answer = match (&self.services.grpc, &self.services.http) {
             (Some(grpc), _) if is_grpc(&request) && !self.refuses_origin(&request) => {
-                Answer::Grpc(grpc.answer(request))
+                Answer::Grpc(grpc.handle(request))
             }
             (_, Some(http)) => {
                 let (http, request, secure) = (http.clone(), request.map(Body::new), self.secure);
-                Answer::Http(Box::pin(async move { http.answer(request, secure).await }))
+                Answer::Http(Box::pin(async move { http.handle(request, secure).await }))
             }
             (_, None) => Answer::NotFound,
         };

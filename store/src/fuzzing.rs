@@ -23,8 +23,8 @@ const CLEAN_UP_LEASES: u8 = 2;
 /// Set if a command belongs to the batch of the previous one.
 const SAME_BATCH: u8 = 0x80;
 
-/// Runs commands, sweeps and restarts on a store and on its model. Compares all answers, and much of what can be read.
-/// Each step is one byte; for a command, two bytes for its length and the encoded command follow.
+/// Runs commands, sweeps and restarts on a store and on its model. Compares all responses, and much of what can be
+/// read. Each step is one byte; for a command, two bytes for its length and the encoded command follow.
 ///
 /// # Panics
 /// If the store and the model differ.
@@ -77,7 +77,7 @@ fn ranges() -> [Range; 4] {
 }
 
 /// Applies entries to two stores: to one in batches, to the other one by one with restarts in between. Both must give
-/// the same answers and hold the same rows. Each entry is one byte for what happens before it, two bytes for its
+/// the same responses and hold the same rows. Each entry is one byte for what happens before it, two bytes for its
 /// length, and the encoded entry.
 ///
 /// # Panics
@@ -87,8 +87,8 @@ pub fn entries(bytes: &[u8]) {
     let mut batch: Vec<Entry> = Vec::new();
     for (kind, entry) in valid_entries(bytes).into_iter().chain([(CLEAN_UP_LEASES, None)]) {
         if kind & SAME_BATCH == 0 {
-            let answers: Vec<_> = batch.iter().flat_map(|entry| alone.apply_entries(vec![entry.clone()])).collect();
-            assert_eq!(batched.apply_entries(std::mem::take(&mut batch)), answers);
+            let responses: Vec<_> = batch.iter().flat_map(|entry| alone.apply_entries(vec![entry.clone()])).collect();
+            assert_eq!(batched.apply_entries(std::mem::take(&mut batch)), responses);
         }
         if kind == REOPEN {
             alone.reopen();
@@ -124,7 +124,7 @@ pub fn encoded_command(bytes: &[u8]) {
     let Ok(entry) = Entry::decode(&Bytes::copy_from_slice(bytes)) else { return };
     assert_eq!(Entry::decode(&entry.encode()), Ok(entry.clone()));
     if validate(&entry.command, &Limits::default()).is_ok() {
-        let _answer = Rig::in_memory().apply(vec![entry.command]);
+        let _response = Rig::in_memory().apply(vec![entry.command]);
     }
 }
 
@@ -207,7 +207,7 @@ mod tests {
         let user = || (select(["root", "a"].as_slice()), 0..12_u64);
         let actor = prop_oneof![
             2 => Just(Actor::Trusted),
-            1 => Just(Actor::Nobody),
+            1 => Just(Actor::Anonymous),
             3 => user().prop_map(|(name, revision)| Actor::User { name: name.into(), revision }),
         ];
         let command = prop_oneof![command(), auth().prop_map(Command::Auth)];
@@ -220,8 +220,8 @@ mod tests {
 
     /// The seed files of a fuzz target. Random bytes are hardly ever valid commands.
     fn seeds(target: &str) -> Vec<(String, Vec<u8>)> {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fuzz/seeds").join(target);
-        let files = fs::read_dir(folder).expect("a folder").map(|file| file.expect("readable").path());
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fuzz/seeds").join(target);
+        let files = fs::read_dir(dir).expect("a directory").map(|file| file.expect("readable").path());
         files.map(|file| (file.display().to_string(), fs::read(&file).expect("readable"))).collect()
     }
 

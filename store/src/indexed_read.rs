@@ -2,7 +2,7 @@
 //!
 //! - The results equal those of [`RevisionReader::range`](crate::revision_reader::RevisionReader::range) at the
 //!   published revision. Reads that are better served by a scan return `None`: many values, other orders, filters, and
-//!   while keys of ended leases are being deleted.
+//!   while keys of revoked leases are being deleted.
 //! - Recently read rows come from the cache, all others from the engine.
 //! - The index is locked while a cursor is created, but not while rows are read.
 //! - The number of keys at a recent revision is the current number, corrected by the history since then.
@@ -14,11 +14,11 @@ use engine::Cursor;
 use types::{KeyRange, Revision};
 
 use crate::{
-    Range, RangeAnswer, Show, StoreError,
+    Range, RangeResponse, Show, StoreError,
     key_index::{Entry, LatestVersion},
     layout::{self, HISTORY, HistoryPosition, HistoryRow, KEYS, corrupt},
     revision_reader::Outcome,
-    state::{Head, Shared},
+    state::{Head, StoreState},
 };
 
 /// Maximum number of keys whose rows are read one by one.
@@ -28,8 +28,13 @@ const TEXT_BYTES_MAX: usize = 4 << 20;
 /// Number of rows to skip one by one before seeking. A seek costs about as much.
 const STEPS_BEFORE_SEEK: usize = 8;
 
-/// Reads a range at the published revision. Returns `None` if the index cannot answer, for example at another revision.
-pub(crate) fn range_at_latest(shared: &Shared, range: &Range, bytes_max: usize) -> Result<Option<Outcome>, StoreError> {
+/// Reads a range at the published revision. Returns `None` if the index cannot respond, for example at another
+/// revision.
+pub(crate) fn range_at_latest(
+    shared: &StoreState,
+    range: &Range,
+    bytes_max: usize,
+) -> Result<Option<Outcome>, StoreError> {
     if !is_plain(range) {
         return Ok(None);
     }
@@ -41,21 +46,22 @@ pub(crate) fn range_at_latest(shared: &Shared, range: &Range, bytes_max: usize) 
 
 /// Like [`range_at_latest`], but only if it needs no disk and at most `keys_max` keys.
 pub(crate) fn range_from_memory(
-    shared: &Shared,
+    shared: &StoreState,
     range: &Range,
     keys_max: usize,
-) -> Result<Option<RangeAnswer>, StoreError> {
+) -> Result<Option<RangeResponse>, StoreError> {
     if !is_plain(range) {
         return Ok(None);
     }
     let Some((found, ())) = IndexedRange::read(shared, range, keys_max, |_| Ok(()))? else { return Ok(None) };
-    let outcome = found.answer(range.show, usize::MAX, |entry| Ok(shared.row_cache.get(entry.newest.position())))?;
+    let outcome =
+        found.into_response(range.show, usize::MAX, |entry| Ok(shared.row_cache.get(entry.newest.position())))?;
     Ok(outcome.and_then(Outcome::whole))
 }
 
 /// Counts the keys of a range at a published revision. Returns `None` if scanning the range is cheaper, or if the
 /// history since then is incomplete.
-pub(crate) fn count(shared: &Shared, keys: &KeyRange, at: Revision) -> Result<Option<u64>, StoreError> {
+pub(crate) fn count(shared: &StoreState, keys: &KeyRange, at: Revision) -> Result<Option<u64>, StoreError> {
     let (start, end) = layout::bounds(keys);
     let (now, count) = {
         let head = shared.head.read();
@@ -77,7 +83,7 @@ pub(crate) fn count(shared: &Shared, keys: &KeyRange, at: Revision) -> Result<Op
         return Ok(None);
     }
     let (mut added, mut writes) = (0, 0);
-    written.seek(&layout::history_key(HistoryPosition { revision: at.next(), place: 0 }));
+    written.seek(&layout::history_key(HistoryPosition { revision: at.next(), sub_revision: 0 }));
     while let Some((position, row)) = written.entry()
         && layout::decode_history_key(position)?.revision <= now
     {
@@ -99,27 +105,27 @@ fn is_plain(range: &Range) -> bool {
     range.is_in_key_order() && !range.is_filtered()
 }
 
-/// Whether the index can answer a read. A paged read names the revision of its first page, which is often still the
+/// Whether the index can serve a read. A paged read names the revision of its first page, which is often still the
 /// latest.
-fn index_answers(head: &Head, asked: Option<Revision>) -> bool {
-    head.key_index_is_exact && asked.is_none_or(|revision| revision == head.published.revision)
+fn index_can_serve(head: &Head, requested: Option<Revision>) -> bool {
+    head.key_index_is_exact && requested.is_none_or(|revision| revision == head.published.revision)
 }
 
-fn one(shared: &Shared, range: &Range, key: &Bytes) -> Result<Option<RangeAnswer>, StoreError> {
+fn one(shared: &StoreState, range: &Range, key: &Bytes) -> Result<Option<RangeResponse>, StoreError> {
     let prefix = layout::key_prefix(key);
     let mut missing = None;
     loop {
         let (revision, newest) = {
             let head = shared.head.read();
-            if !index_answers(&head, range.revision) {
+            if !index_can_serve(&head, range.revision) {
                 return Ok(None);
             }
             (head.published.revision, head.key_index.get(&prefix))
         };
-        let answer = |kvs: Vec<_>| RangeAnswer { revision, count: kvs.len() as u64, kvs, more: false };
-        let Some(newest) = newest else { return Ok(Some(answer(Vec::new()))) };
+        let response = |kvs: Vec<_>| RangeResponse { revision, count: kvs.len() as u64, kvs, more: false };
+        let Some(newest) = newest else { return Ok(Some(response(Vec::new()))) };
         if let Some(row) = shared.version(&prefix, newest)? {
-            return Ok(Some(answer(vec![newest.key_value(key.clone(), Some(row))?])));
+            return Ok(Some(response(vec![newest.key_value(key.clone(), Some(row))?])));
         }
         // The version was replaced, compacted and swept in between. This happens once, because the key then has a newer
         // version.
@@ -129,12 +135,12 @@ fn one(shared: &Shared, range: &Range, key: &Bytes) -> Result<Option<RangeAnswer
     }
 }
 
-fn several(shared: &Shared, range: &Range, bytes_max: usize) -> Result<Option<Outcome>, StoreError> {
+fn several(shared: &StoreState, range: &Range, bytes_max: usize) -> Result<Option<Outcome>, StoreError> {
     // Created while the index is locked, so that no sweep can delete a row that the index refers to.
     let cursor = |wanted| (wanted > 0).then(|| shared.engine.cursor(KEYS)).transpose();
     let Some((found, cursor)) = IndexedRange::read(shared, range, READ_KEYS_MAX, cursor)? else { return Ok(None) };
     let mut rows = cursor.map(RowReader::new);
-    found.answer(range.show, bytes_max, |entry| {
+    found.into_response(range.show, bytes_max, |entry| {
         let position = entry.newest.position();
         if let Some(row) = shared.row_cache.get(position) {
             return Ok(Some(row));
@@ -158,9 +164,9 @@ struct IndexedRange {
 
 impl IndexedRange {
     /// Reads the index. Calls `with` while the index is locked, with the number of values to read. Returns `None` if
-    /// the index cannot answer, if more than `keys_max` keys are requested, or if the keys are too long.
+    /// the index cannot respond, if more than `keys_max` keys are requested, or if the keys are too long.
     fn read<T>(
-        shared: &Shared,
+        shared: &StoreState,
         range: &Range,
         keys_max: usize,
         with: impl FnOnce(usize) -> Result<T, engine::EngineError>,
@@ -169,7 +175,7 @@ impl IndexedRange {
         let head = shared.head.read();
         let count = head.key_index.count(&start, end.as_deref());
         let wanted = if range.show == Show::CountOnly { 0 } else { count.min(range.keys_max()) };
-        if !index_answers(&head, range.revision) || wanted > keys_max {
+        if !index_can_serve(&head, range.revision) || wanted > keys_max {
             return Ok(None);
         }
         // Copied instead of reference-counted: counters that all processors update are slower.
@@ -185,8 +191,8 @@ impl IndexedRange {
         Ok(Some((Self { revision: head.published.revision, count, text: text.into(), keys }, with)))
     }
 
-    /// Builds the answer. Returns `None` if `row` does not return a row that is needed.
-    fn answer(
+    /// Builds the response. Returns `None` if `row` does not return a row that is needed.
+    fn into_response(
         self,
         show: Show,
         bytes_max: usize,
@@ -216,7 +222,7 @@ impl IndexedRange {
             }
             kvs.push(kv);
         }
-        Ok(Some(Outcome::Whole(RangeAnswer { revision, kvs, more, count: count as u64 })))
+        Ok(Some(Outcome::Whole(RangeResponse { revision, kvs, more, count: count as u64 })))
     }
 }
 

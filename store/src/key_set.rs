@@ -154,18 +154,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_agrees_with_asking_for_each_key(ranges in vec(any_range(), 0..6), asked in any_range()) {
+        fn it_agrees_with_checking_each_key(ranges in vec(any_range(), 0..6), requested in any_range()) {
             let set = KeySet::union(&ranges);
             let within = |key: &[u8]| ranges.iter().any(|range| range.contains(key));
             for key in keys() {
                 prop_assert_eq!(set.end_of(&key).is_some(), within(&key), "{:?}", key);
             }
-            if !asked.is_empty() {
+            if !requested.is_empty() {
                 // A key beyond all generated bounds.
                 let far: &[u8] = &[9];
-                let open = !matches!(asked, KeyRange::AtLeast(_)) || within(far);
-                let all = open && keys().iter().filter(|key| asked.contains(key)).all(|key| within(key));
-                prop_assert_eq!(set.contains(&asked), all, "{:?} in {:?}", asked, ranges);
+                let open = !matches!(requested, KeyRange::AtLeast(_)) || within(far);
+                let all = open && keys().iter().filter(|key| requested.contains(key)).all(|key| within(key));
+                prop_assert_eq!(set.contains(&requested), all, "{:?} in {:?}", requested, ranges);
             }
         }
     }

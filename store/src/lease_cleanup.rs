@@ -1,4 +1,4 @@
-//! Tracks leases that have ended and whose keys are not all deleted yet.
+//! Tracks revoked leases and whose keys are not all deleted yet.
 //!
 //! Owns: the list of these leases, and the rule which versions they hide.
 //!
@@ -12,14 +12,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use types::{LeaseId, Revision};
 
-/// An ended lease, and how far the deletion of its keys has come.
+/// A revoked lease, and how far the deletion of its keys has come.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LeaseCleanup {
     /// The revision at which the keys are deleted.
     pub(crate) revision: Revision,
     pub(crate) lease: LeaseId,
     /// The position of the next delete within the revision.
-    pub(crate) place: u32,
+    pub(crate) sub_revision: u32,
     /// All keys below this one are deleted.
     pub(crate) from: Bytes,
 }
@@ -51,7 +51,7 @@ impl LeaseCleanups {
         self.0.as_ref()?.iter().find(|cleanup| cleanup.lease == lease)
     }
 
-    /// Whether a version is invisible at a revision because its lease has ended.
+    /// Whether a version is invisible at a revision because its lease was revoked.
     pub(crate) fn hides(&self, lease: Option<LeaseId>, modified: Revision, at: Revision) -> bool {
         let (Some(lease_cleanups), Some(lease)) = (&self.0, lease) else { return false };
         lease_cleanups

@@ -61,12 +61,12 @@ struct Deadline {
     ttl: Duration,
     handed_out: bool,
     checkpoint_at: Option<Duration>,
-    noted: Noted,
+    persisted: PersistedTtl,
 }
 
 /// The remaining time of a lease in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Noted {
+enum PersistedTtl {
     /// The full TTL.
     Full,
     /// Possibly less than the full TTL.
@@ -89,10 +89,10 @@ impl Lessor {
     pub fn promote(&mut self, now: Duration, leases: impl IntoIterator<Item = Lease>, extension: Duration) {
         let mut deadlines = Deadlines::default();
         for Lease { id, ttl, remaining } in leases {
-            let noted = if remaining.is_some() { Noted::Less } else { Noted::Full };
+            let persisted = if remaining.is_some() { PersistedTtl::Less } else { PersistedTtl::Full };
             let left = remaining.unwrap_or(ttl).saturating_add(extension);
             let left = if Bug::LeaseCutShort.is_planted() { left / 3 } else { left };
-            deadlines.set(id, self.timed(now, left, ttl, noted));
+            deadlines.set(id, self.timed(now, left, ttl, persisted));
         }
         self.leading = Some(deadlines);
     }
@@ -109,7 +109,7 @@ impl Lessor {
 
     /// Reports an applied grant.
     pub fn granted(&mut self, id: LeaseId, ttl: Duration, now: Duration) {
-        let deadline = self.timed(now, ttl, ttl, Noted::Full);
+        let deadline = self.timed(now, ttl, ttl, PersistedTtl::Full);
         if let Some(deadlines) = &mut self.leading {
             deadlines.set(id, deadline);
         }
@@ -123,18 +123,19 @@ impl Lessor {
     }
 
     /// The leases that cannot be renewed before the log has their full TTL again.
-    pub fn noted(&self, leases: impl IntoIterator<Item = LeaseId>) -> Vec<LeaseId> {
+    pub fn persisted(&self, leases: impl IntoIterator<Item = LeaseId>) -> Vec<LeaseId> {
         let Some(deadlines) = &self.leading else { return Vec::new() };
-        let is_noted = |id: &LeaseId| deadlines.leases.get(id).is_some_and(|lease| lease.noted != Noted::Full);
-        leases.into_iter().filter(is_noted).collect()
+        let is_persisted =
+            |id: &LeaseId| deadlines.leases.get(id).is_some_and(|lease| lease.persisted != PersistedTtl::Full);
+        leases.into_iter().filter(is_persisted).collect()
     }
 
-    /// Renews a lease for its full TTL. The lease must not be in [`Lessor::noted`].
+    /// Renews a lease for its full TTL. The lease must not be in [`Lessor::persisted`].
     pub fn renew(&mut self, id: LeaseId, now: Duration) -> Renewal {
         let Some(deadlines) = &self.leading else { return Renewal::NotLeading };
         match deadlines.leases.get(&id).copied() {
-            Some(Deadline { ttl, handed_out: false, noted, .. }) => {
-                let deadline = self.timed(now, ttl, ttl, noted);
+            Some(Deadline { ttl, handed_out: false, persisted, .. }) => {
+                let deadline = self.timed(now, ttl, ttl, persisted);
                 self.leading.iter_mut().for_each(|deadlines| deadlines.set(id, deadline));
                 Renewal::Renewed(ttl)
             }
@@ -186,7 +187,7 @@ impl Lessor {
             let Some(&deadline) = deadlines.leases.get(&id) else { continue };
             let left = deadline.at.saturating_sub(now);
             let checkpoint_at = (left > interval).then(|| after(now, interval));
-            deadlines.set(id, Deadline { checkpoint_at, noted: Noted::Proposed, ..deadline });
+            deadlines.set(id, Deadline { checkpoint_at, persisted: PersistedTtl::Proposed, ..deadline });
             // Rounded up to whole seconds.
             remaining.push((id, Some(Duration::from_secs(left.as_secs() + u64::from(left.subsec_nanos() > 0)))));
         }
@@ -198,9 +199,9 @@ impl Lessor {
     pub fn proposed(&mut self, leases: impl IntoIterator<Item = LeaseId>) {
         for id in leases {
             if let Some(deadline) = self.deadline(id)
-                && deadline.noted == Noted::Proposed
+                && deadline.persisted == PersistedTtl::Proposed
             {
-                deadline.noted = Noted::Less;
+                deadline.persisted = PersistedTtl::Less;
             }
         }
     }
@@ -208,9 +209,9 @@ impl Lessor {
     /// Reports an applied checkpoint.
     pub fn checkpointed(&mut self, id: LeaseId, remaining: Option<Duration>) {
         if let Some(deadline) = self.deadline(id)
-            && deadline.noted != Noted::Proposed
+            && deadline.persisted != PersistedTtl::Proposed
         {
-            deadline.noted = if remaining.is_some() { Noted::Less } else { Noted::Full };
+            deadline.persisted = if remaining.is_some() { PersistedTtl::Less } else { PersistedTtl::Full };
         }
     }
 
@@ -220,9 +221,9 @@ impl Lessor {
     }
 
     /// A deadline `left` after `now`.
-    fn timed(&self, now: Duration, left: Duration, ttl: Duration, noted: Noted) -> Deadline {
+    fn timed(&self, now: Duration, left: Duration, ttl: Duration, persisted: PersistedTtl) -> Deadline {
         let checkpoint_at = (left > self.checkpoint_interval).then(|| after(now, self.checkpoint_interval));
-        Deadline { at: after(now, left), ttl, handed_out: false, checkpoint_at, noted }
+        Deadline { at: after(now, left), ttl, handed_out: false, checkpoint_at, persisted }
     }
 
     fn deadline(&mut self, id: LeaseId) -> Option<&mut Deadline> {
@@ -301,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_due_comes_in_batches_oldest_first_and_again_only_after_a_while() {
+    fn expired_leases_are_returned_in_batches_oldest_first_and_retried_after_a_delay() {
         let mut lessor = leader(&[1, 2]);
         lessor.granted(lease(3), SECOND, Duration::ZERO);
         assert_eq!(lessor.due(TTL, 2), [lease(3), lease(1)]);
@@ -326,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_long_lease_has_left_is_noted_now_and_then() {
+    fn the_remaining_ttl_of_a_long_lease_is_persisted_periodically() {
         let mut lessor = leader(&[1]);
         lessor.granted(lease(2), 4 * SECOND, Duration::ZERO);
         assert_eq!(lessor.checkpoints(Duration::from_nanos(3_999_999_999), 10), []);
@@ -338,29 +339,29 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_is_renewed_only_once_nothing_less_is_noted() {
+    fn a_lease_is_renewed_only_after_its_persisted_ttl_is_reset() {
         let mut lessor = leader(&[1]);
-        assert_eq!(lessor.noted([lease(1)]), []);
+        assert_eq!(lessor.persisted([lease(1)]), []);
         assert_eq!(lessor.checkpoints(4 * SECOND, 10).len(), 1);
         // The full time is stored before the proposal has ended, so the proposal may still be applied after it.
         lessor.checkpointed(lease(1), None);
-        assert_eq!(lessor.noted([lease(1)]), [lease(1)]);
+        assert_eq!(lessor.persisted([lease(1)]), [lease(1)]);
         lessor.checkpointed(lease(1), Some(6 * SECOND));
         lessor.proposed([lease(1)]);
-        assert_eq!(lessor.noted([lease(1)]), [lease(1)]);
+        assert_eq!(lessor.persisted([lease(1)]), [lease(1)]);
         lessor.checkpointed(lease(1), None);
-        assert_eq!(lessor.noted([lease(1), lease(9)]), []);
+        assert_eq!(lessor.persisted([lease(1), lease(9)]), []);
         assert_eq!(lessor.renew(lease(1), 5 * SECOND), Renewal::Renewed(TTL));
         assert_eq!(lessor.checkpoints(8 * SECOND, 10), [], "its time starts again");
         assert_eq!(lessor.checkpoints(9 * SECOND, 10), [(lease(1), Some(6 * SECOND))]);
     }
 
     #[test]
-    fn a_new_leader_goes_on_from_what_was_noted() {
+    fn a_new_leader_resumes_from_the_persisted_ttl() {
         let mut lessor = Lessor::new(4 * SECOND);
         lessor.promote(Duration::ZERO, [Lease { remaining: Some(5 * SECOND), ..granted(1) }], SECOND);
         assert_eq!(lessor.remaining(lease(1), Duration::ZERO), Some(6 * SECOND));
-        assert_eq!(lessor.noted([lease(1)]), [lease(1)]);
+        assert_eq!(lessor.persisted([lease(1)]), [lease(1)]);
         assert_eq!(lessor.due(6 * SECOND, 10), [lease(1)]);
         assert_eq!(lessor.checkpoints(6 * SECOND, 10), [], "it is ending");
     }

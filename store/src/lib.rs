@@ -2,16 +2,15 @@
 //!
 //! Owns: the key spaces in [`Store::SPACES`], the effects of each [`Command`], and all reads.
 //! In:   committed commands in log order, on one thread; reads and watches from any thread.
-//! Out:  one answer for each command; consistent [`View`]s; watch events.
+//! Out:  one response for each command; consistent [`View`]s; watch events.
 //!
-//! - The state is a deterministic function of the log. All members have the same answers and rows, however the log is
+//! - The state is a deterministic function of the log. All members have the same responses and rows, however the log is
 //!   batched.
 //! - A revision contains the writes of one transaction. It is never split or reused, not even after a restart.
 //! - Readers see a batch completely or not at all, and never wait for the writer.
 //! - Applying a compaction makes old revisions unreadable. The [`Sweeper`] deletes their rows later.
 
 mod alarm;
-mod answer;
 mod apply;
 mod auth;
 mod codec;
@@ -30,6 +29,7 @@ mod paged_range;
 mod pinned_revision;
 mod pins;
 mod raised_alarms;
+mod response;
 mod revision_reader;
 mod row_cache;
 mod state;
@@ -48,10 +48,6 @@ pub mod fuzzing;
 mod tests;
 
 pub use alarm::{Alarm, AlarmChange, AlarmKind};
-pub use answer::{
-    AlarmAnswer, Answer, AuthAnswer, CompactAnswer, DeleteRangeAnswer, KeyValue, Lease, LeaseCheckpointAnswer,
-    LeaseCleanupAnswer, LeaseGrantAnswer, LeaseRevokeAnswer, OpAnswer, PutAnswer, RangeAnswer, TxnAnswer,
-};
 pub use apply::Store;
 pub use auth::{Access, Actor, Auth, Entry};
 pub use command::{
@@ -63,6 +59,11 @@ pub use hash::{CompleteHistory, KeyHash};
 pub use lessor::{Lessor, Renewal};
 pub use limits::{AutoCompaction, LEASE_TTL_MAX, Limits, QueueLimits};
 pub use paged_range::PagedRange;
+pub use response::{
+    AlarmResponse, AuthResponse, CommandResponse, CompactResponse, DeleteRangeResponse, KeyValue, Lease,
+    LeaseCheckpointResponse, LeaseCleanupResponse, LeaseGrantResponse, LeaseRevokeResponse, OpResponse, PutResponse,
+    RangeResponse, TxnResponse,
+};
 pub use sweep::{Sweep, Sweeper};
 pub use transfer::{Export, Load, LoadError, Loaded, Step, Steps};
 pub use user::{PasswordHash, Permission, PermissionKind, ROOT, Role, User};

@@ -107,9 +107,10 @@ mod tests {
     #[test]
     fn ttls_are_raised_to_the_least() {
         let limits = Limits::default();
-        for (said, asked) in [(i64::MIN, 2), (-5, 2), (0, 2), (1, 2), (2, 2), (60, 60), (9_000_000_001, 9_000_000_001)]
+        for (requested, granted) in
+            [(i64::MIN, 2), (-5, 2), (0, 2), (1, 2), (2, 2), (60, 60), (9_000_000_001, 9_000_000_001)]
         {
-            assert_eq!(limits.lease_ttl(said), Duration::from_secs(asked), "{said}");
+            assert_eq!(limits.lease_ttl(requested), Duration::from_secs(granted), "{requested}");
         }
     }
 }

@@ -11,13 +11,13 @@ use types::{KeyRange, Revision};
 use crate::{
     Failure, Limits, Refusal, StoreError, View, indexed_read,
     revision_reader::{Found, RevisionReader, check_readable},
-    state::Shared,
+    state::StoreState,
 };
 
 /// A revision that stays readable until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct PinnedRevision {
-    shared: Arc<Shared>,
+    shared: Arc<StoreState>,
     /// The store's revision when the read started.
     revision: Revision,
     at: Revision,

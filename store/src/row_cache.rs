@@ -61,10 +61,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_holds_no_more_than_it_may() {
+    fn it_stays_within_its_capacity() {
         let cache = RowCache::new(64 << 10);
         let position =
-            |number: i64| HistoryPosition { revision: Revision::new(number + 1).expect("positive"), place: 0 };
+            |number: i64| HistoryPosition { revision: Revision::new(number + 1).expect("positive"), sub_revision: 0 };
         for number in 0..10_000 {
             cache.insert(position(number), Bytes::from(vec![0; 256]));
         }

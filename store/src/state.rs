@@ -31,18 +31,18 @@ use crate::{
 };
 
 /// The current state. [`Store::reopen`](crate::Store::reopen) replaces it.
-pub(crate) type CurrentState = Arc<ArcSwap<Shared>>;
+pub(crate) type CurrentState = Arc<ArcSwap<StoreState>>;
 
 /// One state of the store, shared by the writer, the sweeper and all readers.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct StoreState {
     pub(crate) engine: Engine,
     pub(crate) limits: Limits,
     pub(crate) head: RwLock<Head>,
     pub(crate) row_cache: RowCache,
     pub(crate) leases: RwLock<BTreeMap<LeaseId, Lease>>,
     pub(crate) alarms: RwLock<Alarms>,
-    /// Ended leases whose keys are not all deleted yet.
+    /// Revoked leases whose keys are not all deleted yet.
     pub(crate) lease_cleanups: watch::Sender<LeaseCleanups>,
     pub(crate) auth: ArcSwap<Auth>,
     /// The compaction up to which the sweeper has deleted rows.
@@ -61,8 +61,8 @@ pub(crate) struct Shared {
 #[derive(Debug)]
 pub(crate) struct Head {
     pub(crate) published: Published,
-    /// Whether the index has exactly the visible keys. While keys of ended leases are being deleted, it still contains
-    /// them.
+    /// Whether the index has exactly the visible keys. While keys of revoked leases are being deleted, it still
+    /// contains them.
     pub(crate) key_index_is_exact: bool,
     pub(crate) key_index: KeyIndex,
 }
@@ -74,7 +74,7 @@ pub(crate) struct Published {
     pub(crate) compacted: Compacted,
 }
 
-impl Shared {
+impl StoreState {
     pub(crate) fn published(&self) -> Published {
         self.head.read().published
     }
@@ -87,7 +87,7 @@ impl Shared {
         }
     }
 
-    /// Waits until the engine holds all history up to a revision. Some is missing while the keys of an ended lease are
+    /// Waits until the engine holds all history up to a revision. Some is missing while the keys of a revoked lease are
     /// being deleted. Returns `false` if another state replaced this one first, because this one is never completed
     /// then.
     pub(crate) async fn history_is_complete(&self, through: Revision) -> bool {

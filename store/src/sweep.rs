@@ -21,14 +21,14 @@ use types::{Bug, Revision};
 use crate::{
     StoreError,
     layout::{self, Compacted, HistoryPosition, HistoryRow},
-    state::{CurrentState, Shared},
+    state::{CurrentState, StoreState},
 };
 
 /// Deletes the rows of compacted history. There is one for each store.
 #[derive(Debug)]
 pub struct Sweeper {
     current: CurrentState,
-    shared: Arc<Shared>,
+    shared: Arc<StoreState>,
     progress: Option<Progress>,
 }
 
@@ -53,7 +53,8 @@ impl Sweeper {
         Self { shared: current.load_full(), current, progress: None }
     }
 
-    /// Makes replacements for this sweeper, to continue after a failure. Unlike an idle sweeper, it keeps no old state open.
+    /// Makes replacements for this sweeper, to continue after a failure. Unlike an idle sweeper, it keeps no old state
+    /// open.
     pub fn factory(&self) -> impl Fn() -> Self + use<> {
         let current = Arc::clone(&self.current);
         move || Self::new(Arc::clone(&current))
@@ -126,7 +127,7 @@ impl Sweeper {
         let complete = self.shared.lease_cleanups.borrow().first_revision().map_or(i64::MAX, |first| first.get() - 1);
         let target = self.shared.pinned_revisions.sweepable(Compacted(compacted.0.min(complete)));
         let revision = Revision::new(swept.0).unwrap_or(Revision::FIRST);
-        (swept < target).then_some(Progress { target, from: HistoryPosition { revision, place: 0 } })
+        (swept < target).then_some(Progress { target, from: HistoryPosition { revision, sub_revision: 0 } })
     }
 
     /// Collects deletes from `from` up to the target. Returns where to continue, if the target was not reached.

@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_short_or_too_great_is_no_number() {
+    fn a_truncated_or_overflowing_number_is_rejected() {
         for bytes in
             [&[][..], &[0x80], &[0xff; 9], &[0xff; 10], &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 2]]
         {

@@ -7,13 +7,12 @@ use bytes::Bytes;
 use types::{KeyRange, LeaseId, Revision};
 
 use crate::{
-    Access, Actor, Alarm, Auth, AuthRefusal, Failure, Lease, Range, RangeAnswer, ReadOnlyTxn, Refusal, StoreError,
-    TxnAnswer, WatchHub,
-    answer::OpAnswer,
-    indexed_read,
+    Access, Actor, Alarm, Auth, AuthRefusal, Failure, Lease, Range, RangeResponse, ReadOnlyTxn, Refusal, StoreError,
+    TxnResponse, WatchHub, indexed_read,
     key_set::KeySet,
     layout,
-    state::{CurrentState, Shared},
+    response::OpResponse,
+    state::{CurrentState, StoreState},
 };
 
 /// Read access to the store. Clones share it.
@@ -56,7 +55,7 @@ impl View {
     ///
     /// # Errors
     /// [`Refusal::Compacted`] and [`Refusal::FutureRevision`]; [`Failure::Broken`] if the disk fails.
-    pub fn range(&self, range: &Range) -> Result<RangeAnswer, Failure> {
+    pub fn range(&self, range: &Range) -> Result<RangeResponse, Failure> {
         Ok(self.range_within(range, usize::MAX)?.expect("there is no size limit"))
     }
 
@@ -65,7 +64,7 @@ impl View {
     ///
     /// # Errors
     /// Those of [`View::range`].
-    pub fn range_within(&self, range: &Range, bytes_max: usize) -> Result<Option<RangeAnswer>, Failure> {
+    pub fn range_within(&self, range: &Range, bytes_max: usize) -> Result<Option<RangeResponse>, Failure> {
         let shared = self.shared();
         if let Some(outcome) = indexed_read::range_at_latest(&shared, range, bytes_max)? {
             return Ok(outcome.whole());
@@ -81,7 +80,7 @@ impl View {
     ///
     /// # Errors
     /// [`Failure::Broken`] if a cached row is damaged.
-    pub fn range_from_memory(&self, range: &Range, keys_max: usize) -> Result<Option<RangeAnswer>, Failure> {
+    pub fn range_from_memory(&self, range: &Range, keys_max: usize) -> Result<Option<RangeResponse>, Failure> {
         Ok(indexed_read::range_from_memory(&self.shared(), range, keys_max)?)
     }
 
@@ -89,14 +88,14 @@ impl View {
     ///
     /// # Errors
     /// Those of [`View::range`].
-    pub fn txn_read_only(&self, txn: &ReadOnlyTxn) -> Result<TxnAnswer, Failure> {
+    pub fn txn_read_only(&self, txn: &ReadOnlyTxn) -> Result<TxnResponse, Failure> {
         let shared = self.shared();
         let mut reader = shared.reader()?;
         let succeeded = reader.holds(&txn.compares)?;
         let ranges = if succeeded { &txn.success } else { &txn.failure };
         let ops =
-            ranges.iter().map(|range| Ok(OpAnswer::Range(reader.range(range)?))).collect::<Result<_, Failure>>()?;
-        Ok(TxnAnswer { revision: reader.revision(), succeeded, ops })
+            ranges.iter().map(|range| Ok(OpResponse::Range(reader.range(range)?))).collect::<Result<_, Failure>>()?;
+        Ok(TxnResponse { revision: reader.revision(), succeeded, ops })
     }
 
     /// All leases, sorted by id.
@@ -151,7 +150,7 @@ impl View {
         self.shared().alarms.read().raised().collect()
     }
 
-    /// Waits until keys of ended leases must be deleted. One member then has to propose
+    /// Waits until keys of revoked leases must be deleted. One member then has to propose
     /// [`Command::CleanUpLeases`](crate::Command::CleanUpLeases) until none are left.
     pub async fn lease_cleanup_needed(&self) {
         loop {
@@ -165,12 +164,12 @@ impl View {
     }
 
     /// The current state. Values that belong together must be read from the same state.
-    pub(crate) fn shared(&self) -> Guard<Arc<Shared>> {
+    pub(crate) fn shared(&self) -> Guard<Arc<StoreState>> {
         self.current.load()
     }
 
     /// Like [`View::shared`], for reads that take longer.
-    pub(crate) fn held(&self) -> Arc<Shared> {
+    pub(crate) fn held(&self) -> Arc<StoreState> {
         self.current.load_full()
     }
 
@@ -204,8 +203,8 @@ impl View {
             return read(self);
         }
         may(&auth.access(actor)?)?;
-        let answer = read(self)?;
-        if self.auth_revision() == auth.revision() { Ok(answer) } else { Err(AuthRefusal::OldRevision.into()) }
+        let response = read(self)?;
+        if self.auth_revision() == auth.revision() { Ok(response) } else { Err(AuthRefusal::OldRevision.into()) }
     }
 
     /// Checks whether an actor may revoke or renew a lease. This needs write permission for all keys of the lease.
@@ -228,7 +227,7 @@ impl View {
     }
 
     fn lease_within(&self, id: LeaseId, set: &KeySet) -> Result<bool, Failure> {
-        // The keys of an ended lease are being deleted and need no permission.
+        // The keys of a revoked lease are being deleted and need no permission.
         let shared = self.shared();
         Ok(shared.lease(id).is_none() || layout::attached_within(&shared.engine, id, set, |_| false)?)
     }

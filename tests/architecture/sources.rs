@@ -42,20 +42,20 @@ impl Sources {
                 edges.entry((from, to)).or_insert_with(|| format!("{} uses {}", module.join("::"), path.join("::")));
             }
         }
-        let reaches = |start: &String, goal: &String| {
+        let reaches = |start: &String, target: &String| {
             let mut seen = BTreeSet::new();
             let mut open = vec![start];
             while let Some(module) = open.pop() {
                 open.extend(edges.keys().filter(|(from, to)| *from == module && seen.insert(*to)).map(|(_, to)| *to));
             }
-            seen.contains(goal)
+            seen.contains(target)
         };
         let cyclic = edges.iter().filter(|((from, to), _)| from != to && reaches(to, from));
         cyclic.map(|((from, to), example)| format!("{from} -> {to} ({example})")).collect()
     }
 
-    /// `folder`: where the files of its submodules are.
-    fn read_file(&mut self, file: &Path, folder: &Path, module: &[String]) {
+    /// `dir`: where the files of its submodules are.
+    fn read_file(&mut self, file: &Path, dir: &Path, module: &[String]) {
         let text = fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display())).unwrap();
         if text.lines().next().is_some_and(|first| first.contains("@generated")) {
             return;
@@ -64,10 +64,10 @@ impl Sources {
         let inline_tests =
             text.match_indices("#[cfg(test)]\nmod ").find(|(at, _)| text[*at..].lines().nth(1).unwrap().ends_with('{'));
         self.lines += text[..inline_tests.map_or(text.len(), |(at, _)| at)].lines().count();
-        self.scan(text.parse().unwrap(), folder, module);
+        self.scan(text.parse().unwrap(), dir, module);
     }
 
-    fn scan(&mut self, stream: TokenStream, folder: &Path, module: &[String]) {
+    fn scan(&mut self, stream: TokenStream, dir: &Path, module: &[String]) {
         let tokens: Vec<_> = stream.into_iter().collect();
         let mut rest = &tokens[..];
         while let [first, after @ ..] = rest {
@@ -78,7 +78,7 @@ impl Sources {
                     after_item(item)
                 }
                 (TokenTree::Ident(word), [TokenTree::Ident(name), body, after @ ..]) if word == "mod" => {
-                    self.read_module(&name.to_string(), body, folder, module);
+                    self.read_module(&name.to_string(), body, dir, module);
                     after
                 }
                 (TokenTree::Ident(word), _) if word == "use" && module.is_empty() => {
@@ -94,7 +94,7 @@ impl Sources {
                     after
                 }
                 (TokenTree::Group(group), _) => {
-                    self.scan(group.stream(), folder, module);
+                    self.scan(group.stream(), dir, module);
                     after
                 }
                 _ => after,
@@ -103,16 +103,16 @@ impl Sources {
     }
 
     /// `body`: the braces of an inline module, or a semicolon.
-    fn read_module(&mut self, name: &str, body: &TokenTree, folder: &Path, parent: &[String]) {
+    fn read_module(&mut self, name: &str, body: &TokenTree, dir: &Path, parent: &[String]) {
         if parent.is_empty() {
             self.origins.insert(name.to_owned(), name.to_owned());
         }
         let module = [parent, &[name.to_owned()]].concat();
-        let folder = folder.join(name.trim_start_matches("r#"));
+        let dir = dir.join(name.trim_start_matches("r#"));
         match body {
-            TokenTree::Group(inline) => self.scan(inline.stream(), &folder, &module),
-            _ if folder.join("mod.rs").exists() => self.read_file(&folder.join("mod.rs"), &folder, &module),
-            _ => self.read_file(&folder.with_extension("rs"), &folder, &module),
+            TokenTree::Group(inline) => self.scan(inline.stream(), &dir, &module),
+            _ if dir.join("mod.rs").exists() => self.read_file(&dir.join("mod.rs"), &dir, &module),
+            _ => self.read_file(&dir.with_extension("rs"), &dir, &module),
         }
     }
 }

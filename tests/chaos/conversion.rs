@@ -4,22 +4,22 @@ use client::{
     Client, ClientError, Comparison, Delete, DeleteResponse, Event as ClientEvent, Get, GetResponse, Op, OpResponse,
     Put, PutResponse, Txn,
 };
-use history::{Answer, Change, Compare, Event, KeyValue, Keys, Outcome, Request, Response, Target};
+use history::{Change, Compare, Event, KeyValue, Keys, OpResult, Outcome, Request, Response, Target};
 use types::{KeyRange, LeaseId, Revision};
 
 /// Sends a request and returns its outcome.
 pub(crate) async fn send(client: &Client, request: &Request) -> Outcome {
-    let answered = match operation(request) {
+    let responded = match operation(request) {
         Op::Get(get) => client.get(get).await.map(|response| (response.revision, range(&response))),
-        Op::Put(put) => client.put(put).await.map(|response| (response.revision, put_answer(&response))),
-        Op::Delete(delete) => client.delete(delete).await.map(|response| (response.revision, delete_answer(&response))),
+        Op::Put(put) => client.put(put).await.map(|response| (response.revision, put_result(&response))),
+        Op::Delete(delete) => client.delete(delete).await.map(|response| (response.revision, delete_result(&response))),
         Op::Txn(txn) => client.txn(txn).await.map(|response| {
-            let answers = response.responses.into_iter().map(answer).collect();
-            (response.revision, Answer::Txn { succeeded: response.succeeded, answers })
+            let results = response.responses.into_iter().map(op_result).collect();
+            (response.revision, OpResult::Txn { succeeded: response.succeeded, results })
         }),
     };
-    match answered {
-        Ok((revision, answer)) => Outcome::Answered(Response { revision: revision.get(), answer }),
+    match responded {
+        Ok((revision, result)) => Outcome::Succeeded(Response { revision: revision.get(), result }),
         Err(error) => failure(&error),
     }
 }
@@ -75,27 +75,27 @@ fn comparison(compare: &Compare) -> Comparison {
     }
 }
 
-fn answer(response: OpResponse) -> Answer {
+fn op_result(response: OpResponse) -> OpResult {
     match response {
         OpResponse::Get(response) => range(&response),
-        OpResponse::Put(response) => put_answer(&response),
-        OpResponse::Delete(response) => delete_answer(&response),
+        OpResponse::Put(response) => put_result(&response),
+        OpResponse::Delete(response) => delete_result(&response),
         OpResponse::Txn(_) => panic!("the tests use no nested transactions"),
     }
 }
 
-fn range(response: &GetResponse) -> Answer {
+fn range(response: &GetResponse) -> OpResult {
     let count = i64::try_from(response.count).unwrap();
-    Answer::Range { kvs: response.kvs.iter().map(key_value).collect(), count }
+    OpResult::Range { kvs: response.kvs.iter().map(key_value).collect(), count }
 }
 
-fn put_answer(response: &PutResponse) -> Answer {
-    Answer::Put { prev: response.prev_kv.as_ref().map(key_value) }
+fn put_result(response: &PutResponse) -> OpResult {
+    OpResult::Put { prev: response.prev_kv.as_ref().map(key_value) }
 }
 
-fn delete_answer(response: &DeleteResponse) -> Answer {
+fn delete_result(response: &DeleteResponse) -> OpResult {
     let prev = response.prev_kvs.iter().map(key_value).collect();
-    Answer::Delete { deleted: i64::try_from(response.deleted).unwrap(), prev }
+    OpResult::Delete { deleted: i64::try_from(response.deleted).unwrap(), prev }
 }
 
 fn key_value(kv: &client::KeyValue) -> KeyValue {

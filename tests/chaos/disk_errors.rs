@@ -45,7 +45,7 @@ async fn a_leader_whose_disk_hangs_steps_down() {
         run.wait_for_writes("under a leader with a working disk").await;
         drop(fault);
         run.wait_for_writes("when the disk works again").await;
-        run.assert_no_member_ended();
+        run.assert_no_member_exited();
     }
     run.finish().await;
 }

@@ -11,16 +11,16 @@ use crate::{run::Run, volume::Volume};
 const DISK_BYTES: u64 = 400 << 20;
 
 /// Writes zeros until `left` bytes are free.
-fn fill(folder: &Path, left: u64) {
+fn fill(dir: &Path, left: u64) {
     let free = || {
-        let disk = rustix::fs::statvfs(folder).unwrap();
+        let disk = rustix::fs::statvfs(dir).unwrap();
         disk.f_bavail * disk.f_frsize
     };
-    let mut file = File::options().create(true).append(true).open(folder.join("filler")).unwrap();
-    let piece = vec![0; 1 << 20];
+    let mut file = File::options().create(true).append(true).open(dir.join("filler")).unwrap();
+    let chunk = vec![0; 1 << 20];
     while free() > left {
-        let bytes = (free() - left).min(piece.len() as u64);
-        if file.write_all(&piece[..usize::try_from(bytes).unwrap()]).is_err() {
+        let bytes = (free() - left).min(chunk.len() as u64);
+        if file.write_all(&chunk[..usize::try_from(bytes).unwrap()]).is_err() {
             return;
         }
     }
@@ -107,7 +107,7 @@ async fn disarm(run: &Run) {
             assert_eq!(alarm.kind, AlarmKind::NoSpace);
             client.alarm_disarm(alarm).await.ok()?;
         }
-        matches!(run.put(1).await, Outcome::Answered(_)).then_some(())
+        matches!(run.put(1).await, Outcome::Succeeded(_)).then_some(())
     };
     eventually("a put succeeds when the alarm is disarmed", disarmed).await;
 }

@@ -47,7 +47,7 @@ async fn kills_lose_nothing() {
         if cycle % REST_EVERY == 0 {
             run.wait_for_writes("between kills").await;
         }
-        run.assert_no_member_ended();
+        run.assert_no_member_exited();
     }
     eprintln!("{cycles} cycles: {kills} kills, {during_a_sync} of them during a sync");
     run.finish().await;

@@ -1,7 +1,7 @@
 //! Chaos tests: three real members and real clients, while members are killed, paused or cut off and disks fail.
 //!
-//! - Clients record their requests and answers, watchers their events. After the faults, the whole history is checked
-//!   against what a correct store may answer (`tests/history`). All members must serve again and have equal hashes.
+//! - Clients record their requests and responses, watchers their events. After the faults, the whole history is checked
+//!   against what a correct store may return (`tests/history`). All members must serve again and have equal hashes.
 //! - Members connect to each other through a TCP relay that delays, blocks and breaks connections. One test uses
 //!   network namespaces instead, where the kernel does it.
 //! - A failing test prints the command that repeats it, and where it saved the history and the members' logs. A seed

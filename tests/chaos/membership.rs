@@ -40,8 +40,8 @@ enum Fault {
 #[tokio::test(flavor = "multi_thread")]
 async fn members_change_under_faults_and_nothing_is_lost() {
     let volumes: Vec<_> = (0..3).map_while(|_| Volume::ext4()).collect();
-    let folders: Vec<_> = volumes.iter().map(Volume::path).collect();
-    let mut run = Run::start_on("members_change_under_faults_and_nothing_is_lost", &folders).await;
+    let dirs: Vec<_> = volumes.iter().map(Volume::path).collect();
+    let mut run = Run::start_on("members_change_under_faults_and_nothing_is_lost", &dirs).await;
     for round in 0..quick_or_long(2, 4) {
         let new = add(&mut run, &volumes, &format!("n{round}")).await;
         // Alternately the oldest member and the leader.

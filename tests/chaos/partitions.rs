@@ -97,7 +97,7 @@ async fn lose_nothing(mut run: Run, faults: &[Fault]) {
             run.wait_for_writes(&format!("during {fault:?} of member {subject}")).await;
             random_pause(&mut run.rng, FAULT_MAX).await;
             run.heal();
-            run.assert_no_member_ended();
+            run.assert_no_member_exited();
         }
     }
     run.finish().await;
@@ -177,7 +177,7 @@ fn packets_are_dropped_until_the_network_is_healed() {
     namespaces.heal();
     assert!(healed());
     namespaces.drop_packets(0, 1);
-    assert!(!connects(), "connected although answers are dropped");
+    assert!(!connects(), "connected although responses are dropped");
     namespaces.heal();
     assert!(healed());
     namespaces.unplug(0);

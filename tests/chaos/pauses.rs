@@ -4,7 +4,7 @@ use harness::quick_or_long;
 
 use crate::run::Run;
 
-/// A leader that was paused for longer than an election must not answer a linearizable read with its old data. Clients
+/// A leader that was paused for longer than an election must not serve a linearizable read with its old data. Clients
 /// have reads waiting at it while a new leader acknowledges writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_paused_leader_returns_no_old_data() {
@@ -15,7 +15,7 @@ async fn a_paused_leader_returns_no_old_data() {
         let next = run.leader_except(&[paused]).await;
         assert_ne!(next, paused);
         run.wait_for_writes("under the next leader").await;
-        // These reads start now, so their answers must contain everything that is acknowledged by now.
+        // These reads start now, so their responses must contain everything that is acknowledged by now.
         let reads = run.start_reads(paused).await;
         run.resume(paused);
         reads.await.unwrap();

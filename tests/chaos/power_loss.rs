@@ -19,8 +19,8 @@ const DOWN_MAX: Duration = Duration::from_millis(200);
 async fn power_losses_lose_nothing_acknowledged() {
     let volumes: Option<Vec<_>> = (0..3).map(|_| Volume::ext4()).collect();
     let Some(volumes) = volumes else { return };
-    let folders: Vec<_> = volumes.iter().map(Volume::path).collect();
-    let mut run = Run::start_on("power_losses_lose_nothing_acknowledged", &folders).await;
+    let dirs: Vec<_> = volumes.iter().map(Volume::path).collect();
+    let mut run = Run::start_on("power_losses_lose_nothing_acknowledged", &dirs).await;
     let losses = quick_or_long(LOSSES_QUICK, LOSSES_LONG);
     for _ in 0..losses {
         random_pause(&mut run.rng, UP_MAX).await;
@@ -38,7 +38,7 @@ async fn power_losses_lose_nothing_acknowledged() {
             run.spawn(at);
         }
         run.wait_for_writes("when the power is back").await;
-        run.assert_no_member_ended();
+        run.assert_no_member_exited();
     }
     eprintln!("{losses} power losses");
     run.finish().await;

@@ -1,7 +1,7 @@
 //! The TCP relay in front of a member: it accepts the other members' connections and forwards data as [`Network`] says.
 //!
 //! - Data keeps its order. Each chunk has its own delay, so chunks travel concurrently.
-//! - A connection from an unknown process is closed: that process has ended in the meantime.
+//! - A connection from an unknown process is closed: that process has exited in the meantime.
 
 use std::{collections::VecDeque, future::pending, io, net::SocketAddr, pin::pin, sync::Arc};
 

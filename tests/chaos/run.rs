@@ -62,7 +62,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Three members with their data in a temporary folder.
+    /// Three members with their data in a temporary directory.
     pub(crate) async fn start(name: &'static str) -> Self {
         Self::start_on(name, &[]).await
     }
@@ -72,12 +72,12 @@ impl Run {
         Self::start_with(name, &[], Some(namespaces)).await
     }
 
-    /// Three members. The first ones have their data in `folders`.
-    pub(crate) async fn start_on(name: &'static str, folders: &[PathBuf]) -> Self {
-        Self::start_with(name, folders, None).await
+    /// Three members. The first ones have their data in `dirs`.
+    pub(crate) async fn start_on(name: &'static str, dirs: &[PathBuf]) -> Self {
+        Self::start_with(name, dirs, None).await
     }
 
-    async fn start_with(name: &'static str, folders: &[PathBuf], namespaces: Option<Namespaces>) -> Self {
+    async fn start_with(name: &'static str, dirs: &[PathBuf], namespaces: Option<Namespaces>) -> Self {
         let seed = seed();
         let certificates = tempfile::tempdir().unwrap();
         let here = || Ipv4Addr::LOCALHOST.into();
@@ -115,8 +115,8 @@ impl Run {
             if run.namespaces.is_none() {
                 run.relay_to(at).await;
             }
-            if let Some(folder) = folders.get(at) {
-                run.cluster.member_mut(at).data = folder.join("data");
+            if let Some(dir) = dirs.get(at) {
+                run.cluster.member_mut(at).data = dir.join("data");
             }
             run.spawn(at);
         }
@@ -202,7 +202,7 @@ impl Run {
     }
 
     /// Fails if a member has exited that the test did not stop.
-    pub(crate) fn assert_no_member_ended(&mut self) {
+    pub(crate) fn assert_no_member_exited(&mut self) {
         for at in 0..self.cluster.len() {
             let name = self.cluster.member(at).name.clone();
             if let Some(process) = self.cluster.member_mut(at).process() {
@@ -305,7 +305,7 @@ impl Run {
         self.load.stop().await;
         let revision = self.read_from_all_members().await;
         self.assert_equal_hashes(revision).await;
-        self.assert_no_member_ended();
+        self.assert_no_member_exited();
         let removed: Vec<_> = self.removed.iter().map(|at| self.cluster.member(*at).name.clone()).collect();
         self.watchers.caught_up(revision, &removed).await;
         let history = self.recorder.history();
@@ -338,21 +338,21 @@ impl Run {
         assert!(hashes.iter().all(|(_, hash)| *hash == hashes[0].1), "the members have different data: {hashes:?}");
     }
 
-    /// Saves the history and the members' logs, in place of those of an earlier failure. Returns the folder.
+    /// Saves the history and the members' logs, in place of those of an earlier failure. Returns the directory.
     fn save(&self) -> io::Result<PathBuf> {
-        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("chaos").join(self.name);
-        if folder.exists() {
-            fs::remove_dir_all(&folder)?;
+        let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("chaos").join(self.name);
+        if dir.exists() {
+            fs::remove_dir_all(&dir)?;
         }
-        fs::create_dir_all(&folder)?;
-        self.recorder.history().save(&folder.join("history.jsonl"))?;
+        fs::create_dir_all(&dir)?;
+        self.recorder.history().save(&dir.join("history.jsonl"))?;
         for file in fs::read_dir(self.cluster.path(""))? {
             let log = file?.path();
             if let (Some("log"), Some(name)) = (log.extension().and_then(OsStr::to_str), log.file_name()) {
-                fs::copy(&log, folder.join(name))?;
+                fs::copy(&log, dir.join(name))?;
             }
         }
-        Ok(folder)
+        Ok(dir)
     }
 }
 
@@ -361,7 +361,7 @@ impl Drop for Run {
         if thread::panicking() {
             eprintln!("network: {:?}", self.net);
             match self.save() {
-                Ok(folder) => eprintln!("history and logs: {}", folder.display()),
+                Ok(dir) => eprintln!("history and logs: {}", dir.display()),
                 Err(error) => eprintln!("cannot save the history: {error}"),
             }
             let Self { name, seed, .. } = self;

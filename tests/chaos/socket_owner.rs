@@ -12,23 +12,23 @@ pub(crate) fn owner(processes: &[(usize, u32)], local: SocketAddr, remote: Socke
     Ok(processes.iter().find(|(_, process)| has_open(*process, &socket)).map(|(member, _)| *member))
 }
 
-/// The inode of the socket between two addresses. Asks for this socket only: after thousands of closed connections,
+/// The inode of the socket between two addresses. Requests this socket only: after thousands of closed connections,
 /// reading `/proc/net/tcp` takes longer than a member waits for a connection.
 ///
 /// Source: `sock_diag(7)`, `struct inet_diag_req_v2` and `struct inet_diag_msg`.
 fn inode(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u32>> {
-    const QUESTION_BYTES: u32 = 72;
+    const REQUEST_BYTES: u32 = 72;
     const SOCK_DIAG_BY_FAMILY: u16 = 20;
     const NLM_F_REQUEST: u16 = 1;
     const AF_INET: u8 = 2;
     const IPPROTO_TCP: u8 = 6;
-    /// Offsets in the answer.
+    /// Offsets in the response.
     const TYPE_AT: usize = 4;
     const INODE_AT: usize = 84;
 
     let (SocketAddr::V4(local), SocketAddr::V4(remote)) = (local, remote) else { return Ok(None) };
-    let question = [
-        &QUESTION_BYTES.to_ne_bytes()[..],
+    let request = [
+        &REQUEST_BYTES.to_ne_bytes()[..],
         &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
         &NLM_F_REQUEST.to_ne_bytes(),
         &[0; 8],
@@ -47,11 +47,11 @@ fn inode(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u32>> {
     ]
     .concat();
     let kernel = socket(AddressFamily::NETLINK, SocketType::DGRAM, Some(netlink::SOCK_DIAG))?;
-    send(&kernel, &question, SendFlags::empty())?;
-    let mut answer = [0; 512];
-    recv(&kernel, &mut answer[..], RecvFlags::empty())?;
-    let is_found = answer[TYPE_AT..TYPE_AT + 2] == SOCK_DIAG_BY_FAMILY.to_ne_bytes();
-    let inode = answer[INODE_AT..INODE_AT + 4].try_into().map(u32::from_ne_bytes);
+    send(&kernel, &request, SendFlags::empty())?;
+    let mut response = [0; 512];
+    recv(&kernel, &mut response[..], RecvFlags::empty())?;
+    let is_found = response[TYPE_AT..TYPE_AT + 2] == SOCK_DIAG_BY_FAMILY.to_ne_bytes();
+    let inode = response[INODE_AT..INODE_AT + 4].try_into().map(u32::from_ne_bytes);
     Ok(inode.ok().filter(|_| is_found))
 }
 

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 /// A mounted file system, unmounted when dropped.
 pub(crate) struct Volume {
-    folder: TempDir,
+    dir: TempDir,
     kind: Kind,
 }
 
@@ -32,29 +32,29 @@ const EXT4_BYTES: u64 = 512 << 20;
 impl Volume {
     /// A tmpfs of this size. `None` if it cannot be mounted; this is reported.
     pub(crate) fn small(bytes: u64) -> Option<Self> {
-        let folder = tempfile::tempdir().unwrap();
-        let mounted = run("mount", &["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs", text(folder.path())]);
-        or_skip(Requirement::MOUNT, mounted).map(|_| Self { folder, kind: Kind::Small })
+        let dir = tempfile::tempdir().unwrap();
+        let mounted = run("mount", &["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs", text(dir.path())]);
+        or_skip(Requirement::MOUNT, mounted).map(|_| Self { dir, kind: Kind::Small })
     }
 
     /// An ext4 whose power can be cut. `None` without loop devices; this is reported.
     pub(crate) fn ext4() -> Option<Self> {
-        let folder = tempfile::tempdir().unwrap();
-        let (image, mount) = (folder.path().join("image"), folder.path().join("mounted"));
+        let dir = tempfile::tempdir().unwrap();
+        let (image, mount) = (dir.path().join("image"), dir.path().join("mounted"));
         File::create(&image).unwrap().set_len(EXT4_BYTES).unwrap();
         std::fs::create_dir(&mount).unwrap();
         let device = or_skip(Requirement::LOOP, run("losetup", &["--find", "--show", text(&image)]))?;
         let made =
             run("mkfs.ext4", &["-q", &device]).and_then(|_| run("mount", &["-o", EXT4_OPTIONS, &device, text(&mount)]));
-        let volume = Self { folder, kind: Kind::Ext4 { device } };
+        let volume = Self { dir, kind: Kind::Ext4 { device } };
         or_skip(Requirement::LOOP, made).map(|_| volume)
     }
 
     /// The mount point.
     pub(crate) fn path(&self) -> PathBuf {
         match self.kind {
-            Kind::Small => self.folder.path().to_owned(),
-            Kind::Ext4 { .. } => self.folder.path().join("mounted"),
+            Kind::Small => self.dir.path().to_owned(),
+            Kind::Ext4 { .. } => self.dir.path().join("mounted"),
         }
     }
 

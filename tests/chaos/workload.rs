@@ -1,4 +1,4 @@
-//! Clients that read and write a few keys, each through one member, and record the answers.
+//! Clients that read and write a few keys, each through one member, and record the responses.
 
 use std::{
     net::SocketAddr,
@@ -11,7 +11,7 @@ use std::{
 
 use client::{Client, Config};
 use harness::eventually;
-use history::{Answer, Compare, Keys, Outcome, Recorder, Request, Target};
+use history::{Compare, Keys, OpResult, Outcome, Recorder, Request, Target};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use tokio::task::JoinSet;
 
@@ -23,17 +23,17 @@ const KEYS: usize = 12;
 const PAUSE_MAX: Duration = Duration::from_millis(12);
 /// After a call that failed.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(20);
-/// Longest time that a client waits for an answer, for example from a paused member.
+/// Longest time that a client waits for a response, for example from a paused member.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The clients of one run.
 pub(crate) struct Workload {
-    shared: Arc<Shared>,
+    shared: Arc<WorkloadState>,
     clients: JoinSet<()>,
     next: u32,
 }
 
-struct Shared {
+struct WorkloadState {
     recorder: Arc<Recorder>,
     stop: AtomicBool,
     acknowledged: AtomicU64,
@@ -42,7 +42,7 @@ struct Shared {
 impl Workload {
     pub(crate) fn new(recorder: Arc<Recorder>) -> Self {
         let (stop, acknowledged) = (AtomicBool::new(false), AtomicU64::new(0));
-        Self { shared: Arc::new(Shared { recorder, stop, acknowledged }), clients: JoinSet::new(), next: 0 }
+        Self { shared: Arc::new(WorkloadState { recorder, stop, acknowledged }), clients: JoinSet::new(), next: 0 }
     }
 
     /// Starts some clients of one member.
@@ -102,22 +102,22 @@ struct ClientTask {
 }
 
 impl ClientTask {
-    async fn run(mut self, shared: Arc<Shared>) {
+    async fn run(mut self, shared: Arc<WorkloadState>) {
         while !shared.stop.load(Ordering::Relaxed) {
             let request = self.request();
             let call = shared.recorder.call(self.number, &self.member, request.clone());
             let outcome = conversion::send(&self.client, &request).await;
             shared.recorder.returned(call, outcome.clone());
-            let pause = self.note(&shared, &outcome);
+            let pause = self.observe(&shared, &outcome);
             tokio::time::sleep(pause).await;
         }
     }
 
-    /// Notes the outcome. Returns how long to wait before the next call.
-    fn note(&mut self, shared: &Shared, outcome: &Outcome) -> Duration {
-        let Outcome::Answered(response) = outcome else { return PAUSE_AFTER_FAILURE };
+    /// Records the outcome. Returns how long to wait before the next call.
+    fn observe(&mut self, shared: &WorkloadState, outcome: &Outcome) -> Duration {
+        let Outcome::Succeeded(response) = outcome else { return PAUSE_AFTER_FAILURE };
         self.seen = self.seen.max(response.revision);
-        if response.answer.is_change() {
+        if response.result.is_change() {
             shared.acknowledged.fetch_add(1, Ordering::Relaxed);
         }
         self.rng.random_range(Duration::ZERO..PAUSE_MAX)
@@ -170,15 +170,15 @@ impl ClientTask {
     }
 }
 
-/// Reads all keys from one member and records the answer. Returns the revision, or `None` without an answer.
+/// Reads all keys from one member and records the response. Returns the revision, or `None` without a response.
 pub(crate) async fn read_all(recorder: &Recorder, member: &str, client: &Client, serializable: bool) -> Option<i64> {
     let request = Request::Range { keys: Keys::All, revision: 0, serializable, limit: 0 };
     let call = recorder.call(u32::MAX, member, request.clone());
     let outcome = conversion::send(client, &request).await;
     recorder.returned(call, outcome.clone());
     match outcome {
-        Outcome::Answered(response) => {
-            assert!(matches!(response.answer, Answer::Range { .. }));
+        Outcome::Succeeded(response) => {
+            assert!(matches!(response.result, OpResult::Range { .. }));
             Some(response.revision)
         }
         Outcome::Failed(_) | Outcome::Unknown(_) => None,

@@ -15,23 +15,23 @@ async fn requests_to_a_subset_fail_only_while_it_is_missing() {
     mesh.apply_examples(&["services.yaml"]).await;
     let _ratings = mesh.start_pod("ratings", "bookinfo-ratings").await;
     let details = mesh.start_pod("details", "bookinfo-details").await;
-    let answers = async |expected: u16| {
+    let responses = async |expected: u16| {
         eventually(&format!("status {expected}"), || async {
             get(details.outbound, "ratings:9080", "/ratings/0").await.filter(|(status, _)| *status == expected)
         })
         .await;
     };
-    answers(200).await;
+    responses(200).await;
 
     mesh.apply_text("route.yaml", ROUTE).await;
-    answers(503).await;
+    responses(503).await;
     mesh.apply_text("subsets.yaml", SUBSETS).await;
-    answers(200).await;
+    responses(200).await;
 
     let refusal = mesh.mesh(&["delete", "destinationrule", "ratings", "--strict"]).await.unwrap_err();
     assert!(refusal.contains("v1"), "{refusal}");
     mesh.mesh(&["delete", "destinationrule", "ratings"]).await.unwrap();
-    answers(503).await;
+    responses(503).await;
     mesh.mesh(&["delete", "virtualservice", "ratings"]).await.unwrap();
-    answers(200).await;
+    responses(200).await;
 }

@@ -32,7 +32,7 @@ const APPLY_BYTES: usize = 32 << 20;
 
 /// Before, 80 such requests took 2.5 GB.
 #[tokio::test(flavor = "multi_thread")]
-async fn nobodys_request_is_read_before_it_is_known_who_asks() {
+async fn no_request_body_is_read_before_authentication() {
     let mesh = Mesh::start(&[]).await;
     let before = memory(mesh.server_id());
     let mut callers = Vec::new();
@@ -79,7 +79,7 @@ async fn unfinished_requests_of_clients_are_bounded() {
 
 /// Before, idle connections without a certificate kept the administrator out.
 #[tokio::test(flavor = "multi_thread")]
-async fn idle_strangers_do_not_keep_the_administrator_out() {
+async fn idle_unauthenticated_clients_do_not_lock_out_the_administrator() {
     let mesh = Mesh::start_with(&[], &["--limit", "unauthenticated-connections-max=50,connections-max=50"]).await;
     let mut idle = Vec::new();
     for _ in 0..100 {
@@ -94,18 +94,18 @@ async fn idle_strangers_do_not_keep_the_administrator_out() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_ends_when_its_certificate_expires() {
     const LIFE: Duration = Duration::from_secs(3);
-    let folder = tempfile::tempdir().unwrap();
-    let path = |name: &str| folder.path().join(name).display().to_string();
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).display().to_string();
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-    fs::write(path("ca.crt"), authority.pem()).unwrap();
+    let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+    fs::write(path("ca.crt"), issuer.pem()).unwrap();
     let issue = |name: &str, life: Duration| {
         let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.not_after = (SystemTime::now() + life).into();
         let key = KeyPair::generate().unwrap();
-        fs::write(path(&format!("{name}.crt")), params.signed_by(&key, &authority).unwrap().pem()).unwrap();
+        fs::write(path(&format!("{name}.crt")), params.signed_by(&key, &issuer).unwrap().pem()).unwrap();
         fs::write(path(&format!("{name}.key")), key.serialize_pem()).unwrap();
     };
     issue("server", Duration::from_hours(1));
@@ -118,7 +118,7 @@ async fn a_stream_ends_when_its_certificate_expires() {
     eventually("TLS", || async { TcpStream::connect(secure).await.ok() }).await;
 
     issue("client", LIFE);
-    let (certificate, key) = (folder.path().join("client.crt"), folder.path().join("client.key"));
+    let (certificate, key) = (dir.path().join("client.crt"), dir.path().join("client.key"));
     let config =
         tls::web::client_config(&ServerVerification::File(ca.into()), Some((&certificate, &key)), tls::H2).unwrap();
     let endpoint = Endpoint::from_shared(format!("http://localhost:{}", secure.port())).unwrap();
@@ -127,7 +127,7 @@ async fn a_stream_ends_when_its_certificate_expires() {
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let requests = stream::iter([create]).chain(stream::pending());
     let mut watch = WatchClient::new(channel).watch(requests).await.unwrap().into_inner();
-    assert!(watch.message().await.unwrap().expect("an answer").created);
+    assert!(watch.message().await.unwrap().expect("a response").created);
     let ended = async { while let Ok(Some(_)) = watch.message().await {} };
     timeout(Duration::from_mins(1), ended).await.expect("the stream ends");
 }

@@ -1,8 +1,9 @@
-//! The same configuration and the same requests for our proxy and for an unmodified Envoy. Both must have the same outcome:
-//! status, headers, chosen backend, and what each backend was asked.
+//! The same configuration and the same requests for our proxy and for an unmodified Envoy. Both must have the same
+//! outcome: status, headers, chosen backend, and what each backend received.
 //!
 //! The cases are tables in `beside_envoy/cases/`. `beside_envoy/case.rs` describes their format.
-//! `BESIDE_ENVOY=NAME cargo test --test end_to_end beside_envoy` runs one file, or several with commas between their names.
+//! `BESIDE_ENVOY=NAME cargo test --test end_to_end beside_envoy` runs one file, or several with commas between their
+//! names.
 
 mod backends;
 mod case;
@@ -42,8 +43,8 @@ struct Peer {
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_have_the_same_outcome() {
     let only = env::var("BESIDE_ENVOY").ok();
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/end_to_end/beside_envoy/cases");
-    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/end_to_end/beside_envoy/cases");
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let wanted = |path: &std::path::PathBuf| {
         only.as_ref().is_none_or(|only| only.split(',').any(|name| path.file_stem().unwrap() == name))
     };
@@ -90,9 +91,9 @@ async fn failures_of(files: &mut [File]) -> Vec<String> {
         start_proxy(&mut mesh, "gateway", peer.name, program.as_deref(), &[labels, ON_DEMAND.to_owned()]).await;
         for via in [Via::Sidecar, Via::Gateway(80)] {
             let case = Case::get("ready.test/", via);
-            let answers =
+            let responses =
                 || async { exchange(&case, &case.address(peer), "ready").await.ok().filter(|it| it.status == 200) };
-            eventually(&format!("{} serves as {via:?}", peer.name), answers).await;
+            eventually(&format!("{} serves as {via:?}", peer.name), responses).await;
         }
         for case in files.iter().flat_map(|file| &file.ready) {
             let holds =
@@ -142,8 +143,8 @@ async fn outcome(case: &Case, backends: &Backends, peer: &Peer) -> Outcome {
     let mut all = Outcome::default();
     for time in 0..case.times {
         let id = format!("{}-{}-{time}", peer.name, case.id());
-        let answer = exchange(case, &address, &id).await;
-        all.add(answer, backends.asked(&id, &case.expected).await, address.port());
+        let response = exchange(case, &address, &id).await;
+        all.add(response, backends.seen_requests(&id, &case.expected).await, address.port());
     }
     all
 }

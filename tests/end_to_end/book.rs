@@ -26,7 +26,7 @@ pub(crate) fn page(name: &str) -> String {
 
 /// The code blocks of a page: the info string of each, and its text without the last line break.
 pub(crate) fn blocks(page: &str) -> impl Iterator<Item = (&str, &str)> {
-    // Every second piece is a code block.
+    // Every second part is a code block.
     page.split("\n```").skip(1).step_by(2).map(|block| block.split_once('\n').expect("a line with the language"))
 }
 

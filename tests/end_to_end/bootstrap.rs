@@ -3,8 +3,8 @@
 use client::{Client, Config, Put};
 use harness::{Server, meshstore};
 
-async fn bootstrap(data: &str, folder: &str) -> (bool, String) {
-    let words = ["cluster", "bootstrap", "--data-dir", data, "--credentials-dir", folder];
+async fn bootstrap(data: &str, dir: &str) -> (bool, String) {
+    let words = ["cluster", "bootstrap", "--data-dir", data, "--credentials-dir", dir];
     let output = harness::output(tokio::process::Command::new(meshstore()).args(words)).await;
     (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
 }

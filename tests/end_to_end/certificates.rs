@@ -22,14 +22,14 @@ async fn verified_by_python(certificate: &str, proof: &str) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outsider_can_verify_that_a_certificate_is_recorded() {
     let mesh = Mesh::start(&["reviews"]).await;
-    let [folder, head, proof] = ["batch", "head.json", "batch.proof"].map(|name| mesh.path(name));
+    let [dir, head, proof] = ["batch", "head.json", "batch.proof"].map(|name| mesh.path(name));
     std::fs::write(&head, identity(&mesh, &["list", "--tree-head"]).await).unwrap();
-    identity(&mesh, &["issue", "default/batch", "--out", &folder, "--ttl", "2h"]).await;
-    let [certificate, key, roots] = ["tls.crt", "tls.key", "ca.crt"].map(|name| format!("{folder}/{name}"));
+    identity(&mesh, &["issue", "default/batch", "--out", &dir, "--ttl", "2h"]).await;
+    let [certificate, key, roots] = ["tls.crt", "tls.key", "ca.crt"].map(|name| format!("{dir}/{name}"));
     assert_eq!(std::fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
 
-    let said = identity(&mesh, &["verify", &certificate, "--tree-head", &head, "--save-proof", &proof]).await;
-    assert!(said.contains("valid ") && said.contains("recorded ") && said.contains("unchanged "), "{said}");
+    let printed = identity(&mesh, &["verify", &certificate, "--tree-head", &head, "--save-proof", &proof]).await;
+    assert!(printed.contains("valid ") && printed.contains("recorded ") && printed.contains("unchanged "), "{printed}");
     assert!(verified_by_python(&certificate, &proof).await);
     let another = mesh.path("credentials/admin.crt");
     assert!(!verified_by_python(&another, &proof).await);

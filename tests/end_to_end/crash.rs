@@ -118,7 +118,7 @@ async fn a_repeatedly_killed_server_always_starts() {
 
 async fn every_acknowledged_put_is_there(client: &Client, acknowledged: &[usize]) {
     let read = || async { client.get(Get::prefix(PREFIX)).await.ok() };
-    let stored = eventually("an answer after the restart", read).await;
+    let stored = eventually("a response after the restart", read).await;
     let stored: std::collections::HashMap<_, _> =
         stored.kvs.into_iter().map(|entry| (entry.key, entry.value)).collect();
     for number in acknowledged {

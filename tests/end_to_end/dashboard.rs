@@ -8,14 +8,14 @@ use tokio::process::Command;
 
 use crate::demo::children_of;
 
-const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/end_to_end/dashboard");
+const DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/end_to_end/dashboard");
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_browser_shows_the_demo() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = folder.path().join("files");
+    let dir = tempfile::tempdir().unwrap();
+    let files = dir.path().join("files");
     let arguments = ["demo", "--no-open", "--port", "0", "--dir", files.to_str().unwrap()];
-    let demo = Process::start("demo", meshstore(), arguments, folder.path());
+    let demo = Process::start("demo", meshstore(), arguments, dir.path());
     eventually("the demo's last line", || async { demo.log().contains("Press Ctrl-C").then_some(()) }).await;
     let log = demo.log();
     let dashboard = log.split_whitespace().find(|word| word.starts_with("http://")).unwrap();
@@ -24,7 +24,7 @@ async fn a_browser_shows_the_demo() {
     let ratings = Stopped(app(demo.id(), "ratings"));
     let mut driver = Command::new("node");
     driver.arg("drive.mjs").args(["--dashboard", dashboard, "--stop", &ratings.0.to_string(), "--"]);
-    driver.arg(meshstore()).args(suggested(&log, "reviews-90-10.yaml")).current_dir(FOLDER);
+    driver.arg(meshstore()).args(suggested(&log, "reviews-90-10.yaml")).current_dir(DIR);
     let output = harness::output(&mut driver).await;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));

@@ -10,35 +10,35 @@ use serde_json::{Value, json};
 
 use crate::envoy::get;
 
-/// An answer: status, cookie and body.
-struct Answer {
+/// A response: status, cookie and body.
+struct HttpResponse {
     status: u16,
     cookie: String,
     body: String,
 }
 
-impl Answer {
+impl HttpResponse {
     fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("{error}: {}", self.body))
     }
 }
 
-async fn ask(at: SocketAddr, method: Method, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {
+async fn send(at: SocketAddr, method: Method, path: &str, headers: &[(&str, &str)], body: &str) -> HttpResponse {
     let client = Client::builder(TokioExecutor::new()).build_http::<Full<bytes::Bytes>>();
     let request = Request::builder().method(method).uri(format!("http://{at}{path}"));
     let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-    let answer = client.request(request.body(Full::from(body.to_owned())).unwrap()).await.unwrap();
-    let cookie = answer.headers().get(header::SET_COOKIE).map(|cookie| cookie.to_str().unwrap().to_owned());
-    let status = answer.status().as_u16();
-    let body = answer.into_body().collect().await.unwrap().to_bytes();
-    Answer { status, cookie: cookie.unwrap_or_default(), body: String::from_utf8_lossy(&body).into_owned() }
+    let response = client.request(request.body(Full::from(body.to_owned())).unwrap()).await.unwrap();
+    let cookie = response.headers().get(header::SET_COOKIE).map(|cookie| cookie.to_str().unwrap().to_owned());
+    let status = response.status().as_u16();
+    let body = response.into_body().collect().await.unwrap().to_bytes();
+    HttpResponse { status, cookie: cookie.unwrap_or_default(), body: String::from_utf8_lossy(&body).into_owned() }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_link_signs_one_browser_in() {
     let mesh = Mesh::start(&[]).await;
     let at = mesh.client_address();
-    let graph = async |headers: &[(&str, &str)]| ask(at, Method::GET, "/v1/mesh/graph", headers, "").await;
+    let graph = async |headers: &[(&str, &str)]| send(at, Method::GET, "/v1/mesh/graph", headers, "").await;
     let refused = graph(&[]).await;
     assert_eq!(refused.status, 401);
     assert!(refused.json()["error"].as_str().unwrap().contains("meshstore dashboard"), "{}", refused.body);
@@ -49,19 +49,19 @@ async fn a_link_signs_one_browser_in() {
     let sign_in = json!({ "token": token }).to_string();
     let is_json = ("content-type", "application/json");
     let own_page = format!("http://{at}");
-    let foreign = ask(at, Method::POST, "/v1/session", &[is_json, ("origin", "http://evil.example")], &sign_in).await;
+    let foreign = send(at, Method::POST, "/v1/session", &[is_json, ("origin", "http://evil.example")], &sign_in).await;
     assert_eq!(foreign.status, 403, "{}", foreign.body);
-    let signed_in = ask(at, Method::POST, "/v1/session", &[is_json, ("origin", &own_page)], &sign_in).await;
+    let signed_in = send(at, Method::POST, "/v1/session", &[is_json, ("origin", &own_page)], &sign_in).await;
     assert_eq!(signed_in.status, 200, "{}", signed_in.body);
     assert!(signed_in.cookie.contains("HttpOnly") && signed_in.cookie.contains("SameSite=Strict"));
-    let again = ask(at, Method::POST, "/v1/session", &[is_json], &sign_in).await;
+    let again = send(at, Method::POST, "/v1/session", &[is_json], &sign_in).await;
     assert_eq!(again.status, 401, "the link is valid once");
 
     let cookie = signed_in.cookie.split(';').next().unwrap();
     assert_eq!(graph(&[("cookie", cookie)]).await.status, 200);
     let sign_out = async |more: &[(&str, &str)]| {
         let headers = [&[("cookie", cookie)], more].concat();
-        ask(at, Method::DELETE, "/v1/session", &headers, "").await.status
+        send(at, Method::DELETE, "/v1/session", &headers, "").await.status
     };
     assert_eq!(sign_out(&[]).await, 403, "another site could send this");
     assert_eq!(sign_out(&[("x-requested-with", "test")]).await, 204);
@@ -78,7 +78,7 @@ async fn the_api_shows_real_traffic() {
     let ratings = mesh.start_pod("ratings", "bookinfo-ratings").await;
     let details = mesh.start_pod("details", "bookinfo-details").await;
     let at = mesh.client_address();
-    let read = async |path: &str| ask(at, Method::GET, path, &[], "").await;
+    let read = async |path: &str| send(at, Method::GET, path, &[], "").await;
 
     let edge = eventually("the edge from details to ratings", || async {
         get(details.outbound, "ratings:9080", "/ratings/0").await?;

@@ -24,11 +24,11 @@ fn one_cluster_fails_over_to_another_without_a_failed_request() {
 
 /// It takes a minute or two on two cores.
 fn tour(clusters: &str) {
-    let folder = tempfile::tempdir().unwrap();
-    let files = folder.path().join("files");
+    let dir = tempfile::tempdir().unwrap();
+    let files = dir.path().join("files");
     let arguments =
         ["demo", "--tour", "--no-open", "--port", "0", "--clusters", clusters, "--dir", files.to_str().unwrap()];
-    let mut demo = Process::start("demo", meshstore(), arguments, folder.path());
+    let mut demo = Process::start("demo", meshstore(), arguments, dir.path());
     assert!(demo.wait().success(), "{}", demo.log());
 }
 
@@ -51,20 +51,20 @@ async fn a_killed_demo_leaves_no_process() {
 struct Demo {
     process: Process,
     children: Vec<u32>,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 impl Demo {
     /// Starts the demo and waits until its page is served.
     async fn start() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let files = folder.path().join("files");
+        let dir = tempfile::tempdir().unwrap();
+        let files = dir.path().join("files");
         let arguments = ["demo", "--no-open", "--port", "0", "--dir", files.to_str().unwrap()];
-        let process = Process::start("demo", meshstore(), arguments, folder.path());
+        let process = Process::start("demo", meshstore(), arguments, dir.path());
         eventually("the page", || async { process.log().contains("/productpage\n").then_some(()) }).await;
         let children = children_of(process.id());
         assert_eq!(children.len(), CHILDREN, "{}", process.log());
-        Self { process, children, _folder: folder }
+        Self { process, children, _dir: dir }
     }
 
     async fn assert_no_process_left(&self) {

@@ -1,8 +1,8 @@
-//! Sends the same random requests to meshstore and etcd, and compares the answers.
+//! Sends the same random requests to meshstore and etcd, and compares the responses.
 //!
-//! - A seed always gives the same sequence of requests. A failure prints the seed, the operation, both answers, the
+//! - A seed always gives the same sequence of requests. A failure prints the seed, the operation, both responses, the
 //!   shortest failing sequence that was found, and the command that repeats it.
-//! - Answers are compared field by field, except for IDs, terms and remaining seconds; errors by code and text.
+//! - Responses are compared field by field, except for IDs, terms and remaining seconds; errors by code and text.
 //! - Deliberate differences are in `docs/migration/etcd-differences.md`. This test knows them by name and counts them.
 //!
 //! Variables:
@@ -29,7 +29,7 @@ use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use self::{
     difference::Difference,
     operation::{Operation, StoreState},
-    peer::{Answer, Peer},
+    peer::{Peer, Reply},
     users::{About, Caller},
 };
 
@@ -50,9 +50,9 @@ const FIRST_COMPARABLE_PATCH: u32 = 30;
 const CONTEXT: usize = 6;
 
 /// How often each deliberate difference occurred.
-type Excused = BTreeMap<Difference, usize>;
+type KnownDifferences = BTreeMap<Difference, usize>;
 
-/// The first operation with different answers.
+/// The first operation with different responses.
 struct Mismatch {
     /// All operations up to this one.
     operations: Vec<String>,
@@ -60,22 +60,22 @@ struct Mismatch {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn random_requests_get_the_same_answers_from_etcd() {
+async fn random_requests_get_the_same_responses_from_etcd() {
     let operations = variable("OPERATIONS").unwrap_or_else(|| quick_or_long(OPERATIONS_QUICK, OPERATIONS_LONG));
     let first_seed = variable("SEED").unwrap_or(1);
     let seeds: Vec<_> = (first_seed..).take(operations.div_ceil(SEQUENCE)).collect();
     let length = operations.div_ceil(seeds.len());
-    let mut excused = Excused::new();
+    let mut known_differences = KnownDifferences::new();
     for seeds in seeds.chunks(AT_ONCE) {
         let running: Vec<_> = seeds.iter().map(|&seed| tokio::spawn(sequence(seed, length))).collect();
         for sequence in running {
             let outcome = sequence.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
             for (difference, count) in outcome {
-                *excused.entry(difference).or_default() += count;
+                *known_differences.entry(difference).or_default() += count;
             }
         }
     }
-    for (difference, count) in excused {
+    for (difference, count) in known_differences {
         eprintln!("excused {count} times: {}", difference.heading());
     }
 }
@@ -108,17 +108,17 @@ fn has_comparable_permissions() -> bool {
     patch.and_then(|patch| patch.trim().parse().ok()).is_some_and(|patch: u32| patch >= FIRST_COMPARABLE_PATCH)
 }
 
-async fn sequence(seed: u64, length: usize) -> Excused {
+async fn sequence(seed: u64, length: usize) -> KnownDifferences {
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
     let numbers: Vec<u64> = (0..length).map(|_| rng.random()).collect();
-    let mut excused = Excused::new();
+    let mut known_differences = KnownDifferences::new();
     let users = seed.is_multiple_of(USERS_EVERY) && (variable::<u8>("USERS").is_some() || has_comparable_permissions());
-    let Err(mismatch) = run(&numbers, users, &mut excused).await else { return excused };
+    let Err(mismatch) = run(&numbers, users, &mut known_differences).await else { return known_differences };
     let index = mismatch.operations.len() - 1;
     eprintln!("seed {seed}, operation {index}: {}\n{}", mismatch.operations[index], mismatch.what);
     let Mismatch { operations, what } = shrink::shortest(numbers[..=index].to_vec(), users, mismatch).await;
     panic!(
-        "seed {seed}, operation {index} of {length} has different answers. The shortest failing sequence found:\n\
+        "seed {seed}, operation {index} of {length} has different responses. The shortest failing sequence found:\n\
          {}\n{what}\nrun it again: MESHSTORE_DIFFERENTIAL_SEED={seed} MESHSTORE_DIFFERENTIAL_OPERATIONS={length} \
          cargo test --test end_to_end random_requests",
         operations.join("\n")
@@ -126,20 +126,20 @@ async fn sequence(seed: u64, length: usize) -> Excused {
 }
 
 /// Sends a sequence to a new pair of servers.
-async fn run(numbers: &[u64], users: bool, excused: &mut Excused) -> Result<(), Mismatch> {
+async fn run(numbers: &[u64], users: bool, known_differences: &mut KnownDifferences) -> Result<(), Mismatch> {
     let mut pair = Pair::start().await;
     let mut operations = Vec::new();
     if users {
         pair.users = true;
         for about in users::setup() {
-            let outcome = pair.step(&Operation::About(about), Caller::Root, excused).await;
+            let outcome = pair.step(&Operation::About(about), Caller::Root, known_differences).await;
             outcome.unwrap_or_else(|what| panic!("creating the users: {what}"));
         }
     }
     for &number in numbers {
         let (operation, caller) = pair.operation(number);
         operations.push(format!("{caller:?}: {operation:?}"));
-        if let Err(what) = pair.step(&operation, caller, excused).await {
+        if let Err(what) = pair.step(&operation, caller, known_differences).await {
             return Err(Mismatch { operations, what });
         }
     }
@@ -177,8 +177,13 @@ impl Pair {
         Operation::new(number, &self.state())
     }
 
-    /// Sends an operation to both servers and compares the answers.
-    async fn step(&mut self, operation: &Operation, caller: Caller, excused: &mut Excused) -> Result<(), String> {
+    /// Sends an operation to both servers and compares the responses.
+    async fn step(
+        &mut self,
+        operation: &Operation,
+        caller: Caller,
+        known_differences: &mut KnownDifferences,
+    ) -> Result<(), String> {
         if operation.needs_quiet_watches() {
             if self.etcd.watches.waits_beyond(self.revision) {
                 return Ok(());
@@ -186,35 +191,35 @@ impl Pair {
             self.compare_settled_watches().await?;
         }
         if let Operation::About(About::Enable(_)) = operation {
-            *excused.entry(Difference::ForbiddenWatch).or_default() += self.cancel_watches().await?;
+            *known_differences.entry(Difference::ForbiddenWatch).or_default() += self.cancel_watches().await?;
         }
         let state = self.state();
         // Some invalid transactions must not reach etcd: it would accept them or crash.
         let (theirs, ours) = if operation.may_harm_etcd() {
-            let ours = self.ours.ask(operation, caller, &state).await?;
+            let ours = self.ours.call(operation, caller, &state).await?;
             if let Some(difference) = Difference::before_etcd(operation, &ours) {
-                *excused.entry(difference).or_default() += 1;
+                *known_differences.entry(difference).or_default() += 1;
                 return Ok(());
             }
-            (self.etcd.ask(operation, caller, &state).await, Ok(ours))
+            (self.etcd.call(operation, caller, &state).await, Ok(ours))
         } else {
-            tokio::join!(self.etcd.ask(operation, caller, &state), self.ours.ask(operation, caller, &state))
+            tokio::join!(self.etcd.call(operation, caller, &state), self.ours.call(operation, caller, &state))
         };
         let mut theirs = theirs.map_err(|violation| format!("etcd: {violation}"))?;
         let ours = ours.map_err(|violation| format!("meshstore: {violation}"))?;
         for difference in order::align(operation, &mut theirs, &ours) {
-            *excused.entry(difference).or_default() += 1;
+            *known_differences.entry(difference).or_default() += 1;
         }
         if !theirs.agrees(&ours) {
             let difference = Difference::between(operation, &theirs, &ours);
             let difference = difference.ok_or_else(|| different(&theirs, &ours))?;
-            *excused.entry(difference).or_default() += 1;
+            *known_differences.entry(difference).or_default() += 1;
         }
         self.follow(operation, &theirs);
         match operation {
             Operation::WatchCreate(_) => {
-                let ended = self.ours.watches.told.last().is_some_and(|told| told.ended.is_some());
-                *excused.entry(Difference::EndedWatch).or_default() += usize::from(ended);
+                let ended = self.ours.watches.received.last().is_some_and(|received| received.ended.is_some());
+                *known_differences.entry(Difference::EndedWatch).or_default() += usize::from(ended);
                 self.same_watches(false)?;
             }
             Operation::WatchCancel(_) => self.same_watches(false)?,
@@ -223,11 +228,11 @@ impl Pair {
         Ok(())
     }
 
-    fn follow(&mut self, operation: &Operation, answer: &Answer) {
-        self.revision = answer.revision().unwrap_or(self.revision).max(self.revision);
-        match (operation, answer) {
-            (Operation::Compact(compact), Answer::Compact(_)) => self.compacted = compact.revision,
-            (Operation::Alarm(request), Answer::Alarm(_)) => {
+    fn follow(&mut self, operation: &Operation, reply: &Reply) {
+        self.revision = reply.revision().unwrap_or(self.revision).max(self.revision);
+        match (operation, reply) {
+            (Operation::Compact(compact), Reply::Compact(_)) => self.compacted = compact.revision,
+            (Operation::Alarm(request), Reply::Alarm(_)) => {
                 use pb::{AlarmType, alarm_request::AlarmAction};
                 let kind = Some(request.alarm).filter(|kind| *kind != i32::from(AlarmType::None));
                 match AlarmAction::try_from(request.action) {
@@ -265,7 +270,7 @@ impl Pair {
 
     /// Compares the start and end of all watches. Compares their events too if they are `settled`, that is, complete.
     fn same_watches(&mut self, settled: bool) -> Result<(), String> {
-        let (theirs, ours) = (&mut self.etcd.watches.told, &mut self.ours.watches.told);
+        let (theirs, ours) = (&mut self.etcd.watches.received, &mut self.ours.watches.received);
         for (theirs, ours) in theirs.iter_mut().zip(ours) {
             let begun = theirs.created == ours.created && theirs.ended == ours.ended;
             if !begun || (settled && theirs.events != ours.events) {
@@ -280,7 +285,7 @@ impl Pair {
     }
 }
 
-/// The lines in which two answers differ, with some context.
+/// The lines in which two responses differ, with some context.
 fn different(theirs: &impl std::fmt::Debug, ours: &impl std::fmt::Debug) -> String {
     let (theirs, ours) = (format!("{theirs:#?}"), format!("{ours:#?}"));
     let (theirs, ours): (Vec<_>, Vec<_>) = (theirs.lines().collect(), ours.lines().collect());

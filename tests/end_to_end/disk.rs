@@ -31,7 +31,7 @@ async fn a_failed_sync_stops_the_member_and_loses_no_acknowledged_write() {
     server.crash_and_restart().await;
     let client = Client::connect(&Config::new([server.endpoint()])).unwrap();
     let read = || async { client.get(Get::prefix("k")).await.ok() };
-    let stored = eventually("an answer after the restart", read).await;
+    let stored = eventually("a response after the restart", read).await;
     let keys: Vec<_> = stored.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect();
     for number in 0..200 {
         assert!(keys.contains(&format!("k{number:04}")), "k{number:04}");
@@ -49,9 +49,9 @@ async fn refusal(data: &Path, flags: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_stays_in_its_folder() {
-    let folder = tempfile::tempdir().unwrap();
-    let [wal, away, other] = ["wal", "away", "other"].map(|name| folder.path().join(name));
+async fn the_log_stays_in_its_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let [wal, away, other] = ["wal", "away", "other"].map(|name| dir.path().join(name));
     let (wal_dir, other_dir) = (format!("--wal-dir={}", wal.display()), format!("--wal-dir={}", other.display()));
     let mut server = Server::start_with(&[&wal_dir]).await;
     let put = async |server: &Server, key: &str| {
@@ -70,7 +70,7 @@ async fn the_log_stays_in_its_folder() {
         files.filter(|file| file.extension().is_some_and(|extension| extension == "journal")).count()
     });
     assert!(journals() > 0 && fs::read_link(data.join("log")).unwrap() == fs::canonicalize(&wal).unwrap());
-    let error = refusal(&folder.path().join("another"), &[&wal_dir]).await;
+    let error = refusal(&dir.path().join("another"), &[&wal_dir]).await;
     assert!(error.contains("is not empty") && error.contains("--wal-dir"), "{error}");
     server.crash_and_restart().await;
     has(&server, &["k1"]).await;

@@ -151,8 +151,8 @@ impl Envoy {
         let file = mesh.path("envoy.json");
         std::fs::write(&file, bootstrap.json().to_string()).unwrap();
         let arguments = ["-c", &file, "--concurrency", "1", "--disable-hot-restart", "--log-level", "warning"];
-        let folder = PathBuf::from(mesh.path(""));
-        mesh.adopt(Process::start("envoy", program(), arguments, &folder));
+        let dir = PathBuf::from(mesh.path(""));
+        mesh.adopt(Process::start("envoy", program(), arguments, &dir));
         let ready = || async { (get(envoy.admin, "envoy", "/ready").await?.0 == 200).then_some(()) };
         eventually("Envoy's readiness", ready).await;
         envoy
@@ -189,7 +189,7 @@ pub(crate) fn program() -> PathBuf {
     std::env::var("MESHSTORE_ENVOY").map_or_else(|_| tools().join("envoy"), PathBuf::from)
 }
 
-/// The status and body, or `None` without an answer.
+/// The status and body, or `None` without a response.
 pub(crate) async fn get(to: SocketAddr, host: &str, path: &str) -> Option<(u16, String)> {
     request(to, host, path, None).await
 }
@@ -205,8 +205,8 @@ async fn request(to: SocketAddr, host: &str, path: &str, user: Option<&str>) -> 
     let client = Client::builder(TokioExecutor::new()).build_http::<Empty<bytes::Bytes>>();
     let request = http::Request::get(format!("http://{to}{path}")).header(http::header::HOST, host);
     let request = user.into_iter().fold(request, |request, user| request.header("end-user", user));
-    let answer = client.request(request.body(Empty::new()).unwrap()).await.ok()?;
-    let status = answer.status().as_u16();
-    let body = answer.into_body().collect().await.ok()?.to_bytes();
+    let response = client.request(request.body(Empty::new()).unwrap()).await.ok()?;
+    let status = response.status().as_u16();
+    let body = response.into_body().collect().await.ok()?.to_bytes();
     Some((status, String::from_utf8_lossy(&body).into_owned()))
 }

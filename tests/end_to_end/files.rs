@@ -1,4 +1,4 @@
-//! Files as people have them: exports, folders under version control, and checks in CI.
+//! Files as people have them: exports, directories under version control, and checks in CI.
 
 use std::{fs, process::Command};
 
@@ -38,20 +38,20 @@ async fn pruning_deletes_what_left_the_files_in_the_same_change() {
     let mesh = Mesh::start(&[]).await;
     let others = service("name: web", 80) + &service("name: far, namespace: other, labels: {team: a}", 80);
     mesh.apply_text("before.yaml", &(others + &route("old"))).await;
-    let folder = mesh.path("deploy");
-    fs::create_dir_all(format!("{folder}/routes")).unwrap();
-    fs::write(format!("{folder}/routes/new.yaml"), route("new")).unwrap();
-    mesh.mesh(&["apply", "-R", "-f", &folder, "--prune"]).await.unwrap_err();
-    mesh.mesh(&["apply", "-R", "-f", &folder, "--prune", "--all=false"]).await.unwrap_err();
-    let output = mesh.mesh(&["apply", "-R", "-f", &folder, "--prune", "-l", "team=a"]).await.unwrap();
+    let dir = mesh.path("deploy");
+    fs::create_dir_all(format!("{dir}/routes")).unwrap();
+    fs::write(format!("{dir}/routes/new.yaml"), route("new")).unwrap();
+    mesh.mesh(&["apply", "-R", "-f", &dir, "--prune"]).await.unwrap_err();
+    mesh.mesh(&["apply", "-R", "-f", &dir, "--prune", "--all=false"]).await.unwrap_err();
+    let output = mesh.mesh(&["apply", "-R", "-f", &dir, "--prune", "-l", "team=a"]).await.unwrap();
     assert!(output.starts_with("virtualservice/new created\nvirtualservice/old deleted\nrevision"), "{output}");
-    let output = mesh.mesh(&["apply", "-R", "-f", &folder, "--prune", "-l", "team=a"]).await.unwrap();
+    let output = mesh.mesh(&["apply", "-R", "-f", &dir, "--prune", "-l", "team=a"]).await.unwrap();
     assert_eq!(output.trim(), "virtualservice/new unchanged");
 
     let grant =
         "{apiVersion: meshstore.io/v1, kind: HostGrant, metadata: {name: vm-1}, spec: {serviceAccounts: [web]}}";
     mesh.apply_text("invited.yaml", grant).await;
-    let output = mesh.mesh(&["apply", "-R", "-f", &folder, "--prune", "--all"]).await.unwrap();
+    let output = mesh.mesh(&["apply", "-R", "-f", &dir, "--prune", "--all"]).await.unwrap();
     let elsewhere = mesh.path("before.yaml");
     let refused = mesh.mesh(&["delete", "-f", &elsewhere, "-n", "staging"]).await.unwrap_err();
     assert!(refused.contains("put Service far into the namespace other"), "{refused}");

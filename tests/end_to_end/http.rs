@@ -1,6 +1,6 @@
 //! The HTTP API: JSON gateway, health, version and metrics.
 //!
-//! All expected answers come from etcd 3.5.30. `harness/server.rs` says how to run these tests against etcd itself.
+//! All expected responses come from etcd 3.5.30. `harness/server.rs` says how to run these tests against etcd itself.
 //! IDs and terms are ignored, since they differ between clusters.
 
 mod tls;
@@ -23,7 +23,7 @@ use tokio::{
     time::timeout,
 };
 
-/// Longest wait for an answer.
+/// Longest wait for a response.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Http {
@@ -31,7 +31,7 @@ struct Http {
     client: Client<HttpConnector, Full<Bytes>>,
 }
 
-struct Answer {
+struct HttpResponse {
     status: StatusCode,
     headers: HeaderMap,
     text: String,
@@ -56,22 +56,22 @@ impl Http {
         timeout(TIMEOUT, self.client.request(request)).await.expect("in time").unwrap()
     }
 
-    async fn ask(&self, method: Method, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {
+    async fn send(&self, method: Method, path: &str, headers: &[(&str, &str)], body: &str) -> HttpResponse {
         let (head, body) = self.open(method, path, headers, body).await.into_parts();
         let body = timeout(TIMEOUT, body.collect()).await.expect("in time").unwrap().to_bytes();
-        Answer { status: head.status, headers: head.headers, text: String::from_utf8(body.to_vec()).unwrap() }
+        HttpResponse { status: head.status, headers: head.headers, text: String::from_utf8(body.to_vec()).unwrap() }
     }
 
-    async fn get(&self, path: &str) -> Answer {
-        self.ask(Method::GET, path, &[], "").await
+    async fn get(&self, path: &str) -> HttpResponse {
+        self.send(Method::GET, path, &[], "").await
     }
 
-    async fn post(&self, path: &str, body: &str) -> Answer {
-        self.ask(Method::POST, path, &[], body).await
+    async fn post(&self, path: &str, body: &str) -> HttpResponse {
+        self.send(Method::POST, path, &[], body).await
     }
 }
 
-impl Answer {
+impl HttpResponse {
     /// The JSON without IDs, terms and fields that only meshstore has.
     fn json(&self) -> Value {
         let mut value: Value = serde_json::from_str(&self.text).unwrap_or_else(|_| panic!("no JSON: {:?}", self.text));
@@ -98,7 +98,7 @@ fn at(revision: i64) -> Value {
     json!({ "revision": revision.to_string() })
 }
 
-/// Requests in order, with the expected answers: path, body, status, answer.
+/// Requests in order, with the expected responses: path, body, status, response body.
 fn requests() -> Vec<(&'static str, &'static str, u16, Value)> {
     let pair = |revision: &str, version: &str, value: &str| json!({ "key": "Zm9v", "create_revision": "2", "mod_revision": revision, "version": version, "value": value });
     let refused = |code: i32, message: &str| json!({ "code": code, "message": message });
@@ -164,20 +164,20 @@ fn requests() -> Vec<(&'static str, &'static str, u16, Value)> {
 }
 
 #[tokio::test]
-async fn the_gateway_answers_as_etcd_does() {
+async fn the_gateway_responds_as_etcd_does() {
     let server = Server::start_with(&["--cors", "*"]).await;
     for (http, prefix) in [(Http::new(server.endpoint()), "/v3/"), (Http::http2(server.endpoint()), "/v3beta/")] {
         let is_first = prefix == "/v3/";
         for (path, body, status, expected) in requests() {
-            // In the second round only requests without side effects have the same answer, and lease 77 no longer
+            // In the second round only requests without side effects have the same response, and lease 77 no longer
             // exists.
             if !is_first && (status == 200 || path == "lease/grant") {
                 continue;
             }
-            let answer = http.post(&format!("{prefix}{path}"), body).await;
-            assert_eq!((answer.status.as_u16(), answer.json()), (status, expected), "{path} {body}");
-            assert_eq!(answer.headers["content-type"], "application/json", "{path} {body}");
-            assert_eq!(answer.headers["access-control-allow-origin"], "*", "{path} {body}");
+            let response = http.post(&format!("{prefix}{path}"), body).await;
+            assert_eq!((response.status.as_u16(), response.json()), (status, expected), "{path} {body}");
+            assert_eq!(response.headers["content-type"], "application/json", "{path} {body}");
+            assert_eq!(response.headers["access-control-allow-origin"], "*", "{path} {body}");
         }
         if std::env::var("MESHSTORE_TEST_ETCD").is_ok() {
             break; // etcd has no HTTP/2 without TLS
@@ -189,14 +189,17 @@ async fn the_gateway_answers_as_etcd_does() {
 async fn only_post_is_allowed() {
     let server = Server::start_with(&["--cors", "*"]).await;
     let http = Http::new(server.endpoint());
-    let answer = http.get("/v3/kv/range").await;
-    assert_eq!((answer.status.as_u16(), answer.json()), (501, json!({ "code": 12, "message": "Method Not Allowed" })));
-    let preflight = http.ask(Method::OPTIONS, "/v3/kv/range", &[("origin", "https://a")], "").await;
+    let response = http.get("/v3/kv/range").await;
+    assert_eq!(
+        (response.status.as_u16(), response.json()),
+        (501, json!({ "code": 12, "message": "Method Not Allowed" }))
+    );
+    let preflight = http.send(Method::OPTIONS, "/v3/kv/range", &[("origin", "https://a")], "").await;
     assert_eq!((preflight.status.as_u16(), preflight.text.as_str()), (200, ""));
     assert_eq!(preflight.headers["access-control-allow-methods"], "POST, GET, OPTIONS, PUT, DELETE");
     for (path, status) in [("/", 404), ("/v3alpha/kv/range", 404), ("/readyz/nothing", 404)] {
-        let answer = http.get(path).await;
-        assert_eq!((answer.status.as_u16(), answer.text.as_str()), (status, "404 page not found\n"), "{path}");
+        let response = http.get(path).await;
+        assert_eq!((response.status.as_u16(), response.text.as_str()), (status, "404 page not found\n"), "{path}");
     }
 }
 
@@ -216,13 +219,13 @@ async fn a_watch_sends_one_line_for_each_message() {
 }
 
 #[tokio::test]
-async fn keep_alives_are_answered_in_order() {
+async fn keep_alive_responses_arrive_in_order() {
     let server = Server::start().await;
     let http = Http::new(server.endpoint());
     http.post("/v3/lease/grant", r#"{"ID":"77","TTL":60}"#).await;
-    let answer = http.post("/v3/lease/keepalive", r#"{"ID":77}{"ID":"78"}"#).await;
+    let response = http.post("/v3/lease/keepalive", r#"{"ID":77}{"ID":"78"}"#).await;
     let lines: Vec<Value> =
-        answer.text.lines().map(|line| Answer { text: line.to_owned(), ..answer.shell() }.json()).collect();
+        response.text.lines().map(|line| HttpResponse { text: line.to_owned(), ..response.shell() }.json()).collect();
     let renewed = json!({ "result": { "header": at(1), "ID": "77", "TTL": "60" } });
     assert_eq!(lines, [renewed, json!({ "result": { "header": at(1), "ID": "78" } })]);
     assert_eq!(http.post("/v3/lease/keepalive", "").await.text, "");
@@ -238,12 +241,17 @@ async fn a_long_range_is_one_json_object() {
         http.post("/v3/kv/put", &json!({ "key": key.to_string(), "value": value }).to_string()).await;
     }
     let cases = [("", 30, Value::Null), (r#","limit":"100""#, 30, Value::Null), (r#","limit":"20""#, 20, json!(true))];
-    for (asked, keys, more) in cases {
-        let answer = http.post("/v3/kv/range", &format!(r#"{{"key":"AA==","range_end":"AA=="{asked}}}"#)).await.json();
-        let told = answer["kvs"].as_array().unwrap();
-        assert!(told.len() == keys && told.iter().all(|kv| kv["value"] == value), "{asked}: {} keys", told.len());
-        assert_eq!((&answer["count"], &answer["more"]), (&json!("30"), &more), "{asked}");
-        assert_eq!(answer["header"]["revision"], "31", "{asked}");
+    for (requested, keys, more) in cases {
+        let response =
+            http.post("/v3/kv/range", &format!(r#"{{"key":"AA==","range_end":"AA=="{requested}}}"#)).await.json();
+        let reported = response["kvs"].as_array().unwrap();
+        assert!(
+            reported.len() == keys && reported.iter().all(|kv| kv["value"] == value),
+            "{requested}: {} keys",
+            reported.len()
+        );
+        assert_eq!((&response["count"], &response["more"]), (&json!("30"), &more), "{requested}");
+        assert_eq!(response["header"]["revision"], "31", "{requested}");
     }
     let newest =
         r#"{"key":"AA==","range_end":"AA==","sort_target":"MOD","sort_order":"DESCEND","min_mod_revision":"3"}"#;
@@ -256,16 +264,19 @@ async fn a_long_range_is_one_json_object() {
 }
 
 #[tokio::test]
-async fn requests_before_an_invalid_one_are_answered_first() {
+async fn requests_before_an_invalid_one_are_served_first() {
     let server = Server::start().await;
     let http = Http::new(server.endpoint());
     http.post("/v3/lease/grant", r#"{"ID":"77","TTL":60}"#).await;
     let broken = json!({ "error": { "code": 3, "message": "unexpected EOF" } });
     let renewed = json!({ "result": { "header": at(1), "ID": "77", "TTL": "60" } });
     for (body, renewals) in [(r#"{"ID":77}{"ID":77}{"ID""#, 2), (r#"{"ID":77}{"ID""#, 1), (r#"{"ID""#, 0)] {
-        let answer = http.post("/v3/lease/keepalive", body).await;
-        let lines: Vec<Value> =
-            answer.text.lines().map(|line| Answer { text: line.to_owned(), ..answer.shell() }.json()).collect();
+        let response = http.post("/v3/lease/keepalive", body).await;
+        let lines: Vec<Value> = response
+            .text
+            .lines()
+            .map(|line| HttpResponse { text: line.to_owned(), ..response.shell() }.json())
+            .collect();
         let expected: Vec<_> = std::iter::repeat_n(&renewed, renewals).chain([&broken]).cloned().collect();
         assert_eq!(lines, expected, "{body}");
     }
@@ -275,13 +286,13 @@ async fn requests_before_an_invalid_one_are_answered_first() {
     assert_eq!(lines.next().await["error"]["code"], 3);
 }
 
-impl Answer {
+impl HttpResponse {
     fn shell(&self) -> Self {
         Self { status: self.status, headers: self.headers.clone(), text: String::new() }
     }
 }
 
-/// A streaming answer.
+/// A streaming response.
 struct Lines(Incoming, Vec<u8>);
 
 impl Lines {
@@ -301,7 +312,7 @@ impl Lines {
 }
 
 #[tokio::test]
-async fn probes_are_answered_as_etcd_does() {
+async fn probes_respond_as_in_etcd() {
     let server = Server::start().await;
     let http = Http::new(server.endpoint());
     let healthy = r#"{"health":"true","reason":""}"#;
@@ -316,14 +327,14 @@ async fn probes_are_answered_as_etcd_does() {
         ("/readyz?exclude=nothing", 200, "ok\n"),
         ("/readyz/data_corruption?verbose", 200, "[+]data_corruption ok\nok\n"),
     ] {
-        let answer = http.get(path).await;
-        assert_eq!((answer.status.as_u16(), answer.text.as_str()), (status, text), "{path}");
+        let response = http.get(path).await;
+        assert_eq!((response.status.as_u16(), response.text.as_str()), (status, text), "{path}");
     }
     for path in ["/health", "/version", "/livez", "/readyz/data_corruption"] {
-        let answer = http.post(path, "").await;
-        assert_eq!((answer.status.as_u16(), answer.text.as_str()), (405, "Method Not Allowed\n"), "{path}");
-        assert_eq!(answer.headers["allow"], "GET, HEAD", "{path}");
-        let head = http.ask(Method::HEAD, path, &[], "").await;
+        let response = http.post(path, "").await;
+        assert_eq!((response.status.as_u16(), response.text.as_str()), (405, "Method Not Allowed\n"), "{path}");
+        assert_eq!(response.headers["allow"], "GET, HEAD", "{path}");
+        let head = http.send(Method::HEAD, path, &[], "").await;
         assert_eq!((head.status.as_u16(), head.text.as_str()), (200, ""), "{path}");
     }
     let verbose = http.get("/readyz?verbose&exclude=linearizable_read").await.text;
@@ -399,13 +410,13 @@ async fn plain_text_requests_need_an_allowed_host() {
         Server::start_with(&["--host-whitelist", "127.0.0.1,etcd.example", "--cors", "https://ui.example"]).await;
     let http = Http::new(server.endpoint());
     for (host, status) in [("etcd.example:2379", 200), ("127.0.0.1", 200), ("evil.example", 421)] {
-        let answer = http.ask(Method::GET, "/version", &[("host", host)], "").await;
-        assert_eq!(answer.status.as_u16(), status, "{host}: {}", answer.text);
+        let response = http.send(Method::GET, "/version", &[("host", host)], "").await;
+        assert_eq!(response.status.as_u16(), status, "{host}: {}", response.text);
     }
     for (origin, allowed) in [("https://ui.example", true), ("https://evil.example", false)] {
-        let answer = http.ask(Method::GET, "/version", &[("origin", origin)], "").await;
-        assert_eq!(answer.status, if allowed { StatusCode::OK } else { StatusCode::FORBIDDEN }, "{origin}");
-        assert_eq!(answer.headers.contains_key("access-control-allow-origin"), allowed, "{origin}");
+        let response = http.send(Method::GET, "/version", &[("origin", origin)], "").await;
+        assert_eq!(response.status, if allowed { StatusCode::OK } else { StatusCode::FORBIDDEN }, "{origin}");
+        assert_eq!(response.headers.contains_key("access-control-allow-origin"), allowed, "{origin}");
     }
 }
 
@@ -437,22 +448,22 @@ async fn a_web_page_cannot_use_the_store() {
     ];
     for (what, method, headers, status) in cases {
         let path = if method == Method::GET { "/metrics" } else { "/v3/kv/put" };
-        let answer = http.ask(method, path, headers, put).await;
-        assert_eq!(answer.status.as_u16(), status, "{what}: {}", answer.text);
-        assert!(!answer.headers.contains_key("access-control-allow-origin"), "{what}");
+        let response = http.send(method, path, headers, put).await;
+        assert_eq!(response.status.as_u16(), status, "{what}: {}", response.text);
+        assert!(!response.headers.contains_key("access-control-allow-origin"), "{what}");
     }
     let grpc = Http::http2(server.endpoint());
     let range = ("/etcdserverpb.KV/Range", "\0\0\0\0\x03\n\x01a");
     let content = ("content-type", "application/grpc");
-    let answer = grpc.ask(Method::POST, range.0, &[page, content], range.1).await;
-    assert_eq!(answer.status, StatusCode::FORBIDDEN, "{}", answer.text);
-    let answer = grpc.open(Method::POST, range.0, &[content], range.1).await;
+    let response = grpc.send(Method::POST, range.0, &[page, content], range.1).await;
+    assert_eq!(response.status, StatusCode::FORBIDDEN, "{}", response.text);
+    let response = grpc.open(Method::POST, range.0, &[content], range.1).await;
     assert_eq!(
-        (answer.status(), &answer.headers()[content.0]),
+        (response.status(), &response.headers()[content.0]),
         (StatusCode::OK, &content.1.parse::<http::HeaderValue>().unwrap())
     );
 
-    let read = http.ask(Method::POST, "/v3/kv/range", &[("content-type", "text/plain")], r#"{"key":"Zm9v"}"#).await;
+    let read = http.send(Method::POST, "/v3/kv/range", &[("content-type", "text/plain")], r#"{"key":"Zm9v"}"#).await;
     assert_eq!(read.json(), json!({ "header": at(1) }), "curl can read, and no page has written");
 }
 
@@ -460,8 +471,8 @@ async fn a_web_page_cannot_use_the_store() {
 async fn monitoring_may_use_any_host_name_on_its_own_port() {
     let probe_port = free_port();
     let _server = Server::start_with(&["--listen-metrics-urls", &format!("http://{probe_port}")]).await;
-    let answer = Http::new(probe_port.to_string()).ask(Method::GET, "/metrics", &[("host", "node-1")], "").await;
-    assert_eq!(answer.status, StatusCode::OK);
+    let response = Http::new(probe_port.to_string()).send(Method::GET, "/metrics", &[("host", "node-1")], "").await;
+    assert_eq!(response.status, StatusCode::OK);
 }
 
 #[tokio::test]
@@ -481,17 +492,17 @@ async fn a_stopping_server_finishes_running_requests() {
     server.terminate();
     tokio::time::sleep(Duration::from_millis(200)).await;
     slow.write_all(&body.as_bytes()[5..]).await.unwrap();
-    let mut answer = String::new();
-    timeout(TIMEOUT, slow.read_to_string(&mut answer)).await.expect("in time").unwrap();
-    assert!(answer.starts_with("HTTP/1.1 200 OK"), "{answer:?}");
+    let mut response = String::new();
+    timeout(TIMEOUT, slow.read_to_string(&mut response)).await.expect("in time").unwrap();
+    assert!(response.starts_with("HTTP/1.1 200 OK"), "{response:?}");
     assert_eq!(server.exit_code().await, Some(0));
     assert!(TcpStream::connect(server.endpoint()).await.is_err());
 }
 
-/// With HTTP/2, an answer before the end of the request can reset the stream. Clients would see the reset, not the
-/// answer.
+/// With HTTP/2, a response before the end of the request can reset the stream. Clients would see the reset, not the
+/// response.
 #[tokio::test]
-async fn an_early_answer_is_delivered_completely() {
+async fn an_early_response_is_delivered_completely() {
     let server = Server::start().await;
     let socket = TcpStream::connect(server.endpoint()).await.unwrap();
     let (requests, connection) = h2::client::handshake(socket).await.unwrap();
@@ -501,13 +512,13 @@ async fn an_early_answer_is_delivered_completely() {
         [("/v3/nope", 404, 0), ("/nope", 404, 0), ("/health", 405, 0), ("/v3/kv/range", 429, 6)]
     {
         let request = Request::post(format!("http://{}{path}", server.endpoint())).body(()).unwrap();
-        let (answer, mut body) = requests.clone().ready().await.unwrap().send_request(request, false).unwrap();
+        let (response, mut body) = requests.clone().ready().await.unwrap().send_request(request, false).unwrap();
         for _ in 0..sent_mib {
             body.send_data(Bytes::from(vec![b' '; 1 << 20]), false).unwrap();
         }
-        let answer = timeout(TIMEOUT, answer).await.expect("in time").unwrap();
-        assert_eq!(answer.status(), status, "{path}");
-        let mut text = answer.into_body();
+        let response = timeout(TIMEOUT, response).await.expect("in time").unwrap();
+        assert_eq!(response.status(), status, "{path}");
+        let mut text = response.into_body();
         while let Some(data) = text.data().await {
             data.unwrap();
         }

@@ -19,10 +19,10 @@ async fn the_commands_for_identities_work_as_documented() {
     }
 
     // The guide has revoked this certificate.
-    let (folder, file) = (mesh.path("batch-tls"), mesh.path("batch-tls/tls.crt"));
+    let (dir, file) = (mesh.path("batch-tls"), mesh.path("batch-tls/tls.crt"));
     let refused = mesh.command("identity", &["verify", &file]).await.unwrap_err();
     assert!(refused.contains("default/sa/batch was revoked"), "{refused}");
-    let refused = mesh.command("identity", &["issue", "default/batch", "--out", &folder]).await.unwrap_err();
+    let refused = mesh.command("identity", &["issue", "default/batch", "--out", &dir]).await.unwrap_err();
     assert!(refused.contains("its key may be compromised"), "{refused}");
     let other = ["bootstrap", "--data-dir", &mesh.path("other"), "--credentials-dir", &mesh.path("credentials")];
     let output = harness::output(Command::new(meshstore()).arg("cluster").args(other)).await;

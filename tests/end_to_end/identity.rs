@@ -33,12 +33,12 @@ impl Sidecar {
         let own = own.flat_map(|(flag, value)| [format!("--{flag}"), value]);
         let words = ["proxy", "sidecar"].map(str::to_owned).into_iter().chain(own);
         let words = words.chain(flags.iter().map(|flag| (*flag).to_owned()));
-        let folder = PathBuf::from(mesh.path(""));
-        Self { process: Process::start(log, meshstore(), words, &folder), _app: app }
+        let dir = PathBuf::from(mesh.path(""));
+        Self { process: Process::start(log, meshstore(), words, &dir), _app: app }
     }
 
     /// Waits until its log has this text.
-    async fn says(&self, text: &str) {
+    async fn wait_for_log(&self, text: &str) {
         eventually(text, || async { self.process.log().contains(text).then_some(()) }).await;
     }
 
@@ -52,7 +52,7 @@ impl Sidecar {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_workload_is_what_its_token_says() {
+async fn a_workload_gets_the_identity_of_its_token() {
     let mesh = Mesh::start(&["orders"]).await;
     let token = mesh.create_token("default/stock", &[]).await;
     let log = Sidecar::start(&mesh, "posing", "stock", &token, &["--labels", "app=orders"]).fails().await;
@@ -60,13 +60,13 @@ async fn a_workload_is_what_its_token_says() {
     // The certificate remains, and another label is free.
     let flags = ["--labels", "app=stock,version=v1", "--state-dir", &mesh.path("posing-state")];
     let honest = Sidecar::start(&mesh, "honest", "stock", &token, &flags);
-    honest.says("workload registered").await;
+    honest.wait_for_log("workload registered").await;
 
     let token = mesh.create_token("default/stock", &["--labels", "app=orders,tier=gold"]).await;
     let gold = Sidecar::start(&mesh, "gold", "stock", &token, &["--name", "gold", "--labels", "app=orders,tier=gold"]);
-    gold.says("workload registered").await;
+    gold.wait_for_log("workload registered").await;
 
-    // Another proxy cannot use the folder of a running one, nor that of another account.
+    // Another proxy cannot use the directory of a running one, nor that of another account.
     let token = mesh.create_token("default/shop", &[]).await;
     let flags = ["--state-dir", &mesh.path("gold-state")];
     let log = Sidecar::start(&mesh, "same-folder", "shop", &token, &flags).fails().await;
@@ -77,13 +77,13 @@ async fn a_workload_is_what_its_token_says() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_that_cannot_be_used_ends_the_proxy() {
+async fn an_unusable_token_makes_the_proxy_exit() {
     let mesh = Mesh::start(&[]).await;
     let token = mesh.create_token("default/orders", &[]).await;
     let log = Sidecar::start(&mesh, "shop", "shop", &token, &[]).fails().await;
     assert!(log.contains("this join token is for spiffe://cluster.local/ns/default/sa/orders"), "{log}");
     let orders = Sidecar::start(&mesh, "orders", "orders", &token, &["--name", "orders-v1"]);
-    orders.says("workload registered").await;
+    orders.wait_for_log("workload registered").await;
 
     let log = Sidecar::start(&mesh, "again", "orders", &token, &[]).fails().await;
     let file = token.display();
@@ -98,7 +98,7 @@ async fn a_token_that_cannot_be_used_ends_the_proxy() {
     let refusal = "the name default/orders-v1.orders belongs to the workload at 127.0.0.1:";
     for _ in 0..3 {
         let mut copy = start_copy();
-        copy.says(refusal).await;
+        copy.wait_for_log(refusal).await;
         copy.process.terminate();
         assert!(copy.process.wait().success(), "a sidecar that is not registered stops in the same way");
     }
@@ -108,7 +108,7 @@ async fn a_token_that_cannot_be_used_ends_the_proxy() {
     })
     .await;
     drop(orders);
-    copy.says("workload registered").await;
+    copy.wait_for_log("workload registered").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -117,9 +117,9 @@ async fn a_name_is_free_in_every_account() {
     let start =
         |account: &str| Sidecar::start(&mesh, account, account, &mesh.token_file(account), &["--name", "web-v1"]);
     let client = start("client");
-    client.says("workload registered").await;
+    client.wait_for_log("workload registered").await;
     let web = start("web");
-    web.says("workload registered").await;
+    web.wait_for_log("workload registered").await;
     let entries = mesh.mesh(&["get", "workloadentries"]).await.unwrap();
     assert!(entries.contains("web-v1.client") && entries.contains("web-v1.web"), "{entries}");
 }
@@ -129,7 +129,7 @@ async fn a_revoked_sidecar_needs_a_new_token() {
     let mesh = Mesh::start(&["orders"]).await;
     let token = mesh.token_file("orders");
     let orders = Sidecar::start(&mesh, "orders", "orders", &token, &[]);
-    orders.says("workload registered").await;
+    orders.wait_for_log("workload registered").await;
     let admin = ["identity", "revoke"];
     mesh.command(admin[0], &[admin[1], "default/orders", "--reason", "host was stolen"]).await.unwrap();
     let log = orders.fails().await;
@@ -141,11 +141,11 @@ async fn a_revoked_sidecar_needs_a_new_token() {
     let flags = ["--state-dir", &*state];
     let token = mesh.create_token("default/orders", &[]).await;
     let mut orders = Sidecar::start(&mesh, "again", "orders", &token, &flags);
-    orders.says("workload registered").await;
+    orders.wait_for_log("workload registered").await;
     orders.process.terminate();
     orders.process.wait();
     mesh.command(admin[0], &[admin[1], "default/orders", "--reason", "again"]).await.unwrap();
     let token = mesh.create_token("default/orders", &[]).await;
     let orders = Sidecar::start(&mesh, "third", "orders", &token, &flags);
-    orders.says("workload registered").await;
+    orders.wait_for_log("workload registered").await;
 }

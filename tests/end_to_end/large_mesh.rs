@@ -27,9 +27,9 @@ impl Sidecar {
         .await;
     }
 
-    async fn answers(&self, host: &str, expected: &str) {
-        let answers = || async { (self.call(host).await == expected).then_some(()) };
-        eventually(&format!("{host} answers {expected}"), answers).await;
+    async fn expect_response(&self, host: &str, expected: &str) {
+        let matches = || async { (self.call(host).await == expected).then_some(()) };
+        eventually(&format!("{host} returns {expected}"), matches).await;
     }
 }
 
@@ -43,7 +43,7 @@ async fn a_sidecar_keeps_the_hosts_that_were_called_last() {
     }
     sidecar.holds(&[1, 2]).await;
     mesh.apply_text("route.yaml", &route(1, 0)).await;
-    sidecar.answers("s1", "200 v2").await;
+    sidecar.expect_response("s1", "200 v2").await;
     assert_eq!(sidecar.call("s3.default.svc.cluster.local").await, "200 v1");
     sidecar.holds(&[1, 3]).await;
     assert_eq!(sidecar.call("s2.default:80").await, "200 v1", "a dropped host is loaded again");
@@ -77,7 +77,7 @@ async fn a_mesh_grows_and_shrinks_without_a_failed_request() {
 async fn without_servers_only_the_first_call_of_a_mesh_host_fails() {
     let mut mesh = mesh_of(SERVICES).await;
     let sidecar = Sidecar::start(&mesh, &[]).await;
-    sidecar.answers("s1", "200 v1").await;
+    sidecar.expect_response("s1", "200 v1").await;
     mesh.kill_server();
 
     let sidecar = sidecar.restart(&mesh, &["host-load-timeout=100ms"]).await;
@@ -87,9 +87,9 @@ async fn without_servers_only_the_first_call_of_a_mesh_host_fails() {
     assert!(refused.starts_with("503 the proxy has no configuration for \"s2.default\""), "{refused}");
 
     mesh.restart_server().await;
-    sidecar.answers("s2.default", "200 v1").await;
+    sidecar.expect_response("s2.default", "200 v1").await;
     mesh.apply_text("route.yaml", &route(1, 0)).await;
-    sidecar.answers("s1", "200 v2").await;
+    sidecar.expect_response("s1", "200 v2").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

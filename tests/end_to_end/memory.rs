@@ -44,10 +44,10 @@ fn newest_first() -> RangeRequest {
 }
 
 async fn streamed(mut kv: KvClient<Channel>) -> usize {
-    let mut pieces = kv.range_stream(everything()).await.unwrap().into_inner();
+    let mut chunks = kv.range_stream(everything()).await.unwrap().into_inner();
     let mut keys = 0;
-    while let Some(piece) = pieces.message().await.unwrap() {
-        keys += piece.range_response.unwrap().kvs.len();
+    while let Some(chunk) = chunks.message().await.unwrap() {
+        keys += chunk.range_response.unwrap().kvs.len();
     }
     keys
 }
@@ -72,10 +72,10 @@ async fn in_pages(mut kv: KvClient<Channel>) -> usize {
 
 async fn saved(channel: Channel) -> usize {
     let mut maintenance = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
-    let mut pieces = maintenance.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
+    let mut chunks = maintenance.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
     let mut bytes = 0;
-    while let Some(piece) = pieces.message().await.unwrap() {
-        bytes += piece.blob.len();
+    while let Some(chunk) = chunks.message().await.unwrap() {
+        bytes += chunk.blob.len();
     }
     bytes / VALUE_BYTES
 }

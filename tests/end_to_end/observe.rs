@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::envoy::get;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_graph_shows_who_calls_whom() {
+async fn the_graph_shows_calls_between_services() {
     let mut mesh = Mesh::start(&["bookinfo-ratings", "bookinfo-details"]).await;
     assert!(mesh.mesh(&["graph"]).await.unwrap().contains("no proxy reports"));
     mesh.apply_examples(&["services.yaml"]).await;
@@ -59,7 +59,7 @@ async fn the_status_names_problems_of_proxies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_member_answers_for_the_whole_cluster() {
+async fn each_member_reports_for_the_whole_cluster() {
     let mut cluster = Cluster::of_three().await;
     let credentials = cluster.path("credentials");
     let status = async |cluster: &Cluster, at: usize| {
@@ -83,8 +83,8 @@ async fn each_member_answers_for_the_whole_cluster() {
         let words = ["proxy", "gateway"].iter().chain(&flags).chain(&more);
         gateways.push(Process::start(name, meshstore(), words, Path::new(&cluster.path(""))));
     }
-    let names = |answer: &Value, list: &str, with_problem: bool| {
-        let all = answer[list].as_array().unwrap().iter();
+    let names = |response: &Value, list: &str, with_problem: bool| {
+        let all = response[list].as_array().unwrap().iter();
         let is_wanted = |one: &&Value| {
             let has_problem = one["problem"].as_str().is_some_and(|text| !text.is_empty()) || one["config"] == "gone";
             has_problem == with_problem

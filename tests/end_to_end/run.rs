@@ -1,4 +1,4 @@
-//! `meshstore run`: programs that nobody has changed talk over the mesh, and leave nothing behind.
+//! `meshstore run`: unmodified programs communicate over the mesh, and leave nothing behind.
 //!
 //! Each test has a host of its own, without a link to others, on which default ports are free.
 

@@ -33,12 +33,13 @@ async fn every_sample_applies() {
     let sidecar = free_port();
     start_proxy(&mut mesh, "sidecar", "client", None, &[format!("--http-outbound={}", sidecar.port())]).await;
     let mut sent = 0;
-    for folder in ["egress", "external-services", "jwt", "tasks", "websockets"] {
-        for path in fs::read_dir(Path::new(EXAMPLES).join(folder)).unwrap().map(|entry| entry.unwrap().path()) {
+    for dir in ["egress", "external-services", "jwt", "tasks", "websockets"] {
+        for path in fs::read_dir(Path::new(EXAMPLES).join(dir)).unwrap().map(|entry| entry.unwrap().path()) {
             let file = path.to_str().unwrap();
             mesh.mesh(&["apply", "-f", file]).await.unwrap();
             for (name, request, expected) in TRAFFIC.iter().filter(|(name, ..)| path.file_stem().unwrap() == *name) {
-                eventually(name, || async { ask(sidecar, request).await.filter(|text| text.contains(expected)) }).await;
+                eventually(name, || async { send(sidecar, request).await.filter(|text| text.contains(expected)) })
+                    .await;
                 sent += 1;
             }
             mesh.mesh(&["delete", "-f", file]).await.unwrap();
@@ -49,13 +50,13 @@ async fn every_sample_applies() {
     assert_eq!(sent, TRAFFIC.len());
 }
 
-/// Starts a workload that answers with its version.
+/// Starts a workload that responds with its version.
 async fn start_httpbin(mesh: &Mesh, version: &'static str) {
     let address = free_port();
     let listener = TcpListener::bind(address).await.unwrap();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(answer(BufReader::new(stream), version));
+            tokio::spawn(respond(BufReader::new(stream), version));
         }
     });
     let spec = format!(
@@ -68,7 +69,7 @@ async fn start_httpbin(mesh: &Mesh, version: &'static str) {
     mesh.apply_text("workload.yaml", &entry).await;
 }
 
-async fn answer(mut stream: BufReader<TcpStream>, version: &str) -> std::io::Result<()> {
+async fn respond(mut stream: BufReader<TcpStream>, version: &str) -> std::io::Result<()> {
     let mut head = String::new();
     while stream.read_line(&mut head).await? > "\r\n".len() {}
     if head.starts_with("GET /delay") {
@@ -81,7 +82,7 @@ async fn answer(mut stream: BufReader<TcpStream>, version: &str) -> std::io::Res
         .await
 }
 
-async fn ask(sidecar: SocketAddr, request: &str) -> Option<String> {
+async fn send(sidecar: SocketAddr, request: &str) -> Option<String> {
     let (mut stream, mut response) = (TcpStream::connect(sidecar).await.ok()?, String::new());
     stream.write_all(format!("{request}|connection: close||").replace('|', "\r\n").as_bytes()).await.ok()?;
     stream.read_to_string(&mut response).await.ok()?;

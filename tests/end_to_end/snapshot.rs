@@ -1,6 +1,6 @@
 //! Snapshots: moves between meshstore and etcd in both directions, by etcd's programs and ours.
 //!
-//! A moved store must give the same answers as the original: every key at every revision, every event since the
+//! A moved store must give the same responses as the original: every key at every revision, every event since the
 //! compaction, every lease and etcd's hash.
 
 mod programs;
@@ -25,13 +25,13 @@ use self::{
 /// Writes to a store before it is moved.
 const WRITES: usize = 400;
 
-fn folder() -> TempDir {
+fn dir() -> TempDir {
     tempfile::tempdir().unwrap()
 }
 
-/// The path of a file in a folder, for a command line.
-fn path(folder: &TempDir, name: &str) -> String {
-    folder.path().join(name).to_str().unwrap().to_owned()
+/// The path of a file in a directory, for a command line.
+fn path(dir: &TempDir, name: &str) -> String {
+    dir.path().join(name).to_str().unwrap().to_owned()
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -44,46 +44,46 @@ async fn save(store: &Store, file: &str) {
 }
 
 /// Starts an etcd on a restored snapshot.
-async fn etcd_of(folder: &TempDir, file: &str, name: &str) -> Store {
-    let (listen, data, peer) = (free_port(), path(folder, name), format!("http://{}", free_port()));
+async fn etcd_of(dir: &TempDir, file: &str, name: &str) -> Store {
+    let (listen, data, peer) = (free_port(), path(dir, name), format!("http://{}", free_port()));
     let cluster = format!("default={peer}");
     let members = ["--initial-cluster", &cluster, "--initial-advertise-peer-urls", &peer];
     run("etcdutl", &[&["snapshot", "restore", file, "--data-dir", &data][..], &members].concat()).await;
-    Store::etcd(folder.path(), &data, listen, &peer).await
+    Store::etcd(dir.path(), &data, listen, &peer).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_moves_to_meshstore_and_back_with_all_history() {
-    let folder = folder();
-    let (saved, imported) = (path(&folder, "etcd.db"), path(&folder, "imported"));
+    let dir = dir();
+    let (saved, imported) = (path(&dir, "etcd.db"), path(&dir, "imported"));
     let before = {
         let peer = format!("http://{}", free_port());
-        let etcd = Store::etcd(folder.path(), &path(&folder, "etcd"), free_port(), &peer).await;
+        let etcd = Store::etcd(dir.path(), &path(&dir, "etcd"), free_port(), &peer).await;
         work(&etcd, 1, WRITES).await;
         save(&etcd, &saved).await;
         State::of(&etcd).await
     };
     run(meshstore(), &["snapshot", "import", &saved, "--data-dir", &imported]).await;
     {
-        let ours = Store::meshstore(folder.path(), &imported, free_port()).await;
+        let ours = Store::meshstore(dir.path(), &imported, free_port()).await;
         State::of(&ours).await.assert_equals(&before);
         work(&ours, 2, WRITES).await;
     }
-    let exported = path(&folder, "exported.db");
+    let exported = path(&dir, "exported.db");
     run(meshstore(), &["snapshot", "export", &exported, "--data-dir", &imported]).await;
-    let ours = Store::meshstore(folder.path(), &imported, free_port()).await;
-    let etcd = etcd_of(&folder, &exported, "back").await;
+    let ours = Store::meshstore(dir.path(), &imported, free_port()).await;
+    let etcd = etcd_of(&dir, &exported, "back").await;
     State::of(&etcd).await.assert_equals(&State::of(&ours).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn meshstore_moves_to_etcd() {
-    let folder = folder();
-    let saved = path(&folder, "ours.db");
-    let ours = Store::meshstore(folder.path(), &path(&folder, "ours"), free_port()).await;
+    let dir = dir();
+    let saved = path(&dir, "ours.db");
+    let ours = Store::meshstore(dir.path(), &path(&dir, "ours"), free_port()).await;
     work(&ours, 3, WRITES).await;
     save(&ours, &saved).await;
-    let etcd = etcd_of(&folder, &saved, "etcd").await;
+    let etcd = etcd_of(&dir, &saved, "etcd").await;
     State::of(&etcd).await.assert_equals(&State::of(&ours).await);
     work(&etcd, 4, WRITES / 4).await;
     work(&ours, 4, WRITES / 4).await;
@@ -92,14 +92,14 @@ async fn meshstore_moves_to_etcd() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_status_prints_the_same_as_etcdutl() {
-    let folder = folder();
-    let (theirs, ours) = (path(&folder, "etcd.db"), path(&folder, "ours.db"));
+    let dir = dir();
+    let (theirs, ours) = (path(&dir, "etcd.db"), path(&dir, "ours.db"));
     {
         let peer = format!("http://{}", free_port());
-        let etcd = Store::etcd(folder.path(), &path(&folder, "etcd"), free_port(), &peer).await;
+        let etcd = Store::etcd(dir.path(), &path(&dir, "etcd"), free_port(), &peer).await;
         work(&etcd, 5, WRITES).await;
         save(&etcd, &theirs).await;
-        let store = Store::meshstore(folder.path(), &path(&folder, "ours"), free_port()).await;
+        let store = Store::meshstore(dir.path(), &path(&dir, "ours"), free_port()).await;
         work(&store, 5, WRITES).await;
         save(&store, &ours).await;
     }
@@ -116,10 +116,10 @@ async fn snapshot_status_prints_the_same_as_etcdutl() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_file_is_refused() {
-    let folder = folder();
-    let (saved, data) = (path(&folder, "saved.db"), path(&folder, "data"));
+    let dir = dir();
+    let (saved, data) = (path(&dir, "saved.db"), path(&dir, "data"));
     {
-        let ours = Store::meshstore(folder.path(), &path(&folder, "ours"), free_port()).await;
+        let ours = Store::meshstore(dir.path(), &path(&dir, "ours"), free_port()).await;
         work(&ours, 6, 50).await;
         save(&ours, &saved).await;
     }
@@ -128,29 +128,29 @@ async fn a_damaged_file_is_refused() {
     fs::write(&saved, bytes).unwrap();
     let refused = program(meshstore(), &["snapshot", "restore", &saved, "--data-dir", &data]).await;
     assert_eq!(refused.status.code(), Some(1));
-    let told = format!("Error: {saved}: the snapshot is damaged: its checksum does not match\n");
-    assert!(text(&refused.stderr).starts_with(&told), "{refused:?}");
+    let reported = format!("Error: {saved}: the snapshot is damaged: its checksum does not match\n");
+    assert!(text(&refused.stderr).starts_with(&reported), "{refused:?}");
     assert!(!Path::new(&data).exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_mesh_has_its_ledger_and_accepts_old_credentials() {
-    let folder = folder();
-    let (data, saved) = (path(&folder, "data"), path(&folder, "saved.db"));
-    let credentials = path(&folder, "credentials");
+    let dir = dir();
+    let (data, saved) = (path(&dir, "data"), path(&dir, "saved.db"));
+    let credentials = path(&dir, "credentials");
     let bootstrap = ["cluster", "bootstrap", "--data-dir", &data, "--credentials-dir", &credentials];
     run(meshstore(), &bootstrap).await;
     run(meshstore(), &["snapshot", "export", &saved, "--data-dir", &data]).await;
 
-    let restored = path(&folder, "restored");
-    let told = run(meshstore(), &["snapshot", "restore", &saved, "--data-dir", &restored]).await;
-    assert!(text(&told.stdout).contains("private keys of trust domain mesh-"), "{told:?}");
-    let etcd = etcd_of(&folder, &saved, "etcd").await;
-    let written = path(&folder, "written.db");
+    let restored = path(&dir, "restored");
+    let reported = run(meshstore(), &["snapshot", "restore", &saved, "--data-dir", &restored]).await;
+    assert!(text(&reported.stdout).contains("private keys of trust domain mesh-"), "{reported:?}");
+    let etcd = etcd_of(&dir, &saved, "etcd").await;
+    let written = path(&dir, "written.db");
     let key = "/mesh/VirtualService/default/web";
     run("etcdctl", &["--endpoints", &etcd.endpoint(), "put", key, "{}"]).await;
     save(&etcd, &written).await;
-    let restore = ["snapshot", "restore", &written, "--data-dir", &path(&folder, "written")];
+    let restore = ["snapshot", "restore", &written, "--data-dir", &path(&dir, "written")];
     let refused = program(meshstore(), &restore).await;
     assert!(!refused.status.success() && text(&refused.stderr).contains(key), "{refused:?}");
     run("etcdctl", &["--endpoints", &etcd.endpoint(), "del", key]).await;
@@ -164,18 +164,18 @@ async fn a_restored_mesh_has_its_ledger_and_accepts_old_credentials() {
     }
     let (listen, mesh) = (format!("http://{}", free_port()), free_port().to_string());
     let flags = ["--data-dir", &restored, "--listen-client-urls", &listen, "--listen-mesh-addr", &mesh];
-    let _server = Process::start("restored", meshstore(), [&["server"][..], &flags].concat(), folder.path());
+    let _server = Process::start("restored", meshstore(), [&["server"][..], &flags].concat(), dir.path());
     let status = ["mesh", "status", "--credentials", &credentials, "--mesh-endpoint", &mesh];
-    let answered = || async { program(meshstore(), &status).await.status.success().then_some(()) };
-    eventually("the mesh API accepts the old credentials", answered).await;
+    let responded = || async { program(meshstore(), &status).await.status.success().then_some(()) };
+    eventually("the mesh API accepts the old credentials", responded).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_member_has_its_log_in_the_wal_dir() {
-    let folder = folder();
-    let (saved, wal) = (path(&folder, "saved.db"), path(&folder, "wal"));
+    let dir = dir();
+    let (saved, wal) = (path(&dir, "saved.db"), path(&dir, "wal"));
     let count = {
-        let ours = Store::meshstore(folder.path(), &path(&folder, "ours"), free_port()).await;
+        let ours = Store::meshstore(dir.path(), &path(&dir, "ours"), free_port()).await;
         work(&ours, 7, 50).await;
         save(&ours, &saved).await;
         ours.count().await
@@ -183,12 +183,12 @@ async fn a_restored_member_has_its_log_in_the_wal_dir() {
     let restore = async |data: &str| {
         program(meshstore(), &["snapshot", "restore", &saved, "--data-dir", data, "--wal-dir", &wal]).await
     };
-    let (data, other) = (path(&folder, "data"), path(&folder, "other"));
+    let (data, other) = (path(&dir, "data"), path(&dir, "other"));
     assert!(restore(&data).await.status.success());
     assert_eq!(fs::read_link(Path::new(&data).join("log")).unwrap(), fs::canonicalize(&wal).unwrap());
     let refused = restore(&other).await;
     assert!(text(&refused.stderr).contains("wal is not empty") && !Path::new(&other).exists(), "{refused:?}");
-    let restored = Store::meshstore(folder.path(), &data, free_port()).await;
+    let restored = Store::meshstore(dir.path(), &data, free_port()).await;
     assert_eq!(restored.count().await, count);
 }
 
@@ -214,14 +214,14 @@ fn large_file(file: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_restore_leaves_no_data_directory() {
-    let folder = folder();
-    let (file, data) = (path(&folder, "large.db"), path(&folder, "data"));
+    let dir = dir();
+    let (file, data) = (path(&dir, "large.db"), path(&dir, "data"));
     large_file(&file);
     let restore = ["snapshot", "restore", &file, "--skip-hash-check", "--data-dir", &data];
-    let building = folder.path().join("data.restoring");
+    let building = dir.path().join("data.restoring");
     let mut killed = 0;
     for wait in [0, 100, 300, 600].map(Duration::from_millis) {
-        let mut process = Process::start("restore", meshstore(), restore, folder.path());
+        let mut process = Process::start("restore", meshstore(), restore, dir.path());
         eventually("the restore starts", || async { building.exists().then_some(()) }).await;
         let started = Instant::now();
         while started.elapsed() < wait {
@@ -239,6 +239,6 @@ async fn a_killed_restore_leaves_no_data_directory() {
     assert!(killed > 0, "every restore finished before it was killed");
     run(meshstore(), &restore).await;
     assert!(!building.exists());
-    let ours = Store::meshstore(folder.path(), &data, free_port()).await;
+    let ours = Store::meshstore(dir.path(), &data, free_port()).await;
     assert_eq!(ours.count().await, 299_998);
 }

@@ -8,21 +8,21 @@ use harness::{Process, eventually, free_port, meshstore};
 use tokio::process::Command;
 
 /// A server with a mesh, in which `task` panics at each start. Returns its client port, too.
-async fn server_with_panic(task: &str, folder: &Path) -> (Process, SocketAddr) {
+async fn server_with_panic(task: &str, dir: &Path) -> (Process, SocketAddr) {
     let bootstrap = ["cluster", "bootstrap", "--data-dir", "data"];
-    harness::outcome(Command::new(meshstore()).args(bootstrap).current_dir(folder)).await.unwrap();
+    harness::outcome(Command::new(meshstore()).args(bootstrap).current_dir(dir)).await.unwrap();
     let clients = free_port();
     let words = [
         format!("MESHSTORE_PANIC_IN_TASK={task}"),
         meshstore().to_owned(),
         "server".to_owned(),
-        format!("--data-dir={}", folder.join("data").display()),
+        format!("--data-dir={}", dir.join("data").display()),
         format!("--listen-client-urls=http://{clients}"),
         format!("--advertise-client-urls=http://{clients}"),
         format!("--listen-peer-urls=https://{}", free_port()),
         format!("--listen-mesh-addr={}", free_port()),
     ];
-    (Process::start("server", "env", words, folder), clients)
+    (Process::start("server", "env", words, dir), clients)
 }
 
 /// Waits until a page has `text`.
@@ -37,8 +37,8 @@ async fn page_with(address: SocketAddr, path: &str, text: &str) -> String {
 
 #[tokio::test]
 async fn a_task_that_panics_is_restarted_and_shows_in_health_and_metrics() {
-    let folder = tempfile::tempdir().unwrap();
-    let (server, clients) = server_with_panic("ca-rotation", folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (server, clients) = server_with_panic("ca-rotation", dir.path()).await;
     let server = server.expecting_panic();
     let health = page_with(clients, "/health", r#"{"health":"false","reason":"TASK DOWN: ca-rotation"}"#).await;
     assert!(health.starts_with("HTTP/1.1 503"), "{health}");
@@ -51,10 +51,10 @@ async fn a_task_that_panics_is_restarted_and_shows_in_health_and_metrics() {
 }
 
 #[tokio::test]
-async fn a_vital_task_that_panics_ends_the_server() {
+async fn a_critical_task_that_panics_stops_the_server() {
     for task in ["lease-expiry", "revocations", "server-certificate", "mesh-listener", "peer-listener"] {
-        let folder = tempfile::tempdir().unwrap();
-        let mut server = server_with_panic(task, folder.path()).await.0.expecting_panic();
+        let dir = tempfile::tempdir().unwrap();
+        let mut server = server_with_panic(task, dir.path()).await.0.expecting_panic();
         assert_eq!(server.wait().code(), Some(1), "{task}");
         assert!(server.log().contains(&format!("Error: task {task} panicked: planted panic")), "{task}");
     }
@@ -63,7 +63,7 @@ async fn a_vital_task_that_panics_ends_the_server() {
 #[tokio::test]
 #[should_panic(expected = "a process has logged a panic")]
 async fn a_test_fails_if_its_server_has_panicked() {
-    let folder = tempfile::tempdir().unwrap();
-    let (_server, clients) = server_with_panic("disk-space", folder.path()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (_server, clients) = server_with_panic("disk-space", dir.path()).await;
     page_with(clients, "/health", "disk-space").await;
 }

@@ -1,9 +1,9 @@
-//! Telemetry of the mesh: taps, and the back ends that members send traces, logs and metrics to.
+//! Telemetry of the mesh: taps, and the backends that members send traces, logs and metrics to.
 
 mod cluster;
 mod collector;
-mod objectives;
 mod prometheus;
+mod slos;
 mod tap;
 
 use std::net::SocketAddr;
@@ -30,13 +30,13 @@ async fn two_services() -> (Mesh, SocketAddr) {
     mesh.apply_examples(&["services.yaml"]).await;
     let _ratings = mesh.start_pod("ratings", "bookinfo-ratings").await;
     let details = mesh.start_pod("details", "bookinfo-details").await.outbound;
-    ratings_answers(details, 200).await;
+    wait_for_ratings(details, 200).await;
     (mesh, details)
 }
 
-/// Waits until ratings answers details with this status.
-async fn ratings_answers(details: SocketAddr, status: u16) {
-    eventually("an answer of ratings", || async {
+/// Waits until ratings responds to details with this status.
+async fn wait_for_ratings(details: SocketAddr, status: u16) {
+    eventually("a response of ratings", || async {
         (get(details, "ratings:9080", "/ratings/0").await?.0 == status).then_some(())
     })
     .await;

@@ -79,7 +79,7 @@ async fn a_call_continues_the_callers_trace() {
     let named = ["service.name", "service.instance.id"].map(|key| text(resource, key).unwrap());
     assert_eq!(named, ["etcd", "first"]);
     let spans = sent.into_iter().flat_map(|of| of.scope_spans).flat_map(|of| of.spans);
-    let told: Vec<_> = spans
+    let reported: Vec<_> = spans
         .map(|span| {
             assert_eq!(span.trace_id, TRACE.to_be_bytes());
             assert_eq!(span.parent_span_id, CALLER.to_be_bytes());
@@ -87,5 +87,5 @@ async fn a_call_continues_the_callers_trace() {
         })
         .collect();
     let expected = [("etcdserverpb.KV/Put", "IntValue(0)"), ("etcdserverpb.KV/Range", "IntValue(3)")];
-    assert_eq!(told, expected.map(|(name, code)| (name.to_owned(), code.to_owned())));
+    assert_eq!(reported, expected.map(|(name, code)| (name.to_owned(), code.to_owned())));
 }

@@ -44,8 +44,8 @@ assert last == 0 and hashed == root, "not in the tree"
 signed = b"\0\1" + proof["timestamp"].to_bytes(8, "big") + size.to_bytes(8, "big") + root
 signature = decode(proof["tree_head_signature"])
 assert signature[:2] == b"\4\3" and int.from_bytes(signature[2:4], "big") == len(signature) - 4
-with tempfile.TemporaryDirectory() as folder:
-    file = lambda name, content: (pathlib.Path(folder, name).write_bytes(content), f"{folder}/{name}")[1]
+with tempfile.TemporaryDirectory() as directory:
+    file = lambda name, content: (pathlib.Path(directory, name).write_bytes(content), f"{directory}/{name}")[1]
     issuer = file("issuer", ssl.DER_cert_to_PEM_cert(decode(proof["issuing_certificate"])).encode())
     key = subprocess.run(["openssl", "x509", "-in", issuer, "-noout", "-pubkey"], check=True, capture_output=True).stdout
     command = ["openssl", "dgst", "-sha256", "-verify", file("key", key), "-signature", file("signature", signature[4:])]

@@ -117,9 +117,9 @@ async fn a_slow_client_delays_no_other_and_catches_up() {
     for number in 0..LARGE_VALUES {
         let revision = put(&mut kv, "large".to_owned(), vec![b'v'; LARGE_VALUE_BYTES]).await;
         assert_eq!(revision, number + 2);
-        let mut told = 0;
-        while told < revision {
-            told = fast.next().await.events.last().unwrap().kv.as_ref().unwrap().mod_revision;
+        let mut reported = 0;
+        while reported < revision {
+            reported = fast.next().await.events.last().unwrap().kv.as_ref().unwrap().mod_revision;
         }
     }
     let mut expected = 2;

@@ -1,5 +1,5 @@
-//! Programs with their own TLS take their certificates from a proxy's Unix socket: a SPIFFE client that others wrote, and an
-//! unmodified Envoy.
+//! Programs with their own TLS take their certificates from a proxy's Unix socket: a SPIFFE client that others wrote,
+//! and an unmodified Envoy.
 
 use std::{env, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -22,10 +22,10 @@ use types::SpiffeId;
 
 use crate::envoy::{get as get_http, obtain, program};
 
-/// With these certificates, proxies ask for new ones after seconds.
+/// With these certificates, proxies request new ones after seconds.
 const SHORT_LIVED: [&str; 2] = ["--limit", "svid-ttl=1m"];
 
-const PATIENCE: Duration = Duration::from_mins(1);
+const WAIT_MAX: Duration = Duration::from_mins(1);
 
 /// Starts a sidecar without an app, which serves the Workload API. Returns its socket.
 async fn start_proxy(mesh: &mut Mesh, account: &str) -> String {
@@ -85,8 +85,8 @@ async fn envoy_takes_its_certificate_and_the_next_one_by_sds() {
         let arguments = ["-c", &file, "--concurrency", "1", "--disable-hot-restart", "--log-level", "warning"];
         mesh.adopt(Process::start(api, program(), arguments, &PathBuf::from(mesh.path(""))));
 
-        let (first, answer) = eventually("an answer of Envoy", || get(listen, &known)).await;
-        assert!(answer.ends_with("spiffe://cluster.local/ns/default/sa/client"), "{answer}");
+        let (first, response) = eventually("a response of Envoy", || get(listen, &known)).await;
+        assert!(response.ends_with("spiffe://cluster.local/ns/default/sa/client"), "{response}");
         eventually("the next certificate", || async { (get(listen, &known).await?.0 != first).then_some(()) }).await;
         assert!(get(listen, &unknown).await.is_none(), "a client without a certificate was accepted");
     }
@@ -131,7 +131,7 @@ async fn a_registration_entry_gives_programs_an_identity_of_their_own() {
 async fn until_identity(svids: &mut Streaming<X509svidResponse>, account: &str) {
     let expected = format!("spiffe://cluster.local/ns/default/sa/{account}");
     loop {
-        let response = timeout(PATIENCE, svids.message()).await.expect("in time").unwrap().expect("open");
+        let response = timeout(WAIT_MAX, svids.message()).await.expect("in time").unwrap().expect("open");
         let ids: Vec<_> = response.svids.iter().map(|svid| svid.spiffe_id.clone()).collect();
         if ids == [expected.clone()] {
             return;
@@ -151,18 +151,18 @@ async fn the_bundle_is_at_its_well_known_path() {
     assert_eq!(bundle["keys"][1]["use"], "jwt-svid");
 }
 
-/// The server's certificate, and its answer.
+/// The server's certificate, and its response.
 async fn get(to: SocketAddr, config: &Arc<ClientConfig>) -> Option<(Vec<u8>, String)> {
     let tcp = TcpStream::connect(to).await.ok()?;
     let mut tls = TlsConnector::from(config.clone()).connect(ServerName::from(to.ip()), tcp).await.ok()?;
     tls.write_all(b"GET / HTTP/1.1\r\nhost: web\r\nconnection: close\r\n\r\n").await.ok()?;
     let certificate = tls.get_ref().1.peer_certificates()?.first()?.to_vec();
-    let mut answer = String::new();
-    tls.read_to_string(&mut answer).await.ok()?;
-    (!answer.is_empty()).then_some((certificate, answer))
+    let mut response = String::new();
+    tls.read_to_string(&mut response).await.ok()?;
+    (!response.is_empty()).then_some((certificate, response))
 }
 
-/// An Envoy that answers with its client's identity. Its certificate and its roots come from `socket`.
+/// An Envoy that responds with its client's identity. Its certificate and its roots come from `socket`.
 fn bootstrap(api: &str, socket: &str, listen: SocketAddr) -> Value {
     let secret = |name: &str| {
         let source = json!({
@@ -183,7 +183,7 @@ fn bootstrap(api: &str, socket: &str, listen: SocketAddr) -> Value {
             },
         },
     });
-    let answer = json!({ "status": 200, "body": { "inline_string": "%DOWNSTREAM_PEER_URI_SAN%" } });
+    let response = json!({ "status": 200, "body": { "inline_string": "%DOWNSTREAM_PEER_URI_SAN%" } });
     let http = json!({
         "name": "envoy.filters.network.http_connection_manager",
         "typed_config": {
@@ -199,7 +199,7 @@ fn bootstrap(api: &str, socket: &str, listen: SocketAddr) -> Value {
             "route_config": { "virtual_hosts": [{
                 "name": "all",
                 "domains": ["*"],
-                "routes": [{ "match": { "prefix": "/" }, "direct_response": answer }],
+                "routes": [{ "match": { "prefix": "/" }, "direct_response": response }],
             }] },
         },
     });

@@ -52,9 +52,9 @@ pub enum WatchFault {
 #[derive(Clone, Debug)]
 pub enum PutFault {
     /// The key is written, and the response is an error.
-    AnswerWith(tonic::Code, String),
+    RespondWith(tonic::Code, String),
     /// The key is written, and there is no response.
-    NeverAnswer,
+    NeverRespond,
 }
 
 #[derive(Default)]
@@ -219,8 +219,8 @@ impl Kv for Fake {
         self.write(&[std::str::from_utf8(&request.key).unwrap()]);
         match fault {
             None => Ok(Response::new(pb::PutResponse { header: self.header(), prev_kv: None })),
-            Some(PutFault::AnswerWith(code, text)) => Err(Status::new(code, text)),
-            Some(PutFault::NeverAnswer) => std::future::pending().await,
+            Some(PutFault::RespondWith(code, text)) => Err(Status::new(code, text)),
+            Some(PutFault::NeverRespond) => std::future::pending().await,
         }
     }
 
@@ -233,24 +233,24 @@ impl Kv for Fake {
 
     /// Executes the operations for success. As in etcd, nested transactions have no revision.
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
-        use pb::{request_op::Request as Asked, response_op::Response as Answer};
+        use pb::{request_op::Request as OpRequest, response_op::Response as OpResponse};
         let mut responses = Vec::new();
         for op in request.into_inner().success {
-            let answer = match op.request.unwrap() {
-                Asked::RequestPut(put) => Answer::ResponsePut(self.put(Request::new(put)).await?.into_inner()),
-                Asked::RequestRange(range) => {
+            let reply = match op.request.unwrap() {
+                OpRequest::RequestPut(put) => OpResponse::ResponsePut(self.put(Request::new(put)).await?.into_inner()),
+                OpRequest::RequestRange(range) => {
                     let mut response = self.range(Request::new(range)).await?.into_inner();
                     response.header = None;
-                    Answer::ResponseRange(response)
+                    OpResponse::ResponseRange(response)
                 }
-                Asked::RequestTxn(txn) => {
+                OpRequest::RequestTxn(txn) => {
                     let mut response = Box::pin(self.txn(Request::new(txn))).await?.into_inner();
                     response.header = Some(pb::ResponseHeader::default());
-                    Answer::ResponseTxn(response)
+                    OpResponse::ResponseTxn(response)
                 }
-                Asked::RequestDeleteRange(_) => return Err(Status::unimplemented("not needed")),
+                OpRequest::RequestDeleteRange(_) => return Err(Status::unimplemented("not needed")),
             };
-            responses.push(pb::ResponseOp { response: Some(answer) });
+            responses.push(pb::ResponseOp { response: Some(reply) });
         }
         Ok(Response::new(pb::TxnResponse { header: self.header(), succeeded: true, responses }))
     }
@@ -285,7 +285,7 @@ impl Watch for Fake {
     ) -> Result<Response<Self::WatchStream>, Status> {
         assert_eq!(request.metadata().get("hasleader").unwrap(), "true");
         let mut requests = request.into_inner();
-        let first = requests.next().await.ok_or_else(|| Status::cancelled("nothing asked"))??;
+        let first = requests.next().await.ok_or_else(|| Status::cancelled("no request"))??;
         let Some(RequestUnion::CreateRequest(create)) = first.request_union else {
             return Err(Status::invalid_argument("not a create request"));
         };
@@ -396,7 +396,7 @@ impl Lease for Fake {
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let fake = self.clone();
-        let answers = request.into_inner().map(move |request| {
+        let responses = request.into_inner().map(move |request| {
             let id = request?.id;
             let header = fake.header();
             let mut state = fake.state();
@@ -404,7 +404,7 @@ impl Lease for Fake {
             let ttl = state.leases.get(&id).copied().unwrap_or(0);
             Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn lease_time_to_live(

@@ -56,7 +56,7 @@ fn any_record() -> impl Strategy<Value = Record> {
     let log_ids = (proptest::option::of(any_log_id()), proptest::option::of(any_log_id()));
     (log_ids, any_membership(), any_members()).prop_map(|((applied, changed_at), membership, removed)| Record {
         applied,
-        roster: Roster { membership: StoredMembership::new(changed_at, membership), removed },
+        member_set: MemberSet { membership: StoredMembership::new(changed_at, membership), removed },
     })
 }
 
@@ -193,8 +193,8 @@ fn the_first_format_is_still_read() {
     put_members(&mut fields, &BTreeSet::from([7]));
     let record = decode_record(sealed_as(1, &fields)).unwrap();
     assert_eq!(record.applied, Some(log_id(3, 9)));
-    assert_eq!(record.roster.membership.voter_ids().collect::<Vec<_>>(), [7]);
-    assert_eq!(record.roster.membership.get_node(&7), Some(&Node::default()));
+    assert_eq!(record.member_set.membership.voter_ids().collect::<Vec<_>>(), [7]);
+    assert_eq!(record.member_set.membership.get_node(&7), Some(&Node::default()));
 
     let identity = decode_identity(sealed_as(1, &[[0, 0, 0, 0, 0, 0, 0, 5]; 3].concat())).unwrap();
     assert_eq!(identity, Identity { cluster: 5, member: 5, disk: Disk { incarnation: 0, starts: 5 } });

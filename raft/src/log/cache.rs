@@ -44,7 +44,7 @@ impl Span {
 /// An appended entry that does not follow the last one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("entry {got} was appended where {expected} belongs")]
-pub(super) struct OutOfPlace {
+pub(super) struct UnexpectedIndex {
     expected: u64,
     got: u64,
 }
@@ -71,13 +71,13 @@ impl LogCache {
     }
 
     /// Adds the next entry. The first entry of an empty log may have any index.
-    pub(super) fn push(&mut self, entry: Entry) -> Result<(), OutOfPlace> {
+    pub(super) fn push(&mut self, entry: Entry) -> Result<(), UnexpectedIndex> {
         let got = entry.log_id.index;
         if self.first == self.end && got > self.end {
             *self = Self::new(got, self.bytes_max);
         }
         if got != self.end {
-            return Err(OutOfPlace { expected: self.end, got });
+            return Err(UnexpectedIndex { expected: self.end, got });
         }
         self.end += 1;
         self.bytes += cost(&entry);
@@ -217,7 +217,7 @@ mod tests {
         let mut cache = cache(0..3, 100);
         for index in [2, 4] {
             let entry = Entry { log_id: log_id(1, index), payload: EntryPayload::Blank };
-            assert_eq!(cache.push(entry), Err(OutOfPlace { expected: 3, got: index }));
+            assert_eq!(cache.push(entry), Err(UnexpectedIndex { expected: 3, got: index }));
         }
     }
 }

@@ -93,7 +93,7 @@ pub(crate) fn recover(engine: &Engine, config: &Config, applied: Option<&LogId>)
     }
     let known = known_peers(engine)?;
     let (disk, sessions) = count_start(engine, config, vote.is_none() && last.is_none())?;
-    // After a crash an image may be installed while the log still ends before it.
+    // After a crash a checkpoint may be installed while the log still ends before it.
     let log_end = last.max(applied.copied()).unwrap_or(log_id(0, 0));
     let own = StartHistory { disk, sessions, log_end: Some(log_end) };
     Ok(Recovered { own, known, vote, committed, purged, last, membership, cache })

@@ -69,7 +69,7 @@ fn refused(reason: &str) -> RaftError {
 
 /// The latest membership, committed or not.
 fn latest(recovered: &Recovered, record: &Record) -> StoredMembership {
-    let applied = &record.roster.membership;
+    let applied = &record.member_set.membership;
     let in_log = recovered.membership.as_ref().filter(|in_log| in_log.log_id() > applied.log_id());
     in_log.unwrap_or(applied).clone()
 }
@@ -78,7 +78,7 @@ fn is_alone(membership: &StoredMembership, member: MemberId) -> bool {
     membership.nodes().all(|(id, _)| *id == member.0) && membership.voter_ids().eq([member.0])
 }
 
-/// After a crash an image may be installed while the log still ends before it: starts the log after the image.
+/// After a crash a checkpoint may be installed while the log still ends before it: starts the log after the checkpoint.
 fn fill_hole(batch: &mut Batch, config: &Config, record: &Record, recovered: &mut Recovered) -> Result<(), RaftError> {
     let Some(applied) = record.applied.filter(|applied| Some(*applied) > recovered.last) else { return Ok(()) };
     if recovered.last.next_index() > applied.index {
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
     use crate::{
         log::{SPACES, recover, tests},
-        membership::Roster,
+        membership::MemberSet,
     };
 
     const ME: u64 = 1;
@@ -164,7 +164,7 @@ mod tests {
     }
 
     fn applied(log_id: LogId, membership: StoredMembership) -> Record {
-        Record { applied: Some(log_id), roster: Roster { membership, ..Roster::default() } }
+        Record { applied: Some(log_id), member_set: MemberSet { membership, ..MemberSet::default() } }
     }
 
     /// Writes a log that belongs to this member.
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_ends_before_an_installed_image_continues_after_it() {
+    fn a_log_that_ends_before_an_installed_checkpoint_continues_after_it() {
         let engine = Engine::in_memory(SPACES);
         write(&engine, &[changed(1, 0, membership(&[&[2]], &[2])), tests::entry(1, 1)], &Vote::new(1, 2));
         let members = StoredMembership::new(Some(log_id(2, 30)), membership(&[&[2, 3]], &[1, 2, 3]));
@@ -301,8 +301,8 @@ mod tests {
     /// A crash leaves some of the written sectors, each of them whole.
     #[test]
     fn a_crash_leaves_the_change_undone_or_complete() {
-        let folder = tempfile::tempdir().unwrap();
-        let [before, after] = ["before", "after"].map(|name| folder.path().join(name));
+        let dir = tempfile::tempdir().unwrap();
+        let [before, after] = ["before", "after"].map(|name| dir.path().join(name));
         let open = |at: &Path| Engine::journal(at, SPACES).unwrap();
         let entries = [changed(1, 0, membership(&[&[1, 2, 3]], &[1, 2, 3])), tests::entry(1, 1)];
         let engine = open(&before);
@@ -313,7 +313,7 @@ mod tests {
         force_new_cluster(&open(&after), &forced(), &Record::default(), &mut recovered).unwrap();
         let name = fs::read_dir(&before).unwrap().map(|file| file.unwrap().file_name());
         let name = name.filter(|name| Path::new(name).extension().is_some_and(|is| is == "journal")).max().unwrap();
-        let [mut old, new] = [&before, &after].map(|folder| fs::read(folder.join(&name)).unwrap());
+        let [mut old, new] = [&before, &after].map(|dir| fs::read(dir.join(&name)).unwrap());
         // The journal writes frames into zeros.
         old.resize(new.len(), 0);
         let pairs = old.chunks(SECTOR_BYTES).zip(new.chunks(SECTOR_BYTES));
@@ -323,7 +323,7 @@ mod tests {
         let mut seen = BTreeSet::new();
         for sector in changed[0]..=changed[changed.len() - 1] + 1 {
             let cut = (sector * SECTOR_BYTES).min(new.len());
-            let torn = folder.path().join(format!("torn-{sector}"));
+            let torn = dir.path().join(format!("torn-{sector}"));
             copy(&before, &torn);
             fs::write(torn.join(&name), [&new[..cut], &old[cut..]].concat()).unwrap();
             let (now, members, _) = started(&open(&torn), &tests::config(), &Record::default()).unwrap();

@@ -74,7 +74,7 @@ impl suite::StoreBuilder<Types, LogStore, ApplyHandle, TempDir> for Builder {
 }
 
 /// openraft's own test suite for storages, except for the transfer of snapshots: it assumes that a snapshot goes from
-/// one state machine to another without an image.
+/// one state machine to another without a checkpoint.
 macro_rules! openraft_suite {
     ($($name:ident),* $(,)?) => {$(
         #[tokio::test(flavor = "multi_thread")]

@@ -15,7 +15,7 @@ use tokio::{
 use tracing::warn;
 use types::Bug;
 
-use super::{Shared, disk};
+use super::{SharedLog, disk};
 use crate::{
     RaftError,
     start_history::LastSeen,
@@ -57,7 +57,7 @@ pub(super) enum Change {
 
 /// Writes operations until their sender is dropped, the member is dropped, or a write fails.
 pub(crate) struct Writer {
-    shared: Arc<Shared>,
+    shared: Arc<SharedLog>,
     operations: mpsc::Receiver<Operation>,
     /// The commit index on disk.
     committed: Option<LogId>,
@@ -78,7 +78,7 @@ enum Completion {
 }
 
 impl Writer {
-    pub(super) fn new(shared: Arc<Shared>, operations: mpsc::Receiver<Operation>) -> Self {
+    pub(super) fn new(shared: Arc<SharedLog>, operations: mpsc::Receiver<Operation>) -> Self {
         let committed = shared.state.lock().committed;
         Self { shared, operations, committed }
     }
@@ -189,7 +189,7 @@ impl Completion {
     fn complete(self, result: io::Result<()>) {
         match self {
             Self::Append(flushed) => flushed.io_completed(result),
-            // If nobody receives the result, openraft has been dropped.
+            // If the receiver is closed, openraft has been dropped.
             Self::Change(done) => drop(done.send(result)),
         }
     }

@@ -45,7 +45,7 @@ pub(super) async fn prepare<M: StateMachine>(
     machine: M,
     dialer: Arc<dyn Dialer>,
     fatal: Fatal,
-) -> Result<(Parts<M::Answer>, LogStore), RaftError> {
+) -> Result<(Parts<M::Response>, LogStore), RaftError> {
     let workers = log.execution_mode();
     if let Some(version) = machine.version() {
         check_not_too_old(config.release, version)?;
@@ -58,11 +58,11 @@ pub(super) async fn prepare<M: StateMachine>(
     let (store, writer, closed) = LogStore::new(log, recovered, config.append_bytes_max, fatal.clone());
     let releases = Releases::new(config.release, progress.version.clone());
     let known_peers = {
-        let (ids, roster) = ((config.cluster, config.member), progress.roster.clone());
-        Arc::new(KnownPeers::new(ids, starts, releases, store.peer_store(), roster, fatal.clone()))
+        let (ids, member_set) = ((config.cluster, config.member), progress.member_set.clone());
+        Arc::new(KnownPeers::new(ids, starts, releases, store.peer_store(), member_set, fatal.clone()))
     };
     let ways = (dialer, workers);
-    let peers = Arc::new(Peers::new(known_peers, config.clone(), ways, progress.roster.clone()));
+    let peers = Arc::new(Peers::new(known_peers, config.clone(), ways, progress.member_set.clone()));
     let (stall, last_vote, log_syncs) = (store.stall(), store.last_vote(), store.syncs());
     let mut threads = Threads::new(workers);
     threads.start("raft-log", fatal.clone(), |work| writer.run(work))?;

@@ -1,6 +1,6 @@
 //! The client side of calls to other members.
 //!
-//! Owns: the channels, one for each member and lane.
+//! Owns: the channels, one for each member and connection class.
 //!
 //! - A channel is dialed when it is first needed, and again when the member's URLs change.
 //! - This member stops if another member's refusal requires it.
@@ -25,8 +25,8 @@ use super::{
     wire,
 };
 use crate::{
-    ChangeError, Config, Dialer, Lane, MemberId, Node, ReadError, codec,
-    membership::Roster,
+    ChangeError, Config, ConnectionClass, Dialer, MemberId, Node, ReadError, codec,
+    membership::MemberSet,
     types::{Proposal, Types, Vote},
 };
 
@@ -35,18 +35,18 @@ pub(crate) fn message_bytes_max(config: &Config) -> usize {
     const OVERHEAD_BYTES: usize = 1 << 20;
     let entries = config.append_bytes_max.max(config.entry_bytes_max + config.command_bytes_max);
     let commands = config.entry_commands_max * size_of::<u32>();
-    entries.max(Config::IMAGE_CHUNK_BYTES_MAX) + commands + OVERHEAD_BYTES
+    entries.max(Config::CHECKPOINT_CHUNK_BYTES_MAX) + commands + OVERHEAD_BYTES
 }
 
 /// Calls to the other members. Shared.
 pub(crate) struct Peers {
     pub(crate) known: Arc<KnownPeers>,
     pub(crate) config: Config,
-    /// Where images are read and written.
+    /// Where checkpoints are read and written.
     pub(crate) workers: ExecutionMode,
     dialer: Arc<dyn Dialer>,
-    channels: Mutex<BTreeMap<(u64, Lane), DialedChannel>>,
-    roster: watch::Receiver<Arc<Roster>>,
+    channels: Mutex<BTreeMap<(u64, ConnectionClass), DialedChannel>>,
+    member_set: watch::Receiver<Arc<MemberSet>>,
 }
 
 /// A channel, and the URLs that it was dialed with.
@@ -61,12 +61,12 @@ pub(crate) enum CallError {
     /// There is no connection, or the member refused the call.
     #[error("member {member}: {reason}")]
     Unreachable { member: MemberId, reason: String },
-    /// There was no answer in time.
+    /// There was no response in time.
     #[error("member {member}: no response within {deadline:?}")]
     Timeout { member: MemberId, deadline: Duration },
 }
 
-/// The answer to a ping.
+/// The response to a ping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PingReply {
     pub(crate) round_trip: Duration,
@@ -83,11 +83,11 @@ pub(crate) struct ProposalStream {
     outcomes: Streaming<pb::ForwardResponse>,
 }
 
-/// An open stream of read index requests to a leader. Each is answered before the next one is sent.
+/// An open stream of read index requests to a leader. The next one is sent only after the response.
 pub(crate) struct ReadIndexStream {
     leader: MemberId,
     next: mpsc::Sender<pb::ReadIndexRequest>,
-    answers: Streaming<pb::ReadIndexResponse>,
+    responses: Streaming<pb::ReadIndexResponse>,
 }
 
 impl Peers {
@@ -95,9 +95,9 @@ impl Peers {
         known_peers: Arc<KnownPeers>,
         config: Config,
         (dialer, workers): (Arc<dyn Dialer>, ExecutionMode),
-        roster: watch::Receiver<Arc<Roster>>,
+        member_set: watch::Receiver<Arc<MemberSet>>,
     ) -> Self {
-        Self { known: known_peers, config, workers, dialer, channels: Mutex::default(), roster }
+        Self { known: known_peers, config, workers, dialer, channels: Mutex::default(), member_set }
     }
 
     /// A client for `member`. `node` is the member's node as openraft knows it; without it the last applied one is
@@ -106,20 +106,20 @@ impl Peers {
         &self,
         member: u64,
         node: Option<&Node>,
-        lane: Lane,
+        class: ConnectionClass,
     ) -> Result<PeerClient<Channel>, CallError> {
         let unreachable = |reason: String| CallError::Unreachable { member: MemberId(member), reason };
         let node = match node {
             Some(node) => node.clone(),
-            None => self.roster.borrow().membership.get_node(&member).cloned().unwrap_or_default(),
+            None => self.member_set.borrow().membership.get_node(&member).cloned().unwrap_or_default(),
         };
         let mut channels = self.channels.lock();
-        let channel = match channels.get(&(member, lane)) {
+        let channel = match channels.get(&(member, class)) {
             Some(DialedChannel { urls, channel }) if *urls == node.peer_urls => channel.clone(),
             _ => {
-                let dialed = self.dialer.dial(MemberId(member), &node, lane);
+                let dialed = self.dialer.dial(MemberId(member), &node, class);
                 let channel = dialed.map_err(|error| unreachable(error.to_string()))?;
-                channels.insert((member, lane), DialedChannel { urls: node.peer_urls, channel: channel.clone() });
+                channels.insert((member, class), DialedChannel { urls: node.peer_urls, channel: channel.clone() });
                 channel
             }
         };
@@ -128,8 +128,8 @@ impl Peers {
         Ok(PeerClient::new(channel).max_decoding_message_size(bytes_max).max_encoding_message_size(usize::MAX))
     }
 
-    /// Waits for an answer until `deadline`, and handles a refusal.
-    pub(super) async fn answer<T>(
+    /// Waits for a response until `deadline`, and handles a refusal.
+    pub(super) async fn await_response<T>(
         &self,
         member: u64,
         deadline: Duration,
@@ -167,12 +167,12 @@ impl Peers {
         is_real: bool,
         deadline: Duration,
     ) -> Result<VoteResponse<Types>, CallError> {
-        let mut client = self.client(member, Some(node), Lane::Heartbeat)?;
+        let mut client = self.client(member, Some(node), ConnectionClass::Heartbeat)?;
         let request = wire::vote_request_to_wire(self.header(member), request);
         let response = if is_real {
-            self.answer(member, deadline, client.vote(request)).await?
+            self.await_response(member, deadline, client.vote(request)).await?
         } else {
-            self.answer(member, deadline, client.pre_vote(request)).await?
+            self.await_response(member, deadline, client.pre_vote(request)).await?
         };
         wire::vote_response_from_wire(response).map_err(|fault| invalid(member, &fault))
     }
@@ -183,9 +183,9 @@ impl Peers {
         request: &TransferLeaderRequest<Types>,
         deadline: Duration,
     ) -> Result<(), CallError> {
-        let mut client = self.client(member, Some(node), Lane::Heartbeat)?;
+        let mut client = self.client(member, Some(node), ConnectionClass::Heartbeat)?;
         let request = wire::transfer_to_wire(self.header(member), request);
-        let response = self.answer(member, deadline, client.transfer(request)).await?;
+        let response = self.await_response(member, deadline, client.transfer(request)).await?;
         if response.refused.is_empty() {
             Ok(())
         } else {
@@ -200,10 +200,10 @@ impl Peers {
         node: Option<&Node>,
         deadline: Duration,
     ) -> Result<PingReply, CallError> {
-        let mut client = self.client(member, node, Lane::Heartbeat)?;
+        let mut client = self.client(member, node, ConnectionClass::Heartbeat)?;
         let request = pb::GreetRequest { header: Some(self.header(member)) };
         let begun = Instant::now();
-        let response = self.answer(member, deadline, client.greet(request)).await?;
+        let response = self.await_response(member, deadline, client.greet(request)).await?;
         let round_trip = begun.elapsed();
         let fault = |fault| invalid(member, &fault);
         let known = response.known.iter().map(|known| Ok((known.member, wire::last_seen_from_wire(known)?)));
@@ -218,22 +218,22 @@ impl Peers {
     }
 
     /// Whether an earlier start of a member, identified by its session, is still running at the member's address. The
-    /// answer is known before the later start, which must wait for it, gives up its ping.
+    /// response is known before the later start, which must wait for it, gives up its ping.
     pub(crate) async fn is_running(&self, member: u64, session: u64) -> bool {
-        let Ok(mut client) = self.client(member, None, Lane::Heartbeat) else { return false };
-        let answer = timeout(self.config.election_timeout * 3 / 4, client.identify(pb::IdentifyRequest {})).await;
+        let Ok(mut client) = self.client(member, None, ConnectionClass::Heartbeat) else { return false };
+        let response = timeout(self.config.election_timeout * 3 / 4, client.identify(pb::IdentifyRequest {})).await;
         let is_it = |there: pb::IdentifyResponse| {
             (there.cluster, there.member, there.session) == (self.config.cluster.0, member, session)
         };
-        answer.is_ok_and(|answer| answer.is_ok_and(|answer| is_it(answer.into_inner())))
+        response.is_ok_and(|response| response.is_ok_and(|response| is_it(response.into_inner())))
     }
 
     /// Whether `member` follows this leader, and has voted for no later one.
     pub(crate) async fn follows(&self, member: u64, vote: Vote) -> Result<bool, CallError> {
-        let mut client = self.client(member, None, Lane::Heartbeat)?;
+        let mut client = self.client(member, None, ConnectionClass::Heartbeat)?;
         let request = AppendEntriesRequest { vote, prev_log_id: None, leader_commit: None, entries: Vec::new() };
         let request = wire::append_to_wire(Some(self.header(member)), &request);
-        let response = self.answer(member, self.config.election_timeout, client.beat(request)).await?;
+        let response = self.await_response(member, self.config.election_timeout, client.beat(request)).await?;
         let result = wire::append_result_from_wire(response).map_err(|fault| invalid(member, &fault))?;
         Ok(!matches!(result, Err(StreamAppendError::HigherVote(_))))
     }
@@ -249,23 +249,23 @@ impl Peers {
         let request = pb::ReadIndexRequest { header: None, term: term.unwrap_or(0) };
         let left = open.take().filter(|stream| stream.leader == leader);
         let call = async {
-            let answered = match left {
-                Some(stream) => stream.ask(request.clone()).await,
+            let result = match left {
+                Some(stream) => stream.request(request.clone()).await,
                 None => Err(stream_ended()),
             };
-            let answered = match answered {
+            let result = match result {
                 // The stream may have broken since the last request.
                 Err(status) if status.code() != Code::DeadlineExceeded => self.open_read_index(leader, request).await,
-                answered => answered,
+                result => result,
             };
-            match answered {
+            match result {
                 // The member leads, but has no quorum.
                 Err(status) if status.code() == Code::DeadlineExceeded => Ok(Response::new(None)),
-                answered => answered.map(|answered| Response::new(Some(answered))),
+                result => result.map(|result| Response::new(Some(result))),
             }
         };
-        let answered = self.answer(leader.0, deadline, call).await.map_err(|_| ReadError::NoLeader)?;
-        let (index, left) = answered.ok_or(ReadError::NoQuorum)?;
+        let result = self.await_response(leader.0, deadline, call).await.map_err(|_| ReadError::NoLeader)?;
+        let (index, left) = result.ok_or(ReadError::NoQuorum)?;
         *open = left;
         Ok(index)
     }
@@ -277,15 +277,15 @@ impl Peers {
         leader: MemberId,
         request: pb::ReadIndexRequest,
     ) -> Result<(u64, Option<ReadIndexStream>), Status> {
-        let client = self.client(leader.0, None, Lane::Log);
+        let client = self.client(leader.0, None, ConnectionClass::Log);
         let mut client = client.map_err(|error| Status::unavailable(error.to_string()))?;
         let (next, queue) = mpsc::channel(1);
         let takes_more = self.known.releases.of(leader).is_some_and(|release| release > Release::FIRST);
         let next = takes_more.then_some(next);
         let opening = pb::ReadIndexRequest { header: Some(self.header(leader.0)), ..request };
-        let mut answers = client.read_index(opened_by(opening, queue)).await?.into_inner();
-        let index = next_index(&mut answers).await?;
-        Ok((index, next.map(|next| ReadIndexStream { leader, next, answers })))
+        let mut responses = client.read_index(opened_by(opening, queue)).await?.into_inner();
+        let index = next_index(&mut responses).await?;
+        Ok((index, next.map(|next| ReadIndexStream { leader, next, responses })))
     }
 
     /// Asks the leader to make a membership change.
@@ -296,28 +296,28 @@ impl Peers {
         deadline: Duration,
     ) -> Result<u64, ChangeError> {
         use pb::change_response::Outcome;
-        let mut client = self.client(leader.0, None, Lane::Log).map_err(|_| ChangeError::NoLeader)?;
+        let mut client = self.client(leader.0, None, ConnectionClass::Log).map_err(|_| ChangeError::NoLeader)?;
         let request = pb::ChangeRequest { header: Some(self.header(leader.0)), change: Some(change) };
-        match self.answer(leader.0, deadline, client.change(request)).await.map(|response| response.outcome) {
+        match self.await_response(leader.0, deadline, client.change(request)).await.map(|response| response.outcome) {
             Ok(Some(Outcome::Index(index))) => Ok(index),
             Ok(Some(Outcome::Refusal(refusal))) => Err(wire::refusal_from_wire(refusal)),
             Ok(None) | Err(_) => Err(ChangeError::Unknown),
         }
     }
 
-    /// Opens a stream of proposals to the leader of `term`, with room for `entries_max` entries.
+    /// Opens a stream of proposals to the leader of `term`, with capacity for `entries_max` entries.
     pub(crate) async fn forward(
         self: Arc<Self>,
         leader: MemberId,
         term: u64,
         entries_max: usize,
     ) -> Result<ProposalStream, CallError> {
-        let mut client = self.client(leader.0, None, Lane::Log)?;
+        let mut client = self.client(leader.0, None, ConnectionClass::Log)?;
         let (proposals, queue) = mpsc::channel(entries_max + 1);
         let opening = pb::ForwardRequest { header: Some(self.header(leader.0)), term, ..pb::ForwardRequest::default() };
         let opened = Instant::now();
         let call = client.forward(opened_by(opening, queue));
-        let outcomes = self.answer(leader.0, self.config.election_timeout, call).await?;
+        let outcomes = self.await_response(leader.0, self.config.election_timeout, call).await?;
         Ok(ProposalStream { term, opened, proposals, outcomes })
     }
 }
@@ -338,14 +338,14 @@ impl ProposalStream {
 }
 
 impl ReadIndexStream {
-    async fn ask(mut self, request: pb::ReadIndexRequest) -> Result<(u64, Option<Self>), Status> {
+    async fn request(mut self, request: pb::ReadIndexRequest) -> Result<(u64, Option<Self>), Status> {
         self.next.send(request).await.map_err(|_| stream_ended())?;
-        Ok((next_index(&mut self.answers).await?, Some(self)))
+        Ok((next_index(&mut self.responses).await?, Some(self)))
     }
 }
 
-async fn next_index(answers: &mut Streaming<pb::ReadIndexResponse>) -> Result<u64, Status> {
-    Ok(answers.message().await?.ok_or_else(stream_ended)?.index)
+async fn next_index(responses: &mut Streaming<pb::ReadIndexResponse>) -> Result<u64, Status> {
+    Ok(responses.message().await?.ok_or_else(stream_ended)?.index)
 }
 
 fn stream_ended() -> Status {

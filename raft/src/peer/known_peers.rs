@@ -7,14 +7,14 @@
 //!
 //! - A member stays on one disk for its whole life. On another disk, or an older copy of it, it has forgotten votes and
 //!   entries. All members that knew it refuse it, and it stops when it hears of that.
-//! - A member's start is on stable storage here before it gets its first answer. The last entries that members are
+//! - A member's start is on stable storage here before it gets its first response. The last entries that members are
 //!   known to have are saved and shared with each round of pings.
 //! - Both sides of a call compare. The caller's header is checked against what is known of the caller, and contains
 //!   what the caller knows of the other side. So a member on an older disk cannot vote for, or acknowledge entries to,
 //!   a member that knows better.
 //! - A member that hears that its disk is older refuses to start on it again.
 //! - If a copy is started beside the running member, it looks like the member's next start. Therefore a new start is
-//!   accepted only if the previous one no longer answers at the member's address. Otherwise the copy is refused, and
+//!   accepted only if the previous one no longer responds at the member's address. Otherwise the copy is refused, and
 //!   the member goes on.
 //! - A member whose release is older than the cluster's version is refused, and stops when it hears of that.
 
@@ -34,7 +34,7 @@ use crate::{
     ClusterId, MemberId, RaftError,
     fatal::Fatal,
     log::PeerStore,
-    membership::Roster,
+    membership::MemberSet,
     release::Releases,
     start_history::{HeldEntry, LastSeen, Mismatch, StartHistory},
     types::LogId,
@@ -51,7 +51,7 @@ pub(crate) struct KnownPeers {
     /// Held during a change, so that disk and memory agree.
     saving: tokio::sync::Mutex<()>,
     peer_store: PeerStore,
-    roster: watch::Receiver<Arc<Roster>>,
+    member_set: watch::Receiver<Arc<MemberSet>>,
     fatal: Fatal,
 }
 
@@ -76,7 +76,7 @@ impl KnownPeers {
         (own, known): (StartHistory, BTreeMap<u64, LastSeen>),
         releases: Releases,
         peer_store: PeerStore,
-        roster: watch::Receiver<Arc<Roster>>,
+        member_set: watch::Receiver<Arc<MemberSet>>,
         fatal: Fatal,
     ) -> Self {
         Self {
@@ -87,7 +87,7 @@ impl KnownPeers {
             known: Mutex::new(known.into_iter().map(|(member, known)| (member, PeerRecord::saved(known))).collect()),
             saving: tokio::sync::Mutex::default(),
             peer_store,
-            roster,
+            member_set,
             fatal,
         }
     }
@@ -119,12 +119,12 @@ impl KnownPeers {
             return Err(Refusal::Stopped);
         }
         let sender = header.sender;
-        if self.roster.borrow().removed.contains(&sender) {
+        if self.member_set.borrow().removed.contains(&sender) {
             return Err(Refusal::Removed(MemberId(sender)));
         }
         self.check_and_remember(sender, &wire::sender_from_wire(header).map_err(Refusal::Invalid)?).await?;
         let release = Release::from_number(header.sender_release);
-        match self.releases.note(sender, release) {
+        match self.releases.record(sender, release) {
             Some(version) if release < version => Err(Refusal::TooOld { member: MemberId(sender), release, version }),
             _ => Ok(sender),
         }
@@ -212,17 +212,17 @@ impl KnownPeers {
         Ok(())
     }
 
-    /// Notes that a member has a committed entry on its disk.
-    pub(crate) fn note_held(&self, member: u64, held: HeldEntry) {
+    /// Records that a member has a committed entry on its disk.
+    pub(crate) fn record_held(&self, member: u64, held: HeldEntry) {
         let mut known = self.known.lock();
         if let Some(record) = known.get_mut(&member)
-            && record.known.note_held(held)
+            && record.known.record_held(held)
         {
             record.is_saved = false;
         }
     }
 
-    /// Notes that a member lost the entry `at`, which it had acknowledged to this one. From now on both refuse each
+    /// Records that a member lost the entry `at`, which it had acknowledged to this one. From now on both refuse each
     /// other.
     pub(crate) fn report_lost_entries(&self, member: u64, at: &LogId) {
         let mut known = self.known.lock();
@@ -262,7 +262,7 @@ impl KnownPeers {
         match known {
             Some(known) if known.disk.incarnation == theirs.disk.incarnation => {
                 if let Some(held) = theirs.held {
-                    self.note_held(member, held);
+                    self.record_held(member, held);
                 }
                 Ok(())
             }
@@ -292,16 +292,16 @@ impl KnownPeers {
         self.fatal.report(RaftError::LostData { reason: reason.to_owned() });
     }
 
-    /// Notes the release that a member reports in its answer to a ping. If that member leads, checks whether this
+    /// Records the release that a member reports in its response to a ping. If that member leads, checks whether this
     /// member's release may run in the cluster, and stops if not.
-    pub(crate) fn check_ping_release(&self, member: u64, greeting: &pb::GreetResponse) {
-        let release = Release::from_number(greeting.release);
-        self.releases.note(member, release);
-        if greeting.leader != member {
+    pub(crate) fn check_ping_release(&self, member: u64, response: &pb::GreetResponse) {
+        let release = Release::from_number(response.release);
+        self.releases.record(member, release);
+        if response.leader != member {
             return;
         }
         // As long as there is no version, the cluster cannot be beyond the leader's release.
-        let version = Some(greeting.cluster_version).filter(|version| *version != 0).map(Release::from_number);
+        let version = Some(response.cluster_version).filter(|version| *version != 0).map(Release::from_number);
         let checked = match version {
             Some(version) => self.releases.check(version),
             None if release < self.releases.own() => self.releases.check(release),

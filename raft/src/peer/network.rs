@@ -1,8 +1,8 @@
 //! The network that openraft sends its requests on.
 //!
 //! - Entries are sent on one pipelined stream for each session. openraft gets the outcomes in order.
-//! - If a member answers nothing for two election timeouts, it counts as unreachable, and a new stream is opened.
-//! - If the next entries of a stream are purged, the stream is closed, and the member gets an image. openraft may
+//! - If a member does not respond for two election timeouts, it counts as unreachable, and a new stream is opened.
+//! - If the next entries of a stream are purged, the stream is closed, and the member gets a checkpoint. openraft may
 //!   otherwise wait for a stream that it has already given up.
 //! - A member that lost entries which it had acknowledged to the leader of this term also counts as unreachable. It
 //!   cannot be trusted with further entries, and openraft assumes that this never happens.
@@ -30,19 +30,19 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    checkpoint_sender::CheckpointSender,
     client::{CallError, Peers, invalid},
-    image_sender::ImageSender,
     wire,
 };
 use crate::{
-    Lane, MemberId, Node,
+    ConnectionClass, MemberId, Node,
     apply::ApplyHandle,
     log::Purged,
     start_history::HeldEntry,
     types::{LogId, Snapshot, SnapshotContent, Types, Vote},
 };
 
-/// The result of an append request, and the number of starts of the member that answered.
+/// The result of an append request, and the number of starts of the member that responded.
 type Outcome = (u64, StreamAppendResult<Types>);
 type Outcomes<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
 
@@ -67,12 +67,12 @@ impl RequestState {
     }
 }
 
-/// The last entry that each member has acknowledged, and the term of the leader it answered.
+/// The last entry that each member has acknowledged, and the term of the leader it responded to.
 #[derive(Debug, Default)]
 struct Acknowledged(Mutex<BTreeMap<u64, (u64, Option<LogId>)>>);
 
 impl Acknowledged {
-    fn note(&self, member: u64, term: u64, matched: Option<LogId>) {
+    fn record(&self, member: u64, term: u64, matched: Option<LogId>) {
         let mut members = self.0.lock();
         let (of_term, highest) = members.entry(member).or_default();
         match term.cmp(of_term) {
@@ -93,10 +93,10 @@ impl Network {
         Self { peers, apply_handle, acknowledged: Arc::default(), purged }
     }
 
-    fn link(&self, target: u64, node: &Node, lane: Lane) -> Link {
+    fn link(&self, target: u64, node: &Node, class: ConnectionClass) -> Link {
         let (peers, acknowledged) = (Arc::clone(&self.peers), Arc::clone(&self.acknowledged));
-        let images = ImageSender::new(self.apply_handle.clone());
-        Link { peers, acknowledged, purged: self.purged.clone(), target, node: node.clone(), lane, images }
+        let checkpoints = CheckpointSender::new(self.apply_handle.clone());
+        Link { peers, acknowledged, purged: self.purged.clone(), target, node: node.clone(), class, checkpoints }
     }
 }
 
@@ -104,27 +104,27 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = Link;
 
     async fn new_client(&mut self, target: u64, node: &Node) -> Link {
-        self.link(target, node, Lane::Log)
+        self.link(target, node, ConnectionClass::Log)
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Node) -> Link {
-        self.link(target, node, Lane::Heartbeat)
+        self.link(target, node, ConnectionClass::Heartbeat)
     }
 
     async fn new_snapshot_client(&mut self, target: u64, node: &Node) -> Link {
-        self.link(target, node, Lane::Images)
+        self.link(target, node, ConnectionClass::Checkpoints)
     }
 }
 
-/// The connection to one member on one lane.
+/// The connection to one member on one connection class.
 pub(crate) struct Link {
     peers: Arc<Peers>,
     acknowledged: Arc<Acknowledged>,
     purged: Purged,
     target: u64,
     node: Node,
-    lane: Lane,
-    images: ImageSender,
+    class: ConnectionClass,
+    checkpoints: CheckpointSender,
 }
 
 impl Link {
@@ -137,9 +137,9 @@ impl Link {
         let known_peers = &self.peers.known;
         match &result {
             Ok(matched) => {
-                self.acknowledged.note(self.target, request_state.term, *matched);
+                self.acknowledged.record(self.target, request_state.term, *matched);
                 if let Some(held) = (*matched).min(request_state.committed).filter(|_| starts != 0) {
-                    known_peers.note_held(self.target, HeldEntry { starts, log_id: held });
+                    known_peers.record_held(self.target, HeldEntry { starts, log_id: held });
                 }
             }
             Err(StreamAppendError::Conflict(at))
@@ -162,9 +162,9 @@ impl Link {
     ) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
         let request_state = RequestState::of(&request);
         let mut client =
-            self.peers.client(self.target, Some(&self.node), self.lane).map_err(|error| rpc_error(&error))?;
+            self.peers.client(self.target, Some(&self.node), self.class).map_err(|error| rpc_error(&error))?;
         let request = wire::append_to_wire(Some(self.peers.header(self.target)), &request);
-        let response = self.peers.answer(self.target, option.soft_ttl(), client.beat(request)).await;
+        let response = self.peers.await_response(self.target, option.soft_ttl(), client.beat(request)).await;
         let outcome = self.outcome(response.map_err(|error| rpc_error(&error))?)?;
         self.check_outcome(&request_state, outcome)
     }
@@ -184,7 +184,7 @@ impl Link {
     {
         let deadline = self.peers.config.election_timeout;
         let mut client =
-            self.peers.client(self.target, Some(&self.node), self.lane).map_err(|error| rpc_error(&error))?;
+            self.peers.client(self.target, Some(&self.node), self.class).map_err(|error| rpc_error(&error))?;
         // The index after the last sent entry.
         let (sent, stop) = (Arc::new(AtomicU64::new(0)), CancellationToken::new());
         let header = Some(self.peers.header(self.target));
@@ -203,10 +203,10 @@ impl Link {
         let requests = futures_util::stream::once(async { opening }).chain(requests);
         let outcomes = self
             .peers
-            .answer(self.target, deadline, client.append(requests))
+            .await_response(self.target, deadline, client.append(requests))
             .await
             .map_err(|error| rpc_error(&error))?;
-        // The index after the last entry that the member has. `None` until it has answered.
+        // The index after the last entry that the member has. `None` until it has responded.
         let matched = None;
         let state = (outcomes, sent, matched, Some(stop.drop_guard()));
         Ok(futures_util::stream::unfold(state, move |(mut outcomes, sent, matched, guard)| async move {
@@ -259,7 +259,7 @@ impl RaftNetworkV2<Types> for Link {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
-        if self.lane != Lane::Heartbeat {
+        if self.class != ConnectionClass::Heartbeat {
             return self.checked_stream(input).boxed();
         }
         let link = &*self;
@@ -270,11 +270,11 @@ impl RaftNetworkV2<Types> for Link {
         async move { Ok(outcomes.boxed()) }.boxed()
     }
 
-    /// Entries are retried after a heartbeat interval. Images are retried less and less often: a member that cannot
-    /// take an image can rarely do so a moment later.
+    /// Entries are retried after a heartbeat interval. Checkpoints are retried less and less often: a member that
+    /// cannot take a checkpoint can rarely do so a moment later.
     fn backoff(&self) -> Option<Backoff> {
         let heartbeat = self.peers.config.heartbeat;
-        let doublings_max = if self.lane == Lane::Images { 5 } else { 0 };
+        let doublings_max = if self.class == ConnectionClass::Checkpoints { 5 } else { 0 };
         Some(Backoff::new((0..).map(move |failures: u32| heartbeat * (1 << failures.min(doublings_max)))))
     }
 
@@ -303,13 +303,13 @@ impl RaftNetworkV2<Types> for Link {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let sending = self.images.send(&self.peers, (self.target, &self.node), vote);
+        let sending = self.checkpoints.send(&self.peers, (self.target, &self.node), vote);
         tokio::select! {
             closed = cancel => Err(closed.into()),
             sent = sending => match sent {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
                 Err(error) => {
-                    tracing::warn!(member = %MemberId(self.target), %error, "cannot send an image of the state");
+                    tracing::warn!(member = %MemberId(self.target), %error, "cannot send a checkpoint");
                     Err(Unreachable::new(&error).into())
                 }
             },
@@ -340,20 +340,20 @@ impl Link {
         // A session belongs to one leader, so all its requests have the same term.
         let request_state = Arc::new(Mutex::new(RequestState::default()));
         let broken_off = CancellationToken::new();
-        let noting = {
+        let tracked = {
             let (request_state, purged, broken_off) =
                 (Arc::clone(&request_state), self.purged.clone(), broken_off.clone());
             input.take_while(move |request| {
                 *request_state.lock() = RequestState::of(request);
                 // A request without entries is at the end of the log, or follows an entry that is purged.
-                let is_gone = request.entries.is_empty() && purged.is_after(request.prev_log_id);
-                if is_gone {
+                let is_purged = request.entries.is_empty() && purged.is_after(request.prev_log_id);
+                if is_purged {
                     broken_off.cancel();
                 }
-                std::future::ready(!is_gone)
+                std::future::ready(!is_purged)
             })
         };
-        let outcomes = self.stream(noting).await?;
+        let outcomes = self.stream(tracked).await?;
         let end = {
             let (broken_off, member) = (broken_off.clone(), MemberId(self.target));
             futures_util::stream::once(async move {

@@ -15,20 +15,20 @@ use types::Durations;
 use super::client::{Peers, PingReply};
 use crate::{MemberId, Node, types::Types};
 
-/// Interval between pings to members that answer.
+/// Interval between pings to members that respond.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The results of the last pings.
 #[derive(Debug, Default)]
 pub(crate) struct PingResults {
-    /// Answers to the last ping. Members that did not answer are missing.
+    /// Responses to the last ping. Members that did not respond are missing.
     last: Mutex<BTreeMap<u64, PingReply>>,
     /// Round trips to each member, since this one started.
     round_trips: Mutex<BTreeMap<u64, Arc<Durations>>>,
 }
 
 impl PingResults {
-    /// Records the answers to a ping of the members `pinged`.
+    /// Records the responses to a ping of the members `pinged`.
     fn record(&self, pinged: &[u64], replies: BTreeMap<u64, PingReply>) {
         let mut round_trips = self.round_trips.lock();
         round_trips.retain(|member, _| pinged.contains(member));
@@ -59,7 +59,7 @@ pub(crate) async fn ping_peers(
     loop {
         let others = others(&peers, &server);
         let all = ping_all(&peers, &others, &ping_results).await;
-        // Until all members have answered, the pings are repeated sooner.
+        // Until all members have responded, the pings are repeated sooner.
         let pause = if all { PING_INTERVAL } else { pause };
         let mut server = server.clone();
         let changed = async {
@@ -88,19 +88,19 @@ fn others(peers: &Peers, server: &WatchReceiverOf<Types, RaftServerMetrics<Types
     membership.nodes().filter(|(member, _)| **member != me).map(|(member, node)| (*member, node.clone())).collect()
 }
 
-/// Pings all members at the same time, and returns whether all answered.
+/// Pings all members at the same time, and returns whether all responded.
 async fn ping_all(peers: &Peers, others: &[(u64, Node)], ping_results: &PingResults) -> bool {
     let deadline = peers.config.election_timeout.min(PING_INTERVAL);
     let before = ping_results.last();
     let pings = others.iter().map(|(member, node)| {
-        let (answered_before, name) = (before.contains_key(member), &node.name);
+        let (was_reachable, name) = (before.contains_key(member), &node.name);
         async move {
             let replies = peers.ping(*member, Some(node), deadline).await;
             let id = MemberId(*member);
             match &replies {
-                Ok(_) if answered_before => {}
+                Ok(_) if was_reachable => {}
                 Ok(_) => info!(member = %id, name, "member is reachable"),
-                Err(error) if answered_before => warn!(member = %id, name, %error, "member is unreachable"),
+                Err(error) if was_reachable => warn!(member = %id, name, %error, "member is unreachable"),
                 Err(error) => debug!(member = %id, name, %error, "cannot reach member"),
             }
             replies.ok().map(|replies| (*member, replies))
@@ -123,7 +123,7 @@ mod tests {
         let replies = |millis| PingReply { round_trip: Duration::from_millis(millis), applied_index: 1 };
         ping_results.record(&[2, 3], BTreeMap::from([(2, replies(1)), (3, replies(2))]));
         ping_results.record(&[2, 3], BTreeMap::from([(2, replies(3))]));
-        assert!(ping_results.last().keys().eq(&[2]), "only the last greeting counts");
+        assert!(ping_results.last().keys().eq(&[2]), "only the last ping counts");
         let measured = |member| ping_results.round_trips().get(&member).map(|taken| taken.counted());
         let [second, third] = [2, 3].map(|member| measured(member).unwrap());
         assert_eq!((second.count, second.sum, third.count), (2, Duration::from_millis(4), 1));

@@ -1,13 +1,13 @@
 //! The leader checks that it still leads.
 //!
-//! Owns: the requests to other voters that are not answered yet, at most one for each voter.
+//! Owns: the requests to other voters that are still in flight, at most one for each voter.
 //! In:   rounds of reads at the leader.
 //! Out:  the read index, after a quorum has confirmed that it follows this leader.
 //!
-//! - No clock is trusted. An answer counts only if its request was sent after the reads arrived. openraft's own read
-//!   index does not guarantee that: it takes an answer to one append request as an answer to all requests that end at
+//! - No clock is trusted. A response counts only if its request was sent after the reads arrived. openraft's own read
+//!   index does not guarantee that: it takes a response to one append request as a response to all requests that end at
 //!   the same entry.
-//! - A request is never cancelled. A slow voter is asked again after it has answered.
+//! - A request is never cancelled. A slow voter gets another request after it has responded.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -42,7 +42,7 @@ impl LeaderClaim {
 }
 
 /// The read index, if this member leads `term` and forms a quorum together with `voter`, which says that it voted for
-/// this member in `term` and for no later leader. `None` if more voters must be asked.
+/// this member in `term` and for no later leader. `None` if more voters must confirm.
 pub(crate) async fn read_index_with_vote(raft: &Openraft, member: MemberId, (voter, term): (u64, u64)) -> Option<u64> {
     // If openraft has stopped, the next request reports it.
     let lead = LeaderClaim::read(raft, member).await.ok()??;
@@ -57,21 +57,21 @@ pub(crate) struct LeaderCheck {
     peers: Arc<Peers>,
     /// Number of the current round.
     round: u64,
-    /// Voters that have not answered yet, in this round or an earlier one.
-    asked: BTreeSet<u64>,
-    answers: FuturesUnordered<BoxFuture<'static, Answer>>,
+    /// Voters that have not responded yet, in this round or an earlier one.
+    in_flight: BTreeSet<u64>,
+    replies: FuturesUnordered<BoxFuture<'static, VoterReply>>,
 }
 
-struct Answer {
+struct VoterReply {
     voter: u64,
     round: u64,
-    /// `None` if there was no answer.
+    /// `None` if there was no response.
     follows: Option<bool>,
 }
 
 impl LeaderCheck {
     pub(crate) fn new(raft: Openraft, member: MemberId, peers: Arc<Peers>) -> Self {
-        Self { raft, member, peers, round: 0, asked: BTreeSet::new(), answers: FuturesUnordered::new() }
+        Self { raft, member, peers, round: 0, in_flight: BTreeSet::new(), replies: FuturesUnordered::new() }
     }
 
     /// The read index, if this member leads and a quorum follows it.
@@ -80,20 +80,20 @@ impl LeaderCheck {
             LeaderClaim::read(&self.raft, self.member).await?.ok_or(ReadError::NoLeader)?;
         self.round += 1;
         let mut following = vec![self.member.0];
-        // A follower that asks for the read index waits for a whole election timeout.
+        // A follower that requests the read index waits for a whole election timeout.
         let until = Instant::now() + self.peers.config.election_timeout / 2;
         while !is_quorum(&voters, &following) {
             for voter in voters.iter().flatten().filter(|voter| !following.contains(voter)) {
-                if self.asked.insert(*voter) {
-                    self.answers.push(self.ask(*voter, vote));
+                if self.in_flight.insert(*voter) {
+                    self.replies.push(self.send_heartbeat(*voter, vote));
                 }
             }
-            let Ok(Some(answer)) = timeout_at(until, self.answers.next()).await else {
+            let Ok(Some(reply)) = timeout_at(until, self.replies.next()).await else {
                 return Err(ReadError::NoQuorum);
             };
-            self.asked.remove(&answer.voter);
-            match answer.follows.filter(|_| answer.round == self.round) {
-                Some(true) => following.push(answer.voter),
+            self.in_flight.remove(&reply.voter);
+            match reply.follows.filter(|_| reply.round == self.round) {
+                Some(true) => following.push(reply.voter),
                 Some(false) => return Err(ReadError::NoLeader),
                 None => {}
             }
@@ -101,16 +101,16 @@ impl LeaderCheck {
         Ok(index)
     }
 
-    fn ask(&self, voter: u64, vote: Vote) -> BoxFuture<'static, Answer> {
+    fn send_heartbeat(&self, voter: u64, vote: Vote) -> BoxFuture<'static, VoterReply> {
         let (peers, round) = (Arc::clone(&self.peers), self.round);
-        let answer = async move {
+        let reply = async move {
             let follows = peers.follows(voter, vote).await.ok();
             if follows.is_none() {
                 sleep(peers.config.heartbeat).await;
             }
-            Answer { voter, round, follows }
+            VoterReply { voter, round, follows }
         };
-        answer.boxed()
+        reply.boxed()
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) struct Cluster {
     pub(super) disks: BTreeMap<u64, Disk>,
     /// The configuration of all members, apart from their ids.
     pub(super) config: Config,
-    pub(super) founders: Vec<u64>,
+    pub(super) initial_voters: Vec<u64>,
 }
 
 pub(super) struct Running {
@@ -30,22 +30,23 @@ pub(super) fn node(member: u64) -> Node {
 }
 
 impl Cluster {
-    /// Starts a new cluster of members 1 to `founders`.
-    pub(super) async fn with_members(founders: u64) -> Self {
-        Self::with_config(founders, |config| config).await
+    /// Starts a new cluster of members 1 to `initial_voters`.
+    pub(super) async fn with_members(initial_voters: u64) -> Self {
+        Self::with_config(initial_voters, |config| config).await
     }
 
-    pub(super) async fn with_config(founders: u64, change: impl FnOnce(Config) -> Config) -> Self {
+    pub(super) async fn with_config(initial_voters: u64, change: impl FnOnce(Config) -> Config) -> Self {
         let config = Config {
             heartbeat: Duration::from_millis(40),
             election_timeout: Duration::from_millis(600),
             request_timeout: NEVER,
             ..Config::new(ClusterId(0xc1), MemberId(1))
         };
-        let founders: Vec<u64> = (1..=founders).collect();
+        let initial_voters: Vec<u64> = (1..=initial_voters).collect();
         let (members, disks) = (BTreeMap::new(), BTreeMap::new());
-        let mut cluster = Self { net: Net::new(), members, disks, config: change(config), founders: founders.clone() };
-        for member in founders {
+        let mut cluster =
+            Self { net: Net::new(), members, disks, config: change(config), initial_voters: initial_voters.clone() };
+        for member in initial_voters {
             cluster.start(member).await;
         }
         cluster
@@ -53,7 +54,7 @@ impl Cluster {
 
     /// The formation that the first members start with.
     pub(super) fn new_cluster(&self) -> Formation {
-        Formation::NewCluster(self.founders.iter().map(|founder| (MemberId(*founder), node(*founder))).collect())
+        Formation::NewCluster(self.initial_voters.iter().map(|founder| (MemberId(*founder), node(*founder))).collect())
     }
 
     pub(super) async fn try_start(&mut self, member: u64, formation: Formation) -> Result<(), RaftError> {
@@ -73,12 +74,12 @@ impl Cluster {
     ) -> Result<Raft<Journal>, RaftError> {
         let config = Config { member: MemberId(member), formation, ..self.config.clone() };
         let dialer = self.net.dialer(&config);
-        let machine = Journal::new(disk.state.clone()).receiving_images_in(disk.partial_images.clone());
+        let machine = Journal::new(disk.state.clone()).receiving_checkpoints_in(disk.partial_checkpoints.clone());
         Raft::start(config, disk.log.clone(), machine, dialer).await
     }
 
     pub(super) async fn start(&mut self, member: u64) {
-        let formation = if self.founders.contains(&member) { self.new_cluster() } else { Formation::Join };
+        let formation = if self.initial_voters.contains(&member) { self.new_cluster() } else { Formation::Join };
         self.try_start(member, formation).await.unwrap();
     }
 

@@ -68,7 +68,7 @@ async fn a_member_on_an_older_copy_of_its_disk_is_refused_for_good() {
         // Both others refuse it, so either of them may be the first to report.
         let again = refused(&mut cluster, member, copy).await;
         assert!(again.contains(expected), "it does not start again: {again}");
-        in_time("answer", cluster.raft(left).propose(command(starts))).await.unwrap();
+        in_time("response", cluster.raft(left).propose(command(starts))).await.unwrap();
 
         cluster.disks.insert(member, right);
         start_and_meet(&mut cluster, member).await;
@@ -116,7 +116,7 @@ async fn a_copy_made_while_the_member_ran_is_refused() {
     cluster.net.isolate(member, [6 - leader - member]);
     let reason = refused(&mut cluster, member, copy).await;
     assert!(reason.contains("its log ended at"), "{reason}");
-    in_time("answer", cluster.raft(leader).propose(command(20))).await.unwrap();
+    in_time("response", cluster.raft(leader).propose(command(20))).await.unwrap();
     cluster.net.heal();
 
     cluster.disks.insert(member, right);
@@ -195,9 +195,9 @@ async fn a_member_that_lost_acknowledged_entries_stops() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_started_beside_the_running_member_is_refused() {
-    // A member that is too busy to answer would count as stopped.
-    let patient = |config| Config { election_timeout: Duration::from_secs(4), ..config };
-    let mut cluster = Cluster::with_config(3, patient).await;
+    // A member that is too busy to respond would count as stopped.
+    let slow_elections = |config| Config { election_timeout: Duration::from_secs(4), ..config };
+    let mut cluster = Cluster::with_config(3, slow_elections).await;
     cluster.all_pinged().await;
     for member in [cluster.follower().await, cluster.leader().await] {
         let copy = cluster.disks[&member].copy();
@@ -211,7 +211,7 @@ async fn a_copy_started_beside_the_running_member_is_refused() {
         };
         assert!(matches!(&fatal, RaftError::LostData { reason } if reason.contains("this disk is a copy")), "{fatal}");
     }
-    in_time("answer", cluster.raft(1).propose(command(1))).await.unwrap();
+    in_time("response", cluster.raft(1).propose(command(1))).await.unwrap();
     cluster.agreed(&[1, 2, 3], 1).await;
     // The other members still accept the original member, also after a restart.
     let member = cluster.follower().await;

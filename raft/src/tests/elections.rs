@@ -12,7 +12,7 @@ use super::{
 use crate::{Config, MemberId, ProposeError, ReadError, read::read_index_with_vote};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_members_take_proposals_and_apply_the_same() {
+async fn all_members_accept_proposals_and_apply_the_same_entries() {
     let cluster = Cluster::with_members(3).await;
     let mut callers = JoinSet::new();
     for member in 1..=3_u64 {
@@ -22,11 +22,11 @@ async fn all_members_take_proposals_and_apply_the_same() {
             callers.spawn(async move { (raft.propose(command.clone()).await.unwrap(), command) });
         }
     }
-    let answers = in_time("answers", callers.join_all()).await;
+    let responses = in_time("responses", callers.join_all()).await;
     let journal = cluster.agreed(&[1, 2, 3], 300).await;
-    for ((place, answered), command) in answers {
-        assert_eq!(answered, command);
-        assert_eq!(journal[usize::try_from(place).unwrap()], command);
+    for ((position, echoed), command) in responses {
+        assert_eq!(echoed, command);
+        assert_eq!(journal[usize::try_from(position).unwrap()], command);
     }
     cluster.end().await;
 }
@@ -36,10 +36,10 @@ async fn a_read_on_any_member_follows_every_write_acknowledged_before_it() {
     let cluster = Cluster::with_members(3).await;
     for number in 0..30 {
         let (writer, reader) = (number % 3 + 1, (number / 3) % 3 + 1);
-        let place = usize::try_from(number).unwrap();
-        cluster.raft(writer).propose(command(place)).await.unwrap();
+        let position = usize::try_from(number).unwrap();
+        cluster.raft(writer).propose(command(position)).await.unwrap();
         in_time("read", cluster.raft(reader).read_barrier()).await.unwrap();
-        assert!(cluster.journal(reader).contains(&command(place)), "member {reader} read before it had {place}");
+        assert!(cluster.journal(reader).contains(&command(position)), "member {reader} read before it had {position}");
     }
     cluster.end().await;
 }
@@ -52,12 +52,12 @@ async fn callers_do_not_notice_that_the_leader_shuts_down() {
         let raft = cluster.raft(follower);
         tokio::spawn(async move {
             for number in 0..200 {
-                assert_eq!(raft.propose(command(number)).await.map(|(_, answered)| answered), Ok(command(number)));
+                assert_eq!(raft.propose(command(number)).await.map(|(_, echoed)| echoed), Ok(command(number)));
             }
         })
     };
     cluster.stop(leader).await.unwrap();
-    in_time("answers", proposing).await.unwrap();
+    in_time("responses", proposing).await.unwrap();
     let others: Vec<u64> = cluster.members.keys().copied().collect();
     assert_ne!(cluster.leader_among(&others).await, leader);
     cluster.start(leader).await;
@@ -67,7 +67,7 @@ async fn callers_do_not_notice_that_the_leader_shuts_down() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_isolated_leader_answers_nothing_and_loses_nothing() {
+async fn an_isolated_leader_acknowledges_nothing_and_loses_nothing() {
     let cluster = Cluster::with_config(3, |config| Config { request_timeout: Duration::from_secs(3), ..config }).await;
     let old = cluster.leader().await;
     let others: Vec<u64> = (1..=3).filter(|member| *member != old).collect();
@@ -94,15 +94,15 @@ async fn an_isolated_leader_answers_nothing_and_loses_nothing() {
     cluster.end().await;
 }
 
-/// An answer to a request that was sent before the read must not count, however late it arrives.
+/// A response to a request that was sent before the read must not count, however late it arrives.
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_to_earlier_requests_do_not_confirm_the_leader() {
+async fn responses_to_earlier_requests_do_not_confirm_the_leader() {
     let cluster = Cluster::with_config(3, |config| Config { request_timeout: Duration::from_secs(3), ..config }).await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = (1..=3).filter(|member| *member != leader).collect();
     cluster.raft(leader).propose(command(0)).await.unwrap();
     cluster.agreed(&[1, 2, 3], 1).await;
-    // Both followers append an entry, but their answers are delayed.
+    // Both followers append an entry, but their responses are delayed.
     let last = cluster.raft(leader).status().log_index;
     for other in &others {
         cluster.net.cut(*other, leader);
@@ -116,40 +116,41 @@ async fn answers_to_earlier_requests_do_not_confirm_the_leader() {
     for other in &others {
         cluster.net.cut(leader, *other);
     }
-    // From here on nobody receives messages of the leader.
+    // From here on no member receives messages of the leader.
     let read = tokio::spawn({
         let raft = cluster.raft(leader);
         async move { raft.read_barrier().await }
     });
     tokio::time::sleep(cluster.config.heartbeat).await;
-    // The first answer commits the entry. The leader wants to tell both followers, and then the second answer arrives.
-    cluster.net.mend(others[0], leader);
-    in_time("answer", proposed).await.unwrap().unwrap();
-    cluster.net.mend(others[1], leader);
+    // The first response commits the entry. The leader wants to notify both followers, and then the second response
+    // arrives.
+    cluster.net.reconnect(others[0], leader);
+    in_time("response", proposed).await.unwrap().unwrap();
+    cluster.net.reconnect(others[1], leader);
     let read = in_time("refusal", read).await.unwrap();
     assert!(matches!(read, Err(ReadError::NoLeader | ReadError::NoQuorum)), "{read:?}");
     cluster.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_and_asking_follower_are_a_quorum_of_three_but_not_of_five() {
+async fn leader_and_requesting_follower_are_a_quorum_of_three_but_not_of_five() {
     for (members, is_quorum) in [(3, true), (5, false)] {
         let cluster =
             Cluster::with_config(members, |config| Config { request_timeout: Duration::from_secs(3), ..config }).await;
-        let (leader, asker) = (cluster.leader().await, cluster.follower().await);
+        let (leader, reader) = (cluster.leader().await, cluster.follower().await);
         cluster.raft(leader).propose(command(0)).await.unwrap();
-        let others: Vec<u64> = (1..=members).filter(|member| ![leader, asker].contains(member)).collect();
+        let others: Vec<u64> = (1..=members).filter(|member| ![leader, reader].contains(member)).collect();
         for other in &others {
-            cluster.net.isolate(*other, [leader, asker]);
+            cluster.net.isolate(*other, [leader, reader]);
         }
         if !is_quorum {
             cluster.leader_among(&others).await;
             cluster.raft(others[0]).propose(command(1)).await.unwrap();
         }
-        let read = in_time("answer", cluster.raft(asker).read_barrier()).await;
+        let read = in_time("response", cluster.raft(reader).read_barrier()).await;
         if is_quorum {
             assert_eq!(read, Ok(()));
-            assert_eq!(cluster.journal(asker), [command(0)]);
+            assert_eq!(cluster.journal(reader), [command(0)]);
         } else {
             // Both may still believe that one of them leads, and have not seen the latest writes.
             assert!(matches!(read, Err(ReadError::NoLeader | ReadError::NoQuorum)), "{read:?}");
@@ -189,8 +190,8 @@ async fn expired_commands_are_not_sent_to_a_new_leader() {
     let until = Instant::now() + Duration::from_millis(50);
     let both =
         async { tokio::join!(follower.propose_with_deadline(command(1), Some(until)), follower.propose(command(2))) };
-    let (late, patient) = in_time("answers", both).await;
-    assert_eq!((late, patient.map(|(_, answered)| answered)), (Err(ProposeError::Expired), Ok(command(2))));
+    let (late, no_deadline) = in_time("responses", both).await;
+    assert_eq!((late, no_deadline.map(|(_, echoed)| echoed)), (Err(ProposeError::Expired), Ok(command(2))));
     cluster.net.heal();
     assert_eq!(cluster.agreed(&[1, 2, 3], 2).await, [command(0), command(2)]);
     cluster.end().await;
@@ -212,8 +213,8 @@ async fn a_leader_does_not_append_after_the_deadline() {
     tokio::time::sleep_until(until + Duration::from_millis(50)).await;
     let term = follower.status().term;
     cluster.net.heal();
-    assert_eq!(in_time("answer", late).await.unwrap(), Err(ProposeError::Expired));
-    in_time("answer", follower.propose(command(2))).await.unwrap();
+    assert_eq!(in_time("response", late).await.unwrap(), Err(ProposeError::Expired));
+    in_time("response", follower.propose(command(2))).await.unwrap();
     assert_eq!(follower.status().term, term, "the leader is the one that it was sent to");
     assert_eq!(cluster.agreed(&[1, 2, 3], 2).await, [command(0), command(2)]);
     cluster.end().await;
@@ -261,7 +262,7 @@ async fn no_command_is_applied_twice_however_the_leaders_change() {
         cluster.leader_among(&others).await;
         cluster.net.heal();
     }
-    let acknowledged: Vec<_> = in_time("answers", callers.join_all()).await.into_iter().flatten().collect();
+    let acknowledged: Vec<_> = in_time("responses", callers.join_all()).await.into_iter().flatten().collect();
     cluster.leader().await;
     join_all((1..=3).map(|member| {
         let raft = cluster.raft(member);
@@ -277,13 +278,13 @@ async fn no_command_is_applied_twice_however_the_leaders_change() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_hears_nobody_does_not_force_an_election() {
+async fn a_member_that_receives_no_messages_does_not_force_an_election() {
     let cluster = Cluster::with_members(3).await;
     let leader = cluster.leader().await;
-    let (deaf, term) = (cluster.follower().await, cluster.raft(leader).term());
+    let (isolated, term) = (cluster.follower().await, cluster.raft(leader).term());
     // It can still send, so without pre-votes it would stand for election in ever higher terms.
-    cluster.net.cut(leader, deaf);
-    let others: Vec<u64> = (1..=3).filter(|member| *member != deaf).collect();
+    cluster.net.cut(leader, isolated);
+    let others: Vec<u64> = (1..=3).filter(|member| *member != isolated).collect();
     for number in 0..20 {
         cluster.raft(leader).propose(command(number)).await.unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -312,14 +313,14 @@ async fn an_unreachable_member_is_not_dialed_in_a_loop() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn five_members_go_on_without_two() {
+async fn five_members_tolerate_two_failures() {
     let mut cluster = Cluster::with_members(5).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     cluster.stop(leader).await.unwrap();
     cluster.stop(follower).await.unwrap();
     let left: Vec<u64> = cluster.members.keys().copied().collect();
     for number in 0..10 {
-        in_time("answer", cluster.raft(left[number % 3]).propose(command(number))).await.unwrap();
+        in_time("response", cluster.raft(left[number % 3]).propose(command(number))).await.unwrap();
     }
     cluster.agreed(&left, 10).await;
     cluster.end().await;
@@ -342,7 +343,7 @@ async fn without_a_quorum_requests_fail_until_it_is_back() {
     assert!(matches!(refused, Err(ReadError::NoLeader | ReadError::NoQuorum)), "{refused:?}");
     cluster.start(2).await;
     cluster.leader_among(&[2, 3]).await;
-    in_time("answer", cluster.raft(3).propose(command(1))).await.unwrap();
+    in_time("response", cluster.raft(3).propose(command(1))).await.unwrap();
     cluster.end().await;
 }
 
@@ -350,8 +351,8 @@ async fn without_a_quorum_requests_fail_until_it_is_back() {
 async fn leadership_is_transferred_to_the_requested_member() {
     let cluster = Cluster::with_members(3).await;
     for to in [2, 3, 1, 2] {
-        let asked = cluster.follower().await;
-        in_time("transfer", cluster.raft(asked).transfer_leadership(MemberId(to))).await.unwrap();
+        let target = cluster.follower().await;
+        in_time("transfer", cluster.raft(target).transfer_leadership(MemberId(to))).await.unwrap();
         assert_eq!(cluster.leader().await, to);
     }
     cluster.end().await;

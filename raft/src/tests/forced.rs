@@ -80,7 +80,7 @@ async fn the_remaining_member_keeps_all_data_and_the_others_stay_out() {
     assert!(matches!(refused, Err(RaftError::ForceNewCluster { .. })), "{refused:?}");
     cluster.config.force_new_cluster = false;
     cluster.start(left).await;
-    in_time("answer", cluster.raft(4).propose(command(31))).await.unwrap();
+    in_time("response", cluster.raft(4).propose(command(31))).await.unwrap();
     assert_eq!(cluster.raft(left).members().len(), 2);
     cluster.end().await;
 }
@@ -106,7 +106,7 @@ async fn uncommitted_entries_are_kept_and_an_unfinished_change_ends() {
     let without = voters.iter().copied().filter(|voter| *voter != leader).collect();
     let is_joint = || (raft.voter_sets().len() == 2).then_some(());
     tokio::select! {
-        () = begin_voter_change(&cluster, leader, [&voters, &without]) => panic!("nobody can have agreed"),
+        () = begin_voter_change(&cluster, leader, [&voters, &without]) => panic!("no peer can have agreed"),
         () = cluster.until("an entry with two sets of voters", is_joint) => {}
     }
     drop(raft);

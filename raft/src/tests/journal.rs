@@ -16,18 +16,18 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use types::Release;
 
-use crate::{CommittedEntry, Image, ImagePart, ImageReceiver, MachineError, StateMachine};
+use crate::{Checkpoint, CheckpointPart, CheckpointReceiver, CommittedEntry, MachineError, StateMachine};
 
 const JOURNAL: Space = Space::new("journal");
 const RECORD: Space = Space::new("record");
 pub(crate) const SPACES: &[Space] = &[JOURNAL, RECORD];
 
 /// A command's position in the journal, and the command.
-pub(crate) type Answer = (u64, Bytes);
+pub(crate) type Response = (u64, Bytes);
 
 pub(crate) struct Journal {
     engine: Engine,
-    partial_images: PartialImages,
+    partial_checkpoints: PartialCheckpoints,
     next: u64,
     version: Option<Release>,
     pub(crate) syncs: Arc<AtomicU64>,
@@ -44,7 +44,7 @@ struct Gate {
 }
 
 /// The test's side of a gate. When `passes` is dropped, the gate stays open.
-pub(crate) struct GateKeeper {
+pub(crate) struct GateControl {
     pub(crate) entered: mpsc::Receiver<()>,
     pub(crate) passes: SyncSender<()>,
 }
@@ -52,20 +52,20 @@ pub(crate) struct GateKeeper {
 impl Journal {
     pub(crate) fn new(engine: Engine) -> Self {
         let (next, version) = (read(&engine).len() as u64, version_in(&read(&engine)));
-        let (partial_images, syncs, stall) = (PartialImages::default(), Arc::default(), Arc::default());
-        Self { engine, partial_images, next, version, syncs, stall, gate: None, fails_at: None }
+        let (partial_checkpoints, syncs, stall) = (PartialCheckpoints::default(), Arc::default(), Arc::default());
+        Self { engine, partial_checkpoints, next, version, syncs, stall, gate: None, fails_at: None }
     }
 
-    /// Stores partially received images in `partial_images`.
-    pub(crate) fn receiving_images_in(self, partial_images: PartialImages) -> Self {
-        Self { partial_images, ..self }
+    /// Stores partially received checkpoints in `partial_checkpoints`.
+    pub(crate) fn receiving_checkpoints_in(self, partial_checkpoints: PartialCheckpoints) -> Self {
+        Self { partial_checkpoints, ..self }
     }
 
-    pub(crate) fn held(mut self) -> (Self, GateKeeper) {
-        let (entered, keeper_entered) = mpsc::channel(100);
-        let (keeper_passes, passes) = sync_channel(100);
+    pub(crate) fn held(mut self) -> (Self, GateControl) {
+        let (entered, control_entered) = mpsc::channel(100);
+        let (control_passes, passes) = sync_channel(100);
         self.gate = Some(Gate { entered, passes });
-        (self, GateKeeper { entered: keeper_entered, passes: keeper_passes })
+        (self, GateControl { entered: control_entered, passes: control_passes })
     }
 
     /// Fails instead of applying an entry with this command.
@@ -83,7 +83,7 @@ impl Journal {
 }
 
 impl StateMachine for Journal {
-    type Answer = Answer;
+    type Response = Response;
 
     fn record(&self) -> Result<Option<Bytes>, MachineError> {
         self.engine.get(RECORD, b"").map_err(MachineError::new)
@@ -93,28 +93,28 @@ impl StateMachine for Journal {
         self.version
     }
 
-    fn apply(&mut self, entries: Vec<CommittedEntry>, record: Bytes) -> Result<Vec<Vec<Answer>>, MachineError> {
+    fn apply(&mut self, entries: Vec<CommittedEntry>, record: Bytes) -> Result<Vec<Vec<Response>>, MachineError> {
         if entries.iter().any(|entry| !entry.commands.is_empty()) {
             self.wait_at_gate();
         }
         let mut batch = Batch::new();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for entry in entries {
-            let mut answered = Vec::new();
+            let mut echoed = Vec::new();
             for command in entry.commands {
                 if self.fails_at.as_ref() == Some(&command) {
-                    return Err(MachineError::new("told to fail"));
+                    return Err(MachineError::new("injected failure"));
                 }
                 batch.put(JOURNAL, Bytes::copy_from_slice(&self.next.to_be_bytes()), command.clone());
                 self.version = self.version.max(version_in(std::slice::from_ref(&command)));
-                answered.push((self.next, command));
+                echoed.push((self.next, command));
                 self.next += 1;
             }
-            answers.push(answered);
+            responses.push(echoed);
         }
         batch.put(RECORD, Bytes::new(), record);
         self.engine.write(batch, Durability::Buffered).map_err(MachineError::new)?;
-        Ok(answers)
+        Ok(responses)
     }
 
     fn sync(&self) -> impl Future<Output = Result<(), MachineError>> + Send + 'static {
@@ -126,27 +126,28 @@ impl StateMachine for Journal {
         }
     }
 
-    fn image(&mut self) -> Result<Arc<dyn Image>, MachineError> {
-        static IMAGES: AtomicU64 = AtomicU64::new(0);
+    fn checkpoint(&mut self) -> Result<Arc<dyn Checkpoint>, MachineError> {
+        static CHECKPOINTS: AtomicU64 = AtomicU64::new(0);
         let mut commands = Vec::new();
         for command in read(&self.engine) {
             commands.put_u64(command.len() as u64);
             commands.put_slice(&command);
         }
         let parts = [("record", self.record()?.unwrap_or_default()), ("commands", commands.into())];
-        let parts = parts.map(|(name, bytes)| (ImagePart { name: name.to_owned(), bytes: bytes.len() as u64 }, bytes));
+        let parts =
+            parts.map(|(name, bytes)| (CheckpointPart { name: name.to_owned(), bytes: bytes.len() as u64 }, bytes));
         let (parts, bytes) = parts.into_iter().unzip();
-        Ok(Arc::new(Copied { id: format!("image {}", IMAGES.fetch_add(1, Ordering::Relaxed)), parts, bytes }))
+        Ok(Arc::new(Copied { id: format!("checkpoint {}", CHECKPOINTS.fetch_add(1, Ordering::Relaxed)), parts, bytes }))
     }
 
-    fn receive_image(&mut self, id: &str) -> Result<Box<dyn ImageReceiver>, MachineError> {
-        let mut of_images = self.partial_images.of_images.lock();
-        of_images.retain(|received, _| received == id);
-        let parts = Arc::clone(of_images.entry(id.to_owned()).or_default());
-        Ok(Box::new(Receiving { parts, written: Arc::clone(&self.partial_images.written) }))
+    fn receive_checkpoint(&mut self, id: &str) -> Result<Box<dyn CheckpointReceiver>, MachineError> {
+        let mut of_checkpoints = self.partial_checkpoints.of_checkpoints.lock();
+        of_checkpoints.retain(|received, _| received == id);
+        let parts = Arc::clone(of_checkpoints.entry(id.to_owned()).or_default());
+        Ok(Box::new(Receiving { parts, written: Arc::clone(&self.partial_checkpoints.written) }))
     }
 
-    fn install(&mut self, received: Box<dyn ImageReceiver>) -> Result<(), MachineError> {
+    fn install(&mut self, received: Box<dyn CheckpointReceiver>) -> Result<(), MachineError> {
         let received: Box<dyn Any> = received;
         let received = received.downcast::<Receiving>().map_err(|_| MachineError::new("a foreign collection"))?;
         let mut parts = received.parts.lock();
@@ -177,10 +178,10 @@ fn version_in(commands: &[Bytes]) -> Option<Release> {
     commands.iter().filter_map(number).map(Release::from_number).max()
 }
 
-/// Images that are not completely received yet.
+/// Checkpoints that are not completely received yet.
 #[derive(Clone, Default)]
-pub(crate) struct PartialImages {
-    of_images: Arc<Mutex<BTreeMap<String, Parts>>>,
+pub(crate) struct PartialCheckpoints {
+    of_checkpoints: Arc<Mutex<BTreeMap<String, Parts>>>,
     /// Total bytes received.
     pub(crate) written: Arc<AtomicU64>,
 }
@@ -189,16 +190,16 @@ type Parts = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
 
 struct Copied {
     id: String,
-    parts: Vec<ImagePart>,
+    parts: Vec<CheckpointPart>,
     bytes: Vec<Bytes>,
 }
 
-impl Image for Copied {
+impl Checkpoint for Copied {
     fn id(&self) -> &str {
         &self.id
     }
 
-    fn parts(&self) -> &[ImagePart] {
+    fn parts(&self) -> &[CheckpointPart] {
         &self.parts
     }
 
@@ -214,19 +215,19 @@ struct Receiving {
     written: Arc<AtomicU64>,
 }
 
-impl ImageReceiver for Receiving {
-    fn held(&self, part: &ImagePart) -> u64 {
+impl CheckpointReceiver for Receiving {
+    fn held(&self, part: &CheckpointPart) -> u64 {
         self.parts.lock().get(&part.name).map_or(0, |held| held.len() as u64)
     }
 
-    fn write(&mut self, part: &ImagePart, offset: u64, data: Bytes) -> Result<(), MachineError> {
+    fn write(&mut self, part: &CheckpointPart, offset: u64, data: Bytes) -> Result<(), MachineError> {
         assert_eq!(offset, self.held(part));
         self.written.fetch_add(data.len() as u64, Ordering::Relaxed);
         self.parts.lock().entry(part.name.clone()).or_default().extend_from_slice(&data);
         Ok(())
     }
 
-    fn finish(&mut self, parts: &[ImagePart]) -> Result<(), MachineError> {
+    fn finish(&mut self, parts: &[CheckpointPart]) -> Result<(), MachineError> {
         assert!(parts.iter().all(|part| self.held(part) == part.bytes));
         Ok(())
     }

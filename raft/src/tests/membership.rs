@@ -22,7 +22,7 @@ async fn a_cluster_grows_from_one_member_to_three() {
         cluster.start(member).await;
         let raft = cluster.raft(member);
         // A learner accepts proposals too. Here the new member itself is asked to promote itself.
-        in_time("answer", raft.propose(command(usize::try_from(member).unwrap()))).await.unwrap();
+        in_time("response", raft.propose(command(usize::try_from(member).unwrap()))).await.unwrap();
         let promoted = async {
             while let Err(error) = raft.promote(MemberId(member)).await {
                 assert!(matches!(error, ChangeError::NotReady { .. } | ChangeError::WouldLoseQuorum), "{error}");
@@ -38,7 +38,7 @@ async fn a_cluster_grows_from_one_member_to_three() {
 
     // The cluster no longer needs the first member.
     cluster.stop(1).await.unwrap();
-    in_time("answer", cluster.raft(2).propose(command(4))).await.unwrap();
+    in_time("response", cluster.raft(2).propose(command(4))).await.unwrap();
     cluster.end().await;
 }
 
@@ -77,8 +77,8 @@ async fn a_members_name_and_urls_can_change() {
 async fn no_two_members_have_one_name() {
     let cluster = Cluster::with_members(3).await;
     let taken = |name: &str, by| Err(ChangeError::NameTaken { name: name.to_owned(), by: MemberId(by) });
-    for asked in 1..=3 {
-        let raft = cluster.raft(asked);
+    for via in 1..=3 {
+        let raft = cluster.raft(via);
         assert_eq!(raft.add_learner(MemberId(4), node(3)).await, taken("m3", 3));
         assert_eq!(raft.update(MemberId(2), node(1)).await, taken("m1", 1));
     }
@@ -177,9 +177,9 @@ async fn an_unfinished_change_of_voters_is_completed() {
 }
 
 /// A leader completes an unfinished change after a quarter of an election timeout. It must crash before that.
-async fn patient(founders: u64) -> Cluster {
+async fn slow_elections(initial_voters: u64) -> Cluster {
     let election_timeout = std::time::Duration::from_secs(2);
-    Cluster::with_config(founders, |config| crate::Config { election_timeout, ..config }).await
+    Cluster::with_config(initial_voters, |config| crate::Config { election_timeout, ..config }).await
 }
 
 /// The leader begins a change of voters, is isolated as soon as the joint membership is committed, and crashes.
@@ -198,7 +198,7 @@ async fn crash_during_voter_change(
 
     one_set_of_voters(cluster, &left, &after).await;
     let next = cluster.leader_among(&left.iter().copied().collect::<Vec<_>>()).await;
-    in_time("answer", cluster.raft(next).propose(command(0))).await.unwrap();
+    in_time("response", cluster.raft(next).propose(command(0))).await.unwrap();
     cluster.net.heal();
     cluster.start(leader).await;
     one_set_of_voters(cluster, &after, &after).await;
@@ -209,7 +209,7 @@ async fn crash_during_voter_change(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_leader_completes_an_addition_after_a_crash() {
-    let mut cluster = patient(3).await;
+    let mut cluster = slow_elections(3).await;
     cluster.raft(1).add_learner(MemberId(4), node(4)).await.unwrap();
     cluster.start(4).await;
     let (before, after) = (BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2, 3, 4]));
@@ -220,7 +220,7 @@ async fn the_next_leader_completes_an_addition_after_a_crash() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_leader_completes_a_removal_after_a_crash() {
-    let mut cluster = patient(4).await;
+    let mut cluster = slow_elections(4).await;
     let before = BTreeSet::from([1, 2, 3, 4]);
     let removed = cluster.follower().await;
     let after = |leader| {
@@ -237,18 +237,18 @@ async fn a_voter_that_lost_its_disk_is_refused() {
     cluster.raft(1).propose(command(0)).await.unwrap();
     cluster.all_pinged().await;
     for formation in [cluster.new_cluster(), Formation::Join] {
-        let forgetful = cluster.follower().await;
-        let left: Vec<u64> = (1..=3).filter(|member| *member != forgetful).collect();
-        cluster.stop(forgetful).await.unwrap();
-        let kept = cluster.disks.insert(forgetful, Disk::in_memory()).unwrap();
-        let fatal = match cluster.try_start(forgetful, formation).await {
+        let wiped = cluster.follower().await;
+        let left: Vec<u64> = (1..=3).filter(|member| *member != wiped).collect();
+        cluster.stop(wiped).await.unwrap();
+        let kept = cluster.disks.insert(wiped, Disk::in_memory()).unwrap();
+        let fatal = match cluster.try_start(wiped, formation).await {
             Ok(()) => {
-                let fatal = in_time("end", cluster.raft(forgetful).fatal()).await;
+                let fatal = in_time("end", cluster.raft(wiped).fatal()).await;
                 assert!(matches!(
-                    cluster.raft(forgetful).propose(command(9)).await,
+                    cluster.raft(wiped).propose(command(9)).await,
                     Err(ProposeError::Stopped | ProposeError::Unknown)
                 ));
-                cluster.stop(forgetful).await.unwrap_err();
+                cluster.stop(wiped).await.unwrap_err();
                 fatal
             }
             // It heard of it during its start.
@@ -256,12 +256,12 @@ async fn a_voter_that_lost_its_disk_is_refused() {
         };
         assert!(matches!(fatal, RaftError::LostData { .. }), "{fatal}");
         cluster.leader_among(&left).await;
-        in_time("answer", cluster.raft(left[0]).propose(command(1))).await.unwrap();
+        in_time("response", cluster.raft(left[0]).propose(command(1))).await.unwrap();
 
         // On its original disk it is accepted.
-        cluster.disks.insert(forgetful, kept);
-        cluster.start(forgetful).await;
-        in_time("read", cluster.raft(forgetful).read_barrier()).await.unwrap();
+        cluster.disks.insert(wiped, kept);
+        cluster.start(wiped).await;
+        in_time("read", cluster.raft(wiped).read_barrier()).await.unwrap();
     }
     cluster.end().await;
 }

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint, Server};
 
 use super::journal::Journal;
-use crate::{Config, DialError, Dialer, Lane, MemberId, Node, Raft};
+use crate::{Config, ConnectionClass, DialError, Dialer, MemberId, Node, Raft};
 
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -34,8 +34,8 @@ struct Rules {
     /// Directions, from member to member, in which nothing gets through.
     cut: BTreeSet<(u64, u64)>,
     delay: Duration,
-    /// Connections that carry images break after this many bytes.
-    image_bytes_max: Option<u64>,
+    /// Connections that carry checkpoints break after this many bytes.
+    checkpoint_bytes_max: Option<u64>,
     /// How many times each member stopped. Its connections end with it.
     ends: BTreeMap<u64, u64>,
 }
@@ -77,7 +77,7 @@ impl Net {
     }
 
     /// Delivers what was held back, too.
-    pub(super) fn mend(&self, from: u64, to: u64) {
+    pub(super) fn reconnect(&self, from: u64, to: u64) {
         self.0.rules.send_if_modified(|rules| rules.cut.remove(&(from, to)));
     }
 
@@ -89,8 +89,8 @@ impl Net {
         self.0.rules.send_modify(|rules| rules.delay = delay);
     }
 
-    pub(super) fn break_image_transfers_after(&self, bytes: Option<u64>) {
-        self.0.rules.send_modify(|rules| rules.image_bytes_max = bytes);
+    pub(super) fn break_checkpoint_transfers_after(&self, bytes: Option<u64>) {
+        self.0.rules.send_modify(|rules| rules.checkpoint_bytes_max = bytes);
     }
 
     pub(super) fn dialer(&self, config: &Config) -> Arc<dyn Dialer> {
@@ -119,7 +119,7 @@ impl Net {
         self.0.refused.load(Ordering::Relaxed)
     }
 
-    async fn connect(self, from: u64, to: u64, lane: Lane) -> io::Result<TokioIo<DuplexStream>> {
+    async fn connect(self, from: u64, to: u64, class: ConnectionClass) -> io::Result<TokioIo<DuplexStream>> {
         // Read before the listener, so that a member that stops from now on ends this connection.
         let ends = self.0.rules.borrow().ends((from, to));
         let refused = || {
@@ -136,7 +136,13 @@ impl Net {
         listener.send(far).await.map_err(|_| refused())?;
         let ((near_read, near_write), (far_read, far_write)) = (split(near_end), split(far_end));
         let broken = CancellationToken::new();
-        tokio::spawn(self.clone().pump(near_read, far_write, ((from, to), ends), lane == Lane::Images, broken.clone()));
+        tokio::spawn(self.clone().pump(
+            near_read,
+            far_write,
+            ((from, to), ends),
+            class == ConnectionClass::Checkpoints,
+            broken.clone(),
+        ));
         tokio::spawn(self.pump(far_read, near_write, ((to, from), ends), false, broken));
         Ok(TokioIo::new(near))
     }
@@ -146,7 +152,7 @@ impl Net {
         mut from: ReadHalf<DuplexStream>,
         mut to: WriteHalf<DuplexStream>,
         (direction, ends): ((u64, u64), u64),
-        carries_images: bool,
+        carries_checkpoints: bool,
         broken: CancellationToken,
     ) {
         let _breaks_both = broken.clone().drop_guard();
@@ -162,8 +168,8 @@ impl Net {
                     tokio::time::sleep(delay).await;
                 }
                 carried += bytes as u64;
-                let breaks =
-                    carries_images && rules.borrow().image_bytes_max.is_some_and(|bytes_max| carried > bytes_max);
+                let breaks = carries_checkpoints
+                    && rules.borrow().checkpoint_bytes_max.is_some_and(|bytes_max| carried > bytes_max);
                 if breaks || to.write_all(&buffer[..bytes]).await.is_err() {
                     return;
                 }
@@ -183,9 +189,9 @@ struct Dialing {
 }
 
 impl Dialer for Dialing {
-    fn dial(&self, member: MemberId, _node: &Node, lane: Lane) -> Result<Channel, DialError> {
+    fn dial(&self, member: MemberId, _node: &Node, class: ConnectionClass) -> Result<Channel, DialError> {
         let (net, from) = (self.net.clone(), self.config.member.0);
-        let connector = tower::service_fn(move |_| net.clone().connect(from, member.0, lane));
+        let connector = tower::service_fn(move |_| net.clone().connect(from, member.0, class));
         let endpoint = crate::tune_endpoint(Endpoint::from_static("http://member"), &self.config);
         Ok(endpoint.connect_with_connector_lazy(connector))
     }

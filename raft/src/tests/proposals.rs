@@ -14,7 +14,7 @@ use super::{Disk, Journal, command, config, journal};
 use crate::{Config, Leadership, MemberId, NoPeers, ProposeError, Raft, ReadError, SPACES};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_of_thousands_of_callers_gets_its_own_answer() {
+async fn each_of_thousands_of_callers_gets_its_own_result() {
     const CALLERS: usize = 5_000;
     let disk = Disk::in_memory();
     let raft = disk.start(config()).await.unwrap();
@@ -23,12 +23,12 @@ async fn each_of_thousands_of_callers_gets_its_own_answer() {
         let raft = raft.clone();
         callers.spawn(async move { (number, raft.propose(command(number)).await.unwrap()) });
     }
-    let answers = callers.join_all().await;
+    let responses = callers.join_all().await;
     let journal = journal::read(&disk.state);
     assert_eq!(journal.len(), CALLERS);
-    for (number, (place, answered)) in answers {
-        assert_eq!(answered, command(number));
-        assert_eq!(journal[usize::try_from(place).unwrap()], command(number));
+    for (number, (position, echoed)) in responses {
+        assert_eq!(echoed, command(number));
+        assert_eq!(journal[usize::try_from(position).unwrap()], command(number));
     }
     let entries = raft.status().log_index;
     assert!(entries < CALLERS as u64 / 2, "{CALLERS} commands took {entries} entries");
@@ -57,17 +57,17 @@ async fn a_single_member_leads_without_waiting_for_a_timeout() {
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_that_wait_become_one_entry() {
     let disk = Disk::in_memory();
-    let (machine, mut keeper) = Journal::new(disk.state.clone()).held();
+    let (machine, mut gate_control) = Journal::new(disk.state.clone()).held();
     let config = Config { entries_in_flight_max: 1, ..config() };
     let raft = Raft::start(config, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
     let before = raft.status().log_index;
     let mut proposals: Vec<_> = (0..6).map(|number| Box::pin(raft.propose(command(number)))).collect();
     assert!(poll!(&mut proposals[0]).is_pending());
-    keeper.entered.recv().await.unwrap();
+    gate_control.entered.recv().await.unwrap();
     for waiting in &mut proposals[1..] {
         assert!(poll!(waiting).is_pending());
     }
-    drop(keeper.passes);
+    drop(gate_control.passes);
     assert!(join_all(proposals).await.iter().all(Result::is_ok));
     assert_eq!(raft.status().log_index, before + 2);
     raft.shutdown().await.unwrap();
@@ -77,20 +77,20 @@ async fn commands_that_wait_become_one_entry() {
 async fn a_full_queue_refuses_new_commands() {
     let disk = Disk::in_memory();
     let config = Config { queue_commands_max: 2, entries_in_flight_max: 1, ..config() };
-    let (machine, mut keeper) = Journal::new(disk.state.clone()).held();
+    let (machine, mut gate_control) = Journal::new(disk.state.clone()).held();
     let raft = Raft::start(config, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
 
     let mut proposals: Vec<_> = (0..4).map(|number| Box::pin(raft.propose(command(number)))).collect();
     assert!(poll!(&mut proposals[0]).is_pending());
-    keeper.entered.recv().await.unwrap();
+    gate_control.entered.recv().await.unwrap();
     for waiting in &mut proposals[1..3] {
         assert!(poll!(waiting).is_pending());
     }
     assert_eq!(proposals.pop().unwrap().await, Err(ProposeError::Busy));
 
-    drop(keeper.passes);
-    for (number, answer) in join_all(proposals).await.into_iter().enumerate() {
-        assert_eq!(answer, Ok((number as u64, command(number))));
+    drop(gate_control.passes);
+    for (number, response) in join_all(proposals).await.into_iter().enumerate() {
+        assert_eq!(response, Ok((number as u64, command(number))));
     }
     assert_eq!(journal::read(&disk.state), [command(0), command(1), command(2)]);
     raft.shutdown().await.unwrap();
@@ -100,17 +100,17 @@ async fn a_full_queue_refuses_new_commands() {
 async fn the_queue_is_bounded_in_bytes_too() {
     let disk = Disk::in_memory();
     let limits = Config { entries_in_flight_max: 1, command_bytes_max: 60, queue_bytes_max: 100, ..config() };
-    let (machine, mut keeper) = Journal::new(disk.state.clone()).held();
+    let (machine, mut gate_control) = Journal::new(disk.state.clone()).held();
     let raft = Raft::start(limits, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
     let long = Bytes::from_static(&[1; 60]);
 
     let mut in_flight = Box::pin(raft.propose(long.clone()));
     assert!(poll!(&mut in_flight).is_pending());
-    keeper.entered.recv().await.unwrap();
+    gate_control.entered.recv().await.unwrap();
     let mut queued = Box::pin(raft.propose(long.clone()));
     assert!(poll!(&mut queued).is_pending());
     assert_eq!(raft.propose(long.clone()).await, Err(ProposeError::Busy));
-    drop(keeper.passes);
+    drop(gate_control.passes);
     assert_eq!(in_flight.await, Ok((0, long.clone())));
     assert_eq!(queued.await, Ok((1, long.clone())));
     assert_eq!(raft.propose(long.clone()).await, Ok((2, long)));
@@ -118,19 +118,19 @@ async fn the_queue_is_bounded_in_bytes_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dropped_callers_free_their_places() {
+async fn dropped_callers_free_their_slots() {
     let disk = Disk::in_memory();
     let config = Config { queue_commands_max: 2, entries_in_flight_max: 1, ..config() };
-    let (machine, mut keeper) = Journal::new(disk.state.clone()).held();
+    let (machine, mut gate_control) = Journal::new(disk.state.clone()).held();
     let raft = Raft::start(config, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
 
     let mut packed = Box::pin(raft.propose(command(0)));
     assert!(poll!(&mut packed).is_pending());
-    keeper.entered.recv().await.unwrap();
+    gate_control.entered.recv().await.unwrap();
     let mut queued = Box::pin(raft.propose(command(1)));
     assert!(poll!(&mut queued).is_pending());
     drop((packed, queued));
-    drop(keeper.passes);
+    drop(gate_control.passes);
 
     // The packed command is applied all the same. The queued one is dropped.
     assert_eq!(raft.propose(command(2)).await, Ok((1, command(2))));
@@ -142,22 +142,22 @@ async fn dropped_callers_free_their_places() {
 async fn an_expired_command_is_not_packed() {
     let disk = Disk::in_memory();
     let config = Config { entries_in_flight_max: 1, ..config() };
-    let (machine, mut keeper) = Journal::new(disk.state.clone()).held();
+    let (machine, mut gate_control) = Journal::new(disk.state.clone()).held();
     let raft = Raft::start(config, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
 
     let mut packed = Box::pin(raft.propose(command(0)));
     assert!(poll!(&mut packed).is_pending());
-    keeper.entered.recv().await.unwrap();
+    gate_control.entered.recv().await.unwrap();
     let until = Instant::now() + Duration::from_millis(20);
     let mut late = Box::pin(raft.propose_with_deadline(command(1), Some(until)));
     assert!(poll!(&mut late).is_pending());
-    let mut patient = Box::pin(raft.propose(command(2)));
-    assert!(poll!(&mut patient).is_pending());
+    let mut no_deadline = Box::pin(raft.propose(command(2)));
+    assert!(poll!(&mut no_deadline).is_pending());
     tokio::time::sleep_until(until).await;
-    drop(keeper.passes);
+    drop(gate_control.passes);
 
     assert_eq!(late.await, Err(ProposeError::Expired));
-    assert_eq!((packed.await, patient.await), (Ok((0, command(0))), Ok((1, command(2)))));
+    assert_eq!((packed.await, no_deadline.await), (Ok((0, command(0))), Ok((1, command(2)))));
     assert_eq!(journal::read(&disk.state), [command(0), command(2)]);
     raft.shutdown().await.unwrap();
 }
@@ -194,13 +194,13 @@ async fn a_read_follows_every_write_acknowledged_before_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_confirmed_read_waits_for_committed_entries_to_be_applied() {
     let disk = Disk::in_memory();
-    let (machine, mut keeper) = Journal::new(disk.state.clone()).held();
+    let (machine, mut gate_control) = Journal::new(disk.state.clone()).held();
     let raft = Raft::start(config(), disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
     let proposal = tokio::spawn({
         let raft = raft.clone();
         async move { raft.propose(command(0)).await }
     });
-    keeper.entered.recv().await.unwrap();
+    gate_control.entered.recv().await.unwrap();
 
     // A single voter need not wait: no other member can have acknowledged the entry in flight. Otherwise the read must
     // wait.
@@ -209,7 +209,7 @@ async fn a_confirmed_read_waits_for_committed_entries_to_be_applied() {
     tokio::pin!(barrier);
     assert!(tokio::time::timeout(Duration::from_millis(50), &mut barrier).await.is_err());
     assert!(journal::read(&disk.state).is_empty());
-    keeper.passes.send(()).unwrap();
+    gate_control.passes.send(()).unwrap();
     barrier.await.unwrap();
     assert_eq!(journal::read(&disk.state), [command(0)]);
     assert_eq!(proposal.await.unwrap(), Ok((0, command(0))));
@@ -220,18 +220,18 @@ async fn a_confirmed_read_waits_for_committed_entries_to_be_applied() {
 async fn shutdown_finishes_entries_in_flight_and_refuses_the_rest() {
     let disk = Disk::in_memory();
     let config = Config { entries_in_flight_max: 1, ..config() };
-    let (machine, mut keeper) = Journal::new(disk.state.clone()).held();
+    let (machine, mut gate_control) = Journal::new(disk.state.clone()).held();
     let raft = Raft::start(config, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
     let mut in_flight = Box::pin(raft.propose(command(0)));
     assert!(poll!(&mut in_flight).is_pending());
-    keeper.entered.recv().await.unwrap();
+    gate_control.entered.recv().await.unwrap();
     let mut queued = Box::pin(raft.propose(command(1)));
     assert!(poll!(&mut queued).is_pending());
 
     let mut shutdown = Box::pin(raft.shutdown());
     assert!(poll!(&mut shutdown).is_pending());
     assert_eq!(queued.await, Err(ProposeError::Stopped));
-    drop(keeper.passes);
+    drop(gate_control.passes);
     assert_eq!(in_flight.await, Ok((0, command(0))));
     shutdown.await.unwrap();
 

@@ -22,7 +22,7 @@ fn later() -> Release {
 /// Starts one member for each of `releases`.
 async fn cluster_of(releases: &[Release]) -> Cluster {
     let mut cluster = Cluster::with_members(0).await;
-    cluster.founders = (1..=releases.len() as u64).collect();
+    cluster.initial_voters = (1..=releases.len() as u64).collect();
     for (member, release) in (1..).zip(releases) {
         cluster.config.release = *release;
         cluster.start(member).await;
@@ -168,7 +168,7 @@ async fn an_entry_in_a_newer_format_stops_the_follower() {
         only_news: false,
     };
     let dialer = cluster.net.dialer(&Config { member: MemberId(leader), ..cluster.config.clone() });
-    let channel = dialer.dial(MemberId(follower), &crate::Node::default(), crate::Lane::Heartbeat).unwrap();
+    let channel = dialer.dial(MemberId(follower), &crate::Node::default(), crate::ConnectionClass::Heartbeat).unwrap();
     PeerClient::new(channel).beat(request).await.unwrap_err();
     let error = fatal(&cluster.raft(follower)).await;
     assert!(matches!(&error, RaftError::NewerFormat { what, .. } if what == "the leader's entry"), "{error}");

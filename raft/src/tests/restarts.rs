@@ -62,7 +62,7 @@ async fn appended_entries_are_applied_after_a_restart() {
 async fn a_machine_that_panics_stops_the_member() {
     struct Panics;
     impl crate::StateMachine for Panics {
-        type Answer = ();
+        type Response = ();
         fn record(&self) -> Result<Option<Bytes>, crate::MachineError> {
             Ok(None)
         }
@@ -132,7 +132,7 @@ fn run_and_kill(dir: &Path, round: usize) -> Vec<String> {
     acknowledged
 }
 
-/// Proposes from many tasks, and prints each answer, until the process is killed.
+/// Proposes from many tasks, and prints each response, until the process is killed.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run as a process of its own by a_killed_member_loses_nothing_it_acknowledged"]
 async fn member_to_be_killed() {

@@ -1,4 +1,4 @@
-//! Who sent a request.
+//! The identity of a request's sender.
 
 use std::{fmt, sync::Arc};
 
@@ -34,12 +34,12 @@ pub(crate) enum Caller {
 }
 
 impl Caller {
-    /// The caller that access control attached to a request. Without one, nobody is logged in.
+    /// The caller that access control attached to a request. Without one, the caller is anonymous.
     pub(crate) fn of<T>(request: &Request<T>) -> Self {
         let caller = request.extensions().get().cloned();
         caller.unwrap_or_else(|| {
             let until = request.extensions().get().copied();
-            Self::Client { actor: Actor::Nobody, credential: None, until }
+            Self::Client { actor: Actor::Anonymous, credential: None, until }
         })
     }
 
@@ -60,9 +60,9 @@ impl Caller {
     }
 
     /// Sets the user after authenticating again.
-    pub(crate) fn set_user(&mut self, who: Actor) {
+    pub(crate) fn set_user(&mut self, user: Actor) {
         if let Self::Client { actor, .. } = self {
-            *actor = who;
+            *actor = user;
         }
     }
 
@@ -173,6 +173,6 @@ mod tests {
 
     #[test]
     fn a_request_without_access_control_has_no_user() {
-        assert_eq!(Caller::of(&Request::new(())).actor(), Actor::Nobody);
+        assert_eq!(Caller::of(&Request::new(())).actor(), Actor::Anonymous);
     }
 }

@@ -1,4 +1,4 @@
-//! JSON web tokens.
+//! JWTs.
 //!
 //! - A token holds the user's name, the auth revision at the login, and an expiry time.
 //! - Only the configured signature method is accepted, and the token's header must name the same one.

@@ -1,9 +1,9 @@
-//! Who may call which gRPC method, in one table.
+//! The access rules of all gRPC methods, in one table.
 
-/// Who may call a method while authentication is enabled.
+/// The callers that may use a method while authentication is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
-    /// Everybody.
+    /// Any caller.
     Public,
     /// Any user who is logged in.
     User,
@@ -80,9 +80,9 @@ pub(crate) fn rule_for(path: &str) -> Rule {
     RULES.binary_search_by_key(&path, |(known, _)| *known).map_or(Root, |at| RULES[at].1)
 }
 
-/// Whether a learner answers the method. It answers ranges only from what it has applied. Source: etcd
+/// Whether a learner serves the method. It serves ranges only from what it has applied. Source: etcd
 /// `server/etcdserver/api/v3rpc/interceptor.go`.
-pub(crate) fn learners_answer(path: &str) -> bool {
+pub(crate) fn learners_serve(path: &str) -> bool {
     matches!(
         path,
         "/etcdserverpb.KV/Range"

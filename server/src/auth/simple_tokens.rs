@@ -141,7 +141,7 @@ impl SimpleTokens {
         match change {
             TokenChange::Issued { digest, index, user } => {
                 let now = self.now();
-                table.make_room(now);
+                table.evict(now);
                 table.tokens.insert(digest, Entry { user, index, until: self.end(now).into() });
             }
             TokenChange::UserRevoked(name) => table.tokens.retain(|_, live| *live.user != *name),
@@ -161,7 +161,7 @@ impl SimpleTokens {
 impl Table {
     /// Removes expired tokens when their number has doubled since the last time. At the limit, removes the least
     /// recently used half.
-    fn make_room(&mut self, now: u64) {
+    fn evict(&mut self, now: u64) {
         if self.tokens.len() < self.clean_at {
             return;
         }

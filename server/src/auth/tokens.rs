@@ -25,7 +25,7 @@ pub(crate) enum Tokens {
 /// A token before the login is in the log.
 pub(crate) struct NewToken {
     word: Option<String>,
-    /// The hash for the log; `None` for a JSON web token.
+    /// The hash for the log; `None` for a JWT.
     pub(crate) digest: Option<TokenDigest>,
 }
 
@@ -71,7 +71,7 @@ impl Tokens {
         }
     }
 
-    /// Authenticates a token. A simple token has its user's current permissions, a JSON web token those at the login.
+    /// Authenticates a token. A simple token has its user's current permissions, a JWT those at the login.
     pub(crate) fn authenticate(&self, token: &str, view: &View, applied: u64) -> Result<TokenCheck, AuthRefusal> {
         let tokens = match self {
             Self::Simple(tokens) => tokens,

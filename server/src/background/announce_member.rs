@@ -1,4 +1,4 @@
-//! Tells the cluster the name and the addresses of this member.
+//! Publishes the name and the addresses of this member to the cluster.
 //!
 //! - The name and the client URLs come from the current settings. The peer URLs do too, if they differ from those of
 //!   the last start. Otherwise the cluster's own record stays, because an operator may have changed it with `member

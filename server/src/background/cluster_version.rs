@@ -1,7 +1,7 @@
 //! Raises the cluster's version once all members run a later release.
 //!
-//! - The version rises only while all members, learners too, are connected to the leader and have said which release they
-//!   run.
+//! - The version rises only while all members, learners too, are connected to the leader and have said which release
+//!   they run.
 //! - It never falls: data that was written under it may stay for good. A member that is older takes no part (see
 //!   [`raft::RaftError::TooOld`]).
 

@@ -4,9 +4,9 @@
 //!
 //! - The leader regularly asks all members for the hash of their keys and history at one revision. All members apply
 //!   the same log, so a different hash means that a member has lost or changed data without a checksum error.
-//! - The alarm CORRUPT names that member. Until somebody disarms it, keys can be read but not written.
+//! - The alarm CORRUPT names that member. Until an operator disarms it, keys can be read but not written.
 //! - The hash that most members have is taken to be right. In a tie between all members, the leader's hash is.
-//! - A member that does not answer, or has compacted more, is compared the next time.
+//! - A member that does not respond, or has compacted more, is compared the next time.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use types::Revision;
 use crate::{auth::caller::Caller, core::Core};
 
 /// How long a member may take to read all of its keys.
-const ANSWER_TIME: Duration = Duration::from_mins(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The hash of a member's keys and history, up to a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,7 +78,7 @@ pub(crate) async fn hash_local(core: &Core, at: Option<Revision>) -> Result<Hash
 async fn hash_remote(core: &Core, member: &Member, at: Revision) -> Result<Hash, Status> {
     let mut peers = core.connections.to(member).ok_or_else(|| Status::unavailable("cannot connect to the member"))?;
     let mut request = Request::new(HashRequest { revision: at.get() });
-    request.set_timeout(ANSWER_TIME);
+    request.set_timeout(RESPONSE_TIMEOUT);
     let hash = peers.hash(request).await?.into_inner();
     Ok(Hash { compacted: hash.compact_revision, hash: hash.hash })
 }

@@ -31,11 +31,11 @@ impl Default for AuthConfig {
 pub enum TokenConfig {
     /// Random strings that the members remember.
     Simple,
-    /// JSON web tokens.
+    /// JWTs.
     Jwt(JwtConfig),
 }
 
-/// Keys and lifetime of JSON web tokens.
+/// Keys and lifetime of JWTs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JwtConfig {
     /// How tokens are signed. Tokens with any other signature are refused.
@@ -55,7 +55,7 @@ impl JwtConfig {
     }
 }
 
-/// How a JSON web token is signed. Source: RFC 7518, section 3.1; RFC 8037.
+/// How a JWT is signed. Source: RFC 7518, section 3.1; RFC 8037.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the names are the standard's")]
 pub enum SignMethod {

@@ -53,13 +53,13 @@ pub struct PeerFiles {
     pub cert: PathBuf,
     /// PEM file of its key.
     pub key: PathBuf,
-    /// PEM file of the authorities that issue members' certificates.
+    /// PEM file of the CAs that issue members' certificates.
     pub trusted_ca: PathBuf,
     /// A member's certificate must have one of these host names or addresses. Empty: any.
     pub allowed_hosts: Vec<String>,
     /// The certificate of a connecting member must have one of these common names. Empty: any.
     pub allowed_names: Vec<String>,
-    /// File with the revocation lists of the authorities.
+    /// File with the revocation lists of the CAs.
     pub crl: Option<PathBuf>,
 }
 
@@ -70,7 +70,7 @@ pub struct Config {
     pub name: String,
     /// The data directory, created with mode 0700 if absent. Default `default.meshstore`.
     pub data_dir: PathBuf,
-    /// The folder of the log, created with mode 0700 if absent. Default: in the data directory.
+    /// The directory of the log, created with mode 0700 if absent. Default: in the data directory.
     pub wal_dir: Option<PathBuf>,
     /// The URLs at which clients reach this member, as `MemberList` shows them. Default `http://localhost:2379`.
     pub advertise_client_urls: Vec<String>,
@@ -81,7 +81,7 @@ pub struct Config {
     pub initial_cluster: InitialCluster,
     /// Continue as the only member after the cluster has lost its quorum for good. Default no.
     pub force_new_cluster: bool,
-    /// Certificates for members that an operator provides. Default none: the cluster's own authority issues them, if it
+    /// Certificates for members that an operator provides. Default none: the cluster's own CA issues them, if it
     /// has one.
     pub peer_files: Option<PeerFiles>,
     /// Most learners that are not going to be promoted. Default 1.
@@ -102,7 +102,7 @@ pub struct Config {
     pub auth: AuthConfig,
     /// Limits on clients' requests.
     pub store: store::Limits,
-    /// How often an idle watch that asked for it gets a progress notification, up to a tenth later. Default 10 min.
+    /// How often an idle watch that requested it gets a progress notification, up to a tenth later. Default 10 min.
     pub watch_progress_interval: Duration,
     /// How often the leader compares the data of all members. Default never, since that reads all keys.
     pub corrupt_check_interval: Option<Duration>,

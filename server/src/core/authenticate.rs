@@ -25,8 +25,8 @@ impl Core {
         }
     }
 
-    /// Checks whether the caller of a stream may still read its keys. The end of a token does not end a stream, but a change
-    /// of its user's password does.
+    /// Checks whether the caller of a stream may still read its keys. The end of a token does not end a stream, but a
+    /// change of its user's password does.
     pub(crate) fn check_still_readable(&self, caller: &Caller, keys: &KeyRange) -> Result<(), Status> {
         let auth = self.view.auth();
         let actor = match caller {
@@ -45,10 +45,10 @@ impl Core {
 
     async fn authenticate(&self, credential: Option<&Credential>) -> Result<Actor, Status> {
         if !self.view.auth_is_enabled() {
-            return Ok(Actor::Nobody);
+            return Ok(Actor::Anonymous);
         }
         let token = match credential {
-            None => return Ok(Actor::Nobody),
+            None => return Ok(Actor::Anonymous),
             Some(Credential::CommonName(name)) => {
                 return Ok(Actor::User { name: Arc::clone(name), revision: self.view.auth_revision() });
             }
@@ -76,12 +76,12 @@ impl Core {
         until: Option<Deadline>,
     ) -> Result<Caller, Status> {
         let actor = match rule {
-            Rule::Public | Rule::KeysOfEachMessage => Actor::Nobody,
+            Rule::Public | Rule::KeysOfEachMessage => Actor::Anonymous,
             Rule::User | Rule::Keys | Rule::Root => self.authenticate(credential.as_ref()).await?,
         };
         let auth = self.view.auth();
         let admitted = match rule {
-            Rule::Keys if actor == Actor::Nobody && auth.is_enabled() => Err(AuthRefusal::UserEmpty),
+            Rule::Keys if actor == Actor::Anonymous && auth.is_enabled() => Err(AuthRefusal::UserEmpty),
             Rule::Public | Rule::Keys | Rule::KeysOfEachMessage => Ok(()),
             Rule::User => auth.require_user(&actor),
             Rule::Root => auth.require_root(&actor),

@@ -2,9 +2,8 @@
 //!
 //! Owns: for each thread that runs [`batch_wakeups`], the tasks that other threads have woken since its last turn.
 //!
-//! - Waking a task of another thread costs a system call, even if that thread is running. A batch of log entries
-//!   answers hundreds of callers at once: the first one wakes the thread, and the thread then wakes its other tasks
-//!   itself.
+//! - Waking a task of another thread costs a system call, even if that thread is running. A batch of log entries wakes
+//!   hundreds of callers at once: the first one wakes the thread, and the thread then wakes its other tasks itself.
 
 use std::{
     cell::OnceCell,
@@ -145,7 +144,7 @@ mod tests {
                         tokio::task::yield_now().await;
                     }
                     let waiting = receivers.into_iter().map(|receiver| tokio::spawn(batched(receiver)));
-                    join_all(waiting).await.into_iter().map(|answer| answer.unwrap().unwrap()).collect::<Vec<_>>()
+                    join_all(waiting).await.into_iter().map(|response| response.unwrap().unwrap()).collect::<Vec<_>>()
                 })
             });
             sending.join().unwrap();

@@ -9,7 +9,7 @@ use types::Release;
 use crate::{
     core::{Core, cluster_version::NotAgreed},
     error::ServerError,
-    state_machine::{Answer, command::Proposal},
+    state_machine::{ApplyResult, command::Proposal},
 };
 
 /// Proposes ledger commands through this member.
@@ -20,8 +20,8 @@ pub(crate) struct LedgerLog(pub(crate) Arc<Core>);
 impl Log for LedgerLog {
     async fn propose(&self, command: LedgerCommand) -> Result<Outcome, LogError> {
         match self.0.agree(Proposal::ledger(&command), None).await {
-            Ok(Answer::Ledger(outcome)) => Ok(outcome),
-            Ok(other) => unreachable!("a ledger command is answered by {other:?}"),
+            Ok(ApplyResult::Ledger(outcome)) => Ok(outcome),
+            Ok(other) => unreachable!("a ledger command returned {other:?}"),
             Err(NotAgreed::Raft(ProposeError::Busy)) => Err(LogError::Busy),
             Err(error) => Err(LogError::Unavailable(error.to_string())),
         }
@@ -36,8 +36,8 @@ impl Log for LedgerLog {
     }
 }
 
-/// Revokes all unused join tokens and all invitations, because the ledger may have lost their last use. Returns those that
-/// could have been used.
+/// Revokes all unused join tokens and all invitations, because the ledger may have lost their last use. Returns those
+/// that could have been used.
 ///
 /// # Errors
 /// [`ServerError::SecretsNotRevoked`] if the command is not committed.

@@ -19,7 +19,7 @@ pub(crate) struct MemberRelease {
     pub(crate) name: String,
     /// What the member said last; `None` if this member has not heard from it since it started.
     pub(crate) release: Option<Release>,
-    /// It is this member, or it answered the last heartbeat.
+    /// It is this member, or it responded to the last heartbeat.
     pub(crate) is_connected: bool,
 }
 
@@ -59,13 +59,13 @@ impl Core {
         self.raft.members().into_iter().map(with_release).collect()
     }
 
-    /// Proposes a command, and returns its answer once it is applied. Refuses a command that some member cannot read yet.
-    /// `until`: when the call that it belongs to is dropped.
+    /// Proposes a command, and returns its response once it is applied. Refuses a command that some member cannot read
+    /// yet. `until`: when the call that it belongs to is dropped.
     pub(crate) async fn agree(
         &self,
         proposal: Proposal,
         until: Option<Deadline>,
-    ) -> Result<state_machine::Answer, NotAgreed> {
+    ) -> Result<state_machine::ApplyResult, NotAgreed> {
         let (needed, version) = (proposal.since(), self.version());
         if needed > version {
             return Err(TooEarly { needed, version, members: self.member_releases() }.into());

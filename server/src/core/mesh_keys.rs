@@ -1,8 +1,8 @@
 //! Keys under `/mesh/` and their leases, which clients cannot use once there is a mesh.
 //!
-//! - The client port may be plain text, where nobody is authenticated. Only the mesh API writes mesh configuration, and only
-//!   a workload's own proxy keeps its registration alive.
-//! - Everybody may read and watch these keys.
+//! - The client port may be plain text, where clients are not authenticated. Only the mesh API writes mesh
+//!   configuration, and only a workload's own proxy keeps its registration alive.
+//! - Any client may read and watch these keys.
 
 use std::sync::atomic::Ordering;
 

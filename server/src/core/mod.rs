@@ -44,7 +44,7 @@ pub(crate) struct Core {
     pub(crate) space: Arc<SpaceQuota>,
     /// A trust domain exists, so only the mesh API may write `/mesh/`.
     has_mesh: Arc<AtomicBool>,
-    /// This member has the keys of a mesh's authority. A new member has them before it receives the log.
+    /// This member has the keys of a mesh's CA. A new member has them before it receives the log.
     has_ca_keys: bool,
     pub(crate) damage: Damage,
     pub(crate) auth: Authenticator,

@@ -1,6 +1,6 @@
-//! Writing: commands go through the replicated log, and are answered once this member has applied them.
+//! Writing: commands go through the replicated log, and complete once this member has applied them.
 
-use store::{Actor, Alarm, AlarmAnswer, AlarmChange, AlarmKind, Answer, AuthCommand, Command, Refusal};
+use store::{Actor, Alarm, AlarmChange, AlarmKind, AlarmResponse, AuthCommand, Command, CommandResponse, Refusal};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tracing::warn;
@@ -15,7 +15,7 @@ use crate::{
         deadline::Deadline,
         status::{
             auth_refused, broken, deadline_exceeded, leader_changed, not_proposed, refused, timed_out,
-            unexpected_answer,
+            unexpected_response,
         },
     },
 };
@@ -27,75 +27,77 @@ impl Core {
         command: &Command,
         caller: &Caller,
         limits: &store::Limits,
-    ) -> Result<Answer, Status> {
+    ) -> Result<CommandResponse, Status> {
         store::validate(command, limits).map_err(|refusal| refused(&refusal))?;
         self.check_mesh_keys(command, caller)?;
         self.check_space(command).await?;
-        let actor = if Bug::JudgedBeforeTheLog.is_planted() { self.judged(command, caller)? } else { caller.actor() };
+        let actor =
+            if Bug::JudgedBeforeTheLog.is_planted() { self.authorize_early(command, caller)? } else { caller.actor() };
         let proposal = Proposal::store(command, &actor);
         limits.size(&proposal.encoded()).map_err(|refusal| refused(&refusal))?;
         let pending = Pending::new(&self.metrics);
         let until = caller.until();
-        let answer = self.in_time(until, self.agree(proposal, until)).await?.map_err(|error| match error {
+        let response = self.in_time(until, self.agree(proposal, until)).await?.map_err(|error| match error {
             NotAgreed::Raft(raft::ProposeError::Expired) if until.is_some() => deadline_exceeded(),
             error => not_agreed(&error),
         })?;
-        pending.answered();
-        match answer {
-            state_machine::Answer::Store(outcome) => outcome.map_err(|refusal| refused(&refusal)),
-            other => unreachable!("a store command is answered by {other:?}"),
+        pending.complete();
+        match response {
+            state_machine::ApplyResult::Store(outcome) => outcome.map_err(|refusal| refused(&refusal)),
+            other => unreachable!("a store command returned {other:?}"),
         }
     }
 
     /// A planted bug: checks permissions of puts and deletes before the log instead of when they are applied.
-    fn judged(&self, command: &Command, caller: &Caller) -> Result<Actor, Status> {
+    fn authorize_early(&self, command: &Command, caller: &Caller) -> Result<Actor, Status> {
         let actor = caller.actor();
         let keys = match command {
             Command::Put(put) if !put.prev_kv => KeyRange::One(put.key.clone()),
             Command::DeleteRange(delete) if !delete.prev_kv => delete.keys.clone(),
             _ => return Ok(actor),
         };
-        let judged = self.view.auth().access(&actor).and_then(|access| access.write(&keys));
-        judged.map_err(auth_refused)?;
+        let authorized = self.view.auth().access(&actor).and_then(|access| access.write(&keys));
+        authorized.map_err(auth_refused)?;
         Ok(Actor::Trusted)
     }
 
-    /// Proposes what this member decided as the leader of `term`. The command does nothing if it is applied in a later term.
-    pub(crate) async fn propose_in_term(&self, command: &Command, term: u64) -> Result<Answer, Status> {
+    /// Proposes what this member decided as the leader of `term`. The command does nothing if it is applied in a later
+    /// term.
+    pub(crate) async fn propose_in_term(&self, command: &Command, term: u64) -> Result<CommandResponse, Status> {
         let proposal = Proposal::store_in_term(command, &Actor::Trusted, term);
-        let answer = self.in_time(None, self.agree(proposal, None)).await?;
-        match answer.map_err(|error| not_agreed(&error))? {
-            state_machine::Answer::Store(outcome) => outcome.map_err(|refusal| refused(&refusal)),
-            state_machine::Answer::TermIsOver => Err(leader_changed()),
-            other => unreachable!("a store command is answered by {other:?}"),
+        let response = self.in_time(None, self.agree(proposal, None)).await?;
+        match response.map_err(|error| not_agreed(&error))? {
+            state_machine::ApplyResult::Store(outcome) => outcome.map_err(|refusal| refused(&refusal)),
+            state_machine::ApplyResult::TermIsOver => Err(leader_changed()),
+            other => unreachable!("a store command returned {other:?}"),
         }
     }
 
     /// Proposes a login, and returns its index in the log, which is part of the token.
     pub(crate) async fn propose_login(&self, login: AuthCommand) -> Result<Result<u64, Refusal>, Status> {
-        let proposal = Proposal::store(&Command::Auth(login), &Actor::Nobody);
-        let answer = self.in_time(None, self.agree(proposal, None)).await?;
-        match answer.map_err(|error| not_agreed(&error))? {
-            state_machine::Answer::Login { index } => Ok(Ok(index)),
-            state_machine::Answer::Store(Err(refusal)) => Ok(Err(refusal)),
-            state_machine::Answer::Store(Ok(other)) => Err(unexpected_answer(&other)),
-            other => unreachable!("a store command is answered by {other:?}"),
+        let proposal = Proposal::store(&Command::Auth(login), &Actor::Anonymous);
+        let response = self.in_time(None, self.agree(proposal, None)).await?;
+        match response.map_err(|error| not_agreed(&error))? {
+            state_machine::ApplyResult::Login { index } => Ok(Ok(index)),
+            state_machine::ApplyResult::Store(Err(refusal)) => Ok(Err(refusal)),
+            state_machine::ApplyResult::Store(Ok(other)) => Err(unexpected_response(&other)),
+            other => unreachable!("a store command returned {other:?}"),
         }
     }
 
     /// Raises or clears an alarm.
-    pub(crate) async fn change_alarm(&self, change: AlarmChange, caller: &Caller) -> Result<AlarmAnswer, Status> {
+    pub(crate) async fn change_alarm(&self, change: AlarmChange, caller: &Caller) -> Result<AlarmResponse, Status> {
         match self.propose(&Command::Alarm(change), caller, &self.config.store).await? {
-            Answer::Alarm(answer) => Ok(answer),
-            other => Err(unexpected_answer(&other)),
+            CommandResponse::Alarm(response) => Ok(response),
+            other => Err(unexpected_response(&other)),
         }
     }
 
-    /// Refuses a command for which there is no space, and raises the alarm NOSPACE. When a command is applied, the alarm
-    /// alone decides.
+    /// Refuses a command for which there is no space, and raises the alarm NOSPACE. When a command is applied, the
+    /// alarm alone decides.
     async fn check_space(&self, command: &Command) -> Result<(), Status> {
-        let has_room = || self.space.has_room_for(command).map_err(|error| broken(&error));
-        if has_room()? || (self.space.reclaim_swept(&self.view).await && has_room()?) {
+        let has_space = || self.space.has_space_for(command).map_err(|error| broken(&error));
+        if has_space()? || (self.space.reclaim_swept(&self.view).await && has_space()?) {
             return Ok(());
         }
         self.raise_no_space().await?;
@@ -113,22 +115,22 @@ impl Core {
         Box::pin(self.change_alarm(AlarmChange { alarm, raised: true }, &Caller::ControlPlane)).await.map(drop)
     }
 
-    /// Waits for `answer`, at most as long as the server lets any request wait. A call that is dropped before that needs no
-    /// timer of its own.
+    /// Waits for `response`, at most as long as the server lets any request wait. A call that is dropped before that
+    /// needs no timer of its own.
     pub(crate) async fn in_time<T>(
         &self,
         until: Option<Deadline>,
-        answer: impl Future<Output = T>,
+        response: impl Future<Output = T>,
     ) -> Result<T, Status> {
-        let answer = batched(answer);
+        let response = batched(response);
         match until {
-            Some(Deadline(until)) if until <= Instant::now() + self.request_timeout() => Ok(answer.await),
-            Some(_) | None => timeout(self.request_timeout(), answer).await.map_err(|_elapsed| timed_out()),
+            Some(Deadline(until)) if until <= Instant::now() + self.request_timeout() => Ok(response.await),
+            Some(_) | None => timeout(self.request_timeout(), response).await.map_err(|_elapsed| timed_out()),
         }
     }
 }
 
-/// The status of a write that has no answer.
+/// The status of a write that has no response.
 pub(crate) fn not_agreed(error: &NotAgreed) -> Status {
     match error {
         NotAgreed::TooEarly(error) => Status::failed_precondition(error.to_string()),

@@ -1,6 +1,6 @@
 //! Reading what this member has applied.
 
-use store::{Access, Actor, Failure, Range, RangeAnswer, View};
+use store::{Access, Actor, Failure, Range, RangeResponse, View};
 use tonic::Status;
 use types::KeyRange;
 
@@ -13,12 +13,12 @@ use crate::{
 };
 
 /// Most keys of a range that is read on a serving thread. It reads only what is in memory, which takes less time than
-/// sending the answer.
-const KEYS_IN_PLACE_MAX: usize = 2_000;
+/// sending the response.
+const KEYS_FROM_MEMORY_MAX: usize = 2_000;
 
 impl Core {
-    /// Makes the next read linearizable: returns once this member has applied everything that was acknowledged before the
-    /// call.
+    /// Makes the next read linearizable: returns once this member has applied everything that was acknowledged before
+    /// the call.
     pub(crate) async fn confirm_read(&self) -> Result<(), Status> {
         self.confirm_read_until(None).await
     }
@@ -49,7 +49,7 @@ impl Core {
         failed(failure)
     }
 
-    /// Reads a range as `actor`. Returns `None` if the answer would need more than `bytes_max` bytes of new memory.
+    /// Reads a range as `actor`. Returns `None` if the response would need more than `bytes_max` bytes of new memory.
     ///
     /// Reads in place if all of it is in memory, else on a thread that may block.
     pub(crate) async fn read_range(
@@ -57,13 +57,13 @@ impl Core {
         actor: &Actor,
         range: &Range,
         bytes_max: usize,
-    ) -> Result<Option<RangeAnswer>, Status> {
+    ) -> Result<Option<RangeResponse>, Status> {
         let is_walk = !matches!(range.keys, KeyRange::One(_));
         if is_walk {
             let may = |access: &Access<'_>| Ok(access.read(&range.keys)?);
-            let in_place = self.view.read_as(actor, may, |view| view.range_from_memory(range, KEYS_IN_PLACE_MAX));
-            if let Some(answer) = in_place.map_err(|failure| failed(&failure))? {
-                return Ok(Some(answer));
+            let from_memory = self.view.read_as(actor, may, |view| view.range_from_memory(range, KEYS_FROM_MEMORY_MAX));
+            if let Some(response) = from_memory.map_err(|failure| failed(&failure))? {
+                return Ok(Some(response));
             }
         }
         let (actor, range) = (actor.clone(), range.clone());

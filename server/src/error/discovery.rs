@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use hickory_resolver::{net::NetError, proto::ProtoError};
 
-/// How long name servers may take to answer one question.
-pub(crate) const ANSWER_TIME: Duration = Duration::from_secs(10);
+/// How long name servers may take to answer one query.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why the first members are not known.
 #[derive(Debug, thiserror::Error)]
@@ -18,19 +18,19 @@ pub enum DiscoveryError {
         /// What is wrong with it.
         source: ProtoError,
     },
-    /// No name server could be asked.
+    /// No name server could be queried.
     #[error("--discovery-srv: cannot use the name servers: {0}. Is /etc/resolv.conf right?")]
     NoServer(NetError),
     /// The lookup failed.
     #[error("--discovery-srv: cannot look up SRV {record}: {source}")]
-    Unanswered {
+    Lookup {
         /// The record that was looked up.
         record: String,
         /// The reason.
         source: NetError,
     },
-    /// The name servers did not answer in time.
-    #[error("--discovery-srv: no response for SRV {record} within {} s", ANSWER_TIME.as_secs())]
+    /// The name servers did not respond in time.
+    #[error("--discovery-srv: no response for SRV {record} within {} s", RESPONSE_TIMEOUT.as_secs())]
     Timeout {
         /// The record that was looked up.
         record: String,

@@ -20,7 +20,7 @@ pub enum ServerError {
     /// The data directory cannot be used.
     #[error("data directory {}: {source}", .path.display())]
     DataDir {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
         /// The reason.
         source: io::Error,
@@ -28,7 +28,7 @@ pub enum ServerError {
     /// A database in the data directory cannot be opened: it is in use by another process, or damaged.
     #[error("data directory {}: {source}", .path.display())]
     Engine {
-        /// The folder of the database.
+        /// The directory of the database.
         path: PathBuf,
         /// The reason.
         source: engine::EngineError,
@@ -48,15 +48,15 @@ pub enum ServerError {
     /// The file that says which member this is cannot be read or written.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The keys of an authority cannot be used.
+    /// The keys of a CA cannot be used.
     #[error(transparent)]
-    Authority(#[from] CaError),
+    Ca(#[from] CaError),
     /// Certificates cannot be used.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
     /// The keys in the data directory belong to another cluster.
     #[error("the keys in the data directory belong to cluster {found}, but this member belongs to {expected}")]
-    ForeignAuthority {
+    ForeignCa {
         /// The cluster of the keys.
         found: TrustDomain,
         /// The cluster of this member.
@@ -105,19 +105,19 @@ pub enum ServerError {
         /// Where it should be.
         wanted: PathBuf,
     },
-    /// The folder for a new log is not empty.
+    /// The directory for a new log is not empty.
     #[error(
         "{} is not empty, so this member cannot create its log there: set --wal-dir to another directory",
         .path.display()
     )]
     LogTaken {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
     },
-    /// The folder is no member's data directory.
+    /// The directory is no member's data directory.
     #[error("{} is not a member's data directory. Is the disk mounted?", .path.display())]
     NotADataDir {
-        /// The folder.
+        /// The directory.
         path: PathBuf,
     },
     /// The collector for traces cannot be used.
@@ -137,14 +137,14 @@ pub enum ServerError {
     /// The cluster has no member with these addresses.
     #[error("cluster {cluster} has no member at {}: add it first with 'meshstore store member add'", .peer_urls.join(","))]
     NotAdded {
-        /// The cluster that was asked.
+        /// The cluster that was contacted.
         cluster: ClusterId,
         /// The addresses.
         peer_urls: Vec<String>,
     },
-    /// No member of the cluster answered.
+    /// No member of the cluster responded.
     #[error("no member of the cluster responds at {}", .peer_urls.join(","))]
-    NoMemberAnswers {
+    NoMemberResponds {
         /// The addresses that were tried.
         peer_urls: Vec<String>,
     },

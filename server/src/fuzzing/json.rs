@@ -38,7 +38,7 @@ pub fn json(bytes: &[u8]) {
     }
     let whole = objects(bytes, bytes.len().max(1));
     for step in [1, 2, 7] {
-        assert_eq!(objects(bytes, step), whole, "in pieces of {step}");
+        assert_eq!(objects(bytes, step), whole, "in chunks of {step}");
     }
 }
 
@@ -51,8 +51,8 @@ fn written(message: &MessageDescriptor, encoded: &Bytes) -> Vec<u8> {
 /// The objects of a stream that arrives `step` bytes at a time, and how it ends.
 fn objects(bytes: &[u8], step: usize) -> (Vec<Bytes>, Result<bool, Malformed>) {
     let (mut objects, mut found) = (Objects::new(usize::MAX), Vec::new());
-    for piece in bytes.chunks(step) {
-        objects.push(piece);
+    for chunk in bytes.chunks(step) {
+        objects.push(chunk);
         loop {
             match objects.next() {
                 Ok(Some(object)) => found.push(object),

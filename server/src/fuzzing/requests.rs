@@ -4,7 +4,7 @@ use bytes::{Buf, Bytes};
 use engine::{Batch, Durability, Engine};
 use prost::Message;
 use proto::etcdserverpb as pb;
-use store::{Actor, Answer, Command, Compact, Entry, Limits, Store, View};
+use store::{Actor, Command, CommandResponse, Compact, Entry, Limits, Store, View};
 use tonic::Status;
 use types::LeaseId;
 
@@ -14,18 +14,19 @@ use crate::wire::{
 };
 
 /// Handles the requests in `bytes` with a store in memory. Each has one byte for the method, two for the length, and
-/// the message. A request is decoded, converted, checked, encoded for the log, decoded again, applied, and answered.
+/// the message. A request is decoded, converted, checked, encoded for the log, decoded again, and applied, and its
+/// response is encoded.
 ///
 /// # Panics
-/// If a command changes in the log, or gets another command's answer.
+/// If a command changes in the log, or gets another command's response.
 pub fn requests(bytes: &[u8]) {
     let mut member = InMemory::new();
     let mut rest = Bytes::copy_from_slice(bytes);
     while rest.remaining() >= 3 {
         let (which, length) = (rest.get_u8(), usize::from(rest.get_u16()));
         let message = rest.split_to(length.min(rest.len()));
-        // An error is a valid answer.
-        let _answer = member.serve(which, message);
+        // An error is a valid response.
+        let _response = member.serve(which, message);
     }
 }
 
@@ -50,16 +51,18 @@ impl InMemory {
             0 => {
                 let range = convert::range(decode(message)?)?;
                 store::validate_range(&range).map_err(|refusal| refused(&refusal))?;
-                let answer = self.view.range(&range).map_err(|failure| failed(&failure))?;
-                convert::range_response(answer, header).encode_to_vec()
+                let response = self.view.range(&range).map_err(|failure| failed(&failure))?;
+                convert::range_response(response, header).encode_to_vec()
             }
             1 => match self.propose(&Command::Put(convert::put(decode(message)?)?))? {
-                Answer::Put(answer) => convert::put_response(answer, header).encode_to_vec(),
-                other => unreachable!("a put is answered by {other:?}"),
+                CommandResponse::Put(response) => convert::put_response(response, header).encode_to_vec(),
+                other => unreachable!("a put returned {other:?}"),
             },
             2 => match self.propose(&Command::DeleteRange(convert::delete_range(decode(message)?)))? {
-                Answer::DeleteRange(answer) => convert::delete_range_response(answer, header).encode_to_vec(),
-                other => unreachable!("a delete is answered by {other:?}"),
+                CommandResponse::DeleteRange(response) => {
+                    convert::delete_range_response(response, header).encode_to_vec()
+                }
+                other => unreachable!("a delete returned {other:?}"),
             },
             3 => self.txn(decode(message)?)?.encode_to_vec(),
             4 => {
@@ -89,30 +92,30 @@ impl InMemory {
 
     fn txn(&mut self, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
         let txn = convert::txn(request)?;
-        let answer = match txn.read_only() {
+        let response = match txn.read_only() {
             Some(reads) => {
                 store::validate_read_only(&reads, &self.limits).map_err(|refusal| refused(&refusal))?;
                 self.view.txn_read_only(&reads).map_err(|failure| failed(&failure))?
             }
             None => match self.propose(&Command::Txn(txn))? {
-                Answer::Txn(answer) => answer,
-                other => unreachable!("a transaction is answered by {other:?}"),
+                CommandResponse::Txn(response) => response,
+                other => unreachable!("a transaction returned {other:?}"),
             },
         };
-        Ok(convert::txn_response(answer, pb::ResponseHeader::default()))
+        Ok(convert::txn_response(response, pb::ResponseHeader::default()))
     }
 
-    fn propose(&mut self, command: &Command) -> Result<Answer, Status> {
+    fn propose(&mut self, command: &Command) -> Result<CommandResponse, Status> {
         store::validate(command, &self.limits).map_err(|refusal| refused(&refusal))?;
-        let encoded = command.encode_as(&Actor::Nobody);
+        let encoded = command.encode_as(&Actor::Anonymous);
         self.limits.size(&encoded).map_err(|refusal| refused(&refusal))?;
         let decoded = Entry::decode(&encoded).expect("what was encoded is decoded");
         assert_eq!(decoded.command, *command, "a command survives the log");
         let mut batch = Batch::new();
-        let answer = self.store.apply(&mut batch, decoded).expect("memory does not fail");
+        let response = self.store.apply(&mut batch, decoded).expect("memory does not fail");
         self.engine.write(batch, Durability::Buffered).expect("memory does not fail");
         self.store.publish();
-        answer.map_err(|refusal| refused(&refusal))
+        response.map_err(|refusal| refused(&refusal))
     }
 }
 
@@ -172,8 +175,8 @@ mod tests {
     fn the_samples_are_served() {
         let mut member = InMemory::new();
         for sample in samples() {
-            let answer = member.serve(sample[0], Bytes::copy_from_slice(&sample[3..]));
-            assert!(answer.is_ok(), "{answer:?}");
+            let response = member.serve(sample[0], Bytes::copy_from_slice(&sample[3..]));
+            assert!(response.is_ok(), "{response:?}");
         }
     }
 

@@ -43,8 +43,8 @@ pub fn snapshot(bytes: &[u8]) {
             buckets.entry(name).or_default().insert(key, value);
         }
     }
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let path = folder.path().join("snapshot");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let path = dir.path().join("snapshot");
     write(&buckets, &path);
     restored(&path);
 }
@@ -108,7 +108,7 @@ mod tests {
             })
         };
         let changes = [put(2, 1), put(3, 2), Change::Delete { key: "k".into(), revision: revision(4) }];
-        let steps = changes.map(|change| format::entry(Step { place: 0, change }));
+        let steps = changes.map(|change| format::entry(Step { sub_revision: 0, change }));
         let keys = steps.map(|(key, value)| entry(0, &key, &value));
         let ttl = std::time::Duration::from_mins(1);
         let lease = store::Lease { id: LeaseId::new(7).expect("not 0"), ttl, remaining: None };

@@ -36,7 +36,7 @@ pub(crate) struct AccessControl {
     routes: Routes,
 }
 
-/// Who calls the services.
+/// The kind of client that calls the services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallerKind {
     Clients,
@@ -90,10 +90,10 @@ where
         + Send
         + 'static,
 {
-    /// Why this member answers nobody at the moment, if so.
+    /// Why this member rejects all requests at the moment, if so.
     fn refusal(&self, request: &Request<Body>) -> Option<Status> {
         let raft = &self.core.raft;
-        if raft.is_learner() && !method_rules::learners_answer(request.uri().path()) {
+        if raft.is_learner() && !method_rules::learners_serve(request.uri().path()) {
             return Some(not_for_learners());
         }
         (require_leader::is_requested(request) && raft.status().leader.is_none()).then(no_leader)
@@ -107,7 +107,7 @@ where
         let until = request.extensions().get().copied();
         if !self.core.view.auth_is_enabled() {
             if credential.is_some() {
-                request.extensions_mut().insert(Caller::Client { actor: Actor::Nobody, credential, until });
+                request.extensions_mut().insert(Caller::Client { actor: Actor::Anonymous, credential, until });
             }
             return self.service.call(request);
         }
@@ -157,9 +157,9 @@ where
         if !require_leader::is_requested(&request) {
             return self.authenticate(request);
         }
-        let (core, answering) = (Arc::clone(&self.core), self.authenticate(request));
+        let (core, responding) = (Arc::clone(&self.core), self.authenticate(request));
         Box::pin(async move {
-            let response = answering.await?;
+            let response = responding.await?;
             Ok(response.map(|body| Body::new(LeaderRequired::new(body, core))))
         })
     }

@@ -49,8 +49,8 @@ impl GrpcService {
         Self::new(routes, None, Arc::new(Calls::new(false, None)))
     }
 
-    /// Answers one call.
-    pub fn answer<B>(&self, request: Request<B>) -> ResponseFuture
+    /// Handles one call.
+    pub fn handle<B>(&self, request: Request<B>) -> ResponseFuture
     where
         B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<tonic::codegen::StdError>,
@@ -62,19 +62,19 @@ impl GrpcService {
             Ok(deadline) => deadline,
             Err(malformed) => {
                 let refused = ready(Ok(malformed.into_http()));
-                return ResponseFuture { answer: Either::Right(Box::pin(refused)), call, timer: None };
+                return ResponseFuture { response: Either::Right(Box::pin(refused)), call, timer: None };
             }
         };
         if let Some(deadline) = deadline {
             request.extensions_mut().insert(deadline);
         }
-        let answer = match &self.kv {
+        let response = match &self.kv {
             Some(kv) if request.uri().path().starts_with(KV_PATHS) => {
                 Either::Right(kv.clone().call(request.map(Body::new)))
             }
             Some(_) | None => Either::Left(self.routes.clone().call(request)),
         };
-        ResponseFuture { answer, call, timer: deadline.map(Timer::new) }
+        ResponseFuture { response, call, timer: deadline.map(Timer::new) }
     }
 
     /// The same services with counters of their own.
@@ -98,7 +98,7 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> ResponseFuture {
-        self.answer(request)
+        self.handle(request)
     }
 }
 
@@ -106,7 +106,7 @@ type FutureOf<S> = <S as Service<Request<Body>>>::Future;
 
 /// The response to a call, once it is ready.
 pub struct ResponseFuture {
-    answer: Either<FutureOf<Routes>, FutureOf<Authorized<KvFastPath>>>,
+    response: Either<FutureOf<Routes>, FutureOf<Authorized<KvFastPath>>>,
     call: Option<Call>,
     timer: Option<Timer>,
 }
@@ -115,7 +115,7 @@ impl Future for ResponseFuture {
     type Output = Result<Response<ResponseBody>, Infallible>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let response = match Pin::new(&mut self.answer).poll(cx) {
+        let response = match Pin::new(&mut self.response).poll(cx) {
             Poll::Ready(Ok(response)) => response,
             Poll::Pending => {
                 ready!(poll_timer(&mut self.timer, cx));
@@ -124,7 +124,7 @@ impl Future for ResponseFuture {
             }
         };
         let mut call = self.call.take().expect("a future is not polled after it is ready");
-        call.note_status(response.headers());
+        call.record_status(response.headers());
         let timer = self.timer.take();
         Poll::Ready(Ok(response.map(|body| ResponseBody { body, call, timer, has_begun: false })))
     }
@@ -209,7 +209,7 @@ impl http_body::Body for ResponseBody {
             if let Some(data) = frame.data_ref() {
                 self.call.add_sent(data.len());
             } else if let Some(trailers) = frame.trailers_ref() {
-                self.call.note_status(trailers);
+                self.call.record_status(trailers);
             }
         }
         Poll::Ready(frame)

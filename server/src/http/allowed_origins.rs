@@ -1,10 +1,11 @@
 //! Protects the client port from web pages.
 //!
-//! - A web page can make its visitor's browser send requests to a server that only the visitor reaches. The browser names
-//!   the page in the header `Origin`. A request with an origin that is not allowed is refused. Other programs, such as
-//!   curl and etcd's clients, send no such header.
-//! - By DNS rebinding, the name of the page's own host gets the address of this server, and the browser takes both for the
-//!   same origin. So a plain-text request for an unknown host name is refused. With TLS, the certificate ensures the name.
+//! - A web page can make its visitor's browser send requests to a server that only the visitor reaches. The browser
+//!   names the page in the header `Origin`. A request with an origin that is not allowed is refused. Other programs,
+//!   such as curl and etcd's clients, send no such header.
+//! - By DNS rebinding, the name of the page's own host gets the address of this server, and the browser takes both for
+//!   the same origin. So a plain-text request for an unknown host name is refused. With TLS, the certificate ensures
+//!   the name.
 
 use std::net::IpAddr;
 
@@ -26,8 +27,8 @@ pub struct HttpAccess {
 }
 
 impl HttpAccess {
-    /// The response to a request that a web page may not send; `None` if it is allowed. `secure`: it came by TLS. `own_site`:
-    /// the path is one of this server's web site.
+    /// The response to a request that a web page may not send; `None` if it is allowed. `secure`: it came by TLS.
+    /// `own_site`: the path is one of this server's web site.
     pub(crate) fn refuse<B>(&self, request: &Request<B>, secure: bool, own_site: bool) -> Option<Response<Body>> {
         let host = host(request);
         if !secure && !self.allows_host(&host) {
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_text_is_answered_only_for_allowed_hosts() {
+    fn plain_text_is_served_only_for_allowed_hosts() {
         let cases = [
             (list(&["*"]), "evil.example", true),
             (list(&[]), "evil.example", false),
@@ -117,17 +118,17 @@ mod tests {
             (list(&["etcd.example"]), "evil.example", false),
             (list(&["etcd.example"]), "", false),
         ];
-        for (host_whitelist, host, answered) in cases {
+        for (host_whitelist, host, is_served) in cases {
             let access = HttpAccess { host_whitelist, ..HttpAccess::default() };
             let request = Request::builder().header("host", host).body(()).unwrap();
             let refused = access.refuse(&request, false, false).map(|response| response.status());
-            assert_eq!(refused, (!answered).then_some(StatusCode::MISDIRECTED_REQUEST), "{access:?} {host}");
+            assert_eq!(refused, (!is_served).then_some(StatusCode::MISDIRECTED_REQUEST), "{access:?} {host}");
             assert!(access.refuse(&request, true, false).is_none(), "{access:?} {host}");
         }
     }
 
     #[test]
-    fn only_web_pages_of_allowed_origins_are_answered() {
+    fn only_web_pages_of_allowed_origins_are_served() {
         let cases = [
             (list(&["*"]), None, Ok(Some("*"))),
             (list(&["*"]), Some("https://a"), Ok(Some("*"))),
@@ -148,8 +149,8 @@ mod tests {
             access.add_cors_headers(request.headers(), &mut response);
             let allowed = response.get("access-control-allow-origin").map(|value| value.to_str().unwrap());
             let refused = access.refuse(&request, false, false).map(|refused| refused.status());
-            let answered = refused.map_or(Ok(allowed), Err);
-            assert_eq!(answered, expected, "{access:?} {origin:?}");
+            let is_served = refused.map_or(Ok(allowed), Err);
+            assert_eq!(is_served, expected, "{access:?} {origin:?}");
         }
     }
     #[test]

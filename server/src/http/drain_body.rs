@@ -20,7 +20,7 @@ use tonic::{Status, body::Body};
 use crate::core::Core;
 
 /// How long a client may continue to send.
-const PATIENCE: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Most bytes that are read after the response, in requests of the maximum length.
 const REQUESTS_MAX: usize = 4;
 
@@ -69,7 +69,8 @@ impl Drop for ReadToEnd {
         if let (Some(rest), Ok(runtime)) = (rest, Handle::try_current()) {
             let stop = self.core.stop.clone();
             let bytes_max = REQUESTS_MAX * self.core.config.store.request_bytes_max;
-            let draining = async move { stop.run_until_cancelled(timeout(PATIENCE, forget(rest, bytes_max))).await };
+            let draining =
+                async move { stop.run_until_cancelled(timeout(DRAIN_TIMEOUT, forget(rest, bytes_max))).await };
             self.core.tasks.spawn_on(draining, &runtime);
         }
     }

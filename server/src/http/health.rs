@@ -43,15 +43,15 @@ impl Check {
     }
 
     async fn run(self, core: &Core) -> Result<(), String> {
-        let worded = |status: Status| status.message().to_owned();
+        let message_of = |status: Status| status.message().to_owned();
         match self {
             DataCorruption if alarms(core).contains(&pb::AlarmType::Corrupt) => {
                 Err("alarm activated: CORRUPT".to_owned())
             }
             NonLearner if core.raft.is_learner() => Err("the member is a learner".to_owned()),
             DataCorruption | NonLearner => Ok(()),
-            SerializableRead => read(core, true).await.map_err(worded),
-            LinearizableRead => read(core, false).await.map_err(worded),
+            SerializableRead => read(core, true).await.map_err(message_of),
+            LinearizableRead => read(core, false).await.map_err(message_of),
         }
     }
 }
@@ -105,7 +105,7 @@ pub(crate) async fn checks(core: &Arc<Core>, path: &str, query: &str) -> Respons
 pub(crate) async fn health(core: &Arc<Core>, query: &str) -> Response<Body> {
     let serializable = parameters(query).any(|(name, value)| (name, value) == ("serializable", "true"));
     let reason = find_problem(core, serializable, &excluded(query)).await;
-    core.metrics.health.answered(reason.is_none());
+    core.metrics.health.record(reason.is_none());
     match reason {
         None => response::full(StatusCode::OK, response::TEXT, r#"{"health":"true","reason":""}"#),
         Some(reason) => {

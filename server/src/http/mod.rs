@@ -53,8 +53,8 @@ pub trait WebSite: fmt::Debug + Send + Sync {
     /// Whether the site has this path.
     fn has(&self, path: &str) -> bool;
 
-    /// Answers one request. `secure`: the connection uses TLS.
-    fn answer(&self, request: Request<Body>, secure: bool) -> BoxFuture<'static, Response<Body>>;
+    /// Handles one request. `secure`: the connection uses TLS.
+    fn handle(&self, request: Request<Body>, secure: bool) -> BoxFuture<'static, Response<Body>>;
 }
 
 /// The HTTP API of a member, for one serving thread.
@@ -124,8 +124,8 @@ impl HttpService {
         Self { gateway: self.gateway.as_ref().map(Gateway::for_thread), ..self.clone() }
     }
 
-    /// Answers one request. `secure`: the connection uses TLS.
-    pub async fn answer(&self, request: Request<Body>, secure: bool) -> Response<Body> {
+    /// Handles one request. `secure`: the connection uses TLS.
+    pub async fn handle(&self, request: Request<Body>, secure: bool) -> Response<Body> {
         let request = drain_body::read_to_end(request, &self.core);
         let site = self.site.as_ref().filter(|site| site.has(request.uri().path())).cloned();
         if let Some(refused) = self.access.refuse(&request, secure, site.is_some()) {
@@ -135,7 +135,7 @@ impl HttpService {
         let mut response = if request.method() == Method::OPTIONS {
             response::empty(StatusCode::OK)
         } else if let Some(site) = site {
-            site.answer(request, secure).await
+            site.handle(request, secure).await
         } else {
             self.route(request).await
         };
@@ -155,7 +155,7 @@ impl HttpService {
                 return response::text(StatusCode::BAD_REQUEST, NO_COMMON_NAMES);
             }
             return match &self.gateway {
-                Some(gateway) => gateway.answer(path, request).await,
+                Some(gateway) => gateway.handle(path, request).await,
                 None => response::not_found(),
             };
         }
@@ -183,7 +183,7 @@ impl HttpService {
         certificates_count && request.extensions().get().is_some_and(named)
     }
 
-    /// Public keys only, so everybody may read it.
+    /// Public keys only, so Any client may read it.
     async fn bundle(&self) -> Response<Body> {
         let Some(issuer) = self.issuer.clone() else { return response::not_found() };
         match tokio::task::spawn_blocking(move || issuer.bundle()).await {

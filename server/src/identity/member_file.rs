@@ -1,7 +1,7 @@
 //! The file `member.json` in a data directory, which says to which member it belongs.
 //!
 //! - Flags determine the identity only when the file is created.
-//! - The file is written atomically, and before the member contacts anybody.
+//! - The file is written atomically, and before the member contacts a peer.
 
 use std::{
     fs::{self, File},
@@ -107,7 +107,7 @@ impl Identity {
 mod hexadecimal {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks for it")]
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "required by serde")]
     pub(crate) fn serialize<S: Serializer>(id: &u64, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(&format_args!("{id:x}"))
     }
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn an_identity_survives_saving_and_loading() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         assert_eq!(Identity::load(dir.path()).expect("readable"), None);
         let urls = vec!["https://10.0.0.2:2380".to_owned()];
         let identity = Identity::joined_member(ClusterId(u64::MAX), MemberId(0xb), "b".to_owned(), urls);
@@ -133,12 +133,12 @@ mod tests {
         let later = Identity { name: "c".to_owned(), ..identity };
         later.save(dir.path()).expect("saved again");
         assert_eq!(Identity::load(dir.path()).expect("readable"), Some(later));
-        assert_eq!(fs::read_dir(dir.path()).expect("a folder").count(), 1, "nothing else is left there");
+        assert_eq!(fs::read_dir(dir.path()).expect("a directory").count(), 1, "nothing else is left there");
     }
 
     #[test]
     fn a_damaged_identity_file_is_an_error() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         for text in ["", "{}", r#"{"cluster": 1}"#, r#"{"cluster":"x","member":"1","joined":false}"#] {
             fs::write(dir.path().join(FILE), text).expect("written");
             let error = Identity::load(dir.path()).expect_err("malformed");

@@ -37,10 +37,10 @@ pub enum JoinError {
         /// Its cluster.
         cluster: ClusterId,
     },
-    /// A file or folder could not be read or written.
+    /// A file or directory could not be read or written.
     #[error("{}: {source}", .path.display())]
     Io {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
         /// The reason.
         source: io::Error,
@@ -50,7 +50,7 @@ pub enum JoinError {
     Identity(#[from] IdentityError),
     /// The received keys could not be saved.
     #[error(transparent)]
-    Authority(#[from] CaError),
+    Ca(#[from] CaError),
     /// The cluster's response is incomplete.
     #[error("the cluster's response is incomplete: {0} missing")]
     Malformed(&'static str),
@@ -92,7 +92,7 @@ pub(crate) fn check_is_free(data_dir: &Path) -> Result<(), JoinError> {
     Ok(())
 }
 
-/// The nonce of an attempt to join. The cluster returns the same answer to the same invitation and nonce, so an
+/// The nonce of an attempt to join. The cluster returns the same response to the same invitation and nonce, so an
 /// interrupted attempt can be repeated. The nonce is kept in the data directory until the member exists, also after a
 /// crash.
 ///
@@ -134,20 +134,19 @@ pub fn create_joined_member(
     data_dir: &Path,
     name: &str,
     peer_urls: &[String],
-    answer: &pb::JoinResponse,
+    response: &pb::JoinResponse,
 ) -> Result<JoinedMember, JoinError> {
     check_is_free(data_dir)?;
     make_private(data_dir)?;
-    let joined = JoinedMember { cluster: ClusterId(answer.cluster_id), member: MemberId(answer.member_id) };
+    let joined = JoinedMember { cluster: ClusterId(response.cluster_id), member: MemberId(response.member_id) };
     if joined.member.0 == 0 {
         return Err(JoinError::Malformed("member id"));
     }
-    let given =
-        |authority: &Option<pb::IssuingCa>| authority.as_ref().map(handover).ok_or(JoinError::Malformed("keys"));
-    let (workloads, members) = (given(&answer.workloads)?, given(&answer.peers)?);
-    for (custody, given) in [(workload_ca_keys(data_dir), workloads), (member_ca_keys(data_dir), members)] {
-        if !custody.exists() {
-            custody.import(&given)?;
+    let given = |ca: &Option<pb::IssuingCa>| ca.as_ref().map(handover).ok_or(JoinError::Malformed("keys"));
+    let (workloads, members) = (given(&response.workloads)?, given(&response.peers)?);
+    for (key_store, given) in [(workload_ca_keys(data_dir), workloads), (member_ca_keys(data_dir), members)] {
+        if !key_store.exists() {
+            key_store.import(&given)?;
         }
     }
     Identity::joined_member(joined.cluster, joined.member, name.to_owned(), peer_urls.to_vec()).save(data_dir)?;
@@ -169,7 +168,7 @@ fn handover(given: &pb::IssuingCa) -> CaKeys {
 }
 
 /// Converts keys to their protobuf message.
-pub(crate) fn wire_authority(given: &CaKeys) -> pb::IssuingCa {
+pub(crate) fn wire_ca(given: &CaKeys) -> pb::IssuingCa {
     pb::IssuingCa {
         root: given.root.clone(),
         issuing: given.issuing.clone(),
@@ -191,40 +190,40 @@ mod tests {
 
     use super::*;
 
-    fn answer(dir: &Path) -> pb::JoinResponse {
-        let custody = member_ca_keys(dir);
+    fn join_response(dir: &Path) -> pb::JoinResponse {
+        let key_store = member_ca_keys(dir);
         let cluster = TrustDomain::parse("0000000000000001.members").expect("a trust domain");
-        MemberCa::create(&custody, &cluster, Time::now()).expect("founded");
-        let given = wire_authority(&custody.export().expect("handed over"));
+        MemberCa::create(&key_store, &cluster, Time::now()).expect("founded");
+        let given = wire_ca(&key_store.export().expect("handed over"));
         let (workloads, peers) = (Some(given.clone()), Some(given));
         pb::JoinResponse { cluster_id: 1, member_id: 0xb, workloads, peers, ..Default::default() }
     }
 
     #[test]
     fn a_joined_member_has_encrypted_keys_and_keeps_its_identity() {
-        let dir = tempfile::tempdir().expect("a folder");
-        fs::create_dir(dir.path().join("a")).expect("a folder");
-        let (answer, data) = (answer(&dir.path().join("a")), dir.path().join("b"));
+        let dir = tempfile::tempdir().expect("a directory");
+        fs::create_dir(dir.path().join("a")).expect("a directory");
+        let (response, data) = (join_response(&dir.path().join("a")), dir.path().join("b"));
         let urls = ["https://10.0.0.2:2380".to_owned()];
         assert_eq!(last_start(&data).expect("readable"), None);
-        let joined = create_joined_member(&data, "b", &urls, &answer).expect("prepared");
+        let joined = create_joined_member(&data, "b", &urls, &response).expect("prepared");
         assert_eq!(joined, JoinedMember { cluster: ClusterId(1), member: MemberId(0xb) });
         let expected = LastStart { name: "b".to_owned(), peer_urls: urls.to_vec() };
         assert_eq!(last_start(&data).expect("readable"), Some(expected));
         assert!(MemberCa::open(&member_ca_keys(&data)).expect("unsealed").is_some());
-        let key = &answer.peers.as_ref().expect("keys").issuing_key[..];
+        let key = &response.peers.as_ref().expect("keys").issuing_key[..];
         let sealed = fs::read(data.join("members/issuing.key.sealed")).expect("sealed");
         assert!(!sealed.windows(32).any(|window| key.windows(32).any(|part| part == window)));
-        let again = create_joined_member(&data, "b", &urls, &answer).expect_err("it is taken");
+        let again = create_joined_member(&data, "b", &urls, &response).expect_err("it is taken");
         assert!(matches!(again, JoinError::Taken { .. }), "{again}");
     }
 
     #[test]
     fn the_nonce_stays_the_same_until_the_member_exists() {
         use std::os::unix::fs::PermissionsExt;
-        let dir = tempfile::tempdir().expect("a folder");
-        fs::create_dir(dir.path().join("a")).expect("a folder");
-        let (answer, data) = (answer(&dir.path().join("a")), dir.path().join("b"));
+        let dir = tempfile::tempdir().expect("a directory");
+        fs::create_dir(dir.path().join("a")).expect("a directory");
+        let (response, data) = (join_response(&dir.path().join("a")), dir.path().join("b"));
         let nonce = join_nonce(&data).expect("begun");
         assert_eq!(join_nonce(&data).expect("taken up"), nonce);
         assert_ne!(join_nonce(&dir.path().join("c")).expect("another"), nonce);
@@ -232,15 +231,15 @@ mod tests {
         assert_eq!(fs::metadata(&file).expect("kept").permissions().mode() & 0o777, 0o600);
         fs::write(&file, &nonce[1..]).expect("cut short");
         assert_ne!(join_nonce(&data).expect("begun anew"), nonce);
-        create_joined_member(&data, "b", &[], &answer).expect("prepared");
+        create_joined_member(&data, "b", &[], &response).expect("prepared");
         assert!(!file.exists());
         assert!(matches!(join_nonce(&data).expect_err("it is taken"), JoinError::Taken { .. }));
     }
 
     #[test]
-    fn an_incomplete_answer_creates_no_member() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let whole = answer(dir.path());
+    fn an_incomplete_response_creates_no_member() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let whole = join_response(dir.path());
         for (name, lacking) in [
             ("b", pb::JoinResponse { peers: None, ..whole.clone() }),
             ("c", pb::JoinResponse { workloads: Some(pb::IssuingCa::default()), ..whole.clone() }),

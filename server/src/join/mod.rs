@@ -2,7 +2,7 @@
 //!
 //! - An invitation is valid once, for one member with one name. Its secret is shown once. The cluster keeps only a
 //!   hash.
-//! - A new member receives the keys of the cluster's authorities. The invitation contains the hash of an authority, so
+//! - A new member receives the keys of the cluster's CAs. The invitation contains the hash of a CA, so
 //!   the new member sends its secret only to that cluster.
 
 pub(crate) mod data_dir;

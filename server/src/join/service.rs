@@ -1,8 +1,8 @@
 //! The service with which members join.
 //!
 //! - Only an administrator can create invitations. Only the holder of an invitation can join.
-//! - The cluster adds the member before it answers. A lost answer does no harm: the same request gets the same answer
-//!   again.
+//! - The cluster adds the member before it responds. A lost response does no harm: the same request gets the same
+//!   response again.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::{
     config::urls::{is_secure, peer_urls},
     core::Core,
     identity::ids,
-    join::{data_dir::wire_authority, is_member_name},
+    join::{data_dir::wire_ca, is_member_name},
     storage::ca_keys::{member_ca_keys, workload_ca_keys},
     wire::{
         members::{has_any, learners, wire_member},
@@ -49,13 +49,13 @@ impl JoinService {
         Err(Status::permission_denied("only the cluster's administrator can do this"))
     }
 
-    /// The keys of the cluster's authorities, which all members have.
+    /// The keys of the cluster's CAs, which all members have.
     async fn keys(&self) -> Result<[pb::IssuingCa; 2], Status> {
         let data_dir = self.core.config.data_dir.clone();
         let unseal = move || {
             let [workloads, members] =
                 [workload_ca_keys(&data_dir), member_ca_keys(&data_dir)].map(|keys| keys.export());
-            Ok([wire_authority(&workloads?), wire_authority(&members?)])
+            Ok([wire_ca(&workloads?), wire_ca(&members?)])
         };
         let unsealed: Result<_, ca::CaError> =
             tokio::task::spawn_blocking(unseal).await.map_err(|_| Status::unavailable("interrupted"))?;
@@ -105,8 +105,8 @@ impl Membership for JoinService {
             self.core.raft.remove(replaced).await.map_err(|error| not_changed(&error))?;
             info!(member = %replaced, "removed a member that is being replaced");
         }
-        let authority = self.issuer.oldest_ca().map_err(|error| invitation_error(&error))?;
-        let ca_cert_hash = CaCertHash::of(&authority.issuing).to_string();
+        let oldest_ca = self.issuer.oldest_ca().map_err(|error| invitation_error(&error))?;
+        let ca_cert_hash = CaCertHash::of(&oldest_ca.issuing).to_string();
         let (token, expires) =
             self.issuer.invite(name, learner, ttl).await.map_err(|error| invitation_error(&error))?;
         let (token, expires_at) = (token.reveal().to_owned(), expires.to_wire());
@@ -191,7 +191,7 @@ fn invitation_error(error: &IssueError) -> Status {
     match error {
         IssueError::Refused(Refusal::TokenUsed) => Status::permission_denied(
             "this invitation was used already. If you were interrupted while you used it, join again with the same --data-dir. \
-             If somebody else used it, remove the member that joined with it, and create a new invitation with \
+             If another host used it, remove the member that joined with it, and create a new invitation with \
              'meshstore cluster add'",
         ),
         IssueError::Refused(Refusal::TokenExpired) => {

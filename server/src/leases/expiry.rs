@@ -8,13 +8,13 @@
 use std::{sync::Arc, time::Duration};
 
 use raft::Leadership;
-use store::{Answer, Command, LeaseCheckpoint, LeaseRevoke, Lessor};
+use store::{Command, CommandResponse, LeaseCheckpoint, LeaseRevoke, Lessor};
 use tokio::{sync::watch, time::sleep};
 use tonic::{Code, Status};
 use tracing::{info, warn};
 use types::LeaseId;
 
-use crate::{core::Core, wire::status::unexpected_answer};
+use crate::{core::Core, wire::status::unexpected_response};
 
 /// How often a leader looks for expired leases.
 const TICK: Duration = Duration::from_millis(100);
@@ -71,11 +71,11 @@ async fn expire_due(core: &Core, term: u64) {
     }
 }
 
-/// Revokes leases. Returns those for which the command had no room.
+/// Revokes leases. Returns those for which the command had no capacity.
 async fn revoke(core: &Core, ids: Vec<LeaseId>, term: u64) -> Result<Vec<LeaseId>, Status> {
     match core.propose_in_term(&Command::LeaseRevoke(LeaseRevoke { ids }), term).await {
-        Ok(Answer::LeaseRevoke(answer)) => Ok(answer.left),
-        Ok(other) => Err(unexpected_answer(&other)),
+        Ok(CommandResponse::LeaseRevoke(response)) => Ok(response.left),
+        Ok(other) => Err(unexpected_response(&other)),
         // Their clients have revoked them already.
         Err(status) if status.code() == Code::NotFound => Ok(Vec::new()),
         Err(status) => Err(status),
@@ -91,9 +91,9 @@ async fn save_remaining(core: &Core, term: u64) {
             return;
         }
         let ids: Vec<_> = remaining.iter().map(|(id, _)| *id).collect();
-        let noted = core.propose_in_term(&Command::LeaseCheckpoint(LeaseCheckpoint { remaining }), term).await;
+        let persisted = core.propose_in_term(&Command::LeaseCheckpoint(LeaseCheckpoint { remaining }), term).await;
         core.lessor.lock().proposed(ids);
-        if let Err(status) = noted {
+        if let Err(status) = persisted {
             warn!(error = status.message(), "cannot save the remaining time of leases");
             return;
         }
@@ -109,15 +109,15 @@ pub(crate) async fn renew_after_checkpoint<T>(
 ) -> Result<T, Status> {
     let term = core.raft.leadership().borrow().term;
     loop {
-        let noted = {
+        let persisted = {
             let mut lessor = core.lessor.lock();
-            let noted = lessor.noted(ids.iter().copied().filter_map(LeaseId::new));
-            if noted.is_empty() {
+            let persisted = lessor.persisted(ids.iter().copied().filter_map(LeaseId::new));
+            if persisted.is_empty() {
                 return Ok(renew(&mut lessor));
             }
-            noted
+            persisted
         };
-        let remaining = noted.into_iter().map(|id| (id, None)).collect();
+        let remaining = persisted.into_iter().map(|id| (id, None)).collect();
         core.propose_in_term(&Command::LeaseCheckpoint(LeaseCheckpoint { remaining }), term).await?;
     }
 }

@@ -1,6 +1,6 @@
-//! Deletes the keys of large leases that have ended, a few hundred at a time.
+//! Deletes the keys of large revoked leases, a few hundred at a time.
 //!
-//! - Other commands run between the batches, so the end of a large lease delays nobody for long.
+//! - Other commands run between the batches, so revoking a large lease delays no request for long.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,6 +1,6 @@
 //! Leases: keys that expire unless their client renews them.
 //!
-//! Owns: when leases end, renewing them at the leader, and deleting the keys of leases that have ended.
+//! Owns: when leases expire, renewing them at the leader, and deleting the keys of revoked leases.
 //!
 //! - Only the leader times leases. The log decides which leases exist.
 

@@ -21,7 +21,7 @@ use crate::{
 /// Pause between two tries.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The answer to a renewal.
+/// The response to a renewal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Renewed {
     /// The store's revision before the renewal.
@@ -66,11 +66,11 @@ impl RetryTime {
         request
     }
 
-    /// Returns the answer, or `None` after a pause if it is worth trying again.
-    async fn or_retry<T>(&self, answer: Result<T, Status>) -> Option<Result<T, Status>> {
+    /// Returns the response, or `None` after a pause if it is worth trying again.
+    async fn or_retry<T>(&self, response: Result<T, Status>) -> Option<Result<T, Status>> {
         let may_change = |status: &Status| matches!(status.code(), Code::Unavailable | Code::FailedPrecondition);
-        if !answer.as_ref().is_err_and(may_change) || Instant::now() + PAUSE >= self.0 {
-            return Some(answer);
+        if !response.as_ref().is_err_and(may_change) || Instant::now() + PAUSE >= self.0 {
+            return Some(response);
         }
         sleep(PAUSE).await;
         None
@@ -81,19 +81,19 @@ impl RetryTime {
 pub(crate) async fn renew(core: &Core, ids: Vec<i64>) -> Result<Renewed, Status> {
     let time = RetryTime::new(core);
     loop {
-        let answer = match core.leader() {
+        let response = match core.leader() {
             Ok(Leader::Local) => renew_local(core, &ids).await,
             Ok(Leader::Remote(mut peers)) => {
-                let answer = peers.renew(time.request(RenewRequest { ids: ids.clone() })).await;
-                answer.map(|answer| {
-                    let answer = answer.into_inner();
-                    Renewed { revision: answer.revision, ttls: answer.ttls }
+                let response = peers.renew(time.request(RenewRequest { ids: ids.clone() })).await;
+                response.map(|response| {
+                    let response = response.into_inner();
+                    Renewed { revision: response.revision, ttls: response.ttls }
                 })
             }
             Err(status) => Err(status),
         };
-        if let Some(answer) = time.or_retry(answer).await {
-            return answer;
+        if let Some(response) = time.or_retry(response).await {
+            return response;
         }
     }
 }
@@ -103,21 +103,21 @@ pub(crate) async fn remaining(core: &Core, one: Option<LeaseId>) -> Result<Vec<R
     let time = RetryTime::new(core);
     let id = one.map_or(0, LeaseId::get);
     loop {
-        let answer = match core.leader() {
+        let response = match core.leader() {
             Ok(Leader::Local) => remaining_local(core, one).await,
             Ok(Leader::Remote(mut peers)) => {
-                let answer = peers.remaining(time.request(RemainingRequest { id })).await;
-                answer.map(|answer| {
+                let response = peers.remaining(time.request(RemainingRequest { id })).await;
+                response.map(|response| {
                     let lease = |lease: &proto::member::Lease| {
                         Some((LeaseId::new(lease.id)?, Duration::from_millis(lease.remaining_ms)))
                     };
-                    answer.into_inner().leases.iter().filter_map(lease).collect()
+                    response.into_inner().leases.iter().filter_map(lease).collect()
                 })
             }
             Err(status) => Err(status),
         };
-        if let Some(answer) = time.or_retry(answer).await {
-            return answer;
+        if let Some(response) = time.or_retry(response).await {
+            return response;
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Restores a snapshot to a new data directory.
 //!
-//! - Everything is created in a folder beside the data directory, and renamed once a member has started from it. An
-//!   interrupted restore leaves that folder, and the next one removes it.
+//! - Everything is created in a directory beside the data directory, and renamed once a member has started from it. An
+//!   interrupted restore leaves that directory, and the next one removes it.
 //! - The restored member is a new one, with its own log, in a cluster of its own.
 //! - Join tokens and invitations that are unused in the snapshot may have been used since. So they are revoked.
 
@@ -37,7 +37,7 @@ use crate::{
 pub struct RestoreOptions {
     /// The snapshot, from us or from etcd.
     pub snapshot: PathBuf,
-    /// The new member. Its data directory and its log folder must not exist or be empty. Its URLs and the token
+    /// The new member. Its data directory and its log directory must not exist or be empty. Its URLs and the token
     /// determine its ids.
     pub config: Config,
     /// Do not verify the checksum.
@@ -137,12 +137,12 @@ fn check_release(source: &SnapshotFile, release: Release) -> Result<(), Snapshot
     }
 }
 
-/// The folder in which the data directory is created.
+/// The directory in which the data directory is created.
 struct NewDataDir {
     data_dir: PathBuf,
     dir: PathBuf,
     finished: bool,
-    /// Locks the folder.
+    /// Locks the directory.
     _lock: File,
 }
 
@@ -168,10 +168,10 @@ impl NewDataDir {
         Ok(Self { data_dir: data_dir.to_owned(), dir, finished: false, _lock: lock })
     }
 
-    /// Renames the folder to the data directory.
+    /// Renames the directory to the data directory.
     fn finish(mut self) -> Result<(), SnapshotError> {
         let Self { data_dir, dir, finished, .. } = &mut self;
-        let sync = |path: &Path| File::open(path).and_then(|folder| folder.sync_all()).map_err(io_error(path));
+        let sync = |path: &Path| File::open(path).and_then(|directory| directory.sync_all()).map_err(io_error(path));
         sync(dir)?;
         fs::rename(dir, &*data_dir).map_err(io_error(&*data_dir))?;
         *finished = true;
@@ -179,7 +179,7 @@ impl NewDataDir {
     }
 }
 
-/// Removes the folder after an error.
+/// Removes the directory after an error.
 impl Drop for NewDataDir {
     fn drop(&mut self) {
         if !self.finished {
@@ -193,16 +193,16 @@ fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Whether a folder is on another file system than its parent.
+/// Whether a directory is on another file system than its parent.
 fn is_mount_point(path: &Path) -> io::Result<bool> {
     match path.metadata() {
-        Ok(folder) => Ok(folder.dev() != parent(path).metadata()?.dev()),
+        Ok(dir) => Ok(dir.dev() != parent(path).metadata()?.dev()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     }
 }
 
-/// Whether the folder does not exist or is empty.
+/// Whether the directory does not exist or is empty.
 fn is_free(path: &Path) -> io::Result<bool> {
     match fs::read_dir(path) {
         Ok(mut entries) => Ok(entries.next().is_none()),

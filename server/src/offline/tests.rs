@@ -32,14 +32,14 @@ fn revision() -> impl Strategy<Value = Revision> {
 
 prop_compose! {
     fn step()(
-        place: u32, key in proptest::collection::vec(any::<u8>(), 1..40), value: Vec<u8>, lease: i64,
+        sub_revision: u32, key in proptest::collection::vec(any::<u8>(), 1..40), value: Vec<u8>, lease: i64,
         mod_revision in revision(), create_revision in revision(), version in 1..i64::MAX, deleted: bool,
     ) -> Step {
         let key = Bytes::from(key);
         let lease = LeaseId::new(lease);
         let put = KeyValue { key: key.clone(), value: value.into(), create_revision, mod_revision, version, lease };
         let change = if deleted { Change::Delete { key, revision: mod_revision } } else { Change::Put(put) };
-        Step { place, change }
+        Step { sub_revision, change }
     }
 }
 
@@ -101,25 +101,25 @@ async fn put(member: &Member, key: &str, value: &str) {
 
 async fn get(member: &Member, key: &str, revision: i64) -> Option<Bytes> {
     let request = RangeRequest { key: key.to_owned().into(), revision, ..RangeRequest::default() };
-    let mut answer = KvClient::new(member.routes()).range(request).await.expect("get").into_inner();
-    answer.kvs.pop().map(|kv| kv.value)
+    let mut response = KvClient::new(member.routes()).range(request).await.expect("get").into_inner();
+    response.kvs.pop().map(|kv| kv.value)
 }
 
-/// A folder with the snapshot of a member that wrote the key `a` twice.
+/// A directory with the snapshot of a member that wrote the key `a` twice.
 async fn saved() -> tempfile::TempDir {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let member = Member::start(config(&folder.path().join("old"))).await.expect("starts");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let member = Member::start(config(&dir.path().join("old"))).await.expect("starts");
     put(&member, "a", "1").await;
     put(&member, "a", "2").await;
-    member.save_snapshot(folder.path().join("saved.db")).await.expect("saved");
+    member.save_snapshot(dir.path().join("saved.db")).await.expect("saved");
     member.shutdown().await.expect("stops");
-    folder
+    dir
 }
 
-fn restore_of(folder: &Path) -> RestoreOptions {
+fn restore_of(dir: &Path) -> RestoreOptions {
     RestoreOptions {
-        snapshot: folder.join("saved.db"),
-        config: config(&folder.join("new")),
+        snapshot: dir.join("saved.db"),
+        config: config(&dir.join("new")),
         skip_hash_check: false,
         bump_revision: None,
     }
@@ -127,9 +127,9 @@ fn restore_of(folder: &Path) -> RestoreOptions {
 
 #[tokio::test]
 async fn a_snapshot_needs_at_least_the_release_that_saved_it() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let path = folder.path().join("saved.db");
-    let member = Member::start(config(&folder.path().join("old"))).await.expect("starts");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let path = dir.path().join("saved.db");
+    let member = Member::start(config(&dir.path().join("old"))).await.expect("starts");
     let at_this_release = async {
         loop {
             member.save_snapshot(path.clone()).await.expect("saved");
@@ -141,42 +141,42 @@ async fn a_snapshot_needs_at_least_the_release_that_saved_it() {
     };
     tokio::time::timeout(Duration::from_secs(30), at_this_release).await.expect("the version is agreed on");
     member.shutdown().await.expect("stops");
-    let mut asked = restore_of(folder.path());
-    asked.config.release = Release::FIRST;
-    let error = restore_snapshot(asked.clone(), |_| {}).await.expect_err("refused");
+    let mut requested = restore_of(dir.path());
+    requested.config.release = Release::FIRST;
+    let error = restore_snapshot(requested.clone(), |_| {}).await.expect_err("refused");
     assert!(matches!(error, SnapshotError::LaterRelease { of: Release::THIS, release: Release::FIRST }), "{error}");
-    asked.config.release = Release::THIS;
-    restore_snapshot(asked, |_| {}).await.expect("restored");
+    requested.config.release = Release::THIS;
+    restore_snapshot(requested, |_| {}).await.expect("restored");
 }
 
 #[tokio::test]
 async fn a_snapshot_restores_the_history_to_a_new_member() {
-    let folder = saved().await;
-    let status = snapshot_status(&folder.path().join("saved.db")).expect("whole");
+    let dir = saved().await;
+    let status = snapshot_status(&dir.path().join("saved.db")).expect("whole");
     assert_eq!((status.revision, status.total_keys, status.version.as_str()), (3, 1, crate::ETCD_API_VERSION));
-    let mut asked = restore_of(folder.path());
-    asked.config.cluster_token = "another".to_owned();
-    let restored = restore_snapshot(asked.clone(), |_| {}).await.expect("restored");
+    let mut requested = restore_of(dir.path());
+    requested.config.cluster_token = "another".to_owned();
+    let restored = restore_snapshot(requested.clone(), |_| {}).await.expect("restored");
     assert_eq!((restored.revision, restored.writes, restored.trust_domain), (3, 2, None));
-    let member = Member::start(asked.config.clone()).await.expect("starts");
+    let member = Member::start(requested.config.clone()).await.expect("starts");
     assert_eq!(member.id(), restored.member);
     assert_eq!(get(&member, "a", 0).await.as_deref(), Some(&b"2"[..]));
     assert_eq!(get(&member, "a", 2).await.as_deref(), Some(&b"1"[..]));
     member.shutdown().await.expect("stops");
-    assert!(matches!(restore_snapshot(asked.clone(), |_| {}).await, Err(SnapshotError::NotEmpty(_))));
-    let told_otherwise = Config { cluster_token: "etcd-cluster".to_owned(), ..asked.config };
-    let member = Member::start(told_otherwise).await.expect("starts as who it is");
+    assert!(matches!(restore_snapshot(requested.clone(), |_| {}).await, Err(SnapshotError::NotEmpty(_))));
+    let other_token = Config { cluster_token: "etcd-cluster".to_owned(), ..requested.config };
+    let member = Member::start(other_token).await.expect("starts as who it is");
     assert_eq!(member.id(), restored.member);
     member.shutdown().await.expect("stops");
 }
 
 #[tokio::test]
 async fn restoring_with_a_bumped_revision_compacts_the_history() {
-    let folder = saved().await;
-    let asked = RestoreOptions { bump_revision: Some(1_000), ..restore_of(folder.path()) };
-    let restored = restore_snapshot(asked.clone(), |_| {}).await.expect("restored");
+    let dir = saved().await;
+    let requested = RestoreOptions { bump_revision: Some(1_000), ..restore_of(dir.path()) };
+    let restored = restore_snapshot(requested.clone(), |_| {}).await.expect("restored");
     assert_eq!(restored.revision, 1_003);
-    let member = Member::start(asked.config).await.expect("starts");
+    let member = Member::start(requested.config).await.expect("starts");
     put(&member, "b", "1").await;
     assert_eq!(get(&member, "b", 1_004).await.as_deref(), Some(&b"1"[..]));
     assert_eq!(get(&member, "a", 1_003).await.as_deref(), Some(&b"2"[..]));
@@ -188,8 +188,8 @@ async fn restoring_with_a_bumped_revision_compacts_the_history() {
 
 #[tokio::test]
 async fn a_damaged_file_restores_nothing() {
-    let folder = saved().await;
-    let (path, whole) = (folder.path().join("saved.db"), fs::read(folder.path().join("saved.db")).expect("read"));
+    let dir = saved().await;
+    let (path, whole) = (dir.path().join("saved.db"), fs::read(dir.path().join("saved.db")).expect("read"));
     let mut flipped = whole.clone();
     flipped[9_000] ^= 1;
     let without_digest = &whole[..whole.len() - 32];
@@ -202,27 +202,27 @@ async fn a_damaged_file_restores_nothing() {
     ];
     for (bytes, skip_hash_check, expected) in cases {
         fs::write(&path, bytes).expect("written");
-        let asked = RestoreOptions { skip_hash_check, ..restore_of(folder.path()) };
-        let error = restore_snapshot(asked, |_| {}).await.expect_err("damaged");
+        let requested = RestoreOptions { skip_hash_check, ..restore_of(dir.path()) };
+        let error = restore_snapshot(requested, |_| {}).await.expect_err("damaged");
         assert_eq!(error.to_string(), expected);
         let left: Vec<_> =
-            fs::read_dir(folder.path()).expect("read").map(|entry| entry.expect("read").file_name()).collect();
+            fs::read_dir(dir.path()).expect("read").map(|entry| entry.expect("read").file_name()).collect();
         assert_eq!(left.len(), 2, "{left:?}");
     }
     fs::write(&path, without_digest).expect("written");
-    let asked = RestoreOptions { skip_hash_check: true, ..restore_of(folder.path()) };
-    assert_eq!(restore_snapshot(asked, |_| {}).await.expect("restored").revision, 3);
+    let requested = RestoreOptions { skip_hash_check: true, ..restore_of(dir.path()) };
+    assert_eq!(restore_snapshot(requested, |_| {}).await.expect("restored").revision, 3);
 }
 
 #[tokio::test]
 async fn a_snapshot_with_unknown_buckets_is_refused() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let file = fs::File::create(folder.path().join("saved.db")).expect("made");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let file = fs::File::create(dir.path().join("saved.db")).expect("made");
     let mut writer = bbolt::Writer::new(file).expect("written");
     writer.bucket(b"meshstore.visitors").expect("once").finish().expect("written");
     writer.finish().expect("written");
-    let asked = RestoreOptions { skip_hash_check: true, ..restore_of(folder.path()) };
-    let error = restore_snapshot(asked, |_| {}).await.expect_err("newer");
+    let requested = RestoreOptions { skip_hash_check: true, ..restore_of(dir.path()) };
+    let error = restore_snapshot(requested, |_| {}).await.expect_err("newer");
     assert!(matches!(error, SnapshotError::Newer(name) if name == "meshstore.visitors"));
 }
 
@@ -230,10 +230,10 @@ async fn a_snapshot_with_unknown_buckets_is_refused() {
 async fn restored_users_keep_their_permissions() {
     use proto::{authpb, etcdserverpb as pb, etcdserverpb::auth_client::AuthClient};
 
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let cheap =
         |config: Config| Config { auth: crate::config::auth::AuthConfig { bcrypt_cost: 4, ..config.auth }, ..config };
-    let member = Member::start(cheap(config(&folder.path().join("old")))).await.expect("starts");
+    let member = Member::start(cheap(config(&dir.path().join("old")))).await.expect("starts");
     let mut auth = AuthClient::new(member.routes());
     for name in ["root", "reader"] {
         let add = pb::AuthUserAddRequest { name: name.into(), password: name.into(), ..Default::default() };
@@ -257,12 +257,12 @@ async fn restored_users_keep_their_permissions() {
     }
     auth.auth_enable(pb::AuthEnableRequest {}).await.expect("root is there");
     let before = member.view().auth();
-    member.save_snapshot(folder.path().join("saved.db")).await.expect("saved");
+    member.save_snapshot(dir.path().join("saved.db")).await.expect("saved");
     member.shutdown().await.expect("stops");
 
-    let asked = restore_of(folder.path());
-    restore_snapshot(asked.clone(), |_| {}).await.expect("restored");
-    let member = Member::start(cheap(asked.config)).await.expect("starts");
+    let requested = restore_of(dir.path());
+    restore_snapshot(requested.clone(), |_| {}).await.expect("restored");
+    let member = Member::start(cheap(requested.config)).await.expect("starts");
     let after = member.view().auth();
     assert!(after.is_enabled() && after.revision() == before.revision());
     assert_eq!(after.users().collect::<Vec<_>>(), before.users().collect::<Vec<_>>());

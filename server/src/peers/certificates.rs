@@ -1,7 +1,7 @@
 //! The certificates that members show to each other.
 //!
-//! - The cluster's own authority issues certificates that name one member of one cluster.
-//! - With an operator's certificates, any certificate of the configured authority counts as a member's. A server's
+//! - The cluster's own CA issues certificates that name one member of one cluster.
+//! - With an operator's certificates, any certificate of the configured CA counts as a member's. A server's
 //!   certificate must have the address at which it is reached. The listener reloads changed files; a client reads them
 //!   for each connection.
 
@@ -27,17 +27,17 @@ const RETRY: Duration = Duration::from_secs(30);
 /// How members authenticate to each other.
 #[derive(Clone, Debug)]
 pub(crate) enum PeerSecurity {
-    /// With certificates of the cluster's own authority.
-    ClusterAuthority { cluster: ClusterId, credentials: Credentials, authority: Arc<MemberCa>, member: MemberId },
+    /// With certificates of the cluster's own CA.
+    ClusterCa { cluster: ClusterId, credentials: Credentials, member_ca: Arc<MemberCa>, member: MemberId },
     /// With certificates that an operator provides.
     Files(PeerFiles),
 }
 
 impl PeerSecurity {
-    /// Uses the operator's certificates if configured, else the cluster's authority. `None` if this member has neither.
+    /// Uses the operator's certificates if configured, else the cluster's CA. `None` if this member has neither.
     pub(crate) fn open(
         files: Option<&PeerFiles>,
-        custody: &KeyStore,
+        key_store: &KeyStore,
         (cluster, member): (ClusterId, MemberId),
     ) -> Result<Option<Self>, ServerError> {
         if let Some(files) = files {
@@ -46,20 +46,20 @@ impl PeerSecurity {
             security.client_config(None)?;
             return Ok(Some(security));
         }
-        let Some(authority) = MemberCa::open(custody)? else { return Ok(None) };
-        let (found, expected) = (authority.cluster(), spiffe_id::members_trust_domain(cluster));
+        let Some(member_ca) = MemberCa::open(key_store)? else { return Ok(None) };
+        let (found, expected) = (member_ca.cluster(), spiffe_id::members_trust_domain(cluster));
         if *found != expected {
-            return Err(ServerError::ForeignAuthority { found: found.clone(), expected });
+            return Err(ServerError::ForeignCa { found: found.clone(), expected });
         }
-        let (bundle, svid) = authority.issue(&spiffe_id::identity(cluster, member), TTL, Time::now())?;
+        let (bundle, svid) = member_ca.issue(&spiffe_id::identity(cluster, member), TTL, Time::now())?;
         let credentials = Credentials::new(bundle, Some(svid))?;
-        Ok(Some(Self::ClusterAuthority { cluster, credentials, authority: Arc::new(authority), member }))
+        Ok(Some(Self::ClusterCa { cluster, credentials, member_ca: Arc::new(member_ca), member }))
     }
 
     /// For the listener. Clients without a member's certificate fail in the handshake.
     pub(crate) fn server_config(&self) -> Result<Arc<ServerConfig>, CredentialsError> {
         match self {
-            Self::ClusterAuthority { credentials, .. } => {
+            Self::ClusterCa { credentials, .. } => {
                 Ok(tls::server_config(credentials, ClientAuth::Required, Expect::OwnTrustDomain, tls::H2))
             }
             Self::Files(files) => {
@@ -78,7 +78,7 @@ impl PeerSecurity {
     /// For a connection to one member, or to any member if its id is not known yet.
     pub(crate) fn client_config(&self, to: Option<MemberId>) -> Result<Arc<ClientConfig>, CredentialsError> {
         match self {
-            Self::ClusterAuthority { cluster, credentials, .. } => {
+            Self::ClusterCa { cluster, credentials, .. } => {
                 let one = |member| Expect::OneOf(vec![spiffe_id::identity(*cluster, member)]);
                 Ok(tls::client_config(credentials, to.map_or(Expect::OwnTrustDomain, one), tls::H2))
             }
@@ -92,12 +92,12 @@ impl PeerSecurity {
     /// Replaces the member's certificate after half of its validity. Runs until dropped. This member issues the new one
     /// itself.
     pub(crate) async fn renew_certificate(self) {
-        let Self::ClusterAuthority { cluster, credentials, authority, member } = self else { return };
+        let Self::ClusterCa { cluster, credentials, member_ca, member } = self else { return };
         let id = spiffe_id::identity(cluster, member);
         let mut wait = TTL / 2;
         loop {
             sleep(wait).await;
-            let issued = authority.issue(&id, TTL, Time::now()).map_err(|error| error.to_string());
+            let issued = member_ca.issue(&id, TTL, Time::now()).map_err(|error| error.to_string());
             let replaced = issued
                 .and_then(|(bundle, svid)| credentials.replace(bundle, Some(&svid)).map_err(|error| error.to_string()));
             wait = match replaced {

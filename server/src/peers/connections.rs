@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use parking_lot::Mutex;
 use proto::member::peers_client::PeersClient;
-use raft::{Dialer, Lane, Member, MemberId};
+use raft::{ConnectionClass, Dialer, Member, MemberId};
 use tonic::transport::Channel;
 
 /// One connection to each member. It is replaced when the member's addresses change.
@@ -15,7 +15,7 @@ pub(crate) struct Connections {
 
 impl fmt::Debug for Connections {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Links").field("is_open", &self.is_open()).finish_non_exhaustive()
+        f.debug_struct("Connections").field("is_open", &self.is_open()).finish_non_exhaustive()
     }
 }
 
@@ -37,7 +37,7 @@ impl Connections {
         match channels.get(&member.id) {
             Some((known, channel)) if known == addresses => Some(PeersClient::new(channel.clone())),
             _ => {
-                let channel = dialer.dial(member.id, &member.node, Lane::Log).ok()?;
+                let channel = dialer.dial(member.id, &member.node, ConnectionClass::Log).ok()?;
                 channels.insert(member.id, (addresses.clone(), channel.clone()));
                 Some(PeersClient::new(channel))
             }

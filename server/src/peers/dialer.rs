@@ -14,7 +14,7 @@ use std::{
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use net::{ClientStream, Connector};
-use raft::{DialError, Lane, MemberId, Node};
+use raft::{ConnectionClass, DialError, MemberId, Node};
 use tonic::transport::{Channel, Endpoint};
 use tower::Service;
 
@@ -56,7 +56,7 @@ impl fmt::Debug for PeerDialer {
 }
 
 impl raft::Dialer for PeerDialer {
-    fn dial(&self, member: MemberId, node: &Node, _lane: Lane) -> Result<Channel, DialError> {
+    fn dial(&self, member: MemberId, node: &Node, _class: ConnectionClass) -> Result<Channel, DialError> {
         if node.peer_urls.is_empty() {
             return Err("the member has no peer URL yet".into());
         }

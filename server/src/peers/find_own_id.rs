@@ -15,8 +15,8 @@ use crate::{
     peers::{certificates::PeerSecurity, dialer::PeerDialer},
 };
 
-/// How long one member may take to answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long one member may take to respond.
+const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The ids of this member, as the cluster knows them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,11 +25,11 @@ pub(crate) struct OwnIds {
     pub(crate) member: MemberId,
 }
 
-/// Asks one member after another until one answers. `own_urls`: the peer URLs of this member.
+/// Asks one member after another until one responses. `own_urls`: the peer URLs of this member.
 ///
 /// # Errors
-/// [`ServerError::NotAdded`] if the cluster has no member with our URLs; [`ServerError::NoMemberAnswers`] if no member
-/// answers.
+/// [`ServerError::NotAdded`] if the cluster has no member with our URLs; [`ServerError::NoMemberResponds`] if no member
+/// responds.
 pub(crate) async fn find_own_id(
     security: &PeerSecurity,
     own_urls: &[String],
@@ -38,11 +38,11 @@ pub(crate) async fn find_own_id(
     let dialer = PeerDialer::new(security.clone(), raft::Config::new(ClusterId(0), MemberId(0)), Arc::default());
     for addresses in others {
         let mut peers = PeersClient::new(dialer.channel(None, addresses));
-        let answering = peers.introduce(IntroduceRequest { peer_urls: own_urls.to_vec() });
-        let answer = match timeout(PATIENCE, answering).await {
-            Ok(Ok(answer)) => answer.into_inner(),
+        let responding = peers.introduce(IntroduceRequest { peer_urls: own_urls.to_vec() });
+        let response = match timeout(WAIT_MAX, responding).await {
+            Ok(Ok(response)) => response.into_inner(),
             Ok(Err(status)) => {
-                warn!(peers = ?addresses, error = status.message(), "a member did not tell this member's id");
+                warn!(peers = ?addresses, error = status.message(), "a member did not report this member's id");
                 continue;
             }
             Err(_elapsed) => {
@@ -50,12 +50,12 @@ pub(crate) async fn find_own_id(
                 continue;
             }
         };
-        let (cluster, member) = (ClusterId(answer.cluster_id), MemberId(answer.member_id));
+        let (cluster, member) = (ClusterId(response.cluster_id), MemberId(response.member_id));
         if member.0 == 0 {
             return Err(ServerError::NotAdded { cluster, peer_urls: own_urls.to_vec() });
         }
         info!(%cluster, %member, "received this member's id from the cluster");
         return Ok(OwnIds { cluster, member });
     }
-    Err(ServerError::NoMemberAnswers { peer_urls: others.concat() })
+    Err(ServerError::NoMemberResponds { peer_urls: others.concat() })
 }

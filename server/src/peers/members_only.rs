@@ -40,7 +40,7 @@ enum Proof {
 impl<S> MembersOnly<S> {
     pub(crate) fn new(security: &PeerSecurity, traffic: &Arc<Traffic>, service: S) -> Self {
         let proof = match security {
-            PeerSecurity::ClusterAuthority { cluster, .. } => Proof::Identity(*cluster),
+            PeerSecurity::ClusterCa { cluster, .. } => Proof::Identity(*cluster),
             PeerSecurity::Files(_) => Proof::AnyMember,
         };
         Self { proof, traffic: Arc::clone(traffic), service }
@@ -91,9 +91,9 @@ where
                 let counts = self.traffic.with(sender.map_or(MemberId(0), |AuthenticatedPeer(member)| member));
                 let received = Arc::clone(&counts);
                 let request = request.map(|body| counted(body, received, |counts| &counts.received_bytes));
-                let answered = self.service.call(request);
+                let responded = self.service.call(request);
                 Box::pin(
-                    async move { Ok(answered.await?.map(|body| counted(body, counts, |counts| &counts.sent_bytes))) },
+                    async move { Ok(responded.await?.map(|body| counted(body, counts, |counts| &counts.sent_bytes))) },
                 )
             }
             Err(status) => Box::pin(async move { Ok(status.into_http()) }),
@@ -125,6 +125,6 @@ mod tests {
         assert_eq!(sender(Proof::Identity(ours), Some(workload)), None);
         assert_eq!(sender(Proof::Identity(ours), None), None);
         assert_eq!(sender(Proof::AnyMember, None), Some(None));
-        assert!(Proof::AnyMember.sender(None).is_err(), "a connection that nobody has looked at");
+        assert!(Proof::AnyMember.sender(None).is_err(), "a connection that was not checked");
     }
 }

@@ -82,9 +82,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CountedStream<S> {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        pieces: &[io::IoSlice<'_>],
+        chunks: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let outcome = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, pieces));
+        let outcome = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, chunks));
         Poll::Ready(self.written(outcome))
     }
 

@@ -9,7 +9,9 @@ use proto::{
     authpb,
     etcdserverpb::{self as pb, auth_server::Auth},
 };
-use store::{Actor, Answer, AuthCommand, AuthRefusal, Command, PasswordHash, Permission, PermissionKind, Refusal};
+use store::{
+    Actor, AuthCommand, AuthRefusal, Command, CommandResponse, PasswordHash, Permission, PermissionKind, Refusal,
+};
 use tonic::{Request, Response, Status};
 use types::KeyRange;
 use zeroize::Zeroizing;
@@ -17,7 +19,7 @@ use zeroize::Zeroizing;
 use crate::{
     auth::{caller::Caller, passwords::Password},
     core::Core,
-    wire::status::{auth_refused, refused, unexpected_answer, unknown_enum},
+    wire::status::{auth_refused, refused, unexpected_response, unknown_enum},
 };
 
 /// How often a login is retried if users or roles change while the password is checked.
@@ -29,25 +31,25 @@ const BCRYPT_COSTS: RangeInclusive<u32> = 4..=16;
 #[derive(Clone, Debug)]
 pub(crate) struct AuthService(pub(crate) Arc<Core>);
 
-type Answered<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
 impl Auth for AuthService {
-    async fn auth_enable(&self, request: Request<pb::AuthEnableRequest>) -> Answered<pb::AuthEnableResponse> {
+    async fn auth_enable(&self, request: Request<pb::AuthEnableRequest>) -> RpcResult<pb::AuthEnableResponse> {
         let caller = Caller::of(&request);
         let command = AuthCommand::Enable;
         let header = Some(self.change(command, &caller).await?);
         Ok(Response::new(pb::AuthEnableResponse { header }))
     }
 
-    async fn auth_disable(&self, request: Request<pb::AuthDisableRequest>) -> Answered<pb::AuthDisableResponse> {
+    async fn auth_disable(&self, request: Request<pb::AuthDisableRequest>) -> RpcResult<pb::AuthDisableResponse> {
         let caller = Caller::of(&request);
         let command = AuthCommand::Disable;
         let header = Some(self.change(command, &caller).await?);
         Ok(Response::new(pb::AuthDisableResponse { header }))
     }
 
-    async fn user_delete(&self, request: Request<pb::AuthUserDeleteRequest>) -> Answered<pb::AuthUserDeleteResponse> {
+    async fn user_delete(&self, request: Request<pb::AuthUserDeleteRequest>) -> RpcResult<pb::AuthUserDeleteResponse> {
         let caller = Caller::of(&request);
         let request = request.into_inner();
         let command = AuthCommand::UserDelete { name: request.name };
@@ -58,7 +60,7 @@ impl Auth for AuthService {
     async fn user_grant_role(
         &self,
         request: Request<pb::AuthUserGrantRoleRequest>,
-    ) -> Answered<pb::AuthUserGrantRoleResponse> {
+    ) -> RpcResult<pb::AuthUserGrantRoleResponse> {
         let caller = Caller::of(&request);
         let request = request.into_inner();
         let command = AuthCommand::UserGrantRole { user: request.user, role: request.role };
@@ -69,7 +71,7 @@ impl Auth for AuthService {
     async fn user_revoke_role(
         &self,
         request: Request<pb::AuthUserRevokeRoleRequest>,
-    ) -> Answered<pb::AuthUserRevokeRoleResponse> {
+    ) -> RpcResult<pb::AuthUserRevokeRoleResponse> {
         let caller = Caller::of(&request);
         let request = request.into_inner();
         let command = AuthCommand::UserRevokeRole { user: request.name, role: request.role };
@@ -77,7 +79,7 @@ impl Auth for AuthService {
         Ok(Response::new(pb::AuthUserRevokeRoleResponse { header }))
     }
 
-    async fn role_add(&self, request: Request<pb::AuthRoleAddRequest>) -> Answered<pb::AuthRoleAddResponse> {
+    async fn role_add(&self, request: Request<pb::AuthRoleAddRequest>) -> RpcResult<pb::AuthRoleAddResponse> {
         let caller = Caller::of(&request);
         let request = request.into_inner();
         let command = AuthCommand::RoleAdd { name: request.name };
@@ -85,7 +87,7 @@ impl Auth for AuthService {
         Ok(Response::new(pb::AuthRoleAddResponse { header }))
     }
 
-    async fn role_delete(&self, request: Request<pb::AuthRoleDeleteRequest>) -> Answered<pb::AuthRoleDeleteResponse> {
+    async fn role_delete(&self, request: Request<pb::AuthRoleDeleteRequest>) -> RpcResult<pb::AuthRoleDeleteResponse> {
         let caller = Caller::of(&request);
         let request = request.into_inner();
         let command = AuthCommand::RoleDelete { name: request.role };
@@ -96,7 +98,7 @@ impl Auth for AuthService {
     async fn role_grant_permission(
         &self,
         request: Request<pb::AuthRoleGrantPermissionRequest>,
-    ) -> Answered<pb::AuthRoleGrantPermissionResponse> {
+    ) -> RpcResult<pb::AuthRoleGrantPermissionResponse> {
         let caller = Caller::of(&request);
         let request = request.into_inner();
         let command = AuthCommand::RoleGrantPermission { role: request.name, permission: permission(request.perm)? };
@@ -107,7 +109,7 @@ impl Auth for AuthService {
     async fn role_revoke_permission(
         &self,
         request: Request<pb::AuthRoleRevokePermissionRequest>,
-    ) -> Answered<pb::AuthRoleRevokePermissionResponse> {
+    ) -> RpcResult<pb::AuthRoleRevokePermissionResponse> {
         let caller = Caller::of(&request);
         let request = request.into_inner();
         let command = AuthCommand::RoleRevokePermission {
@@ -118,7 +120,7 @@ impl Auth for AuthService {
         Ok(Response::new(pb::AuthRoleRevokePermissionResponse { header }))
     }
 
-    async fn user_add(&self, request: Request<pb::AuthUserAddRequest>) -> Answered<pb::AuthUserAddResponse> {
+    async fn user_add(&self, request: Request<pb::AuthUserAddRequest>) -> RpcResult<pb::AuthUserAddResponse> {
         let caller = Caller::of(&request);
         let request = request.into_inner();
         let password = if request.options.is_some_and(|options| options.no_password) {
@@ -134,7 +136,7 @@ impl Auth for AuthService {
     async fn user_change_password(
         &self,
         request: Request<pb::AuthUserChangePasswordRequest>,
-    ) -> Answered<pb::AuthUserChangePasswordResponse> {
+    ) -> RpcResult<pb::AuthUserChangePasswordResponse> {
         let caller = Caller::of(&request);
         let request = request.into_inner();
         let password = self.hashed(Zeroizing::new(request.password), &request.hashed_password).await?;
@@ -143,13 +145,13 @@ impl Auth for AuthService {
         Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))
     }
 
-    async fn authenticate(&self, request: Request<pb::AuthenticateRequest>) -> Answered<pb::AuthenticateResponse> {
+    async fn authenticate(&self, request: Request<pb::AuthenticateRequest>) -> RpcResult<pb::AuthenticateResponse> {
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         let token = self.log_in(&name, &Zeroizing::new(password)).await?;
         Ok(Response::new(pb::AuthenticateResponse { header: Some(self.header()), token }))
     }
 
-    async fn auth_status(&self, _request: Request<pb::AuthStatusRequest>) -> Answered<pb::AuthStatusResponse> {
+    async fn auth_status(&self, _request: Request<pb::AuthStatusRequest>) -> RpcResult<pb::AuthStatusResponse> {
         self.0.confirm_read().await?;
         let auth = self.0.view.auth();
         Ok(Response::new(pb::AuthStatusResponse {
@@ -160,7 +162,7 @@ impl Auth for AuthService {
     }
 
     /// A user without the role `root` can read only their own user.
-    async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> Answered<pb::AuthUserGetResponse> {
+    async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> RpcResult<pb::AuthUserGetResponse> {
         let caller = Caller::of(&request);
         let name = request.into_inner().name;
         self.0.confirm_read().await?;
@@ -171,7 +173,7 @@ impl Auth for AuthService {
         Ok(Response::new(pb::AuthUserGetResponse { header: Some(self.header()), roles: user.roles.clone() }))
     }
 
-    async fn user_list(&self, request: Request<pb::AuthUserListRequest>) -> Answered<pb::AuthUserListResponse> {
+    async fn user_list(&self, request: Request<pb::AuthUserListRequest>) -> RpcResult<pb::AuthUserListResponse> {
         self.0.confirm_read().await?;
         self.0.require_root(&Caller::of(&request))?;
         let users = self.0.view.auth().users().map(|user| user.name.clone()).collect();
@@ -179,7 +181,7 @@ impl Auth for AuthService {
     }
 
     /// A user without the role `root` can read only their own roles.
-    async fn role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> Answered<pb::AuthRoleGetResponse> {
+    async fn role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> RpcResult<pb::AuthRoleGetResponse> {
         let caller = Caller::of(&request);
         let name = request.into_inner().role;
         self.0.confirm_read().await?;
@@ -191,7 +193,7 @@ impl Auth for AuthService {
         Ok(Response::new(pb::AuthRoleGetResponse { header: Some(self.header()), perm }))
     }
 
-    async fn role_list(&self, request: Request<pb::AuthRoleListRequest>) -> Answered<pb::AuthRoleListResponse> {
+    async fn role_list(&self, request: Request<pb::AuthRoleListRequest>) -> RpcResult<pb::AuthRoleListResponse> {
         self.0.confirm_read().await?;
         self.0.require_root(&Caller::of(&request))?;
         let roles = self.0.view.auth().roles().map(|role| role.name.clone()).collect();
@@ -208,8 +210,8 @@ impl AuthService {
     async fn change(&self, command: AuthCommand, caller: &Caller) -> Result<pb::ResponseHeader, Status> {
         let command = Command::Auth(command);
         match self.0.propose(&command, caller, &self.0.config.store).await? {
-            Answer::Auth(answer) => Ok(self.0.header(answer.revision)),
-            other => Err(unexpected_answer(&other)),
+            CommandResponse::Auth(response) => Ok(self.0.header(response.revision)),
+            other => Err(unexpected_response(&other)),
         }
     }
 

@@ -64,9 +64,9 @@ impl Election for ElectionService {
 
     async fn leader(&self, request: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
         let (LeaderRequest { name }, session) = self.0.open(request);
-        let answer = session.range(oldest_under(&lock_queue::prefix(&name))).await?;
-        let kv = answer.kvs.into_iter().next().ok_or_else(no_leader_elected)?;
-        Ok(Response::new(LeaderResponse { header: answer.header, kv: Some(kv) }))
+        let response = session.range(oldest_under(&lock_queue::prefix(&name))).await?;
+        let kv = response.kvs.into_iter().next().ok_or_else(no_leader_elected)?;
+        Ok(Response::new(LeaderResponse { header: response.header, kv: Some(kv) }))
     }
 
     type ObserveStream = ReceiverStream<Result<LeaderResponse, Status>>;
@@ -74,11 +74,11 @@ impl Election for ElectionService {
     async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
         let (LeaderRequest { name }, session) = self.0.open(request);
         let core = Arc::clone(session.core());
-        let answer = |leaders| async move {
+        let response = |leaders| async move {
             Observer { session, prefix: lock_queue::prefix(&name), leaders }.run().await;
             Ok(())
         };
-        Ok(Response::new(ReceiverStream::new(response_stream::start(&core, OBSERVED_QUEUE_MAX, answer))))
+        Ok(Response::new(ReceiverStream::new(response_stream::start(&core, OBSERVED_QUEUE_MAX, response))))
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
@@ -182,7 +182,7 @@ impl Candidate {
 struct Observer {
     session: Session,
     prefix: Bytes,
-    leaders: response_stream::Answers<LeaderResponse>,
+    leaders: response_stream::ResponseSender<LeaderResponse>,
 }
 
 impl Observer {
@@ -198,11 +198,11 @@ impl Observer {
     /// Waits for a leader.
     async fn leader(&self) -> Result<LeaderResponse, Status> {
         loop {
-            let answer = self.session.range(oldest_under(&self.prefix)).await?;
-            if let Some(kv) = answer.kvs.into_iter().next() {
-                return Ok(LeaderResponse { header: answer.header, kv: Some(kv) });
+            let response = self.session.range(oldest_under(&self.prefix)).await?;
+            if let Some(kv) = response.kvs.into_iter().next() {
+                return Ok(LeaderResponse { header: response.header, kv: Some(kv) });
             }
-            let from = answer.header.map_or(0, |header| header.revision);
+            let from = response.header.map_or(0, |header| header.revision);
             let mut changes = self.session.watch(KeyRange::prefix(self.prefix.clone()), from);
             while let Some(change) = changes.next().await? {
                 if let Change::Put(kv) = change {
@@ -218,10 +218,10 @@ impl Observer {
         let key = leader.kv.as_ref().map(|kv| kv.key.clone()).unwrap_or_default();
         let from = leader.header.map_or(0, |header| header.revision) + 1;
         let mut changes = self.session.watch(KeyRange::One(key), from);
-        self.tell(leader).await?;
+        self.notify(leader).await?;
         while let Some(Change::Put(kv)) = changes.next().await? {
             self.session.check_still_readable(&kv.key)?;
-            self.tell(self.at_its_revision(convert::key_value(kv))).await?;
+            self.notify(self.at_its_revision(convert::key_value(kv))).await?;
         }
         Ok(())
     }
@@ -231,7 +231,7 @@ impl Observer {
         LeaderResponse { header: Some(header), kv: Some(kv) }
     }
 
-    async fn tell(&self, leader: LeaderResponse) -> Result<(), Status> {
+    async fn notify(&self, leader: LeaderResponse) -> Result<(), Status> {
         self.leaders.send(Ok(leader)).await.map_err(|_gone| server_stopped())
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use proto::etcdserverpb::{self as pb, lease_server::Lease};
-use store::{Access, Actor, Answer, Command, LeaseGrant, LeaseRevoke};
+use store::{Access, Actor, Command, CommandResponse, LeaseGrant, LeaseRevoke};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use types::LeaseId;
@@ -13,7 +13,7 @@ use crate::{
     auth::caller::Caller,
     core::{Core, response_stream},
     leases::renewal,
-    wire::status::{auth_refused, unexpected_answer},
+    wire::status::{auth_refused, unexpected_response},
 };
 
 /// Most renewals of one stream that are handled together.
@@ -39,13 +39,13 @@ impl Lease for LeaseService {
         let ttl = self.limits.lease_ttl(request.ttl);
         let id = LeaseId::new(request.id).unwrap_or_else(random_lease);
         match self.propose(Command::LeaseGrant(LeaseGrant { id, ttl }), &caller).await? {
-            Answer::LeaseGrant(answer) => Ok(Response::new(pb::LeaseGrantResponse {
-                header: Some(self.core.header(answer.revision)),
-                id: answer.id.get(),
-                ttl: seconds(answer.ttl),
+            CommandResponse::LeaseGrant(response) => Ok(Response::new(pb::LeaseGrantResponse {
+                header: Some(self.core.header(response.revision)),
+                id: response.id.get(),
+                ttl: seconds(response.ttl),
                 error: String::new(),
             })),
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -56,10 +56,10 @@ impl Lease for LeaseService {
         let caller = Caller::of(&request);
         let id = named(request.into_inner().id)?;
         match self.propose(Command::LeaseRevoke(LeaseRevoke { ids: vec![id] }), &caller).await? {
-            Answer::LeaseRevoke(answer) => {
-                Ok(Response::new(pb::LeaseRevokeResponse { header: Some(self.core.header(answer.revision)) }))
+            CommandResponse::LeaseRevoke(response) => {
+                Ok(Response::new(pb::LeaseRevokeResponse { header: Some(self.core.header(response.revision)) }))
             }
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -70,8 +70,8 @@ impl Lease for LeaseService {
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (core, caller) = (Arc::clone(&self.core), Caller::of(&request));
-        let answer = |answers| answer_renewals(core, caller, request.into_inner(), answers);
-        Ok(Response::new(ReceiverStream::new(response_stream::start(&self.core, KEEP_ALIVE_QUEUE_MAX, answer))))
+        let response = |sender| serve_renewals(core, caller, request.into_inner(), sender);
+        Ok(Response::new(ReceiverStream::new(response_stream::start(&self.core, KEEP_ALIVE_QUEUE_MAX, response))))
     }
 
     async fn lease_time_to_live(
@@ -121,7 +121,7 @@ impl Lease for LeaseService {
 }
 
 impl LeaseService {
-    async fn propose(&self, command: Command, caller: &Caller) -> Result<Answer, Status> {
+    async fn propose(&self, command: Command, caller: &Caller) -> Result<CommandResponse, Status> {
         self.core.propose(&command, caller, &self.limits).await
     }
 
@@ -137,11 +137,11 @@ impl LeaseService {
 }
 
 /// Sends one response for each request, in order.
-async fn answer_renewals(
+async fn serve_renewals(
     core: Arc<Core>,
     caller: Caller,
     requests: Streaming<pb::LeaseKeepAliveRequest>,
-    answers: response_stream::Answers<pb::LeaseKeepAliveResponse>,
+    sender: response_stream::ResponseSender<pb::LeaseKeepAliveResponse>,
 ) -> Result<(), Status> {
     let mut requests = requests.ready_chunks(KEEP_ALIVE_BATCH_MAX);
     while let Some(batch) = requests.next().await {
@@ -154,8 +154,8 @@ async fn answer_renewals(
             }
         }
         let (ids, refused) = renewable(&core, &caller, ids).await;
-        for answer in keep_alive(&core, ids).await? {
-            if answers.send(Ok(answer)).await.is_err() {
+        for response in keep_alive(&core, ids).await? {
+            if sender.send(Ok(response)).await.is_err() {
                 return Ok(());
             }
         }
@@ -170,8 +170,8 @@ async fn answer_renewals(
 async fn keep_alive(core: &Core, ids: Vec<i64>) -> Result<Vec<pb::LeaseKeepAliveResponse>, Status> {
     let renewed = renewal::renew(core, ids.clone()).await?;
     let header = Some(pb::ResponseHeader { revision: renewed.revision, ..core.header_without_revision() });
-    let answer = |(id, ttl)| pb::LeaseKeepAliveResponse { header, id, ttl };
-    Ok(ids.into_iter().zip(renewed.ttls).map(answer).collect())
+    let response = |(id, ttl)| pb::LeaseKeepAliveResponse { header, id, ttl };
+    Ok(ids.into_iter().zip(renewed.ttls).map(response).collect())
 }
 
 /// The leases that the caller may renew, up to the first one that is refused. Renewing a lease needs write permission

@@ -1,7 +1,7 @@
 //! etcd's `Lock` service.
 //!
-//! - The oldest key under a lock's name holds the lock, until it is unlocked or its lease ends. The lock is advisory:
-//!   other systems must check the key's revision themselves.
+//! - The oldest key under a lock's name holds the lock, until it is unlocked or its lease expires. The lock is
+//!   advisory: other systems must check the key's revision themselves.
 //! - A client that has waited gets the lock only if its own key still exists.
 //! - A client that disconnects while it waits leaves no key behind.
 
@@ -63,8 +63,8 @@ impl Claim {
     /// Runs as a task of its own, to clean up after a client that has disconnected.
     async fn acquire(self, mut held: oneshot::Sender<Result<ResponseHeader, Status>>) {
         let outcome = match self.queue_up().await {
-            Ok(Place::First(header)) => Ok(header),
-            Ok(Place::Behind { created }) => tokio::select! {
+            Ok(QueuePosition::First(header)) => Ok(header),
+            Ok(QueuePosition::Behind { created }) => tokio::select! {
                 outcome = self.wait(created) => outcome,
                 () = held.closed() => return self.give_up().await,
             },
@@ -76,7 +76,7 @@ impl Claim {
         }
     }
 
-    async fn queue_up(&self) -> Result<Place, Status> {
+    async fn queue_up(&self) -> Result<QueuePosition, Status> {
         let Self { key, prefix, lease, .. } = self;
         let owner = || range_op(oldest_under(prefix));
         let outcome = self.session.txn(TxnRequest {
@@ -92,7 +92,7 @@ impl Claim {
         };
         let owner = outcome.found.last().and_then(created_first);
         let is_first = owner.is_none_or(|owner| owner == created);
-        Ok(if is_first { Place::First(outcome.header) } else { Place::Behind { created } })
+        Ok(if is_first { QueuePosition::First(outcome.header) } else { QueuePosition::Behind { created } })
     }
 
     /// Waits for the earlier clients, then checks that its own key still exists. etcd forgot this check once
@@ -122,7 +122,7 @@ impl Claim {
 }
 
 /// A client's place in the queue.
-enum Place {
+enum QueuePosition {
     First(ResponseHeader),
     Behind {
         /// The create revision of the client's key.

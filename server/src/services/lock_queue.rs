@@ -75,7 +75,7 @@ impl Session {
         session
     }
 
-    /// The client's lease, or a new one that nobody renews.
+    /// The client's lease, or a new one that is never renewed.
     pub(crate) async fn lease(&self, brought: i64) -> Result<i64, Status> {
         if brought != 0 {
             return Ok(brought);
@@ -86,21 +86,21 @@ impl Session {
     }
 
     pub(crate) async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
-        let answer =
+        let response =
             self.sessions.kv.range(self.request(request).await?).await.map_err(|status| without_code(&status))?;
-        Ok(answer.into_inner())
+        Ok(response.into_inner())
     }
 
     pub(crate) async fn delete(&self, key: Bytes) -> Result<ResponseHeader, Status> {
         let request = self.request(pb::DeleteRangeRequest { key, ..Default::default() }).await?;
-        let answer = self.sessions.kv.delete_range(request).await.map_err(|status| without_code(&status))?;
-        Ok(answer.into_inner().header.unwrap_or_default())
+        let response = self.sessions.kv.delete_range(request).await.map_err(|status| without_code(&status))?;
+        Ok(response.into_inner().header.unwrap_or_default())
     }
 
     pub(crate) async fn txn(&self, request: pb::TxnRequest) -> Result<Outcome, Status> {
-        let answer =
+        let response =
             self.sessions.kv.txn(self.request(request).await?).await.map_err(|status| without_code(&status))?;
-        let pb::TxnResponse { header, succeeded, responses } = answer.into_inner();
+        let pb::TxnResponse { header, succeeded, responses } = response.into_inner();
         let found = responses.into_iter().filter_map(|op| match op.response {
             Some(response_op::Response::ResponseRange(range)) => Some(range.kvs),
             _ => None,
@@ -112,9 +112,9 @@ impl Session {
     pub(crate) async fn wait_for_earlier_keys(&self, prefix: &Bytes, created_max: i64) -> Result<(), Status> {
         loop {
             let last = pb::RangeRequest { max_create_revision: created_max, ..newest_under(prefix) };
-            let answer = self.range(last).await?;
-            let Some(last) = answer.kvs.into_iter().next() else { return Ok(()) };
-            let mut changes = self.watch(KeyRange::One(last.key), answer.header.map_or(0, |header| header.revision));
+            let response = self.range(last).await?;
+            let Some(last) = response.kvs.into_iter().next() else { return Ok(()) };
+            let mut changes = self.watch(KeyRange::One(last.key), response.header.map_or(0, |header| header.revision));
             // Any deletion or compaction ends the wait. The next read shows what is left.
             while changes.next().await?.is_some_and(|change| !matches!(change, Change::Delete { .. })) {}
         }

@@ -7,7 +7,7 @@ use proto::etcdserverpb::{
     maintenance_server::Maintenance,
 };
 use raft::{ChangeError, MemberId};
-use store::{Alarm, AlarmAnswer, AlarmChange, AlarmKind};
+use store::{Alarm, AlarmChange, AlarmKind, AlarmResponse};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -78,7 +78,7 @@ impl Maintenance for MaintenanceService {
         };
         let Some(kind) = kind else { return Ok(self.alarm_response(self.core.view.revision(), [])) };
         let change = AlarmChange { alarm: Alarm { kind, member: request.member_id }, raised };
-        let AlarmAnswer { revision, alarm } = self.core.change_alarm(change, &caller).await?;
+        let AlarmResponse { revision, alarm } = self.core.change_alarm(change, &caller).await?;
         Ok(self.alarm_response(revision, alarm))
     }
 

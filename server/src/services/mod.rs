@@ -1,4 +1,4 @@
-//! The gRPC services of a member, one a file or folder.
+//! The gRPC services of a member, one a file or directory.
 //!
 //! - etcd's own: `Auth`, `Cluster`, `Election`, `KV`, `Lease`, `Lock`, `Maintenance`, `Watch`.
 //! - Ours: `Upgrade` for clients, `Peers` for the other members.

@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 use crate::{
     core::{Core, cluster_version::MemberRelease, propose::not_agreed},
     state_machine::{
-        Answer,
+        ApplyResult,
         command::{ClusterCommand, Proposal},
     },
     wire::{status::timed_out, versions::program_version},
@@ -36,13 +36,13 @@ impl Upgrade for UpgradeService {
 
     async fn probe(&self, _request: Request<pb::ProbeRequest>) -> Result<Response<pb::ProbeResponse>, Status> {
         let agreed = self.0.agree(Proposal::cluster(ClusterCommand::Probe), None);
-        let answer = timeout(self.0.request_timeout(), agreed).await.map_err(|_elapsed| timed_out())?;
-        match answer.map_err(|error| not_agreed(&error))? {
-            Answer::Cluster { index, version } => {
+        let result = timeout(self.0.request_timeout(), agreed).await.map_err(|_elapsed| timed_out())?;
+        match result.map_err(|error| not_agreed(&error))? {
+            ApplyResult::Cluster { index, version } => {
                 Ok(Response::new(pb::ProbeResponse { index, cluster_version: version.to_string() }))
             }
-            Answer::Store(_) | Answer::Login { .. } | Answer::Ledger(_) | Answer::TermIsOver => {
-                unreachable!("a command of the cluster has its own answer")
+            ApplyResult::Store(_) | ApplyResult::Login { .. } | ApplyResult::Ledger(_) | ApplyResult::TermIsOver => {
+                unreachable!("a command of the cluster has its own result")
             }
         }
     }

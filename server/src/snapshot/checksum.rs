@@ -16,7 +16,7 @@ use crate::snapshot::SnapshotError;
 pub(crate) const DIGEST_BYTES: usize = 32;
 const SECTOR_BYTES: u64 = 512;
 /// Bytes that are read at a time.
-pub(crate) const PIECE_BYTES: usize = 1 << 20;
+pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 
 /// Whether a file of this length ends with a checksum.
 pub(crate) fn is_signed(bytes: u64) -> bool {
@@ -43,13 +43,13 @@ fn compare(mut file: &File, bytes: u64, seen: &mut impl FnMut(u64)) -> io::Resul
 
 /// Computes the checksum of everything that `from` returns.
 pub(crate) fn digest(mut from: impl Read, seen: &mut impl FnMut(u64)) -> io::Result<[u8; DIGEST_BYTES]> {
-    let (mut sha, mut piece, mut total) = (Sha256::new(), vec![0; PIECE_BYTES], 0);
+    let (mut sha, mut chunk, mut total) = (Sha256::new(), vec![0; CHUNK_BYTES], 0);
     loop {
-        let read = from.read(&mut piece)?;
+        let read = from.read(&mut chunk)?;
         if read == 0 {
             return Ok(sha.finalize().into());
         }
-        sha.update(&piece[..read]);
+        sha.update(&chunk[..read]);
         total += read as u64;
         seen(total);
     }

@@ -41,7 +41,8 @@ pub(crate) mod meta {
     pub(crate) const STORAGE_VERSION: &str = "storageVersion";
     /// The cluster's version: the release of meshstore that can read the file, 4 bytes. etcd ignores it.
     pub(crate) const MESHSTORE: &str = "meshstoreVersion";
-    /// The store's revision when meshstore saved the file, 8 bytes. etcd keeps it, and so it tells what etcd has written since.
+    /// The store's revision when meshstore saved the file, 8 bytes. etcd keeps it, and so it shows what etcd has
+    /// written since.
     pub(crate) const SAVED_AT: &str = "meshstoreRevision";
     /// The last compaction that was requested, as the key of a revision.
     pub(crate) const SCHEDULED: &str = "scheduledCompactRev";
@@ -65,12 +66,12 @@ const REVISION_BYTES: usize = 17;
 const SEPARATOR: u8 = b'_';
 const TOMBSTONE: u8 = b't';
 
-/// The key of a write. `place`: its position in the revision.
-pub(crate) fn revision_key(revision: i64, place: u32) -> Vec<u8> {
+/// The key of a write. `sub_revision`: its position in the revision.
+pub(crate) fn revision_key(revision: i64, sub_revision: u32) -> Vec<u8> {
     let mut key = Vec::with_capacity(REVISION_BYTES + 1);
     key.extend(revision.to_be_bytes());
     key.push(SEPARATOR);
-    key.extend(u64::from(place).to_be_bytes());
+    key.extend(u64::from(sub_revision).to_be_bytes());
     key
 }
 
@@ -78,15 +79,15 @@ pub(crate) fn revision_key(revision: i64, place: u32) -> Vec<u8> {
 pub(crate) fn read_revision_key(key: &[u8]) -> Option<(i64, u64, bool)> {
     let (revision, rest) = key.split_first_chunk()?;
     let (&separator, rest) = rest.split_first()?;
-    let (place, mark) = rest.split_first_chunk()?;
-    let (revision, place) = (i64::from_be_bytes(*revision), u64::from_be_bytes(*place));
+    let (sub_revision, mark) = rest.split_first_chunk()?;
+    let (revision, sub_revision) = (i64::from_be_bytes(*revision), u64::from_be_bytes(*sub_revision));
     let is_form = separator == SEPARATOR && mark.len() <= 1 && revision >= 0;
-    is_form.then_some((revision, place, mark == [TOMBSTONE]))
+    is_form.then_some((revision, sub_revision, mark == [TOMBSTONE]))
 }
 
 /// A write as an entry of [`KEY`].
 pub(crate) fn entry(step: Step) -> (Vec<u8>, Vec<u8>) {
-    let mut key = revision_key(step.revision().get(), step.place);
+    let mut key = revision_key(step.revision().get(), step.sub_revision);
     let value = match step.change {
         Change::Put(kv) => convert::key_value(kv),
         Change::Delete { key: deleted, .. } => {
@@ -108,15 +109,15 @@ pub(crate) enum Entry {
 
 /// Reads an entry of [`KEY`]. The error says what is wrong with it.
 pub(crate) fn read_entry(key: &[u8], value: &[u8]) -> Result<Entry, &'static str> {
-    let (revision, place, deleted) = read_revision_key(key).ok_or("a key is not a revision")?;
+    let (revision, sub_revision, deleted) = read_revision_key(key).ok_or("a key is not a revision")?;
     let kv = mvccpb::KeyValue::decode(value).map_err(|_| "a value is not a key-value pair")?;
     if kv.key.is_empty() {
         return Ok(Entry::Filler);
     }
     let revision = Revision::new(revision).ok_or("a revision is not positive")?;
-    let place = u32::try_from(place).map_err(|_| "a revision has too many writes")?;
+    let sub_revision = u32::try_from(sub_revision).map_err(|_| "a revision has too many writes")?;
     let change = if deleted { Change::Delete { key: kv.key, revision } } else { put(kv, revision)? };
-    Ok(Entry::Step(Step { place, change }))
+    Ok(Entry::Step(Step { sub_revision, change }))
 }
 
 fn put(kv: mvccpb::KeyValue, revision: Revision) -> Result<Change, &'static str> {

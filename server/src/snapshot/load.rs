@@ -1,7 +1,7 @@
 //! Loads a snapshot into an empty database.
 //!
-//! - An etcd can restore and save a snapshot of a mesh again. Its clients can write keys under `/mesh/`, which are the mesh's
-//!   configuration here. Such a file is refused.
+//! - An etcd can restore and save a snapshot of a mesh again. Its clients can write keys under `/mesh/`, which are the
+//!   mesh's configuration here. Such a file is refused.
 
 use std::collections::BTreeSet;
 

@@ -4,8 +4,8 @@
 //! Out:  a file that `etcdutl snapshot restore` accepts.
 //!
 //! - Keys with their history, leases, users, roles and members are in etcd's buckets.
-//! - The CA's ledger is in buckets of its own, which etcd ignores: see [`format::own_bucket`]. The file contains no private
-//!   keys.
+//! - The CA's ledger is in buckets of its own, which etcd ignores: see [`format::own_bucket`]. The file contains no
+//!   private keys.
 //! - The file is consistent: it has no writes that happened after it was started.
 //! - Memory use does not depend on the size of the store.
 
@@ -26,10 +26,10 @@ use crate::error::ServerError;
 /// Why a snapshot could not be saved or restored.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// A file or folder could not be read or written.
+    /// A file or directory could not be read or written.
     #[error("{path}: {source}")]
     Io {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
         /// The reason.
         source: io::Error,
@@ -74,7 +74,7 @@ pub enum SnapshotError {
     /// The data directory is not empty.
     #[error("data directory {} is not empty", .0.display())]
     NotEmpty(PathBuf),
-    /// A mount point cannot be replaced by renaming a folder.
+    /// A mount point cannot be replaced by renaming a directory.
     #[error("data directory {} is a mount point", .0.display())]
     MountPoint(PathBuf),
     /// Another process is restoring to the same data directory.

@@ -24,7 +24,7 @@ use crate::{
     core::{Core, response_stream},
     snapshot::{
         SnapshotError,
-        checksum::PIECE_BYTES,
+        checksum::CHUNK_BYTES,
         write::{SnapshotInfo, temporary_file, write},
     },
     wire::status::no_snapshot,
@@ -37,7 +37,7 @@ const QUEUE_MAX: usize = 16;
 /// Most snapshots that are sent at a time, since each needs as much disk space as the store. More wait.
 const STREAMS_MAX: usize = 4;
 
-type Sender = response_stream::Answers<SnapshotResponse>;
+type Sender = response_stream::ResponseSender<SnapshotResponse>;
 
 /// Limits the number of snapshots.
 #[derive(Clone, Debug)]
@@ -56,10 +56,10 @@ pub(crate) fn stream(
     snapshots: &SnapshotSlots,
 ) -> ReceiverStream<Result<SnapshotResponse, Status>> {
     let (core_for_task, slots) = (Arc::clone(core), Arc::clone(&snapshots.0));
-    let answer = |sender| async move {
+    let response = |sender| async move {
         // Dropped with the stream, which stops writing the file.
         let stop = core_for_task.stop.child_token();
-        let _stop_when_gone = stop.clone().drop_guard();
+        let _stop_on_drop = stop.clone().drop_guard();
         // The semaphore is never closed.
         let Ok(slot) = slots.acquire_owned().await else { return Ok(()) };
         send(&core_for_task, state, slot, &sender, &stop).await.map_err(|error| {
@@ -67,7 +67,7 @@ pub(crate) fn stream(
             no_snapshot(&error)
         })
     };
-    ReceiverStream::new(response_stream::start(core, QUEUE_MAX, answer))
+    ReceiverStream::new(response_stream::start(core, QUEUE_MAX, response))
 }
 
 /// Sends the file and its checksum.
@@ -78,20 +78,20 @@ async fn send(
     sender: &Sender,
     stop: &CancellationToken,
 ) -> Result<(), SnapshotError> {
-    let (info, folder, stop) = (SnapshotInfo::of(core), core.config.data_dir.clone(), stop.clone());
+    let (info, dir, stop) = (SnapshotInfo::of(core), core.config.data_dir.clone(), stop.clone());
     // The thread holds the slot, even if the client disconnects meanwhile.
-    let writing = spawn_blocking(move || (slot, write(&state, &info, &stop, || temporary_file(&folder))));
+    let writing = spawn_blocking(move || (slot, write(&state, &info, &stop, || temporary_file(&dir))));
     let (_slot, written) = writing.await.map_err(|_| SnapshotError::Interrupted)?;
     let (file, total) = written?;
     info!(bytes = total, "sending a snapshot");
     let (file, mut sha, mut sent) = (Arc::new(file), Sha256::new(), 0);
     while sent < total {
         let (file, at, hashed) = (Arc::clone(&file), sent, sha);
-        let reading = spawn_blocking(move || piece(&file, at, total, hashed));
-        let (piece, hashed) = reading.await.map_err(|_| SnapshotError::Interrupted)??;
+        let reading = spawn_blocking(move || chunk(&file, at, total, hashed));
+        let (chunk, hashed) = reading.await.map_err(|_| SnapshotError::Interrupted)??;
         sha = hashed;
-        for start in (0..piece.len()).step_by(MESSAGE_BYTES) {
-            let blob = piece.slice(start..piece.len().min(start + MESSAGE_BYTES));
+        for start in (0..chunk.len()).step_by(MESSAGE_BYTES) {
+            let blob = chunk.slice(start..chunk.len().min(start + MESSAGE_BYTES));
             sent += blob.len() as u64;
             if sender.send(Ok(message(total - sent, blob))).await.is_err() {
                 return Ok(());
@@ -104,12 +104,12 @@ async fn send(
 }
 
 /// Reads the next part, and adds it to the checksum.
-fn piece(file: &File, at: u64, total: u64, mut sha: Sha256) -> Result<(Bytes, Sha256), SnapshotError> {
-    let length = usize::try_from(total - at).map_or(PIECE_BYTES, |rest| rest.min(PIECE_BYTES));
-    let mut piece = vec![0; length];
-    file.read_exact_at(&mut piece, at).map_err(bbolt::Error::Io)?;
-    sha.update(&piece);
-    Ok((piece.into(), sha))
+fn chunk(file: &File, at: u64, total: u64, mut sha: Sha256) -> Result<(Bytes, Sha256), SnapshotError> {
+    let length = usize::try_from(total - at).map_or(CHUNK_BYTES, |rest| rest.min(CHUNK_BYTES));
+    let mut chunk = vec![0; length];
+    file.read_exact_at(&mut chunk, at).map_err(bbolt::Error::Io)?;
+    sha.update(&chunk);
+    Ok((chunk.into(), sha))
 }
 
 fn message(remaining_bytes: u64, blob: Bytes) -> SnapshotResponse {

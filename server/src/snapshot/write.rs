@@ -197,12 +197,12 @@ pub(crate) fn save(
     stop: &CancellationToken,
     path: &Path,
 ) -> Result<u64, SnapshotError> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let building = tempfile::NamedTempFile::new_in(folder).map_err(io_error(folder))?;
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let building = tempfile::NamedTempFile::new_in(dir).map_err(io_error(dir))?;
     let (mut file, bytes) = write(state, info, stop, || building.reopen().map_err(io_error(path)))?;
     let signed = sign(&mut file, bytes).map_err(io_error(path))?;
     building.persist(path).map_err(|error| io_error(path)(error.error))?;
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(io_error(folder))?;
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error(dir))?;
     Ok(signed)
 }
 
@@ -216,6 +216,6 @@ fn sign(file: &mut File, bytes: u64) -> io::Result<u64> {
 }
 
 /// A temporary file without a name, which disappears when it is closed.
-pub(crate) fn temporary_file(folder: &Path) -> Result<File, SnapshotError> {
-    fs::create_dir_all(folder).and_then(|()| tempfile::tempfile_in(folder)).map_err(io_error(folder))
+pub(crate) fn temporary_file(dir: &Path) -> Result<File, SnapshotError> {
+    fs::create_dir_all(dir).and_then(|()| tempfile::tempfile_in(dir)).map_err(io_error(dir))
 }

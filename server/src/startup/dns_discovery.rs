@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::{
     config::{DnsDiscovery, InitialMember},
-    error::discovery::{ANSWER_TIME, DiscoveryError},
+    error::discovery::{DiscoveryError, RESPONSE_TIMEOUT},
 };
 
 /// Service names of members with TLS, and of those without.
@@ -68,22 +68,22 @@ impl DnsDiscovery {
 async fn look_up(resolver: &TokioResolver, record: &str) -> Result<Vec<String>, DiscoveryError> {
     let name = Name::from_utf8(record);
     let name = name.map_err(|source| DiscoveryError::Name { name: record.to_owned(), source })?;
-    let lookup = timeout(ANSWER_TIME, resolver.lookup(name, RecordType::SRV)).await;
+    let lookup = timeout(RESPONSE_TIMEOUT, resolver.lookup(name, RecordType::SRV)).await;
     let record = || record.to_owned();
-    let answer = match lookup.map_err(|_| DiscoveryError::Timeout { record: record() })? {
-        Ok(answer) => answer,
+    let response = match lookup.map_err(|_| DiscoveryError::Timeout { record: record() })? {
+        Ok(response) => response,
         Err(NetError::Dns(DnsError::NoRecordsFound(_))) => return Ok(Vec::new()),
-        Err(source) => return Err(DiscoveryError::Unanswered { record: record(), source }),
+        Err(source) => return Err(DiscoveryError::Lookup { record: record(), source }),
     };
     let host = |data: &RData| match data {
         RData::SRV(srv) => Some(format!("{}:{}", srv.target.to_utf8().trim_end_matches('.'), srv.port)),
         _ => None,
     };
-    Ok(answer.answers().iter().filter_map(|record| host(&record.data)).collect())
+    Ok(response.answers().iter().filter_map(|record| host(&record.data)).collect())
 }
 
-/// The members at these hosts, in the same order for everybody. If none of them has the URLs `own`, the error lists all
-/// URLs.
+/// The members at these hosts, in the same order on every member. If none of them has the URLs `own`, the error lists
+/// all URLs.
 fn initial_members(mut hosts: Vec<String>, own: &[String]) -> Result<Vec<InitialMember>, Vec<String>> {
     hosts.sort_unstable();
     hosts.dedup();
@@ -118,7 +118,7 @@ mod tests {
         let other = initial_members(hosts(&["a:2380", "b:2380"]), &own("https://b:2380")).expect("it is one of them");
         assert_eq!(one, other);
         assert_eq!(one.iter().map(|member| member.name.as_str()).collect::<Vec<_>>(), ["a:2380", "b:2380"]);
-        let stranger = initial_members(hosts(&["a:2380"]), &own("https://a:2381")).expect_err("it is none of them");
-        assert_eq!(stranger, ["https://a:2380"]);
+        let unlisted = initial_members(hosts(&["a:2380"]), &own("https://a:2381")).expect_err("it is none of them");
+        assert_eq!(unlisted, ["https://a:2380"]);
     }
 }

@@ -1,7 +1,7 @@
 //! Finds out which member this is, and how it forms or joins its cluster.
 //!
 //! - An existing data directory decides which member this is. Flags do not change that.
-//! - The identity is saved before the member contacts anybody.
+//! - The identity is saved before the member contacts a peer.
 
 use std::collections::BTreeMap;
 
@@ -134,8 +134,11 @@ impl NewCluster {
             ..Node::default()
         };
         let mut voters = BTreeMap::from([(member, own)]);
-        if let InitialCluster::Members(founders) = initial_cluster {
-            voters = founders.iter().map(|founder| (id(&founder.peer_urls), node(founder))).collect();
+        if let InitialCluster::Members(initial_members) = initial_cluster {
+            voters = initial_members
+                .iter()
+                .map(|initial_member| (id(&initial_member.peer_urls), node(initial_member)))
+                .collect();
         }
         let members: Vec<MemberId> = voters.keys().copied().collect();
         Self { cluster: ids::cluster_id(&members), member, voters }
@@ -143,8 +146,8 @@ impl NewCluster {
 }
 
 /// All first members write the same record, so it has only what all of them know.
-fn node(founder: &InitialMember) -> Node {
-    let InitialMember { name, peer_urls } = founder.clone();
+fn node(initial_member: &InitialMember) -> Node {
+    let InitialMember { name, peer_urls } = initial_member.clone();
     Node { name, peer_urls, ..Node::default() }
 }
 
@@ -152,18 +155,18 @@ fn node(founder: &InitialMember) -> Node {
 mod tests {
     use super::*;
 
-    fn founder(name: &str) -> InitialMember {
+    fn initial_member(name: &str) -> InitialMember {
         InitialMember { name: name.to_owned(), peer_urls: vec![format!("https://{name}:2380")] }
     }
 
     fn config(name: &str, initial_cluster: InitialCluster) -> Config {
-        let advertise_peer_urls = founder(name).peer_urls;
+        let advertise_peer_urls = initial_member(name).peer_urls;
         Config { name: name.to_owned(), advertise_peer_urls, initial_cluster, ..Config::default() }
     }
 
     #[test]
     fn all_first_members_compute_the_same_cluster() {
-        let all = || InitialCluster::Members(["a", "b", "c"].map(founder).to_vec());
+        let all = || InitialCluster::Members(["a", "b", "c"].map(initial_member).to_vec());
         let plan = |config: Config| NewCluster::of(&config, &config.initial_cluster);
         let plans = ["a", "b", "c"].map(|name| plan(config(name, all())));
         assert!(plans.iter().all(|plan| plan.cluster == plans[0].cluster && plan.voters == plans[0].voters));
@@ -175,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_member_that_has_lost_its_log_forms_no_new_cluster() {
-        let all = config("a", InitialCluster::Members(["a", "b"].map(founder).to_vec()));
+        let all = config("a", InitialCluster::Members(["a", "b"].map(initial_member).to_vec()));
         let NewCluster { cluster, member, .. } = NewCluster::of(&all, &all.initial_cluster);
         let formation = |config: &Config, identity| formation_for(config, &config.initial_cluster, identity);
         let identity = Identity::first_member(cluster, member, "a".to_owned(), all.advertise_peer_urls.clone());
@@ -187,10 +190,11 @@ mod tests {
 
     #[tokio::test]
     async fn several_members_need_certificates() {
-        let dir = tempfile::tempdir().expect("a folder");
-        for initial_cluster in
-            [InitialCluster::Members(vec![founder("a"), founder("b")]), InitialCluster::Existing(vec![founder("b")])]
-        {
+        let dir = tempfile::tempdir().expect("a directory");
+        for initial_cluster in [
+            InitialCluster::Members(vec![initial_member("a"), initial_member("b")]),
+            InitialCluster::Existing(vec![initial_member("b")]),
+        ] {
             let config = Config { data_dir: dir.path().to_owned(), ..config("a", initial_cluster) };
             let error = load_or_create(&config).await.expect_err("refused");
             assert!(matches!(error, ServerError::NoPeerCertificates), "{error}");

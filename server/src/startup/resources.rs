@@ -28,8 +28,8 @@ pub(crate) struct Resources {
     pub(crate) formation: Formation,
     pub(crate) state: EngineDir,
     pub(crate) log: Engine,
-    /// Folders on each disk that the member uses, to watch the free space.
-    pub(crate) folders: Vec<PathBuf>,
+    /// Directories on each disk that the member uses, to watch the free space.
+    pub(crate) dirs: Vec<PathBuf>,
     /// How it authenticates to other members.
     pub(crate) security: Option<PeerSecurity>,
     /// Connects to other members. `None`: this member cannot.
@@ -42,20 +42,20 @@ impl Resources {
     /// Opens an existing data directory.
     pub(crate) async fn of_data_dir(config: &Config) -> Result<Self, ServerError> {
         let KnownMember { identity, initial_cluster, security } = formation::load_or_create(config).await?;
-        let state_folder = config.data_dir.join(STATE);
-        let state = open_state(state_folder.clone())?;
+        let state_dir = config.data_dir.join(STATE);
+        let state = open_state(state_dir.clone())?;
         let is_new = state_machine::is_new(&state.engine());
-        let is_new = is_new.map_err(|source| ServerError::Engine { path: state_folder, source })?;
+        let is_new = is_new.map_err(|source| ServerError::Engine { path: state_dir, source })?;
         let formation = formation::formation(config, initial_cluster, &identity, is_new).await?;
-        let log_folder = log_dir::locate(&config.data_dir, config.wal_dir.as_deref(), is_new)?;
-        let log = open_log(log_folder.clone())?;
+        let log_dir = log_dir::locate(&config.data_dir, config.wal_dir.as_deref(), is_new)?;
+        let log = open_log(log_dir.clone())?;
         let traffic = Arc::<Traffic>::default();
         let dialer = security.clone().map(|security| -> Arc<dyn Dialer> {
             let raft_config = raft_config(config, identity.cluster(), identity.member(), formation.clone());
             Arc::new(PeerDialer::new(security, raft_config, Arc::clone(&traffic)))
         });
-        let folders = vec![config.data_dir.clone(), log_folder];
-        Ok(Self { identity, formation, state, log, folders, security, dialer, traffic })
+        let dirs = vec![config.data_dir.clone(), log_dir];
+        Ok(Self { identity, formation, state, log, dirs, security, dialer, traffic })
     }
 
     /// The same in a simulation.
@@ -68,7 +68,7 @@ impl Resources {
         let (identity, formation) = formation::simulated_identity(config, joined);
         let (state, log) = (disk.state.clone(), disk.log.clone());
         let traffic = Arc::default();
-        Self { identity, formation, state, log, folders: vec![], security: None, dialer: Some(dialer), traffic }
+        Self { identity, formation, state, log, dirs: vec![], security: None, dialer: Some(dialer), traffic }
     }
 }
 

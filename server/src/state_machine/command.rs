@@ -206,23 +206,23 @@ mod tests {
         ]
     }
 
-    fn of_nobody(command: store::Command) -> Entry {
-        Entry { actor: Actor::Nobody, command }
+    fn anonymous(command: store::Command) -> Entry {
+        Entry { actor: Actor::Anonymous, command }
     }
 
     proptest! {
         #[test]
         fn every_release_reads_the_first_commands(command in any_store_command(), term: u64, release in any_release()) {
             let release = release.max(Release::FIRST);
-            let plain = Proposal::store(&command, &Actor::Nobody);
-            let in_term = Proposal::store_in_term(&command, &Actor::Nobody, term);
+            let plain = Proposal::store(&command, &Actor::Anonymous);
+            let in_term = Proposal::store_in_term(&command, &Actor::Anonymous, term);
             prop_assert_eq!(plain.encoded(), in_term.encoded());
-            prop_assert_eq!(plain.encoded(), of_nobody(command.clone()).encode());
+            prop_assert_eq!(plain.encoded(), anonymous(command.clone()).encode());
             prop_assert!(plain.since() == Release::FIRST && in_term.since() == Release::FIRST);
             let read = Command::decode(&plain.into_bytes(), release).map_err(|error| error.to_string());
-            prop_assert_eq!(read, Ok(Command::Store(of_nobody(command.clone()))));
+            prop_assert_eq!(read, Ok(Command::Store(anonymous(command.clone()))));
             let read = Command::decode(&in_term.into_bytes(), release).map_err(|error| error.to_string());
-            prop_assert_eq!(read, Ok(Command::StoreInTerm(term, of_nobody(command))));
+            prop_assert_eq!(read, Ok(Command::StoreInTerm(term, anonymous(command))));
         }
 
         #[test]
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn commands_of_the_first_release_are_still_read() {
         let written = Bytes::from_static(b"S\x01\x22");
-        let settle = Command::Store(of_nobody(store::Command::CleanUpLeases));
+        let settle = Command::Store(anonymous(store::Command::CleanUpLeases));
         for release in [Release::FIRST, Release::THIS] {
             assert_eq!(Command::decode(&written, release).expect("readable"), settle);
         }

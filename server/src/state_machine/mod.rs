@@ -21,7 +21,7 @@ use bytes::Bytes;
 use ca::Ledger;
 use engine::{Batch, Durability, Engine, EngineDir, EngineError, Read, Space};
 use parking_lot::Mutex;
-use raft::{CommittedEntry, Image, ImageReceiver, MachineError};
+use raft::{Checkpoint, CheckpointReceiver, CommittedEntry, MachineError};
 use store::{AuthCommand, Entry, Lessor, Refusal, Store};
 use tracing::info;
 use types::{Bug, Release};
@@ -41,24 +41,24 @@ const VERSION: &[u8] = b"version";
 
 /// The result of one command.
 #[derive(Debug)]
-pub(crate) enum Answer {
-    /// Answers [`Proposal::store`].
-    Store(Result<store::Answer, Refusal>),
-    /// Answers a successful login.
+pub(crate) enum ApplyResult {
+    /// The result of [`Proposal::store`].
+    Store(Result<store::CommandResponse, Refusal>),
+    /// The result of a successful login.
     Login {
         /// The log index of the login.
         index: u64,
     },
-    /// Answers [`Proposal::ledger`].
+    /// The result of [`Proposal::ledger`].
     Ledger(ca::Outcome),
-    /// Answers [`Proposal::cluster`].
+    /// The result of [`Proposal::cluster`].
     Cluster {
         /// The log index of the command.
         index: u64,
         /// The cluster's version after the command.
         version: Release,
     },
-    /// Answers [`Proposal::store_in_term`] if it was applied in a later term. Nothing was done.
+    /// The result of [`Proposal::store_in_term`] if it was applied in a later term. Nothing was done.
     TermIsOver,
 }
 
@@ -127,19 +127,24 @@ impl StateMachine {
         Arc::clone(&self.has_trust_domain)
     }
 
-    fn run(&mut self, batch: &mut Batch, (index, term): (u64, u64), command: &Bytes) -> Result<Answer, MachineError> {
+    fn run(
+        &mut self,
+        batch: &mut Batch,
+        (index, term): (u64, u64),
+        command: &Bytes,
+    ) -> Result<ApplyResult, MachineError> {
         match Command::decode(command, self.release).map_err(MachineError::new)? {
             Command::Store(entry) => self.run_store(batch, index, entry),
             Command::StoreInTerm(their_term, entry) if their_term == term => self.run_store(batch, index, entry),
-            Command::StoreInTerm(..) => Ok(Answer::TermIsOver),
+            Command::StoreInTerm(..) => Ok(ApplyResult::TermIsOver),
             Command::Ledger(command) => {
-                self.ledger.apply(batch, index, command).map(Answer::Ledger).map_err(MachineError::new)
+                self.ledger.apply(batch, index, command).map(ApplyResult::Ledger).map_err(MachineError::new)
             }
             Command::Cluster(command) => Ok(self.run_cluster(batch, index, command)),
         }
     }
 
-    fn run_cluster(&mut self, batch: &mut Batch, index: u64, command: ClusterCommand) -> Answer {
+    fn run_cluster(&mut self, batch: &mut Batch, index: u64, command: ClusterCommand) -> ApplyResult {
         match command {
             ClusterCommand::Version(version) if Some(version) > self.version => {
                 batch.put(RAFT, VERSION, Bytes::copy_from_slice(&version.number().to_be_bytes()));
@@ -148,44 +153,46 @@ impl StateMachine {
             }
             ClusterCommand::Version(_) | ClusterCommand::Probe => {}
         }
-        Answer::Cluster { index, version: self.version.unwrap_or(Release::FIRST) }
+        ApplyResult::Cluster { index, version: self.version.unwrap_or(Release::FIRST) }
     }
 
-    fn run_store(&mut self, batch: &mut Batch, index: u64, entry: Entry) -> Result<Answer, MachineError> {
+    fn run_store(&mut self, batch: &mut Batch, index: u64, entry: Entry) -> Result<ApplyResult, MachineError> {
         let is_login = matches!(entry.command, store::Command::Auth(AuthCommand::Authenticate { .. }));
         let token_changes = TokenChange::of(&entry.command, index);
         let outcome = self.store.apply(batch, entry).map_err(MachineError::new)?;
         self.token_changes.extend(token_changes.filter(|_| outcome.is_ok()));
-        Ok(if is_login && outcome.is_ok() { Answer::Login { index } } else { Answer::Store(outcome) })
+        Ok(if is_login && outcome.is_ok() { ApplyResult::Login { index } } else { ApplyResult::Store(outcome) })
     }
 
-    /// Tells the leader's lessor which leases were granted and revoked.
-    fn update_lessor(&self, lessor: &mut Lessor, answers: &[Vec<Answer>]) {
+    /// Notifies the leader's lessor of granted and revoked leases.
+    fn update_lessor(&self, lessor: &mut Lessor, results: &[Vec<ApplyResult>]) {
         if !lessor.is_leading() {
             return;
         }
         let now = self.clock.now();
-        for answer in answers.iter().flatten() {
-            match answer {
-                Answer::Store(Ok(store::Answer::LeaseGrant(grant))) => lessor.granted(grant.id, grant.ttl, now),
-                Answer::Store(Ok(store::Answer::LeaseRevoke(revoke))) => {
+        for result in results.iter().flatten() {
+            match result {
+                ApplyResult::Store(Ok(store::CommandResponse::LeaseGrant(grant))) => {
+                    lessor.granted(grant.id, grant.ttl, now);
+                }
+                ApplyResult::Store(Ok(store::CommandResponse::LeaseRevoke(revoke))) => {
                     revoke.revoked.iter().for_each(|&id| lessor.revoked(id));
                 }
-                Answer::Store(Ok(store::Answer::LeaseCheckpoint(checkpoint))) => {
+                ApplyResult::Store(Ok(store::CommandResponse::LeaseCheckpoint(checkpoint))) => {
                     checkpoint.remaining.iter().for_each(|&(id, remaining)| lessor.checkpointed(id, remaining));
                 }
-                Answer::Store(_)
-                | Answer::Login { .. }
-                | Answer::Ledger(_)
-                | Answer::Cluster { .. }
-                | Answer::TermIsOver => {}
+                ApplyResult::Store(_)
+                | ApplyResult::Login { .. }
+                | ApplyResult::Ledger(_)
+                | ApplyResult::Cluster { .. }
+                | ApplyResult::TermIsOver => {}
             }
         }
     }
 }
 
 impl raft::StateMachine for StateMachine {
-    type Answer = Answer;
+    type Response = ApplyResult;
 
     fn record(&self) -> Result<Option<Bytes>, MachineError> {
         self.state.get(RAFT, RECORD).map_err(MachineError::new)
@@ -195,9 +202,9 @@ impl raft::StateMachine for StateMachine {
         self.version
     }
 
-    fn apply(&mut self, entries: Vec<CommittedEntry>, record: Bytes) -> Result<Vec<Vec<Answer>>, MachineError> {
+    fn apply(&mut self, entries: Vec<CommittedEntry>, record: Bytes) -> Result<Vec<Vec<ApplyResult>>, MachineError> {
         let mut batch = Batch::new();
-        let mut answers = Vec::with_capacity(entries.len());
+        let mut results = Vec::with_capacity(entries.len());
         for entry in entries {
             if Bug::AppliedTwice.is_planted() && entry.index % 7 == 0 {
                 for command in &entry.commands {
@@ -205,7 +212,7 @@ impl raft::StateMachine for StateMachine {
                 }
             }
             let run = |command| self.run(&mut batch, (entry.index, entry.term), command);
-            answers.push(entry.commands.iter().map(run).collect::<Result<Vec<_>, _>>()?);
+            results.push(entry.commands.iter().map(run).collect::<Result<Vec<_>, _>>()?);
         }
         let begun = Instant::now();
         if Bug::AppliedNotedApart.is_planted() {
@@ -221,12 +228,12 @@ impl raft::StateMachine for StateMachine {
         // reads the leases misses no grant.
         let lessor = Arc::clone(&self.lessor);
         let mut lessor = lessor.lock();
-        self.update_lessor(&mut lessor, &answers);
+        self.update_lessor(&mut lessor, &results);
         self.store.publish();
         drop(lessor);
         self.ledger.publish();
         self.has_trust_domain.store(self.ledger.has_ca(), Ordering::Relaxed);
-        Ok(answers)
+        Ok(results)
     }
 
     fn sync(&self) -> impl Future<Output = Result<(), MachineError>> + Send + 'static {
@@ -239,18 +246,22 @@ impl raft::StateMachine for StateMachine {
         }
     }
 
-    fn image(&mut self) -> Result<Arc<dyn Image>, MachineError> {
+    fn checkpoint(&mut self) -> Result<Arc<dyn Checkpoint>, MachineError> {
         let begun = Instant::now();
-        let image = state_transfer::copy(&self.home)?;
-        info!(image = image.id(), elapsed_ms = begun.elapsed().as_millis(), "copied the state for another member");
-        Ok(image)
+        let checkpoint = state_transfer::copy(&self.home)?;
+        info!(
+            checkpoint = checkpoint.id(),
+            elapsed_ms = begun.elapsed().as_millis(),
+            "copied the state for another member"
+        );
+        Ok(checkpoint)
     }
 
-    fn receive_image(&mut self, id: &str) -> Result<Box<dyn ImageReceiver>, MachineError> {
+    fn receive_checkpoint(&mut self, id: &str) -> Result<Box<dyn CheckpointReceiver>, MachineError> {
         state_transfer::receive(&self.home, id)
     }
 
-    fn install(&mut self, collected: Box<dyn ImageReceiver>) -> Result<(), MachineError> {
+    fn install(&mut self, collected: Box<dyn CheckpointReceiver>) -> Result<(), MachineError> {
         let begun = Instant::now();
         let incoming = state_transfer::received(collected)?;
         self.state = self.home.install_checkpoint(&incoming).map_err(MachineError::new)?;

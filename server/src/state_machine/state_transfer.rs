@@ -6,31 +6,32 @@ use std::{any::Any, sync::Arc};
 
 use bytes::Bytes;
 use engine::{Checkpoint, EngineDir, IncomingCheckpoint};
-use raft::{ImagePart, ImageReceiver, MachineError};
+use raft::{CheckpointPart, CheckpointReceiver, MachineError};
 
 /// A copy of this member's state, for raft to send.
 struct OutgoingState {
-    image: Checkpoint,
-    parts: Vec<ImagePart>,
+    checkpoint: Checkpoint,
+    parts: Vec<CheckpointPart>,
 }
 
 /// A copy of another member's state, as raft receives it.
 struct IncomingState(IncomingCheckpoint);
 
 /// Makes a copy of the applied state.
-pub(crate) fn copy(home: &EngineDir) -> Result<Arc<dyn raft::Image>, MachineError> {
-    let image = home.create_checkpoint().map_err(MachineError::new)?;
-    let parts = image.parts().iter().map(|part| ImagePart { name: part.name.clone(), bytes: part.bytes }).collect();
-    Ok(Arc::new(OutgoingState { image, parts }))
+pub(crate) fn copy(home: &EngineDir) -> Result<Arc<dyn raft::Checkpoint>, MachineError> {
+    let checkpoint = home.create_checkpoint().map_err(MachineError::new)?;
+    let parts =
+        checkpoint.parts().iter().map(|part| CheckpointPart { name: part.name.clone(), bytes: part.bytes }).collect();
+    Ok(Arc::new(OutgoingState { checkpoint, parts }))
 }
 
 /// Prepares to receive another member's state.
-pub(crate) fn receive(home: &EngineDir, id: &str) -> Result<Box<dyn ImageReceiver>, MachineError> {
+pub(crate) fn receive(home: &EngineDir, id: &str) -> Result<Box<dyn CheckpointReceiver>, MachineError> {
     Ok(Box::new(IncomingState(home.receive_checkpoint(id).map_err(MachineError::new)?)))
 }
 
 /// The received state.
-pub(crate) fn received(collector: Box<dyn ImageReceiver>) -> Result<IncomingCheckpoint, MachineError> {
+pub(crate) fn received(collector: Box<dyn CheckpointReceiver>) -> Result<IncomingCheckpoint, MachineError> {
     let collector: Box<dyn Any> = collector;
     match collector.downcast::<IncomingState>() {
         Ok(received) => Ok(received.0),
@@ -38,35 +39,35 @@ pub(crate) fn received(collector: Box<dyn ImageReceiver>) -> Result<IncomingChec
     }
 }
 
-impl raft::Image for OutgoingState {
+impl raft::Checkpoint for OutgoingState {
     fn id(&self) -> &str {
-        self.image.id()
+        self.checkpoint.id()
     }
 
-    fn parts(&self) -> &[ImagePart] {
+    fn parts(&self) -> &[CheckpointPart] {
         &self.parts
     }
 
     fn read(&self, part: usize, offset: u64, bytes: usize) -> Result<Bytes, MachineError> {
-        self.image.read(part, offset, bytes).map_err(MachineError::new)
+        self.checkpoint.read(part, offset, bytes).map_err(MachineError::new)
     }
 }
 
-impl ImageReceiver for IncomingState {
-    fn held(&self, part: &ImagePart) -> u64 {
+impl CheckpointReceiver for IncomingState {
+    fn held(&self, part: &CheckpointPart) -> u64 {
         self.0.held(&of(part))
     }
 
-    fn write(&mut self, part: &ImagePart, offset: u64, data: Bytes) -> Result<(), MachineError> {
+    fn write(&mut self, part: &CheckpointPart, offset: u64, data: Bytes) -> Result<(), MachineError> {
         self.0.write(&of(part), offset, &data).map_err(MachineError::new)
     }
 
-    fn finish(&mut self, parts: &[ImagePart]) -> Result<(), MachineError> {
+    fn finish(&mut self, parts: &[CheckpointPart]) -> Result<(), MachineError> {
         let parts: Vec<engine::Part> = parts.iter().map(of).collect();
         self.0.finish(&parts).map_err(MachineError::new)
     }
 }
 
-fn of(part: &ImagePart) -> engine::Part {
+fn of(part: &CheckpointPart) -> engine::Part {
     engine::Part { name: part.name.clone(), bytes: part.bytes }
 }

@@ -30,7 +30,7 @@ struct Rig {
 
 impl Rig {
     fn new() -> Self {
-        Self::on(tempfile::tempdir().expect("a temporary folder"))
+        Self::on(tempfile::tempdir().expect("a temporary directory"))
     }
 
     fn on(dir: TempDir) -> Self {
@@ -71,7 +71,7 @@ impl Rig {
     }
 
     fn store(&mut self, command: &Command) {
-        self.apply(vec![Proposal::store(command, &Actor::Nobody).into_bytes()]);
+        self.apply(vec![Proposal::store(command, &Actor::Anonymous).into_bytes()]);
     }
 
     /// Changes users or logs them in, with one log entry.
@@ -86,16 +86,16 @@ impl Rig {
     }
 
     /// Installs the state of another state machine.
-    fn take_over(&mut self, image: &dyn Image) {
-        let mut collector = self.machine.receive_image(image.id()).expect("an id");
-        for (number, part) in image.parts().iter().enumerate() {
+    fn take_over(&mut self, checkpoint: &dyn Checkpoint) {
+        let mut collector = self.machine.receive_checkpoint(checkpoint.id()).expect("an id");
+        for (number, part) in checkpoint.parts().iter().enumerate() {
             while collector.held(part) < part.bytes {
                 let held = collector.held(part);
-                let piece = image.read(number, held, 4096).expect("readable");
-                collector.write(part, held, piece).expect("writable");
+                let chunk = checkpoint.read(number, held, 4096).expect("readable");
+                collector.write(part, held, chunk).expect("writable");
             }
         }
-        collector.finish(image.parts()).expect("it is whole");
+        collector.finish(checkpoint.parts()).expect("it is whole");
         self.machine.install(collector).expect("it takes over");
     }
 }
@@ -122,42 +122,42 @@ async fn readers_and_watchers_continue_while_the_state_is_replaced() {
 
     from.put("a", "2");
     from.put("b", "1");
-    let custody = tempfile::tempdir().expect("a temporary folder");
-    let custody = ca::KeyStore::new(custody.path().join("ca"), custody.path().join("kek"));
-    let genesis = custody.create(&TrustDomain::parse("cluster.local").expect("a name"), ca::Time::now());
+    let key_store = tempfile::tempdir().expect("a temporary directory");
+    let key_store = ca::KeyStore::new(key_store.path().join("ca"), key_store.path().join("kek"));
+    let genesis = key_store.create(&TrustDomain::parse("cluster.local").expect("a name"), ca::Time::now());
     let genesis = LedgerCommand::Genesis(genesis.expect("founded"));
     from.apply(vec![Proposal::ledger(&genesis).into_bytes()]);
-    let image = from.machine.image().expect("made");
+    let checkpoint = from.machine.checkpoint().expect("made");
     from.put("a", "later");
 
     let has_trust_domain = to.machine.has_trust_domain();
-    to.take_over(&*image);
+    to.take_over(&*checkpoint);
     assert_eq!(to.machine.record().expect("readable"), Some(record(4)));
     assert_eq!((to.get("a"), to.get("b")), (Some("2".into()), Some("1".into())));
     assert_eq!(to.ledger.tree_head().expect("readable"), from.ledger.tree_head().expect("readable"));
     assert!(to.ledger.genesis().expect("readable").is_some() && has_trust_domain.load(Ordering::Relaxed));
     to.index = 4;
     to.put("c", "1");
-    let mut told = Vec::new();
-    while told.len() < 3 {
+    let mut reported = Vec::new();
+    while reported.len() < 3 {
         match watch.next().await.expect("history is readable") {
-            Some(store::Delivery::Events(events)) => told.extend(events.iter().map(|(change, _)| change.clone())),
+            Some(store::Delivery::Events(events)) => reported.extend(events.iter().map(|(change, _)| change.clone())),
             other => panic!("{other:?}"),
         }
     }
-    let told = told.iter().map(|change| match change {
+    let reported = reported.iter().map(|change| match change {
         store::Change::Put(kv) => (kv.mod_revision.get(), &kv.key[..]),
         store::Change::Delete { .. } => panic!("nothing was deleted"),
     });
-    assert!(told.eq([(3, &b"a"[..]), (4, b"b"), (5, b"c")]));
-    drop((watch, image));
+    assert!(reported.eq([(3, &b"a"[..]), (4, b"b"), (5, b"c")]));
+    drop((watch, checkpoint));
     let to = to.reopen();
     assert_eq!(to.machine.record().expect("readable"), Some(record(5)));
     assert_eq!((to.get("a"), to.get("c")), (Some("2".into()), Some("1".into())));
 }
 
 #[test]
-fn replacing_the_state_stops_lease_timers_and_ends_tokens() {
+fn replacing_the_state_stops_lease_timers_and_invalidates_tokens() {
     let (mut from, mut to) = (Rig::new(), Rig::new());
     let id = LeaseId::new(7).expect("not 0");
     let ttl = Duration::from_mins(1);
@@ -165,8 +165,8 @@ fn replacing_the_state_stops_lease_timers_and_ends_tokens() {
     let (word, digest) = new_word();
     to.tokens.apply(TokenChange::Issued { digest, index: 3, user: "u".into() });
     from.store(&Command::LeaseGrant(LeaseGrant { id, ttl }));
-    let image = from.machine.image().expect("made");
-    to.take_over(&*image);
+    let checkpoint = from.machine.checkpoint().expect("made");
+    to.take_over(&*checkpoint);
     assert_eq!(to.lessor.lock().renew(id, Duration::ZERO), Renewal::NotLeading);
     assert_eq!(to.tokens.find(&format!("{word}.3")), Lookup::Unknown { index: 3 });
     assert_eq!(to.view.lease(id).expect("it is in the state").ttl, ttl);
@@ -175,14 +175,14 @@ fn replacing_the_state_stops_lease_timers_and_ends_tokens() {
 #[test]
 fn state_from_another_kind_of_machine_is_refused() {
     struct Other;
-    impl ImageReceiver for Other {
-        fn held(&self, _part: &raft::ImagePart) -> u64 {
+    impl CheckpointReceiver for Other {
+        fn held(&self, _part: &raft::CheckpointPart) -> u64 {
             0
         }
-        fn write(&mut self, _part: &raft::ImagePart, _offset: u64, _data: Bytes) -> Result<(), MachineError> {
+        fn write(&mut self, _part: &raft::CheckpointPart, _offset: u64, _data: Bytes) -> Result<(), MachineError> {
             Ok(())
         }
-        fn finish(&mut self, _parts: &[raft::ImagePart]) -> Result<(), MachineError> {
+        fn finish(&mut self, _parts: &[raft::CheckpointPart]) -> Result<(), MachineError> {
             Ok(())
         }
     }
@@ -203,9 +203,9 @@ fn the_version_survives_restarts_and_never_falls() {
     let mut rig = rig.reopen();
     assert_eq!(rig.machine.version(), Some(Release::THIS));
 
-    let image = rig.machine.image().expect("made");
+    let checkpoint = rig.machine.checkpoint().expect("made");
     let mut other = Rig::new();
-    other.take_over(&*image);
+    other.take_over(&*checkpoint);
     assert_eq!(other.machine.version(), Some(Release::THIS));
 }
 
@@ -214,18 +214,21 @@ fn an_old_member_stops_before_a_command_that_it_cannot_read() {
     let mut rig = Rig::new();
     rig.machine.release = Release::FIRST;
     rig.put("a", "1");
-    let put = Proposal::store(&put("a", "2"), &Actor::Nobody).into_bytes();
+    let put = Proposal::store(&put("a", "2"), &Actor::Anonymous).into_bytes();
     let commands = vec![put, Proposal::cluster(ClusterCommand::Version(Release::THIS)).into_bytes()];
     let outcome = rig.machine.apply(vec![CommittedEntry { index: 2, term: 1, commands }], record(2));
     let error = outcome.map(drop).expect_err("it cannot be read");
-    let told = std::error::Error::source(&error).expect("why").to_string();
-    assert!(told.contains("new in release 0.2") && told.contains("release 0.1 does not understand"), "{told}");
+    let reported = std::error::Error::source(&error).expect("why").to_string();
+    assert!(
+        reported.contains("new in release 0.2") && reported.contains("release 0.1 does not understand"),
+        "{reported}"
+    );
     assert_eq!((rig.get("a"), rig.machine.version()), (Some("1".into()), None), "nothing of the entry was done");
     assert_eq!(rig.machine.record().expect("readable"), Some(record(1)));
 }
 
 #[tokio::test]
-async fn no_token_is_valid_at_the_revision_that_ended_it() {
+async fn no_token_is_valid_at_the_revision_that_invalidated_it() {
     const LOGINS: usize = 500;
     let mut rig = Rig::new();
     let password = || store::PasswordHash::new("hash");

@@ -1,4 +1,4 @@
-//! Where a data directory keeps the encrypted keys of certificate authorities.
+//! Where a data directory keeps the encrypted keys of CAs.
 
 use std::path::Path;
 
@@ -7,12 +7,12 @@ use ca::KeyStore;
 /// The file with the key that encrypts the others.
 const KEK: &str = "authority.kek";
 
-/// The keys of the authority that issues the workloads' certificates.
+/// The keys of the CA that issues the workloads' certificates.
 pub fn workload_ca_keys(data_dir: &Path) -> KeyStore {
     KeyStore::new(data_dir.join("authority"), data_dir.join(KEK))
 }
 
-/// The keys of the authority that issues the members' certificates.
+/// The keys of the CA that issues the members' certificates.
 pub fn member_ca_keys(data_dir: &Path) -> KeyStore {
     KeyStore::new(data_dir.join("members"), data_dir.join(KEK))
 }

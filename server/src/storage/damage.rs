@@ -1,7 +1,7 @@
 //! What to do about a damaged disk.
 //!
-//! - A member that cannot read its own state stops. It would give wrong answers, and the other members have all of the
-//!   data.
+//! - A member that cannot read its own state stops. It would give wrong responses, and the other members have all of
+//!   the data.
 
 use std::{error::Error, sync::Arc};
 

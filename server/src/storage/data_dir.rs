@@ -1,4 +1,4 @@
-//! The folders in a data directory, and how they are opened.
+//! The directories in a data directory, and how they are opened.
 
 use std::{
     fs,
@@ -13,7 +13,7 @@ use tracing::warn;
 
 use crate::{error::ServerError, state_machine};
 
-/// The folder with the member's state.
+/// The directory with the member's state.
 pub(crate) const STATE: &str = "state";
 
 /// The key spaces of the member's state.
@@ -31,10 +31,10 @@ pub(crate) fn open_log(path: PathBuf) -> Result<Engine, ServerError> {
     Engine::journal(&path, raft::SPACES).map_err(|source| ServerError::Engine { path, source })
 }
 
-/// Creates a folder that only its owner may open. An existing folder stays as it is.
+/// Creates a directory that only its owner may open. An existing directory stays as it is.
 pub(crate) fn make_private(path: &Path) -> Result<(), ServerError> {
-    let folder = fs::DirBuilder::new().recursive(true).mode(0o700).create(path).and_then(|()| fs::metadata(path));
-    let mode = folder.map_err(|source| ServerError::DataDir { path: path.to_owned(), source })?.permissions().mode();
+    let dir = fs::DirBuilder::new().recursive(true).mode(0o700).create(path).and_then(|()| fs::metadata(path));
+    let mode = dir.map_err(|source| ServerError::DataDir { path: path.to_owned(), source })?.permissions().mode();
     if mode & 0o077 != 0 {
         warn!(path = %path.display(), mode = format!("{:03o}", mode & 0o777), "other users may open this directory: set its mode to 700");
     }

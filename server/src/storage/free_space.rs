@@ -10,17 +10,17 @@ const RESERVE_BYTES_MAX: u64 = 256 << 20;
 /// The reserve is at most this part of the disk: a tenth.
 const RESERVE_PART: u64 = 10;
 
-/// The disk of a folder.
+/// The disk of a directory.
 #[derive(Debug)]
 pub(crate) struct Disk(PathBuf);
 
 impl Disk {
-    pub(crate) fn new(folder: PathBuf) -> Self {
-        Self(folder)
+    pub(crate) fn new(dir: PathBuf) -> Self {
+        Self(dir)
     }
 
     /// Bytes that may be written before only the reserve is left.
-    pub(crate) fn room(&self) -> io::Result<u64> {
+    pub(crate) fn free_bytes(&self) -> io::Result<u64> {
         let disk = rustix::fs::statvfs(&self.0)?;
         let (free, size) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
         Ok(free.saturating_sub(reserve(size)))
@@ -41,9 +41,9 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_folder_is_an_error() {
-        let here = tempfile::tempdir().expect("a temporary folder");
-        assert!(Disk::new(here.path().to_owned()).room().is_ok());
-        assert!(Disk::new(here.path().join("absent")).room().is_err());
+    fn a_missing_directory_is_an_error() {
+        let here = tempfile::tempdir().expect("a temporary directory");
+        assert!(Disk::new(here.path().to_owned()).free_bytes().is_ok());
+        assert!(Disk::new(here.path().join("absent")).free_bytes().is_err());
     }
 }

@@ -1,9 +1,10 @@
-//! The folder of the member's log: in the data directory, or elsewhere with `--wal-dir`, for instance on another disk.
+//! The directory of the member's log: in the data directory, or elsewhere with `--wal-dir`, for instance on another
+//! disk.
 //!
 //! - `DATA_DIR/log` is the log, or a symbolic link to it. So the member finds its log with and without the flag.
 //! - A member that has applied anything must have a log. If it is missing, its disk is not mounted or the flag is
 //!   wrong. The member does not start with an empty log then.
-//! - A start moves no files. To move the log, stop the member and move the folder.
+//! - A start moves no files. To move the log, stop the member and move the directory.
 
 use std::{
     ffi::OsStr,
@@ -20,12 +21,12 @@ use crate::{error::ServerError, storage::data_dir::make_private};
 const LOG: &str = "log";
 /// The name of the link before it is renamed to its place.
 const LINKING: &str = "log.linking";
-/// Files that an empty folder may contain: the lock of a database that was opened and never written, and a new file
-/// system's own folder.
+/// Files that an empty directory may contain: the lock of a database that was opened and never written, and a new file
+/// system's own directory.
 const IGNORED: [&str; 2] = ["lock", "lost+found"];
 
-/// The folder of the log of the member in `data_dir`. `wal_dir`: the configured folder, if any. `is_new`: the member
-/// has applied nothing yet.
+/// The directory of the log of the member in `data_dir`. `wal_dir`: the configured directory, if any. `is_new`: the
+/// member has applied nothing yet.
 ///
 /// # Errors
 /// [`ServerError::LogMissing`], [`ServerError::LogElsewhere`] or [`ServerError::LogTaken`]. Nothing was changed.
@@ -53,39 +54,39 @@ pub(crate) fn locate(data_dir: &Path, wal_dir: Option<&Path>, is_new: bool) -> R
     Ok(wanted)
 }
 
-/// Whether a new log may be created in `folder`.
+/// Whether a new log may be created in `dir`.
 ///
 /// # Errors
-/// [`ServerError::LogTaken`] if the folder is not empty.
-pub(crate) fn check_empty(folder: &Path) -> Result<(), ServerError> {
-    if is_empty(folder)? { Ok(()) } else { Err(ServerError::LogTaken { path: folder.to_owned() }) }
+/// [`ServerError::LogTaken`] if the directory is not empty.
+pub(crate) fn check_empty(dir: &Path) -> Result<(), ServerError> {
+    if is_empty(dir)? { Ok(()) } else { Err(ServerError::LogTaken { path: dir.to_owned() }) }
 }
 
-/// Moves the log of a data directory that is not in use to the empty folder `folder`.
+/// Moves the log of a data directory that is not in use to the empty directory `dir`.
 ///
 /// # Errors
 /// [`ServerError::DataDir`]. A part of the log may have been copied.
-pub(crate) fn move_log(data_dir: &Path, folder: &Path) -> Result<(), ServerError> {
-    make_private(folder)?;
+pub(crate) fn move_log(data_dir: &Path, dir: &Path) -> Result<(), ServerError> {
+    make_private(dir)?;
     let own = data_dir.join(LOG);
     let copy = || {
         for entry in fs::read_dir(&own)? {
             let entry = entry?;
-            let copy = folder.join(entry.file_name());
+            let copy = dir.join(entry.file_name());
             fs::copy(entry.path(), &copy)?;
             File::open(copy)?.sync_all()?;
         }
-        File::open(folder)?.sync_all()?;
+        File::open(dir)?.sync_all()?;
         fs::remove_dir_all(&own)?;
-        fs::canonicalize(folder)
+        fs::canonicalize(dir)
     };
-    let folder = copy().map_err(data_dir_error(folder))?;
-    link(data_dir, &folder)
+    let dir = copy().map_err(data_dir_error(dir))?;
+    link(data_dir, &dir)
 }
 
-/// Refuses an empty folder, unless the member is new.
-fn require_log(folder: PathBuf, is_new: bool) -> Result<PathBuf, ServerError> {
-    if is_new || !is_empty(&folder)? { Ok(folder) } else { Err(ServerError::LogMissing { path: folder }) }
+/// Refuses an empty directory, unless the member is new.
+fn require_log(dir: PathBuf, is_new: bool) -> Result<PathBuf, ServerError> {
+    if is_new || !is_empty(&dir)? { Ok(dir) } else { Err(ServerError::LogMissing { path: dir }) }
 }
 
 fn is_link(path: &Path) -> io::Result<bool> {
@@ -96,20 +97,20 @@ fn is_link(path: &Path) -> io::Result<bool> {
     }
 }
 
-fn is_empty(folder: &Path) -> Result<bool, ServerError> {
-    match fs::read_dir(folder) {
+fn is_empty(dir: &Path) -> Result<bool, ServerError> {
+    match fs::read_dir(dir) {
         Ok(entries) => {
             let names = entries.map(|entry| entry.map(|entry| entry.file_name())).collect::<io::Result<Vec<_>>>();
-            let names = names.map_err(data_dir_error(folder))?;
+            let names = names.map_err(data_dir_error(dir))?;
             Ok(names.iter().all(|name| IGNORED.iter().any(|idle| name == OsStr::new(idle))))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
-        Err(error) => Err(data_dir_error(folder)(error)),
+        Err(error) => Err(data_dir_error(dir)(error)),
     }
 }
 
-/// Replaces the empty folder `DATA_DIR/log` by a link to `folder`.
-fn link(data_dir: &Path, folder: &Path) -> Result<(), ServerError> {
+/// Replaces the empty directory `DATA_DIR/log` by a link to `dir`.
+fn link(data_dir: &Path, dir: &Path) -> Result<(), ServerError> {
     let (own, linking) = (data_dir.join(LOG), data_dir.join(LINKING));
     let make = || {
         if own.is_dir() && !is_link(&own)? {
@@ -118,7 +119,7 @@ fn link(data_dir: &Path, folder: &Path) -> Result<(), ServerError> {
         }
         // A crash may have left a link.
         ignore_missing(fs::remove_file(&linking))?;
-        symlink(folder, &linking)?;
+        symlink(dir, &linking)?;
         fs::rename(&linking, &own)?;
         File::open(data_dir)?.sync_all()
     };
@@ -140,23 +141,23 @@ mod tests {
 
     use super::*;
 
-    /// A data directory, and the path of another folder.
-    fn folders() -> (TempDir, PathBuf, PathBuf) {
-        let folder = tempfile::tempdir().expect("a folder");
-        let root = fs::canonicalize(folder.path()).expect("there");
+    /// A data directory, and the path of another directory.
+    fn dirs() -> (TempDir, PathBuf, PathBuf) {
+        let dir = tempfile::tempdir().expect("a directory");
+        let root = fs::canonicalize(dir.path()).expect("there");
         let (data, wal) = (root.join("data"), root.join("wal"));
         fs::create_dir(&data).expect("made");
-        (folder, data, wal)
+        (dir, data, wal)
     }
 
-    fn fill(folder: &Path) {
-        fs::create_dir_all(folder).expect("made");
-        fs::write(folder.join("1.journal"), "").expect("written");
+    fn fill(dir: &Path) {
+        fs::create_dir_all(dir).expect("made");
+        fs::write(dir.join("1.journal"), "").expect("written");
     }
 
     #[test]
-    fn a_new_member_creates_its_log_in_the_configured_folder() {
-        let (_folder, data, wal) = folders();
+    fn a_new_member_creates_its_log_in_the_configured_directory() {
+        let (_dir, data, wal) = dirs();
         assert_eq!(locate(&data, Some(&wal), true).expect("free"), wal);
         assert_eq!(locate(&data, Some(&wal), true).expect("a crash before the log was made"), wal);
         fill(&wal);
@@ -172,7 +173,7 @@ mod tests {
 
     #[test]
     fn a_missing_log_is_an_error() {
-        let (_folder, data, wal) = folders();
+        let (_dir, data, wal) = dirs();
         for wal_dir in [Some(wal.as_path()), None] {
             let error = locate(&data, wal_dir, false).expect_err("nowhere");
             assert!(matches!(error, ServerError::LogMissing { .. }), "{error}");
@@ -195,7 +196,7 @@ mod tests {
 
     #[test]
     fn a_moved_log_is_found() {
-        let (_folder, data, wal) = folders();
+        let (_dir, data, wal) = dirs();
         let own = data.join(LOG);
         fill(&own);
         assert_eq!(locate(&data, None, false).expect("there"), own);
@@ -221,8 +222,8 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_log_can_be_moved_to_another_folder() {
-        let (_folder, data, wal) = folders();
+    fn a_restored_log_can_be_moved_to_another_directory() {
+        let (_dir, data, wal) = dirs();
         fill(&data.join(LOG));
         check_empty(&wal).expect("nothing is there");
         move_log(&data, &wal).expect("moved");
@@ -231,8 +232,8 @@ mod tests {
     }
 
     #[test]
-    fn a_new_member_refuses_a_folder_with_another_log() {
-        let (_folder, data, wal) = folders();
+    fn a_new_member_refuses_a_directory_with_another_log() {
+        let (_dir, data, wal) = dirs();
         fill(&wal);
         let error = locate(&data, Some(&wal), true).expect_err("taken");
         assert!(matches!(error, ServerError::LogTaken { .. }), "{error}");

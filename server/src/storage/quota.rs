@@ -44,7 +44,7 @@ pub(crate) struct SpaceQuota {
     quota_bytes: Option<u64>,
     measured_bytes: AtomicU64,
     /// Free space on the fullest disk at the last measurement.
-    disk_room: AtomicU64,
+    disk_free_bytes: AtomicU64,
     /// Estimated cost of the writes since the last measurement.
     admitted_bytes: AtomicU64,
     /// The database is being rewritten.
@@ -54,19 +54,19 @@ pub(crate) struct SpaceQuota {
 }
 
 impl SpaceQuota {
-    /// `folders`: one on each disk to watch. `quota_bytes`: the value of the flag; 0 is the default, a negative number
+    /// `dirs`: one on each disk to watch. `quota_bytes`: the value of the flag; 0 is the default, a negative number
     /// is no quota.
-    pub(crate) fn new(home: EngineDir, folders: Vec<PathBuf>, quota_bytes: i64) -> Result<Self, EngineError> {
+    pub(crate) fn new(home: EngineDir, dirs: Vec<PathBuf>, quota_bytes: i64) -> Result<Self, EngineError> {
         let quota_bytes = match quota_bytes {
             0 => Some(QUOTA_BYTES_DEFAULT),
             bytes => u64::try_from(bytes).ok(),
         };
         let space = Self {
             home,
-            disks: folders.into_iter().map(Disk::new).collect(),
+            disks: dirs.into_iter().map(Disk::new).collect(),
             quota_bytes,
             measured_bytes: AtomicU64::new(0),
-            disk_room: AtomicU64::new(u64::MAX),
+            disk_free_bytes: AtomicU64::new(u64::MAX),
             admitted_bytes: AtomicU64::new(0),
             reclaiming: AtomicBool::new(false),
             reclaimed: Notify::new(),
@@ -76,18 +76,18 @@ impl SpaceQuota {
         Ok(space)
     }
 
-    /// Whether there is room for a command. A command that adds nothing always has room.
+    /// Whether there is room for a command. A command that adds nothing always has capacity.
     ///
     /// # Errors
     /// If the space cannot be measured.
-    pub(crate) fn has_room_for(&self, command: &Command) -> Result<bool, EngineError> {
+    pub(crate) fn has_space_for(&self, command: &Command) -> Result<bool, EngineError> {
         let cost = cost(command);
         if cost == 0 {
             return Ok(true);
         }
         let fits = |measured: u64, admitted: u64| {
             self.quota_bytes.is_none_or(|quota| measured + admitted < quota)
-                && COPIES * admitted < self.disk_room.load(Ordering::Relaxed)
+                && COPIES * admitted < self.disk_free_bytes.load(Ordering::Relaxed)
         };
         let admitted = self.admitted_bytes.fetch_add(cost, Ordering::Relaxed) + cost;
         Ok(fits(self.measured_bytes.load(Ordering::Relaxed), admitted) || fits(self.measure()?, cost))
@@ -95,16 +95,17 @@ impl SpaceQuota {
 
     /// Whether only the reserve was left at the last measurement.
     pub(crate) fn is_disk_full(&self) -> bool {
-        self.disk_room.load(Ordering::Relaxed) == 0
+        self.disk_free_bytes.load(Ordering::Relaxed) == 0
     }
 
     /// Measures the bytes that keys and their history need, and the free space on the disks.
     pub(crate) fn measure(&self) -> Result<u64, EngineError> {
         let bytes = self.home.engine().live_bytes(Store::SPACES)?;
-        let rooms = self.disks.iter().map(Disk::room);
-        let rooms = rooms
-            .filter_map(|room| room.inspect_err(|error| warn!(%error, "cannot read the free space of a disk")).ok());
-        self.disk_room.store(rooms.min().unwrap_or(u64::MAX), Ordering::Relaxed);
+        let free = self.disks.iter().map(Disk::free_bytes);
+        let free = free.filter_map(|free_bytes| {
+            free_bytes.inspect_err(|error| warn!(%error, "cannot read the free space of a disk")).ok()
+        });
+        self.disk_free_bytes.store(free.min().unwrap_or(u64::MAX), Ordering::Relaxed);
         self.admitted_bytes.store(0, Ordering::Relaxed);
         self.measured_bytes.store(bytes, Ordering::Relaxed);
         Ok(bytes)
@@ -239,11 +240,14 @@ mod tests {
         let space = |quota| SpaceQuota::new(EngineDir::in_memory(Store::SPACES), vec![], quota).expect("an engine");
         let one = Command::Put(put(741));
         let bounded = space(2500);
-        assert!(bounded.has_room_for(&one).expect("asked"));
-        assert!(bounded.has_room_for(&one).expect("asked"));
-        assert!(bounded.has_room_for(&one).expect("asked"), "nothing of it is on the engine: measured and found free");
-        assert!(!space(1000).has_room_for(&one).expect("asked"));
-        assert!(space(-1).has_room_for(&one).expect("asked"));
+        assert!(bounded.has_space_for(&one).expect("the size is known"));
+        assert!(bounded.has_space_for(&one).expect("the size is known"));
+        assert!(
+            bounded.has_space_for(&one).expect("the size is known"),
+            "nothing of it is on the engine: measured and found free"
+        );
+        assert!(!space(1000).has_space_for(&one).expect("the size is known"));
+        assert!(space(-1).has_space_for(&one).expect("the size is known"));
         assert_eq!(space(0).quota_bytes(), Some(2 << 30));
     }
 }

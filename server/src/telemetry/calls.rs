@@ -3,8 +3,8 @@
 //! Owns: one set of counters for each serving thread.
 //!
 //! - Counting touches only memory of the serving thread. A scrape adds up the counters of all threads.
-//! - A call counts as started when its headers have arrived. It counts as handled once: with the status that was sent, or
-//!   as `Canceled` if the client went away first.
+//! - A call counts as started when its headers have arrived. It counts as handled once: with the status that was sent,
+//!   or as `Canceled` if the client went away first.
 //!
 //! Source of names and label values: go-grpc-prometheus, as etcd uses it.
 
@@ -214,7 +214,7 @@ impl Call {
     }
 
     /// Counts the call as handled if `headers` hold its status.
-    pub(crate) fn note_status(&mut self, headers: &HeaderMap) {
+    pub(crate) fn record_status(&mut self, headers: &HeaderMap) {
         if let Some(status) = headers.get(STATUS) {
             let code = status.to_str().ok().and_then(|text| text.parse().ok());
             self.handled(code.filter(|code| *code < CODES.len()).unwrap_or(UNKNOWN));

@@ -65,29 +65,29 @@ impl Metrics {
     }
 }
 
-/// A proposal in progress. Dropping it without an answer counts it as failed.
+/// A proposal in progress. Dropping it without a response counts it as failed.
 #[derive(Debug)]
 pub(crate) struct Pending<'a> {
     metrics: &'a Metrics,
-    answered: bool,
+    is_complete: bool,
 }
 
 impl<'a> Pending<'a> {
     pub(crate) fn new(metrics: &'a Metrics) -> Self {
         metrics.proposals_pending.fetch_add(1, Ordering::Relaxed);
-        Self { metrics, answered: false }
+        Self { metrics, is_complete: false }
     }
 
-    /// The proposal has an answer.
-    pub(crate) fn answered(mut self) {
-        self.answered = true;
+    /// The proposal has a response.
+    pub(crate) fn complete(mut self) {
+        self.is_complete = true;
     }
 }
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
         self.metrics.proposals_pending.fetch_sub(1, Ordering::Relaxed);
-        if !self.answered {
+        if !self.is_complete {
             self.metrics.proposals_failed.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -96,8 +96,8 @@ impl Drop for Pending<'_> {
 /// Results of health checks.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
-    well: AtomicU64,
-    unwell: AtomicU64,
+    healthy: AtomicU64,
+    unhealthy: AtomicU64,
     checks: Mutex<Checks>,
 }
 
@@ -106,23 +106,23 @@ type Checks = BTreeMap<(String, &'static str), (bool, u64, u64)>;
 
 impl Health {
     /// `/health` was requested.
-    pub(crate) fn answered(&self, well: bool) {
-        let counter = if well { &self.well } else { &self.unwell };
+    pub(crate) fn record(&self, healthy: bool) {
+        let counter = if healthy { &self.healthy } else { &self.unhealthy };
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
     /// One check of a group was run.
-    pub(crate) fn checked(&self, group: &str, check: &'static str, well: bool) {
+    pub(crate) fn checked(&self, group: &str, check: &'static str, healthy: bool) {
         let mut checks = self.checks.lock();
         let (last, successes, failures) = checks.entry((group.to_owned(), check)).or_default();
-        *last = well;
-        *(if well { successes } else { failures }) += 1;
+        *last = healthy;
+        *(if healthy { successes } else { failures }) += 1;
     }
 
     pub(crate) fn write(&self, page: &mut Page) {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        page.counter("etcd_server_health_success", "Successful health requests.").is(count(&self.well));
-        page.counter("etcd_server_health_failures", "Failed health requests.").is(count(&self.unwell));
+        page.counter("etcd_server_health_success", "Successful health requests.").is(count(&self.healthy));
+        page.counter("etcd_server_health_failures", "Failed health requests.").is(count(&self.unhealthy));
         let checks = self.checks.lock();
         let mut family = page.gauge("etcd_server_healthcheck", "Whether the last run of each check succeeded.");
         for ((group, check), (last, ..)) in &*checks {

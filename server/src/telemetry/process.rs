@@ -25,7 +25,7 @@ pub(crate) fn write(page: &mut Page) {
         }
     }
     if let Ok(open) = fs::read_dir("/proc/self/fd") {
-        // Listing the folder opens one more.
+        // Listing the directory opens one more.
         page.gauge("process_open_fds", "Open file descriptors.").is(open.count().saturating_sub(1));
     }
     if let Some(max) = fs::read_to_string("/proc/self/limits").ok().as_deref().and_then(max_files) {

@@ -10,8 +10,8 @@ use proto::{
     mvccpb,
 };
 use store::{
-    Bounds, Compare, CompareResult, CompareTarget, DeleteRange, DeleteRangeAnswer, KeyValue, Op, OpAnswer, Order,
-    OrderBy, Put, PutAnswer, PutLease, PutValue, Range, RangeAnswer, Refusal, Show, Txn, TxnAnswer,
+    Bounds, Compare, CompareResult, CompareTarget, DeleteRange, DeleteRangeResponse, KeyValue, Op, OpResponse, Order,
+    OrderBy, Put, PutLease, PutResponse, PutValue, Range, RangeResponse, Refusal, Show, Txn, TxnResponse,
 };
 use tonic::Status;
 use types::{KeyRange, Revision};
@@ -128,53 +128,56 @@ pub(crate) fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
     }
 }
 
-pub(crate) fn range_response(answer: RangeAnswer, header: pb::ResponseHeader) -> pb::RangeResponse {
+pub(crate) fn range_response(response: RangeResponse, header: pb::ResponseHeader) -> pb::RangeResponse {
     pb::RangeResponse {
         header: Some(header),
-        kvs: answer.kvs.into_iter().map(key_value).collect(),
-        more: answer.more,
-        count: answer.count.cast_signed(),
+        kvs: response.kvs.into_iter().map(key_value).collect(),
+        more: response.more,
+        count: response.count.cast_signed(),
     }
 }
 
-pub(crate) fn put_response(answer: PutAnswer, header: pb::ResponseHeader) -> pb::PutResponse {
-    pb::PutResponse { header: Some(header), prev_kv: answer.previous.map(key_value) }
+pub(crate) fn put_response(response: PutResponse, header: pb::ResponseHeader) -> pb::PutResponse {
+    pb::PutResponse { header: Some(header), prev_kv: response.previous.map(key_value) }
 }
 
-pub(crate) fn delete_range_response(answer: DeleteRangeAnswer, header: pb::ResponseHeader) -> pb::DeleteRangeResponse {
+pub(crate) fn delete_range_response(
+    response: DeleteRangeResponse,
+    header: pb::ResponseHeader,
+) -> pb::DeleteRangeResponse {
     pb::DeleteRangeResponse {
         header: Some(header),
-        deleted: answer.deleted.cast_signed(),
-        prev_kvs: answer.previous.into_iter().map(key_value).collect(),
+        deleted: response.deleted.cast_signed(),
+        prev_kvs: response.previous.into_iter().map(key_value).collect(),
     }
 }
 
-pub(crate) fn txn_response(answer: TxnAnswer, header: pb::ResponseHeader) -> pb::TxnResponse {
+pub(crate) fn txn_response(response: TxnResponse, header: pb::ResponseHeader) -> pb::TxnResponse {
     pb::TxnResponse {
         header: Some(header),
-        succeeded: answer.succeeded,
-        responses: answer.ops.into_iter().map(op_response).collect(),
+        succeeded: response.succeeded,
+        responses: response.ops.into_iter().map(op_response).collect(),
     }
 }
 
 /// Headers inside a transaction have only the revision, and those of nested transactions not even that.
-fn op_response(answer: OpAnswer) -> pb::ResponseOp {
+fn op_response(reply: OpResponse) -> pb::ResponseOp {
     let at = |revision: Revision| pb::ResponseHeader { revision: revision.get(), ..Default::default() };
-    let response = match answer {
-        OpAnswer::Range(answer) => {
-            let header = at(answer.revision);
-            response_op::Response::ResponseRange(range_response(answer, header))
+    let response = match reply {
+        OpResponse::Range(reply) => {
+            let header = at(reply.revision);
+            response_op::Response::ResponseRange(range_response(reply, header))
         }
-        OpAnswer::Put(answer) => {
-            let header = at(answer.revision);
-            response_op::Response::ResponsePut(put_response(answer, header))
+        OpResponse::Put(reply) => {
+            let header = at(reply.revision);
+            response_op::Response::ResponsePut(put_response(reply, header))
         }
-        OpAnswer::DeleteRange(answer) => {
-            let header = at(answer.revision);
-            response_op::Response::ResponseDeleteRange(delete_range_response(answer, header))
+        OpResponse::DeleteRange(reply) => {
+            let header = at(reply.revision);
+            response_op::Response::ResponseDeleteRange(delete_range_response(reply, header))
         }
-        OpAnswer::Txn(answer) => {
-            response_op::Response::ResponseTxn(txn_response(answer, pb::ResponseHeader::default()))
+        OpResponse::Txn(reply) => {
+            response_op::Response::ResponseTxn(txn_response(reply, pb::ResponseHeader::default()))
         }
     };
     pb::ResponseOp { response: Some(response) }

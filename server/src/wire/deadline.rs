@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn a_timeout_has_up_to_eight_digits_and_a_unit() {
-        let said = [
+        let valid = [
             ("1H", Some(Duration::from_hours(1))),
             ("2M", Some(Duration::from_mins(2))),
             ("3S", Some(Duration::from_secs(3))),
@@ -104,22 +104,23 @@ mod tests {
             ("00000007n", Some(Duration::from_nanos(7))),
             ("99999999H", Some(Duration::from_hours(99_999_999))),
         ];
-        let senseless =
+        let malformed =
             ["", "m", "1", "123", "1s", "1h", "+1S", "-1S", "1.5S", " 1S", "1S ", "1mS", "123456789n", "९S"];
-        let senseless = senseless.into_iter().map(|text| (text, None));
-        for (text, expected) in said.into_iter().chain(senseless) {
+        let malformed = malformed.into_iter().map(|text| (text, None));
+        for (text, expected) in valid.into_iter().chain(malformed) {
             assert_eq!(timeout(text.as_bytes()), expected, "{text:?}");
         }
     }
 
     #[test]
     fn a_malformed_timeout_is_refused_and_a_missing_one_means_no_deadline() {
-        let said = |text: &'static str| Deadline::of(&HeaderMap::from_iter([(HEADER, HeaderValue::from_static(text))]));
+        let valid =
+            |text: &'static str| Deadline::of(&HeaderMap::from_iter([(HEADER, HeaderValue::from_static(text))]));
         assert_eq!(Deadline::of(&HeaderMap::new()).unwrap(), None);
         let now = Instant::now();
-        let soon = said("3S").unwrap().unwrap().0;
+        let soon = valid("3S").unwrap().unwrap().0;
         assert!(now + Duration::from_secs(3) <= soon && soon <= Instant::now() + Duration::from_secs(3));
-        let refused = said("soon").unwrap_err();
+        let refused = valid("soon").unwrap_err();
         assert_eq!((refused.code(), refused.message()), (Code::Internal, r#"malformed grpc-timeout: "soon""#));
     }
 

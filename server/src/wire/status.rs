@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use http_body::Frame;
 use raft::{ChangeError, MemberId, ProposeError, ReadError};
-use store::{Answer, AuthRefusal, Failure, Refusal};
+use store::{AuthRefusal, CommandResponse, Failure, Refusal};
 use tonic::Status;
 use tracing::error;
 use types::LeaseId;
@@ -96,7 +96,7 @@ pub(crate) fn broken(error: &engine::EngineError) -> Status {
     Status::unknown(format!("etcdserver: {error}"))
 }
 
-/// A write has no answer.
+/// A write has no response.
 pub(crate) fn not_proposed(error: &ProposeError) -> Status {
     match error {
         ProposeError::NoLeader => no_leader(),
@@ -170,7 +170,7 @@ pub(crate) fn peer_url_exists() -> Status {
     Status::failed_precondition("etcdserver: Peer URLs already exists")
 }
 
-/// A learner does not answer this request.
+/// A learner does not serve this request.
 pub(crate) fn not_for_learners() -> Status {
     Status::failed_precondition("etcdserver: rpc not supported for learner")
 }
@@ -224,7 +224,7 @@ pub(crate) fn mesh_leases_are_reserved(lease: LeaseId) -> Status {
     ))
 }
 
-/// Only the leader answers this request.
+/// Only the leader serves this request.
 pub(crate) fn not_leader() -> Status {
     Status::failed_precondition("etcdserver: not leader")
 }
@@ -346,13 +346,13 @@ pub(crate) fn trailers(status: &Status) -> Result<Frame<Bytes>, Status> {
 /// A status as Go prints it. etcd's clients search for this text in the cancel reason of a watch.
 ///
 /// Source: grpc-go `status.Error.Error`; etcd `clientv3/watch.go`, `shouldRetryWatch`.
-pub(crate) fn as_go_prints(status: &Status) -> String {
+pub(crate) fn go_error_string(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
-/// A command got another command's answer, which is a bug in this program.
-pub(crate) fn unexpected_answer(answer: &Answer) -> Status {
-    Status::internal(format!("etcdserver: answer of another kind: {:?}", std::mem::discriminant(answer)))
+/// A command got another command's response, which is a bug in this program.
+pub(crate) fn unexpected_response(response: &CommandResponse) -> Status {
+    Status::internal(format!("etcdserver: unexpected response type: {:?}", std::mem::discriminant(response)))
 }
 
 /// The JSON gateway has no such path.

@@ -12,8 +12,8 @@ const ETCD_API: [(Release, &str); 1] = [(Release::FIRST, ETCD_API_VERSION)];
 
 /// The version of etcd's API that a member of this release speaks.
 pub(crate) fn etcd_api(release: Release) -> &'static str {
-    let spoken = ETCD_API.iter().rev().find(|(since, _)| *since <= release);
-    spoken.map_or(ETCD_API_VERSION, |(_, version)| version)
+    let supported = ETCD_API.iter().rev().find(|(since, _)| *since <= release);
+    supported.map_or(ETCD_API_VERSION, |(_, version)| version)
 }
 
 /// The same without the patch version, for a whole cluster: `3.6`.

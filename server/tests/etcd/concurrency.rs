@@ -23,12 +23,12 @@ struct Server {
 
 impl Server {
     async fn start() -> Self {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let config = Config { data_dir: dir.path().join("data"), ..Config::default() };
         Self { member: Member::start(config).await.expect("the member starts"), _dir: dir }
     }
 
-    /// Shuts the member down, so that nothing of it runs when the test process ends.
+    /// Shuts the member down, so that nothing of it runs when the test process exits.
     async fn stop(self) {
         self.member.shutdown().await.expect("stopped");
     }
@@ -65,16 +65,16 @@ impl Server {
     fn campaign(&self, lease: i64, value: &str) -> JoinHandle<Result<(i64, LeaderKey), Status>> {
         let (mut client, value) = (self.election(), value.to_owned());
         tokio::spawn(async move {
-            let answer = client.campaign(CampaignRequest { name: "name".into(), lease, value: value.into() }).await?;
-            let answer = answer.into_inner();
-            Ok((answer.header.expect("a header").revision, answer.leader.expect("a leader")))
+            let response = client.campaign(CampaignRequest { name: "name".into(), lease, value: value.into() }).await?;
+            let response = response.into_inner();
+            Ok((response.header.expect("a header").revision, response.leader.expect("a leader")))
         })
     }
 
     async fn keys(&self) -> Vec<String> {
         let request = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
-        let answer = self.kv().range(request).await.expect("read").into_inner();
-        answer.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect()
+        let response = self.kv().range(request).await.expect("read").into_inner();
+        response.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect()
     }
 
     /// Waits until exactly these keys exist.
@@ -88,11 +88,11 @@ impl Server {
     }
 }
 
-async fn answer<T>(asked: JoinHandle<Result<T, Status>>) -> Result<T, Status> {
-    timeout(SOON, asked).await.expect("answered in time").expect("no panic")
+async fn finish<T>(requested: JoinHandle<Result<T, Status>>) -> Result<T, Status> {
+    timeout(SOON, requested).await.expect("a response in time").expect("no panic")
 }
 
-fn said<T: std::fmt::Debug>(outcome: Result<T, Status>) -> (Code, String) {
+fn error_of<T: std::fmt::Debug>(outcome: Result<T, Status>) -> (Code, String) {
     let status = outcome.expect_err("refused");
     (status.code(), status.message().to_owned())
 }
@@ -103,9 +103,9 @@ async fn a_lock_is_granted_in_the_order_of_requests() {
     for lease in [0x10, 0x20, 0x30] {
         server.grant(lease).await;
     }
-    let first = answer(server.lock(0x10)).await.expect("free");
+    let first = finish(server.lock(0x10)).await.expect("free");
     assert_eq!(first.key, "name/10");
-    let again = answer(server.lock(0x10)).await.expect("it has it");
+    let again = finish(server.lock(0x10)).await.expect("it has it");
     assert_eq!((again.key, again.header), (first.key, first.header));
     let second = server.lock(0x20);
     server.until_keys(&["name/10", "name/20"]).await;
@@ -113,27 +113,27 @@ async fn a_lock_is_granted_in_the_order_of_requests() {
     server.until_keys(&["name/10", "name/20", "name/30"]).await;
     assert!(!second.is_finished() && !third.is_finished());
     server.unlock("name/10").await;
-    assert_eq!(answer(second).await.expect("its turn").key, "name/20");
+    assert_eq!(finish(second).await.expect("its turn").key, "name/20");
     assert!(!third.is_finished());
     server.lease().lease_revoke(pb::LeaseRevokeRequest { id: 0x20 }).await.expect("revoked");
-    assert_eq!(answer(third).await.expect("its turn").key, "name/30");
+    assert_eq!(finish(third).await.expect("its turn").key, "name/30");
     server.unlock("name/nobody").await;
     server.stop().await;
 }
 
 /// etcd 3.4.3 gave the lock to a client whose lease had ended (etcd-io/etcd#11456, found by Jepsen).
 #[tokio::test(flavor = "multi_thread")]
-async fn a_waiter_whose_lease_ends_does_not_get_the_lock() {
+async fn a_waiter_whose_lease_expires_does_not_get_the_lock() {
     let server = Server::start().await;
     server.grant(1).await;
     server.grant(2).await;
-    answer(server.lock(1)).await.expect("free");
+    finish(server.lock(1)).await.expect("free");
     let waiter = server.lock(2);
     server.until_keys(&["name/1", "name/2"]).await;
     server.lease().lease_revoke(pb::LeaseRevokeRequest { id: 2 }).await.expect("revoked");
     server.until_keys(&["name/1"]).await;
     server.unlock("name/1").await;
-    assert_eq!(said(answer(waiter).await), (Code::Unknown, "mutex: session is expired".to_owned()));
+    assert_eq!(error_of(finish(waiter).await), (Code::Unknown, "mutex: session is expired".to_owned()));
     server.stop().await;
 }
 
@@ -141,7 +141,7 @@ async fn a_waiter_whose_lease_ends_does_not_get_the_lock() {
 async fn a_client_that_goes_away_leaves_nothing_behind() {
     let server = Server::start().await;
     server.grant(1).await;
-    answer(server.lock(1)).await.expect("free");
+    finish(server.lock(1)).await.expect("free");
     let waiter = server.lock(0);
     while server.keys().await.len() < 2 {
         tokio::task::yield_now().await;
@@ -150,7 +150,7 @@ async fn a_client_that_goes_away_leaves_nothing_behind() {
     server.until_keys(&["name/1"]).await;
     server.unlock("name/1").await;
 
-    answer(server.campaign(1, "a")).await.expect("alone");
+    finish(server.campaign(1, "a")).await.expect("alone");
     let candidate = server.campaign(0, "b");
     while server.keys().await.len() < 2 {
         tokio::task::yield_now().await;
@@ -163,15 +163,15 @@ async fn a_client_that_goes_away_leaves_nothing_behind() {
 #[tokio::test]
 async fn a_lock_without_a_lease_gets_one_of_a_minute() {
     let server = Server::start().await;
-    let locked = answer(server.lock(0)).await.expect("free");
+    let locked = finish(server.lock(0)).await.expect("free");
     let lease = String::from_utf8_lossy(&locked.key).strip_prefix("name/").map(|id| i64::from_str_radix(id, 16));
     let id = lease.expect("under the name").expect("hexadecimal");
     let request = pb::LeaseTimeToLiveRequest { id, keys: true };
     let granted = server.lease().lease_time_to_live(request).await.expect("it is there").into_inner();
     assert_eq!((granted.granted_ttl, &granted.keys[..]), (60, &[locked.key][..]));
     let unknown = (Code::Unknown, "etcdserver: requested lease not found".to_owned());
-    assert_eq!(said(answer(server.lock(5)).await), unknown);
-    assert_eq!(said(answer(server.campaign(99, "v")).await), unknown);
+    assert_eq!(error_of(finish(server.lock(5)).await), unknown);
+    assert_eq!(error_of(finish(server.campaign(99, "v")).await), unknown);
     server.stop().await;
 }
 
@@ -181,8 +181,8 @@ async fn candidates_lead_in_turn_and_a_former_leader_cannot_proclaim() {
     server.grant(1).await;
     server.grant(2).await;
     let name = || LeaderRequest { name: "name".into() };
-    assert_eq!(said(server.election().leader(name()).await), (Code::Unknown, "election: no leader".to_owned()));
-    let (revision, leader) = answer(server.campaign(1, "one")).await.expect("alone");
+    assert_eq!(error_of(server.election().leader(name()).await), (Code::Unknown, "election: no leader".to_owned()));
+    let (revision, leader) = finish(server.campaign(1, "one")).await.expect("alone");
     assert_eq!((&leader.key[..], leader.rev, leader.lease), (&b"name/1"[..], revision, 1));
     let second = server.campaign(2, "two");
     server.until_keys(&["name/1", "name/2"]).await;
@@ -192,10 +192,10 @@ async fn candidates_lead_in_turn_and_a_former_leader_cannot_proclaim() {
         async move { client.proclaim(ProclaimRequest { leader, value: value.into() }).await.map(drop) }
     };
     proclaim(Some(leader.clone()), "still one").await.expect("it leads");
-    let told = server.election().leader(name()).await.expect("a leader").into_inner().kv.expect("a key");
-    assert_eq!((told.value, told.lease, told.version), ("still one".into(), 1, 2));
+    let reported = server.election().leader(name()).await.expect("a leader").into_inner().kv.expect("a key");
+    assert_eq!((reported.value, reported.lease, reported.version), ("still one".into(), 1, 2));
     // A second campaign of the leader changes the proclaimed value.
-    let (_, same) = answer(server.campaign(1, "one again")).await.expect("it leads");
+    let (_, same) = finish(server.campaign(1, "one again")).await.expect("it leads");
     assert_eq!(same.rev, leader.rev);
 
     let resign = |leader: Option<LeaderKey>| {
@@ -204,11 +204,11 @@ async fn candidates_lead_in_turn_and_a_former_leader_cannot_proclaim() {
     };
     resign(Some(leader.clone())).await.expect("resigned");
     resign(Some(leader.clone())).await.expect("it does no harm");
-    let (_, next) = answer(second).await.expect("its turn");
+    let (_, next) = finish(second).await.expect("its turn");
     assert_eq!(next.key, "name/2");
-    assert_eq!(said(proclaim(Some(leader), "late").await), (Code::Unknown, "election: not leader".to_owned()));
+    assert_eq!(error_of(proclaim(Some(leader), "late").await), (Code::Unknown, "election: not leader".to_owned()));
     let no_key = (Code::Unknown, r#""leader" field must be provided"#.to_owned());
-    assert_eq!((said(proclaim(None, "v").await), said(resign(None).await)), (no_key.clone(), no_key));
+    assert_eq!((error_of(proclaim(None, "v").await), error_of(resign(None).await)), (no_key.clone(), no_key));
     server.stop().await;
 }
 
@@ -219,7 +219,7 @@ async fn an_observer_gets_every_leader_and_proclamation() {
     server.grant(2).await;
     let observe = server.election().observe(LeaderRequest { name: "name".into() }).await;
     let mut observed = observe.expect("a stream").into_inner();
-    let (_, first) = answer(server.campaign(1, "one")).await.expect("alone");
+    let (_, first) = finish(server.campaign(1, "one")).await.expect("alone");
     assert_eq!(next_of(&mut observed).await, "one");
     let again = ProclaimRequest { leader: Some(first.clone()), value: "one again".into() };
     server.election().proclaim(again).await.expect("it leads");
@@ -228,12 +228,13 @@ async fn an_observer_gets_every_leader_and_proclamation() {
     server.until_keys(&["name/1", "name/2"]).await;
     server.election().resign(ResignRequest { leader: Some(first) }).await.expect("resigned");
     assert_eq!(next_of(&mut observed).await, "two");
-    answer(second).await.expect("its turn");
+    finish(second).await.expect("its turn");
     server.stop().await;
 }
 
 async fn next_of(observed: &mut tonic::Streaming<proto::v3electionpb::LeaderResponse>) -> String {
-    let leader = timeout(SOON, observed.message()).await.expect("told in time").expect("no error").expect("goes on");
+    let leader =
+        timeout(SOON, observed.message()).await.expect("notified in time").expect("no error").expect("goes on");
     let kv = leader.kv.expect("a key");
     assert!(leader.header.expect("a header").revision >= kv.mod_revision);
     String::from_utf8_lossy(&kv.value).into_owned()

@@ -19,8 +19,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status, Streaming};
 
 const TIME: Duration = Duration::from_secs(1);
-/// Longer than any answer takes.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Longer than any response takes.
+const WAIT_MAX: Duration = Duration::from_secs(20);
 
 struct Server {
     _dir: TempDir,
@@ -30,7 +30,7 @@ struct Server {
 
 impl Server {
     async fn start() -> Self {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let config = Config { data_dir: dir.path().join("data"), ..Config::default() };
         let member = Member::start(config).await.expect("the member starts");
         Self { _dir: dir, service: member.grpc(member.routes()), member }
@@ -56,10 +56,10 @@ impl Server {
         let (requests, stream) = mpsc::channel(1);
         let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
         let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        requests.send(create).await.expect("room");
+        requests.send(create).await.expect("capacity");
         let request = in_time(ReceiverStream::new(stream));
-        let answers = WatchClient::new(self.service.clone()).watch(request).await.expect("it watches").into_inner();
-        (requests, answers)
+        let responses = WatchClient::new(self.service.clone()).watch(request).await.expect("it watches").into_inner();
+        (requests, responses)
     }
 }
 
@@ -70,18 +70,18 @@ fn in_time<T>(message: T) -> Request<T> {
 }
 
 /// The status that ends the stream, and the number of messages before it.
-async fn end(mut answers: Streaming<pb::WatchResponse>) -> (usize, Status) {
+async fn end(mut responses: Streaming<pb::WatchResponse>) -> (usize, Status) {
     let mut count = 0;
     let ended = async {
         loop {
-            match answers.message().await {
+            match responses.message().await {
                 Ok(Some(_)) => count += 1,
                 Ok(None) => return Status::ok("it ended"),
                 Err(status) => return status,
             }
         }
     };
-    let status = timeout(PATIENCE, ended).await.expect("it ends");
+    let status = timeout(WAIT_MAX, ended).await.expect("it ends");
     (count, status)
 }
 
@@ -94,20 +94,20 @@ fn is_over(status: &Status, since: Instant) {
 async fn idle_and_busy_streams_end_at_their_deadline() {
     let server = Server::start().await;
     let since = Instant::now();
-    let (_requests, answers) = server.watch().await;
-    let (count, status) = end(answers).await;
+    let (_requests, responses) = server.watch().await;
+    let (count, status) = end(responses).await;
     assert_eq!(count, 1, "created");
     is_over(&status, since);
 
     let since = Instant::now();
-    let (_requests, answers) = server.watch().await;
+    let (_requests, responses) = server.watch().await;
     let busy = async {
         loop {
             server.put("a", "1H").await.expect("put");
         }
     };
     let (count, status) = tokio::select! {
-        ended = end(answers) => ended,
+        ended = end(responses) => ended,
         () = busy => unreachable!("it does not end"),
     };
     assert!(count > 1);
@@ -148,6 +148,6 @@ async fn a_lock_request_past_its_deadline_leaves_the_queue() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, gone).await.expect("its place is free");
+    timeout(WAIT_MAX, gone).await.expect("its place is free");
     server.stop().await;
 }

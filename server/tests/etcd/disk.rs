@@ -23,11 +23,10 @@ struct SmallDisk(TempDir);
 impl SmallDisk {
     /// `None` if the test may not mount, which it reports.
     fn mount() -> Option<Self> {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let mounted =
-            Command::new("mount").args(["-t", "tmpfs", "-o", "size=256m", "tmpfs"]).arg(folder.path()).output();
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=256m", "tmpfs"]).arg(dir.path()).output();
         if mounted.is_ok_and(|output| output.status.success()) {
-            return Some(Self(folder));
+            return Some(Self(dir));
         }
         skip(Requirement::MOUNT, "a small disk cannot be mounted");
         None
@@ -41,10 +40,10 @@ impl SmallDisk {
     fn fill(&self, mebibytes_max: usize) -> PathBuf {
         let path = self.0.path().join("of-others");
         let mut file = File::create(&path).expect("made");
-        let mut piece = vec![1; 1 << 20];
+        let mut chunk = vec![1; 1 << 20];
         for _ in 0..mebibytes_max {
-            while file.write_all(&piece).is_err() && !piece.is_empty() {
-                piece.truncate(piece.len() / 2);
+            while file.write_all(&chunk).is_err() && !chunk.is_empty() {
+                chunk.truncate(chunk.len() / 2);
             }
         }
         path
@@ -79,8 +78,9 @@ async fn get(member: &Member, key: &str) -> Result<Option<Vec<u8>>, Status> {
 async fn alarms(member: &Member, action: AlarmAction) -> Vec<AlarmType> {
     let request =
         pb::AlarmRequest { action: action.into(), member_id: member.id().0, alarm: AlarmType::Nospace.into() };
-    let answer = MaintenanceClient::new(member.routes()).alarm(request).await.expect("alarms can be asked and changed");
-    answer.into_inner().alarms.iter().map(pb::AlarmMember::alarm).collect()
+    let response =
+        MaintenanceClient::new(member.routes()).alarm(request).await.expect("alarms can be listed and changed");
+    response.into_inner().alarms.iter().map(pb::AlarmMember::alarm).collect()
 }
 
 /// A value that cannot be compressed.
@@ -122,7 +122,7 @@ async fn a_full_disk_refuses_writes_but_not_reads_and_deletes() {
     let revision = deleted.header.expect("one").revision;
     kv(&member).compact(pb::CompactionRequest { revision, physical: true }).await.expect("compaction goes on");
     fs::remove_file(of_others).expect("removed");
-    soon("there is room again", async {
+    soon("there is space again", async {
         loop {
             alarms(&member, AlarmAction::Deactivate).await;
             if put(&member, "again", vec![1]).await.is_ok() {
@@ -144,7 +144,7 @@ async fn a_member_stops_on_a_completely_full_disk_without_losing_data() {
     let Some(disk) = SmallDisk::mount() else { return };
     let member = start(disk.data()).await.expect("it starts");
     for number in 0..20 {
-        put(&member, &format!("k{number}"), value(number)).await.expect("there is room");
+        put(&member, &format!("k{number}"), value(number)).await.expect("there is space");
     }
     let of_others = disk.fill(256);
     // Deletions are allowed on a full disk. Long ones use up the space that RocksDB has reserved.
@@ -171,13 +171,13 @@ async fn a_member_stops_on_a_completely_full_disk_without_losing_data() {
         assert_eq!(get(&member, &format!("k{number}")).await.expect("readable"), Some(value(number)));
     }
     alarms(&member, AlarmAction::Deactivate).await;
-    put(&member, "again", vec![1]).await.expect("there is room");
+    put(&member, "again", vec![1]).await.expect("there is space");
     member.shutdown().await.expect("it stops");
 }
 
 /// A member's data directory with some keys.
 async fn filled() -> TempDir {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let member = start(dir.path().join("data")).await.expect("it starts");
     for number in 0..200 {
         put(&member, &format!("k{number:03}"), vec![7; 2000]).await.expect("put");
@@ -187,8 +187,8 @@ async fn filled() -> TempDir {
 }
 
 /// The largest file with this extension.
-fn largest(folder: &Path, ending: &str) -> PathBuf {
-    let files = fs::read_dir(folder).expect("there").map(|entry| entry.expect("readable").path());
+fn largest(dir: &Path, ending: &str) -> PathBuf {
+    let files = fs::read_dir(dir).expect("there").map(|entry| entry.expect("readable").path());
     let files = files.filter(|path| path.extension().is_some_and(|extension| extension == ending));
     files.max_by_key(|path| fs::metadata(path).expect("there").len()).expect("a file")
 }

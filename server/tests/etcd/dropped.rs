@@ -1,4 +1,4 @@
-//! A member that is dropped without a shutdown. Its disk is as after a crash, and the process ends cleanly.
+//! A member that is dropped without a shutdown. Its disk is as after a crash, and the process exits cleanly.
 
 use std::{env, process::Command};
 
@@ -11,14 +11,14 @@ const DATA: &str = "MESHSTORE_TEST_DROPPED";
 const TRIES: usize = 12;
 
 #[test]
-fn a_process_with_a_dropped_member_ends_cleanly() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+fn a_process_with_a_dropped_member_exits_cleanly() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
     for round in 0..TRIES {
         let test = ["dropped::child_process_drops_a_member", "--exact", "--nocapture"];
         let program = env::current_exe().expect("this program");
         let output = Command::new(program).args(test).env(DATA, dir.path()).output().expect("it runs");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "round {round}: {}: {said}", output.status);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "round {round}: {}: {stderr}", output.status);
     }
 }
 

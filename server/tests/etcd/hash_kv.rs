@@ -40,7 +40,7 @@ impl Etcd {
         if !program.exists() {
             return None;
         }
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let (client, peer) = (format!("http://{}", free_port()), format!("http://{}", free_port()));
         let process = Command::new(program)
             .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
@@ -52,12 +52,12 @@ impl Etcd {
             .expect("etcd starts");
         let channel = Endpoint::from_shared(client).expect("a URL").connect_lazy();
         let etcd = Self { process, _dir: dir, channel };
-        let answers = async {
+        let responses = async {
             while MaintenanceClient::new(etcd.channel.clone()).status(pb::StatusRequest {}).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), answers).await.expect("etcd answers");
+        tokio::time::timeout(Duration::from_secs(30), responses).await.expect("etcd responds");
         Some(etcd)
     }
 }
@@ -129,26 +129,26 @@ macro_rules! perform {
     ($transport:expr, $step:expr) => {{
         let (mut kv, mut lease) = (KvClient::new($transport), LeaseClient::new($transport));
         let header = match $step.clone() {
-            Step::Put(request) => kv.put(request).await.map(|answer| answer.into_inner().header),
-            Step::Delete(request) => kv.delete_range(request).await.map(|answer| answer.into_inner().header),
-            Step::Txn(request) => kv.txn(request).await.map(|answer| answer.into_inner().header),
+            Step::Put(request) => kv.put(request).await.map(|response| response.into_inner().header),
+            Step::Delete(request) => kv.delete_range(request).await.map(|response| response.into_inner().header),
+            Step::Txn(request) => kv.txn(request).await.map(|response| response.into_inner().header),
             Step::Grant(id) => {
                 let request = pb::LeaseGrantRequest { ttl: 6000, id };
-                lease.lease_grant(request).await.map(|answer| answer.into_inner().header)
+                lease.lease_grant(request).await.map(|response| response.into_inner().header)
             }
             Step::Revoke(id) => {
-                lease.lease_revoke(pb::LeaseRevokeRequest { id }).await.map(|answer| answer.into_inner().header)
+                lease.lease_revoke(pb::LeaseRevokeRequest { id }).await.map(|response| response.into_inner().header)
             }
             Step::Compact(revision) => {
                 let request = pb::CompactionRequest { revision, physical: true };
-                kv.compact(request).await.map(|answer| answer.into_inner().header)
+                kv.compact(request).await.map(|response| response.into_inner().header)
             }
         };
-        header.map(|header| header.expect("a header").revision).map_err(|status| (status.code(), said(&status)))
+        header.map(|header| header.expect("a header").revision).map_err(|status| (status.code(), error_of(&status)))
     }};
 }
 
-fn said(status: &tonic::Status) -> String {
+fn error_of(status: &tonic::Status) -> String {
     status.message().to_owned()
 }
 
@@ -159,8 +159,8 @@ where
     T::ResponseBody: http_body::Body<Data = bytes::Bytes> + Send + 'static,
     <T::ResponseBody as http_body::Body>::Error: Into<Box<dyn std::error::Error + Send + Sync>> + Send,
 {
-    let answer = MaintenanceClient::new(transport).hash_kv(pb::HashKvRequest { revision }).await;
-    answer.map(Response::into_inner).map(|hash| (hash.hash, hash.compact_revision)).map_err(|s| s.code())
+    let response = MaintenanceClient::new(transport).hash_kv(pb::HashKvRequest { revision }).await;
+    response.map(Response::into_inner).map(|hash| (hash.hash, hash.compact_revision)).map_err(|s| s.code())
 }
 
 async fn compare(etcd: &Etcd, ours: &Routes, revisions: impl Iterator<Item = i64>, seed: u64) {
@@ -173,7 +173,7 @@ async fn compare(etcd: &Etcd, ours: &Routes, revisions: impl Iterator<Item = i64
 #[tokio::test(flavor = "multi_thread")]
 async fn hashes_equal_those_of_a_real_etcd() {
     let Some(etcd) = Etcd::start().await else { return };
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let config = Config { data_dir: dir.path().join("data"), ..Config::default() };
     let member = Member::start(config).await.expect("the member starts");
     let (ours, seed) = (member.routes(), 20_261_123);

@@ -17,7 +17,7 @@ const TTL: Duration = Duration::from_secs(5);
 const DEADLINE: Duration = Duration::from_mins(2);
 
 async fn start() -> (TempDir, Member) {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let member = start_on(&dir, store::Limits::default()).await;
     (dir, member)
 }
@@ -69,7 +69,7 @@ async fn thousands_of_leases_end_together_and_none_early() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_stream_keeps_thousands_of_leases_alive_and_answers_in_order() {
+async fn one_stream_keeps_thousands_of_leases_alive_and_responds_in_order() {
     let (_dir, member) = start().await;
     let mut grants = JoinSet::new();
     for id in 1..=LEASES {
@@ -77,19 +77,19 @@ async fn one_stream_keeps_thousands_of_leases_alive_and_answers_in_order() {
     }
     grants.join_all().await;
     let (requests, stream) = mpsc::channel(64);
-    let answers = LeaseClient::new(member.routes()).lease_keep_alive(ReceiverStream::new(stream)).await;
-    let mut answers = answers.expect("a stream").into_inner();
-    let asking = tokio::spawn(async move {
+    let responses = LeaseClient::new(member.routes()).lease_keep_alive(ReceiverStream::new(stream)).await;
+    let mut responses = responses.expect("a stream").into_inner();
+    let requesting = tokio::spawn(async move {
         for id in 1..=LEASES + 1 {
             requests.send(pb::LeaseKeepAliveRequest { id }).await.expect("open");
         }
     });
     for id in 1..=LEASES + 1 {
-        let answer = answers.next().await.expect("an answer").expect("no error");
-        assert_eq!((answer.id, answer.ttl), (id, if id > LEASES { 0 } else { 600 }));
+        let response = responses.next().await.expect("a response").expect("no error");
+        assert_eq!((response.id, response.ttl), (id, if id > LEASES { 0 } else { 600 }));
     }
-    assert!(answers.next().await.is_none());
-    asking.await.expect("all were asked");
+    assert!(responses.next().await.is_none());
+    requesting.await.expect("all were sent");
     member.shutdown().await.expect("stopped");
 }
 
@@ -99,7 +99,7 @@ async fn put(routes: Routes, key: String, lease: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_large_lease_ends_in_one_revision_while_others_write() {
+async fn a_large_lease_is_revoked_in_one_revision_while_others_write() {
     const KEYS: i64 = 20_000;
     let (_dir, member) = start().await;
     let lease = || LeaseClient::new(member.routes());
@@ -154,50 +154,53 @@ async fn a_long_lease_continues_from_its_checkpoint_after_a_restart() {
     const LONG: i64 = 3_600;
     // Leases that end at the same time are listed in the order of their ids.
     const RENEWED: i64 = 1;
-    const NOTED: i64 = 2;
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    const CHECKPOINTED: i64 = 2;
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let limits = || store::Limits { lease_checkpoint_interval: Duration::from_secs(1), ..Default::default() };
     let member = start_on(&dir, limits()).await;
-    for id in [RENEWED, NOTED] {
+    for id in [RENEWED, CHECKPOINTED] {
         let mut lease = LeaseClient::new(member.routes());
         lease.lease_grant(pb::LeaseGrantRequest { ttl: LONG, id }).await.expect("granted");
     }
-    let before = left(&member, NOTED, |left| left < LONG - 3).await;
+    let before = left(&member, CHECKPOINTED, |left| left < LONG - 3).await;
     renew(&member, RENEWED).await;
     member.shutdown().await.expect("stopped");
 
     let member = start_on(&dir, limits()).await;
-    assert!(left(&member, NOTED, |_| true).await < before + 3, "more than was noted, and than a new leader adds");
+    assert!(
+        left(&member, CHECKPOINTED, |_| true).await < before + 3,
+        "more than was persisted, and than a new leader adds"
+    );
     let leases = LeaseClient::new(member.routes()).lease_leases(pb::LeaseLeasesRequest {}).await.expect("listed");
     let in_order: Vec<_> = leases.into_inner().leases.into_iter().map(|lease| lease.id).collect();
-    assert_eq!(in_order, [NOTED, RENEWED]);
-    renew(&member, NOTED).await;
-    let again = left(&member, NOTED, |_| true).await;
+    assert_eq!(in_order, [CHECKPOINTED, RENEWED]);
+    renew(&member, CHECKPOINTED).await;
+    let again = left(&member, CHECKPOINTED, |_| true).await;
     assert!(again + 3 > left(&member, RENEWED, |_| true).await, "it is renewed for all of its time");
     member.shutdown().await.expect("stopped");
 }
 
 /// The remaining time of a lease in seconds, once it is as expected.
 async fn left(member: &Member, id: i64, expected: impl Fn(i64) -> bool) -> i64 {
-    let asked = async {
+    let requested = async {
         loop {
             let request = pb::LeaseTimeToLiveRequest { id, keys: false };
-            // A new leader may not answer yet.
-            if let Ok(answer) = LeaseClient::new(member.routes()).lease_time_to_live(request).await
-                && expected(answer.get_ref().ttl)
+            // A new leader may not respond yet.
+            if let Ok(response) = LeaseClient::new(member.routes()).lease_time_to_live(request).await
+                && expected(response.get_ref().ttl)
             {
-                return answer.get_ref().ttl;
+                return response.get_ref().ttl;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(DEADLINE, asked).await.expect("in time")
+    timeout(DEADLINE, requested).await.expect("in time")
 }
 
 async fn renew(member: &Member, id: i64) {
     let (requests, stream) = mpsc::channel(1);
     requests.send(pb::LeaseKeepAliveRequest { id }).await.expect("open");
-    let answers = LeaseClient::new(member.routes()).lease_keep_alive(ReceiverStream::new(stream)).await;
-    let answer = answers.expect("a stream").into_inner().next().await.expect("an answer").expect("no error");
-    assert!(answer.ttl > 0, "{answer:?}");
+    let responses = LeaseClient::new(member.routes()).lease_keep_alive(ReceiverStream::new(stream)).await;
+    let response = responses.expect("a stream").into_inner().next().await.expect("a response").expect("no error");
+    assert!(response.ttl > 0, "{response:?}");
 }

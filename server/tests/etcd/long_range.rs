@@ -23,9 +23,9 @@ async fn call(server: &Server, request: &pb::RangeRequest) -> Body {
     request.encode(&mut message).expect("the buffer grows");
     let body = Body::new(http_body_util::Full::new(message.freeze()));
     let request = Request::post("http://member/etcdserverpb.KV/Range").header(CONTENT_TYPE, "application/grpc");
-    let answer = server.member.routes().oneshot(request.body(body).expect("a request")).await.expect("an answer");
-    assert_eq!(answer.headers()[CONTENT_TYPE], "application/grpc");
-    answer.into_body()
+    let response = server.member.routes().oneshot(request.body(body).expect("a request")).await.expect("a response");
+    assert_eq!(response.headers()[CONTENT_TYPE], "application/grpc");
+    response.into_body()
 }
 
 /// The body's bytes, the length of its longest frame, and its trailers.
@@ -55,13 +55,13 @@ async fn a_long_response_is_one_message_in_several_frames() {
     assert!(most < bytes.len() / 2, "{most} of {} bytes came at once", bytes.len());
     assert_eq!(trailers["grpc-status"], "0");
     assert_eq!((bytes.get_u8(), bytes.get_u32() as usize), (0, bytes.len()));
-    let mut answer = pb::RangeResponse::decode(bytes).expect("a message");
-    assert_eq!(answer.header.take().expect("a header").revision, revision + 1);
-    assert_eq!(answer, pb::RangeResponse { header: None, ..present });
+    let mut response = pb::RangeResponse::decode(bytes).expect("a message");
+    assert_eq!(response.header.take().expect("a header").revision, revision + 1);
+    assert_eq!(response, pb::RangeResponse { header: None, ..present });
 
     let part = server.kv().range(pb::RangeRequest { limit: 90, ..request }).await.expect("read").into_inner();
     assert_eq!((part.kvs.len(), part.count, part.more), (90, i64::from(KEYS), true));
-    assert_eq!(part.kvs, answer.kvs[..90]);
+    assert_eq!(part.kvs, response.kvs[..90]);
     server.stop().await;
 }
 
@@ -82,13 +82,13 @@ async fn a_long_response_can_be_sorted() {
         let (mut bytes, most, _) = drained(call(&server, &request).await).await;
         assert!(most <= 2 * bytes_max, "{most} of {} bytes came at once", bytes.len());
         bytes.advance(PREFIX_BYTES);
-        let answer = pb::RangeResponse::decode(bytes).expect("a message");
-        let keys: Vec<_> = answer.kvs.iter().map(|kv| &kv.key[..]).collect();
+        let response = pb::RangeResponse::decode(bytes).expect("a message");
+        let keys: Vec<_> = response.kvs.iter().map(|kv| &kv.key[..]).collect();
         let mut expected = vec![Bytes::from("k")];
         expected.extend((10..KEYS).rev().map(|key| format!("k{key:03}").into()));
         let shown = if limit == 0 { expected.len() } else { 60 };
         assert_eq!(keys, expected[..shown]);
-        assert_eq!((answer.count, answer.more), (i64::from(KEYS) + 1, limit > 0));
+        assert_eq!((response.count, response.more), (i64::from(KEYS) + 1, limit > 0));
     }
     server.stop().await;
 }

@@ -15,13 +15,13 @@ struct Server {
 
 impl Server {
     async fn start(quota_backend_bytes: i64) -> Self {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let store = store::Limits { quota_backend_bytes, ..store::Limits::default() };
         let config = Config { data_dir: dir.path().join("data"), store, ..Config::default() };
         Self { member: Member::start(config).await.expect("the member starts"), _dir: dir }
     }
 
-    /// Shuts the member down, so that nothing of it runs when the test process ends.
+    /// Shuts the member down, so that nothing of it runs when the test process exits.
     async fn stop(self) {
         self.member.shutdown().await.expect("stopped");
     }
@@ -66,7 +66,7 @@ impl Server {
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
-fn said<T: std::fmt::Debug>(outcome: Result<T, Status>) -> (Code, String) {
+fn error_of<T: std::fmt::Debug>(outcome: Result<T, Status>) -> (Code, String) {
     let status = outcome.expect_err("refused");
     (status.code(), status.message().to_owned())
 }
@@ -92,17 +92,17 @@ async fn a_full_store_recovers_after_deletes_without_defragmentation() {
 
     let grant = pb::LeaseGrantRequest { ttl: 10, id: 1 };
     let refused = LeaseClient::new(server.member.routes()).lease_grant(grant).await;
-    assert_eq!(said(refused), (Code::ResourceExhausted, NO_SPACE.to_owned()));
+    assert_eq!(error_of(refused), (Code::ResourceExhausted, NO_SPACE.to_owned()));
     let put = pb::PutRequest { key: "n".into(), ..Default::default() };
     let nested = pb::TxnRequest { success: vec![op(request_op::Request::RequestPut(put))], ..Default::default() };
     let txn = pb::TxnRequest { failure: vec![op(request_op::Request::RequestTxn(nested))], ..Default::default() };
-    assert_eq!(said(server.kv().txn(txn).await), (Code::ResourceExhausted, NO_SPACE.to_owned()));
+    assert_eq!(error_of(server.kv().txn(txn).await), (Code::ResourceExhausted, NO_SPACE.to_owned()));
 
     server.delete_all_and_compact().await;
-    assert_eq!(said(server.put("small", "1").await).1, NO_SPACE, "until somebody clears the alarm");
+    assert_eq!(error_of(server.put("small", "1").await).1, NO_SPACE, "until the alarm is disarmed");
     assert_eq!(server.alarm(AlarmAction::Deactivate, AlarmType::Nospace, member).await.expect("cleared").len(), 1);
     for again in 0..20 {
-        server.put(&format!("again{again}"), &value).await.expect("there is room");
+        server.put(&format!("again{again}"), &value).await.expect("there is space");
     }
     assert!(server.status().await.errors.is_empty());
     server.stop().await;
@@ -113,7 +113,7 @@ async fn space_is_reclaimed_automatically() {
     let server = Server::start(0).await;
     let value = "v".repeat(64 << 10);
     for key in 0..256 {
-        server.put(&format!("k{key}"), &value).await.expect("there is room");
+        server.put(&format!("k{key}"), &value).await.expect("there is space");
     }
     let before = server.status().await;
     assert_eq!(before.db_size_quota, 2 << 30);
@@ -150,12 +150,12 @@ async fn alarms_are_raised_listed_and_cleared_as_in_etcd() {
         (Get, None, 0, vec![(77, Nospace)]),
     ];
     for (action, alarm, member, expected) in steps {
-        let got = server.alarm(action, alarm, member).await.expect("answered");
+        let got = server.alarm(action, alarm, member).await.expect("a response");
         assert_eq!(got, expected, "{action:?} {alarm:?} {member}");
     }
-    assert_eq!(said(server.put("a", "1").await).1, NO_SPACE, "member 77 has no space still");
+    assert_eq!(error_of(server.put("a", "1").await).1, NO_SPACE, "member 77 has no space still");
     let unknown = pb::AlarmRequest { action: Activate.into(), member_id: 5, alarm: 9 };
-    assert_eq!(said(server.maintenance().alarm(unknown).await).0, Code::InvalidArgument);
+    assert_eq!(error_of(server.maintenance().alarm(unknown).await).0, Code::InvalidArgument);
     server.stop().await;
 }
 
@@ -164,7 +164,7 @@ async fn a_corrupt_cluster_can_be_read_but_not_written() {
     let server = Server::start(0).await;
     server.put("a", "1").await.expect("written");
     server.alarm(AlarmAction::Activate, AlarmType::Corrupt, 5).await.expect("raised");
-    assert_eq!(said(server.put("a", "2").await), (Code::DataLoss, "etcdserver: corrupt cluster".to_owned()));
+    assert_eq!(error_of(server.put("a", "2").await), (Code::DataLoss, "etcdserver: corrupt cluster".to_owned()));
     let get = pb::RangeRequest { key: "a".into(), ..Default::default() };
     assert_eq!(server.kv().range(get).await.expect("read").into_inner().kvs[0].value, "1");
     assert_eq!(server.status().await.errors, ["memberID:5 alarm:CORRUPT "]);
@@ -178,20 +178,20 @@ async fn a_single_member_leads_and_refuses_downgrades() {
     assert_eq!((status.leader, status.db_size_quota), (status.header.expect("a header").member_id, -1));
     let move_to = |target_id| pb::MoveLeaderRequest { target_id };
     server.maintenance().move_leader(move_to(status.leader)).await.expect("it leads already");
-    let refused = said(server.maintenance().move_leader(move_to(5)).await);
+    let refused = error_of(server.maintenance().move_leader(move_to(5)).await);
     assert_eq!(refused, (Code::FailedPrecondition, "etcdserver: bad leader transferee".to_owned()));
 
     let downgrade = |action: DowngradeAction, version: &str| {
         let request = pb::DowngradeRequest { action: action.into(), version: version.to_owned() };
         let mut client = server.maintenance();
-        async move { client.downgrade(request).await.map(|answer| answer.into_inner().version) }
+        async move { client.downgrade(request).await.map(|response| response.into_inner().version) }
     };
     assert_eq!(downgrade(DowngradeAction::Validate, "3.5").await.expect("the one before"), "3.6");
-    let refused = said(downgrade(DowngradeAction::Validate, "3.4").await);
+    let refused = error_of(downgrade(DowngradeAction::Validate, "3.4").await);
     assert_eq!(refused, (Code::InvalidArgument, "etcdserver: invalid downgrade target version".to_owned()));
-    let refused = said(downgrade(DowngradeAction::Cancel, "").await);
+    let refused = error_of(downgrade(DowngradeAction::Cancel, "").await);
     assert_eq!(refused, (Code::FailedPrecondition, "etcdserver: no inflight downgrade job".to_owned()));
-    assert_eq!(said(downgrade(DowngradeAction::Enable, "3.5").await).0, Code::FailedPrecondition);
+    assert_eq!(error_of(downgrade(DowngradeAction::Enable, "3.5").await).0, Code::FailedPrecondition);
     server.stop().await;
 }
 
@@ -213,8 +213,8 @@ async fn hashes_name_their_revision_and_compaction() {
     server.kv().compact(pb::CompactionRequest { revision: 4, physical: true }).await.expect("compacted");
     let now = hash_kv(0).await.expect("hashed");
     assert_eq!((now.compact_revision, now.hash_revision, now.header.expect("a header").revision), (4, 5, 5));
-    assert_eq!(said(hash_kv(3).await).0, Code::OutOfRange);
-    assert_eq!(said(hash_kv(6).await).0, Code::OutOfRange);
+    assert_eq!(error_of(hash_kv(3).await).0, Code::OutOfRange);
+    assert_eq!(error_of(hash_kv(6).await).0, Code::OutOfRange);
     let mut client = server.maintenance();
     let whole = client.hash(pb::HashRequest {}).await.expect("hashed").into_inner();
     assert_eq!(client.hash(pb::HashRequest {}).await.expect("hashed").into_inner(), whole);

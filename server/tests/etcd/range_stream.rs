@@ -20,7 +20,7 @@ impl Server {
 
     /// A server with changed settings.
     pub(crate) async fn with(change: impl FnOnce(&mut Config)) -> Self {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let mut config = Config { data_dir: dir.path().join("data"), ..Config::default() };
         change(&mut config);
         let server = Self { member: Member::start(config).await.expect("the member starts"), _dir: dir };
@@ -30,7 +30,7 @@ impl Server {
         server
     }
 
-    /// Shuts the member down, so that nothing of it runs when the test process ends.
+    /// Shuts the member down, so that nothing of it runs when the test process exits.
     pub(crate) async fn stop(self) {
         self.member.shutdown().await.expect("stopped");
     }
@@ -47,11 +47,11 @@ impl Server {
 
     async fn stream(&self, request: pb::RangeRequest) -> Result<Vec<pb::RangeResponse>, Status> {
         let mut stream = self.kv().range_stream(request).await?.into_inner();
-        let mut pieces = Vec::new();
-        while let Some(piece) = stream.message().await? {
-            pieces.push(piece.range_response.expect("a piece"));
+        let mut pages = Vec::new();
+        while let Some(page) = stream.message().await? {
+            pages.push(page.range_response.expect("a page"));
         }
-        Ok(pieces)
+        Ok(pages)
     }
 }
 
@@ -74,18 +74,18 @@ async fn the_pages_add_up_to_the_range() {
         pb::RangeRequest { revision: 50, serializable: true, ..all() },
     ] {
         let whole = server.kv().range(request.clone()).await.expect("read").into_inner();
-        let pieces = server.stream(request.clone()).await.expect("streamed");
-        let (last, others) = pieces.split_last().expect("at least one piece");
-        for piece in others {
-            assert!(piece.header.is_none() && !piece.more && piece.count == 0, "only the last piece tells these");
+        let pages = server.stream(request.clone()).await.expect("streamed");
+        let (last, others) = pages.split_last().expect("at least one page");
+        for page in others {
+            assert!(page.header.is_none() && !page.more && page.count == 0, "only the last page carries these");
         }
-        for piece in &pieces {
-            let bytes: usize = piece.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+        for page in &pages {
+            let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
             assert!(bytes <= (3 << 19) + VALUE_BYTES + 16, "{bytes}");
         }
-        assert!(pieces[0].kvs.len() <= 10, "the first piece comes at once");
+        assert!(pages[0].kvs.len() <= 10, "the first page comes at once");
         let put_together =
-            pb::RangeResponse { kvs: pieces.iter().flat_map(|piece| piece.kvs.clone()).collect(), ..last.clone() };
+            pb::RangeResponse { kvs: pages.iter().flat_map(|page| page.kvs.clone()).collect(), ..last.clone() };
         assert_eq!(put_together, whole, "{request:?}");
     }
     server.stop().await;
@@ -96,25 +96,25 @@ async fn all_pages_have_one_revision_even_if_it_is_compacted() {
     let server = Server::start().await;
     let revision = i64::from(KEYS) + 1;
     let mut stream = server.kv().range_stream(all()).await.expect("a stream").into_inner();
-    let first = stream.message().await.expect("a piece").expect("a piece").range_response.expect("a piece");
+    let first = stream.message().await.expect("a page").expect("a page").range_response.expect("a page");
     server.put("k050", "new").await;
     server.put("k099x", "new").await;
     let mut count = first.kvs.len();
     let mut header = None;
-    while let Some(piece) = stream.message().await.expect("streamed") {
-        let piece = piece.range_response.expect("a piece");
-        assert!(piece.kvs.iter().all(|kv| kv.mod_revision <= revision));
-        count += piece.kvs.len();
-        header = piece.header;
+    while let Some(page) = stream.message().await.expect("streamed") {
+        let page = page.range_response.expect("a page");
+        assert!(page.kvs.iter().all(|kv| kv.mod_revision <= revision));
+        count += page.kvs.len();
+        header = page.header;
     }
     assert_eq!((count, header.expect("the last has it").revision), (KEYS.into(), revision));
 
     let mut stream = server.kv().range_stream(pb::RangeRequest { revision, ..all() }).await.expect("one").into_inner();
-    stream.message().await.expect("a piece").expect("a piece");
+    stream.message().await.expect("a page").expect("a page");
     server.kv().compact(pb::CompactionRequest { revision: revision + 2, physical: false }).await.expect("compacted");
     let mut last = None;
-    while let Some(piece) = stream.message().await.expect("it goes on") {
-        last = piece.range_response;
+    while let Some(page) = stream.message().await.expect("it goes on") {
+        last = page.range_response;
     }
     assert_eq!(last.map(|last| last.count), Some(KEYS.into()));
     server.stop().await;

@@ -23,7 +23,7 @@ struct Server {
 
 impl Server {
     async fn start() -> Self {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let member = Self::member(&dir).await;
         Self { dir, member }
     }
@@ -233,7 +233,7 @@ async fn the_keys_of_an_expired_lease_are_deleted() {
     let expired = tokio::time::timeout(Duration::from_secs(20), next(&mut responses)).await.expect("it ends in time");
     assert_eq!(expired.events[0].r#type(), EventType::Delete);
     let time_to_live = pb::LeaseTimeToLiveRequest { id: 42, keys: true };
-    let gone = server.lease().lease_time_to_live(time_to_live).await.expect("answered").into_inner();
+    let gone = server.lease().lease_time_to_live(time_to_live).await.expect("a response").into_inner();
     assert_eq!((gone.ttl, gone.granted_ttl), (-1, 0));
 }
 
@@ -242,10 +242,13 @@ async fn keep_alive_renews_leases_and_reports_missing_ones() {
     let server = Server::start().await;
     server.lease().lease_grant(pb::LeaseGrantRequest { ttl: 100, id: 7 }).await.expect("grant");
     let requests = [7, 8].map(|id| pb::LeaseKeepAliveRequest { id });
-    let answers = server.lease().lease_keep_alive(tokio_stream::iter(requests)).await.expect("stream").into_inner();
-    let answers: Vec<_> =
-        answers.map(|answer| answer.expect("an answer")).map(|answer| (answer.id, answer.ttl)).collect().await;
-    assert_eq!(answers, [(7, 100), (8, 0)]);
+    let responses = server.lease().lease_keep_alive(tokio_stream::iter(requests)).await.expect("stream").into_inner();
+    let responses: Vec<_> = responses
+        .map(|response| response.expect("a response"))
+        .map(|response| (response.id, response.ttl))
+        .collect()
+        .await;
+    assert_eq!(responses, [(7, 100), (8, 0)]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

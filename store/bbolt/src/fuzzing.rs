@@ -55,8 +55,8 @@ pub fn damaged(bytes: &[u8]) {
     let pages = damaged.len() / PAGE_BYTES;
     for change in bytes.chunks_exact(CHANGE_BYTES) {
         let page = usize::from(change[0]) % pages;
-        let place = usize::from(u16::from_be_bytes([change[1], change[2]])) % PAGE_BYTES;
-        damaged[page * PAGE_BYTES + place] = change[3];
+        let field = usize::from(u16::from_be_bytes([change[1], change[2]])) % PAGE_BYTES;
+        damaged[page * PAGE_BYTES + field] = change[3];
     }
     for meta in damaged.chunks_exact_mut(PAGE_BYTES).take(2) {
         let checked = HEADER_BYTES..HEADER_BYTES + META_BYTES - size_of::<u64>();
@@ -81,9 +81,9 @@ mod tests {
 
     /// Changes of headers and element tables are more likely than changes of data.
     fn change() -> impl Strategy<Value = [u8; CHANGE_BYTES]> {
-        let place = prop_oneof![3 => 0_u16..96, 1 => any::<u16>()];
-        (any::<u8>(), place, any::<u8>()).prop_map(|(page, place, byte)| {
-            let [high, low] = place.to_be_bytes();
+        let field = prop_oneof![3 => 0_u16..96, 1 => any::<u16>()];
+        (any::<u8>(), field, any::<u8>()).prop_map(|(page, field, byte)| {
+            let [high, low] = field.to_be_bytes();
             [page, high, low, byte]
         })
     }

@@ -75,7 +75,7 @@ impl Page {
     /// The key and value at `index`.
     pub(crate) fn leaf(&self, index: usize) -> Result<LeafElement<'_>, Error> {
         let element = self.element(index);
-        let number = |place: usize| u32_at(&self.bytes, element + 4 * place);
+        let number = |field: usize| u32_at(&self.bytes, element + 4 * field);
         let read = || {
             let (position, key, value) = (number(1)?, number(2)?, number(3)?);
             Some(LeafElement {

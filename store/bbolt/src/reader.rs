@@ -303,5 +303,5 @@ impl<'db, S: Source> Entries<'db, S> {
     }
 }
 
-/// Every page has room for its header.
+/// Every page has capacity for its header.
 const _: () = assert!(HEADER_BYTES <= 512);

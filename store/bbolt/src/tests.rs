@@ -129,7 +129,7 @@ fn a_tree_that_bites_its_tail_is_damaged() {
 }
 
 #[test]
-fn what_bbolt_could_not_hold_is_refused() {
+fn data_that_bbolt_cannot_hold_is_rejected() {
     let mut writer = Writer::new(Cursor::new(Vec::new())).expect("memory");
     let mut bucket = writer.bucket(b"b").expect("once");
     bucket.put(b"b", b"").expect("in order");

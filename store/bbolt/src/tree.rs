@@ -51,7 +51,7 @@ fn header(page: u64, kind: u16, count: usize, run: usize) -> Result<Header, Erro
 
 /// Flags of a leaf element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Flags {
+pub(crate) enum LeafFlags {
     Value = 0,
     Bucket = 1,
 }
@@ -80,7 +80,7 @@ impl Tree {
     pub(crate) fn put<W: Write>(
         &mut self,
         pages: &mut Pages<W>,
-        flags: Flags,
+        flags: LeafFlags,
         key: &[u8],
         value: &[u8],
     ) -> Result<(), Error> {
@@ -106,7 +106,7 @@ impl Tree {
         if level == self.levels.len() {
             self.levels.push(Level::new(BRANCH));
         }
-        if !self.levels[level].has_room(key.len() + value.len()) {
+        if !self.levels[level].fits(key.len() + value.len()) {
             self.flush(pages, level)?;
         }
         self.levels[level].push(element, key, value);
@@ -147,7 +147,7 @@ struct Level {
 
 #[derive(Clone, Copy, Debug)]
 enum Element {
-    Leaf { flags: Flags, value_bytes: usize },
+    Leaf { flags: LeafFlags, value_bytes: usize },
     Branch { page: u64 },
 }
 
@@ -161,7 +161,7 @@ impl Level {
     }
 
     /// A branch takes at least two elements, whatever their size. Otherwise the tree would never get a root.
-    fn has_room(&self, bytes: usize) -> bool {
+    fn fits(&self, bytes: usize) -> bool {
         let least = if self.kind == BRANCH { 2 } else { 1 };
         self.elements.len() < least || self.bytes() + ELEMENT_BYTES + bytes <= PAGE_BYTES
     }

@@ -11,7 +11,7 @@ use std::{
 use crate::{
     Error,
     format::{FREELIST, Meta, PAGE_BYTES, WRITTEN_PAGE_BYTES, bucket_value},
-    tree::{Flags, Pages, Root, Tree},
+    tree::{LeafFlags, Pages, Root, Tree},
 };
 
 /// Size of the write buffer.
@@ -59,7 +59,7 @@ impl<W: Write + Seek> Writer<W> {
     pub fn finish(mut self) -> Result<(W, u64), Error> {
         let mut tree = Tree::new();
         for (name, value) in &self.buckets {
-            tree.put(&mut self.pages, Flags::Bucket, name, value)?;
+            tree.put(&mut self.pages, LeafFlags::Bucket, name, value)?;
         }
         let Root::Page(root) = tree.finish(&mut self.pages, false)? else {
             return Err(Error::Unwritable("the root bucket has no page"));
@@ -91,7 +91,7 @@ impl<W: Write + Seek> BucketWriter<'_, W> {
     /// # Errors
     /// [`Error::Unwritable`] if it is not, or if it is empty or too long; I/O errors.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
-        self.tree.put(&mut self.writer.pages, Flags::Value, key, value)
+        self.tree.put(&mut self.writer.pages, LeafFlags::Value, key, value)
     }
 
     /// Completes the bucket.

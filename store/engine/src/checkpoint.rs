@@ -2,7 +2,7 @@
 //!
 //! Owns: the transfer format: named parts of bytes. The last part has the checksums of the others.
 //!
-//! - A checkpoint never changes. It is read from disk in pieces and takes no memory.
+//! - A checkpoint never changes. It is read from disk in chunks and takes no memory.
 //! - On disk, a checkpoint shares RocksDB's files with the database through hard links. Dropping the checkpoint removes
 //!   the links.
 
@@ -46,7 +46,7 @@ pub struct Checkpoint {
 #[derive(Debug)]
 pub(crate) enum Source {
     /// A directory that belongs to this checkpoint and has one file for each part.
-    Folder(OwnedDir),
+    Directory(OwnedDir),
     /// The content of the only part.
     Memory(Bytes),
 }
@@ -70,7 +70,7 @@ impl Checkpoint {
     /// Lists the parts that `source` holds now.
     pub(crate) fn new(id: String, source: Source) -> Result<Self, EngineError> {
         let mut parts = match &source {
-            Source::Folder(folder) => files(&folder.0)?,
+            Source::Directory(dir) => files(&dir.0)?,
             Source::Memory(bytes) => vec![Part { name: "memory".to_owned(), bytes: bytes.len() as u64 }],
         };
         let bytes = parts.iter().map(|part| checksum_line(part, 0).len() as u64).sum();
@@ -99,12 +99,12 @@ impl Checkpoint {
         match &self.source {
             _ if name == CHECKSUMS => Ok(slice(&self.checksums()?, offset, bytes)),
             Source::Memory(whole) => Ok(slice(whole, offset, bytes)),
-            Source::Folder(folder) => {
-                let path = folder.0.join(name);
-                let mut piece = vec![0; bytes.min(left)];
+            Source::Directory(dir) => {
+                let path = dir.0.join(name);
+                let mut chunk = vec![0; bytes.min(left)];
                 let file = File::open(&path).map_err(io_error(&path))?;
-                file.read_exact_at(&mut piece, offset).map_err(io_error(&path))?;
-                Ok(piece.into())
+                file.read_exact_at(&mut chunk, offset).map_err(io_error(&path))?;
+                Ok(chunk.into())
             }
         }
     }
@@ -119,7 +119,7 @@ impl Checkpoint {
         for part in self.parts.iter().filter(|part| part.name != CHECKSUMS) {
             let sum = match &self.source {
                 Source::Memory(whole) => crc32c::crc32c(whole),
-                Source::Folder(folder) => file_checksum(&folder.0.join(&part.name), part.bytes)?,
+                Source::Directory(dir) => file_checksum(&dir.0.join(&part.name), part.bytes)?,
             };
             text.push_str(&checksum_line(part, sum));
         }
@@ -140,24 +140,24 @@ pub(crate) fn checksum_line(part: &Part, sum: u32) -> String {
 /// CRC-32C of the first `bytes` bytes of a file.
 pub(crate) fn file_checksum(path: &Path, bytes: u64) -> Result<u32, EngineError> {
     let file = File::open(path).map_err(io_error(path))?;
-    let (mut sum, mut at, mut piece) = (0, 0, vec![0; BUFFER_BYTES]);
+    let (mut sum, mut at, mut chunk) = (0, 0, vec![0; BUFFER_BYTES]);
     while at < bytes {
         let length = usize::try_from(bytes - at).map_or(BUFFER_BYTES, |left| left.min(BUFFER_BYTES));
-        file.read_exact_at(&mut piece[..length], at).map_err(io_error(path))?;
-        sum = crc32c::crc32c_append(sum, &piece[..length]);
+        file.read_exact_at(&mut chunk[..length], at).map_err(io_error(path))?;
+        sum = crc32c::crc32c_append(sum, &chunk[..length]);
         at += length as u64;
     }
     Ok(sum)
 }
 
 /// Lists the files of a directory, sorted by name.
-fn files(folder: &Path) -> Result<Vec<Part>, EngineError> {
+fn files(dir: &Path) -> Result<Vec<Part>, EngineError> {
     let part = |entry: io::Result<fs::DirEntry>| {
         let entry = entry?;
         Ok(Part { name: entry.file_name().to_string_lossy().into_owned(), bytes: entry.metadata()?.len() })
     };
-    let parts: io::Result<Vec<Part>> = fs::read_dir(folder).and_then(|entries| entries.map(part).collect());
-    let mut parts = parts.map_err(io_error(folder))?;
+    let parts: io::Result<Vec<Part>> = fs::read_dir(dir).and_then(|entries| entries.map(part).collect());
+    let mut parts = parts.map_err(io_error(dir))?;
     parts.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(parts)
 }

@@ -4,15 +4,15 @@ use crate::{EngineError, error::rocksdb_error, journal::JournalCursor, memory::M
 
 /// A position in a key space. It does not see writes that are made after its creation.
 #[derive(Debug)]
-pub struct Cursor<'engine>(pub(crate) Place<'engine>);
+pub struct Cursor<'engine>(pub(crate) CursorKind<'engine>);
 
-pub(crate) enum Place<'engine> {
+pub(crate) enum CursorKind<'engine> {
     Rocks(RocksCursor<'engine>),
     Journal(JournalCursor),
     Memory(MemoryCursor),
 }
 
-impl std::fmt::Debug for Place<'_> {
+impl std::fmt::Debug for CursorKind<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Rocks(_) => "Rocks",
@@ -26,56 +26,56 @@ impl Cursor<'_> {
     /// Moves to the first key that is greater than or equal to `key`.
     pub fn seek(&mut self, key: &[u8]) {
         match &mut self.0 {
-            Place::Rocks(cursor) => cursor.seek(key),
-            Place::Journal(cursor) => cursor.seek(key),
-            Place::Memory(cursor) => cursor.seek(key),
+            CursorKind::Rocks(cursor) => cursor.seek(key),
+            CursorKind::Journal(cursor) => cursor.seek(key),
+            CursorKind::Memory(cursor) => cursor.seek(key),
         }
     }
 
     /// Moves to the last key that is less than or equal to `key`.
     pub fn seek_back(&mut self, key: &[u8]) {
         match &mut self.0 {
-            Place::Rocks(cursor) => cursor.seek_for_prev(key),
-            Place::Journal(cursor) => cursor.seek_back(key),
-            Place::Memory(cursor) => cursor.seek_back(key),
+            CursorKind::Rocks(cursor) => cursor.seek_for_prev(key),
+            CursorKind::Journal(cursor) => cursor.seek_back(key),
+            CursorKind::Memory(cursor) => cursor.seek_back(key),
         }
     }
 
     /// Moves to the next key. Does nothing if the cursor is past either end.
     pub fn next(&mut self) {
         match &mut self.0 {
-            Place::Rocks(cursor) if cursor.valid() => cursor.next(),
-            Place::Rocks(_) => {}
-            Place::Journal(cursor) => cursor.next(),
-            Place::Memory(cursor) => cursor.next(),
+            CursorKind::Rocks(cursor) if cursor.valid() => cursor.next(),
+            CursorKind::Rocks(_) => {}
+            CursorKind::Journal(cursor) => cursor.next(),
+            CursorKind::Memory(cursor) => cursor.next(),
         }
     }
 
     /// Moves to the previous key. Does nothing if the cursor is past either end.
     pub fn previous(&mut self) {
         match &mut self.0 {
-            Place::Rocks(cursor) if cursor.valid() => cursor.prev(),
-            Place::Rocks(_) => {}
-            Place::Journal(cursor) => cursor.previous(),
-            Place::Memory(cursor) => cursor.previous(),
+            CursorKind::Rocks(cursor) if cursor.valid() => cursor.prev(),
+            CursorKind::Rocks(_) => {}
+            CursorKind::Journal(cursor) => cursor.previous(),
+            CursorKind::Memory(cursor) => cursor.previous(),
         }
     }
 
     /// The current key and value. `None` past either end, or after an error: see [`Cursor::status`].
     pub fn entry(&self) -> Option<(&[u8], &[u8])> {
         match &self.0 {
-            Place::Rocks(cursor) => cursor.item(),
-            Place::Journal(cursor) => cursor.entry(),
-            Place::Memory(cursor) => cursor.entry(),
+            CursorKind::Rocks(cursor) => cursor.item(),
+            CursorKind::Journal(cursor) => cursor.entry(),
+            CursorKind::Memory(cursor) => cursor.entry(),
         }
     }
 
     /// Returns the I/O error that stopped the cursor, if there was one. Check it when [`Cursor::entry`] returns `None`.
     pub fn status(&self) -> Result<(), EngineError> {
         match &self.0 {
-            Place::Rocks(cursor) => cursor.status().map_err(rocksdb_error),
-            Place::Journal(cursor) => cursor.status(),
-            Place::Memory(_) => Ok(()),
+            CursorKind::Rocks(cursor) => cursor.status().map_err(rocksdb_error),
+            CursorKind::Journal(cursor) => cursor.status(),
+            CursorKind::Memory(_) => Ok(()),
         }
     }
 }

@@ -31,6 +31,6 @@ pub(crate) fn create_dir(dir: &Path) -> Result<(), EngineError> {
 }
 
 /// Syncs a directory, so that its file names survive power loss.
-pub(crate) fn sync_dir(folder: &Path) -> Result<(), EngineError> {
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(io_error(folder))
+pub(crate) fn sync_dir(dir: &Path) -> Result<(), EngineError> {
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error(dir))
 }

@@ -51,7 +51,7 @@ struct Inner {
 
 #[derive(Debug)]
 enum Location {
-    Folder {
+    Directory {
         path: PathBuf,
         /// The number of the current database. Locked while a checkpoint is installed.
         number: Mutex<u64>,
@@ -90,7 +90,7 @@ impl EngineDir {
             engine: ArcSwap::from_pointee(engine),
             spaces: spaces.into(),
             options: options.clone(),
-            location: Location::Folder { path: dir.to_owned(), number: Mutex::new(number), _lock: lock },
+            location: Location::Directory { path: dir.to_owned(), number: Mutex::new(number), _lock: lock },
         })))
     }
 
@@ -124,12 +124,12 @@ impl EngineDir {
     /// I/O errors.
     pub fn create_checkpoint(&self) -> Result<Checkpoint, EngineError> {
         match (&self.engine().0, &self.0.location) {
-            (Kind::Rocks(rocks), Location::Folder { path, .. }) => {
+            (Kind::Rocks(rocks), Location::Directory { path, .. }) => {
                 let (id, checkpoints) = (format!("{:032x}", rand::rng().random::<u128>()), path.join(CHECKPOINTS));
                 create_dir(&checkpoints)?;
-                let folder = OwnedDir(checkpoints.join(&id));
-                rocks.checkpoint(&folder.0)?;
-                Checkpoint::new(id, Source::Folder(folder))
+                let dir = OwnedDir(checkpoints.join(&id));
+                rocks.checkpoint(&dir.0)?;
+                Checkpoint::new(id, Source::Directory(dir))
             }
             (Kind::Memory(memory), _) => {
                 let id = format!("memory-{}", MEMORY_CHECKPOINTS.fetch_add(1, Ordering::Relaxed));
@@ -149,7 +149,7 @@ impl EngineDir {
             return Err(EngineError::checkpoint("", "invalid id"));
         }
         let target = match &self.0.location {
-            Location::Folder { path, .. } => {
+            Location::Directory { path, .. } => {
                 let incoming = path.join(INCOMING);
                 create_dir(&incoming)?;
                 for entry in fs::read_dir(&incoming).map_err(io_error(&incoming))? {
@@ -159,7 +159,7 @@ impl EngineDir {
                     }
                 }
                 create_dir(&incoming.join(id))?;
-                Target::Folder(incoming.join(id))
+                Target::Directory(incoming.join(id))
             }
             Location::Memory { incoming } => {
                 let mut incoming = incoming.lock();
@@ -184,11 +184,11 @@ impl EngineDir {
             return Err(EngineError::checkpoint("", "the checkpoint was not verified"));
         }
         let engine = match (&checkpoint.target, &self.0.location) {
-            (Target::Folder(folder), Location::Folder { path, number, .. }) => {
+            (Target::Directory(dir), Location::Directory { path, number, .. }) => {
                 let mut number = number.lock();
                 let next = path.join(database_name(*number + 1));
-                remove_file(&folder.join(CHECKSUMS))?;
-                fs::rename(folder, &next).map_err(io_error(folder))?;
+                remove_file(&dir.join(CHECKSUMS))?;
+                fs::rename(dir, &next).map_err(io_error(dir))?;
                 sync_dir(path)?;
                 *number += 1;
                 Engine::open(&next, &self.0.spaces, &self.0.options)?

@@ -42,7 +42,7 @@ pub struct IncomingCheckpoint {
 
 #[derive(Debug)]
 pub(crate) enum Target {
-    Folder(PathBuf),
+    Directory(PathBuf),
     Memory(Arc<Mutex<BTreeMap<String, Vec<u8>>>>),
 }
 
@@ -63,7 +63,7 @@ impl IncomingCheckpoint {
             return 0;
         }
         let held = match &self.target {
-            Target::Folder(folder) => fs::metadata(folder.join(&part.name)).map_or(0, |file| file.len()),
+            Target::Directory(dir) => fs::metadata(dir.join(&part.name)).map_or(0, |file| file.len()),
             Target::Memory(parts) => parts.lock().get(&part.name).map_or(0, |bytes| bytes.len() as u64),
         };
         // A longer file belongs to another checkpoint.
@@ -84,8 +84,8 @@ impl IncomingCheckpoint {
             return Err(EngineError::checkpoint(&part.name, format!("unexpected bytes at offset {offset}")));
         }
         match &self.target {
-            Target::Folder(folder) => {
-                let path = folder.join(&part.name);
+            Target::Directory(dir) => {
+                let path = dir.join(&part.name);
                 write_file(&path, offset, data, offset == 0).map_err(io_error(&path))
             }
             Target::Memory(parts) => {
@@ -127,9 +127,9 @@ impl IncomingCheckpoint {
         if expected.iter().map(|(_, line)| line.len()).sum::<usize>() != sums.len() {
             return Err(EngineError::checkpoint(CHECKSUMS, "the checksums belong to other parts"));
         }
-        if let Target::Folder(folder) = &self.target {
-            sync_parts(folder, parts)?;
-            if let Err(error) = Rocks::verify(folder, &self.spaces, &self.options) {
+        if let Target::Directory(dir) = &self.target {
+            sync_parts(dir, parts)?;
+            if let Err(error) = Rocks::verify(dir, &self.spaces, &self.options) {
                 parts.iter().filter(|part| part.name != CHECKSUMS).try_for_each(|part| self.delete(part))?;
                 // The sender's disk is damaged, not this member's.
                 return Err(if let EngineError::Damaged(what) = error {
@@ -150,8 +150,8 @@ impl IncomingCheckpoint {
 
     fn read(&self, part: &Part) -> Result<Bytes, EngineError> {
         match &self.target {
-            Target::Folder(folder) => {
-                let path = folder.join(&part.name);
+            Target::Directory(dir) => {
+                let path = dir.join(&part.name);
                 fs::read(&path).map(Bytes::from).map_err(io_error(&path))
             }
             Target::Memory(parts) => Ok(parts.lock().get(&part.name).cloned().unwrap_or_default().into()),
@@ -160,7 +160,7 @@ impl IncomingCheckpoint {
 
     fn checksum(&self, part: &Part) -> Result<u32, EngineError> {
         match &self.target {
-            Target::Folder(folder) => file_checksum(&folder.join(&part.name), part.bytes),
+            Target::Directory(dir) => file_checksum(&dir.join(&part.name), part.bytes),
             Target::Memory(_) => self.read(part).map(|bytes| crc32c::crc32c(&bytes)),
         }
     }
@@ -168,8 +168,8 @@ impl IncomingCheckpoint {
     /// Deletes what was received of a part.
     fn delete(&self, part: &Part) -> Result<(), EngineError> {
         match &self.target {
-            Target::Folder(folder) => {
-                let path = folder.join(&part.name);
+            Target::Directory(dir) => {
+                let path = dir.join(&part.name);
                 fs::remove_file(&path).map_err(io_error(&path))
             }
             Target::Memory(parts) => {
@@ -190,9 +190,9 @@ fn write_file(path: &Path, offset: u64, data: &[u8], truncate: bool) -> io::Resu
 }
 
 /// Syncs the parts, and deletes all other files but the checksums.
-fn sync_parts(folder: &Path, parts: &[Part]) -> Result<(), EngineError> {
-    for entry in fs::read_dir(folder).map_err(io_error(folder))? {
-        let path = entry.map_err(io_error(folder))?.path();
+fn sync_parts(dir: &Path, parts: &[Part]) -> Result<(), EngineError> {
+    for entry in fs::read_dir(dir).map_err(io_error(dir))? {
+        let path = entry.map_err(io_error(dir))?.path();
         let is_part = |part: &Part| part.name != CHECKSUMS && path.file_name().is_some_and(|name| *name == *part.name);
         if parts.iter().any(is_part) {
             File::open(&path).and_then(|file| file.sync_all()).map_err(io_error(&path))?;
@@ -200,5 +200,5 @@ fn sync_parts(folder: &Path, parts: &[Part]) -> Result<(), EngineError> {
             fs::remove_file(&path).map_err(io_error(&path))?;
         }
     }
-    sync_dir(folder)
+    sync_dir(dir)
 }

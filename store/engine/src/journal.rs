@@ -7,7 +7,7 @@
 //! - Keys are in memory, values on disk. Each read verifies the value's checksum.
 //! - The oldest segment is deleted once few of its bytes are live. Its live rows are first copied to the end of the
 //!   journal.
-//! - After a failed write, all later writes fail: only a restart can tell what the disk holds.
+//! - After a failed write, all later writes fail: only a restart can show what the disk holds.
 
 mod frame;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -194,9 +194,9 @@ impl Writer {
             remover: Remover::start(dir)?,
         };
         let numbers = Segment::numbers(dir)?;
-        for (place, &number) in numbers.iter().enumerate() {
+        for (position, &number) in numbers.iter().enumerate() {
             let (segment, mut frames) = Segment::open(dir, number)?;
-            if place > 0 && segment.first() != writer.sequence {
+            if position > 0 && segment.first() != writer.sequence {
                 return Err(segment.damaged(format!(
                     "it starts with frame {}, but frame {} is expected",
                     segment.first(),
@@ -211,7 +211,7 @@ impl Writer {
                 writer.sequence += 1;
             }
             writer.at = frames.at();
-            let is_last = place + 1 == numbers.len();
+            let is_last = position + 1 == numbers.len();
             let file_bytes = writer.truncate(&segment, &frames, is_last)?;
             if let Some(usage) = writer.segments.back_mut() {
                 usage.file_bytes = file_bytes;
@@ -368,8 +368,8 @@ impl Writer {
 
     fn update_live(&mut self, segment: &Segment, weight: impl FnOnce(u64) -> u64) {
         let Some(first) = self.segments.front().map(|usage| usage.segment.number()) else { return };
-        let place = segment.number().checked_sub(first).and_then(|place| usize::try_from(place).ok());
-        if let Some(usage) = place.and_then(|place| self.segments.get_mut(place)) {
+        let position = segment.number().checked_sub(first).and_then(|position| usize::try_from(position).ok());
+        if let Some(usage) = position.and_then(|position| self.segments.get_mut(position)) {
             usage.live = weight(usage.live);
         }
     }

@@ -46,7 +46,7 @@ pub use incoming_checkpoint::IncomingCheckpoint;
 pub use memory::DiskLatency;
 pub use snapshot::{Read, Row, Snapshot};
 
-use crate::{cursor::Place, journal::Journal, memory::Memory, rocks::Rocks};
+use crate::{cursor::CursorKind, journal::Journal, memory::Memory, rocks::Rocks};
 
 /// A named, ordered key space of an engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -180,9 +180,9 @@ impl Engine {
     /// [`EngineError::UnknownSpace`]. [`Cursor::status`] reports I/O errors.
     pub fn cursor(&self, space: Space) -> Result<Cursor<'_>, EngineError> {
         match &self.0 {
-            Kind::Rocks(rocks) => rocks.cursor(space).map(Place::Rocks).map(Cursor),
-            Kind::Journal(journal) => journal.cursor(space).map(Place::Journal).map(Cursor),
-            Kind::Memory(memory) => memory.cursor(space).map(Place::Memory).map(Cursor),
+            Kind::Rocks(rocks) => rocks.cursor(space).map(CursorKind::Rocks).map(Cursor),
+            Kind::Journal(journal) => journal.cursor(space).map(CursorKind::Journal).map(Cursor),
+            Kind::Memory(memory) => memory.cursor(space).map(CursorKind::Memory).map(Cursor),
         }
     }
 

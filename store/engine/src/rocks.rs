@@ -49,18 +49,18 @@ pub(crate) type RocksCursor<'engine> = DBRawIteratorWithThreadMode<'engine, DB>;
 pub(crate) struct Rocks(Arc<Open>);
 
 struct Open {
-    /// Declared before `folder`, so that it is closed before its files are deleted.
+    /// Declared before `dir`, so that it is closed before its files are deleted.
     db: DB,
-    folder: Folder,
+    dir: DatabaseDir,
 }
 
 /// The database's directory. Dropping it deletes the files if the database was replaced.
-struct Folder {
+struct DatabaseDir {
     path: PathBuf,
     is_replaced: AtomicBool,
 }
 
-impl Drop for Folder {
+impl Drop for DatabaseDir {
     fn drop(&mut self) {
         if *self.is_replaced.get_mut()
             && let Err(error) = fs::remove_dir_all(&self.path)
@@ -73,7 +73,7 @@ impl Drop for Folder {
 
 impl fmt::Debug for Rocks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Rocks").field(&self.0.folder.path).finish()
+        f.debug_tuple("Rocks").field(&self.0.dir.path).finish()
     }
 }
 
@@ -82,8 +82,8 @@ impl Rocks {
         let columns = columns(spaces.iter().map(|space| space.name()), options);
         let db = DB::open_cf_descriptors(&database_options(options), dir, columns);
         let db = db.map_err(|error| with_wal_files(rocksdb_error(error), dir))?;
-        let folder = Folder { path: dir.to_owned(), is_replaced: AtomicBool::new(false) };
-        Ok(Self(Arc::new(Open { db, folder })))
+        let dir = DatabaseDir { path: dir.to_owned(), is_replaced: AtomicBool::new(false) };
+        Ok(Self(Arc::new(Open { db, dir })))
     }
 
     /// Reads all of a database without changing it. The database may come from a version with fewer key spaces.
@@ -121,7 +121,7 @@ impl Rocks {
 
     /// Marks the database as replaced: its files are deleted when it is closed.
     pub(crate) fn mark_replaced(&self) {
-        self.0.folder.is_replaced.store(true, Ordering::Relaxed);
+        self.0.dir.is_replaced.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {

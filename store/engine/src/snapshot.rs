@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
-    Cursor, Engine, EngineError, Space, cursor::Place, journal::JournalSnapshot, memory::MemorySnapshot,
+    Cursor, Engine, EngineError, Space, cursor::CursorKind, journal::JournalSnapshot, memory::MemorySnapshot,
     rocks::RocksSnapshot,
 };
 
@@ -89,9 +89,9 @@ impl Read for Snapshot<'_> {
 
     fn cursor(&self, space: Space) -> Result<Cursor<'_>, EngineError> {
         match &self.0 {
-            Kind::Rocks(rocks) => rocks.cursor(space).map(Place::Rocks).map(Cursor),
-            Kind::Journal(journal) => journal.cursor(space).map(Place::Journal).map(Cursor),
-            Kind::Memory(memory) => memory.cursor(space).map(Place::Memory).map(Cursor),
+            Kind::Rocks(rocks) => rocks.cursor(space).map(CursorKind::Rocks).map(Cursor),
+            Kind::Journal(journal) => journal.cursor(space).map(CursorKind::Journal).map(Cursor),
+            Kind::Memory(memory) => memory.cursor(space).map(CursorKind::Memory).map(Cursor),
         }
     }
 }

@@ -43,11 +43,11 @@ fn batch(step: &Step) -> Batch {
 }
 
 fn open(dir: &Path) -> Engine {
-    Engine::open(dir, &[A, B], &Options::default()).expect("a fresh folder opens")
+    Engine::open(dir, &[A, B], &Options::default()).expect("a fresh directory opens")
 }
 
 fn journal(dir: &Path) -> Engine {
-    Engine::journal(dir, &[A, B]).expect("a fresh folder opens")
+    Engine::journal(dir, &[A, B]).expect("a fresh directory opens")
 }
 
 fn forward(engine: &Engine, space: Space, from: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
@@ -76,8 +76,8 @@ fn backward(engine: &Engine, space: Space, from: &[u8]) -> Vec<(Vec<u8>, Vec<u8>
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
     #[test]
-    fn disks_and_memory_answer_alike(steps in vec(any_step(), 1..60), from in any::<u8>()) {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+    fn the_disk_and_memory_engines_return_the_same_results(steps in vec(any_step(), 1..60), from in any::<u8>()) {
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let log = dir.path().join("journal");
         let (mut disk, mut logged, memory) = (open(dir.path()), journal(&log), Engine::in_memory(&[A, B]));
         for step in &steps {
@@ -99,7 +99,7 @@ proptest! {
 
 #[test]
 fn a_cursor_keeps_the_view_of_its_start() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     for engine in [open(dir.path()), journal(&dir.path().join("journal")), Engine::in_memory(&[A, B])] {
         engine.write(batch(&Step::Put(true, 1, 1)), Durability::Synced).expect("written");
         let mut cursor = engine.cursor(A).expect("the space exists");
@@ -114,7 +114,7 @@ fn a_cursor_keeps_the_view_of_its_start() {
 
 #[test]
 fn a_batch_of_an_unknown_space_changes_nothing() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     for engine in [open(dir.path()), journal(&dir.path().join("journal")), Engine::in_memory(&[A, B])] {
         let mut batch = batch(&Step::Put(true, 1, 1));
         batch.put(Space::new("elsewhere"), "k", "v");
@@ -124,8 +124,8 @@ fn a_batch_of_an_unknown_space_changes_nothing() {
 }
 
 #[test]
-fn what_is_pinned_is_one_moment_of_all_spaces() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+fn a_pinned_view_is_consistent_across_spaces() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
     for engine in [open(dir.path()), journal(&dir.path().join("journal")), Engine::in_memory(&[A, B])] {
         let set = |value: u8| {
             let mut batch = Batch::new();
@@ -148,8 +148,8 @@ fn what_is_pinned_is_one_moment_of_all_spaces() {
 }
 
 #[test]
-fn what_is_overwritten_and_deleted_is_no_more_counted_once_it_is_reclaimed() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+fn overwritten_and_deleted_rows_are_not_counted_once_reclaimed() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
     for engine in [open(dir.path()), journal(&dir.path().join("journal")), Engine::in_memory(&[A, B])] {
         let write = |value: u8| {
             let mut batch = Batch::new();

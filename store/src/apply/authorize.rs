@@ -8,7 +8,7 @@ use engine::Batch;
 use types::LeaseId;
 
 use super::Store;
-use crate::{Actor, AuthAnswer, AuthCommand, Command, Failure, auth::Edit, key_set::KeySet, layout};
+use crate::{Actor, AuthCommand, AuthResponse, Command, Failure, auth::Edit, key_set::KeySet, layout};
 
 impl Store {
     /// Refuses a command that its actor may not run, according to the users and roles at this point of the log.
@@ -36,9 +36,9 @@ impl Store {
         }
     }
 
-    pub(super) fn auth(&mut self, batch: &mut Batch, command: &AuthCommand) -> Result<AuthAnswer, Failure> {
+    pub(super) fn auth(&mut self, batch: &mut Batch, command: &AuthCommand) -> Result<AuthResponse, Failure> {
         Edit { auth: Arc::make_mut(&mut self.auth), batch }.run(command)?;
-        Ok(AuthAnswer { revision: self.revision, auth_revision: self.auth.revision() })
+        Ok(AuthResponse { revision: self.revision, auth_revision: self.auth.revision() })
     }
 
     /// Whether all keys of a lease are in a set, including changes of the current batch. `true` for a lease without

@@ -14,8 +14,8 @@ use types::{KeyRange, LeaseId};
 
 use super::{Store, lease_cleanup::KEYS_PER_CLEANUP, write::RevisionWriter};
 use crate::{
-    Failure, Lease, LeaseCheckpoint, LeaseCheckpointAnswer, LeaseGrant, LeaseGrantAnswer, LeaseRevoke,
-    LeaseRevokeAnswer, Refusal, StoreError, layout, limits::LEASE_TTL_MAX,
+    Failure, Lease, LeaseCheckpoint, LeaseCheckpointResponse, LeaseGrant, LeaseGrantResponse, LeaseRevoke,
+    LeaseRevokeResponse, Refusal, StoreError, layout, limits::LEASE_TTL_MAX,
 };
 
 impl Store {
@@ -29,7 +29,7 @@ impl Store {
         self.lease(id).is_some()
     }
 
-    pub(super) fn lease_grant(&mut self, batch: &mut Batch, grant: LeaseGrant) -> Result<LeaseGrantAnswer, Failure> {
+    pub(super) fn lease_grant(&mut self, batch: &mut Batch, grant: LeaseGrant) -> Result<LeaseGrantResponse, Failure> {
         let LeaseGrant { id, ttl } = grant;
         if ttl > LEASE_TTL_MAX {
             return Err(Refusal::LeaseTtlTooLarge.into());
@@ -39,12 +39,16 @@ impl Store {
         }
         self.clean_up_lease(batch, id)?;
         self.set_lease(batch, Lease { id, ttl, remaining: None });
-        Ok(LeaseGrantAnswer { revision: self.revision, id, ttl })
+        Ok(LeaseGrantResponse { revision: self.revision, id, ttl })
     }
 
-    pub(super) fn lease_checkpoint(&mut self, batch: &mut Batch, checkpoint: LeaseCheckpoint) -> LeaseCheckpointAnswer {
-        let mut noted = checkpoint.remaining;
-        noted.retain(|&(id, remaining)| {
+    pub(super) fn lease_checkpoint(
+        &mut self,
+        batch: &mut Batch,
+        checkpoint: LeaseCheckpoint,
+    ) -> LeaseCheckpointResponse {
+        let mut persisted = checkpoint.remaining;
+        persisted.retain(|&(id, remaining)| {
             let lease = self.lease(id);
             if let Some(lease) = lease {
                 let remaining = remaining.filter(|remaining| *remaining < lease.ttl);
@@ -52,7 +56,7 @@ impl Store {
             }
             lease.is_some()
         });
-        LeaseCheckpointAnswer { revision: self.revision, remaining: noted }
+        LeaseCheckpointResponse { revision: self.revision, remaining: persisted }
     }
 
     fn set_lease(&mut self, batch: &mut Batch, lease: Lease) {
@@ -64,18 +68,18 @@ impl Store {
         &mut self,
         batch: &mut Batch,
         revoke: &LeaseRevoke,
-    ) -> Result<LeaseRevokeAnswer, Failure> {
-        let (mut revoked, mut left, mut room) = (Vec::new(), Vec::new(), KEYS_PER_CLEANUP);
+    ) -> Result<LeaseRevokeResponse, Failure> {
+        let (mut revoked, mut left, mut budget) = (Vec::new(), Vec::new(), KEYS_PER_CLEANUP);
         for &id in &revoke.ids {
             if !self.has_lease(id) {
                 continue;
             }
-            let keys = self.first_keys_of(id, &[], room + 1)?;
-            if keys.len() <= room {
-                room -= keys.len();
+            let keys = self.first_keys_of(id, &[], budget + 1)?;
+            if keys.len() <= budget {
+                budget -= keys.len();
                 self.delete_all(batch, keys)?;
             } else if revoked.is_empty() {
-                room = 0;
+                budget = 0;
                 self.schedule_cleanup(batch, id);
             } else {
                 left.push(id);
@@ -87,7 +91,7 @@ impl Store {
         }
         match revoke.ids.first() {
             Some(&id) if revoked.is_empty() => Err(Refusal::LeaseNotFound(id).into()),
-            _ => Ok(LeaseRevokeAnswer { revision: self.revision, revoked, left }),
+            _ => Ok(LeaseRevokeResponse { revision: self.revision, revoked, left }),
         }
     }
 

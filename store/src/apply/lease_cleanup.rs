@@ -14,7 +14,7 @@ use types::{KeyRange, LeaseId, Revision};
 
 use super::{Store, write::CurrentVersion};
 use crate::{
-    LeaseCleanupAnswer, StoreError,
+    LeaseCleanupResponse, StoreError,
     layout::{self, EncodedWrite, HistoryPosition, Row},
     lease_cleanup::LeaseCleanup,
     watch::WatchUpdate,
@@ -31,7 +31,7 @@ impl Store {
     /// Ends a lease at its own revision. [`Store::clean_up_leases`] deletes its keys later.
     pub(super) fn schedule_cleanup(&mut self, batch: &mut Batch, lease: LeaseId) {
         let revision = self.revision.next();
-        let cleanup = LeaseCleanup { revision, lease, place: 0, from: Bytes::new() };
+        let cleanup = LeaseCleanup { revision, lease, sub_revision: 0, from: Bytes::new() };
         batch.put(layout::LEASE_CLEANUPS, layout::lease_cleanup_key(&cleanup), layout::lease_cleanup_value(&cleanup));
         self.lease_cleanups.add(cleanup);
         self.is_published = false;
@@ -39,15 +39,15 @@ impl Store {
         self.events.push(WatchUpdate::LeaseEnded { revision, lease });
     }
 
-    /// Deletes the next keys of the lease that ended first, if there is one.
-    pub(super) fn clean_up_leases(&mut self, batch: &mut Batch) -> Result<LeaseCleanupAnswer, StoreError> {
+    /// Deletes the next keys of the lease that was revoked first, if there is one.
+    pub(super) fn clean_up_leases(&mut self, batch: &mut Batch) -> Result<LeaseCleanupResponse, StoreError> {
         if let Some(cleanup) = self.lease_cleanups.first().cloned() {
             self.clean_up_some(batch, cleanup)?;
         }
-        Ok(LeaseCleanupAnswer { revision: self.revision, is_done: self.lease_cleanups.is_empty() })
+        Ok(LeaseCleanupResponse { revision: self.revision, is_done: self.lease_cleanups.is_empty() })
     }
 
-    /// Deletes all remaining keys of an ended lease, if there are any.
+    /// Deletes all remaining keys of a revoked lease, if there are any.
     pub(super) fn clean_up_lease(&mut self, batch: &mut Batch, lease: LeaseId) -> Result<(), StoreError> {
         while let Some(cleanup) = self.lease_cleanups.of(lease).cloned() {
             self.clean_up_some(batch, cleanup)?;
@@ -62,15 +62,15 @@ impl Store {
         let rest = keys.split_off(keys.len().min(KEYS_PER_CLEANUP));
         let before = revision.previous().unwrap_or(Revision::FIRST);
         for (key, replaced) in self.versions_at(before, keys)? {
-            let position = HistoryPosition { revision, place: cleanup.place };
+            let position = HistoryPosition { revision, sub_revision: cleanup.sub_revision };
             let version_key = EncodedWrite::version_key(&key, revision, 0);
-            // The key may have been written again since the lease ended.
+            // The key may have been written again since the lease was revoked.
             let newest = self.newest(layout::prefix_of(&version_key));
             let newest = newest.filter(|newest| newest.modified > revision);
             self.write(batch, (&key, version_key, position), (Row::Tombstone, newest), Some(replaced.position()));
             batch.delete(layout::ATTACHED, layout::attached_key(lease, &key));
             self.overlay.detach(lease, key);
-            cleanup.place += 1;
+            cleanup.sub_revision += 1;
         }
         let left = rest.into_iter().next().map(|from| LeaseCleanup { from, ..cleanup.clone() });
         match &left {

@@ -2,7 +2,7 @@
 //!
 //! Owns: the writer: the store's revision and compaction, and the unpublished effects of the current batch.
 //! In:   commands in log order, on one thread.
-//! Out:  rows for the caller's batch, one answer for each command, and at `publish` the new state for readers and
+//! Out:  rows for the caller's batch, one response for each command, and at `publish` the new state for readers and
 //!       watchers.
 //!
 //! - A command is refused before it writes anything, or it is applied completely.
@@ -25,13 +25,13 @@ use types::Revision;
 
 use self::overlay::Overlay;
 use crate::{
-    AlarmAnswer, AlarmChange, Answer, Auth, Command, Compact, CompactAnswer, Entry, Failure, Refusal, StoreError,
-    Sweeper, WatchHub, auth,
+    AlarmChange, AlarmResponse, Auth, Command, CommandResponse, Compact, CompactResponse, Entry, Failure, Refusal,
+    StoreError, Sweeper, WatchHub, auth,
     layout::{self, Compacted},
     lease_cleanup::LeaseCleanups,
     raised_alarms::Alarms,
     revision_reader::RevisionReader,
-    state::{CurrentState, Published, Shared},
+    state::{CurrentState, Published, StoreState},
     watch::{DispatchQueue, WatchUpdate},
 };
 
@@ -39,7 +39,7 @@ use crate::{
 #[derive(Debug)]
 pub struct Store {
     /// The same state as in `current`.
-    shared: Arc<Shared>,
+    shared: Arc<StoreState>,
     current: CurrentState,
     hub: WatchHub,
     dispatch_queue: DispatchQueue,
@@ -71,32 +71,38 @@ impl Store {
     ///
     /// The outer error means that this member's disk failed. The batch may then have a part of the entry, and the
     /// member must stop.
-    pub fn apply(&mut self, batch: &mut Batch, entry: impl Into<Entry>) -> Result<Result<Answer, Refusal>, StoreError> {
+    pub fn apply(
+        &mut self,
+        batch: &mut Batch,
+        entry: impl Into<Entry>,
+    ) -> Result<Result<CommandResponse, Refusal>, StoreError> {
         let Entry { actor, command } = entry.into();
         if let Some(refusal) = self.alarms.refusal(&command) {
             return Ok(Err(refusal));
         }
         match self.authorize(&actor, &command).and_then(|()| self.run(batch, command)) {
-            Ok(answer) => Ok(Ok(answer)),
+            Ok(response) => Ok(Ok(response)),
             Err(Failure::Refused(refusal)) => Ok(Err(refusal)),
             Err(Failure::Broken(error)) => Err(error),
         }
     }
 
-    fn run(&mut self, batch: &mut Batch, command: Command) -> Result<Answer, Failure> {
+    fn run(&mut self, batch: &mut Batch, command: Command) -> Result<CommandResponse, Failure> {
         match command {
-            Command::Put(put) => self.put(batch, &put).map(Answer::Put),
-            Command::DeleteRange(delete) => self.delete_range(batch, &delete).map(Answer::DeleteRange),
-            Command::Txn(txn) => self.txn(batch, &txn).map(Answer::Txn),
-            Command::Compact(compact) => self.compact(batch, compact).map(Answer::Compact),
-            Command::LeaseGrant(grant) => self.lease_grant(batch, grant).map(Answer::LeaseGrant),
-            Command::LeaseRevoke(revoke) => self.lease_revoke(batch, &revoke).map(Answer::LeaseRevoke),
+            Command::Put(put) => self.put(batch, &put).map(CommandResponse::Put),
+            Command::DeleteRange(delete) => self.delete_range(batch, &delete).map(CommandResponse::DeleteRange),
+            Command::Txn(txn) => self.txn(batch, &txn).map(CommandResponse::Txn),
+            Command::Compact(compact) => self.compact(batch, compact).map(CommandResponse::Compact),
+            Command::LeaseGrant(grant) => self.lease_grant(batch, grant).map(CommandResponse::LeaseGrant),
+            Command::LeaseRevoke(revoke) => self.lease_revoke(batch, &revoke).map(CommandResponse::LeaseRevoke),
             Command::LeaseCheckpoint(checkpoint) => {
-                Ok(Answer::LeaseCheckpoint(self.lease_checkpoint(batch, checkpoint)))
+                Ok(CommandResponse::LeaseCheckpoint(self.lease_checkpoint(batch, checkpoint)))
             }
-            Command::Alarm(change) => Ok(Answer::Alarm(self.alarm(batch, change))),
-            Command::CleanUpLeases => self.clean_up_leases(batch).map(Answer::LeaseCleanup).map_err(Failure::from),
-            Command::Auth(command) => self.auth(batch, &command).map(Answer::Auth),
+            Command::Alarm(change) => Ok(CommandResponse::Alarm(self.alarm(batch, change))),
+            Command::CleanUpLeases => {
+                self.clean_up_leases(batch).map(CommandResponse::LeaseCleanup).map_err(Failure::from)
+            }
+            Command::Auth(command) => self.auth(batch, &command).map(CommandResponse::Auth),
         }
     }
 
@@ -147,20 +153,20 @@ impl Store {
         ))
     }
 
-    fn compact(&mut self, batch: &mut Batch, compact: Compact) -> Result<CompactAnswer, Failure> {
-        let asked = compact.revision;
-        if asked <= self.compacted.0 {
-            return Err(Refusal::Compacted { asked, oldest: self.compacted.0 }.into());
+    fn compact(&mut self, batch: &mut Batch, compact: Compact) -> Result<CompactResponse, Failure> {
+        let requested = compact.revision;
+        if requested <= self.compacted.0 {
+            return Err(Refusal::Compacted { requested, oldest: self.compacted.0 }.into());
         }
-        if asked > self.revision.get() {
-            return Err(Refusal::FutureRevision { asked, current: self.revision }.into());
+        if requested > self.revision.get() {
+            return Err(Refusal::FutureRevision { requested, current: self.revision }.into());
         }
-        self.compacted = Compacted(asked);
-        batch.put(layout::META, layout::COMPACTED_KEY, Bytes::copy_from_slice(&asked.to_be_bytes()));
-        Ok(CompactAnswer { revision: self.revision })
+        self.compacted = Compacted(requested);
+        batch.put(layout::META, layout::COMPACTED_KEY, Bytes::copy_from_slice(&requested.to_be_bytes()));
+        Ok(CompactResponse { revision: self.revision })
     }
 
-    fn alarm(&mut self, batch: &mut Batch, change: AlarmChange) -> AlarmAnswer {
+    fn alarm(&mut self, batch: &mut Batch, change: AlarmChange) -> AlarmResponse {
         let differs = self.alarms.change(change);
         self.is_published &= !differs;
         if change.raised {
@@ -168,6 +174,6 @@ impl Store {
         } else {
             batch.delete(layout::ALARMS, change.alarm.key());
         }
-        AlarmAnswer { revision: self.revision, alarm: (differs || change.raised).then_some(change.alarm) }
+        AlarmResponse { revision: self.revision, alarm: (differs || change.raised).then_some(change.alarm) }
     }
 }

@@ -26,7 +26,7 @@ use crate::{
     raised_alarms::Alarms,
     revision_reader::RevisionReader,
     row_cache::RowCache,
-    state::{Head, Published, Shared},
+    state::{Head, Published, StoreState},
     watch::DispatchQueue,
 };
 
@@ -85,11 +85,11 @@ impl Store {
 }
 
 /// Reads the state from an engine.
-fn read(engine: Engine, limits: Limits, swept_rows: Arc<AtomicU64>) -> Result<Shared, StoreError> {
+fn read(engine: Engine, limits: Limits, swept_rows: Arc<AtomicU64>) -> Result<StoreState, StoreError> {
     let published = Published { revision: layout::revision(&engine)?, compacted: layout::compacted(&engine)? };
     let lease_cleanups = LeaseCleanups::new(layout::lease_cleanups(&engine)?);
     let key_index = build_key_index(&engine, published, lease_cleanups.clone())?;
-    Ok(Shared {
+    Ok(StoreState {
         alarms: RwLock::new(Alarms::load(&engine)?),
         auth: ArcSwap::from_pointee(auth::load(&engine)?),
         leases: RwLock::new(layout::leases(&engine)?),

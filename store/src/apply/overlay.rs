@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Capacity that is kept between batches.
-const ROOM_KEPT: usize = 1024;
+const CAPACITY_KEPT: usize = 1024;
 
 /// A version that the batch wrote.
 #[derive(Debug)]
@@ -171,9 +171,9 @@ impl Overlay {
 
     pub(super) fn clear(&mut self) {
         self.written.clear();
-        self.written.shrink_to(ROOM_KEPT);
+        self.written.shrink_to(CAPACITY_KEPT);
         self.last.clear();
-        self.last.shrink_to(ROOM_KEPT);
+        self.last.shrink_to(CAPACITY_KEPT);
         self.rows.take();
         self.leases.clear();
         self.attached.clear();

@@ -13,7 +13,7 @@ use types::KeyRange;
 
 use super::{Store, write::RevisionWriter};
 use crate::{
-    Compare, CompareTarget, DeleteRange, Failure, Op, OpAnswer, Put, Range, StoreError, Txn, TxnAnswer,
+    Compare, CompareTarget, DeleteRange, Failure, Op, OpResponse, Put, Range, StoreError, Txn, TxnResponse,
     revision_reader::{RevisionReader, check_readable},
     validate,
 };
@@ -68,19 +68,19 @@ enum Step<'a> {
 }
 
 impl Store {
-    pub(super) fn txn(&mut self, batch: &mut Batch, txn: &Txn) -> Result<TxnAnswer, Failure> {
+    pub(super) fn txn(&mut self, batch: &mut Batch, txn: &Txn) -> Result<TxnResponse, Failure> {
         validate::no_double_write(txn)?;
         let plan = TxnPlan::new(txn, &mut Before { store: self, reader: None })?;
         plan.check(self)?;
         let mut writer = RevisionWriter::new(self, batch);
-        let answer = plan.run(&mut writer)?;
+        let response = plan.run(&mut writer)?;
         writer.finish();
-        Ok(answer)
+        Ok(response)
     }
 
     fn check_range(&self, range: &Range) -> Result<(), Failure> {
-        if let Some(asked) = range.revision {
-            check_readable(asked, self.revision, self.compacted)?;
+        if let Some(requested) = range.revision {
+            check_readable(requested, self.revision, self.compacted)?;
         }
         Ok(())
     }
@@ -110,19 +110,19 @@ impl<'a> TxnPlan<'a> {
         })
     }
 
-    fn run(&self, writer: &mut RevisionWriter<'_>) -> Result<TxnAnswer, Failure> {
+    fn run(&self, writer: &mut RevisionWriter<'_>) -> Result<TxnResponse, Failure> {
         let ops = self.steps.iter().map(|step| step.run(writer)).collect::<Result<_, Failure>>()?;
-        Ok(TxnAnswer { revision: writer.revision(), succeeded: self.succeeded, ops })
+        Ok(TxnResponse { revision: writer.revision(), succeeded: self.succeeded, ops })
     }
 }
 
 impl Step<'_> {
-    fn run(&self, writer: &mut RevisionWriter<'_>) -> Result<OpAnswer, Failure> {
+    fn run(&self, writer: &mut RevisionWriter<'_>) -> Result<OpResponse, Failure> {
         Ok(match self {
-            Self::Range(range) => OpAnswer::Range(writer.store.reader(writer.revision())?.range(range)?),
-            Self::Put(put) => OpAnswer::Put(writer.put(put)?),
-            Self::DeleteRange(delete) => OpAnswer::DeleteRange(writer.delete([delete.keys.clone()], delete.prev_kv)?),
-            Self::Txn(plan) => OpAnswer::Txn(plan.run(writer)?),
+            Self::Range(range) => OpResponse::Range(writer.store.reader(writer.revision())?.range(range)?),
+            Self::Put(put) => OpResponse::Put(writer.put(put)?),
+            Self::DeleteRange(delete) => OpResponse::DeleteRange(writer.delete([delete.keys.clone()], delete.prev_kv)?),
+            Self::Txn(plan) => OpResponse::Txn(plan.run(writer)?),
         })
     }
 }

@@ -13,7 +13,7 @@ use types::{KeyRange, LeaseId, Revision};
 
 use super::{Store, overlay::Version};
 use crate::{
-    Change, DeleteRange, DeleteRangeAnswer, Event, Failure, KeyValue, Put, PutAnswer, PutLease, PutValue, Refusal,
+    Change, DeleteRange, DeleteRangeResponse, Event, Failure, KeyValue, Put, PutLease, PutResponse, PutValue, Refusal,
     StoreError,
     key_index::LatestVersion,
     layout::{self, EncodedWrite, HistoryPosition, HistoryRow, Meta, Row},
@@ -45,7 +45,7 @@ impl CurrentVersion {
     }
 
     pub(super) fn position(&self) -> HistoryPosition {
-        HistoryPosition { revision: self.modified, place: self.meta.place }
+        HistoryPosition { revision: self.modified, sub_revision: self.meta.sub_revision }
     }
 
     fn key_value(&self, key: &Bytes) -> Option<KeyValue> {
@@ -54,23 +54,23 @@ impl CurrentVersion {
 }
 
 impl Store {
-    pub(super) fn put(&mut self, batch: &mut Batch, put: &Put) -> Result<PutAnswer, Failure> {
+    pub(super) fn put(&mut self, batch: &mut Batch, put: &Put) -> Result<PutResponse, Failure> {
         self.check_put(put)?;
         let mut writer = RevisionWriter::new(self, batch);
-        let answer = writer.put(put)?;
+        let response = writer.put(put)?;
         writer.finish();
-        Ok(answer)
+        Ok(response)
     }
 
     pub(super) fn delete_range(
         &mut self,
         batch: &mut Batch,
         delete: &DeleteRange,
-    ) -> Result<DeleteRangeAnswer, Failure> {
+    ) -> Result<DeleteRangeResponse, Failure> {
         let mut writer = RevisionWriter::new(self, batch);
-        let answer = writer.delete([delete.keys.clone()], delete.prev_kv)?;
+        let response = writer.delete([delete.keys.clone()], delete.prev_kv)?;
         writer.finish();
-        Ok(answer)
+        Ok(response)
     }
 
     /// Refuses a put with an unknown lease, or one that keeps the value or lease of a missing key.
@@ -101,7 +101,7 @@ impl Store {
         Ok(Some(CurrentVersion { meta, modified, value }))
     }
 
-    /// The latest version of a key in the rows, even if an ended lease hides it.
+    /// The latest version of a key in the rows, even if a revoked lease hides it.
     pub(super) fn newest(&self, prefix: &[u8]) -> Option<LatestVersion> {
         self.overlay.newest(prefix, || self.shared.head.read().key_index.get(prefix))
     }
@@ -144,7 +144,7 @@ impl<'a> RevisionWriter<'a> {
         if self.events.is_empty() { self.store.revision } else { self.main }
     }
 
-    pub(super) fn put(&mut self, put: &Put) -> Result<PutAnswer, StoreError> {
+    pub(super) fn put(&mut self, put: &Put) -> Result<PutResponse, StoreError> {
         let wants_previous = put.prev_kv || put.value == PutValue::Keep || self.store.hub.wants_previous();
         let value_bytes = if let PutValue::Set(value) = &put.value { value.len() } else { 0 };
         let version_key = EncodedWrite::version_key(&put.key, self.main, value_bytes);
@@ -158,12 +158,12 @@ impl<'a> RevisionWriter<'a> {
             PutLease::Keep => current.as_ref().and_then(|current| current.meta.lease),
         };
         let (created, version) = current.as_ref().map_or((self.main, 1), |c| (c.meta.created, c.meta.version + 1));
-        let meta = Meta { place: self.place(), created, version, lease };
+        let meta = Meta { sub_revision: self.sub_revision(), created, version, lease };
         self.attach(&put.key, current.as_ref().and_then(|current| current.meta.lease), lease);
         self.write((&put.key, version_key), Row::Put(meta, &value), current.as_ref().map(CurrentVersion::position));
         let change = Change::Put(meta.key_value(put.key.clone(), value, self.main));
         let previous = self.event(change, current);
-        Ok(PutAnswer { revision: self.main, previous: previous.filter(|_| put.prev_kv) })
+        Ok(PutResponse { revision: self.main, previous: previous.filter(|_| put.prev_kv) })
     }
 
     /// Deletes the keys of ranges that do not overlap.
@@ -171,13 +171,13 @@ impl<'a> RevisionWriter<'a> {
         &mut self,
         ranges: impl IntoIterator<Item = KeyRange>,
         prev_kv: bool,
-    ) -> Result<DeleteRangeAnswer, StoreError> {
+    ) -> Result<DeleteRangeResponse, StoreError> {
         let deleted_keys = self.live_keys(ranges, prev_kv || self.store.hub.wants_previous())?;
         let deleted = deleted_keys.len() as u64;
         let previous: Vec<_> =
             deleted_keys.into_iter().filter_map(|(key, current)| self.delete_one(&key, current)).collect();
         let previous = if prev_kv { previous } else { Vec::new() };
-        Ok(DeleteRangeAnswer { revision: self.revision(), deleted, previous })
+        Ok(DeleteRangeResponse { revision: self.revision(), deleted, previous })
     }
 
     fn live_keys(
@@ -220,12 +220,12 @@ impl<'a> RevisionWriter<'a> {
     }
 
     /// The position of the next write within the revision.
-    fn place(&self) -> u32 {
+    fn sub_revision(&self) -> u32 {
         u32::try_from(self.events.len()).expect("a command has fewer than 2^32 writes")
     }
 
     fn write(&mut self, (key, version_key): (&Bytes, Vec<u8>), row: Row<'_>, superseded: Option<HistoryPosition>) {
-        let position = HistoryPosition { revision: self.main, place: self.place() };
+        let position = HistoryPosition { revision: self.main, sub_revision: self.sub_revision() };
         let newest = match row {
             Row::Put(meta, _) => Some(LatestVersion { modified: self.main, meta }),
             Row::Tombstone => None,

@@ -9,7 +9,7 @@ use crate::Command;
 pub enum Actor {
     /// An unauthenticated client. Also used for log entries that were written before there were users.
     #[default]
-    Nobody,
+    Anonymous,
     /// The member itself, or its control plane, which authenticates its own clients.
     Trusted,
     /// A user who was authenticated by a token or a certificate.
@@ -33,6 +33,6 @@ pub struct Entry {
 /// An entry of an unauthenticated client.
 impl From<Command> for Entry {
     fn from(command: Command) -> Self {
-        Self { actor: Actor::Nobody, command }
+        Self { actor: Actor::Anonymous, command }
     }
 }

@@ -107,8 +107,8 @@ impl Edit<'_> {
         if role != ROOT && self.auth.role(role).is_none() {
             return Err(AuthRefusal::RoleNotFound);
         }
-        let Err(place) = user.roles.binary_search_by(|one| one.as_str().cmp(role)) else { return Ok(()) };
-        user.roles.insert(place, role.to_owned());
+        let Err(position) = user.roles.binary_search_by(|one| one.as_str().cmp(role)) else { return Ok(()) };
+        user.roles.insert(position, role.to_owned());
         self.replace_user(user);
         self.changed();
         Ok(())
@@ -163,8 +163,8 @@ impl Edit<'_> {
         if let Some(known) = role.permissions.iter_mut().find(|one| one.keys == permission.keys) {
             known.kind = permission.kind;
         } else {
-            let place = role.permissions.partition_point(|one| one.keys.to_wire() < permission.keys.to_wire());
-            role.permissions.insert(place, permission.clone());
+            let position = role.permissions.partition_point(|one| one.keys.to_wire() < permission.keys.to_wire());
+            role.permissions.insert(position, permission.clone());
         }
         self.put_role(role);
         self.changed();

@@ -94,21 +94,21 @@ impl Auth {
     /// [`AuthRefusal::UserEmpty`] if the actor is not authenticated, [`AuthRefusal::OldRevision`] if users or roles
     /// changed since, [`AuthRefusal::PermissionDenied`] if the user does not exist.
     pub fn access(&self, actor: &Actor) -> Result<Access<'_>, AuthRefusal> {
-        let Some((name, revision)) = self.judged(actor)? else { return Ok(Access(Scope::All)) };
+        let Some((name, revision)) = self.user_to_check(actor)? else { return Ok(Access(Scope::All)) };
         if revision < self.revision {
             return Err(AuthRefusal::OldRevision);
         }
         Ok(self.accounts.get(name).ok_or(AuthRefusal::PermissionDenied)?.access())
     }
 
-    /// Like [`Auth::access`], for an actor who was authenticated when a long stream began. Later changes of other users and
-    /// roles do not matter.
+    /// Like [`Auth::access`], for an actor who was authenticated when a long stream began. Later changes of other users
+    /// and roles do not matter.
     ///
     /// # Errors
-    /// [`AuthRefusal::UserEmpty`] if the actor is not authenticated, [`AuthRefusal::OldRevision`] if the password changed
-    /// since, [`AuthRefusal::PermissionDenied`] if the user does not exist.
+    /// [`AuthRefusal::UserEmpty`] if the actor is not authenticated, [`AuthRefusal::OldRevision`] if the password
+    /// changed since, [`AuthRefusal::PermissionDenied`] if the user does not exist.
     pub fn access_now(&self, actor: &Actor) -> Result<Access<'_>, AuthRefusal> {
-        let Some(named) = self.judged(actor)? else { return Ok(Access(Scope::All)) };
+        let Some(named) = self.user_to_check(actor)? else { return Ok(Access(Scope::All)) };
         self.recognized(named, AuthRefusal::PermissionDenied).map(Account::access)
     }
 
@@ -118,7 +118,7 @@ impl Auth {
     /// [`AuthRefusal::UserEmpty`] if the actor is not authenticated, [`AuthRefusal::PermissionDenied`] if the user does
     /// not exist, [`AuthRefusal::OldRevision`] if the password changed since.
     pub fn require_user(&self, actor: &Actor) -> Result<(), AuthRefusal> {
-        let Some(named) = self.judged(actor)? else { return Ok(()) };
+        let Some(named) = self.user_to_check(actor)? else { return Ok(()) };
         self.recognized(named, AuthRefusal::PermissionDenied).map(drop)
     }
 
@@ -132,18 +132,18 @@ impl Auth {
     /// [`AuthRefusal::PermissionDenied`] if the user lacks the role `root`, [`AuthRefusal::OldRevision`] if the
     /// password changed since.
     pub fn require_root(&self, actor: &Actor) -> Result<(), AuthRefusal> {
-        let Some(named) = self.judged(actor)? else { return Ok(()) };
+        let Some(named) = self.user_to_check(actor)? else { return Ok(()) };
         let account = self.recognized(named, AuthRefusal::UserNotFound)?;
         if account.user.is_root() { Ok(()) } else { Err(AuthRefusal::PermissionDenied) }
     }
 
     /// The name and auth revision of an actor whose permissions must be checked. `None` if the actor has all
     /// permissions.
-    fn judged<'a>(&self, actor: &'a Actor) -> Result<Option<(&'a str, u64)>, AuthRefusal> {
+    fn user_to_check<'a>(&self, actor: &'a Actor) -> Result<Option<(&'a str, u64)>, AuthRefusal> {
         match actor {
             _ if !self.enabled => Ok(None),
             Actor::Trusted => Ok(None),
-            Actor::Nobody => Err(AuthRefusal::UserEmpty),
+            Actor::Anonymous => Err(AuthRefusal::UserEmpty),
             Actor::User { name, revision } => Ok(Some((name, *revision))),
         }
     }

@@ -8,7 +8,7 @@ use crate::{
     *,
 };
 
-type Outcome = Result<Answer, Refusal>;
+type Outcome = Result<CommandResponse, Refusal>;
 
 /// A name for a command.
 fn name(text: &str) -> String {
@@ -38,7 +38,7 @@ fn authenticate(user: &str, checked_at: u64) -> AuthCommand {
 impl Rig {
     fn auth(&mut self, command: AuthCommand) -> Result<u64, AuthRefusal> {
         match self.run_as(&Actor::Trusted, Command::Auth(command)) {
-            Ok(Answer::Auth(answer)) => Ok(answer.auth_revision),
+            Ok(CommandResponse::Auth(response)) => Ok(response.auth_revision),
             Err(Refusal::Auth(refusal)) => Err(refusal),
             other => panic!("{other:?}"),
         }
@@ -57,7 +57,7 @@ impl Rig {
     fn read_by(&self, user: &str, keys: KeyRange) -> Result<usize, Failure> {
         let range = Range::new(keys);
         let may = |access: &Access<'_>| Ok(access.read(&range.keys)?);
-        self.view().read_as(&self.actor(user), may, |view| view.range(&range)).map(|answer| answer.kvs.len())
+        self.view().read_as(&self.actor(user), may, |view| view.range(&range)).map(|response| response.kvs.len())
     }
 }
 
@@ -193,10 +193,10 @@ fn users_and_roles_outlive_a_restart() {
 }
 
 #[test]
-fn while_disabled_everybody_may_do_everything() {
+fn everything_is_permitted_while_auth_is_disabled() {
     let mut rig = guarded();
     rig.auth(AuthCommand::Disable).expect("enabled");
-    for actor in [Actor::Nobody, Actor::User { name: "?".into(), revision: 0 }] {
+    for actor in [Actor::Anonymous, Actor::User { name: "?".into(), revision: 0 }] {
         allowed(&rig.run_as(&actor, put("x", "v")));
         rig.view().auth().require_root(&actor).expect("disabled");
     }
@@ -212,14 +212,14 @@ fn an_actor_is_judged_by_the_state_that_the_log_has_reached() {
         (early.clone(), put("w1", "v")),
         (Actor::Trusted, Command::Auth(revoke)),
         (early, put("w2", "v")),
-        (Actor::Nobody, put("w3", "v")),
+        (Actor::Anonymous, put("w3", "v")),
         (Actor::Trusted, put("w4", "v")),
     ]);
     let refusals: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
     assert_eq!(refusals, [AuthRefusal::OldRevision.into(), AuthRefusal::UserEmpty.into()]);
     assert_eq!(rig.show(KeyRange::all()), ["w1=v", "w4=v"]);
     denied(&rig.run_by("user", put("w1", "v")));
-    denied(&rig.run_by("nobody of that name", put("w1", "v")));
+    denied(&rig.run_by("no user of that name", put("w1", "v")));
 }
 
 #[test]
@@ -268,7 +268,7 @@ fn only_root_administers() {
     let compact = || Command::Compact(Compact { revision: 2 });
     denied(&rig.run_by("user", Command::Auth(user_add("x"))));
     denied(&rig.run_by("user", compact()));
-    let unknown = rig.run_by("nobody of that name", Command::Auth(user_add("x")));
+    let unknown = rig.run_by("no user of that name", Command::Auth(user_add("x")));
     assert_eq!(unknown, Err(AuthRefusal::UserNotFound.into()));
     assert_eq!(rig.run(Command::Auth(user_add("x"))), Err(AuthRefusal::UserEmpty.into()));
     allowed(&rig.run_by(ROOT, compact()));
@@ -322,7 +322,7 @@ fn a_nested_transaction_is_checked_in_all_its_branches() {
 }
 
 #[test]
-fn previous_versions_are_for_those_who_may_read() {
+fn previous_versions_require_read_permission() {
     let mut rig = guarded();
     allowed(&rig.run_by("user", put("w1", "v")));
     denied(&rig.run_by("user", Command::Put(Put { prev_kv: true, ..put_op("w1", "v") })));
@@ -330,7 +330,7 @@ fn previous_versions_are_for_those_who_may_read() {
 }
 
 #[test]
-fn a_lease_is_attached_only_by_those_who_write_all_its_keys() {
+fn attaching_a_lease_requires_write_permission_on_all_its_keys() {
     let mut rig = guarded();
     rig.apply_as(vec![(Actor::Trusted, grant(1)), (Actor::Trusted, put_with_lease("secret", 1))]);
     let attach = Put { lease: PutLease::Set(Some(lease(1))), ..put_op("w1", "v") };
@@ -351,7 +351,7 @@ fn a_lease_is_attached_only_by_those_who_write_all_its_keys() {
 }
 
 #[test]
-fn a_lease_is_ended_and_renewed_only_by_those_who_write_all_its_keys() {
+fn revoking_or_renewing_a_lease_requires_write_permission_on_all_its_keys() {
     let mut rig = guarded();
     rig.apply_as(vec![
         (Actor::Trusted, grant(1)),
@@ -378,9 +378,9 @@ fn a_lease_is_ended_and_renewed_only_by_those_who_write_all_its_keys() {
 }
 
 #[test]
-fn whoever_is_no_user_gets_no_lease() {
+fn an_anonymous_caller_gets_no_lease() {
     let mut rig = guarded();
-    denied(&rig.run_by("nobody of that name", grant(1)));
+    denied(&rig.run_by("no user of that name", grant(1)));
     assert_eq!(rig.run(grant(1)), Err(AuthRefusal::UserEmpty.into()));
     allowed(&rig.run_by("user", grant(1)));
 }

@@ -26,10 +26,10 @@ mod auth_tag {
     pub(super) const USER: u8 = 2;
 }
 
-/// Appends an actor. `Nobody` is expressed by the entry's format instead.
+/// Appends an actor. `Anonymous` is expressed by the entry's format instead.
 pub(super) fn put_actor(out: &mut Vec<u8>, actor: &Actor) {
     match actor {
-        Actor::Nobody => {}
+        Actor::Anonymous => {}
         Actor::Trusted => out.push(auth_tag::TRUSTED),
         Actor::User { name, revision } => {
             out.tagged(auth_tag::USER).bytes(name.as_bytes());

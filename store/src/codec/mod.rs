@@ -60,7 +60,7 @@ impl Entry {
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let actor = match reader.byte()? {
-            FORMAT => Actor::Nobody,
+            FORMAT => Actor::Anonymous,
             FORMAT_WITH_ACTOR => reader.actor()?,
             format => return Err(DecodeError::Format(format)),
         };
@@ -90,7 +90,7 @@ impl Command {
 
     /// Encodes the command as an entry of this actor: see [`Entry::encode`].
     pub fn encode_as(&self, actor: &Actor) -> Bytes {
-        let mut out = vec![if *actor == Actor::Nobody { FORMAT } else { FORMAT_WITH_ACTOR }];
+        let mut out = vec![if *actor == Actor::Anonymous { FORMAT } else { FORMAT_WITH_ACTOR }];
         auth::put_actor(&mut out, actor);
         self.put(&mut out);
         out.into()

@@ -138,7 +138,7 @@ fn auth() -> impl Strategy<Value = AuthCommand> {
 
 fn actor() -> impl Strategy<Value = Actor> {
     let user = ("[a-zé]{0,3}", any::<u64>()).prop_map(|(name, revision)| Actor::User { name: name.into(), revision });
-    prop_oneof![Just(Actor::Nobody), Just(Actor::Trusted), user]
+    prop_oneof![Just(Actor::Anonymous), Just(Actor::Trusted), user]
 }
 
 fn entry() -> impl Strategy<Value = Entry> {
@@ -186,11 +186,11 @@ fn the_log_of_this_version_stays_readable() {
         prev_kv: true,
     };
     let written: &[u8] = b"\x01\x01\x01k\x01\x02vv\x01\0\0\0\0\0\0\0\x07\x01";
-    let nobodys = Entry { actor: Actor::Nobody, command: Command::Put(put) };
-    assert_eq!(&nobodys.encode()[..], written);
-    assert_eq!(Entry::decode(&Bytes::from_static(written)), Ok(nobodys.clone()));
+    let anonymous = Entry { actor: Actor::Anonymous, command: Command::Put(put) };
+    assert_eq!(&anonymous.encode()[..], written);
+    assert_eq!(Entry::decode(&Bytes::from_static(written)), Ok(anonymous.clone()));
     let written: &[u8] = b"\x02\x02\x02me\x05\x01\x01k\x01\x02vv\x01\0\0\0\0\0\0\0\x07\x01";
-    let mine = Entry { actor: Actor::User { name: "me".into(), revision: 5 }, ..nobodys };
+    let mine = Entry { actor: Actor::User { name: "me".into(), revision: 5 }, ..anonymous };
     assert_eq!(&mine.encode()[..], written);
     assert_eq!(Entry::decode(&Bytes::from_static(written)), Ok(mine));
     assert_eq!(Entry::decode(&Bytes::from_static(b"\x03\x01")), Err(DecodeError::Format(3)));

@@ -35,7 +35,7 @@ pub enum Command {
     LeaseCheckpoint(LeaseCheckpoint),
     /// Raises or clears an alarm.
     Alarm(AlarmChange),
-    /// Deletes more keys of ended leases. Readers see no difference.
+    /// Deletes more keys of revoked leases. Readers see no difference.
     CleanUpLeases,
     /// Changes users and roles, or logs in a user.
     Auth(AuthCommand),

@@ -39,18 +39,18 @@ pub enum Refusal {
     #[error("request is too large")]
     RequestTooLarge,
     /// The revision was compacted. Read at `oldest` or later.
-    #[error("revision {asked} is compacted, oldest is {oldest}")]
+    #[error("revision {requested} is compacted, oldest is {oldest}")]
     Compacted {
         /// The requested revision.
-        asked: i64,
+        requested: i64,
         /// The compacted revision, which is still readable; -1 before the first compaction.
         oldest: i64,
     },
     /// The revision does not exist yet.
-    #[error("revision {asked} is in the future, current is {current}")]
+    #[error("revision {requested} is in the future, current is {current}")]
     FutureRevision {
         /// The requested revision.
-        asked: i64,
+        requested: i64,
         /// The store's revision.
         current: Revision,
     },
@@ -88,8 +88,8 @@ pub enum StoreError {
         /// What is wrong. Never contains data of the row.
         what: &'static str,
     },
-    /// The keys of an ended lease are not all deleted yet. Start the member, and try again.
-    #[error("keys of an ended lease are still being deleted, try again while the member runs")]
+    /// The keys of a revoked lease are not all deleted yet. Start the member, and try again.
+    #[error("keys of a revoked lease are still being deleted, try again while the member runs")]
     LeaseCleanupPending,
     /// The thread that dispatches watch events cannot be started.
     #[error("cannot start the thread for watch events")]

@@ -70,7 +70,7 @@ pub(super) fn lease_value(lease: &Lease) -> Vec<u8> {
 fn bucket_key(out: &mut Vec<u8>, position: HistoryPosition) {
     out.extend(position.revision.get().to_be_bytes());
     out.push(b'_');
-    out.extend(u64::from(position.place).to_be_bytes());
+    out.extend(u64::from(position.sub_revision).to_be_bytes());
 }
 
 /// Zero is left out.

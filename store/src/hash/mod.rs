@@ -19,7 +19,7 @@ use crate::{
     layout::{self, Compacted, HistoryPosition, HistoryRow, KEYS, Row, corrupt},
     lease_cleanup::LeaseCleanups,
     revision_reader::{RevisionReader, check_readable},
-    state::Shared,
+    state::StoreState,
 };
 
 /// Number of writes that are hashed together.
@@ -43,7 +43,7 @@ pub struct KeyHash {
 /// Complete history up to a revision, ready to be hashed. Created by [`View::complete_history`].
 #[derive(Debug)]
 pub struct CompleteHistory {
-    shared: Arc<Shared>,
+    shared: Arc<StoreState>,
     /// The store's revision.
     revision: Revision,
     /// The last revision to hash; `None` for the store's revision.
@@ -52,7 +52,7 @@ pub struct CompleteHistory {
 
 impl View {
     /// Waits until the engine has the complete history up to a revision, or up to the published one if `at` is `None`.
-    /// Some is missing while the keys of an ended lease are being deleted.
+    /// Some is missing while the keys of a revoked lease are being deleted.
     pub async fn complete_history(&self, at: Option<Revision>) -> CompleteHistory {
         loop {
             let shared = self.held();
@@ -123,12 +123,12 @@ enum Entry {
 }
 
 impl<'a> HistoryHasher<'a> {
-    fn start(shared: &'a Shared, revision: Revision, at: Option<Revision>) -> Result<Self, Failure> {
+    fn start(shared: &'a StoreState, revision: Revision, at: Option<Revision>) -> Result<Self, Failure> {
         let history = shared.engine.cursor(layout::HISTORY)?;
         let keys = shared.engine.cursor(KEYS)?;
         // Read after the cursors were created: every row that a sweep deleted before belongs to a compacted revision.
         let compacted = shared.published().compacted;
-        let at = at.map_or(Ok(revision), |asked| check_readable(asked, revision, compacted))?;
+        let at = at.map_or(Ok(revision), |requested| check_readable(requested, revision, compacted))?;
         // If no key exists at this revision, etcd hashes all versions that are left.
         let alive = is_any_alive(
             &mut RevisionReader::published(shared.engine.cursor(KEYS)?, revision, compacted, LeaseCleanups::default()),
@@ -201,7 +201,7 @@ impl<'a> HistoryHasher<'a> {
             _ => None,
         };
         match row.map(Row::decode).transpose()? {
-            Some(Row::Put(meta, value)) if meta.place == position.place => {
+            Some(Row::Put(meta, value)) if meta.sub_revision == position.sub_revision => {
                 let put = etcd::put(*position, key, meta, value);
                 let is_long = put.len() > ENTRY_BYTES_MAX;
                 Ok(if is_long {

@@ -62,7 +62,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn it_is_etcds_whatever_was_compacted_and_swept(commands in vec(command(), 1..60), swept in vec(any::<bool>(), 60)) {
+    fn it_matches_etcds_hash_after_any_compaction_and_sweep(commands in vec(command(), 1..60), swept in vec(any::<bool>(), 60)) {
         let limits = Limits { sweep_rows: 3, ..Limits::default() };
         let (mut rig, mut unswept) = (Rig::with_limits(limits), Rig::in_memory());
         for (command, sweep) in commands.into_iter().zip(swept) {
@@ -83,7 +83,7 @@ proptest! {
 
 /// The result of etcd 3.5.30.
 #[test]
-fn it_is_what_a_real_etcd_said() {
+fn it_matches_the_hash_of_a_real_etcd() {
     let rig = Rig::in_memory();
     let empty = rig.hash_keys(None).expect("readable");
     assert_eq!((empty.hash, empty.compacted, empty.hashed), (1_084_519_789, -1, revision(1)));
@@ -110,7 +110,7 @@ fn more_changes_than_a_batch_holds_are_all_in_it() {
 }
 
 #[test]
-fn the_whole_hash_tells_leases_apart() {
+fn the_whole_hash_covers_leases() {
     let mut rig = Rig::in_memory();
     rig.apply(vec![put("a", "1")]);
     let before = rig.hash_all().expect("readable");
@@ -135,7 +135,7 @@ fn revisions_that_cannot_be_read_cannot_be_hashed() {
 /// In a simulation, one thread runs whole members. A hash that blocks it would wait forever for the deletes of the
 /// lease.
 #[tokio::test]
-async fn a_hash_waits_for_an_ended_lease_without_blocking_its_thread() {
+async fn a_hash_waits_for_a_revoked_lease_without_blocking_its_thread() {
     let mut rig = Rig::in_memory();
     rig.apply(vec![grant(1)]);
     rig.apply(["a", "b", "c"].map(|key| put_with_lease(key, 1)).to_vec());

@@ -34,7 +34,7 @@ pub(crate) struct LatestVersion {
 impl LatestVersion {
     /// Its position in history.
     pub(crate) fn position(self) -> HistoryPosition {
-        HistoryPosition { revision: self.modified, place: self.meta.place }
+        HistoryPosition { revision: self.modified, sub_revision: self.meta.sub_revision }
     }
 
     /// Combines it with its row. Without a row, the value is empty.
@@ -61,7 +61,7 @@ pub(crate) struct KeyIndex {
 
 /// A position between keys. The position after a block's last key is normalized to the start of the next block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct Position {
     block: usize,
     key: usize,
 }
@@ -130,7 +130,7 @@ impl KeyIndex {
 
     /// The number of keys from `start` (inclusive) to `end` (exclusive); `None` means no end.
     pub(crate) fn count(&self, start: &[u8], end: Option<&[u8]>) -> usize {
-        let (from, to) = (self.place_of(start), self.end_of(end));
+        let (from, to) = (self.position_of(start), self.end_of(end));
         let blocks = self.blocks.entries();
         let keys =
             |blocks: &[run::Entry<Run<LatestVersion>>]| blocks.iter().map(|block| block.value.len()).sum::<usize>();
@@ -145,7 +145,7 @@ impl KeyIndex {
 
     /// The keys from `start` on.
     pub(crate) fn from(&self, start: &[u8]) -> impl Iterator<Item = Entry<'_>> {
-        let Place { block, key } = self.place_of(start);
+        let Position { block, key } = self.position_of(start);
         let blocks = self.blocks.entries().get(block..).into_iter().flatten();
         let keys = blocks.flat_map(|block| block.value.entries()).skip(key);
         keys.map(|entry| Entry { prefix: &entry.key, newest: entry.value })
@@ -161,15 +161,15 @@ impl KeyIndex {
     }
 
     /// The position of the first key that is greater than or equal to `prefix`.
-    fn place_of(&self, prefix: &[u8]) -> Place {
+    fn position_of(&self, prefix: &[u8]) -> Position {
         let number = self.block_of(prefix);
-        let Some(block) = self.block(number) else { return Place { block: number, key: 0 } };
+        let Some(block) = self.block(number) else { return Position { block: number, key: 0 } };
         let key = block.search(prefix).unwrap_or_else(|belongs| belongs);
-        if key == block.len() { Place { block: number + 1, key: 0 } } else { Place { block: number, key } }
+        if key == block.len() { Position { block: number + 1, key: 0 } } else { Position { block: number, key } }
     }
 
-    fn end_of(&self, end: Option<&[u8]>) -> Place {
-        end.map_or(Place { block: self.blocks.len(), key: 0 }, |end| self.place_of(end))
+    fn end_of(&self, end: Option<&[u8]>) -> Position {
+        end.map_or(Position { block: self.blocks.len(), key: 0 }, |end| self.position_of(end))
     }
 }
 
@@ -183,7 +183,7 @@ mod tests {
 
     fn newest(number: i64) -> LatestVersion {
         let modified = Revision::new(number + 2).expect("positive");
-        LatestVersion { modified, meta: Meta { place: 0, created: modified, version: 1, lease: None } }
+        LatestVersion { modified, meta: Meta { sub_revision: 0, created: modified, version: 1, lease: None } }
     }
 
     /// Short and long keys, with and without common prefixes and trailing zeros.
@@ -201,7 +201,7 @@ mod tests {
         for block in index.blocks.entries() {
             let block = &block.value;
             assert!((1..=BLOCK_KEYS_MAX).contains(&block.len()));
-            assert!(block.capacity() <= block.len() + 2 * run::SPARE_KEYS, "room lies idle");
+            assert!(block.capacity() <= block.len() + 2 * run::SPARE_KEYS, "capacity is unused");
         }
         let keys: Vec<_> = index.from(b"").map(|entry| (entry.prefix.to_vec(), entry.newest)).collect();
         assert_eq!(keys, model.clone().into_iter().collect::<Vec<_>>());
@@ -224,7 +224,7 @@ mod tests {
         #[test]
         fn it_is_an_ordered_map_that_counts(
             writes in prop::collection::vec((any::<bool>(), 0u16..2000), 0..4000),
-            asked in prop::collection::vec((0u16..2000, prop::option::of(0u16..2000)), 1..20),
+            requested in prop::collection::vec((0u16..2000, prop::option::of(0u16..2000)), 1..20),
         ) {
             let (mut index, mut model) = (KeyIndex::default(), BTreeMap::new());
             for (number, &(insert, written)) in writes.iter().enumerate() {
@@ -239,7 +239,7 @@ mod tests {
                 }
             }
             check(&index, &model);
-            for (start, end) in asked {
+            for (start, end) in requested {
                 let (start, end) = (key(start), end.map(key));
                 let expected: Vec<_> = model
                     .iter()

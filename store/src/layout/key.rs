@@ -23,8 +23,8 @@ pub(crate) fn key_prefix(key: &[u8]) -> Vec<u8> {
     key_prefix_with_capacity(key, REVISION_BYTES)
 }
 
-fn key_prefix_with_capacity(key: &[u8], room: usize) -> Vec<u8> {
-    let mut out = Vec::with_capacity(key.len() + 2 + room);
+fn key_prefix_with_capacity(key: &[u8], spare: usize) -> Vec<u8> {
+    let mut out = Vec::with_capacity(key.len() + 2 + spare);
     let mut parts = key.split(|byte| *byte == ESCAPE);
     out.extend_from_slice(parts.next().unwrap_or_default());
     for part in parts {
@@ -41,8 +41,8 @@ pub(crate) fn version_key(key: &[u8], revision: Revision) -> Vec<u8> {
 }
 
 /// Like [`version_key`], with additional capacity.
-pub(super) fn version_key_with_capacity(key: &[u8], revision: Revision, room: usize) -> Vec<u8> {
-    let mut out = key_prefix_with_capacity(key, REVISION_BYTES + room);
+pub(super) fn version_key_with_capacity(key: &[u8], revision: Revision, spare: usize) -> Vec<u8> {
+    let mut out = key_prefix_with_capacity(key, REVISION_BYTES + spare);
     out.extend(descending(revision));
     out
 }

@@ -9,7 +9,7 @@
 //! | leases | lease id | TTL in seconds; remaining time at the last checkpoint, if it is less |
 //! | attached | lease id; user key | – |
 //! | alarms | kind; member | – |
-//! | endings | revision; lease id | progress of deleting the keys of an ended lease: see [`LeaseCleanup`] |
+//! | endings | revision; lease id | progress of deleting the keys of a revoked lease: see [`LeaseCleanup`] |
 //! | meta | name | the applied compaction; the swept compaction |
 //!
 //! Users and roles have their own key space: see [`crate::auth`].
@@ -101,7 +101,7 @@ fn meta(engine: &impl Read, name: &[u8]) -> Result<Compacted, StoreError> {
     Ok(Compacted(i64::from_be_bytes(value)))
 }
 
-/// The ended leases whose keys are not all deleted, sorted by revision.
+/// The revoked leases whose keys are not all deleted, sorted by revision.
 pub(crate) fn lease_cleanups(engine: &impl Read) -> Result<Vec<LeaseCleanup>, StoreError> {
     let mut lease_cleanups = Vec::new();
     engine.walk(LEASE_CLEANUPS, |key, value| {
@@ -114,11 +114,11 @@ pub(crate) fn lease_cleanups(engine: &impl Read) -> Result<Vec<LeaseCleanup>, St
 
 fn decode_lease_cleanup(key: &[u8], mut value: &[u8]) -> Option<LeaseCleanup> {
     let (revision, lease) = key.split_first_chunk()?;
-    let place = varint::take(&mut value)?.try_into().ok()?;
+    let sub_revision = varint::take(&mut value)?.try_into().ok()?;
     Some(LeaseCleanup {
         revision: Revision::new(i64::from_be_bytes(*revision))?,
         lease: LeaseId::new(i64::from_be_bytes(lease.try_into().ok()?))?,
-        place,
+        sub_revision,
         from: Bytes::copy_from_slice(value),
     })
 }
@@ -129,7 +129,7 @@ pub(crate) fn lease_cleanup_key(cleanup: &LeaseCleanup) -> Vec<u8> {
 
 pub(crate) fn lease_cleanup_value(cleanup: &LeaseCleanup) -> Vec<u8> {
     let mut value = Vec::new();
-    varint::put(&mut value, u64::from(cleanup.place));
+    varint::put(&mut value, u64::from(cleanup.sub_revision));
     value.extend_from_slice(&cleanup.from);
     value
 }

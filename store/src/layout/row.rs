@@ -20,17 +20,17 @@ const PUT_WITH_LEASE: u8 = 2;
 const DELETED: u8 = 1;
 const SUPERSEDES: u8 = 2;
 
-/// A position in history: write number `place` of a revision, starting at 0.
+/// A position in history: write number `sub_revision` of a revision, starting at 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct HistoryPosition {
     pub(crate) revision: Revision,
-    pub(crate) place: u32,
+    pub(crate) sub_revision: u32,
 }
 
 /// The metadata of a version, without key, value and revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Meta {
-    pub(crate) place: u32,
+    pub(crate) sub_revision: u32,
     pub(crate) created: Revision,
     pub(crate) version: i64,
     pub(crate) lease: Option<LeaseId>,
@@ -54,7 +54,7 @@ impl Meta {
 
     /// Encoded length, which is where the value starts.
     fn length(&self) -> usize {
-        let numbers = [u64::from(self.place), self.created.get().cast_unsigned(), self.version.cast_unsigned()];
+        let numbers = [u64::from(self.sub_revision), self.created.get().cast_unsigned(), self.version.cast_unsigned()];
         1 + numbers.map(varint::length).iter().sum::<usize>() + self.lease.map_or(0, |_| size_of::<i64>())
     }
 }
@@ -70,7 +70,7 @@ impl<'a> Row<'a> {
     fn encode(self, out: &mut Vec<u8>) {
         let Self::Put(meta, value) = self else { return out.push(TOMBSTONE) };
         out.push(if meta.lease.is_some() { PUT_WITH_LEASE } else { PUT });
-        varint::put(out, u64::from(meta.place));
+        varint::put(out, u64::from(meta.sub_revision));
         varint::put(out, meta.created.get().cast_unsigned());
         varint::put(out, meta.version.cast_unsigned());
         if let Some(lease) = meta.lease {
@@ -88,7 +88,7 @@ impl<'a> Row<'a> {
         if kind == TOMBSTONE {
             return rest.is_empty().then_some(Self::Tombstone);
         }
-        let place = varint::take(&mut rest)?.try_into().ok()?;
+        let sub_revision = varint::take(&mut rest)?.try_into().ok()?;
         let created = Revision::new(varint::take(&mut rest)?.cast_signed())?;
         let version = varint::take(&mut rest)?.cast_signed();
         let lease = match kind {
@@ -100,7 +100,7 @@ impl<'a> Row<'a> {
             }
             _ => return None,
         };
-        Some(Self::Put(Meta { place, created, version, lease }, rest))
+        Some(Self::Put(Meta { sub_revision, created, version, lease }, rest))
     }
 }
 
@@ -119,7 +119,7 @@ impl<'a> HistoryRow<'a> {
         out.push(flag(self.deleted, DELETED) | flag(self.superseded.is_some(), SUPERSEDES));
         if let Some(position) = self.superseded {
             varint::put(out, position.revision.get().cast_unsigned());
-            varint::put(out, u64::from(position.place));
+            varint::put(out, u64::from(position.sub_revision));
         }
         out.extend_from_slice(self.key);
     }
@@ -137,7 +137,7 @@ impl<'a> HistoryRow<'a> {
             None
         } else {
             let revision = Revision::new(varint::take(&mut key)?.cast_signed())?;
-            Some(HistoryPosition { revision, place: varint::take(&mut key)?.try_into().ok()? })
+            Some(HistoryPosition { revision, sub_revision: varint::take(&mut key)?.try_into().ok()? })
         };
         Some(Self { key, deleted: flags & DELETED != 0, superseded })
     }
@@ -180,15 +180,15 @@ impl EncodedWrite {
 pub(crate) fn history_key(position: HistoryPosition) -> [u8; HISTORY_KEY_BYTES] {
     let mut key = [0; HISTORY_KEY_BYTES];
     key[..8].copy_from_slice(&position.revision.get().to_be_bytes());
-    key[8..].copy_from_slice(&position.place.to_be_bytes());
+    key[8..].copy_from_slice(&position.sub_revision.to_be_bytes());
     key
 }
 
 pub(crate) fn decode_history_key(key: &[u8]) -> Result<HistoryPosition, StoreError> {
     let read = || {
-        let (revision, place) = key.split_first_chunk()?;
+        let (revision, sub_revision) = key.split_first_chunk()?;
         let revision = Revision::new(i64::from_be_bytes(*revision))?;
-        Some(HistoryPosition { revision, place: u32::from_be_bytes(place.try_into().ok()?) })
+        Some(HistoryPosition { revision, sub_revision: u32::from_be_bytes(sub_revision.try_into().ok()?) })
     };
     read().ok_or_else(|| corrupt(HISTORY, "malformed key"))
 }
@@ -203,15 +203,15 @@ mod tests {
     }
 
     fn position() -> impl Strategy<Value = HistoryPosition> {
-        (revision(), any::<u32>()).prop_map(|(revision, place)| HistoryPosition { revision, place })
+        (revision(), any::<u32>()).prop_map(|(revision, sub_revision)| HistoryPosition { revision, sub_revision })
     }
 
     proptest! {
         #[test]
         fn a_version_is_read_as_it_was_written(
-            place: u32, created in revision(), version in 1..=i64::MAX, lease: i64, value: Vec<u8>,
+            sub_revision: u32, created in revision(), version in 1..=i64::MAX, lease: i64, value: Vec<u8>,
         ) {
-            let meta = Meta { place, created, version, lease: LeaseId::new(lease) };
+            let meta = Meta { sub_revision, created, version, lease: LeaseId::new(lease) };
             let row = Row::Put(meta, &value);
             let mut bytes = Vec::new();
             row.encode(&mut bytes);

@@ -19,7 +19,7 @@ use types::{KeyRange, LeaseId, Revision};
 
 pub(crate) use self::selection::{KeySelector, Outcome};
 use crate::{
-    Compare, CompareResult, CompareTarget, Failure, KeyValue, Range, RangeAnswer, Refusal, Show, StoreError,
+    Compare, CompareResult, CompareTarget, Failure, KeyValue, Range, RangeResponse, Refusal, Show, StoreError,
     layout::{self, Compacted, Meta, Row},
     lease_cleanup::LeaseCleanups,
     merged_rows::MergedRows,
@@ -90,12 +90,12 @@ impl<'a> RevisionReader<'a> {
     }
 
     /// The requested revision if it is readable, or the latest one.
-    pub(crate) fn at(&self, asked: Option<Revision>) -> Result<Revision, Refusal> {
-        asked.map_or(Ok(self.revision), |asked| check_readable(asked, self.revision, self.compacted))
+    pub(crate) fn at(&self, requested: Option<Revision>) -> Result<Revision, Refusal> {
+        requested.map_or(Ok(self.revision), |requested| check_readable(requested, self.revision, self.compacted))
     }
 
     /// Reads the keys of a range. See [`View::range`](crate::View::range).
-    pub(crate) fn range(&mut self, range: &Range) -> Result<RangeAnswer, Failure> {
+    pub(crate) fn range(&mut self, range: &Range) -> Result<RangeResponse, Failure> {
         Ok(self.range_within(range, usize::MAX, None)?.whole().expect("there is no size limit"))
     }
 
@@ -191,13 +191,17 @@ impl<'a> RevisionReader<'a> {
 }
 
 /// Checks that a revision is readable.
-pub(crate) fn check_readable(asked: Revision, current: Revision, compacted: Compacted) -> Result<Revision, Refusal> {
-    if asked > current {
-        Err(Refusal::FutureRevision { asked: asked.get(), current })
-    } else if compacted.discards(asked) {
-        Err(Refusal::Compacted { asked: asked.get(), oldest: compacted.0 })
+pub(crate) fn check_readable(
+    requested: Revision,
+    current: Revision,
+    compacted: Compacted,
+) -> Result<Revision, Refusal> {
+    if requested > current {
+        Err(Refusal::FutureRevision { requested: requested.get(), current })
+    } else if compacted.discards(requested) {
+        Err(Refusal::Compacted { requested: requested.get(), oldest: compacted.0 })
     } else {
-        Ok(asked)
+        Ok(requested)
     }
 }
 

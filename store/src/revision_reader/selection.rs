@@ -11,21 +11,21 @@ use std::cmp::Ordering;
 use types::Revision;
 
 use super::Found;
-use crate::{KeyValue, Order, OrderBy, Range, RangeAnswer, Show, StoreError};
+use crate::{KeyValue, Order, OrderBy, Range, RangeResponse, Show, StoreError};
 
 /// Size of collected keys before they are sorted and cut to the limit.
 const UNSORTED_BYTES_MAX: usize = 4 << 20;
 
 /// The result of a read with a size limit.
 pub(crate) enum Outcome {
-    Whole(RangeAnswer),
+    Whole(RangeResponse),
     TooLong,
 }
 
 impl Outcome {
-    pub(crate) fn whole(self) -> Option<RangeAnswer> {
+    pub(crate) fn whole(self) -> Option<RangeResponse> {
         match self {
-            Self::Whole(answer) => Some(answer),
+            Self::Whole(response) => Some(response),
             Self::TooLong => None,
         }
     }
@@ -147,7 +147,7 @@ impl SelectedKeys {
         if more && kvs.len() < keys_max {
             return Outcome::TooLong;
         }
-        Outcome::Whole(RangeAnswer { revision, kvs, more, count })
+        Outcome::Whole(RangeResponse { revision, kvs, more, count })
     }
 }
 

@@ -12,7 +12,7 @@ pub(crate) enum Step {
     CleanUpLeases,
 }
 
-/// Runs steps on a store and on its model, and compares all answers. After each step, it also compares the results of
+/// Runs steps on a store and on its model, and compares all responses. After each step, it also compares the results of
 /// `ranges`, the leases and the revisions.
 ///
 /// # Panics
@@ -51,21 +51,21 @@ pub(super) fn same_view(view: &View, model: &Model, ranges: &[Range]) {
     }
     assert_eq!(view.leases(), leases);
     for range in ranges {
-        let answer = view.range(range).map_err(refusal);
+        let response = view.range(range).map_err(refusal);
         if let Some(at_once) = view.range_from_memory(range, usize::MAX).expect("the engine works") {
-            assert_eq!(Ok(&at_once), answer.as_ref(), "{range:?}");
+            assert_eq!(Ok(&at_once), response.as_ref(), "{range:?}");
         }
-        assert_eq!(in_pieces(view, range).map_err(refusal), answer, "{range:?}");
-        assert_eq!(answer, model.range(range), "{range:?}");
+        assert_eq!(in_pages(view, range).map_err(refusal), response, "{range:?}");
+        assert_eq!(response, model.range(range), "{range:?}");
     }
 }
 
-fn in_pieces(view: &View, range: &Range) -> Result<RangeAnswer, Failure> {
-    let (mut pieces, mut kvs) = (view.paged_range(range.clone())?, Vec::new());
-    while !pieces.is_finished() {
-        kvs.extend(pieces.next_page(3, 100)?);
+fn in_pages(view: &View, range: &Range) -> Result<RangeResponse, Failure> {
+    let (mut pages, mut kvs) = (view.paged_range(range.clone())?, Vec::new());
+    while !pages.is_finished() {
+        kvs.extend(pages.next_page(3, 100)?);
     }
-    Ok(RangeAnswer { revision: pieces.revision(), kvs, more: pieces.has_more(), count: pieces.count()? })
+    Ok(RangeResponse { revision: pages.revision(), kvs, more: pages.has_more(), count: pages.count()? })
 }
 
 fn refusal(failure: Failure) -> Refusal {

@@ -45,19 +45,19 @@ fn rig() -> Rig {
 }
 
 #[test]
-fn without_space_what_may_grow_is_refused_and_all_else_goes_on() {
+fn the_nospace_alarm_rejects_only_commands_that_may_grow_the_store() {
     let mut rig = rig();
     rig.run(change(alarm(AlarmKind::NoSpace, 5), true)).expect("raised");
     for (command, passes) in commands() {
-        let answer = rig.run(command.clone());
-        assert_eq!(answer == Err(Refusal::NoSpace), !passes, "{command:?}: {answer:?}");
+        let response = rig.run(command.clone());
+        assert_eq!(response == Err(Refusal::NoSpace), !passes, "{command:?}: {response:?}");
     }
     rig.run(change(alarm(AlarmKind::NoSpace, 5), false)).expect("cleared");
     rig.run(put("a", "2")).expect("space is back");
 }
 
 #[test]
-fn with_a_corrupt_member_nothing_is_written_and_reads_go_on() {
+fn the_corrupt_alarm_rejects_writes_and_allows_reads() {
     let mut rig = rig();
     rig.apply(vec![change(alarm(AlarmKind::NoSpace, 5), true), change(alarm(AlarmKind::Corrupt, 6), true)]);
     for (command, _) in commands() {
@@ -67,18 +67,21 @@ fn with_a_corrupt_member_nothing_is_written_and_reads_go_on() {
 }
 
 #[test]
-fn an_alarm_counts_from_its_place_in_the_log_and_survives_a_restart() {
+fn an_alarm_takes_effect_at_its_log_index_and_survives_a_restart() {
     let mut rig = rig();
     let no_space = alarm(AlarmKind::NoSpace, 5);
-    let answers = rig.apply(vec![put("a", "2"), change(no_space, true), put("a", "3"), change(no_space, true)]);
-    assert_eq!(answers[2], Err(Refusal::NoSpace));
-    let raised = AlarmAnswer { revision: revision(4), alarm: Some(no_space) };
-    assert_eq!((&answers[1], &answers[3]), (&Ok(Answer::Alarm(raised.clone())), &Ok(Answer::Alarm(raised.clone()))));
+    let responses = rig.apply(vec![put("a", "2"), change(no_space, true), put("a", "3"), change(no_space, true)]);
+    assert_eq!(responses[2], Err(Refusal::NoSpace));
+    let raised = AlarmResponse { revision: revision(4), alarm: Some(no_space) };
+    assert_eq!(
+        (&responses[1], &responses[3]),
+        (&Ok(CommandResponse::Alarm(raised.clone())), &Ok(CommandResponse::Alarm(raised.clone())))
+    );
     rig.reopen();
     assert_eq!(rig.view().alarms(), [no_space]);
     assert_eq!(rig.run(put("a", "3")), Err(Refusal::NoSpace));
-    assert_eq!(rig.run(change(no_space, false)), Ok(Answer::Alarm(raised.clone())));
-    assert_eq!(rig.run(change(no_space, false)), Ok(Answer::Alarm(AlarmAnswer { alarm: None, ..raised })));
+    assert_eq!(rig.run(change(no_space, false)), Ok(CommandResponse::Alarm(raised.clone())));
+    assert_eq!(rig.run(change(no_space, false)), Ok(CommandResponse::Alarm(AlarmResponse { alarm: None, ..raised })));
     rig.reopen();
     assert_eq!(rig.view().alarms(), []);
 }

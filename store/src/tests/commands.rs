@@ -80,14 +80,14 @@ fn shapes_are_checked_before_the_log() {
 }
 
 #[test]
-fn nothing_is_written_by_what_is_refused() {
+fn a_rejected_command_writes_nothing() {
     let mut rig = Rig::in_memory();
     let keep = Put { value: PutValue::Keep, ..put_op("missing", "") };
     let future = Range { revision: Some(revision(2)), ..Range::new(one("a")) };
     let refused = [
         (Op::Put(keep), Refusal::KeyNotFound),
         (Op::Put(Put { lease: PutLease::Set(Some(lease(9))), ..put_op("b", "v") }), Refusal::LeaseNotFound(lease(9))),
-        (Op::Range(future), Refusal::FutureRevision { asked: 2, current: revision(1) }),
+        (Op::Range(future), Refusal::FutureRevision { requested: 2, current: revision(1) }),
     ];
     for (op, refusal) in refused {
         assert_eq!(rig.run(Command::Txn(txn(vec![put_in("a"), op]))), Err(refusal));
@@ -99,7 +99,7 @@ fn nothing_is_written_by_what_is_refused() {
 }
 
 #[test]
-fn what_changes_nothing_takes_no_revision() {
+fn a_no_op_does_not_advance_the_revision() {
     let mut rig = Rig::in_memory();
     rig.apply(vec![delete(KeyRange::all()), Command::Txn(txn(vec![delete_in(one("a"))])), grant(1), revoke(&[1])]);
     assert_eq!(rig.view().revision(), revision(1));
@@ -108,18 +108,19 @@ fn what_changes_nothing_takes_no_revision() {
 #[test]
 fn a_compaction_is_decided_by_the_log() {
     let mut rig = Rig::in_memory();
-    let future = |asked, current| Err(Refusal::FutureRevision { asked, current: revision(current) });
-    let compacted = |asked, oldest| Err(Refusal::Compacted { asked, oldest });
-    let at = |value| Ok(Answer::Compact(CompactAnswer { revision: revision(value) }));
-    let answers =
+    let future = |requested, current| Err(Refusal::FutureRevision { requested, current: revision(current) });
+    let compacted = |requested, oldest| Err(Refusal::Compacted { requested, oldest });
+    let at = |value| Ok(CommandResponse::Compact(CompactResponse { revision: revision(value) }));
+    let responses =
         rig.apply(vec![compact(2), compact(0), compact(0), put("a", "1"), compact(2), compact(1), compact(2)]);
-    let answers: Vec<_> = answers.into_iter().filter(|answer| !matches!(answer, Ok(Answer::Put(_)))).collect();
-    assert_eq!(answers, [future(2, 1), at(1), compacted(0, 0), at(2), compacted(1, 2), compacted(2, 2)]);
+    let responses: Vec<_> =
+        responses.into_iter().filter(|response| !matches!(response, Ok(CommandResponse::Put(_)))).collect();
+    assert_eq!(responses, [future(2, 1), at(1), compacted(0, 0), at(2), compacted(1, 2), compacted(2, 2)]);
     assert_eq!(Rig::in_memory().run(compact(-1)), compacted(-1, -1));
 }
 
 #[test]
-fn a_read_only_transaction_answers_as_the_log_would() {
+fn a_read_only_transaction_returns_the_same_as_through_the_log() {
     let mut rig = Rig::in_memory();
     rig.apply(vec![put("a", "1"), put("b", "2")]);
     let compare =
@@ -131,7 +132,7 @@ fn a_read_only_transaction_answers_as_the_log_would() {
             failure: vec![Op::Range(Range::new(one("b"))), Op::Range(Range::new(KeyRange::all()))],
         };
         let read = rig.view().txn_read_only(&txn.read_only().expect("it only reads")).expect("readable");
-        assert_eq!(rig.run(Command::Txn(txn)), Ok(Answer::Txn(read)));
+        assert_eq!(rig.run(Command::Txn(txn)), Ok(CommandResponse::Txn(read)));
     }
     assert_eq!(txn(vec![put_in("a")]).read_only(), None);
     assert_eq!(txn(vec![nested(vec![], vec![])]).read_only(), None);

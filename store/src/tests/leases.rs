@@ -3,17 +3,17 @@
 use super::*;
 use crate::layout;
 
-fn revoked(at: i64, ids: &[i64]) -> Answer {
+fn revoked(at: i64, ids: &[i64]) -> CommandResponse {
     let revoked = ids.iter().copied().map(lease).collect();
-    Answer::LeaseRevoke(LeaseRevokeAnswer { revision: revision(at), revoked, left: Vec::new() })
+    CommandResponse::LeaseRevoke(LeaseRevokeResponse { revision: revision(at), revoked, left: Vec::new() })
 }
 
 #[test]
 fn a_revoke_deletes_its_keys_in_key_order_in_one_revision() {
     let mut rig = Rig::in_memory();
     rig.apply(vec![grant(1), put_with_lease("b", 1), put_with_lease("a", 1), put("c", "stays")]);
-    let answer = rig.run(revoke(&[1]));
-    assert_eq!(answer, Ok(revoked(5, &[1])));
+    let response = rig.run(revoke(&[1]));
+    assert_eq!(response, Ok(revoked(5, &[1])));
     assert_eq!(rig.show(KeyRange::all()), ["c=stays"]);
     assert_eq!(rig.view().leases(), []);
     assert!(matches!(rig.view().lease_keys(lease(1)), Err(Failure::Refused(Refusal::LeaseNotFound(_)))));
@@ -25,24 +25,24 @@ fn a_revoke_deletes_its_keys_in_key_order_in_one_revision() {
 fn many_leases_end_at_once_and_the_unknown_are_passed_over() {
     let mut rig = Rig::in_memory();
     rig.apply(vec![grant(1), grant(2), grant(3), put_with_lease("a", 1), put_with_lease("c", 3)]);
-    let answer = rig.run(revoke(&[3, 9, 2, 1, 1]));
-    assert_eq!(answer, Ok(revoked(5, &[3, 2, 1])));
+    let response = rig.run(revoke(&[3, 9, 2, 1, 1]));
+    assert_eq!(response, Ok(revoked(5, &[3, 2, 1])));
     assert_eq!(rig.run(revoke(&[9, 1])), Err(Refusal::LeaseNotFound(lease(9))));
 }
 
 #[test]
-fn a_command_ends_as_many_leases_as_it_may_delete_keys_of() {
+fn a_command_revokes_leases_up_to_its_key_deletion_limit() {
     let mut rig = Rig::in_memory();
     rig.apply(vec![grant(1), grant(2), grant(3), grant(4)]);
     let keys = [("a", 1), ("b", 1), ("c", 2), ("d", 3), ("e", 3), ("f", 3)];
     rig.apply(keys.into_iter().map(|(key, id)| put_with_lease(key, id)).collect());
-    let answer = |at, ended: &[i64], left: &[i64]| {
+    let response = |at, ended: &[i64], left: &[i64]| {
         let [revoked, left] = [ended, left].map(|ids| ids.iter().copied().map(lease).collect());
-        Ok(Answer::LeaseRevoke(LeaseRevokeAnswer { revision: revision(at), revoked, left }))
+        Ok(CommandResponse::LeaseRevoke(LeaseRevokeResponse { revision: revision(at), revoked, left }))
     };
-    assert_eq!(rig.run(revoke(&[2, 1, 4, 3])), answer(8, &[2, 4], &[1, 3]));
-    assert_eq!(rig.run(revoke(&[3, 1])), answer(9, &[3], &[1]), "the first ends, however many keys it has");
-    assert_eq!(rig.run(revoke(&[1])), answer(10, &[1], &[]));
+    assert_eq!(rig.run(revoke(&[2, 1, 4, 3])), response(8, &[2, 4], &[1, 3]));
+    assert_eq!(rig.run(revoke(&[3, 1])), response(9, &[3], &[1]), "the first ends, however many keys it has");
+    assert_eq!(rig.run(revoke(&[1])), response(10, &[1], &[]));
     assert_eq!(rig.show(KeyRange::all()), Vec::<String>::new());
 }
 
@@ -50,19 +50,19 @@ fn a_command_ends_as_many_leases_as_it_may_delete_keys_of() {
 fn a_checkpoint_is_kept_until_the_lease_has_all_of_its_time_again() {
     let mut rig = Rig::in_memory();
     rig.run(grant(1)).expect("new");
-    let noted = |rig: &Rig| rig.view().lease(lease(1)).expect("it exists").remaining;
-    let mut note = |remaining: Option<u64>| {
+    let persisted = |rig: &Rig| rig.view().lease(lease(1)).expect("it exists").remaining;
+    let mut record = |remaining: Option<u64>| {
         let remaining = [1, 2].map(|id| (lease(id), remaining.map(Duration::from_secs))).to_vec();
-        let answer = rig.run(Command::LeaseCheckpoint(LeaseCheckpoint { remaining })).expect("it is never refused");
-        let Answer::LeaseCheckpoint(answer) = answer else { panic!("{answer:?}") };
-        assert_eq!(answer.remaining.len(), 1, "there is no lease 2");
+        let response = rig.run(Command::LeaseCheckpoint(LeaseCheckpoint { remaining })).expect("it is never refused");
+        let CommandResponse::LeaseCheckpoint(response) = response else { panic!("{response:?}") };
+        assert_eq!(response.remaining.len(), 1, "there is no lease 2");
         rig.reopen();
-        noted(&rig)
+        persisted(&rig)
     };
-    assert_eq!(note(Some(20)), Some(Duration::from_secs(20)));
-    assert_eq!(note(Some(60)), None, "all of a minute");
-    assert_eq!(note(Some(0)), Some(Duration::ZERO));
-    assert_eq!(note(None), None);
+    assert_eq!(record(Some(20)), Some(Duration::from_secs(20)));
+    assert_eq!(record(Some(60)), None, "all of a minute");
+    assert_eq!(record(Some(0)), Some(Duration::ZERO));
+    assert_eq!(record(None), None);
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn a_key_belongs_to_its_last_lease_only() {
 #[test]
 fn a_lease_is_known_within_its_batch() {
     let mut rig = Rig::in_memory();
-    let answers = rig.apply(vec![
+    let responses = rig.apply(vec![
         put_with_lease("a", 1),
         grant(1),
         grant(1),
@@ -91,7 +91,7 @@ fn a_lease_is_known_within_its_batch() {
         revoke(&[1]),
         grant(1),
     ]);
-    let refusals: Vec<_> = answers.into_iter().filter_map(Result::err).collect();
+    let refusals: Vec<_> = responses.into_iter().filter_map(Result::err).collect();
     let expected = [Refusal::LeaseNotFound(lease(1)), Refusal::LeaseExists(lease(1)), Refusal::LeaseNotFound(lease(1))];
     assert_eq!(refusals, expected);
     assert_eq!(rig.show(KeyRange::all()), Vec::<String>::new());
@@ -109,7 +109,7 @@ fn ended(keys: usize) -> Rig {
 }
 
 #[test]
-fn the_keys_of_a_lease_are_gone_before_they_are_deleted() {
+fn the_keys_of_a_revoked_lease_are_invisible_before_they_are_deleted() {
     let mut rig = ended(9);
     assert_eq!(rig.show(KeyRange::all()), ["other=1"]);
     let before = Range { revision: Some(revision(11)), ..Range::new(KeyRange::all()) };
@@ -135,7 +135,7 @@ fn a_lease_of_the_same_name_finds_nothing_left_of_the_one_before() {
 }
 
 #[test]
-fn pieces_leave_the_rows_that_one_step_would_have_left() {
+fn deleting_in_batches_leaves_the_same_rows_as_one_step() {
     let (mut slow, mut quick) = (ended(9), ended(9));
     quick.clean_up_leases();
     slow.apply_alone(vec![Command::CleanUpLeases]);
@@ -152,7 +152,7 @@ fn pieces_leave_the_rows_that_one_step_would_have_left() {
 }
 
 #[test]
-fn a_sweep_does_not_pass_by_what_is_not_deleted_yet() {
+fn a_sweep_does_not_skip_pending_deletions() {
     let mut rig = ended(5);
     rig.apply_alone(vec![put("other", "2"), compact(9)]);
     rig.sweep_all();

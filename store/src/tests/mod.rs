@@ -63,7 +63,7 @@ impl Rig {
     }
 
     pub(crate) fn on_disk() -> Self {
-        let dir = TempDir::new().expect("a temporary folder");
+        let dir = TempDir::new().expect("a temporary directory");
         let limits = Limits::default();
         let parts = Parts::open(open(&dir), &limits);
         Self { dir: Some(dir), parts: Some(parts), limits }
@@ -91,14 +91,14 @@ impl Rig {
         self.parts.as_ref().expect("open").view.clone()
     }
 
-    /// Applies, writes and publishes commands as one batch. Then deletes the keys of ended leases.
-    pub(crate) fn apply(&mut self, commands: Vec<Command>) -> Vec<Result<Answer, Refusal>> {
-        let answers = self.apply_alone(commands);
+    /// Applies, writes and publishes commands as one batch. Then deletes the keys of revoked leases.
+    pub(crate) fn apply(&mut self, commands: Vec<Command>) -> Vec<Result<CommandResponse, Refusal>> {
+        let responses = self.apply_alone(commands);
         self.clean_up_leases();
-        answers
+        responses
     }
 
-    /// Deletes all keys of ended leases.
+    /// Deletes all keys of revoked leases.
     pub(crate) fn clean_up_leases(&mut self) {
         while !self.view().shared().lease_cleanups.borrow().is_empty() {
             self.apply_entries(vec![Entry { actor: Actor::Trusted, command: Command::CleanUpLeases }]);
@@ -106,29 +106,29 @@ impl Rig {
     }
 
     /// Applies, writes and publishes commands as one batch.
-    pub(crate) fn apply_alone(&mut self, commands: Vec<Command>) -> Vec<Result<Answer, Refusal>> {
+    pub(crate) fn apply_alone(&mut self, commands: Vec<Command>) -> Vec<Result<CommandResponse, Refusal>> {
         self.apply_entries(commands.into_iter().map(Entry::from).collect())
     }
 
     /// Like [`Rig::apply`], on behalf of actors.
-    pub(crate) fn apply_as(&mut self, entries: Vec<(Actor, Command)>) -> Vec<Result<Answer, Refusal>> {
+    pub(crate) fn apply_as(&mut self, entries: Vec<(Actor, Command)>) -> Vec<Result<CommandResponse, Refusal>> {
         let entries = entries.into_iter().map(|(actor, command)| Entry { actor, command });
-        let answers = self.apply_entries(entries.collect());
+        let responses = self.apply_entries(entries.collect());
         self.clean_up_leases();
-        answers
+        responses
     }
 
-    pub(crate) fn apply_entries(&mut self, entries: Vec<Entry>) -> Vec<Result<Answer, Refusal>> {
+    pub(crate) fn apply_entries(&mut self, entries: Vec<Entry>) -> Vec<Result<CommandResponse, Refusal>> {
         let Parts { engine, store, .. } = self.parts();
         let mut batch = Batch::new();
         let apply = |entry| store.apply(&mut batch, entry).expect("the engine works");
-        let answers = entries.into_iter().map(apply).collect();
+        let responses = entries.into_iter().map(apply).collect();
         engine.write(batch, Durability::Buffered).expect("the engine works");
         store.publish();
-        answers
+        responses
     }
 
-    pub(crate) fn run_as(&mut self, actor: &Actor, command: Command) -> Result<Answer, Refusal> {
+    pub(crate) fn run_as(&mut self, actor: &Actor, command: Command) -> Result<CommandResponse, Refusal> {
         self.apply_as(vec![(actor.clone(), command)]).remove(0)
     }
 
@@ -139,7 +139,7 @@ impl Rig {
         self.parts().engine.write(batch, Durability::Buffered).expect("the engine works");
     }
 
-    pub(crate) fn run(&mut self, command: Command) -> Result<Answer, Refusal> {
+    pub(crate) fn run(&mut self, command: Command) -> Result<CommandResponse, Refusal> {
         self.apply(vec![command]).remove(0)
     }
 
@@ -167,7 +167,7 @@ impl Rig {
 
 #[cfg(test)]
 impl Rig {
-    /// The complete history. Panics if keys of an ended lease are not deleted yet.
+    /// The complete history. Panics if keys of a revoked lease are not deleted yet.
     fn history(&self, at: Option<Revision>) -> CompleteHistory {
         let view = self.view();
         let mut history = std::pin::pin!(view.complete_history(at));
@@ -220,7 +220,7 @@ impl Parts {
 }
 
 fn open(dir: &TempDir) -> Engine {
-    Engine::open(dir.path(), Store::SPACES, &Options::default()).expect("the folder is free")
+    Engine::open(dir.path(), Store::SPACES, &Options::default()).expect("the directory is free")
 }
 
 pub(crate) fn text(kv: &KeyValue) -> String {

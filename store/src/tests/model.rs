@@ -51,48 +51,48 @@ impl Model {
         self.keys().values().filter(|kv| kv.lease == Some(id)).map(|kv| kv.key.clone()).collect()
     }
 
-    pub(crate) fn apply(&mut self, command: &Command) -> Result<Answer, Refusal> {
+    pub(crate) fn apply(&mut self, command: &Command) -> Result<CommandResponse, Refusal> {
         match command {
             Command::Put(put) => {
                 self.check_put(put)?;
                 let mut draft = self.draft();
-                let answer = draft.put(put);
+                let response = draft.put(put);
                 self.commit(draft);
-                Ok(Answer::Put(answer))
+                Ok(CommandResponse::Put(response))
             }
             Command::DeleteRange(delete) => {
                 let mut draft = self.draft();
-                let answer = draft.delete(delete);
+                let response = draft.delete(delete);
                 self.commit(draft);
-                Ok(Answer::DeleteRange(answer))
+                Ok(CommandResponse::DeleteRange(response))
             }
-            Command::Txn(txn) => self.txn(txn).map(Answer::Txn),
+            Command::Txn(txn) => self.txn(txn).map(CommandResponse::Txn),
             Command::Compact(compact) => self.compact(compact.revision),
             Command::LeaseGrant(LeaseGrant { id, ttl }) => {
                 if self.leases.contains_key(id) {
                     return Err(Refusal::LeaseExists(*id));
                 }
                 self.leases.insert(*id, Lease { id: *id, ttl: *ttl, remaining: None });
-                Ok(Answer::LeaseGrant(LeaseGrantAnswer { revision: self.revision(), id: *id, ttl: *ttl }))
+                Ok(CommandResponse::LeaseGrant(LeaseGrantResponse { revision: self.revision(), id: *id, ttl: *ttl }))
             }
             Command::LeaseRevoke(LeaseRevoke { ids }) => self.revoke(ids),
             Command::LeaseCheckpoint(LeaseCheckpoint { remaining }) => Ok(self.checkpoint(remaining)),
             Command::CleanUpLeases => {
-                Ok(Answer::LeaseCleanup(LeaseCleanupAnswer { revision: self.revision(), is_done: true }))
+                Ok(CommandResponse::LeaseCleanup(LeaseCleanupResponse { revision: self.revision(), is_done: true }))
             }
             Command::Alarm(_) => unreachable!("no strategy makes them"),
             Command::Auth(_) => unreachable!("users and roles have their own tests"),
         }
     }
 
-    fn revoke(&mut self, ids: &[LeaseId]) -> Result<Answer, Refusal> {
-        let (mut revoked, mut left, mut room) = (Vec::new(), Vec::new(), KEYS_PER_CLEANUP);
+    fn revoke(&mut self, ids: &[LeaseId]) -> Result<CommandResponse, Refusal> {
+        let (mut revoked, mut left, mut budget) = (Vec::new(), Vec::new(), KEYS_PER_CLEANUP);
         for id in ids {
             let keys = self.lease_keys(*id).len();
-            if self.leases.contains_key(id) && keys > room && !revoked.is_empty() {
+            if self.leases.contains_key(id) && keys > budget && !revoked.is_empty() {
                 left.push(*id);
             } else if self.leases.remove(id).is_some() {
-                room = room.saturating_sub(keys);
+                budget = budget.saturating_sub(keys);
                 let mut draft = self.draft();
                 for key in self.lease_keys(*id) {
                     draft.delete(&DeleteRange { keys: KeyRange::One(key), prev_kv: false });
@@ -103,39 +103,39 @@ impl Model {
         }
         match ids.first() {
             Some(id) if revoked.is_empty() => Err(Refusal::LeaseNotFound(*id)),
-            _ => Ok(Answer::LeaseRevoke(LeaseRevokeAnswer { revision: self.revision(), revoked, left })),
+            _ => Ok(CommandResponse::LeaseRevoke(LeaseRevokeResponse { revision: self.revision(), revoked, left })),
         }
     }
 
-    fn checkpoint(&mut self, remaining: &[(LeaseId, Option<Duration>)]) -> Answer {
+    fn checkpoint(&mut self, remaining: &[(LeaseId, Option<Duration>)]) -> CommandResponse {
         let known = remaining.iter().filter(|(id, _)| self.leases.contains_key(id)).copied().collect();
         for (id, remaining) in remaining {
             if let Some(lease) = self.leases.get_mut(id) {
                 lease.remaining = remaining.filter(|remaining| *remaining < lease.ttl);
             }
         }
-        Answer::LeaseCheckpoint(LeaseCheckpointAnswer { revision: self.revision(), remaining: known })
+        CommandResponse::LeaseCheckpoint(LeaseCheckpointResponse { revision: self.revision(), remaining: known })
     }
 
-    fn compact(&mut self, asked: i64) -> Result<Answer, Refusal> {
-        if asked <= self.compacted {
-            return Err(Refusal::Compacted { asked, oldest: self.compacted });
+    fn compact(&mut self, requested: i64) -> Result<CommandResponse, Refusal> {
+        if requested <= self.compacted {
+            return Err(Refusal::Compacted { requested, oldest: self.compacted });
         }
-        if asked > self.revision().get() {
-            return Err(Refusal::FutureRevision { asked, current: self.revision() });
+        if requested > self.revision().get() {
+            return Err(Refusal::FutureRevision { requested, current: self.revision() });
         }
-        self.compacted = asked;
-        Ok(Answer::Compact(CompactAnswer { revision: self.revision() }))
+        self.compacted = requested;
+        Ok(CommandResponse::Compact(CompactResponse { revision: self.revision() }))
     }
 
-    fn txn(&mut self, txn: &Txn) -> Result<TxnAnswer, Refusal> {
+    fn txn(&mut self, txn: &Txn) -> Result<TxnResponse, Refusal> {
         validate::no_double_write(txn)?;
         let before = self.keys().clone();
         self.check_ops(txn, &before)?;
         let mut draft = self.draft();
-        let answer = self.run_txn(txn, &before, &mut draft);
+        let response = self.run_txn(txn, &before, &mut draft);
         self.commit(draft);
-        Ok(answer)
+        Ok(response)
     }
 
     fn branch<'a>(txn: &'a Txn, before: &Keys) -> (bool, &'a [Op]) {
@@ -152,20 +152,20 @@ impl Model {
         })
     }
 
-    fn run_txn(&self, txn: &Txn, before: &Keys, draft: &mut Draft) -> TxnAnswer {
+    fn run_txn(&self, txn: &Txn, before: &Keys, draft: &mut Draft) -> TxnResponse {
         let (succeeded, ops) = Self::branch(txn, before);
         let ops = ops.iter().map(|op| match op {
             Op::Range(range) => {
                 let keys =
                     if range.revision.is_some() { self.at(range.revision).expect("checked") } else { &draft.keys };
-                OpAnswer::Range(select(range, keys, draft.revision()))
+                OpResponse::Range(select(range, keys, draft.revision()))
             }
-            Op::Put(put) => OpAnswer::Put(draft.put(put)),
-            Op::DeleteRange(delete) => OpAnswer::DeleteRange(draft.delete(delete)),
-            Op::Txn(txn) => OpAnswer::Txn(self.run_txn(txn, before, draft)),
+            Op::Put(put) => OpResponse::Put(draft.put(put)),
+            Op::DeleteRange(delete) => OpResponse::DeleteRange(draft.delete(delete)),
+            Op::Txn(txn) => OpResponse::Txn(self.run_txn(txn, before, draft)),
         });
         let ops = ops.collect();
-        TxnAnswer { revision: draft.revision(), succeeded, ops }
+        TxnResponse { revision: draft.revision(), succeeded, ops }
     }
 
     fn check_put(&self, put: &Put) -> Result<(), Refusal> {
@@ -180,19 +180,19 @@ impl Model {
         Ok(())
     }
 
-    pub(crate) fn range(&self, range: &Range) -> Result<RangeAnswer, Refusal> {
+    pub(crate) fn range(&self, range: &Range) -> Result<RangeResponse, Refusal> {
         Ok(select(range, self.at(range.revision)?, self.revision()))
     }
 
-    fn at(&self, asked: Option<Revision>) -> Result<&Keys, Refusal> {
-        let Some(asked) = asked else { return Ok(self.keys()) };
-        if asked > self.revision() {
-            return Err(Refusal::FutureRevision { asked: asked.get(), current: self.revision() });
+    fn at(&self, requested: Option<Revision>) -> Result<&Keys, Refusal> {
+        let Some(requested) = requested else { return Ok(self.keys()) };
+        if requested > self.revision() {
+            return Err(Refusal::FutureRevision { requested: requested.get(), current: self.revision() });
         }
-        if asked.get() < self.compacted {
-            return Err(Refusal::Compacted { asked: asked.get(), oldest: self.compacted });
+        if requested.get() < self.compacted {
+            return Err(Refusal::Compacted { requested: requested.get(), oldest: self.compacted });
         }
-        Ok(&self.states[usize::try_from(asked.get() - 1).expect("positive")])
+        Ok(&self.states[usize::try_from(requested.get() - 1).expect("positive")])
     }
 
     fn draft(&self) -> Draft {
@@ -212,7 +212,7 @@ impl Draft {
         if self.events.is_empty() { self.before } else { self.before.next() }
     }
 
-    fn put(&mut self, put: &Put) -> PutAnswer {
+    fn put(&mut self, put: &Put) -> PutResponse {
         let main = self.before.next();
         let old = self.keys.get(&put.key).cloned();
         let kv = KeyValue {
@@ -231,26 +231,26 @@ impl Draft {
         };
         self.keys.insert(put.key.clone(), kv.clone());
         self.events.push((put.key.clone(), Some(kv)));
-        PutAnswer { revision: main, previous: old.filter(|_| put.prev_kv) }
+        PutResponse { revision: main, previous: old.filter(|_| put.prev_kv) }
     }
 
-    fn delete(&mut self, delete: &DeleteRange) -> DeleteRangeAnswer {
-        let doomed: Vec<KeyValue> = self.keys.values().filter(|kv| delete.keys.contains(&kv.key)).cloned().collect();
-        for kv in &doomed {
+    fn delete(&mut self, delete: &DeleteRange) -> DeleteRangeResponse {
+        let to_delete: Vec<KeyValue> = self.keys.values().filter(|kv| delete.keys.contains(&kv.key)).cloned().collect();
+        for kv in &to_delete {
             self.keys.remove(&kv.key);
             self.events.push((kv.key.clone(), None));
         }
-        let deleted = doomed.len() as u64;
-        let previous = if delete.prev_kv { doomed } else { Vec::new() };
-        DeleteRangeAnswer { revision: self.revision(), deleted, previous }
+        let deleted = to_delete.len() as u64;
+        let previous = if delete.prev_kv { to_delete } else { Vec::new() };
+        DeleteRangeResponse { revision: self.revision(), deleted, previous }
     }
 }
 
-fn select(range: &Range, keys: &Keys, revision: Revision) -> RangeAnswer {
+fn select(range: &Range, keys: &Keys, revision: Revision) -> RangeResponse {
     let all: Vec<&KeyValue> = keys.values().filter(|kv| range.keys.contains(&kv.key)).collect();
     let count = all.len() as u64;
     if range.show == Show::CountOnly {
-        return RangeAnswer { revision, kvs: Vec::new(), more: false, count };
+        return RangeResponse { revision, kvs: Vec::new(), more: false, count };
     }
     let mut kvs: Vec<KeyValue> = all
         .into_iter()
@@ -278,7 +278,7 @@ fn select(range: &Range, keys: &Keys, revision: Revision) -> RangeAnswer {
             kv.value = Bytes::new();
         }
     }
-    RangeAnswer { revision, kvs, more, count }
+    RangeResponse { revision, kvs, more, count }
 }
 
 fn compare_holds(compare: &Compare, keys: &Keys) -> bool {

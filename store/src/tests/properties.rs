@@ -51,7 +51,7 @@ proptest! {
     }
 
     #[test]
-    fn history_tells_how_many_keys_there_were(commands in vec(command(), 1..30), keys in keys()) {
+    fn history_reports_past_key_counts(commands in vec(command(), 1..30), keys in keys()) {
         let mut rig = Rig::in_memory();
         rig.apply((0..100).map(|number| put(&format!("a{number}"), "")).collect());
         let view = rig.view();

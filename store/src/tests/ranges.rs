@@ -13,7 +13,7 @@ fn fruit() -> Rig {
 }
 
 #[test]
-fn count_ignores_limit_and_filters_and_more_says_that_the_limit_cut() {
+fn count_ignores_limit_and_filters_and_more_reports_truncation() {
     let rig = fruit();
     let all = || Range::new(KeyRange::all());
     let filtered = Range { mod_revisions: Bounds::from_wire(4, 5), ..all() };
@@ -33,10 +33,10 @@ fn count_ignores_limit_and_filters_and_more_says_that_the_limit_cut() {
         (Range { revision: Some(revision(3)), ..all() }, vec!["apple=3", "cherry=1"], false),
     ];
     for (range, expected, more) in cases {
-        let answer = rig.view().range(&range).expect("readable");
-        assert_eq!(answer.kvs.iter().map(text).collect::<Vec<_>>(), expected, "{range:?}");
+        let response = rig.view().range(&range).expect("readable");
+        assert_eq!(response.kvs.iter().map(text).collect::<Vec<_>>(), expected, "{range:?}");
         let count = if range.revision.is_some() { 2 } else { 4 };
-        assert_eq!((answer.more, answer.count, answer.revision), (more, count, revision(6)), "{range:?}");
+        assert_eq!((response.more, response.count, response.revision), (more, count, revision(6)), "{range:?}");
     }
 }
 
@@ -47,11 +47,11 @@ fn many_old_versions_are_passed_over() {
         rig.apply(vec![put("a", &round.to_string()), put("b", &round.to_string())]);
     }
     let at = |value| Range { revision: Some(revision(value)), ..Range::new(KeyRange::all()) };
-    for (asked, expected) in
+    for (requested, expected) in
         [(2, vec!["a=0"]), (3, vec!["a=0", "b=0"]), (100, vec!["a=49", "b=48"]), (201, vec!["a=99", "b=99"])]
     {
-        let answer = rig.view().range(&at(asked)).expect("readable");
-        assert_eq!(answer.kvs.iter().map(text).collect::<Vec<_>>(), expected, "{asked}");
+        let response = rig.view().range(&at(requested)).expect("readable");
+        assert_eq!(response.kvs.iter().map(text).collect::<Vec<_>>(), expected, "{requested}");
     }
 }
 
@@ -60,9 +60,9 @@ fn only_readable_revisions_are_read() {
     let mut rig = fruit();
     rig.run(compact(4)).expect("not yet compacted");
     let read = |value| rig.view().range(&Range { revision: Some(revision(value)), ..Range::new(one("apple")) });
-    assert!(matches!(read(3), Err(Failure::Refused(Refusal::Compacted { asked: 3, oldest: 4 }))));
+    assert!(matches!(read(3), Err(Failure::Refused(Refusal::Compacted { requested: 3, oldest: 4 }))));
     assert_eq!(read(4).expect("readable").kvs.len(), 1);
-    assert!(matches!(read(7), Err(Failure::Refused(Refusal::FutureRevision { asked: 7, .. }))));
+    assert!(matches!(read(7), Err(Failure::Refused(Refusal::FutureRevision { requested: 7, .. }))));
 }
 
 #[test]
@@ -84,13 +84,13 @@ fn a_view_sees_nothing_before_it_is_published() {
 }
 
 #[test]
-fn what_was_read_lately_is_read_at_once_and_so_is_what_replaces_it() {
+fn recently_read_keys_and_their_updates_are_served_from_the_cache() {
     let mut rig = Rig::on_disk();
     rig.apply((0..10).map(|number| put(&format!("k{number}"), "value")).collect());
     let all = Range::new(KeyRange::AtLeast(bytes("k")));
     let at_once = |rig: &Rig, keys_max| {
-        let answer = rig.view().range_from_memory(&all, keys_max).expect("the engine works");
-        answer.map(|answer| answer.kvs.iter().map(text).collect::<Vec<_>>())
+        let response = rig.view().range_from_memory(&all, keys_max).expect("the engine works");
+        response.map(|response| response.kvs.iter().map(text).collect::<Vec<_>>())
     };
     assert_eq!(at_once(&rig, 10), None, "only the disk has them");
     let read = rig.show(KeyRange::AtLeast(bytes("k")));

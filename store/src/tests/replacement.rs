@@ -32,7 +32,7 @@ proptest! {
         let (mut rig, mut other) = (Rig::with_limits(limits.clone()), Rig::with_limits(limits));
         let mut model = Model::default();
         for command in &commands {
-            let _answer = model.apply(command);
+            let _response = model.apply(command);
         }
         let view = rig.view();
         rig.apply(commands[..here].to_vec());
@@ -128,8 +128,8 @@ fn no_reader_sees_half_of_both() {
                         failure: vec![],
                     };
                     let txn = view.txn_read_only(&txn).expect("readable");
-                    let value = |op: &OpAnswer| match op {
-                        OpAnswer::Range(range) => range.kvs[0].value.clone(),
+                    let value = |op: &OpResponse| match op {
+                        OpResponse::Range(range) => range.kvs[0].value.clone(),
                         other => panic!("{other:?}"),
                     };
                     assert_eq!(value(&txn.ops[0]), value(&txn.ops[1]));
@@ -150,7 +150,7 @@ fn no_reader_sees_half_of_both() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_waited_on_the_old_state_waits_on_the_new_one() {
+async fn waiters_on_the_old_state_move_to_the_new_one() {
     let (mut rig, mut other) = (Rig::in_memory(), Rig::in_memory());
     let view = rig.view();
     let sweeping = tokio::spawn(rig.take_sweeper().run());
@@ -163,7 +163,7 @@ async fn what_waited_on_the_old_state_waits_on_the_new_one() {
     other.apply(vec![put("a", "1"), put("a", "2")]);
     other.apply_alone(vec![revoke(&[1]), compact(8)]);
     rig.replace_state(&other);
-    cleanup_needed.await.expect("it was told of the lease that is about to end");
+    cleanup_needed.await.expect("it was notified of the lease that is about to be revoked");
 
     let hash = tokio::spawn({
         let view = view.clone();

@@ -32,14 +32,14 @@ fn the_revision_never_goes_back_even_if_nothing_is_left() {
     rig.sweep_all();
     rig.reopen();
     assert_eq!(rig.view().revision(), revision(3));
-    assert_eq!(rig.run(put("a", "2")), Ok(Answer::Put(PutAnswer { revision: revision(4), previous: None })));
+    assert_eq!(rig.run(put("a", "2")), Ok(CommandResponse::Put(PutResponse { revision: revision(4), previous: None })));
     rig.run(compact(4)).expect("a compaction");
     rig.sweep_all();
     assert_eq!(sizes(&mut rig), (1, 1));
 }
 
 #[test]
-fn a_sweep_goes_on_after_a_restart() {
+fn a_sweep_resumes_after_a_restart() {
     let mut rig = Rig::with_limits(Limits { sweep_rows: 7, ..Limits::default() });
     for value in 0..50 {
         rig.run(put("a", &value.to_string())).expect("a put");
@@ -77,8 +77,8 @@ async fn a_running_sweeper_follows_compactions() {
     for value in 0..10 {
         rig.run(put("a", &value.to_string())).expect("a put");
     }
-    for (asked, left) in [(5, 7), (11, 1)] {
-        rig.run(compact(asked)).expect("a compaction");
+    for (requested, left) in [(5, 7), (11, 1)] {
+        rig.run(compact(requested)).expect("a compaction");
         rig.view().swept().await;
         assert_eq!(sizes(&mut rig), (left, left));
     }
@@ -89,29 +89,29 @@ fn at(value: i64) -> Range {
     Range { revision: Some(revision(value)), ..Range::new(KeyRange::all()) }
 }
 
-fn read(mut pieces: PagedRange) -> Result<Vec<String>, Failure> {
-    pieces.next_page(10, usize::MAX).map(|kvs| kvs.iter().map(text).collect())
+fn read(mut pages: PagedRange) -> Result<Vec<String>, Failure> {
+    pages.next_page(10, usize::MAX).map(|kvs| kvs.iter().map(text).collect())
 }
 
 #[test]
-fn what_is_read_piece_by_piece_is_swept_when_it_is_read() {
+fn a_paged_read_delays_the_sweep_until_it_completes() {
     let mut rig = Rig::in_memory();
     rig.apply(vec![put("a", "1"), put("b", "1"), put("a", "2"), delete(one("b"))]);
-    let pieces = rig.view().paged_range(at(3)).expect("readable");
+    let pages = rig.view().paged_range(at(3)).expect("readable");
     rig.run(compact(5)).expect("a compaction");
     rig.sweep_all();
-    assert!(matches!(rig.view().paged_range(at(3)), Err(Refusal::Compacted { .. })), "nobody else may begin");
-    assert_eq!(read(pieces).expect("kept"), ["a=1", "b=1"]);
+    assert!(matches!(rig.view().paged_range(at(3)), Err(Refusal::Compacted { .. })), "only one sweeper exists");
+    assert_eq!(read(pages).expect("kept"), ["a=1", "b=1"]);
     rig.sweep_all();
     assert_eq!(sizes(&mut rig), (2, 2));
 }
 
 #[test]
-fn who_reads_for_too_long_keeps_nothing_and_misses_nothing() {
+fn an_overlong_read_does_not_block_the_sweep_and_misses_nothing() {
     let mut rig = Rig::with_limits(Limits { revision_pinned_max: Duration::ZERO, ..Limits::default() });
     rig.apply(vec![put("a", "1"), put("a", "2")]);
-    let pieces = || rig.view().paged_range(at(2)).expect("readable");
-    let (one, other) = (pieces(), pieces());
+    let pages = || rig.view().paged_range(at(2)).expect("readable");
+    let (one, other) = (pages(), pages());
     rig.sweep_all();
     assert_eq!(read(one).expect("not compacted"), ["a=1"]);
     rig.run(compact(3)).expect("a compaction");

@@ -97,11 +97,11 @@ impl<R: Read> Steps<'_, R> {
             self.history.status()?;
             return Ok(None);
         };
-        let HistoryPosition { revision, place } = layout::decode_history_key(key)?;
+        let HistoryPosition { revision, sub_revision } = layout::decode_history_key(key)?;
         let HistoryRow { key, deleted, .. } = HistoryRow::decode(row)?;
         let key = Bytes::copy_from_slice(key);
         let change = if deleted { Change::Delete { key, revision } } else { self.put(key, revision)? };
-        Ok(Some(Step { place, change }))
+        Ok(Some(Step { sub_revision, change }))
     }
 
     fn put(&self, key: Bytes, revision: Revision) -> Result<Change, StoreError> {

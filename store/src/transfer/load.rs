@@ -141,7 +141,7 @@ impl<'a> Load<'a> {
     /// # Errors
     /// [`LoadError::Impossible`]; [`LoadError::Store`] if the engine fails.
     pub fn step(&mut self, step: &Step) -> Result<(), LoadError> {
-        let position = HistoryPosition { revision: step.revision(), place: step.place };
+        let position = HistoryPosition { revision: step.revision(), sub_revision: step.sub_revision };
         let impossible = |what| Err(LoadError::Impossible { revision: position.revision, what });
         if self.last.is_some_and(|last| last >= position) {
             return impossible("writes are out of order");
@@ -152,7 +152,7 @@ impl<'a> Load<'a> {
                     return impossible("the version or creation revision is invalid");
                 }
                 let (created, version, lease) = (kv.create_revision, kv.version, kv.lease);
-                (&kv.key, Some(Meta { place: step.place, created, version, lease }), &kv.value[..])
+                (&kv.key, Some(Meta { sub_revision: step.sub_revision, created, version, lease }), &kv.value[..])
             }
             Change::Delete { key, .. } => (key, None, &[][..]),
         };
@@ -171,7 +171,7 @@ impl<'a> Load<'a> {
         put: Option<Meta>,
     ) -> Result<Option<LatestVersion>, LoadError> {
         // The first write of a revision creates a key, so there is no earlier version.
-        if position.place == 0 && put.is_some_and(|meta| meta.version == 1) {
+        if position.sub_revision == 0 && put.is_some_and(|meta| meta.version == 1) {
             return Ok(None);
         }
         let found = self.newest(key)?;
@@ -208,7 +208,7 @@ impl<'a> Load<'a> {
         self.flush()?;
         let mut written = None;
         let mut history = self.engine.cursor(HISTORY)?;
-        history.seek(&layout::history_key(HistoryPosition { revision, place: 0 }));
+        history.seek(&layout::history_key(HistoryPosition { revision, sub_revision: 0 }));
         while let Some((row_key, row)) = history.entry() {
             if layout::decode_history_key(row_key)?.revision != revision {
                 break;
@@ -240,7 +240,7 @@ impl<'a> Load<'a> {
         before: Option<&LatestVersion>,
     ) {
         let replaced = before.and_then(|before| Some((before.revision, before.put?)));
-        let superseded = replaced.map(|(revision, meta)| HistoryPosition { revision, place: meta.place });
+        let superseded = replaced.map(|(revision, meta)| HistoryPosition { revision, sub_revision: meta.sub_revision });
         let written = HistoryRow { key, deleted: put.is_none(), superseded };
         let row = put.map_or(Row::Tombstone, |(meta, value)| Row::Put(meta, value));
         let version_key = EncodedWrite::version_key(key, position.revision, put.map_or(0, |(_, value)| value.len()));

@@ -4,7 +4,7 @@
 //! In:   a snapshot of an engine; or exported writes and leases.
 //! Out:  writes and leases; or an engine for [`Store::open`](crate::Store::open).
 //!
-//! - A loaded store answers every read like the exported one, at every revision that is left.
+//! - A loaded store serves every read like the exported one, at every revision that is left.
 //! - Only one write or one batch is in memory at a time, whatever the size of the store.
 
 mod export;
@@ -21,7 +21,7 @@ use crate::Change;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
     /// The position within the revision. Positions ascend, but there may be gaps.
-    pub place: u32,
+    pub sub_revision: u32,
     /// The change of the key.
     pub change: Change,
 }

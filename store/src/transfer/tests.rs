@@ -42,23 +42,23 @@ fn open(engine: &Engine) -> (Store, View) {
 
 /// The results of reads at every revision.
 fn reads(view: &View, ranges: &[Range]) -> Vec<String> {
-    let mut answers = vec![format!("{:?} {:?} {:?}", view.revision(), view.compacted(), view.leases())];
-    answers.extend(view.leases().iter().map(|lease| format!("{:?}", view.lease_keys(lease.id).expect("it exists"))));
+    let mut responses = vec![format!("{:?} {:?} {:?}", view.revision(), view.compacted(), view.leases())];
+    responses.extend(view.leases().iter().map(|lease| format!("{:?}", view.lease_keys(lease.id).expect("it exists"))));
     let oldest = view.compacted().unwrap_or(Revision::FIRST);
     for at in oldest.get()..=view.revision().get() {
         for range in ranges {
             let range = Range { revision: Some(revision(at)), ..range.clone() };
-            answers.push(format!("{:?}", view.range(&range).expect("readable")));
+            responses.push(format!("{:?}", view.range(&range).expect("readable")));
         }
     }
-    answers
+    responses
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn it_answers_every_read_alike(
+    fn it_returns_the_same_for_every_read(
         commands in vec(command(), 1..60), sweeps in vec(any::<bool>(), 60), ranges in vec(range(), 4), later in vec(command(), 1..8),
     ) {
         let mut rig = Rig::with_limits(Limits { sweep_rows: 3, ..Limits::default() });
@@ -81,7 +81,7 @@ proptest! {
     }
 
     #[test]
-    fn without_a_sweep_it_is_the_same_row_for_row(commands in vec(command(), 1..60)) {
+    fn without_a_sweep_the_rows_are_identical(commands in vec(command(), 1..60)) {
         let mut rig = Rig::in_memory();
         for command in commands {
             rig.run(command).ok();
@@ -93,7 +93,7 @@ proptest! {
     }
 }
 
-fn put(key: &'static str, at: i64, place: u32, version: i64, lease: Option<i64>) -> Step {
+fn put(key: &'static str, at: i64, sub_revision: u32, version: i64, lease: Option<i64>) -> Step {
     let change = Change::Put(KeyValue {
         key: key.into(),
         value: "v".into(),
@@ -102,11 +102,11 @@ fn put(key: &'static str, at: i64, place: u32, version: i64, lease: Option<i64>)
         version,
         lease: lease.and_then(LeaseId::new),
     });
-    Step { place, change }
+    Step { sub_revision, change }
 }
 
-fn delete(key: &'static str, at: i64, place: u32) -> Step {
-    Step { place, change: Change::Delete { key: key.into(), revision: revision(at) } }
+fn delete(key: &'static str, at: i64, sub_revision: u32) -> Step {
+    Step { sub_revision, change: Change::Delete { key: key.into(), revision: revision(at) } }
 }
 
 fn loaded(steps: &[Step], compacted: Option<i64>) -> Result<(Engine, Loaded), LoadError> {
@@ -120,7 +120,7 @@ fn loaded(steps: &[Step], compacted: Option<i64>) -> Result<(Engine, Loaded), Lo
 }
 
 #[test]
-fn a_key_that_a_revision_writes_twice_is_what_it_wrote_last() {
+fn the_last_write_of_a_key_in_a_revision_wins() {
     let put_then_deleted = [put("a", 2, 0, 1, Some(1)), put("a", 3, 0, 2, None), delete("a", 3, 1)];
     let deleted_then_put = [put("a", 2, 0, 1, Some(1)), delete("a", 3, 0), put("a", 3, 1, 1, Some(1))];
     for (steps, alive, attached) in [(put_then_deleted, 0, 0), (deleted_then_put, 1, 1)] {
@@ -148,13 +148,13 @@ fn a_compaction_above_the_last_write_is_the_revision() {
 }
 
 #[test]
-fn a_key_of_a_lease_that_is_gone_hangs_on_none() {
+fn a_key_of_a_missing_lease_is_attached_to_none() {
     let (engine, _) = loaded(&[put("a", 2, 0, 1, Some(7)), put("a", 3, 0, 2, Some(1))], None).expect("loads");
     assert_eq!(open(&engine).1.lease_keys(LeaseId::new(1).expect("not 0")).expect("it exists"), ["a"]);
 }
 
 #[test]
-fn what_no_store_has_written_is_refused() {
+fn invalid_rows_are_rejected() {
     let cases = [vec![put("a", 2, 0, 0, None)], vec![put("a", 3, 0, 1, None), put("b", 2, 0, 1, None)]];
     for steps in cases {
         assert!(matches!(loaded(&steps, None), Err(LoadError::Impossible { .. })), "{steps:?}");

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use types::Revision;
 
 use super::{Change, Event, RevisionEvents, WatchId};
-use crate::{KeyValue, StoreError, state::Shared};
+use crate::{KeyValue, StoreError, state::StoreState};
 
 /// Events of one or more revisions for one watcher, in order. There is at least one event, and no revision is split.
 #[derive(Clone, Debug)]
@@ -63,7 +63,7 @@ impl EventBatch {
     }
 
     /// Reads the replaced versions, if the watchers requested them.
-    pub(super) fn read_previous(&self, shared: &Shared) -> Result<(), StoreError> {
+    pub(super) fn read_previous(&self, shared: &StoreState) -> Result<(), StoreError> {
         if self.prev_kv { self.events.iter().try_for_each(|event| event.event().read_previous(shared)) } else { Ok(()) }
     }
 }

@@ -4,9 +4,9 @@
 //!       task.
 //!
 //! - `push` never waits. If the queue is full, later revisions are dropped, and all watchers read them from history.
-//! - Without streams, publishing wakes nobody.
+//! - Without streams, publishing wakes no thread.
 //! - If another state replaces the store's state, all watchers read the new revisions from history.
-//! - The thread ends with the store, and ends all streams.
+//! - The thread exits with the store, and ends all streams.
 
 use std::{
     sync::Arc,

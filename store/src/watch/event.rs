@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use types::{LeaseId, Revision};
 
-use crate::{KeyValue, StoreError, layout, state::Shared, watch::Filter};
+use crate::{KeyValue, StoreError, layout, state::StoreState, watch::Filter};
 
 /// A change of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,7 +105,7 @@ impl Event {
     }
 
     /// Reads the replaced version, once for all watchers.
-    pub(crate) fn read_previous(&self, shared: &Shared) -> Result<(), StoreError> {
+    pub(crate) fn read_previous(&self, shared: &StoreState) -> Result<(), StoreError> {
         if self.previous.get().is_some() {
             return Ok(());
         }
@@ -128,7 +128,7 @@ impl Event {
 pub(crate) enum WatchUpdate {
     /// All events.
     Events(Arc<RevisionEvents>),
-    /// A lease ended with so many keys that the dispatcher has to read the events itself.
+    /// A lease was revoked with so many keys that the dispatcher has to read the events itself.
     LeaseEnded {
         /// The revision at which the keys are deleted.
         revision: Revision,

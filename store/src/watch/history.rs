@@ -15,7 +15,7 @@ use super::{Change, Event, RevisionEvents};
 use crate::{
     StoreError,
     layout::{self, HistoryRow, Row},
-    state::Shared,
+    state::StoreState,
 };
 
 /// A chunk ends at the first revision after so many rows or bytes. Then the stream checks its queue again.
@@ -33,7 +33,7 @@ pub(super) struct Chunk {
 /// Reads revisions from `from` up to `to`, or fewer. A sweep may delete rows meanwhile, so the caller must check the
 /// compaction afterwards.
 pub(super) fn read(
-    shared: &Shared,
+    shared: &StoreState,
     from: Revision,
     to: Revision,
     wanted: impl Fn(&[u8]) -> bool,
@@ -42,7 +42,7 @@ pub(super) fn read(
     let (mut rows, mut bytes) = (0, 0);
     let mut reading: Option<(Revision, Vec<Event>)> = None;
     let mut cursor = shared.engine.cursor(layout::HISTORY)?;
-    cursor.seek(&layout::history_key(layout::HistoryPosition { revision: from, place: 0 }));
+    cursor.seek(&layout::history_key(layout::HistoryPosition { revision: from, sub_revision: 0 }));
     while let Some((key, row)) = cursor.entry() {
         let revision = layout::decode_history_key(key)?.revision;
         if reading.as_ref().is_none_or(|(current, _)| *current != revision) {
@@ -70,17 +70,17 @@ pub(super) fn read(
     Ok(chunk)
 }
 
-/// The deletes of an ended lease with many keys, whether they are on the engine yet or not. `None` if some may be
+/// The deletes of a revoked lease with many keys, whether they are on the engine yet or not. `None` if some may be
 /// compacted.
 pub(super) fn deletes_of_lease(
-    shared: &Shared,
+    shared: &StoreState,
     revision: Revision,
     lease: LeaseId,
 ) -> Result<Option<Arc<RevisionEvents>>, StoreError> {
     let pinned = shared.engine.snapshot();
     let mut events = Vec::new();
     let mut cursor = pinned.cursor(layout::HISTORY)?;
-    cursor.seek(&layout::history_key(layout::HistoryPosition { revision, place: 0 }));
+    cursor.seek(&layout::history_key(layout::HistoryPosition { revision, sub_revision: 0 }));
     while let Some((key, row)) = cursor.entry() {
         if layout::decode_history_key(key)?.revision != revision {
             break;
@@ -112,7 +112,7 @@ impl Chunk {
 }
 
 /// Converts a history row to an event. `None` if its version was swept.
-fn event(shared: &Shared, revision: Revision, written: HistoryRow<'_>) -> Result<Option<Event>, StoreError> {
+fn event(shared: &StoreState, revision: Revision, written: HistoryRow<'_>) -> Result<Option<Event>, StoreError> {
     let key = Bytes::copy_from_slice(written.key);
     let superseded = written.superseded.map(|position| position.revision);
     if written.deleted {

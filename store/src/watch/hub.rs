@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     Limits, QueueLimits,
-    state::{CurrentState, Shared},
+    state::{CurrentState, StoreState},
 };
 
 /// Number of revisions that are dispatched before the lock is released.
@@ -168,7 +168,7 @@ impl WatchHub {
     }
 
     /// The current state of the store.
-    pub(super) fn shared(&self) -> Arc<Shared> {
+    pub(super) fn shared(&self) -> Arc<StoreState> {
         self.core.current.load_full()
     }
 
@@ -177,9 +177,9 @@ impl WatchHub {
     }
 
     /// Yields to other tasks. Then waits until the engine has the first revision that watchers still need.
-    pub(super) async fn history(&self, owed: Option<(Revision, Revision)>) {
+    pub(super) async fn history(&self, missing: Option<(Revision, Revision)>) {
         tokio::task::yield_now().await;
-        if let Some((from, _)) = owed {
+        if let Some((from, _)) = missing {
             // If another state has replaced this one, the caller reads from the new state.
             let _replaced = self.shared().history_is_complete(from).await;
         }
@@ -231,7 +231,7 @@ impl WatchHub {
                 match history::deletes_of_lease(&self.shared(), *revision, *lease) {
                     Ok(events) => events,
                     Err(error) => {
-                        tracing::error!(%error, %revision, "cannot read the deletes of an ended lease for watchers");
+                        tracing::error!(%error, %revision, "cannot read the deletes of a revoked lease for watchers");
                         None
                     }
                 }

@@ -9,7 +9,7 @@
 //! - The dispatcher finds the matching streams with an index, and so does a stream its watchers. The cost does not
 //!   depend on watchers that do not match.
 //! - If a client reads slowly, its stream's queue fills up. The stream then reads the missed revisions from history.
-//! - A watcher that needs a compacted revision is told so and ends. It never skips revisions.
+//! - A watcher that needs a compacted revision gets an error and is cancelled. It never skips revisions.
 
 mod batch;
 mod dispatcher;

@@ -41,7 +41,7 @@ pub struct WatchStream {
     lagging: BTreeSet<WatchId>,
     ready: VecDeque<Delivery>,
     /// The published revision when progress was requested.
-    asked: Option<Revision>,
+    progress_requested: Option<Revision>,
 }
 
 /// Identifies a group on its stream.
@@ -79,7 +79,7 @@ pub enum Delivery {
         /// The oldest revision that can be watched.
         oldest: Revision,
     },
-    /// The answer to [`WatchStream::request_progress`]: all events up to this revision were delivered.
+    /// The response to [`WatchStream::request_progress`]: all events up to this revision were delivered.
     Progress {
         /// The revision.
         revision: Revision,
@@ -105,7 +105,7 @@ impl WatchStream {
             watchers: BTreeMap::new(),
             lagging: BTreeSet::new(),
             ready: VecDeque::new(),
-            asked: None,
+            progress_requested: None,
         }
     }
 
@@ -196,7 +196,7 @@ impl WatchStream {
             }
             if self.ready.is_empty() && !self.lagging.is_empty() {
                 self.catch_up()?;
-                self.hub.history(self.owed()).await;
+                self.hub.history(self.missing()).await;
             }
         }
     }
@@ -223,7 +223,7 @@ impl WatchStream {
     ///
     /// Does nothing if the stream has no watchers.
     pub fn request_progress(&mut self) {
-        self.asked = Some(self.hub.published());
+        self.progress_requested = Some(self.hub.published());
     }
 
     /// Whether a watcher can be notified of progress up to `revision`, which must not be before its start revision.
@@ -232,9 +232,9 @@ impl WatchStream {
     }
 
     fn due_progress(&mut self) -> Option<Delivery> {
-        let asked = self.asked?;
-        let revision = self.reached().filter(|&revision| revision >= asked)?;
-        self.asked = None;
+        let progress_requested = self.progress_requested?;
+        let revision = self.reached().filter(|&revision| revision >= progress_requested)?;
+        self.progress_requested = None;
         let of_all = self.watchers.values().all(|watcher| watcher.has_started(revision));
         (!self.watchers.is_empty()).then_some(Delivery::Progress { revision, of_all })
     }
@@ -245,7 +245,7 @@ impl WatchStream {
     }
 
     async fn wait(&self) {
-        let dispatched = self.asked.map(|asked| self.hub.dispatched(asked));
+        let dispatched = self.progress_requested.map(|progress_requested| self.hub.dispatched(progress_requested));
         tokio::select! {
             () = self.inbox.arrived() => {}
             () = async { dispatched.expect("checked by the branch's condition").await }, if dispatched.is_some() => {}
@@ -306,7 +306,7 @@ impl WatchStream {
         for id in self.lagging.clone() {
             self.end_if_compacted(id);
         }
-        let Some((from, to)) = self.owed() else { return Ok(()) };
+        let Some((from, to)) = self.missing() else { return Ok(()) };
         let shared = self.hub.shared();
         let Some(to) = shared.last_complete_revision(to).filter(|to| from <= *to) else { return Ok(()) };
         let chunk = history::read(&shared, from, to, |key| self.interest.has_match(key))?;
@@ -321,7 +321,7 @@ impl WatchStream {
     }
 
     /// The range of revisions that lagging watchers need from history.
-    fn owed(&self) -> Option<(Revision, Revision)> {
+    fn missing(&self) -> Option<(Revision, Revision)> {
         let lagging = || self.lagging.iter().filter_map(|id| self.watchers.get(id));
         let from = lagging().map(|watcher| watcher.next).min()?;
         let to = lagging().filter_map(|watcher| watcher.behind).max()?;

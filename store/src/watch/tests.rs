@@ -58,17 +58,19 @@ impl DerefMut for Reader {
 /// The next revision for watcher `id`. Fails if another message comes first.
 pub(super) async fn events(reader: &mut Reader, id: i64) -> Received {
     loop {
-        if let Some(told) = reader.waiting.get_mut(&WatchId(id)).and_then(VecDeque::pop_front) {
-            return told;
+        if let Some(delivered) = reader.waiting.get_mut(&WatchId(id)).and_then(VecDeque::pop_front) {
+            return delivered;
         }
         match next(&mut reader.stream).await {
-            Delivery::Events(events) => reader.waiting.entry(events.watcher()).or_default().extend(told(&events)),
+            Delivery::Events(events) => {
+                reader.waiting.entry(events.watcher()).or_default().extend(received_from(&events));
+            }
             other => panic!("{other:?} instead of events"),
         }
     }
 }
 
-fn told(events: &Events) -> Vec<Received> {
+fn received_from(events: &Events) -> Vec<Received> {
     let change = |(change, previous): &(&Change, Option<&crate::KeyValue>)| {
         let text = match change {
             Change::Put(kv) => format!("put {}", crate::tests::text(kv)),

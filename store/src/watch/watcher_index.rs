@@ -100,7 +100,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_finds_exactly_those_whose_range_holds_the_key(
+        fn it_finds_exactly_the_ranges_that_contain_the_key(
             steps in vec((any::<bool>(), range(), 0..4_u8), 1..80), keys in vec(key(), 8),
         ) {
             let (mut interest, mut model) = (WatcherIndex::default(), BTreeSet::new());

@@ -14,7 +14,7 @@ use tokio::{
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
 /// A server that takes nothing for this long takes no more.
-const PATIENCE: Duration = Duration::from_millis(200);
+const WAIT_MAX: Duration = Duration::from_millis(200);
 const CHUNK_BYTES: usize = 64 << 10;
 
 pub(crate) struct Caller {
@@ -55,7 +55,7 @@ impl Caller {
     /// Begins a gRPC request with a message of `bytes`, and sends all but the last byte, as far as the server takes it.
     pub(crate) async fn send_unfinished(&mut self, path: &str, bytes: usize) {
         let request = http::Request::post(format!("http://localhost{path}")).header("content-type", "application/grpc");
-        let Ok(Ok(mut ready)) = timeout(PATIENCE, self.requests.clone().ready()).await else { return };
+        let Ok(Ok(mut ready)) = timeout(WAIT_MAX, self.requests.clone().ready()).await else { return };
         let Ok((_response, mut stream)) = ready.send_request(request.body(()).expect("a request"), false) else {
             return;
         };
@@ -63,8 +63,8 @@ impl Caller {
         let mut message = Bytes::from([&[0][..], &length, &vec![0; bytes - 1]].concat());
         while !message.is_empty() {
             stream.reserve_capacity(message.len().min(CHUNK_BYTES));
-            let Ok(Some(Ok(room))) = timeout(PATIENCE, poll_fn(|cx| stream.poll_capacity(cx))).await else { break };
-            let chunk = message.split_to(room.min(message.len()));
+            let Ok(Some(Ok(window))) = timeout(WAIT_MAX, poll_fn(|cx| stream.poll_capacity(cx))).await else { break };
+            let chunk = message.split_to(window.min(message.len()));
             self.sent += chunk.len();
             if stream.send_data(chunk, false).is_err() {
                 break;

@@ -64,7 +64,7 @@ async fn register(mesh: &Mesh, account: &str, workloads: usize, labels: usize) -
     (workloads, None)
 }
 
-/// Before, a quota of 200 MB was full after 5 seconds, and nobody could write.
+/// Before, a quota of 200 MB was full after 5 seconds, and no client could write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workload_cannot_fill_the_store() {
     let mesh = Mesh::start_with(&["noisy", "quiet"], &["--limit", "account-registration-bytes-max=1MiB"]).await;

@@ -1,4 +1,4 @@
-//! The backends. They remember what they were asked, and do what the header `x-do` says.
+//! The backends. They record the requests they receive, and do what the header `x-do` says.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -35,13 +35,13 @@ use super::{
 };
 
 /// How long the record of a request may take to be as expected. Copies arrive after the response.
-const PATIENCE: Duration = Duration::from_secs(10);
+const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The backends that speak TLS, each with the certificate of its name.
 const SECURE: [&str; 2] = ["secure", "revoked"];
 
 /// One request, as a backend saw it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Asked {
+pub(super) struct SeenRequest {
     pub(super) backend: &'static str,
     pub(super) method: String,
     pub(super) path: String,
@@ -49,9 +49,9 @@ pub(super) struct Asked {
     pub(super) body_bytes: usize,
 }
 
-/// A header that tells how a connection came: with which client certificate, or through which tunnel.
+/// A header that describes the connection: with which client certificate, or through which tunnel.
 type Origin = Option<(&'static str, String)>;
-type Record = Arc<Mutex<HashMap<String, Vec<Asked>>>>;
+type Record = Arc<Mutex<HashMap<String, Vec<SeenRequest>>>>;
 
 pub(super) struct Backends {
     addresses: Vec<(&'static str, SocketAddr)>,
@@ -74,12 +74,12 @@ impl Backends {
         self.addresses.iter().map(|(name, address)| (*name, address.port()))
     }
 
-    /// What all backends were asked for one request, in order of their names. Waits for copies that are expected.
-    pub(super) async fn asked(&self, id: &str, expected: &Expected) -> Vec<Asked> {
+    /// What all backends were requested one request, in order of their names. Waits for copies that are expected.
+    pub(super) async fn seen_requests(&self, id: &str, expected: &Expected) -> Vec<SeenRequest> {
         let sorted = || {
-            let mut asked = self.record.lock().unwrap().get(id).cloned().unwrap_or_default();
-            asked.sort();
-            asked
+            let mut seen_requests = self.record.lock().unwrap().get(id).cloned().unwrap_or_default();
+            seen_requests.sort();
+            seen_requests
         };
         let complete = async {
             while !expected.is_complete(&sorted()) {
@@ -87,7 +87,7 @@ impl Backends {
             }
         };
         // The comparison says what is missing.
-        let _ = tokio::time::timeout(PATIENCE, complete).await;
+        let _ = tokio::time::timeout(WAIT_MAX, complete).await;
         sorted()
     }
 }
@@ -120,8 +120,8 @@ async fn converse(
     record: Record,
     origin: Origin,
 ) {
-    let service = service_fn(move |request| answer(name, request, record.clone(), origin.clone()));
-    // Fails where a request asks for that.
+    let service = service_fn(move |request| respond(name, request, record.clone(), origin.clone()));
+    // Fails where a request requests that.
     let _ =
         auto::Builder::new(TokioExecutor::new()).serve_connection_with_upgrades(TokioIo::new(stream), service).await;
 }
@@ -145,7 +145,7 @@ fn body_of(name: &str, is_grpc: bool) -> BoxBody<Bytes, Infallible> {
     StreamBody::new(stream::iter([Frame::data(message.into()), Frame::trailers(trailers)].map(Ok))).boxed()
 }
 
-async fn answer(
+async fn respond(
     name: &'static str,
     request: Request<Incoming>,
     record: Record,
@@ -168,9 +168,9 @@ async fn answer(
     if let Some(authority) = head.uri.authority() {
         seen.insert("host".to_owned(), authority.to_string());
     }
-    let asked = Asked { backend: name, method: head.method.to_string(), path, headers: seen, body_bytes };
+    let seen_requests = SeenRequest { backend: name, method: head.method.to_string(), path, headers: seen, body_bytes };
     let is_first = !record.lock().unwrap().contains_key(&id);
-    record.lock().unwrap().entry(id).or_default().push(asked);
+    record.lock().unwrap().entry(id).or_default().push(seen_requests);
 
     let content_type = if is_grpc { "application/grpc" } else { "text/plain" };
     let mut response = Response::builder().header("backend", name).header("content-type", content_type);

@@ -5,7 +5,7 @@
 //! - GET shop.test/orders => 200 v1
 //! - gateway POST shop.test/orders x-user:alice => 200 v2 >x-team:blue
 //! - 50x GET shop.test/both => 200 v1|v2
-//! - {request: GET shop.test/a => 404, difference: Why Envoy answers differently.}
+//! - {request: GET shop.test/a => 404, difference: Why Envoy behaves differently.}
 //! ---
 //! apiVersion: networking.istio.io/v1
 //! kind: VirtualService
@@ -13,25 +13,29 @@
 //!
 //! Before `=>`: `50x` repeats the request. `gateway` sends it to the gateway's port 80, `gateway:8080` to another; otherwise it
 //! goes through the sidecar of a client. `NAME:VALUE` is a header, and `body:N` sends N bytes. Quotes hold a value with spaces.
-//! `text:TEXT` sends this body, and `http:2` speaks HTTP/2. A URL with `https://` speaks TLS: `sni:NAME` asks for another name than
-//! the host, and `cert:alice` shows a certificate. `tls:1.2`, `cipher:AES_128` and `curve:X25519` offer only what has this in its name.
-//! `connect:HOST:PORT` sends the request through a tunnel. There and in the URL, `{v1}` is a backend's port.
+//! `text:TEXT` sends this body, and `http:2` speaks HTTP/2. A URL with `https://` speaks TLS: `sni:NAME` requests
+//! another name than the host, and `cert:alice` shows a certificate. `tls:1.2`, `cipher:AES_128` and `curve:X25519`
+//! offer only what has this in its name. `connect:HOST:PORT` sends the request through a tunnel. There and in the URL,
+//! `{v1}` is a backend's port.
 //!
-//! After `=>`: the status or `closed`, and then, as far as they matter, the backend that answers, `asked:v1,v2` for all backends that got
-//! the request, repeated or copied; `NAME:VALUE` for a header of the response, `>NAME:VALUE` for one that the backend saw,
-//! `>NAME` for one that it did not, and `>path:PATH`. `<NAME` is a header that the response lacks, `text:PART` a part of its body, and
-//! `cert:shop` and `tls:1.3` are what the gateway chose. `asked:none` says that no backend got the request.
+//! After `=>`: the status or `closed`, and then, as far as they matter, the backend that responds, `asked:v1,v2` for
+//! all backends that got the request, retried or mirrored; `NAME:VALUE` for a header of the response, `>NAME:VALUE` for
+//! one that the backend saw, `>NAME` for one that it did not, and `>path:PATH`. `<NAME` is a header that the response
+//! lacks, `text:PART` a part of its body, and `cert:shop` and `tls:1.3` are what the gateway chose. `asked:none` says
+//! that no backend got the request.
 //!
-//! The backends are in `shared.yaml`. The header `x-do:503@v1` makes v1 answer with this status, `x-do:300ms@v1` lets it wait,
-//! and `x-do:close@v1` lets it close the connection without an answer. `x-do:once-503@v1` holds for the first attempt only.
-//! With `x-do:connection@v1` the response tells the HTTP `version`, the `client` certificate and the `tunnel` that v1 saw.
-//! The backends `secure` and `revoked` speak TLS. `certificates.rs` says how the configuration names certificates.
+//! The backends are in `shared.yaml`. The header `x-do:503@v1` makes v1 respond with this status, `x-do:300ms@v1` lets
+//! it wait, and `x-do:close@v1` lets it close the connection without a response. `x-do:once-503@v1` holds for the first
+//! attempt only. With `x-do:connection@v1` the response reports the HTTP `version`, the `client` certificate and the
+//! `tunnel` that v1 saw. The backends `secure` and `revoked` speak TLS. `certificates.rs` says how the configuration
+//! names certificates.
 //!
 //! Beside `requests`, `ready` lists requests that are repeated first, until they are as expected. `alone: true` gives a file a mesh
 //! of its own, for settings that would change the other cases.
 //!
-//! In the configuration, `{v1}` is a backend's port. A document with `{proxy}` is applied once for each gateway, `ours` and
-//! `envoy`. There `{port:8080}` is the port that requests name as `gateway:8080`. The Gateways `edge-ours` and `edge-envoy` serve port 80.
+//! In the configuration, `{v1}` is a backend's port. A document with `{proxy}` is applied once for each gateway, `ours`
+//! and `envoy`. There `{port:8080}` is the port that requests name as `gateway:8080`. The Gateways `edge-ours` and
+//! `edge-envoy` serve port 80.
 
 use std::{
     collections::BTreeMap,
@@ -185,7 +189,7 @@ impl Case {
         }
     }
 
-    /// Tells requests apart in the backends' records.
+    /// Identifies a request in the backends' records.
     pub(super) fn id(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         self.text.hash(&mut hasher);

@@ -1,4 +1,5 @@
-//! The certificates of the cases, made anew in each run. The authority `ca` issues all but `stranger`, and has revoked `revoked`.
+//! The certificates of the cases, made anew in each run. The CA `ca` issues all but `stranger`, and has revoked
+//! `revoked`.
 //!
 //! The certificate `NAME` is for `NAME.test` and `NAME.tls.localhost`, and `bob` and `secure` also for `spiffe://partner.test/NAME`.
 //! Only `rsa` has an RSA key.
@@ -26,7 +27,7 @@ const NAMES: [&str; 8] = ["alice", "bob", "other", "revoked", "rsa", "secure", "
 
 /// `NAME.crt`, `NAME.key` and `ca.crl` in PEM; `NAME.hash` and `NAME.spki` as a Gateway names a client.
 static TEXTS: LazyLock<BTreeMap<String, String>> = LazyLock::new(|| {
-    let [ca, unknown] = ["ca", "unknown"].map(authority);
+    let [ca, unknown] = ["ca", "unknown"].map(new_ca);
     let mut texts = BTreeMap::from([("ca.crt".to_owned(), ca.pem()), ("ca.crl".to_owned(), revocations(&ca))]);
     for name in NAMES {
         let algorithm = if name == "rsa" { &rcgen::PKCS_RSA_SHA256 } else { &rcgen::PKCS_ECDSA_P256_SHA256 };
@@ -52,7 +53,7 @@ fn wanted(name: &str) -> CertificateParams {
     wanted
 }
 
-fn authority(name: &str) -> CertifiedIssuer<'static, KeyPair> {
+fn new_ca(name: &str) -> CertifiedIssuer<'static, KeyPair> {
     let mut wanted = wanted(name);
     wanted.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     CertifiedIssuer::self_signed(wanted, KeyPair::generate().unwrap()).unwrap()
@@ -76,10 +77,10 @@ fn revocations(ca: &CertifiedIssuer<'_, KeyPair>) -> String {
     list.signed_by(ca).unwrap().pem().unwrap()
 }
 
-/// Fills in `{text:NAME.crt}`, and `{file:NAME.crt}` with a file in `folder`.
-pub(super) fn render(config: String, folder: &Path) -> String {
+/// Fills in `{text:NAME.crt}`, and `{file:NAME.crt}` with a file in `dir`.
+pub(super) fn render(config: String, dir: &Path) -> String {
     TEXTS.iter().fold(config, |config, (name, text)| {
-        let (placeholder, path) = (format!("{{file:{name}}}"), folder.join(format!("case-{name}")));
+        let (placeholder, path) = (format!("{{file:{name}}}"), dir.join(format!("case-{name}")));
         if config.contains(&placeholder) {
             fs::write(&path, text).unwrap();
         }
@@ -91,7 +92,7 @@ fn certificate(name: &str) -> CertificateDer<'static> {
     CertificateDer::from_pem_slice(TEXTS[&format!("{name}.crt")].as_bytes()).unwrap()
 }
 
-/// The authority `ca`.
+/// The CA `ca`.
 pub(super) fn roots() -> RootCertStore {
     tls::web::authorities(TEXTS["ca.crt"].as_bytes()).unwrap()
 }

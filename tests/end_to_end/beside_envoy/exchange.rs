@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{case::Case, outcome::headers, tls_client};
 
-/// The header by which backends tell requests apart.
+/// The header by which backends identify requests.
 pub(super) const ID: &str = "x-case";
 /// The outcome of a connection that the proxy closes before a response, for example in the TLS handshake.
 pub(super) const CLOSED: &str = "closed";
@@ -26,33 +26,33 @@ const DEADLINE: Duration = Duration::from_secs(30);
 
 /// The response to one request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Answer {
+pub(super) struct ObservedResponse {
     pub(super) status: u16,
     pub(super) headers: BTreeMap<String, String>,
     pub(super) body: String,
 }
 
 /// The response, or why there is none.
-pub(super) async fn exchange(case: &Case, to: &SocketAddr, id: &str) -> Result<Answer, String> {
-    tokio::time::timeout(DEADLINE, send(case, to, id)).await.map_err(|_| "no answer in time".to_owned())?
+pub(super) async fn exchange(case: &Case, to: &SocketAddr, id: &str) -> Result<ObservedResponse, String> {
+    tokio::time::timeout(DEADLINE, send(case, to, id)).await.map_err(|_| "no response in time".to_owned())?
 }
 
-async fn send(case: &Case, to: &SocketAddr, id: &str) -> Result<Answer, String> {
+async fn send(case: &Case, to: &SocketAddr, id: &str) -> Result<ObservedResponse, String> {
     let stream = TcpStream::connect(to).await.map_err(|_| "no connection".to_owned())?;
     let (response, mut all) = if case.is_https {
         let (stream, agreed) = tls_client::connect(case, stream).await.ok_or(CLOSED)?;
-        (ask(case, stream, id).await, agreed)
+        (send_request(case, stream, id).await, agreed)
     } else if let Some(authority) = case.option("connect") {
         let tunnel = tunnel(stream, authority).await.map_err(|_| CLOSED)?;
-        (ask(case, TokioIo::new(tunnel), id).await, BTreeMap::new())
+        (send_request(case, TokioIo::new(tunnel), id).await, BTreeMap::new())
     } else {
-        (ask(case, stream, id).await, BTreeMap::new())
+        (send_request(case, stream, id).await, BTreeMap::new())
     };
     let (head, body) = response.map_err(|_| CLOSED)?.into_parts();
     let body = body.collect().await.map_err(|_| "the response ends early".to_owned())?;
     all.extend(body.trailers().into_iter().chain([&head.headers]).flat_map(headers));
     let body = String::from_utf8_lossy(&body.to_bytes()).into_owned();
-    Ok(Answer { status: head.status.as_u16(), headers: all, body })
+    Ok(ObservedResponse { status: head.status.as_u16(), headers: all, body })
 }
 
 async fn tunnel(stream: TcpStream, authority: &str) -> hyper::Result<hyper::upgrade::Upgraded> {
@@ -62,7 +62,7 @@ async fn tunnel(stream: TcpStream, authority: &str) -> hyper::Result<hyper::upgr
     hyper::upgrade::on(client.send_request(request).await?).await
 }
 
-async fn ask(
+async fn send_request(
     case: &Case,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     id: &str,

@@ -8,8 +8,8 @@ use std::{
 use http::HeaderMap;
 
 use super::{
-    backends::Asked,
-    exchange::{Answer, CLOSED},
+    backends::SeenRequest,
+    exchange::{CLOSED, ObservedResponse},
 };
 
 /// Headers that differ from one request to the next.
@@ -23,7 +23,8 @@ const IGNORED: &[&str] = &[
     "x-b3-traceid",
     "x-case",
     "x-envoy-decorator-operation",
-    // Envoy marks copies for mirrors as internal, whoever sent the request. Ours does not: applications trust the header.
+    // Envoy marks mirrored requests as internal, regardless of the client. Ours does not: applications trust the
+    // header.
     "x-envoy-internal",
     // For a client on the same host, Envoy names the host's own address.
     "x-forwarded-for",
@@ -34,9 +35,9 @@ const PRESENT: &[&str] = &["x-envoy-upstream-service-time", "x-request-id"];
 /// What came of all requests of a case.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Outcome {
-    answers: BTreeSet<Result<Answer, String>>,
-    /// What the backends were asked by each request.
-    asked: BTreeSet<Vec<Asked>>,
+    responses: BTreeSet<Result<ObservedResponse, String>>,
+    /// What the backends received for each request.
+    seen_requests: BTreeSet<Vec<SeenRequest>>,
 }
 
 /// What is expected of a case. Fields that are empty do not matter.
@@ -46,7 +47,7 @@ pub(super) struct Expected {
     status: Option<u16>,
     text: String,
     backends: BTreeSet<String>,
-    asked: Option<Vec<String>>,
+    seen_requests: Option<Vec<String>>,
     response: Vec<(String, Option<String>)>,
     seen: Vec<(String, Option<String>)>,
 }
@@ -78,9 +79,9 @@ impl Expected {
                     Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
                     None => (seen.to_owned(), None),
                 }),
-                (None, Some(("asked", "none"))) => expected.asked = Some(Vec::new()),
+                (None, Some(("asked", "none"))) => expected.seen_requests = Some(Vec::new()),
                 (None, Some(("asked", backends))) => {
-                    expected.asked.insert(backends.split(',').map(str::to_owned).collect()).sort();
+                    expected.seen_requests.insert(backends.split(',').map(str::to_owned).collect()).sort();
                 }
                 (None, Some(("text", part))) => part.clone_into(&mut expected.text),
                 (None, Some((name, value))) => expected.response.push((name.to_owned(), Some(value.to_owned()))),
@@ -92,73 +93,78 @@ impl Expected {
     }
 
     /// Whether nothing is missing in the backends' record of one request.
-    pub(super) fn is_complete(&self, asked: &[Asked]) -> bool {
-        asked.len() >= self.asked.as_ref().map_or(0, Vec::len)
+    pub(super) fn is_complete(&self, seen_requests: &[SeenRequest]) -> bool {
+        seen_requests.len() >= self.seen_requests.as_ref().map_or(0, Vec::len)
     }
 }
 
 impl Outcome {
     /// Adds one request's. It was sent to `port`, which is another one for each proxy. Headers get `PORT` in its place.
-    pub(super) fn add(&mut self, mut answer: Result<Answer, String>, mut asked: Vec<Asked>, port: u16) {
-        let seen = asked.iter_mut().map(|asked| &mut asked.headers);
-        for (name, value) in answer.iter_mut().map(|answer| &mut answer.headers).chain(seen).flatten() {
+    pub(super) fn add(
+        &mut self,
+        mut response: Result<ObservedResponse, String>,
+        mut seen_requests: Vec<SeenRequest>,
+        port: u16,
+    ) {
+        let seen = seen_requests.iter_mut().map(|seen_requests| &mut seen_requests.headers);
+        for (name, value) in response.iter_mut().map(|response| &mut response.headers).chain(seen).flatten() {
             if matches!(&**name, "location" | "x-forwarded-port") {
                 *value = value.replace(&port.to_string(), "PORT");
             }
         }
-        // The text of a proxy's own answer is for people: each proxy has its own.
-        let answer = answer.map(|answer| {
-            let is_own = !answer.headers.contains_key("backend") && answer.status >= 400;
+        // The text of a proxy's own response is for people: each proxy has its own.
+        let response = response.map(|response| {
+            let is_own = !response.headers.contains_key("backend") && response.status >= 400;
             if is_own {
-                Answer { body: String::new(), headers: without_text(answer.headers), ..answer }
+                ObservedResponse { body: String::new(), headers: without_text(response.headers), ..response }
             } else {
-                answer
+                response
             }
         });
-        self.answers.insert(answer);
-        self.asked.insert(asked);
+        self.responses.insert(response);
+        self.seen_requests.insert(seen_requests);
     }
 
     /// What is not as expected.
     pub(super) fn unlike(&self, expected: &Expected) -> Option<String> {
         let mut backends = BTreeSet::new();
-        for answer in &self.answers {
-            let answer = match answer {
-                Ok(answer) => answer,
+        for response in &self.responses {
+            let response = match response {
+                Ok(response) => response,
                 Err(problem) if problem == CLOSED && expected.status.is_none() => continue,
                 Err(problem) => return Some(problem.clone()),
             };
-            if !answer.body.contains(&expected.text) {
+            if !response.body.contains(&expected.text) {
                 return Some(format!("the body lacks {:?}", expected.text));
             }
-            if Some(answer.status) != expected.status {
-                return Some(format!("status {} instead of {:?}", answer.status, expected.status));
+            if Some(response.status) != expected.status {
+                return Some(format!("status {} instead of {:?}", response.status, expected.status));
             }
             for (name, value) in &expected.response {
-                let found = answer.headers.get(name);
+                let found = response.headers.get(name);
                 if found != value.as_ref() {
                     return Some(format!("the response's {name} is {found:?} instead of {value:?}"));
                 }
             }
-            backends.extend(answer.headers.get("backend").cloned());
+            backends.extend(response.headers.get("backend").cloned());
         }
         if !expected.backends.is_empty() && backends != expected.backends {
-            return Some(format!("answers of {backends:?} instead of {:?}", expected.backends));
+            return Some(format!("responses of {backends:?} instead of {:?}", expected.backends));
         }
-        self.asked.iter().find_map(|asked| unlike(asked, expected))
+        self.seen_requests.iter().find_map(|seen_requests| unlike(seen_requests, expected))
     }
 }
 
-fn unlike(asked: &[Asked], expected: &Expected) -> Option<String> {
-    let backends: Vec<_> = asked.iter().map(|asked| asked.backend).collect();
-    if expected.asked.as_ref().is_some_and(|asked| backends != *asked) {
-        return Some(format!("the backends {backends:?} were asked instead of {:?}", expected.asked));
+fn unlike(seen_requests: &[SeenRequest], expected: &Expected) -> Option<String> {
+    let backends: Vec<_> = seen_requests.iter().map(|seen_requests| seen_requests.backend).collect();
+    if expected.seen_requests.as_ref().is_some_and(|seen_requests| backends != *seen_requests) {
+        return Some(format!("the backends {backends:?} received requests instead of {:?}", expected.seen_requests));
     }
-    let first = asked.first();
+    let first = seen_requests.first();
     expected.seen.iter().find_map(|(name, value)| {
         let found = match &**name {
-            "path" => first.map(|asked| &asked.path),
-            name => first.and_then(|asked| asked.headers.get(name)),
+            "path" => first.map(|seen_requests| &seen_requests.path),
+            name => first.and_then(|seen_requests| seen_requests.headers.get(name)),
         };
         (found != value.as_ref()).then(|| format!("the backend saw {name} as {found:?} instead of {value:?}"))
     })
@@ -171,14 +177,18 @@ fn without_text(mut headers: BTreeMap<String, String>) -> BTreeMap<String, Strin
 
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for answer in &self.answers {
-            match answer {
-                Ok(answer) => write!(f, "{} {:?} {:?}", answer.status, answer.body, answer.headers)?,
+        for response in &self.responses {
+            match response {
+                Ok(response) => write!(f, "{} {:?} {:?}", response.status, response.body, response.headers)?,
                 Err(problem) => write!(f, "{problem}")?,
             }
         }
-        for asked in self.asked.iter().flatten() {
-            write!(f, "\n         asked {}: {} {} {:?}", asked.backend, asked.method, asked.path, asked.headers)?;
+        for seen_requests in self.seen_requests.iter().flatten() {
+            write!(
+                f,
+                "\n         asked {}: {} {} {:?}",
+                seen_requests.backend, seen_requests.method, seen_requests.path, seen_requests.headers
+            )?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-# The backends v1, v2 and v3 are subsets of echo.test. Each answers with its name in the header `backend`.
+# The backends v1, v2 and v3 are subsets of echo.test. Each responds with its name in the header `backend`.
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata: {name: echo}

@@ -3,7 +3,7 @@
 use super::{blocks, has_form, page, path};
 use crate::run::host::{Host, User};
 
-/// The link by which a task asks for the sample application.
+/// The link by which a task requests the sample application.
 const NEEDS_SAMPLE: &str = "[sample application](setup.md)";
 
 /// Declares a test for each page of `docs/tasks/`, with `_` for `-` in its name.
@@ -39,7 +39,7 @@ fn every_task_with_the_sample_application_has_a_test() {
 }
 
 async fn follow(task: &str) {
-    let Some(host) = Host::new(User::Nobody) else { return };
+    let Some(host) = Host::new(User::Anonymous) else { return };
     for (info, text) in blocks(task) {
         if let Some(name) = info.strip_prefix("yaml ") {
             host.write(name, &format!("{text}\n"));

@@ -1,4 +1,5 @@
-//! Leaders are killed while thousands of certificates are issued: no client holds one that a member's ledger does not have.
+//! Leaders are killed while thousands of certificates are issued: no client holds one that a member's ledger does not
+//! have.
 
 use std::{
     collections::BTreeSet,
@@ -55,13 +56,13 @@ async fn collect(client: Client, csr: Arc<str>, next: Arc<AtomicUsize>, issued: 
             csr: csr.to_string(),
             ttl_seconds: 0,
         };
-        let answer = loop {
+        let response = loop {
             match client.issue_certificate(request.clone()).await {
-                Ok(answer) => break answer,
+                Ok(response) => break response,
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             }
         };
-        held.push(serial(&answer.cert_chain[0]));
+        held.push(serial(&response.cert_chain[0]));
         issued.fetch_add(1, Ordering::Relaxed);
     }
 }

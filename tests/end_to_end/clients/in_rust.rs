@@ -51,10 +51,10 @@ async fn keys_ranges_and_history() {
     let counted = client.get("p/3", Some(GetOptions::new().with_from_key().with_count_only())).await.unwrap();
     assert_eq!((counted.count(), counted.kvs().len()), (2, 0));
 
-    let mut pieces = client.kv_client().get_stream("p/", Some(GetOptions::new().with_prefix())).await.unwrap();
+    let mut chunks = client.kv_client().get_stream("p/", Some(GetOptions::new().with_prefix())).await.unwrap();
     let mut streamed = Vec::new();
-    while let Some(piece) = pieces.message().await.unwrap() {
-        streamed.extend(piece.kvs().iter().map(|kv| kv.key().to_vec()));
+    while let Some(chunk) = chunks.message().await.unwrap() {
+        streamed.extend(chunk.kvs().iter().map(|kv| kv.key().to_vec()));
     }
     assert_eq!(streamed, [b"p/0", b"p/1", b"p/2", b"p/3", b"p/4"]);
 
@@ -79,9 +79,9 @@ async fn transactions() {
             .or_else([TxnOp::get("b", None)])
     };
     let done = client.txn(swap("1")).await.unwrap();
-    let answers = done.op_responses();
-    let [TxnOpResponse::Txn(nested), TxnOpResponse::Put(_), TxnOpResponse::Delete(deleted)] = &answers[..] else {
-        panic!("{answers:?}")
+    let responses = done.op_responses();
+    let [TxnOpResponse::Txn(nested), TxnOpResponse::Put(_), TxnOpResponse::Delete(deleted)] = &responses[..] else {
+        panic!("{responses:?}")
     };
     assert!(done.succeeded() && nested.succeeded());
     assert!(matches!(&nested.op_responses()[..], [TxnOpResponse::Get(got)] if got.kvs()[0].value() == b"1"));
@@ -127,9 +127,9 @@ async fn watches() {
     client.compact(first + 1, None).await.unwrap();
     let mut late = client.watch("w/1", Some(WatchOptions::new().with_start_revision(first))).await.unwrap();
     let ended = loop {
-        let answer = late.message().await.unwrap().unwrap();
-        if answer.canceled() {
-            break answer;
+        let response = late.message().await.unwrap().unwrap();
+        if response.canceled() {
+            break response;
         }
     };
     assert_eq!(ended.compact_revision(), first + 1);
@@ -144,8 +144,9 @@ async fn leases() {
     let (mut keeper, mut kept) = client.lease_keep_alive(lease.id()).await.unwrap();
     keeper.keep_alive().await.unwrap();
     assert_eq!(kept.message().await.unwrap().unwrap().ttl(), 60);
-    let asked = client.lease_time_to_live(lease.id(), Some(LeaseTimeToLiveOptions::new().with_keys())).await.unwrap();
-    assert_eq!((asked.granted_ttl(), asked.keys()), (60, &[b"l".to_vec()][..]));
+    let requested =
+        client.lease_time_to_live(lease.id(), Some(LeaseTimeToLiveOptions::new().with_keys())).await.unwrap();
+    assert_eq!((requested.granted_ttl(), requested.keys()), (60, &[b"l".to_vec()][..]));
     assert_eq!(client.leases().await.unwrap().leases()[0].id(), lease.id());
     client.lease_revoke(lease.id()).await.unwrap();
     assert_eq!(client.get("l", None).await.unwrap().count(), 0);
@@ -155,8 +156,8 @@ async fn leases() {
     client.put("short", "1", Some(PutOptions::new().with_lease(short))).await.unwrap();
     let mut watch = client.watch("short", None).await.unwrap();
     let deleted = loop {
-        let answer = watch.message().await.unwrap().unwrap();
-        if let Some(event) = answer.events().first() {
+        let response = watch.message().await.unwrap().unwrap();
+        if let Some(event) = response.events().first() {
             break event.event_type();
         }
     };
@@ -204,10 +205,10 @@ async fn the_cluster_and_its_maintenance() {
     assert_eq!(alarms.alarms().len(), 0);
     client.defragment().await.unwrap();
 
-    let mut pieces = client.snapshot().await.unwrap();
+    let mut chunks = client.snapshot().await.unwrap();
     let mut bytes = 0;
-    while let Some(piece) = pieces.message().await.unwrap() {
-        bytes += piece.blob().len();
+    while let Some(chunk) = chunks.message().await.unwrap() {
+        bytes += chunk.blob().len();
     }
     // The file has pages of 512 bytes and a checksum of 32 bytes.
     assert_eq!(bytes % 512, 32);

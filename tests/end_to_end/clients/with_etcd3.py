@@ -44,13 +44,13 @@ class Etcd3(unittest.TestCase):
     def test_transactions(self):
         t = self.client.transactions
         self.client.put("a", "1")
-        taken, answers = self.client.transaction(
+        taken, responses = self.client.transaction(
             compare=[t.value("a") == "1", t.version("a") > 0, t.create("b") == 0],
             success=[t.put("b", "2"), t.get("a"), t.delete("a")],
             failure=[t.put("b", "3")],
         )
         self.assertTrue(taken)
-        self.assertEqual(answers[1][0][0], b"1")
+        self.assertEqual(responses[1][0][0], b"1")
         self.assertEqual(self.client.get("a"), (None, None))
         self.assertEqual(self.client.get("b")[0], b"2")
         taken, _ = self.client.transaction(compare=[t.mod("b") == 1], success=[], failure=[t.delete("b")])
@@ -84,7 +84,7 @@ class Etcd3(unittest.TestCase):
         self.assertEqual(lease.keys, [b"leased"])
         self.assertEqual(lease.granted_ttl, 60)
         self.assertTrue(50 <= lease.remaining_ttl <= 60)
-        self.assertEqual([answer.TTL for answer in lease.refresh()], [60])
+        self.assertEqual([response.TTL for response in lease.refresh()], [60])
         lease.revoke()
         self.assertEqual(self.client.get("leased"), (None, None))
         self.client.put("short", "1", lease=self.client.lease(1))

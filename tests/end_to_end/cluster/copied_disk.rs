@@ -111,8 +111,8 @@ async fn a_stopped_member_is_exported_without_contacting_the_cluster() {
     let (file, empty) = (cluster.path("exported.db"), cluster.path("empty"));
     let data = cluster.member(2).data_dir().to_owned();
     cluster.run(&["snapshot", "export", &file, "--data-dir", &data]).await.unwrap();
-    let told = cluster.run(&["snapshot", "status", &file, "-w", "json"]).await.unwrap();
-    assert!(!told.contains("\"totalKey\":0"), "{told}");
+    let reported = cluster.run(&["snapshot", "status", &file, "-w", "json"]).await.unwrap();
+    assert!(!reported.contains("\"totalKey\":0"), "{reported}");
     assert_eq!(known(&cluster).await, before);
     cluster.start(2).await;
     cluster.wait_for_voters(3).await;

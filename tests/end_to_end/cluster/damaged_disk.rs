@@ -10,8 +10,8 @@ use client::Put;
 use harness::{Cluster, eventually};
 
 /// The largest file with this extension.
-fn largest(folder: &Path, wanted: &str) -> PathBuf {
-    let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+fn largest(dir: &Path, wanted: &str) -> PathBuf {
+    let files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let files = files.filter(|file| file.extension().is_some_and(|extension| extension == wanted));
     files.max_by_key(|file| fs::metadata(file).unwrap().len()).expect("a file with this extension")
 }
@@ -30,8 +30,8 @@ async fn hash(cluster: &Cluster, at: usize) -> Option<(u32, i64)> {
 
 /// Damages the file and offset that `choose` returns, and rebuilds the member as `docs/operations/members.md` says.
 async fn damage_and_rebuild(cluster: &mut Cluster, at: usize, choose: impl FnOnce(&Path) -> (PathBuf, u64)) -> usize {
-    let (file, place) = choose(&cluster.member(at).data);
-    flip(&file, place);
+    let (file, position) = choose(&cluster.member(at).data);
+    flip(&file, position);
     cluster.spawn(at);
     let (code, log) = cluster.wait_for_exit(at).await;
     let name = file.file_name().unwrap().to_str().unwrap();

@@ -15,7 +15,7 @@ use tonic::{Code, Request, Status, body::Body};
 
 const TIMEOUT: Duration = Duration::from_millis(300);
 /// Less than the server's own timeout.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(4);
+const RESPONSE_WITHIN: Duration = Duration::from_secs(4);
 
 /// A client that sends its deadline, but does not enforce it.
 fn client_without_timeout(cluster: &Cluster, at: usize) -> KvClient<Client<HttpConnector, Body>> {
@@ -29,14 +29,14 @@ fn with_deadline<T>(message: T) -> Request<T> {
     request
 }
 
-fn assert_deadline_exceeded<T: std::fmt::Debug>(answer: Result<T, Status>, since: Instant) {
-    let status = answer.unwrap_err();
+fn assert_deadline_exceeded<T: std::fmt::Debug>(response: Result<T, Status>, since: Instant) {
+    let status = response.unwrap_err();
     assert_eq!((status.code(), status.message()), (Code::DeadlineExceeded, "context deadline exceeded"));
-    assert!(since.elapsed() >= TIMEOUT && since.elapsed() < ANSWERED_WITHIN, "{:?}", since.elapsed());
+    assert!(since.elapsed() >= TIMEOUT && since.elapsed() < RESPONSE_WITHIN, "{:?}", since.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_past_its_deadline_is_answered_and_never_applied() {
+async fn a_write_past_its_deadline_fails_and_is_never_applied() {
     let mut cluster = Cluster::of_three().await;
     let leader = cluster.leader().await;
     let [alone, other] = [1, 2].map(|step| (leader + step) % 3);
@@ -54,10 +54,10 @@ async fn a_write_past_its_deadline_is_answered_and_never_applied() {
         kv.range(with_deadline(RangeRequest { key: "late/0".into(), ..Default::default() })).await,
         since,
     );
-    let (status, answer) = put_as_json(&cluster, alone, "300m").await;
-    assert_eq!((status, &answer["code"]), (504, &json!(4)), "{answer}");
-    let (status, answer) = put_as_json(&cluster, alone, "soon").await;
-    assert_eq!((status, &answer["code"]), (400, &json!(3)), "{answer}");
+    let (status, response) = put_as_json(&cluster, alone, "300m").await;
+    assert_eq!((status, &response["code"]), (504, &json!(4)), "{response}");
+    let (status, response) = put_as_json(&cluster, alone, "soon").await;
+    assert_eq!((status, &response["code"]), (400, &json!(3)), "{response}");
 
     cluster.start(other).await;
     let client = cluster.client_of(alone);

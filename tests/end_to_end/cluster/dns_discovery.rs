@@ -32,28 +32,28 @@ impl NameServer {
             let mut packet = [0; 4096];
             loop {
                 let (length, client) = socket.recv_from(&mut packet).await.unwrap();
-                let answer = answer(&Message::from_vec(&packet[..length]).unwrap(), record, &published);
-                socket.send_to(&answer, client).await.unwrap();
+                let response = respond(&Message::from_vec(&packet[..length]).unwrap(), record, &published);
+                socket.send_to(&response, client).await.unwrap();
             }
         });
         Self { address, task }
     }
 }
 
-fn answer(query: &Message, record: &str, published: &[SocketAddr]) -> Vec<u8> {
+fn respond(query: &Message, record: &str, published: &[SocketAddr]) -> Vec<u8> {
     let question = query.queries[0].clone();
-    let mut answer = Message::response(query.metadata.id, OpCode::Query);
-    answer.add_query(question.clone());
+    let mut response = Message::response(query.metadata.id, OpCode::Query);
+    response.add_query(question.clone());
     if question.name().to_ascii() != record {
-        answer.metadata.response_code = ResponseCode::NXDomain;
+        response.metadata.response_code = ResponseCode::NXDomain;
     } else if question.query_type() == RecordType::SRV {
         for address in published {
             let host = Name::from_ascii(format!("{}.", address.ip())).unwrap();
             let target = RData::SRV(SRV::new(0, 0, address.port(), host));
-            answer.add_answer(Record::from_rdata(question.name().clone(), 60, target));
+            response.add_answer(Record::from_rdata(question.name().clone(), 60, target));
         }
     }
-    answer.to_vec().unwrap()
+    response.to_vec().unwrap()
 }
 
 /// Members of cluster `blue` that use discovery. They are not started yet.
@@ -74,8 +74,8 @@ async fn prepare(names: &[&str], flags: &[String], record: &'static str, publish
 
 #[tokio::test(flavor = "multi_thread")]
 async fn published_members_form_a_cluster_and_restart_without_a_name_server() {
-    let folder = tempfile::tempdir().unwrap();
-    let flags = peer_certificates(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let flags = peer_certificates(dir.path());
     let (mut cluster, server) = prepare(&["a", "b", "c"], &flags, RECORD, 3).await;
     for at in 0..3 {
         cluster.spawn(at);
@@ -90,9 +90,9 @@ async fn published_members_form_a_cluster_and_restart_without_a_name_server() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_srv_record_is_explained() {
-    let folder = tempfile::tempdir().unwrap();
-    let flags = peer_certificates(folder.path());
-    for (record, published, told) in [
+    let dir = tempfile::tempdir().unwrap();
+    let flags = peer_certificates(dir.path());
+    for (record, published, reported) in [
         (RECORD, 1, "but --initial-advertise-peer-urls is"),
         ("_etcd-server-blue._tcp.mesh.test.", 2, "publish them as _etcd-server-ssl-blue._tcp.mesh.test."),
         ("_etcd-server-ssl._tcp.mesh.test.", 2, "there is no SRV _etcd-server-ssl-blue._tcp.mesh.test."),
@@ -100,6 +100,6 @@ async fn a_wrong_srv_record_is_explained() {
         let (mut cluster, _server) = prepare(&["a", "b"], &flags, record, published).await;
         cluster.spawn(1);
         let (code, log) = cluster.wait_for_exit(1).await;
-        assert!(code != Some(0) && log.contains(told), "{code:?} {log}");
+        assert!(code != Some(0) && log.contains(reported), "{code:?} {log}");
     }
 }

@@ -5,8 +5,8 @@ use harness::{Cluster, eventually, peer_certificates};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_members_form_a_cluster_and_a_fourth_is_added() {
-    let folder = tempfile::tempdir().unwrap();
-    let flags = peer_certificates(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let flags = peer_certificates(dir.path());
     let mut cluster = Cluster::with_initial_cluster(&["a", "b", "c"], &flags).await;
     cluster.wait_for_voters(3).await;
     let client = cluster.client();
@@ -26,8 +26,8 @@ async fn three_members_form_a_cluster_and_a_fourth_is_added() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_must_be_added_before_it_starts() {
-    let folder = tempfile::tempdir().unwrap();
-    let flags = peer_certificates(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let flags = peer_certificates(dir.path());
     let mut cluster = Cluster::with_initial_cluster(&["a", "b"], &flags).await;
     cluster.wait_for_voters(2).await;
     let new_member = cluster.prepare_member("c", &flags);

@@ -19,8 +19,8 @@ async fn an_invitation_is_good_for_one_member_with_one_name_in_one_cluster() {
 
     let other = Cluster::bootstrap().await;
     let theirs = other.invite(&["add", "c"]).await.unwrap();
-    let authority = |line: &str| line.split(' ').next_back().unwrap().to_owned();
-    let foreign = line.replace(&authority(&line), &authority(&theirs));
+    let ca_cert_hash = |line: &str| line.split(' ').next_back().unwrap().to_owned();
+    let foreign = line.replace(&ca_cert_hash(&line), &ca_cert_hash(&theirs));
     let refusal = cluster.join_as(&foreign, &cluster.new_member("c")).await.unwrap_err();
     assert!(refusal.contains("another CA than --ca-cert-hash"), "{refusal}");
 

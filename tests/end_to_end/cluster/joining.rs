@@ -92,7 +92,7 @@ async fn an_interrupted_join_can_be_repeated() {
     let line = cluster.invite(&["add", "c"]).await.unwrap();
     let member = cluster.new_member("c");
     let data_dir = Path::new(member.data_dir());
-    // After a crash between the request and its answer, only the request's nonce is on the disk.
+    // After a crash between the request and its response, only the request's nonce is on the disk.
     let cut_short = || {
         if data_dir.exists() {
             fs::remove_dir_all(data_dir).unwrap();

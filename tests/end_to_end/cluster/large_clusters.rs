@@ -89,7 +89,7 @@ async fn assert_refuses(client: Client, before: &BTreeSet<Vec<u8>>) {
     let written = client.put(Put::new("without a quorum", "1")).await;
     assert!(written.is_err(), "a write without a quorum was acknowledged: {written:?}");
     let read = client.get(Get { limit: Some(1), ..Get::prefix("") }).await;
-    assert!(read.is_err(), "a linearizable read without a quorum was answered: {read:?}");
+    assert!(read.is_err(), "a linearizable read without a quorum was served: {read:?}");
     let stale = client.get(Get { serializable: true, ..Get::prefix("") }).await.unwrap();
     let stale: BTreeSet<_> = stale.kvs.into_iter().map(|kv| kv.key.to_vec()).collect();
     assert_eq!(stale, *before);

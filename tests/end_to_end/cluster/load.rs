@@ -23,7 +23,7 @@ const WRITERS: usize = 8;
 const TIMEOUT: &str = "no response within";
 
 #[derive(Default)]
-struct Shared {
+struct LoadState {
     stop: AtomicBool,
     done: AtomicU64,
     /// The keys that the watcher has seen.
@@ -45,7 +45,7 @@ impl Failures {
             _ if text.contains(TIMEOUT) => None,
             ClientError::Unavailable { .. } => Some("no member could serve it"),
             // Repeating the same put is harmless.
-            ClientError::Uncertain { .. } if text.contains("etcdserver: ") => Some("an unavailable server's answer"),
+            ClientError::Uncertain { .. } if text.contains("etcdserver: ") => Some("an unavailable server's response"),
             ClientError::Uncertain { .. } => Some("the connection broke"),
             _ => None,
         };
@@ -65,14 +65,14 @@ impl Failures {
 
 /// Clients of all members. Writers put keys and read them back; one watcher watches all keys.
 pub(super) struct Load {
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     writers: Vec<JoinHandle<(u64, Failures)>>,
     watcher: JoinHandle<()>,
 }
 
 impl Load {
     pub(super) fn start(cluster: &Cluster) -> Self {
-        let (shared, client) = (Arc::new(Shared::default()), cluster.client());
+        let (shared, client) = (Arc::new(LoadState::default()), cluster.client());
         let writer = |writer| tokio::spawn(write(client.clone(), writer, Arc::clone(&shared)));
         let writers = (0..WRITERS).map(writer).collect();
         let watcher = tokio::spawn(watch(client.clone(), Arc::clone(&shared)));
@@ -112,7 +112,7 @@ impl Load {
 }
 
 /// Puts keys and reads each one back. Returns the number of acknowledged puts, and the failures.
-async fn write(client: Client, writer: usize, shared: Arc<Shared>) -> (u64, Failures) {
+async fn write(client: Client, writer: usize, shared: Arc<LoadState>) -> (u64, Failures) {
     let (mut number, mut failures) = (0, Failures::default());
     while !shared.stop.load(Ordering::Relaxed) {
         let key = format!("{writer}/{number:06}");
@@ -138,7 +138,7 @@ async fn write(client: Client, writer: usize, shared: Arc<Shared>) -> (u64, Fail
 }
 
 /// Watches all keys from the first revision on.
-async fn watch(client: Client, shared: Arc<Shared>) {
+async fn watch(client: Client, shared: Arc<LoadState>) {
     let options = WatchOptions { start: Revision::new(1), ..WatchOptions::default() };
     let mut watch = client.watch(KeyRange::all(), options).await.unwrap();
     while let Some(batch) = watch.next().await {

@@ -20,11 +20,11 @@ async fn page(address: SocketAddr, path: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_quorum_a_member_reports_no_leader_and_ends_watches() {
     let mut cluster = Cluster::of_three().await;
-    let (left, folder) = (cluster.leader().await, tempfile::tempdir().unwrap());
+    let (left, dir) = (cluster.leader().await, tempfile::tempdir().unwrap());
     let address = cluster.member(left).etcd;
     // etcdctl requires a leader for its watches.
     let flags = [&format!("--endpoints={address}"), "watch", "k"];
-    let watching = std::sync::Mutex::new(Process::start("watch", "etcdctl", flags, folder.path()));
+    let watching = std::sync::Mutex::new(Process::start("watch", "etcdctl", flags, dir.path()));
     // The watch may start after the first puts.
     let writer = cluster.client();
     let event = || async {
@@ -44,16 +44,16 @@ async fn without_a_quorum_a_member_reports_no_leader_and_ends_watches() {
     let status = cluster.client_of(left).status().await.unwrap();
     assert_eq!((status.leader, status.errors), (0, vec!["etcdserver: no leader".to_owned()]));
     eventually("the watch ends", || async { watching.lock().unwrap().exit_status() }).await;
-    let told = watching.lock().unwrap().log();
-    assert!(told.contains("etcdserver: no leader"), "{told}");
+    let reported = watching.lock().unwrap().log();
+    assert!(reported.contains("etcdserver: no leader"), "{reported}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_without_its_disk_does_not_create_a_new_cluster() {
     let cluster = Cluster::bootstrap().await;
     let empty = cluster.path("empty");
-    let told = ["server", "--data-dir", &empty, "--initial-cluster-state", "existing"];
-    let refusal = cluster.run(&told).await.unwrap_err();
+    let reported = ["server", "--data-dir", &empty, "--initial-cluster-state", "existing"];
+    let refusal = cluster.run(&reported).await.unwrap_err();
     assert!(refusal.contains("is empty") && refusal.contains("cluster replace"), "{refusal}");
     assert!(!std::path::Path::new(&empty).join("state").exists());
 }

@@ -25,14 +25,14 @@ async fn systemd_is_notified_when_a_member_serves_and_stops() {
     let path = cluster.path("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
     socket.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
-    let told = || {
+    let reported = || {
         let mut message = [0; 64];
         let length = socket.recv(&mut message).unwrap();
         String::from_utf8_lossy(&message[..length]).trim().to_owned()
     };
     cluster.spawn_with(0, &["env", &format!("NOTIFY_SOCKET={path}")]);
-    assert_eq!(told(), "READY=1");
+    assert_eq!(reported(), "READY=1");
     assert!(std::net::TcpStream::connect(cluster.endpoints()).is_ok(), "not reachable although it is ready");
     cluster.stop(0).await;
-    assert_eq!(told(), "STOPPING=1");
+    assert_eq!(reported(), "STOPPING=1");
 }

@@ -70,14 +70,14 @@ impl Mesh {
 
     /// Starts a sidecar that knows only one member. `serves`: with an instance of the service.
     async fn workload(&self, name: &str, member: usize, serves: bool) -> Workload {
-        let folder = std::path::PathBuf::from(self.cluster.path(""));
+        let dir = std::path::PathBuf::from(self.cluster.path(""));
         let (outbound, inbound, app, admin) = (free_port(), free_port(), free_port(), free_port());
         let token = self.admin(&["cluster", "token", "create", "default/details"]).await.unwrap();
         let token_file = self.cluster.path(&format!("{name}.token"));
         std::fs::write(&token_file, token).unwrap();
         let (app_text, outbound_text) = (app.to_string(), outbound.to_string());
         let app_flags = ["demo", "app", "details", "--pod", name, "--listen", &app_text, "--outbound", &outbound_text];
-        let app_process = serves.then(|| Process::start(&format!("{name}-app"), meshstore(), app_flags, &folder));
+        let app_process = serves.then(|| Process::start(&format!("{name}-app"), meshstore(), app_flags, &dir));
         let mut flags = vec![
             format!("--server={}", self.cluster.member(member).mesh),
             format!("--trust-bundle={}", self.cluster.path("credentials/ca.crt")),
@@ -93,7 +93,7 @@ impl Mesh {
             flags.push(format!("--inbound=http={inbound}:{}", app.port()));
         }
         let words = ["proxy", "sidecar"].map(str::to_owned).into_iter().chain(flags);
-        let sidecar = Process::start(name, meshstore(), words, &folder);
+        let sidecar = Process::start(name, meshstore(), words, &dir);
         listening(outbound).await;
         Workload { app: app_process, sidecar, outbound }
     }
@@ -110,7 +110,7 @@ impl Mesh {
 
 /// Requests through a sidecar, one after the other.
 struct Load {
-    answered: Arc<AtomicUsize>,
+    responded: Arc<AtomicUsize>,
     failures: Arc<Mutex<Vec<String>>>,
     stop: CancellationToken,
 }
@@ -120,22 +120,22 @@ impl Load {
         let client = Client::builder(TokioExecutor::new()).build_http::<Empty<Bytes>>();
         let request = move || {
             let request = http::Request::get(format!("http://{outbound}/details/0")).header("host", "details");
-            let answer = client.request(request.body(Empty::new()).unwrap());
+            let response = client.request(request.body(Empty::new()).unwrap());
             async move {
-                match answer.await {
-                    Ok(answer) if answer.status() == 200 => Ok(()),
-                    Ok(answer) => Err(answer.status().to_string()),
+                match response.await {
+                    Ok(response) if response.status() == 200 => Ok(()),
+                    Ok(response) => Err(response.status().to_string()),
                     Err(error) => Err(error.to_string()),
                 }
             }
         };
-        eventually("the service answers", || async { request().await.ok() }).await;
-        let load = Self { answered: Arc::default(), failures: Arc::default(), stop: CancellationToken::new() };
-        let (answered, failures, stop) = (load.answered.clone(), load.failures.clone(), load.stop.clone());
+        eventually("the service responds", || async { request().await.ok() }).await;
+        let load = Self { responded: Arc::default(), failures: Arc::default(), stop: CancellationToken::new() };
+        let (responded, failures, stop) = (load.responded.clone(), load.failures.clone(), load.stop.clone());
         tokio::spawn(async move {
             while !stop.is_cancelled() {
                 match request().await {
-                    Ok(()) => drop(answered.fetch_add(1, Relaxed)),
+                    Ok(()) => drop(responded.fetch_add(1, Relaxed)),
                     Err(failure) => failures.lock().unwrap().push(failure),
                 }
                 tokio::time::sleep(Duration::from_millis(2)).await;
@@ -146,7 +146,7 @@ impl Load {
 
     /// The failures since the last call. Fails without a request in that time.
     fn failures(&self) -> Vec<String> {
-        assert!(self.answered.swap(0, Relaxed) > 0, "there was no load");
+        assert!(self.responded.swap(0, Relaxed) > 0, "there was no load");
         std::mem::take(&mut *self.failures.lock().unwrap())
     }
 }

@@ -13,7 +13,7 @@ const STATE_BYTES: u64 = (KEYS * VALUE_BYTES) as u64;
 /// How often the receiver is killed during the transfer.
 const KILLS: usize = 3;
 
-/// Bytes received of an incomplete image.
+/// Bytes received of an incomplete checkpoint.
 fn incoming_bytes(data: &Path) -> u64 {
     let Ok(images) = fs::read_dir(data.join("state/incoming")) else { return 0 };
     let files = images.flatten().filter_map(|image| fs::read_dir(image.path()).ok()).flatten().flatten();
@@ -22,9 +22,9 @@ fn incoming_bytes(data: &Path) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_receiver_continues_the_transfer_after_a_restart() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let short = ["--snapshot-count=200".to_owned(), "--snapshot-catchup-entries=100".to_owned()];
-    let flags = [peer_certificates(folder.path()), short.to_vec()].concat();
+    let flags = [peer_certificates(dir.path()), short.to_vec()].concat();
     let mut cluster = Cluster::with_initial_cluster(&["a", "b", "c"], &flags).await;
     cluster.wait_for_voters(3).await;
     let receiver = 2;
@@ -41,13 +41,13 @@ async fn a_killed_receiver_continues_the_transfer_after_a_restart() {
     for kill in 0..KILLS {
         cluster.spawn(receiver);
         let more = || async { Some(incoming_bytes(&data)).filter(|bytes| *bytes > kept) };
-        kept = eventually(&format!("more than {kept} bytes of the image"), more).await;
+        kept = eventually(&format!("more than {kept} bytes of the checkpoint"), more).await;
         cluster.kill(receiver);
         let left = incoming_bytes(&data);
         assert!(left >= kept, "{left} of {kept} bytes were kept after kill {kill}");
         kept = left;
     }
-    assert!(kept < STATE_BYTES, "the image was complete before the last kill: {kept} bytes");
+    assert!(kept < STATE_BYTES, "the checkpoint was complete before the last kill: {kept} bytes");
     cluster.start(receiver).await;
     let same = || async {
         let mut hashes = Vec::new();

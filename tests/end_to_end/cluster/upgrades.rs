@@ -17,8 +17,8 @@ async fn probe(cluster: &Cluster, at: usize) -> Result<String, String> {
 async fn versions(cluster: &Cluster) -> Vec<Option<String>> {
     let mut versions = Vec::new();
     for at in 0..cluster.len() {
-        let said = cluster.client_of(at).versions().await.unwrap();
-        versions.push(said.map(|versions| versions.cluster_version));
+        let output = cluster.client_of(at).versions().await.unwrap();
+        versions.push(output.map(|versions| versions.cluster_version));
     }
     versions
 }
@@ -39,8 +39,8 @@ async fn line_of(cluster: &Cluster, name: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_is_upgraded_member_by_member_under_load() {
     let (this, before) = (Release::THIS.to_string(), Release::THIS.before().to_string());
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::prepare(&["a", "b", "c"], &peer_certificates(folder.path()));
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::prepare(&["a", "b", "c"], &peer_certificates(dir.path()));
     for at in 0..3 {
         cluster.member_mut(at).is_previous_release = true;
         cluster.spawn(at);
@@ -123,7 +123,7 @@ async fn assert_no_downgrade(cluster: &mut Cluster, at: usize) {
 async fn assert_stops(cluster: &mut Cluster, at: usize) {
     let (code, log) = cluster.wait_for_exit(at).await;
     let (this, before) = (Release::THIS, Release::THIS.before());
-    let told = [
+    let reported = [
         format!(
             "this is release {before}, and the cluster is at {this}, which it does not understand: start this member with"
         ),
@@ -131,13 +131,13 @@ async fn assert_stops(cluster: &mut Cluster, at: usize) {
             "a command that release {before} does not understand (it is new in release {this}): start this member with"
         ),
     ];
-    assert!(code != Some(0) && told.iter().any(|told| log.contains(told)), "{code:?} {log}");
+    assert!(code != Some(0) && reported.iter().any(|reported| log.contains(reported)), "{code:?} {log}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_has_its_members_release_and_accepts_no_older_member() {
-    let folder = tempfile::tempdir().unwrap();
-    let flags = peer_certificates(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let flags = peer_certificates(dir.path());
     let mut cluster = Cluster::with_initial_cluster(&["a", "b"], &flags).await;
     cluster.wait_for_voters(2).await;
     upgraded(&cluster).await;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proto::etcdserverpb::{self as pb, request_op::Request};
 use tonic::Code;
 
-use super::{operation::Operation, peer::Answer, users::About};
+use super::{operation::Operation, peer::Reply, users::About};
 
 /// A deliberate difference, by its heading in the document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,8 +65,8 @@ impl Difference {
     }
 
     /// The difference because of which a request that we refused must not reach etcd, which would accept it or crash.
-    pub(crate) fn before_etcd(operation: &Operation, ours: &Answer) -> Option<Self> {
-        let Answer::Refused { text, .. } = ours else { return None };
+    pub(crate) fn before_etcd(operation: &Operation, ours: &Reply) -> Option<Self> {
+        let Reply::Refused { text, .. } = ours else { return None };
         let faults = Faults::of(operation);
         match text.as_str() {
             "etcdserver: duplicate key given in txn request" => {
@@ -87,8 +87,8 @@ impl Difference {
         }
     }
 
-    /// The deliberate difference that explains two different answers.
-    pub(crate) fn between(operation: &Operation, etcd: &Answer, ours: &Answer) -> Option<Self> {
+    /// The deliberate difference that explains two different responses.
+    pub(crate) fn between(operation: &Operation, etcd: &Reply, ours: &Reply) -> Option<Self> {
         const FAULTS: [Code; 6] = [
             Code::DataLoss,
             Code::InvalidArgument,
@@ -97,25 +97,24 @@ impl Difference {
             Code::Unauthenticated,
             Code::PermissionDenied,
         ];
-        if let (Answer::HashKv(etcd), Answer::HashKv(ours)) = (etcd, ours) {
+        if let (Reply::HashKv(etcd), Reply::HashKv(ours)) = (etcd, ours) {
             return (etcd.compact_revision < ours.compact_revision).then_some(Self::CurrentHash);
         }
-        if let (Operation::About(About::Status(_)), Answer::Refused { .. }, Answer::About(_)) = (operation, etcd, ours)
-        {
+        if let (Operation::About(About::Status(_)), Reply::Refused { .. }, Reply::About(_)) = (operation, etcd, ours) {
             return Some(Self::PublicStatus);
         }
-        if matches!(etcd, Answer::Refused { text, .. } if text.ends_with("password was given for no password user"))
-            && matches!(ours, Answer::Refused { text, .. } if text.ends_with("invalid user ID or password"))
+        if matches!(etcd, Reply::Refused { text, .. } if text.ends_with("password was given for no password user"))
+            && matches!(ours, Reply::Refused { text, .. } if text.ends_with("invalid user ID or password"))
         {
             return Some(Self::SilentLogin);
         }
-        if let (Operation::Txn(txn), Answer::Txn(_), Answer::Refused { text, .. }) = (operation, etcd, ours)
-            && asks_nothing(txn)
+        if let (Operation::Txn(txn), Reply::Txn(_), Reply::Refused { text, .. }) = (operation, etcd, ours)
+            && names_no_key(txn)
             && text == "etcdserver: user name is empty"
         {
             return Some(Self::MissingPermission);
         }
-        let refused = |answer: &Answer| matches!(answer, Answer::Refused { code, .. } if FAULTS.contains(code));
+        let refused = |reply: &Reply| matches!(reply, Reply::Refused { code, .. } if FAULTS.contains(code));
         let composed = match operation {
             Operation::Txn(_) | Operation::Put(_) | Operation::Range(_) => true,
             Operation::LeaseRevoke(request) => request.id == 0,
@@ -123,8 +122,8 @@ impl Difference {
         };
         // We check the caller first; etcd checks the request first.
         let unknown = match ours {
-            Answer::Refused { code: Code::Unauthenticated | Code::PermissionDenied, .. } => true,
-            Answer::Refused { text, .. } => text == "etcdserver: user name is empty",
+            Reply::Refused { code: Code::Unauthenticated | Code::PermissionDenied, .. } => true,
+            Reply::Refused { text, .. } => text == "etcdserver: user name is empty",
             _ => false,
         };
         ((composed || unknown) && refused(etcd) && refused(ours)).then_some(Self::SeveralFaults)
@@ -132,8 +131,8 @@ impl Difference {
 }
 
 /// Whether a transaction names no key.
-fn asks_nothing(txn: &pb::TxnRequest) -> bool {
-    let is_nothing = |op: &pb::RequestOp| matches!(&op.request, Some(Request::RequestTxn(txn)) if asks_nothing(txn));
+fn names_no_key(txn: &pb::TxnRequest) -> bool {
+    let is_nothing = |op: &pb::RequestOp| matches!(&op.request, Some(Request::RequestTxn(txn)) if names_no_key(txn));
     txn.compare.is_empty() && txn.success.iter().chain(&txn.failure).all(is_nothing)
 }
 

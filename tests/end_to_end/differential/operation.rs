@@ -77,7 +77,7 @@ const LEASES: i64 = 12;
 const LEASE_STEP: i64 = 1_000;
 const WATCHES_MAX: usize = 20;
 /// One in this many fields has an invalid value.
-const FLAW: u32 = 120;
+const INVALID_ONE_IN: u32 = 120;
 /// Most operations in a transaction. Source: etcd `--max-txn-ops`.
 const TXN_OPS_MAX: usize = 128;
 
@@ -116,7 +116,7 @@ impl Draw for Generator<'_> {
 
     fn key(&mut self) -> Bytes {
         match self.below(3) {
-            _ if self.flaw() => Bytes::new(),
+            _ if self.is_invalid() => Bytes::new(),
             0 => format!("n{:02}", self.below(NUMBERED_KEYS)).into(),
             _ => Bytes::from_static(KEYS.choose(&mut self.rng).unwrap()),
         }
@@ -138,8 +138,8 @@ impl Generator<'_> {
     /// Usually root, since only root can grant permissions again.
     fn caller(&mut self) -> Caller {
         match self.below(8) {
-            _ if !self.state.users => Caller::Nobody,
-            0 => Caller::Nobody,
+            _ if !self.state.users => Caller::Anonymous,
+            0 => Caller::Anonymous,
             1..3 => Caller::One,
             3..5 => Caller::Two,
             _ => Caller::Root,
@@ -183,8 +183,8 @@ impl Generator<'_> {
         self.one_in(2)
     }
 
-    fn flaw(&mut self) -> bool {
-        self.one_in(FLAW)
+    fn is_invalid(&mut self) -> bool {
+        self.one_in(INVALID_ONE_IN)
     }
 
     fn value(&mut self) -> Bytes {
@@ -198,8 +198,8 @@ impl Generator<'_> {
         let (ignore_value, ignore_lease) = (self.one_in(12), self.one_in(12));
         pb::PutRequest {
             key: self.key(),
-            value: if ignore_value && !self.flaw() { Bytes::new() } else { self.value() },
-            lease: if (ignore_lease && !self.flaw()) || self.even() { 0 } else { self.lease() },
+            value: if ignore_value && !self.is_invalid() { Bytes::new() } else { self.value() },
+            lease: if (ignore_lease && !self.is_invalid()) || self.even() { 0 } else { self.lease() },
             prev_kv: self.even(),
             ignore_value,
             ignore_lease,
@@ -238,8 +238,8 @@ impl Generator<'_> {
             range_end: self.range_end(&key),
             key,
             limit: if self.even() { 0 } else { self.rng.random_range(-1..8) },
-            sort_order: if self.flaw() { 7 } else { self.rng.random_range(0..3) },
-            sort_target: if self.flaw() { 9 } else { self.rng.random_range(0..5) },
+            sort_order: if self.is_invalid() { 7 } else { self.rng.random_range(0..3) },
+            sort_target: if self.is_invalid() { 9 } else { self.rng.random_range(0..5) },
             serializable: self.one_in(4),
             keys_only: self.one_in(6),
             count_only: self.one_in(8),
@@ -252,7 +252,8 @@ impl Generator<'_> {
     }
 
     fn txn(&mut self, depth: usize) -> pb::TxnRequest {
-        let compares = if self.flaw() && self.flaw() { TXN_OPS_MAX + 1 } else { self.below(3).try_into().unwrap() };
+        let compares =
+            if self.is_invalid() && self.is_invalid() { TXN_OPS_MAX + 1 } else { self.below(3).try_into().unwrap() };
         pb::TxnRequest {
             compare: (0..compares).map(|_| self.compare()).collect(),
             success: self.branch(depth),
@@ -261,13 +262,14 @@ impl Generator<'_> {
     }
 
     fn branch(&mut self, depth: usize) -> Vec<pb::RequestOp> {
-        let count = if self.flaw() && self.flaw() { TXN_OPS_MAX } else { self.below(4).try_into().unwrap() };
+        let count =
+            if self.is_invalid() && self.is_invalid() { TXN_OPS_MAX } else { self.below(4).try_into().unwrap() };
         (0..count).map(|_| pb::RequestOp { request: self.request_op(depth) }).collect()
     }
 
     fn request_op(&mut self, depth: usize) -> Option<request_op::Request> {
         Some(match self.below(12) {
-            _ if self.flaw() => return None,
+            _ if self.is_invalid() => return None,
             0..3 => {
                 let revision = if self.one_in(10) { self.revision() } else { 0 };
                 request_op::Request::RequestRange(pb::RangeRequest { revision, ..self.range() })
@@ -287,8 +289,8 @@ impl Generator<'_> {
         pb::Compare {
             range_end: if self.one_in(3) { self.range_end(&key) } else { Bytes::new() },
             key,
-            result: if self.flaw() { 9 } else { self.rng.random_range(0..4) },
-            target: if self.flaw() { 9 } else { target },
+            result: if self.is_invalid() { 9 } else { self.rng.random_range(0..4) },
+            target: if self.is_invalid() { 9 } else { target },
             target_union: match given {
                 0 => Some(TargetUnion::Version(self.rng.random_range(-1..4))),
                 1 => Some(TargetUnion::CreateRevision(self.filter())),
@@ -322,7 +324,7 @@ impl Generator<'_> {
 
     fn lease_grant(&mut self) -> pb::LeaseGrantRequest {
         let id = self.lease();
-        let ttl = if self.flaw() { 9_000_000_001 } else { LEASE_STEP * (20 + id % 100) };
+        let ttl = if self.is_invalid() { 9_000_000_001 } else { LEASE_STEP * (20 + id % 100) };
         pb::LeaseGrantRequest { ttl, id }
     }
 
@@ -341,7 +343,7 @@ impl Generator<'_> {
 
     fn watch_id(&mut self) -> i64 {
         match self.state.watches.choose(&mut self.rng) {
-            Some(&id) if !self.flaw() => id,
+            Some(&id) if !self.is_invalid() => id,
             _ => self.rng.random_range(-2..50),
         }
     }

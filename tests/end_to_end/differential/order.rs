@@ -10,16 +10,16 @@ use proto::{
     mvccpb::KeyValue,
 };
 
-use super::{difference::Difference, operation::Operation, peer::Answer};
+use super::{difference::Difference, operation::Operation, peer::Reply};
 
 /// Copies keys from `ours` to `theirs` where they differ deliberately. Returns these differences.
-pub(super) fn align(operation: &Operation, theirs: &mut Answer, ours: &Answer) -> Vec<Difference> {
+pub(super) fn align(operation: &Operation, theirs: &mut Reply, ours: &Reply) -> Vec<Difference> {
     let mut found = Vec::new();
     match (operation, theirs, ours) {
-        (Operation::Range(request), Answer::Range(theirs), Answer::Range(ours)) => {
+        (Operation::Range(request), Reply::Range(theirs), Reply::Range(ours)) => {
             found.extend(range(request, theirs, ours));
         }
-        (Operation::Txn(request), Answer::Txn(theirs), Answer::Txn(ours)) => txn(request, theirs, ours, &mut found),
+        (Operation::Txn(request), Reply::Txn(theirs), Reply::Txn(ours)) => txn(request, theirs, ours, &mut found),
         _ => {}
     }
     found
@@ -63,7 +63,7 @@ fn only_ties_differ(request: &pb::RangeRequest, theirs: &pb::RangeResponse, ours
         Ok(SortTarget::Version) => one.version == other.version,
         Ok(SortTarget::Create) => one.create_revision == other.create_revision,
         Ok(SortTarget::Mod) => one.mod_revision == other.mod_revision,
-        // The answer may omit the values.
+        // The response may omit the values.
         Ok(SortTarget::Value) => request.keys_only || one.value == other.value,
         Ok(SortTarget::Key) | Err(_) => false,
     };

@@ -1,4 +1,4 @@
-//! One of the two servers, and its answers.
+//! One of the two servers, and its responses.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -24,9 +24,9 @@ use super::{
 /// Accepted difference in the remaining time of a lease, in seconds.
 const TTL_SLACK: i64 = 30;
 
-/// An answer without IDs, terms and elapsed seconds.
+/// A response without IDs, terms and elapsed seconds.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Answer {
+pub(crate) enum Reply {
     Put(pb::PutResponse),
     Range(pb::RangeResponse),
     DeleteRange(pb::DeleteRangeResponse),
@@ -49,28 +49,28 @@ pub(crate) enum Answer {
     },
 }
 
-impl Answer {
-    /// The store's revision in the answer, if there is one.
+impl Reply {
+    /// The store's revision in the response, if there is one.
     pub(crate) fn revision(&self) -> Option<i64> {
         let header = match self {
-            Self::Put(answer) => &answer.header,
-            Self::Range(answer) => &answer.header,
-            Self::DeleteRange(answer) => &answer.header,
-            Self::Txn(answer) => &answer.header,
-            Self::Compact(answer) => &answer.header,
-            Self::LeaseGrant(answer) => &answer.header,
-            Self::LeaseRevoke(answer) => &answer.header,
-            Self::LeaseTimeToLive(answer) => &answer.header,
-            Self::LeaseLeases(answer) => &answer.header,
-            Self::LeaseKeepAlive(answer) => &answer.header,
-            Self::HashKv(answer) => &answer.header,
-            Self::Alarm(answer) => &answer.header,
+            Self::Put(reply) => &reply.header,
+            Self::Range(reply) => &reply.header,
+            Self::DeleteRange(reply) => &reply.header,
+            Self::Txn(reply) => &reply.header,
+            Self::Compact(reply) => &reply.header,
+            Self::LeaseGrant(reply) => &reply.header,
+            Self::LeaseRevoke(reply) => &reply.header,
+            Self::LeaseTimeToLive(reply) => &reply.header,
+            Self::LeaseLeases(reply) => &reply.header,
+            Self::LeaseKeepAlive(reply) => &reply.header,
+            Self::HashKv(reply) => &reply.header,
+            Self::Alarm(reply) => &reply.header,
             Self::About(_) | Self::Watched | Self::Refused { .. } => &None,
         };
         header.as_ref().map(|header| header.revision)
     }
 
-    /// Whether two answers are equal.
+    /// Whether two responses are equal.
     pub(crate) fn agrees(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::LeaseTimeToLive(one), Self::LeaseTimeToLive(other)) => {
@@ -106,7 +106,7 @@ pub(crate) struct Peer {
     keep_alive: Option<(mpsc::Sender<pb::LeaseKeepAliveRequest>, Streaming<pb::LeaseKeepAliveResponse>)>,
     pub(crate) watches: Watches,
     _process: Process,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl Peer {
@@ -125,13 +125,13 @@ impl Peer {
     }
 
     async fn start(program: &str, flags: &[&str], is_etcd: bool) -> Self {
-        let folder = volatile_folder();
+        let dir = volatile_dir();
         let address = free_port();
         let url = format!("http://{address}");
-        let data = folder.path().join("data").to_str().unwrap().to_owned();
+        let data = dir.path().join("data").to_str().unwrap().to_owned();
         let common =
             ["--data-dir", &data, "--listen-client-urls", &url, "--advertise-client-urls", &url, "--bcrypt-cost", "4"];
-        let process = Process::start("server", program, flags.iter().chain(&common), folder.path());
+        let process = Process::start("server", program, flags.iter().chain(&common), dir.path());
         listening(address).await;
         let channel = connect(address).await;
         Self {
@@ -143,54 +143,56 @@ impl Peer {
             lease: LeaseClient::new(channel.clone()),
             watches: Watches::open(channel, is_etcd).await,
             _process: process,
-            _folder: folder,
+            _dir: dir,
         }
     }
 
-    /// Sends an operation and returns the answer.
+    /// Sends an operation and returns the response.
     ///
     /// # Errors
     /// A response on the watch stream that violates the protocol.
-    pub(crate) async fn ask(
+    pub(crate) async fn call(
         &mut self,
         operation: &Operation,
         caller: Caller,
         state: &StoreState,
-    ) -> Result<Answer, Violation> {
+    ) -> Result<Reply, Violation> {
         let token = self.tokens.get(caller.name()).cloned();
         let token = token.as_deref();
         Ok(match operation.clone() {
             Operation::Put(request) => {
-                answer(self.kv.put(with_token(request, token)).await, Answer::Put, |it| &mut it.header)
+                to_reply(self.kv.put(with_token(request, token)).await, Reply::Put, |it| &mut it.header)
             }
             Operation::Range(request) => {
-                answer(self.kv.range(with_token(request, token)).await, Answer::Range, |it| &mut it.header)
+                to_reply(self.kv.range(with_token(request, token)).await, Reply::Range, |it| &mut it.header)
             }
             Operation::DeleteRange(request) => {
-                answer(self.kv.delete_range(with_token(request, token)).await, Answer::DeleteRange, |it| &mut it.header)
+                to_reply(self.kv.delete_range(with_token(request, token)).await, Reply::DeleteRange, |it| {
+                    &mut it.header
+                })
             }
             Operation::Txn(request) => {
-                answer(self.kv.txn(with_token(request, token)).await, Answer::Txn, |it| &mut it.header)
+                to_reply(self.kv.txn(with_token(request, token)).await, Reply::Txn, |it| &mut it.header)
             }
             Operation::Compact(request) => {
-                answer(self.kv.compact(with_token(request, token)).await, Answer::Compact, |it| &mut it.header)
+                to_reply(self.kv.compact(with_token(request, token)).await, Reply::Compact, |it| &mut it.header)
             }
             Operation::LeaseGrant(request) => self.grant(request, token).await,
             Operation::LeaseRevoke(request) => {
-                answer(self.lease.lease_revoke(with_token(request, token)).await, Answer::LeaseRevoke, |it| {
+                to_reply(self.lease.lease_revoke(with_token(request, token)).await, Reply::LeaseRevoke, |it| {
                     &mut it.header
                 })
             }
             Operation::LeaseTimeToLive(request) => {
-                let told = self
+                let received = self
                     .lease
                     .lease_time_to_live(with_token(request, token))
                     .await
                     .map(|response| response.map(with_sorted_keys));
-                answer(told, Answer::LeaseTimeToLive, |it| &mut it.header)
+                to_reply(received, Reply::LeaseTimeToLive, |it| &mut it.header)
             }
             Operation::LeaseLeases(request) => {
-                answer(self.lease.lease_leases(with_token(request, token)).await, Answer::LeaseLeases, |it| {
+                to_reply(self.lease.lease_leases(with_token(request, token)).await, Reply::LeaseLeases, |it| {
                     &mut it.header
                 })
             }
@@ -198,29 +200,29 @@ impl Peer {
                 Ok(response) => {
                     let mut response = response.ok_or("the keep-alive stream ends")?;
                     comparable_header(&mut response.header);
-                    Answer::LeaseKeepAlive(response)
+                    Reply::LeaseKeepAlive(response)
                 }
                 Err(status) => refused(&status),
             },
             Operation::WatchCreate(request) => {
                 let ends = request.start_revision > 0 && request.start_revision < state.compacted;
                 self.watches.create(request, ends).await?;
-                Answer::Watched
+                Reply::Watched
             }
             Operation::WatchCancel(request) => {
                 self.watches.cancel(request).await?;
-                Answer::Watched
+                Reply::Watched
             }
             Operation::About(about) => self.about(about, token).await,
             Operation::HashKv(request) => {
-                answer(self.maintenance.hash_kv(with_token(request, token)).await, Answer::HashKv, |it| &mut it.header)
+                to_reply(self.maintenance.hash_kv(with_token(request, token)).await, Reply::HashKv, |it| &mut it.header)
             }
             Operation::Alarm(request) => {
-                answer(self.maintenance.alarm(with_token(request, token)).await, Answer::Alarm, |it| &mut it.header)
+                to_reply(self.maintenance.alarm(with_token(request, token)).await, Reply::Alarm, |it| &mut it.header)
             }
             Operation::WatchProgress => {
                 self.watches.progress(state.revision).await?;
-                Answer::Watched
+                Reply::Watched
             }
         })
     }
@@ -245,19 +247,19 @@ impl Peer {
     }
 
     /// Makes a call about users and keeps the token that it returns, if any.
-    async fn about(&mut self, about: About, token: Option<&str>) -> Answer {
+    async fn about(&mut self, about: About, token: Option<&str>) -> Reply {
         let user = if let About::Authenticate(request) = &about { request.name.clone() } else { String::new() };
-        match about.ask(&mut self.auth, token).await {
+        match about.call(&mut self.auth, token).await {
             Ok((text, given)) => {
                 self.tokens.extend(given.map(|token| (user, token)));
-                Answer::About(text)
+                Reply::About(text)
             }
             Err(status) => refused(&status),
         }
     }
 
     /// Grants a lease. If the server chose the ID, revokes it at once, since both servers choose different ones.
-    async fn grant(&mut self, request: pb::LeaseGrantRequest, token: Option<&str>) -> Answer {
+    async fn grant(&mut self, request: pb::LeaseGrantRequest, token: Option<&str>) -> Reply {
         let named = request.id != 0;
         let granted = self.lease.lease_grant(with_token(request, token)).await;
         if let (false, Ok(granted)) = (named, &granted) {
@@ -267,15 +269,15 @@ impl Peer {
         }
         let granted =
             granted.map(|response| response.map(|it| if named { it } else { pb::LeaseGrantResponse { id: 0, ..it } }));
-        answer(granted, Answer::LeaseGrant, |it| &mut it.header)
+        to_reply(granted, Reply::LeaseGrant, |it| &mut it.header)
     }
 }
 
-fn answer<T>(
+fn to_reply<T>(
     outcome: Result<tonic::Response<T>, Status>,
-    wrap: impl FnOnce(T) -> Answer,
+    wrap: impl FnOnce(T) -> Reply,
     header: impl FnOnce(&mut T) -> &mut Option<pb::ResponseHeader>,
-) -> Answer {
+) -> Reply {
     match outcome {
         Ok(response) => {
             let mut response = response.into_inner();
@@ -303,12 +305,12 @@ async fn connect(address: SocketAddr) -> Channel {
     .await
 }
 
-/// A folder in memory if possible, since these tests do not depend on the disk.
-fn volatile_folder() -> TempDir {
+/// A directory in memory if possible, since these tests do not depend on the disk.
+fn volatile_dir() -> TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_none| tempfile::tempdir()).unwrap()
 }
 
-fn refused(status: &Status) -> Answer {
+fn refused(status: &Status) -> Reply {
     // etcd's maintenance service has other texts for the same errors.
     let (code, text) = match (status.code(), status.message()) {
         (Code::Unknown, "auth: permission denied") => (Code::PermissionDenied, "etcdserver: permission denied"),
@@ -316,5 +318,5 @@ fn refused(status: &Status) -> Answer {
         (Code::Unknown, "auth: invalid auth token") => (Code::Unauthenticated, "etcdserver: invalid auth token"),
         other => other,
     };
-    Answer::Refused { code, text: text.to_owned() }
+    Reply::Refused { code, text: text.to_owned() }
 }

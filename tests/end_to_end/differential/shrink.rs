@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Excused, Mismatch, run};
+use super::{KnownDifferences, Mismatch, run};
 
 /// Longest time for shortening.
 const BUDGET: Duration = Duration::from_secs(90);
@@ -18,7 +18,7 @@ pub(super) async fn shortest(mut numbers: Vec<u64>, users: bool, mut mismatch: M
                 return mismatch;
             }
             let mut shorter = [&numbers[..start], &numbers[start + cut..]].concat();
-            match run(&shorter, users, &mut Excused::new()).await {
+            match run(&shorter, users, &mut KnownDifferences::new()).await {
                 Ok(()) => start += cut,
                 Err(again) => {
                     shorter.truncate(again.operations.len());

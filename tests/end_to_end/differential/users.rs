@@ -12,7 +12,7 @@ use super::peer::comparable_header;
 /// The user who makes a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Caller {
-    Nobody,
+    Anonymous,
     Root,
     One,
     Two,
@@ -24,7 +24,7 @@ impl Caller {
     /// The user's name.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Nobody => "",
+            Self::Anonymous => "",
             Self::Root => "root",
             Self::One => "one",
             Self::Two => "two",
@@ -55,15 +55,15 @@ pub(crate) enum About {
 }
 
 impl About {
-    /// Makes the call. Returns the answer as text, and the token if there is one.
-    pub(crate) async fn ask(
+    /// Makes the call. Returns the response as text, and the token if there is one.
+    pub(crate) async fn call(
         self,
         auth: &mut AuthClient<Channel>,
         token: Option<&str>,
     ) -> Result<(String, Option<String>), Status> {
         macro_rules! call {
             ($method:ident, $request:expr) => {
-                said(auth.$method(with_token($request, token)).await?, |it| &mut it.header)
+                describe(auth.$method(with_token($request, token)).await?, |it| &mut it.header)
             };
         }
         let text = match self {
@@ -74,7 +74,7 @@ impl About {
                 let response = auth.authenticate(with_token(request, token)).await?;
                 let token = response.get_ref().token.clone();
                 let without = response.map(|it| pb::AuthenticateResponse { token: String::new(), ..it });
-                return Ok((said(without, |it| &mut it.header), Some(token)));
+                return Ok((describe(without, |it| &mut it.header), Some(token)));
             }
             Self::UserAdd(request) => call!(user_add, request),
             Self::UserGet(request) => call!(user_get, request),
@@ -94,7 +94,7 @@ impl About {
     }
 }
 
-fn said<T: std::fmt::Debug>(
+fn describe<T: std::fmt::Debug>(
     response: Response<T>,
     header: impl FnOnce(&mut T) -> &mut Option<pb::ResponseHeader>,
 ) -> String {

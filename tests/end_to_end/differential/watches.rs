@@ -26,7 +26,7 @@ pub(crate) type Violation = String;
 
 /// The responses to one watch.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Told {
+pub(crate) struct Received {
     pub(crate) created: pb::WatchResponse,
     pub(crate) events: Vec<mvccpb::Event>,
     pub(crate) ended: Option<pb::WatchResponse>,
@@ -35,7 +35,7 @@ pub(crate) struct Told {
 /// An open watch, with what its next events must satisfy.
 #[derive(Debug)]
 struct Alive {
-    /// Index in `told`.
+    /// Index in `received`.
     index: usize,
     /// The last revision received. More of it follows if the response was a fragment.
     last: i64,
@@ -51,7 +51,7 @@ pub(crate) struct Watches {
     requests: mpsc::Sender<pb::WatchRequest>,
     responses: Streaming<pb::WatchResponse>,
     /// All watches, in the order of their creation.
-    pub(crate) told: Vec<Told>,
+    pub(crate) received: Vec<Received>,
     alive: BTreeMap<i64, Alive>,
     progress: i64,
     /// The server keeps a watch that was ended by a compaction until it is cancelled, and sends no progress until then.
@@ -72,13 +72,13 @@ impl Watches {
         let mut watches = Self {
             requests,
             responses,
-            told: Vec::new(),
+            received: Vec::new(),
             alive: BTreeMap::new(),
             progress: 0,
             keeps_ended,
             ended_twice: None,
         };
-        while watches.told.is_empty() {
+        while watches.received.is_empty() {
             watches.receive().await.unwrap();
         }
         watches.cancel(pb::WatchCancelRequest { watch_id: FIRST }).await.unwrap();
@@ -90,15 +90,19 @@ impl Watches {
         self.alive.keys().copied().collect()
     }
 
-    /// Creates a watch and waits for the answer, which becomes the last one in `told`. With `ends`, waits for its end
-    /// too.
+    /// Creates a watch and waits for the response, which becomes the last one in `received`. With `ends`, waits for its
+    /// end too.
     pub(crate) async fn create(&mut self, request: pb::WatchCreateRequest, ends: bool) -> Result<(), Violation> {
-        let (index, start) = (self.told.len(), request.start_revision);
+        let (index, start) = (self.received.len(), request.start_revision);
         self.send(pb::watch_request::RequestUnion::CreateRequest(request)).await;
-        while self.told.get(index).is_none_or(|told| ends && told.ended.is_none() && !told.created.canceled) {
+        while self
+            .received
+            .get(index)
+            .is_none_or(|received| ends && received.ended.is_none() && !received.created.canceled)
+        {
             self.receive().await?;
         }
-        if let (true, Some(ended)) = (self.keeps_ended, &self.told[index].ended) {
+        if let (true, Some(ended)) = (self.keeps_ended, &self.received[index].ended) {
             let watch_id = ended.watch_id;
             self.send(pb::watch_request::RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })).await;
             self.ended_twice = Some(watch_id);
@@ -117,7 +121,7 @@ impl Watches {
         self.alive.values().any(|alive| alive.start > revision)
     }
 
-    /// Cancels a watch and waits for the answer, if there is such a watch.
+    /// Cancels a watch and waits for the response, if there is such a watch.
     pub(crate) async fn cancel(&mut self, request: pb::WatchCancelRequest) -> Result<(), Violation> {
         let id = request.watch_id;
         self.send(pb::watch_request::RequestUnion::CancelRequest(request)).await;
@@ -133,7 +137,7 @@ impl Watches {
             return Ok(());
         }
         self.progress = 0;
-        let asked = async {
+        let requested = async {
             while self.progress < revision {
                 self.send(pb::watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
                 while let Ok(received) = timeout(PROGRESS_PAUSE, self.receive()).await {
@@ -145,7 +149,7 @@ impl Watches {
             }
             Ok(())
         };
-        let outcome = timeout(DEADLINE, asked).await;
+        let outcome = timeout(DEADLINE, requested).await;
         outcome.map_err(|_elapsed| format!("no progress to {revision} within {DEADLINE:?}: {:?}", self.alive))?
     }
 
@@ -173,12 +177,12 @@ impl Watches {
     fn created(&mut self, mut response: pb::WatchResponse) -> Result<(), Violation> {
         comparable_header(&mut response.header);
         if !response.canceled {
-            let alive = Alive { index: self.told.len(), last: 0, unfinished: false, progress: 0, start: 0 };
+            let alive = Alive { index: self.received.len(), last: 0, unfinished: false, progress: 0, start: 0 };
             if self.alive.insert(response.watch_id, alive).is_some() {
                 return Err(format!("watch {} is created twice", response.watch_id));
             }
         }
-        self.told.push(Told { created: response, ..Told::default() });
+        self.received.push(Received { created: response, ..Received::default() });
         Ok(())
     }
 
@@ -189,7 +193,7 @@ impl Watches {
         comparable_header(&mut response.header);
         let alive = self.alive.remove(&response.watch_id);
         let alive = alive.ok_or_else(|| format!("a watch ends that there is not: {response:?}"))?;
-        self.told[alive.index].ended = Some(response);
+        self.received[alive.index].ended = Some(response);
         Ok(())
     }
 
@@ -219,7 +223,7 @@ impl Watches {
             return Err(format!("a header older than its events: {response:?}"));
         }
         (alive.last, alive.unfinished) = (last, response.fragment);
-        self.told[alive.index].events.extend(response.events);
+        self.received[alive.index].events.extend(response.events);
         Ok(())
     }
 }

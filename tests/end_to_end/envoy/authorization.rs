@@ -1,5 +1,5 @@
-//! Authorization: our proxy, Envoy and `meshstore mesh check` give the same verdict, which is the one that Istio's users
-//! expect.
+//! Authorization: our proxy, Envoy and `meshstore mesh check` give the same verdict, which is the one that Istio's
+//! users expect.
 
 use std::net::SocketAddr;
 
@@ -195,8 +195,8 @@ async fn our_proxy_and_envoy_give_the_same_verdict() {
             assert_eq!(checked(&mesh, request).await, *allowed, "mesh check: {request} for {policy}");
         }
         for callee in [&ours, &envoy] {
-            // A connection that was open before may follow the earlier policy for a moment, so all requests are tried until
-            // a whole round is as expected.
+            // A connection that was open before may follow the earlier policy for a moment, so all requests are tried
+            // until a whole round is as expected.
             let expected: Vec<_> = requests.iter().map(|(request, allowed)| (*request, Some(*allowed))).collect();
             eventually(&format!("{} gives the verdicts {expected:?} for {policy}", callee.name), || async {
                 let mut found = Vec::new();
@@ -223,7 +223,7 @@ async fn checked(mesh: &Mesh, request: &str) -> bool {
     found.is_ok()
 }
 
-/// Whether a request is allowed; `None` if nobody decided. `outbound`: the proxy of the caller.
+/// Whether a request is allowed; `None` if no policy decided. `outbound`: the proxy of the caller.
 async fn verdict(outbound: SocketAddr, callee: &Callee, request: &str) -> Option<bool> {
     let client = Client::builder(TokioExecutor::new()).build_http::<Empty<Bytes>>();
     let plain = request.strip_prefix("plain ");

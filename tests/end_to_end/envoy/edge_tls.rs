@@ -38,25 +38,25 @@ impl Certificate {
     }
 
     /// The `Secret` NAME with it.
-    fn secret(&self, name: &str, authorities: Option<&str>) -> String {
-        let (key, authorities) = (self.key.serialize_pem(), authorities.unwrap_or_default());
-        let data = json!({ "tls.crt": self.pem, "tls.key": key, "ca.crt": authorities });
+    fn secret(&self, name: &str, cas: Option<&str>) -> String {
+        let (key, cas) = (self.key.serialize_pem(), cas.unwrap_or_default());
+        let data = json!({ "tls.crt": self.pem, "tls.key": key, "ca.crt": cas });
         json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": name }, "stringData": data }).to_string()
     }
 }
 
-/// An authority, and a client's certificate of it.
+/// A CA, and a client's certificate of it.
 fn client() -> (String, Certificate) {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+    let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
     let mut params = CertificateParams::new(["alice.example.com".to_owned()]).unwrap();
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    // Envoy takes a certificate with its authority's name for a self-signed one.
+    // Envoy takes a certificate with its CA's name for a self-signed one.
     params.distinguished_name.push(DnType::CommonName, "alice");
     let key = KeyPair::generate().unwrap();
-    let certificate = params.signed_by(&key, &authority).unwrap();
-    (authority.pem(), Certificate { der: certificate.der().clone(), pem: certificate.pem(), key })
+    let certificate = params.signed_by(&key, &ca).unwrap();
+    (ca.pem(), Certificate { der: certificate.der().clone(), pem: certificate.pem(), key })
 }
 
 fn gateway(name: &str, address: SocketAddr) -> String {
@@ -86,7 +86,7 @@ metadata: {name: all}
 spec: {hosts: ['*'], gateways: [ours, envoy], http: [{directResponse: {status: 200}}]}
 ";
 
-/// Connects and asks for `name`. `known`: the certificates that servers may show.
+/// Connects and requests `name`. `known`: the certificates that servers may show.
 async fn connect(
     to: SocketAddr,
     name: &str,
@@ -114,19 +114,19 @@ async fn connect(
 /// The status of a request to `host`.
 async fn status(stream: &mut TlsStream<TcpStream>, host: &str) -> Option<u16> {
     stream.write_all(format!("GET / HTTP/1.1\r\nhost: {host}\r\n\r\n").as_bytes()).await.ok()?;
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"\r\n\r\n") {
-        answer.push(stream.read_u8().await.ok()?);
+    let mut response = Vec::new();
+    while !response.ends_with(b"\r\n\r\n") {
+        response.push(stream.read_u8().await.ok()?);
     }
-    String::from_utf8(answer).ok()?.split(' ').nth(1)?.parse().ok()
+    String::from_utf8(response).ok()?.split(' ').nth(1)?.parse().ok()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_server_name_selects_the_certificate() {
     let mut mesh = Mesh::start(&["ours", "envoy"]).await;
     let [shop, common, staff] = ["shop.example.com", "*.example.com", "staff.example.com"].map(Certificate::of_server);
-    let ((authority, alice), (_, stranger)) = (client(), client());
-    let secrets = [shop.secret("shop", None), common.secret("common", None), staff.secret("staff", Some(&authority))];
+    let ((ca, alice), (_, untrusted)) = (client(), client());
+    let secrets = [shop.secret("shop", None), common.secret("common", None), staff.secret("staff", Some(&ca))];
     mesh.apply_text("secrets.yaml", &secrets.join("\n---\n")).await;
     let gateways = [("ours", None, free_port()), ("envoy", Some(program()), free_port())];
     for (name, program, address) in &gateways {
@@ -137,26 +137,26 @@ async fn the_server_name_selects_the_certificate() {
 
     let known = [&shop, &common, &staff];
     for (name, _, address) in &gateways {
-        let answer = async |asked: &str, client: Option<&Certificate>, host: &str| {
-            let mut stream = connect(*address, asked, client, &known).await?;
+        let response = async |server_name: &str, client: Option<&Certificate>, host: &str| {
+            let mut stream = connect(*address, server_name, client, &known).await?;
             let shown = stream.get_ref().1.peer_certificates()?[0].clone();
             let shown = known.iter().position(|one| one.der == shown)?;
             Some((shown, status(&mut stream, host).await?))
         };
         eventually(&format!("{name} has its routes"), || async {
-            answer("shop.example.com", None, "shop.example.com").await.filter(|(_, status)| *status == 200)
+            response("shop.example.com", None, "shop.example.com").await.filter(|(_, status)| *status == 200)
         })
         .await;
-        for (asked, client, host, expected) in [
+        for (server_name, client, host, expected) in [
             ("shop.example.com", None, "shop.example.com", Some((0, 200))),
             ("blog.example.com", None, "blog.example.com", Some((1, 200))),
             ("blog.example.com", None, "staff.example.com", Some((1, 421))),
             ("staff.example.com", Some(&alice), "staff.example.com", Some((2, 200))),
             ("staff.example.com", None, "staff.example.com", None),
-            ("staff.example.com", Some(&stranger), "staff.example.com", None),
+            ("staff.example.com", Some(&untrusted), "staff.example.com", None),
             ("other.test", None, "other.test", None),
         ] {
-            assert_eq!(answer(asked, client, host).await, expected, "{name}: {asked}, then {host}");
+            assert_eq!(response(server_name, client, host).await, expected, "{name}: {server_name}, then {host}");
         }
     }
 

@@ -1,4 +1,5 @@
-//! External authorization: our proxy and Envoy ask the same questions, and do the same with the answers, by gRPC and by HTTP.
+//! External authorization: our proxy and Envoy send the same check requests, and do the same with the responses, by
+//! gRPC and by HTTP.
 
 use std::{
     collections::BTreeMap,
@@ -39,7 +40,8 @@ use tokio::{
 
 use super::{headers::start_proxy, program};
 
-/// The providers, and where they are. `{port}` is the port of the service that the test runs, and `{away}` a closed one.
+/// The providers, and where they are. `{port}` is the port of the service that the test runs, and `{away}` a closed
+/// one.
 const PROVIDERS: &str = r#"
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
@@ -78,30 +80,31 @@ data:
       envoyExtAuthzHttp: {service: check.example.com, port: 82, failOpen: true}
 "#;
 
-/// What the service answers, by the request's header `x-decide`, and the status for the client.
+/// The service's decision, by the request's header `x-decide`, and the status for the client.
 const DECISIONS: &[(&str, u16)] = &[("allow", 200), ("deny", 401), ("redirect", 302), ("accept", 202), ("fail", 403)];
 
-/// The questions that the service was asked, as sorted lines, by the kind of provider and the request's header `x-id`.
-type Asked = Arc<Mutex<BTreeMap<String, Vec<String>>>>;
+/// The check requests that the service received, as sorted lines, by the kind of provider and the request's header
+/// `x-id`.
+type CheckRequests = Arc<Mutex<BTreeMap<String, Vec<String>>>>;
 
-type Answer = Response<BoxBody<Bytes, Infallible>>;
+type BoxResponse = Response<BoxBody<Bytes, Infallible>>;
 
 /// Serves HTTP/1.1 and HTTP/2.
-async fn serve<F: Future<Output = Answer> + Send>(
-    answer: impl Fn(Parts, Bytes) -> F + Clone + Send + Sync + 'static,
+async fn serve<F: Future<Output = BoxResponse> + Send>(
+    response: impl Fn(Parts, Bytes) -> F + Clone + Send + Sync + 'static,
 ) -> SocketAddr {
     let address = free_port();
     let listener = TcpListener::bind(address).await.unwrap();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let answer = answer.clone();
+            let response = response.clone();
             tokio::spawn(async move {
                 let service = service_fn(move |request: Request<Incoming>| {
-                    let answer = answer.clone();
+                    let response = response.clone();
                     async move {
                         let (head, body) = request.into_parts();
                         let body = body.collect().await.map(Collected::to_bytes).unwrap_or_default();
-                        Ok::<_, Infallible>(answer(head, body).await)
+                        Ok::<_, Infallible>(response(head, body).await)
                     }
                 });
                 auto::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await
@@ -115,8 +118,8 @@ fn full(text: impl Into<Bytes>) -> BoxBody<Bytes, Infallible> {
     Full::new(text.into()).boxed()
 }
 
-/// Answers with what it gets.
-fn application(head: &Parts, body: &Bytes) -> Answer {
+/// Responds with what it gets.
+fn application(head: &Parts, body: &Bytes) -> BoxResponse {
     let headers = head.headers.iter().map(|(name, value)| format!("{name}: {}\n", value.to_str().unwrap()));
     let text =
         format!("{} {}\n{}{}", head.method, head.uri, headers.collect::<String>(), String::from_utf8_lossy(body));
@@ -133,30 +136,30 @@ fn option(name: &str, value: &str, append: Option<bool>) -> HeaderValueOption {
 }
 
 /// Decides by HTTP.
-fn by_http(head: &Parts, body: &Bytes, asked: &Asked) -> Answer {
+fn by_http(head: &Parts, body: &Bytes, checks: &CheckRequests) -> BoxResponse {
     let text = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
     let headers = head.headers.iter().filter(|(name, _)| !VARYING.contains(&name.as_str()));
     let mut lines: Vec<_> = headers.map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
     lines.push(format!("{} {} {}", head.method, head.uri.path_and_query().unwrap(), String::from_utf8_lossy(body)));
     lines.sort_unstable();
-    asked.lock().unwrap().insert(format!("http {}", text("x-id")), lines);
-    let answer = Response::builder().header("x-user", "alice").header("x-left", "9").header("x-hidden", "1");
-    let answer = answer.header("set-cookie", "a=1").header("set-cookie", "b=2").header("x-reason", "test");
-    let answer = match &*text("x-decide") {
-        "allow" => answer.header("x-envoy-auth-headers-to-remove", "x-remove"),
-        "deny" => answer.status(401).header("www-authenticate", "Basic"),
-        "redirect" => answer.status(302).header("location", "/login"),
-        "accept" => answer.status(202),
-        _ => answer.status(500),
+    checks.lock().unwrap().insert(format!("http {}", text("x-id")), lines);
+    let response = Response::builder().header("x-user", "alice").header("x-left", "9").header("x-hidden", "1");
+    let response = response.header("set-cookie", "a=1").header("set-cookie", "b=2").header("x-reason", "test");
+    let response = match &*text("x-decide") {
+        "allow" => response.header("x-envoy-auth-headers-to-remove", "x-remove"),
+        "deny" => response.status(401).header("www-authenticate", "Basic"),
+        "redirect" => response.status(302).header("location", "/login"),
+        "accept" => response.status(202),
+        _ => response.status(500),
     };
-    answer.body(full("by the service")).unwrap()
+    response.body(full("by the service")).unwrap()
 }
 
-/// Headers of questions that differ between two requests, or between proxies for a known reason.
+/// Headers of check requests that differ between two requests, or between proxies for a known reason.
 const VARYING: [&str; 8] = [
     "x-id",
     "x-request-id",
-    // Envoy tells a hash of the caller's certificate as well.
+    // Envoy sends a hash of the caller's certificate as well.
     "x-forwarded-client-cert",
     // Envoy adds them to its own calls.
     "x-envoy-internal",
@@ -168,9 +171,9 @@ const VARYING: [&str; 8] = [
 ];
 
 /// Decides by gRPC.
-fn by_grpc(body: &Bytes, asked: &Asked) -> Answer {
-    let question = CheckRequest::decode(&body[5..]).unwrap();
-    let attributes = question.attributes.unwrap();
+fn by_grpc(body: &Bytes, checks: &CheckRequests) -> BoxResponse {
+    let check = CheckRequest::decode(&body[5..]).unwrap();
+    let attributes = check.attributes.unwrap();
     let Some(http) = attributes.request.and_then(|request| request.http) else {
         return grpc(&CheckResponse::default(), "0");
     };
@@ -181,7 +184,7 @@ fn by_grpc(body: &Bytes, asked: &Asked) -> Answer {
     lines.push(format!("{} -> {}", principal(attributes.source), principal(attributes.destination)));
     lines.push(format!("{} {} {} {}", http.method, http.path, http.host, http.scheme));
     lines.push(format!("{} {} {:?} {:?}", http.protocol, http.size, http.body, http.raw_body));
-    asked.lock().unwrap().insert(format!("grpc {}", http.headers["x-id"]), lines);
+    checks.lock().unwrap().insert(format!("grpc {}", http.headers["x-id"]), lines);
     let denied = |code, name: &str, value: &str| {
         let headers =
             vec![option("set-cookie", "a=1", None), option("set-cookie", "b=2", None), option(name, value, None)];
@@ -217,7 +220,7 @@ fn by_grpc(body: &Bytes, asked: &Asked) -> Answer {
     grpc(&response, "0")
 }
 
-fn grpc(message: &CheckResponse, status: &'static str) -> Answer {
+fn grpc(message: &CheckResponse, status: &'static str) -> BoxResponse {
     let message = message.encode_to_vec();
     let length = u32::try_from(message.len()).unwrap().to_be_bytes();
     let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), status.parse().unwrap())]);
@@ -265,8 +268,8 @@ async fn send(outbound: SocketAddr, callee: &Callee, path: &str, decide: &str) -
     let request = Request::post(format!("http://{outbound}{path}")).header("host", callee.name);
     let request = request.header("x-id", format!("{} {decide}", callee.name)).header("x-decide", decide);
     let request = request.header("x-user", "mallory").header("x-tag", "old").header("x-plain", "mallory");
-    let answer = client.request(request.header("x-remove", "1").body("hello world".into()).unwrap()).await.ok()?;
-    let (head, body) = answer.into_parts();
+    let response = client.request(request.header("x-remove", "1").body("hello world".into()).unwrap()).await.ok()?;
+    let (head, body) = response.into_parts();
     let text = String::from_utf8_lossy(&body.collect().await.ok()?.to_bytes()).into_owned();
     let headers = head.headers.iter().map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()));
     let of_interest = |line: &String| {
@@ -293,15 +296,15 @@ async fn send(outbound: SocketAddr, callee: &Callee, path: &str, decide: &str) -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn our_proxy_and_envoy_ask_alike_and_do_what_the_service_says() {
+async fn our_proxy_and_envoy_send_the_same_checks_and_enforce_the_decisions() {
     let mut mesh = Mesh::start(&["caller"]).await;
     let app = serve(|head, body| ready(application(&head, &body))).await;
-    let asked = Asked::default();
-    let known = asked.clone();
+    let checks = CheckRequests::default();
+    let known = checks.clone();
     let service = serve(move |head, body| {
         let is_grpc = head.uri.path() == "/envoy.service.auth.v3.Authorization/Check";
-        let answer = if is_grpc { by_grpc(&body, &known) } else { by_http(&head, &body, &known) };
-        async { answer }
+        let response = if is_grpc { by_grpc(&body, &known) } else { by_http(&head, &body, &known) };
+        async { response }
     })
     .await;
     let (callees, outbound) = start(&mut mesh, "http", app).await;
@@ -314,18 +317,18 @@ async fn our_proxy_and_envoy_ask_alike_and_do_what_the_service_says() {
         for (decision, status) in DECISIONS {
             let mut found = Vec::new();
             for callee in &callees {
-                let what = format!("{} answers {status} when the {provider} service says {decision}", callee.name);
-                let (question, lines) = eventually(&what, || async {
+                let what = format!("{} returns {status} when the {provider} service says {decision}", callee.name);
+                let (check, lines) = eventually(&what, || async {
                     let (found, lines) = send(outbound, callee, "/a?c=1&d=2", decision).await?;
-                    let question = asked.lock().unwrap().remove(&format!("{provider} {} {decision}", callee.name))?;
-                    (found == *status).then_some((question, lines))
+                    let check = checks.lock().unwrap().remove(&format!("{provider} {} {decision}", callee.name))?;
+                    (found == *status).then_some((check, lines))
                 })
                 .await;
                 if *decision == "allow" {
                     let has = |line: &str| lines.iter().any(|other| other == line);
                     assert!(has("x-user: alice") && has("x-left: 9") && !has("x-remove: 1"), "{lines:?}");
                 }
-                let text = [question, lines].concat().join("\n");
+                let text = [check, lines].concat().join("\n");
                 found.push(text.replace(callee.name, "CALLEE"));
             }
             if found[0] != found[1] {
@@ -340,22 +343,22 @@ async fn our_proxy_and_envoy_ask_alike_and_do_what_the_service_says() {
     for (provider, status) in [("away", 503), ("away-open", 200), ("unknown", 403)] {
         apply(&mesh, provider, "asked", "").await;
         for callee in &callees {
-            eventually(&format!("{} answers {status} with the provider {provider}", callee.name), || async {
-                let (asked, _) = send(outbound, callee, "/a", "allow").await?;
+            eventually(&format!("{} returns {status} with the provider {provider}", callee.name), || async {
+                let (checks, _) = send(outbound, callee, "/a", "allow").await?;
                 let (public, _) = send(outbound, callee, "/public", "deny").await?;
-                ((asked, public) == (status, 200)).then_some(())
+                ((checks, public) == (status, 200)).then_some(())
             })
             .await;
         }
     }
-    // On trial, the service is asked, and its refusal has no effect. Two enforced providers exclude each other.
+    // In a dry run, the service is called, and its denial has no effect. Two enforced providers exclude each other.
     apply(&mesh, "http", "asked", ", annotations: {istio.io/dry-run: 'true'}").await;
     for (expected, second) in [(200, None), (401, Some("grpc")), (403, Some("http"))] {
         if let Some(provider) = second {
             apply(&mesh, provider, if provider == "http" { "asked" } else { "second" }, "").await;
         }
         for callee in &callees {
-            eventually(&format!("{} answers {expected} with {second:?}", callee.name), || async {
+            eventually(&format!("{} returns {expected} with {second:?}", callee.name), || async {
                 let (status, _) = send(outbound, callee, "/a", "deny").await?;
                 (status == expected).then_some(())
             })
@@ -368,16 +371,16 @@ async fn our_proxy_and_envoy_ask_alike_and_do_what_the_service_says() {
 async fn echoes(proxy: SocketAddr) -> Option<bool> {
     let mut stream = TcpStream::connect(proxy).await.ok()?;
     // Envoy needs more than one byte to see that this is not TLS.
-    let mut answer = [0; 11];
+    let mut response = [0; 11];
     let echoed = async {
         stream.write_all(b"hello world").await?;
-        stream.read_exact(&mut answer).await
+        stream.read_exact(&mut response).await
     };
-    Some(echoed.await.is_ok() && answer == *b"hello world")
+    Some(echoed.await.is_ok() && response == *b"hello world")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn both_proxies_ask_about_connections() {
+async fn both_proxies_send_check_requests_for_connections() {
     let mut mesh = Mesh::start(&["caller"]).await;
     let app = free_port();
     let listener = TcpListener::bind(app).await.unwrap();
@@ -389,8 +392,8 @@ async fn both_proxies_ask_about_connections() {
             });
         }
     });
-    let (is_open, asked) = (Arc::new(AtomicBool::new(true)), Asked::default());
-    let (decision, known) = (is_open.clone(), asked.clone());
+    let (is_open, checks) = (Arc::new(AtomicBool::new(true)), CheckRequests::default());
+    let (decision, known) = (is_open.clone(), checks.clone());
     let service = serve(move |_, body| {
         let attributes = CheckRequest::decode(&body[5..]).unwrap().attributes.unwrap();
         let source = attributes.source.unwrap().address.map(|address| format!("{address:?}").contains("127.0.0.1"));
@@ -420,5 +423,5 @@ async fn both_proxies_ask_about_connections() {
             .await;
         }
     }
-    assert_eq!(asked.lock().unwrap()["source"], ["Some(true) None"]);
+    assert_eq!(checks.lock().unwrap()["source"], ["Some(true) None"]);
 }

@@ -1,4 +1,5 @@
-//! What gateways believe of a client's address and protocol: our proxy and Envoy follow the mesh's settings in the same way.
+//! What gateways believe of a client's address and protocol: our proxy and Envoy follow the mesh's settings in the same
+//! way.
 
 use std::net::SocketAddr;
 
@@ -69,7 +70,7 @@ async fn gateways_believe_trusted_proxies_only() {
         );
         mesh.apply_text("settings.yaml", &map).await;
         for (name, _, address) in &gateways {
-            eventually(&format!("{name} answers {expected:?} with {settings:?}"), || async {
+            eventually(&format!("{name} returns {expected:?} with {settings:?}"), || async {
                 let mut found = Vec::new();
                 for (address_of_client, protocol, _) in expected {
                     let status = status(*address, address_of_client, protocol).await?;

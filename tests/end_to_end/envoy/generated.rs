@@ -1,6 +1,7 @@
 //! Generated configurations: whatever the server accepts, our proxy and Envoy accept, too.
 //!
-//! Each resource is a line of JSON, which is also YAML. The server names the lines with mistakes. All others are applied.
+//! Each resource is a line of JSON, which is also YAML. The server names the lines with mistakes. All others are
+//! applied.
 
 use std::{collections::BTreeSet, fs};
 
@@ -43,10 +44,10 @@ async fn proxies_accept_what_the_server_accepts() {
     assert_eq!(refused, None, "our proxy refuses resources: see its log. Seed {seed}");
 }
 
-/// Applies the valid ones of `lines` and a route that answers with `marker`. Returns the number of valid ones.
+/// Applies the valid ones of `lines` and a route that responds with `marker`. Returns the number of valid ones.
 async fn apply(mesh: &Mesh, mut lines: Vec<String>, marker: &str) -> usize {
-    let answer = json!([{ "directResponse": { "status": 200, "body": { "string": marker } } }]);
-    lines.push(resource("VirtualService", "marker", &json!({ "hosts": ["marker.example.com"], "http": answer })));
+    let response = json!([{ "directResponse": { "status": 200, "body": { "string": marker } } }]);
+    lines.push(resource("VirtualService", "marker", &json!({ "hosts": ["marker.example.com"], "http": response })));
     loop {
         let path = mesh.path("generated.yaml");
         fs::write(&path, lines.join("\n---\n")).unwrap();

@@ -114,15 +114,15 @@ async fn clients_cannot_use_the_headers_of_proxies() {
         start_proxy(&mut mesh, "sidecar", name, program.as_deref(), &sidecar).await;
         start_proxy(&mut mesh, "gateway", name, program.as_deref(), &[format!("--labels=gateway={name}")]).await;
     }
-    for (at, place) in ["gateway", "inbound", "outbound"].into_iter().enumerate() {
+    for (at, position) in ["gateway", "inbound", "outbound"].into_iter().enumerate() {
         let [ours, envoy] = [received(ours.2[at]).await, received(envoy.2[at]).await];
-        assert_eq!(ours, envoy, "{place}: ours, then Envoy's");
+        assert_eq!(ours, envoy, "{position}: ours, then Envoy's");
         let kept: Vec<_> = ours.iter().filter(|(_, value)| *value == "client").map(|(name, _)| &**name).collect();
-        assert!(kept.contains(&"traceparent") && !kept.contains(&"x-envoy-retry-on"), "{place}: {kept:?}");
+        assert!(kept.contains(&"traceparent") && !kept.contains(&"x-envoy-retry-on"), "{position}: {kept:?}");
     }
 }
 
-/// A server that answers with the headers that it gets, one a line.
+/// A server that responds with the headers that it gets, one a line.
 pub(super) async fn start_echo() -> SocketAddr {
     let address = free_port();
     let listener = TcpListener::bind(address).await.unwrap();
@@ -164,14 +164,14 @@ pub(crate) async fn start_proxy(
     ];
     flags.extend(envoy.map(|program| format!("--envoy={}", program.display())));
     let words = ["proxy", role].map(str::to_owned).into_iter().chain(flags).chain(more.iter().cloned());
-    let folder = PathBuf::from(mesh.path(""));
-    mesh.adopt(Process::start(&format!("{name}-{role}"), meshstore(), words, &folder));
+    let dir = PathBuf::from(mesh.path(""));
+    mesh.adopt(Process::start(&format!("{name}-{role}"), meshstore(), words, &dir));
     admin
 }
 
-/// A web page can send such a request, although it does not see the answer.
+/// A web page can send such a request, although it does not see the response.
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_stops_a_proxy_by_its_admin_port() {
+async fn the_admin_port_cannot_stop_a_proxy() {
     let mut mesh = Mesh::start(&["ours", "envoy"]).await;
     let client = Client::builder(TokioExecutor::new()).build_http::<Empty<Bytes>>();
     for (name, program) in [("ours", None), ("envoy", Some(program()))] {
@@ -194,15 +194,15 @@ async fn nobody_stops_a_proxy_by_its_admin_port() {
 /// What the application gets of a client's headers. Values that the proxy sets are named, as they differ.
 async fn received(proxy: SocketAddr) -> BTreeMap<String, String> {
     let client = Client::builder(TokioExecutor::new()).build_http::<Empty<Bytes>>();
-    let answer = eventually(&format!("an answer through {proxy}"), || async {
+    let response = eventually(&format!("a response through {proxy}"), || async {
         let request = http::Request::get(format!("http://{proxy}/")).header("host", "echo.example.com");
         let request = request.header("connection", "x-hop");
         let request = TRIED.iter().fold(request, |request, name| request.header(*name, "client"));
-        let answer = client.request(request.body(Empty::new()).unwrap()).await.ok()?;
-        (answer.status() == 200).then_some(answer)
+        let response = client.request(request.body(Empty::new()).unwrap()).await.ok()?;
+        (response.status() == 200).then_some(response)
     })
     .await;
-    let text = answer.into_body().collect().await.unwrap().to_bytes();
+    let text = response.into_body().collect().await.unwrap().to_bytes();
     let text = String::from_utf8(text.to_vec()).unwrap();
     let lines = text.lines().map(|line| line.split_once(": ").unwrap_or((line, "")));
     let set = |value: &str| if value == "client" { value.to_owned() } else { "the proxy's".to_owned() };

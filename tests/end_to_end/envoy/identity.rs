@@ -33,7 +33,7 @@ pub(crate) async fn obtain(mesh: SocketAddr, roots: &Path, token: &str) -> Svid 
     let csr = CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
     let mut request = Request::new(IstioCertificateRequest { csr, validity_duration: 3_600, metadata: None });
     request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
-    let answer = IstioCertificateServiceClient::new(channel).create_certificate(request).await.unwrap().into_inner();
-    let (_, chain) = answer.cert_chain.split_last().expect("a chain ends with its root");
+    let response = IstioCertificateServiceClient::new(channel).create_certificate(request).await.unwrap().into_inner();
+    let (_, chain) = response.cert_chain.split_last().expect("a chain ends with its root");
     Svid { chain: chain.concat(), key: key.serialize_pem(), roots: std::fs::read_to_string(roots).unwrap() }
 }

@@ -31,7 +31,7 @@ const HEADERS: [(&[u8], &str); 2] = [
     (b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xc0\0\x02\x02\x7f\0\0\x01\x03\xe8\0\x50", "192.0.2.2"),
 ];
 
-/// Answers each request with the first line of its connection.
+/// Responds to each request with the first line of its connection.
 async fn serve(stream: TcpStream) -> std::io::Result<()> {
     let mut lines = BufReader::new(stream).lines();
     let first = lines.next_line().await?.unwrap_or_default();
@@ -60,17 +60,17 @@ async fn each_server_connection_names_its_own_client() {
         mesh.mesh(&["apply", "-f", &file]).await.unwrap();
         start_proxy(&mut mesh, "gateway", "edge", program.as_deref(), &["--labels=app=edge".to_owned()]).await;
         let ask = |header: &'static [u8]| async move {
-            let (mut stream, mut answer) = (TcpStream::connect(gateway).await.ok()?, String::new());
+            let (mut stream, mut response) = (TcpStream::connect(gateway).await.ok()?, String::new());
             stream
                 .write_all(&[header, b"GET / HTTP/1.1\r\nhost: web.test\r\nconnection: close\r\n\r\n"].concat())
                 .await
                 .ok()?;
-            stream.read_to_string(&mut answer).await.ok()?;
-            answer.starts_with("HTTP/1.1 200").then_some(answer)
+            stream.read_to_string(&mut response).await.ok()?;
+            response.starts_with("HTTP/1.1 200").then_some(response)
         };
         for (header, client) in HEADERS.repeat(4) {
-            let answer = eventually("an answer", || ask(header)).await;
-            assert!(answer.contains(&format!("PROXY TCP4 {client} 127.0.0.1 1000 ")), "{program:?}: {answer}");
+            let response = eventually("a response", || ask(header)).await;
+            assert!(response.contains(&format!("PROXY TCP4 {client} 127.0.0.1 1000 ")), "{program:?}: {response}");
         }
         assert_eq!(ask(b"").await, None);
     }

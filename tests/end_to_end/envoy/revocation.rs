@@ -55,7 +55,7 @@ impl Workload {
         let (sender, connection) = handshake(TokioIo::new(stream)).await.ok()?;
         let driver = tokio::spawn(async move { drop(connection.await) });
         let mut connection = Connection { sender, driver };
-        // In TLS 1.3, a client learns by the first answer that it is refused.
+        // In TLS 1.3, a client learns by the first response that it is refused.
         connection.get().await.is_some_and(|status| status < 500).then_some(connection)
     }
 }
@@ -75,9 +75,9 @@ impl Connection {
     async fn get(&mut self) -> Option<u16> {
         self.sender.ready().await.ok()?;
         let request = http::Request::get("/").header("host", "echo").body(Empty::new()).unwrap();
-        let answer = self.sender.send_request(request).await.ok()?;
-        let status = answer.status().as_u16();
-        answer.into_body().collect().await.ok()?;
+        let response = self.sender.send_request(request).await.ok()?;
+        let status = response.status().as_u16();
+        response.into_body().collect().await.ok()?;
         Some(status)
     }
 }

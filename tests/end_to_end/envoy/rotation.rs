@@ -1,4 +1,4 @@
-//! The certificate authority is replaced under constant load, between our proxies and an Envoy. No request fails.
+//! The CA is replaced under constant load, between our proxies and an Envoy. No request fails.
 
 use std::{
     net::SocketAddr,
@@ -50,7 +50,7 @@ impl Load {
         )
     }
 
-    /// `request` returns the status of the answer.
+    /// `request` returns the status of the response.
     pub(super) fn start_with<F: Future<Output = Option<u16>> + Send>(
         servers: &[(&'static str, SocketAddr)],
         request: impl Fn(SocketAddr) -> F + Clone + Send + Sync + 'static,
@@ -62,9 +62,9 @@ impl Load {
             let request = request.clone();
             load.senders.push(tokio::spawn(async move {
                 while on.load(Ordering::Relaxed) {
-                    let answer = request(address).await;
-                    if answer != Some(200) {
-                        failures.lock().unwrap().push(format!("{name}: {answer:?}"));
+                    let response = request(address).await;
+                    if response != Some(200) {
+                        failures.lock().unwrap().push(format!("{name}: {response:?}"));
                     }
                     sent.fetch_add(1, Ordering::Relaxed);
                 }
@@ -84,7 +84,7 @@ impl Load {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_request_fails_while_the_authority_is_replaced() {
+async fn no_request_fails_during_a_ca_rotation() {
     let mut mesh = Mesh::start(&["bookinfo-ratings", "ours", "envoy"]).await;
     mesh.apply_examples(&["services.yaml", "destination-rules.yaml", "peer-authentication.yaml"]).await;
     mesh.start_pod("ratings", "bookinfo-ratings").await;
@@ -103,24 +103,24 @@ async fn no_request_fails_while_the_authority_is_replaced() {
     }
 
     let load = Load::start(&gateways);
-    let authorities = async || -> Vec<(String, String)> {
+    let list_cas = async || -> Vec<(String, String)> {
         let listed = mesh.command("identity", &["rotate", "--status", "-o", "json"]).await.unwrap();
         let listed: Vec<Value> = serde_json::from_str(&listed).unwrap();
         let text = |one: &Value, name| one[name].as_str().unwrap().to_owned();
         listed.iter().map(|one| (text(one, "key"), text(one, "phase"))).collect()
     };
-    let before = authorities().await;
+    let before = list_cas().await;
     for _ in 0..2 {
         let followed = mesh.command("identity", &["rotate"]).await.unwrap();
         assert!(followed.contains("is removed: it is no longer trusted"), "{followed}");
     }
-    eventually("only the last authority is left", || async {
-        let now = authorities().await;
+    eventually("only the last CA is left", || async {
+        let now = list_cas().await;
         (now.len() == 1 && now[0].1 == "active" && now[0].0 != before[0].0).then_some(())
     })
     .await;
     let at_the_end = load.sent.load(Ordering::Relaxed);
-    eventually("more requests with the last authority alone", || async {
+    eventually("more requests with the last CA alone", || async {
         (load.sent.load(Ordering::Relaxed) > at_the_end + 100).then_some(())
     })
     .await;

@@ -108,7 +108,7 @@ async fn our_proxy_and_envoy_accept_the_same_tokens() {
         );
         mesh.apply_text("policy.yaml", &policy).await;
         for (name, _, inbound) in &proxies {
-            eventually(&format!("{name} answers as expected to {expected:?} with {rules}"), || async {
+            eventually(&format!("{name} responds as expected to {expected:?} with {rules}"), || async {
                 let mut found = Vec::new();
                 for (token, _) in *expected {
                     found.push((*token, send(*inbound, tokens.get(token)).await?.0));
@@ -186,14 +186,14 @@ async fn start_issuer() -> (String, JoinHandle<()>) {
     let url = issuer.clone();
     let serving = tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let answer = async |request: http::Request<hyper::body::Incoming>| {
-                let answer = match request.uri().path() {
+            let response = async |request: http::Request<hyper::body::Incoming>| {
+                let response = match request.uri().path() {
                     "/.well-known/openid-configuration" => json!({"issuer": url, "jwks_uri": format!("{url}/keys")}),
                     _ => json!({"keys": [{"kty": "oct", "alg": "HS256", "kid": "1", "k": "c2VjcmV0"}]}),
                 };
-                Ok::<_, std::convert::Infallible>(http::Response::new(Full::new(Bytes::from(answer.to_string()))))
+                Ok::<_, std::convert::Infallible>(http::Response::new(Full::new(Bytes::from(response.to_string()))))
             };
-            let _closed = http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(answer)).await;
+            let _closed = http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(response)).await;
         }
     });
     (issuer, serving)
@@ -239,9 +239,9 @@ async fn send(proxy: SocketAddr, token: Option<&String>) -> Option<(u16, Vec<Str
     let request = http::Request::get(format!("http://{proxy}/")).header("x-user", "root");
     let request =
         token.into_iter().fold(request, |request, token| request.header("authorization", format!("Bearer {token}")));
-    let answer = client.request(request.body(Empty::new()).unwrap()).await.ok()?;
-    let status = answer.status().as_u16();
-    let text = answer.into_body().collect().await.ok()?.to_bytes();
+    let response = client.request(request.body(Empty::new()).unwrap()).await.ok()?;
+    let status = response.status().as_u16();
+    let text = response.into_body().collect().await.ok()?.to_bytes();
     let text = String::from_utf8_lossy(&text);
     let about_user = ["authorization:", "x-payload:", "x-team:", "x-user:"];
     let lines = text.lines().filter(|line| about_user.iter().any(|name| line.starts_with(name)));

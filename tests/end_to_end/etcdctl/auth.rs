@@ -49,14 +49,14 @@ impl As<'_> {
 }
 
 /// Creates root and alice, who may change `app/…` and read `shared`. Enables auth.
-fn enable(nobody: &As<'_>) {
-    nobody.ok(&["user", "add", ROOT], "User root created\n");
-    nobody.ok(&["user", "add", ALICE], "User alice created\n");
-    nobody.ok(&["role", "add", "app"], "Role app created\n");
-    nobody.ok(&["role", "grant-permission", "app", "readwrite", "app/", "app0"], "Role app updated\n");
-    nobody.ok(&["role", "grant-permission", "app", "read", "shared"], "Role app updated\n");
-    nobody.ok(&["user", "grant-role", "alice", "app"], "Role app is granted to user alice\n");
-    nobody.ok(&["auth", "enable"], "Authentication Enabled\n");
+fn enable(anonymous: &As<'_>) {
+    anonymous.ok(&["user", "add", ROOT], "User root created\n");
+    anonymous.ok(&["user", "add", ALICE], "User alice created\n");
+    anonymous.ok(&["role", "add", "app"], "Role app created\n");
+    anonymous.ok(&["role", "grant-permission", "app", "readwrite", "app/", "app0"], "Role app updated\n");
+    anonymous.ok(&["role", "grant-permission", "app", "read", "shared"], "Role app updated\n");
+    anonymous.ok(&["user", "grant-role", "alice", "app"], "Role app is granted to user alice\n");
+    anonymous.ok(&["auth", "enable"], "Authentication Enabled\n");
 }
 
 const APP: &str =
@@ -67,10 +67,10 @@ async fn users_do_what_their_roles_permit() {
     let server = Server::start().await;
     let etcdctl = Etcdctl::new(&server);
     let by = |user| As { etcdctl: &etcdctl, user };
-    let (nobody, alice, root) = (by(None), by(Some(ALICE)), by(Some(ROOT)));
-    enable(&nobody);
+    let (anonymous, alice, root) = (by(None), by(Some(ALICE)), by(Some(ROOT)));
+    enable(&anonymous);
 
-    nobody.refused(&["get", "app/x"], "etcdserver: user name is empty");
+    anonymous.refused(&["get", "app/x"], "etcdserver: user name is empty");
     by(Some("alice:wrong")).refused(&["get", "app/x"], FAILED);
     by(Some("nobody:secret")).refused(&["get", "app/x"], FAILED);
 
@@ -89,7 +89,7 @@ async fn users_do_what_their_roles_permit() {
 
     alice.ok(&["user", "get", "alice"], "User: alice\nRoles: app\n");
     alice.ok(&["role", "get", "app"], APP);
-    for administration in [
+    for admin_command in [
         &["user", "list"][..],
         &["role", "list"],
         &["user", "get", "root"],
@@ -98,7 +98,7 @@ async fn users_do_what_their_roles_permit() {
         &["compact", "1"],
         &["auth", "disable"],
     ] {
-        alice.refused(administration, DENIED);
+        alice.refused(admin_command, DENIED);
     }
     root.ok(&["put", "secret", "1"], "OK\n");
     root.ok(&["get", "secret"], "secret\n1\n");
@@ -109,10 +109,10 @@ async fn root_administers_and_cannot_be_removed() {
     let server = Server::start().await;
     let etcdctl = Etcdctl::new(&server);
     let by = |user| As { etcdctl: &etcdctl, user };
-    let (nobody, alice, root) = (by(None), by(Some(ALICE)), by(Some(ROOT)));
-    nobody.refused(&["user", "grant-role", "alice", "app"], "etcdserver: user name not found");
-    nobody.refused(&["role", "get", "app"], "etcdserver: role name not found");
-    enable(&nobody);
+    let (anonymous, alice, root) = (by(None), by(Some(ALICE)), by(Some(ROOT)));
+    anonymous.refused(&["user", "grant-role", "alice", "app"], "etcdserver: user name not found");
+    anonymous.refused(&["role", "get", "app"], "etcdserver: role name not found");
+    enable(&anonymous);
 
     root.ok(&["user", "list"], "alice\nroot\n");
     root.ok(&["role", "list"], "app\nroot\n");
@@ -133,7 +133,7 @@ async fn root_administers_and_cannot_be_removed() {
     root.ok(&["user", "delete", "alice"], "User alice deleted\n");
     alice.refused(&["get", "app/x"], FAILED);
     root.ok(&["auth", "disable"], "Authentication Disabled\n");
-    nobody.ok(&["put", "app/x", "1"], "OK\n");
+    anonymous.ok(&["put", "app/x", "1"], "OK\n");
 }
 
 #[tokio::test]

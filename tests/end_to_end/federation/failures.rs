@@ -16,11 +16,11 @@ async fn a_cluster_that_loses_a_peer_loses_nothing_else() {
     east.federate(&west).await;
     west.federate(&north).await;
     tokio::join!(east.offer_reviews(""), north.offer_reviews(""), west.start_shop());
-    west.ask("federation export reviews --merge").await;
+    west.admin("federation export reviews --merge").await;
     for (host, cluster) in [(OF_EAST, "east"), (OF_NORTH, "north"), ("reviews", "east"), ("reviews", "north")] {
         west.gets(host, cluster).await;
     }
-    assert!(!north.ask("federation list").await.contains("east"), "the west passes nothing on");
+    assert!(!north.admin("federation list").await.contains("east"), "the west passes nothing on");
 
     partition(&east, &mut west).await;
     moving_gateway(&mut east, &mut west).await;

@@ -12,15 +12,15 @@ async fn new_roots_and_revocations_reach_the_peer_first() {
     west.gets(OF_EAST, "east").await;
 
     west.cut_off().await;
-    east.ask("identity rotate --follow 0").await;
-    let waiting = east.ask("identity rotate --status").await;
+    east.admin("identity rotate --follow 0").await;
+    let waiting = east.admin("identity rotate --status").await;
     assert!(waiting.contains("cluster west"), "{waiting}");
     west.reconnect().await;
     west.gets(OF_EAST, "east").await;
 
     let is_done = Cell::new(false);
     let rotate = async {
-        west.ask("identity rotate --follow 120").await;
+        west.admin("identity rotate --follow 120").await;
         east.expect("meshstore identity rotate --status | grep -ci draining", "1").await;
         is_done.set(true);
     };
@@ -35,23 +35,23 @@ async fn new_roots_and_revocations_reach_the_peer_first() {
     west.start_shop().await;
     west.gets(OF_EAST, "east").await;
 
-    east.ask("identity revoke default/reviews --reason stolen").await;
+    east.admin("identity revoke default/reviews --reason stolen").await;
     assert_eq!(west.call(OF_EAST).await, "503");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_that_returns_to_an_old_state_is_followed_and_reported() {
     let Some([mut east, west]) = Site::several([1, 1]).await else { return };
-    let join = format!("federation join {}", east.ask("federation invite west").await);
-    assert!(east.try_ask(&join).await.unwrap_err().contains("is this the inviting cluster?"));
-    west.ask(&join).await;
-    assert!(west.try_ask(&join).await.unwrap_err().contains("was used or has expired"));
-    east.ask("snapshot save backup.db --endpoints 127.0.0.1:3370").await;
+    let join = format!("federation join {}", east.admin("federation invite west").await);
+    assert!(east.try_admin(&join).await.unwrap_err().contains("is this the inviting cluster?"));
+    west.admin(&join).await;
+    assert!(west.try_admin(&join).await.unwrap_err().contains("was used or has expired"));
+    east.admin("snapshot save backup.db --endpoints 127.0.0.1:3370").await;
 
-    east.ask("federation export reviews").await;
-    east.ask("identity issue default/batch --out batch").await;
+    east.admin("federation export reviews").await;
+    east.admin("identity issue default/batch --out batch").await;
     west.write("batch.crt", &east.run("cat batch/tls.crt").await.unwrap());
-    let verified = west.ask("federation verify batch.crt").await;
+    let verified = west.admin("federation verify batch.crt").await;
     let size: u64 = verified.split_whitespace().last().unwrap().parse().unwrap();
     west.sees("east", "its ledger", |east| east["ledgerSize"] == size && east["imports"][0] == OF_EAST).await;
 
@@ -65,10 +65,10 @@ async fn a_cluster_that_returns_to_an_old_state_is_followed_and_reported() {
     east.start_member(0);
     west.sees("east", "the old exports", |east| east["state"] == "connected" && east["imports"][0].is_null()).await;
     west.sees("east", "another ledger", |east| east["problems"].to_string().contains("the ledger was changed")).await;
-    assert!(west.try_ask("federation verify batch.crt").await.unwrap_err().contains("has no certificate"));
+    assert!(west.try_admin("federation verify batch.crt").await.unwrap_err().contains("has no certificate"));
 
     // One side alone removes the other, and they join again.
-    west.ask("federation remove east").await;
+    west.admin("federation remove east").await;
     west.expect("meshstore get --prefix /mesh/ --keys-only --endpoints 127.0.0.1:3370 | grep -c east || true", "0")
         .await;
     east.sees("west", "no link", |west| west["state"] != "connected").await;

@@ -37,10 +37,10 @@ async fn measure() {
 async fn first_request(east: &Site, west: &Site) {
     let mut times = Vec::new();
     for _ in 0..9 {
-        east.ask("federation unexport reviews").await;
+        east.admin("federation unexport reviews").await;
         west.sees("east", "no service", |east| east["imports"][0].is_null()).await;
         let begun = Instant::now();
-        east.ask("federation export reviews").await;
+        east.admin("federation export reviews").await;
         while west.call(OF_EAST).await != "east" {}
         times.push(begun.elapsed());
     }
@@ -49,7 +49,7 @@ async fn first_request(east: &Site, west: &Site) {
 }
 
 async fn failover(north: &Site, west: &Site) {
-    west.ask("federation export reviews --merge").await;
+    west.admin("federation export reviews --merge").await;
     west.gets("reviews", "north").await;
     west.write("measure.py", LOAD);
     let lose = async {

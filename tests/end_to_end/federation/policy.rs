@@ -44,21 +44,21 @@ async fn exports_and_policies(uses_envoy: bool) {
     east.federate(&west).await;
     tokio::join!(east.offer_reviews("--to nobody"), west.start_shop());
     // A peer that knows the workload's address, and the server name, gets no further than one that asks the gateway.
-    west.ask("identity issue default/batch --out batch").await;
+    west.admin("identity issue default/batch --out batch").await;
     let direct = |name: &str| {
         let client = "curl -skf -m 5 --cert batch/tls.crt --key batch/tls.key";
         format!("{client} --connect-to ::{}:19080 https://{name}/ || echo refused", east.address)
     };
     let as_peer = direct("80.reviews.default.west.peer");
     assert_eq!(west.run(&as_peer).await.unwrap().trim(), "refused");
-    east.ask("federation export reviews --to west").await;
+    east.admin("federation export reviews --to west").await;
     west.gets(OF_EAST, "east").await;
     west.expect(&as_peer, "east").await;
     assert_eq!(west.run(&direct("reviews")).await.unwrap().trim(), "refused", "the chain for local callers");
 
     assert_eq!(west.call("reviews").await, "503", "only the west itself merges its service");
     west.apply(TO_SUBSET).await;
-    west.ask("federation export reviews --merge").await;
+    west.admin("federation export reviews --merge").await;
     west.gets("reviews", "east").await;
 
     east.apply(LOCAL_CALLERS).await;
@@ -67,13 +67,13 @@ async fn exports_and_policies(uses_envoy: bool) {
     west.gets(OF_EAST, "east").await;
     assert_eq!(west.run(&as_peer).await.unwrap().trim(), "refused", "the policy names the shop only");
 
-    east.ask("mesh delete authorizationpolicy local reviews-for-west").await;
+    east.admin("mesh delete authorizationpolicy local reviews-for-west").await;
     west.expect(&as_peer, "east").await;
-    west.ask("identity revoke default/batch --reason stolen").await;
+    west.admin("identity revoke default/batch --reason stolen").await;
     assert_eq!(west.run(&as_peer).await.unwrap().trim(), "refused");
     west.gets(OF_EAST, "east").await;
     forged_identities(&east).await;
-    east.ask("federation unexport reviews").await;
+    east.admin("federation unexport reviews").await;
     west.gets("reviews", "503").await;
 }
 
@@ -81,7 +81,7 @@ async fn exports_and_policies(uses_envoy: bool) {
 async fn forged_identities(east: &Site) {
     let (hostile, peer) = Hostile::new();
     east.apply(&peer).await;
-    east.ask("federation export reviews").await;
+    east.admin("federation export reviews").await;
     let [own, local, third] =
         ["hostile", "east", "west"].map(|name| format!("spiffe://{name}.example/ns/default/sa/shop"));
     let call = |peer: &str, ids: &[&str]| {
@@ -101,11 +101,11 @@ async fn forged_identities(east: &Site) {
     for (peer, ids) in forgeries {
         assert_eq!(east.run(&call(peer, ids)).await.unwrap().trim(), "refused", "{ids:?} as {peer}");
     }
-    east.ask("federation remove hostile").await;
+    east.admin("federation remove hostile").await;
     east.expect(&call("hostile", &[&own]), "refused").await;
 }
 
-/// The authority of a peer that signs whatever it likes.
+/// The CA of a peer that signs whatever it likes.
 struct Hostile(Issuer<'static, KeyPair>);
 
 impl Hostile {

@@ -1,4 +1,4 @@
-//! A cluster on one host. Its `reviews` answers with the cluster's name, and its `shop` calls others.
+//! A cluster on one host. Its `reviews` responds with the cluster's name, and its `shop` calls others.
 
 use std::ops::{Deref, DerefMut};
 
@@ -60,11 +60,11 @@ impl Site {
 
     async fn bootstrap(&mut self) {
         let own = |at| format!("--data-dir data-{at} --initial-advertise-peer-urls https://127.0.0.1:{}", 3380 + at);
-        self.ask(&format!("cluster bootstrap --name m0 --trust-domain {}.example {}", self.name, own(0))).await;
+        self.admin(&format!("cluster bootstrap --name m0 --trust-domain {}.example {}", self.name, own(0))).await;
         self.start_member(0);
-        eventually("the mesh API", || async { self.try_ask("mesh status").await.ok() }).await;
+        eventually("the mesh API", || async { self.try_admin("mesh status").await.ok() }).await;
         for at in 1..self.members {
-            let join = self.ask(&format!("cluster add m{at}")).await;
+            let join = self.admin(&format!("cluster add m{at}")).await;
             self.run(&format!("{} {}", join.trim(), own(at))).await.unwrap();
             self.start_member(at);
             let voters = "meshstore member list --endpoints 127.0.0.1:3370 | grep -c 'false$'";
@@ -84,23 +84,23 @@ impl Site {
     }
 
     /// Runs `meshstore` as the administrator.
-    pub(super) async fn try_ask(&self, words: &str) -> Result<String, String> {
+    pub(super) async fn try_admin(&self, words: &str) -> Result<String, String> {
         let servers: Vec<_> = (0..self.members).map(|at| format!("127.0.0.1:{}", 15012 + at)).collect();
         self.run(&format!("MESHSTORE_MESH_ENDPOINT={} meshstore {words}", servers.join(","))).await
     }
 
-    pub(super) async fn ask(&self, words: &str) -> String {
-        self.try_ask(words).await.unwrap_or_else(|error| panic!("{}: {words}: {error}", self.name))
+    pub(super) async fn admin(&self, words: &str) -> String {
+        self.try_admin(words).await.unwrap_or_else(|error| panic!("{}: {words}: {error}", self.name))
     }
 
     pub(super) async fn federate(&self, other: &Self) {
-        let line = self.ask(&format!("federation invite {}", other.name)).await;
-        other.ask(&format!("federation join {line}")).await;
+        let line = self.admin(&format!("federation invite {}", other.name)).await;
+        other.admin(&format!("federation join {line}")).await;
     }
 
-    /// Starts a proxy. `port` tells it from the others.
+    /// Starts a proxy. `port` distinguishes it from the others.
     async fn start_proxy(&mut self, name: &str, account: &str, port: u16, flags: &str) {
-        self.ask(&format!("cluster token create {account} > {name}.token")).await;
+        self.admin(&format!("cluster token create {account} > {name}.token")).await;
         let envoy =
             if self.uses_envoy { format!("--envoy {}", tools().join("envoy").display()) } else { String::new() };
         let admin = format!("127.0.0.1:{}", port + 1000);
@@ -134,10 +134,10 @@ impl Site {
     pub(super) async fn offer_reviews(&mut self, flags: &str) {
         self.start_reviews().await;
         self.start_gateway(15443).await;
-        self.ask(&format!("federation export reviews {flags}")).await;
+        self.admin(&format!("federation export reviews {flags}")).await;
     }
 
-    /// One request of the shop. Returns the cluster that has answered, or the status of a failure.
+    /// One request of the shop. Returns the cluster that has responded, or the status of a failure.
     pub(super) async fn call(&self, host: &str) -> String {
         self.run(&request(host)).await.unwrap()
     }
@@ -150,7 +150,7 @@ impl Site {
     /// Waits until the status of a peer fits.
     pub(super) async fn sees(&self, peer: &str, what: &str, fits: impl Fn(&Value) -> bool) {
         let status = || async {
-            let all: Value = serde_json::from_str(&self.try_ask("federation status -o json").await.ok()?).unwrap();
+            let all: Value = serde_json::from_str(&self.try_admin("federation status -o json").await.ok()?).unwrap();
             all["peers"].as_array()?.iter().any(|one| one["name"] == peer && fits(one)).then_some(())
         };
         eventually(&format!("{} sees of {peer}: {what}", self.name), status).await;

@@ -14,19 +14,19 @@ use std::{
 use super::site::Site;
 use harness::eventually;
 
-/// A request without an answer fails after this time.
+/// A request without a response fails after this time.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// Time between two requests of a client.
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// Clients of one host that request the same URL until the load is dropped.
 pub(super) struct Load {
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     clients: Vec<JoinHandle<()>>,
 }
 
 #[derive(Default)]
-struct Shared {
+struct LoadState {
     succeeded: AtomicUsize,
     failures: Mutex<Vec<String>>,
     stop: AtomicBool,
@@ -35,7 +35,7 @@ struct Shared {
 impl Load {
     /// Starts `clients` on a host, which request `http://SERVICE/` from the proxy at this port of 127.0.0.1.
     pub(super) fn start(site: &Site, host: Ipv4Addr, clients: usize, proxy: u16, service: &'static str) -> Self {
-        let shared = Arc::<Shared>::default();
+        let shared = Arc::<LoadState>::default();
         let client = || {
             let shared = Arc::clone(&shared);
             site.spawn(host, move || {
@@ -73,18 +73,18 @@ impl Drop for Load {
 
 /// One request on a connection of its own.
 fn request(proxy: u16, service: &str) -> Result<(), String> {
-    let answer = (|| {
+    let response = (|| {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, proxy));
         let mut stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         write!(stream, "GET / HTTP/1.1\r\nHost: {service}\r\nConnection: close\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok::<_, std::io::Error>(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok::<_, std::io::Error>(response)
     })();
-    match answer {
-        Ok(answer) if answer.starts_with("HTTP/1.1 200 ") => Ok(()),
-        Ok(answer) => Err(answer),
+    match response {
+        Ok(response) if response.starts_with("HTTP/1.1 200 ") => Ok(()),
+        Ok(response) => Err(response),
         Err(error) => Err(error.to_string()),
     }
 }

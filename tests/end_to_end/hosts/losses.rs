@@ -46,13 +46,13 @@ async fn a_mesh_survives_the_loss_of_any_process_and_any_host() {
         site.kill(&name);
         expect_failures(&loads, 0, &format!("without the {name}")).await;
         site.restart(&name);
-        all_servers_answer(&site).await;
+        all_servers_respond(&site).await;
         expect_failures(&loads, 0, &format!("with the {name} again")).await;
     }
     site.unplug(SERVERS[0]);
     expect_failures(&loads, 0, "without the host of a server").await;
     site.heal();
-    all_servers_answer(&site).await;
+    all_servers_respond(&site).await;
 
     for part in ["orders", "sidecar of orders"] {
         let name = format!("{part} on {}", WORKLOADS[1]);
@@ -97,12 +97,12 @@ async fn start_servers(site: &mut Site) {
         );
         site.start(&format!("server on {server}"), server, &serve);
     }
-    all_servers_answer(site).await;
+    all_servers_respond(site).await;
     site.write(SERVERS[0], "mesh.yaml", MESH);
     site.retry(SERVERS[0], "meshstore mesh apply -f mesh.yaml", |_| true).await;
 }
 
-async fn all_servers_answer(site: &Site) {
+async fn all_servers_respond(site: &Site) {
     for server in SERVERS {
         site.retry(server, "meshstore cluster members", |printed| printed.contains("3 of 3 voters are healthy")).await;
     }

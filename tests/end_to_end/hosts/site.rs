@@ -1,4 +1,4 @@
-//! Hosts, each with a folder and processes.
+//! Hosts, each with a directory and processes.
 
 use std::{
     cell::RefCell,
@@ -31,32 +31,32 @@ pub(super) struct Site {
     programs: BTreeMap<String, Program>,
     hosts: Vec<Ipv4Addr>,
     network: Arc<Namespaces>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Site {
     /// `None` if the machine does not allow network namespaces; this is reported.
     pub(super) fn build(hosts: &[Ipv4Addr]) -> Option<Self> {
         let network = Namespaces::isolated(hosts)?;
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for host in hosts {
-            fs::create_dir(folder.path().join(host.to_string())).unwrap();
+            fs::create_dir(dir.path().join(host.to_string())).unwrap();
         }
-        Some(Self { programs: BTreeMap::new(), hosts: hosts.to_vec(), network: Arc::new(network), folder })
+        Some(Self { programs: BTreeMap::new(), hosts: hosts.to_vec(), network: Arc::new(network), dir })
     }
 
-    fn folder(&self, host: Ipv4Addr) -> PathBuf {
-        self.folder.path().join(host.to_string())
+    fn dir(&self, host: Ipv4Addr) -> PathBuf {
+        self.dir.path().join(host.to_string())
     }
 
     fn index(&self, host: Ipv4Addr) -> usize {
         self.hosts.iter().position(|one| *one == host).expect("a host of the site")
     }
 
-    /// The words that run a shell script on a host, in its folder.
+    /// The words that run a shell script on a host, in its directory.
     fn words(&self, host: Ipv4Addr, script: &str) -> Vec<String> {
         let path = search_path();
-        let script = format!("cd '{}'\nexport PATH='{path}'\n{script}", self.folder(host).display());
+        let script = format!("cd '{}'\nexport PATH='{path}'\n{script}", self.dir(host).display());
         self.network
             .within(self.index(host))
             .into_iter()
@@ -68,7 +68,7 @@ impl Site {
     pub(super) fn start(&mut self, name: &str, host: Ipv4Addr, command: &str) {
         // `exec` replaces the shell, so that signals reach the program.
         let words = self.words(host, &format!("exec {command}"));
-        let process = Process::start(name, &words[0], &words[1..], self.folder.path());
+        let process = Process::start(name, &words[0], &words[1..], self.dir.path());
         self.programs.insert(name.to_owned(), Program { host, command: command.to_owned(), process });
     }
 
@@ -107,15 +107,15 @@ impl Site {
         })
     }
 
-    /// Writes a file in a host's folder.
+    /// Writes a file in a host's directory.
     pub(super) fn write(&self, host: Ipv4Addr, name: &str, text: &str) {
-        fs::write(self.folder(host).join(name), text).unwrap();
+        fs::write(self.dir(host).join(name), text).unwrap();
     }
 
-    /// Copies a file to the folder of another host.
+    /// Copies a file to the directory of another host.
     pub(super) fn copy(&self, from: Ipv4Addr, file: &str, to: Ipv4Addr) {
-        let from = self.folder(from).join(file);
-        fs::copy(&from, self.folder(to).join(from.file_name().expect("a file"))).unwrap();
+        let from = self.dir(from).join(file);
+        fs::copy(&from, self.dir(to).join(from.file_name().expect("a file"))).unwrap();
     }
 
     /// Runs a command on a host. Returns its output, or its error output if it fails.

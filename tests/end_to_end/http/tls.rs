@@ -12,21 +12,21 @@ use tls::web::{ServerVerification, client_config};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerName};
 
-type Authority = CertifiedIssuer<'static, KeyPair>;
+type TestCa = CertifiedIssuer<'static, KeyPair>;
 
-fn authority() -> Authority {
+fn test_ca() -> TestCa {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    Authority::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    TestCa::self_signed(params, KeyPair::generate().unwrap()).unwrap()
 }
 
 /// Writes a certificate for `localhost` and its key. Returns the certificate.
-fn certify(authority: &Authority, folder: &Path) -> Vec<u8> {
+fn certify(ca: &TestCa, dir: &Path) -> Vec<u8> {
     let key = KeyPair::generate().unwrap();
     let params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
-    let certificate = params.signed_by(&key, authority).unwrap();
-    fs::write(folder.join("server.key"), key.serialize_pem()).unwrap();
-    fs::write(folder.join("server.crt"), certificate.pem()).unwrap();
+    let certificate = params.signed_by(&key, ca).unwrap();
+    fs::write(dir.join("server.key"), key.serialize_pem()).unwrap();
+    fs::write(dir.join("server.crt"), certificate.pem()).unwrap();
     certificate.der().to_vec()
 }
 
@@ -46,10 +46,10 @@ fn health() -> Request<Empty<Bytes>> {
 
 #[tokio::test]
 async fn http_1_and_2_work_over_tls_and_use_a_replaced_certificate() {
-    let (authority, folder) = (authority(), tempfile::tempdir().unwrap());
-    let (path, ca) = (|name: &str| folder.path().join(name).display().to_string(), folder.path().join("ca.crt"));
-    fs::write(&ca, authority.pem()).unwrap();
-    let first = certify(&authority, folder.path());
+    let (issuer, dir) = (test_ca(), tempfile::tempdir().unwrap());
+    let (path, ca) = (|name: &str| dir.path().join(name).display().to_string(), dir.path().join("ca.crt"));
+    fs::write(&ca, issuer.pem()).unwrap();
+    let first = certify(&issuer, dir.path());
     let secure = free_port();
     let (url, cert, key) = (format!("https://{secure}"), path("server.crt"), path("server.key"));
     let server = Server::start_with(&["--listen-client-urls", &url, "--cert-file", &cert, "--key-file", &key]).await;
@@ -58,18 +58,18 @@ async fn http_1_and_2_work_over_tls_and_use_a_replaced_certificate() {
     assert_eq!(shown(&stream), first);
     let (mut one, serving) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
     tokio::spawn(serving);
-    let answer = one.send_request(health()).await.unwrap();
-    assert_eq!(answer.status(), StatusCode::OK);
+    let response = one.send_request(health()).await.unwrap();
+    assert_eq!(response.status(), StatusCode::OK);
 
     let stream = connect(secure, &ca, b"h2").await.unwrap();
     let (mut two, serving) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
     tokio::spawn(serving);
-    let answer = two.send_request(health()).await.unwrap();
-    assert_eq!(answer.status(), StatusCode::OK);
-    assert_eq!(answer.into_body().collect().await.unwrap().to_bytes(), r#"{"health":"true","reason":""}"#);
+    let response = two.send_request(health()).await.unwrap();
+    assert_eq!(response.status(), StatusCode::OK);
+    assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), r#"{"health":"true","reason":""}"#);
 
-    let second = certify(&authority, folder.path());
+    let second = certify(&issuer, dir.path());
     eventually("the new certificate is shown", || async {
         tokio::time::sleep(Duration::from_millis(200)).await;
         connect(secure, &ca, b"h2").await.filter(|stream| shown(stream) == second)

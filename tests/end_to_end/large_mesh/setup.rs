@@ -65,7 +65,7 @@ spec: {{address: 127.0.0.1, ports: {{http: {port}}}, labels: {{app: s{number}, v
     entries.concat()
 }
 
-/// Starts a server that answers every request with `text`.
+/// Starts a server that responds to every request with `text`.
 pub(crate) async fn backend(text: &'static str) -> SocketAddr {
     let address = free_port();
     let listener = tokio::net::TcpListener::bind(address).await.unwrap();

@@ -1,4 +1,4 @@
-//! Hosts that reach only each other, and a user of them. The user's folder has the files of `programs/`.
+//! Hosts that reach only each other, and a user of them. The user's directory has the files of `programs/`.
 
 use std::{collections::BTreeMap, fs, net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
 
@@ -9,14 +9,14 @@ use tokio::process::Command;
 
 use crate::demo::children_of;
 
-/// Who runs the commands.
+/// The user that runs the commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum User {
     Root,
-    Nobody,
+    Anonymous,
 }
 
-pub(crate) const USERS: [User; 2] = [User::Root, User::Nobody];
+pub(crate) const USERS: [User; 2] = [User::Root, User::Anonymous];
 
 /// The number of the user `nobody`.
 const NOBODY: u32 = 65_534;
@@ -25,7 +25,7 @@ impl User {
     pub(crate) fn id(self) -> &'static str {
         match self {
             Self::Root => "0",
-            Self::Nobody => "65534",
+            Self::Anonymous => "65534",
         }
     }
 }
@@ -33,7 +33,7 @@ impl User {
 pub(crate) struct Host {
     user: User,
     processes: BTreeMap<String, Process>,
-    folder: TempDir,
+    dir: TempDir,
     network: Arc<Namespaces>,
     index: usize,
     /// Variables of all commands.
@@ -54,24 +54,24 @@ impl Host {
     }
 
     fn at(network: Arc<Namespaces>, index: usize, user: User) -> Self {
-        // The folders above have to be open to the user.
-        let folder = tempfile::tempdir_in("/tmp").unwrap();
-        if user == User::Nobody {
-            std::os::unix::fs::chown(folder.path(), Some(NOBODY), Some(NOBODY)).unwrap();
+        // The directories above have to be open to the user.
+        let dir = tempfile::tempdir_in("/tmp").unwrap();
+        if user == User::Anonymous {
+            std::os::unix::fs::chown(dir.path(), Some(NOBODY), Some(NOBODY)).unwrap();
         }
-        let program = folder.path().join("meshstore");
+        let program = dir.path().join("meshstore");
         fs::hard_link(meshstore(), &program).or_else(|_| fs::copy(meshstore(), &program).map(drop)).unwrap();
         for file in
             fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/end_to_end/run/programs")).unwrap().flatten()
         {
-            fs::copy(file.path(), folder.path().join(file.file_name())).unwrap();
+            fs::copy(file.path(), dir.path().join(file.file_name())).unwrap();
         }
         let inherited = std::env::var("PATH").unwrap();
-        let environment = vec![format!("PATH={}:/usr/local/bin:/usr/bin:/bin:{inherited}", folder.path().display())];
-        Self { user, processes: BTreeMap::new(), folder, network, index, environment }
+        let environment = vec![format!("PATH={}:/usr/local/bin:/usr/bin:/bin:{inherited}", dir.path().display())];
+        Self { user, processes: BTreeMap::new(), dir, network, index, environment }
     }
 
-    /// Runs the command of an invitation. The host's identity stays in the user's folder.
+    /// Runs the command of an invitation. The host's identity stays in the user's directory.
     pub(crate) async fn join(&mut self, command: &str) {
         self.environment.push("MESHSTORE_HOST_DIR=host".to_owned());
         self.run(command).await.unwrap();
@@ -109,23 +109,23 @@ impl Host {
         eventually(&format!("{command} prints {expected:?}"), prints).await;
     }
 
-    /// Writes a file to the user's folder.
+    /// Writes a file to the user's directory.
     pub(crate) fn write(&self, name: &str, text: &str) {
-        fs::write(self.folder.path().join(name), text).unwrap();
+        fs::write(self.dir.path().join(name), text).unwrap();
     }
 
     /// The words that run a shell command on the host as its user.
     fn words(&self, command: &str) -> Vec<String> {
         let id = self.user.id();
         let user = ["setpriv", "--reuid", id, "--regid", id, "--clear-groups", "env", "-i"].map(str::to_owned);
-        let shell = ["sh", "-c", &format!("cd {} && {command}", self.folder.path().display())].map(str::to_owned);
+        let shell = ["sh", "-c", &format!("cd {} && {command}", self.dir.path().display())].map(str::to_owned);
         self.network.within(self.index).into_iter().chain(user).chain(self.environment.clone()).chain(shell).collect()
     }
 
     /// Starts a command in the background. It replaces its shell.
     pub(crate) fn start(&mut self, name: &str, command: &str) {
         let words = self.words(&format!("exec {command}"));
-        let process = Process::start(name, &words[0], &words[1..], Path::new(self.folder.path()));
+        let process = Process::start(name, &words[0], &words[1..], Path::new(self.dir.path()));
         self.processes.insert(name.to_owned(), process);
     }
 
@@ -160,9 +160,9 @@ impl Host {
     /// Waits until only the server runs on the host, and no other network is left there.
     pub(crate) async fn assert_alone(&mut self) {
         let server = self.process("server").id();
-        let folder = self.folder.path().to_owned();
+        let dir = self.dir.path().to_owned();
         let alone = || async {
-            let others = running(&folder).into_iter().filter(|process| *process != server).collect::<Vec<_>>();
+            let others = running(&dir).into_iter().filter(|process| *process != server).collect::<Vec<_>>();
             others.is_empty().then_some(())
         };
         eventually("no other process is left", alone).await;
@@ -170,20 +170,20 @@ impl Host {
 }
 
 impl Drop for Host {
-    /// Also ends the successors of proxies, which are nobody's children.
+    /// Also kills the successors of proxies, which are orphans.
     fn drop(&mut self) {
         self.processes.clear();
-        for process in running(self.folder.path()).into_iter().filter_map(|id| Pid::from_raw(id.try_into().ok()?)) {
+        for process in running(self.dir.path()).into_iter().filter_map(|id| Pid::from_raw(id.try_into().ok()?)) {
             let _ended = kill_process(process, Signal::KILL);
         }
     }
 }
 
-/// The processes whose folder is this one, or is below it.
-fn running(folder: &Path) -> Vec<u32> {
+/// The processes whose directory is this one, or is below it.
+fn running(dir: &Path) -> Vec<u32> {
     let entries = fs::read_dir("/proc").unwrap().flatten();
     let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    ids.filter(|id| fs::read_link(format!("/proc/{id}/cwd")).is_ok_and(|path| path.starts_with(folder))).collect()
+    ids.filter(|id| fs::read_link(format!("/proc/{id}/cwd")).is_ok_and(|path| path.starts_with(dir))).collect()
 }
 
 /// SIGKILL.

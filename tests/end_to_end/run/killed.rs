@@ -14,7 +14,7 @@ async fn a_killed_process_leaves_nothing() {
         let call = "meshstore run --service shop -- curl --fail --silent http://reviews:9080/";
         for victim in ["meshstore run", "holder", "program"] {
             host.start("reviews", &format!("meshstore run --service reviews --port 9080 -- {PROGRAM}"));
-            eventually("reviews answers", || async { host.run(call).await.ok() }).await;
+            eventually("reviews responds", || async { host.run(call).await.ok() }).await;
             let children = host.children("reviews");
             assert_eq!(children.len(), 2, "holder and program");
             let holder = |process: &u32| {

@@ -26,28 +26,28 @@ print(greeting + client.recv(100))
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_may_speak_first() {
-    let Some(mut host) = Host::new(User::Nobody) else { return };
+    let Some(mut host) = Host::new(User::Anonymous) else { return };
     host.write("greeter.py", GREETER);
     host.write("caller.py", CALLER);
     host.start("server", "meshstore server");
     host.start("greeter", "meshstore run --service greeter --port 7000 -- python3 greeter.py");
     let call = "meshstore run --service shop -- python3 caller.py greeter 7000";
-    let answer =
-        eventually("an answer", || async { host.run(call).await.ok().filter(|answer| answer.contains("hello")) });
-    assert_eq!(answer.await.trim(), "b'hello MESH'");
+    let response =
+        eventually("a response", || async { host.run(call).await.ok().filter(|response| response.contains("hello")) });
+    assert_eq!(response.await.trim(), "b'hello MESH'");
     host.expect("python3 caller.py 127.0.0.1 7000", "b'hello MESH'").await;
 
     // The host's own address is not in the mesh: connections go there as they are.
     host.write("outside.py", &GREETER.replace("127.0.0.1", "10.0.0.1").replace("7000", "7001"));
     host.start("outside", "python3 outside.py");
     let call = "meshstore run --service shop -- python3 caller.py 10.0.0.1 7001";
-    let answer = eventually("an answer from outside", || async { host.run(call).await.ok() }).await;
-    assert_eq!(answer.trim(), "b'hello MESH'");
+    let response = eventually("a response from outside", || async { host.run(call).await.ok() }).await;
+    assert_eq!(response.trim(), "b'hello MESH'");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_network_of_its_own_a_program_gets_variables() {
-    let Some(mut host) = Host::new(User::Nobody) else { return };
+    let Some(mut host) = Host::new(User::Anonymous) else { return };
     host.start("server", "meshstore server");
     host.start(
         "reviews",
@@ -68,7 +68,7 @@ async fn streams_pass_on_undeclared_ports() {
 }
 
 /// Connects, and sends its request much later.
-const HESITANT: &str = "import http.client, time
+const SLOW_CLIENT: &str = "import http.client, time
 connection = http.client.HTTPConnection('web:8080')
 connection.connect()
 time.sleep(1)
@@ -87,7 +87,7 @@ async fn late_long_and_large_requests_are_requests() {
     host.serve("web", "--port 8080 -- python3 web.py").await;
     host.apply(ONLY_REQUESTS).await;
     host.expect("curl --silent -X PUT -o /dev/null -w '%{http_code}' http://127.0.0.1:8080/", "403").await;
-    host.write("hesitant.py", HESITANT);
+    host.write("hesitant.py", SLOW_CLIENT);
     assert_eq!(
         host.run("meshstore run --service shop -- python3 hesitant.py").await.unwrap(),
         "python, called by shop\n"

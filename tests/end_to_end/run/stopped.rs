@@ -1,4 +1,4 @@
-//! How a program ends: it leaves the mesh, answers its last requests, and then gets the signal.
+//! Graceful shutdown of a program: it leaves the mesh, serves its last requests, and then gets the signal.
 
 use super::host::{Host, User};
 use harness::eventually;
@@ -20,20 +20,20 @@ http.server.ThreadingHTTPServer(('', 8000), Slow).serve_forever()
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_answers_its_last_requests_and_may_call_others_until_it_ends() {
-    let Some(mut host) = Host::new(User::Nobody) else { return };
+async fn a_program_serves_its_last_requests_and_may_call_others_until_it_exits() {
+    let Some(mut host) = Host::new(User::Anonymous) else { return };
     host.write("slow.py", SLOW);
     host.start("server", "meshstore server");
     host.start("reviews", "meshstore run --service reviews --port 9080 -- python3 -m http.server 9080");
     let call = "meshstore run --service shop -- curl --fail --silent http://reviews:9080/";
-    eventually("reviews answers", || async { host.run(call).await.ok() }).await;
+    eventually("reviews responds", || async { host.run(call).await.ok() }).await;
     host.start("slow", "meshstore run --service slow --port 8000 -- python3 slow.py");
     let registered =
         || async { host.run("meshstore mesh get workloadentries").await.ok().filter(|all| all.contains("slow")) };
     eventually("slow is registered", registered).await;
 
     host.start("caller", "meshstore run --service shop -- curl --fail --silent http://slow:8000/");
-    eventually("slow is asked", || async { host.log("slow").contains("asked").then_some(()) }).await;
+    eventually("slow has a request", || async { host.log("slow").contains("asked").then_some(()) }).await;
     host.process("slow").terminate();
     assert!(host.process("caller").wait().success());
     assert_eq!(host.log("caller"), "answered");
@@ -43,7 +43,7 @@ async fn a_program_answers_its_last_requests_and_may_call_others_until_it_ends()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_admits_a_program_where_there_are_no_credentials() {
-    let Some(mut host) = Host::new(User::Nobody) else { return };
+    let Some(mut host) = Host::new(User::Anonymous) else { return };
     host.start("server", "meshstore server");
     let create = "meshstore cluster token create default/shop --labels app=shop > shop.token";
     eventually("a token", || async { host.run(create).await.ok() }).await;

@@ -38,28 +38,28 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    pub(crate) async fn etcd(folder: &Path, data: &str, listen: SocketAddr, peer: &str) -> Self {
+    pub(crate) async fn etcd(dir: &Path, data: &str, listen: SocketAddr, peer: &str) -> Self {
         let (url, cluster) = (format!("http://{listen}"), format!("default={peer}"));
         let peers = ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", &cluster];
         let clients = ["--data-dir", data, "--listen-client-urls", &url, "--advertise-client-urls", &url];
-        Self::start(folder, installed("etcd"), &[&clients[..], &peers].concat(), listen).await
+        Self::start(dir, installed("etcd"), &[&clients[..], &peers].concat(), listen).await
     }
 
-    pub(crate) async fn meshstore(folder: &Path, data: &str, listen: SocketAddr) -> Self {
+    pub(crate) async fn meshstore(dir: &Path, data: &str, listen: SocketAddr) -> Self {
         let (url, mesh) = (format!("http://{listen}"), free_port().to_string());
         let clients = ["server", "--data-dir", data, "--listen-client-urls", &url, "--advertise-client-urls", &url];
-        Self::start(folder, meshstore(), &[&clients[..], &["--listen-mesh-addr", &mesh]].concat(), listen).await
+        Self::start(dir, meshstore(), &[&clients[..], &["--listen-mesh-addr", &mesh]].concat(), listen).await
     }
 
-    /// Waits until the server answers a linearizable read.
-    async fn start(folder: &Path, program: impl AsRef<OsStr>, arguments: &[&str], listen: SocketAddr) -> Self {
-        let process = Process::start(&format!("server-{}", listen.port()), program, arguments, folder);
+    /// Waits until the server serves a linearizable read.
+    async fn start(dir: &Path, program: impl AsRef<OsStr>, arguments: &[&str], listen: SocketAddr) -> Self {
+        let process = Process::start(&format!("server-{}", listen.port()), program, arguments, dir);
         let channel = Endpoint::from_shared(format!("http://{listen}")).unwrap().connect_lazy();
         let read = || async {
             let request = RangeRequest { key: "a".into(), ..RangeRequest::default() };
             KvClient::new(channel.clone()).range(request).await.ok()
         };
-        eventually("the server answers a read", read).await;
+        eventually("the server serves a read", read).await;
         Self { _process: process, listen, channel }
     }
 

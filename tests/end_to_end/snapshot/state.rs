@@ -66,8 +66,8 @@ impl State {
 async fn range(store: &Store, revision: i64) -> Result<(i64, Vec<KeyValue>), tonic::Status> {
     let all = RangeRequest { key: vec![0].into(), range_end: vec![0].into(), revision, ..Default::default() };
     let mut client = KvClient::new(store.channel()).max_decoding_message_size(usize::MAX);
-    let answer = client.range(all).await?.into_inner();
-    Ok((answer.header.unwrap().revision, answer.kvs))
+    let response = client.range(all).await?.into_inner();
+    Ok((response.header.unwrap().revision, response.kvs))
 }
 
 async fn events(store: &Store, from: i64, through: i64) -> Vec<Event> {
@@ -81,12 +81,12 @@ async fn events(store: &Store, from: i64, through: i64) -> Vec<Event> {
     let requests =
         futures_util::StreamExt::chain(futures_util::stream::iter([request]), futures_util::stream::pending());
     let mut client = WatchClient::new(store.channel()).max_decoding_message_size(usize::MAX);
-    let mut answers = client.watch(requests).await.unwrap().into_inner();
+    let mut responses = client.watch(requests).await.unwrap().into_inner();
     let mut events: Vec<Event> = Vec::new();
     while events.last().is_none_or(|last| last.kv.as_ref().unwrap().mod_revision < through) {
-        let answer = answers.message().await.unwrap().unwrap();
-        assert!(!answer.canceled, "{answer:?}");
-        events.extend(answer.events);
+        let response = responses.message().await.unwrap().unwrap();
+        assert!(!response.canceled, "{response:?}");
+        events.extend(response.events);
     }
     events
 }
@@ -96,9 +96,9 @@ async fn leases(store: &Store) -> BTreeMap<i64, (i64, Vec<Bytes>)> {
     let mut leases = BTreeMap::new();
     for lease in client.lease_leases(LeaseLeasesRequest {}).await.unwrap().into_inner().leases {
         let request = LeaseTimeToLiveRequest { id: lease.id, keys: true };
-        let mut answer = client.lease_time_to_live(request).await.unwrap().into_inner();
-        answer.keys.sort_unstable();
-        leases.insert(lease.id, (answer.granted_ttl, answer.keys));
+        let mut response = client.lease_time_to_live(request).await.unwrap().into_inner();
+        response.keys.sort_unstable();
+        leases.insert(lease.id, (response.granted_ttl, response.keys));
     }
     leases
 }
@@ -107,7 +107,7 @@ async fn hashes(store: &Store, revisions: impl Iterator<Item = i64>) -> Option<B
     let (mut client, mut hashes) = (MaintenanceClient::new(store.channel()), BTreeMap::new());
     for revision in revisions {
         match client.hash_kv(HashKvRequest { revision }).await {
-            Ok(answer) => drop(hashes.insert(revision, answer.into_inner().hash)),
+            Ok(response) => drop(hashes.insert(revision, response.into_inner().hash)),
             Err(status) if status.code() == tonic::Code::Unimplemented => return None,
             Err(status) => panic!("{status}"),
         }

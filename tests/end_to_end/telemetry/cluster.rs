@@ -1,4 +1,4 @@
-//! Each member answers for the whole cluster.
+//! Each member responds for the whole cluster.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::envoy::get;
 
-/// A gateway without routes, a service, and an objective for it.
+/// A gateway without routes, a service, and an SLO for it.
 fn resources(port: u16) -> String {
     format!(
         "apiVersion: networking.istio.io/v1\n\
@@ -30,7 +30,7 @@ fn resources(port: u16) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn taps_and_objectives_are_those_of_the_whole_cluster() {
+async fn taps_and_slos_cover_the_whole_cluster() {
     let mut cluster = Cluster::of_three().await;
     let port = free_port();
     std::fs::write(cluster.path("resources.yaml"), resources(port.port())).unwrap();
@@ -46,42 +46,42 @@ async fn taps_and_objectives_are_those_of_the_whole_cluster() {
     }
 
     for at in 0..3 {
-        eventually("the objective at each member", || objective(&cluster, at)).await;
+        eventually("the SLO at each member", || slo(&cluster, at)).await;
     }
-    // One of them evaluates the objective.
+    // One of them evaluates the SLO.
     for at in 0..3 {
         cluster.kill(at);
-        eventually("the objective at another member", || objective(&cluster, (at + 1) % 3)).await;
+        eventually("the SLO at another member", || slo(&cluster, (at + 1) % 3)).await;
         cluster.start(at).await;
     }
 }
 
-async fn objective(cluster: &Cluster, at: usize) -> Option<()> {
+async fn slo(cluster: &Cluster, at: usize) -> Option<()> {
     let all: Value = serde_json::from_str(&mesh(cluster, at, &["objectives", "-o", "json"]).await.ok()?).ok()?;
     (all[0]["name"] == "orders" && all[0]["state"] == "no traffic").then_some(())
 }
 
 /// The flags of an administrator's command at one member.
-fn administration(cluster: &Cluster, at: usize) -> [String; 4] {
+fn admin_flags(cluster: &Cluster, at: usize) -> [String; 4] {
     let endpoint = cluster.member(at).mesh.to_string();
     ["--credentials".to_owned(), cluster.path("credentials"), "--mesh-endpoint".to_owned(), endpoint]
 }
 
 async fn mesh(cluster: &Cluster, at: usize, words: &[&str]) -> Result<String, String> {
-    let administration = administration(cluster, at);
-    let words = ["mesh"].iter().chain(words).copied().chain(administration.iter().map(String::as_str));
+    let admin_flags = admin_flags(cluster, at);
+    let words = ["mesh"].iter().chain(words).copied().chain(admin_flags.iter().map(String::as_str));
     cluster.run(&words.collect::<Vec<_>>()).await
 }
 
 fn tap(cluster: &Cluster, at: usize) -> Process {
-    let words = ["mesh", "tap"].map(str::to_owned).into_iter().chain(administration(cluster, at));
+    let words = ["mesh", "tap"].map(str::to_owned).into_iter().chain(admin_flags(cluster, at));
     Process::start(&format!("tap-{at}"), meshstore(), words, Path::new(&cluster.path("")))
 }
 
 async fn start_gateway(cluster: &Cluster) -> Process {
-    let administration = administration(cluster, 0);
+    let admin_flags = admin_flags(cluster, 0);
     let words = ["cluster", "token", "create", "default/front"].into_iter();
-    let token = cluster.run(&words.chain(administration.iter().map(String::as_str)).collect::<Vec<_>>()).await.unwrap();
+    let token = cluster.run(&words.chain(admin_flags.iter().map(String::as_str)).collect::<Vec<_>>()).await.unwrap();
     std::fs::write(cluster.path("token"), token).unwrap();
     let flags = [
         ("--server", cluster.member(0).mesh.to_string()),

@@ -1,4 +1,4 @@
-//! An OTLP collector, as a back end of the mesh.
+//! An OTLP collector, as a backend of the mesh.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,7 @@ use opentelemetry_proto::tonic::{
 use tokio::task::JoinHandle;
 use tonic::{Request, Response, Status, transport::Server};
 
-use super::{backend, ratings_answers, telemetry, two_services};
+use super::{backend, telemetry, two_services, wait_for_ratings};
 use crate::envoy::get;
 
 /// A collector that stores all spans, each with the name of its service.
@@ -80,7 +80,7 @@ async fn a_page_gives_one_trace_of_all_its_hops() {
         pods.push(mesh.start_pod(app, account).await);
     }
 
-    // The page is asked for by the proxy of ratings, whose span is the root.
+    // The page is requested by the proxy of ratings, whose span is the root.
     let whole = eventually("a trace of the whole page", || async {
         let (status, body) = get(pods[0].outbound, "productpage:9080", "/productpage").await?;
         (status == 200 && body.contains("Reviewer")).then_some(())?;
@@ -107,13 +107,13 @@ async fn a_dead_collector_slows_nothing_and_gets_what_waited() {
     let (mesh, details) = two_services().await;
     let (collector, address) = (Collector::default(), free_port());
     trace_all(&mesh, address).await;
-    let mut answered = 0;
+    let mut responded = 0;
     for number in 0..200 {
         let path = format!("/ratings/{number}");
-        answered += usize::from(get(details, "ratings:9080", &path).await.is_some_and(|(status, _)| status == 200));
+        responded += usize::from(get(details, "ratings:9080", &path).await.is_some_and(|(status, _)| status == 200));
     }
-    assert_eq!(answered, 200);
-    ratings_answers(details, 200).await;
+    assert_eq!(responded, 200);
+    wait_for_ratings(details, 200).await;
     assert!(collector.spans().is_empty());
 
     let _serving = collector.serve(address);

@@ -26,15 +26,15 @@ async fn prometheus_takes_the_metrics_of_the_mesh() {
     let query = "/api/v1/query?query=sum%20by%20(source_app,destination_app,member)(istio_requests_total)";
     let found = eventually("the requests in Prometheus", || async {
         get(details, "ratings:9080", "/ratings/0").await?;
-        let answer: Value = serde_json::from_str(&get(address, "prometheus", query).await?.1).ok()?;
-        let results = answer["data"]["result"].as_array()?.clone();
+        let response: Value = serde_json::from_str(&get(address, "prometheus", query).await?.1).ok()?;
+        let results = response["data"]["result"].as_array()?.clone();
         results.into_iter().find(|result| result["metric"]["source_app"] == "details")
     })
     .await;
     assert_eq!(found["metric"]["destination_app"], "ratings", "{found}");
     let quantile =
         "/api/v1/query?query=histogram_quantile(0.5,sum%20by%20(le)(istio_request_duration_milliseconds_bucket))";
-    let answer: Value = serde_json::from_str(&get(address, "prometheus", quantile).await.unwrap().1).unwrap();
-    let median: f64 = answer["data"]["result"][0]["value"][1].as_str().unwrap().parse().unwrap();
-    assert!(median.is_finite() && median > 0.0, "{answer}");
+    let response: Value = serde_json::from_str(&get(address, "prometheus", quantile).await.unwrap().1).unwrap();
+    let median: f64 = response["data"]["result"][0]["value"][1].as_str().unwrap().parse().unwrap();
+    assert!(median.is_finite() && median > 0.0, "{response}");
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use harness::{Mesh, Process, eventually, meshstore};
 use serde_json::Value;
 
-use super::{ratings_answers, two_services};
+use super::{two_services, wait_for_ratings};
 use crate::envoy::get;
 
 const DENY: &str = "
@@ -28,7 +28,7 @@ async fn a_tap_shows_a_refused_request_with_its_reason() {
     assert_eq!(allowed["destination"]["workload"], "ratings-v1", "{allowed}");
 
     mesh.apply_text("deny.yaml", DENY).await;
-    ratings_answers(details, 403).await;
+    wait_for_ratings(details, 403).await;
     let line = eventually("the refused request", || async {
         get(details, "ratings:9080", "/ratings/8").await?;
         failed.log().lines().find(|line| line.contains("/ratings/8")).map(str::to_owned)
@@ -48,8 +48,8 @@ async fn a_tap_shows_a_refused_request_with_its_reason() {
 /// Starts `mesh tap`. Its log has the requests.
 fn tap(mesh: &Mesh, name: &str, words: &[&str]) -> Process {
     let (credentials, endpoint) = (mesh.path("credentials"), mesh.address().to_string());
-    let administration = ["--credentials", &credentials, "--mesh-endpoint", &endpoint];
-    let words = ["mesh", "tap"].iter().chain(words).chain(&administration);
+    let admin_flags = ["--credentials", &credentials, "--mesh-endpoint", &endpoint];
+    let words = ["mesh", "tap"].iter().chain(words).chain(&admin_flags);
     Process::start(name, meshstore(), words, Path::new(&mesh.path("")))
 }
 

@@ -8,28 +8,28 @@ use std::{
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
 
-/// Writes a CA certificate and a certificate for 127.0.0.1 to `folder`. Returns the flags that use them.
-pub fn peer_certificates(folder: &Path) -> Vec<String> {
-    peer_certificates_for(&[Ipv4Addr::LOCALHOST.into()], folder)
+/// Writes a CA certificate and a certificate for 127.0.0.1 to `dir`. Returns the flags that use them.
+pub fn peer_certificates(dir: &Path) -> Vec<String> {
+    peer_certificates_for(&[Ipv4Addr::LOCALHOST.into()], dir)
 }
 
 /// Like [`peer_certificates`], for these addresses.
-pub fn peer_certificates_for(addresses: &[IpAddr], folder: &Path) -> Vec<String> {
+pub fn peer_certificates_for(addresses: &[IpAddr], dir: &Path) -> Vec<String> {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+    let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
     let mut params = CertificateParams::new(addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>()).unwrap();
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let key = KeyPair::generate().unwrap();
-    let certificate = params.signed_by(&key, &authority).unwrap();
+    let certificate = params.signed_by(&key, &ca).unwrap();
     let write = |name: &str, text: String| {
-        let path = folder.join(name);
+        let path = dir.join(name);
         fs::write(&path, text).unwrap();
         path.to_str().unwrap().to_owned()
     };
     vec![
         format!("--peer-cert-file={}", write("peer.crt", certificate.pem())),
         format!("--peer-key-file={}", write("peer.key", key.serialize_pem())),
-        format!("--peer-trusted-ca-file={}", write("peers.crt", authority.pem())),
+        format!("--peer-trusted-ca-file={}", write("peers.crt", ca.pem())),
     ]
 }

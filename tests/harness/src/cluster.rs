@@ -19,7 +19,7 @@ const EXISTING: &str = "--initial-cluster-state=existing";
 /// The members, in the order in which they were added. A member is known by its index.
 pub struct Cluster {
     members: Vec<Member>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 /// One member: its process, data directory and addresses.
@@ -39,9 +39,9 @@ pub struct Member {
 
 impl Member {
     /// A member on free ports. Its data directory does not exist yet.
-    fn new(folder: &Path, name: &str, flags: &[String]) -> Self {
+    fn new(dir: &Path, name: &str, flags: &[String]) -> Self {
         let (etcd, peer, mesh) = (free_port(), free_port(), free_port());
-        let data = folder.join(format!("data-{name}-{}", etcd.port()));
+        let data = dir.join(format!("data-{name}-{}", etcd.port()));
         Self {
             name: name.to_owned(),
             process: None,
@@ -114,8 +114,8 @@ impl Member {
 impl Cluster {
     /// A cluster of one member, made by `cluster bootstrap`. Others can join it.
     pub async fn bootstrap() -> Self {
-        let mut cluster = Self { members: Vec::new(), folder: tempfile::tempdir().unwrap() };
-        let member = Member::new(cluster.folder.path(), "a", &[EXISTING.to_owned()]);
+        let mut cluster = Self { members: Vec::new(), dir: tempfile::tempdir().unwrap() };
+        let member = Member::new(cluster.dir.path(), "a", &[EXISTING.to_owned()]);
         let credentials = cluster.path("credentials");
         let (url, mesh) = (member.peer_url(), member.mesh.to_string());
         let words = ["cluster", "bootstrap", "--data-dir", member.data_dir(), "--credentials-dir", &credentials];
@@ -163,9 +163,8 @@ impl Cluster {
 
     /// Like [`prepare`](Self::prepare), with an IP address for each member.
     pub fn prepare_at(members: &[(&str, IpAddr)], flags: &[String]) -> Self {
-        let mut cluster = Self { members: Vec::new(), folder: tempfile::tempdir().unwrap() };
-        let members =
-            members.iter().map(|(name, address)| Member::new(cluster.folder.path(), name, flags).at(*address));
+        let mut cluster = Self { members: Vec::new(), dir: tempfile::tempdir().unwrap() };
+        let members = members.iter().map(|(name, address)| Member::new(cluster.dir.path(), name, flags).at(*address));
         let members: Vec<_> = members.collect();
         let all: Vec<_> = members.iter().map(|member| format!("{}={}", member.name, member.peer_url())).collect();
         for mut member in members {
@@ -181,7 +180,7 @@ impl Cluster {
 
     /// Prepares a member that joins by `--initial-cluster`. It is not started yet. Returns its index.
     pub fn prepare_member(&mut self, name: &str, flags: &[String]) -> usize {
-        let mut member = Member::new(self.folder.path(), name, flags);
+        let mut member = Member::new(self.dir.path(), name, flags);
         let all = self.members.iter().chain([&member]).map(|one| format!("{}={}", one.name, one.peer_url()));
         let all: Vec<_> = all.collect();
         member.flags.extend([
@@ -200,14 +199,14 @@ impl Cluster {
         let flags = ["--credentials", credentials.as_str(), "--mesh-endpoint", mesh.as_str()];
         let endpoints = self.endpoints();
         let replace: &[&str] = if words[0] == "replace" { &["--endpoints", &endpoints] } else { &[] };
-        let asked = || async { self.run(&[&["cluster"], words, &flags, replace].concat()).await };
+        let requested = || async { self.run(&[&["cluster"], words, &flags, replace].concat()).await };
         // The mesh port opens a little later than the member's other ports.
-        let mut outcome = asked().await;
+        let mut outcome = requested().await;
         for _ in 0..50 {
             match &outcome {
                 Err(error) if error.contains("is the server running") => {
                     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-                    outcome = asked().await;
+                    outcome = requested().await;
                 }
                 _ => break,
             }
@@ -217,7 +216,7 @@ impl Cluster {
 
     /// Runs a printed join command and starts the new member. Returns its index.
     pub async fn join(&mut self, line: &str, name: &str) -> Result<usize, String> {
-        let member = Member::new(self.folder.path(), name, &[EXISTING.to_owned()]);
+        let member = Member::new(self.dir.path(), name, &[EXISTING.to_owned()]);
         self.join_as(line, &member).await?;
         self.members.push(member);
         let at = self.members.len() - 1;
@@ -227,7 +226,7 @@ impl Cluster {
 
     /// A member that has not joined yet.
     pub fn new_member(&self, name: &str) -> Member {
-        Member::new(self.folder.path(), name, &[])
+        Member::new(self.dir.path(), name, &[])
     }
 
     /// Runs a join command for this member.
@@ -285,7 +284,7 @@ impl Cluster {
         // Each start has its own log file.
         let number = if member.starts == 1 { String::new() } else { format!("-{}", member.starts) };
         let log = format!("{}-{}{number}", member.name, member.etcd.port());
-        member.process = Some(Process::start(&log, words[0], &words[1..], self.folder.path()));
+        member.process = Some(Process::start(&log, words[0], &words[1..], self.dir.path()));
     }
 
     /// SIGKILL.
@@ -356,13 +355,13 @@ impl Cluster {
         eventually("a leader", leading).await
     }
 
-    /// A path in this cluster's temporary folder.
+    /// A path in this cluster's temporary directory.
     pub fn path(&self, name: &str) -> String {
-        self.folder.path().join(name).to_str().unwrap().to_owned()
+        self.dir.path().join(name).to_str().unwrap().to_owned()
     }
 
     /// Runs `meshstore` with these arguments. Returns its output, or its error output if it fails.
     pub async fn run(&self, words: &[&str]) -> Result<String, String> {
-        super::outcome(Command::new(meshstore()).args(words).current_dir(self.folder.path())).await
+        super::outcome(Command::new(meshstore()).args(words).current_dir(self.dir.path())).await
     }
 }

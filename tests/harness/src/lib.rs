@@ -52,19 +52,19 @@ const INTERVAL: Duration = Duration::from_millis(20);
 
 /// The binary under test.
 pub fn meshstore() -> &'static str {
-    // Cargo puts test programs into the folder `deps`, next to the binaries.
+    // Cargo puts test programs into the directory `deps`, next to the binaries.
     static BINARY: LazyLock<PathBuf> =
         LazyLock::new(|| env::current_exe().unwrap().ancestors().nth(2).unwrap().join("meshstore"));
     watchdog::arm();
     BINARY.to_str().unwrap()
 }
 
-/// The root folder of the repository.
+/// The root directory of the repository.
 pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
 }
 
-/// The folder in which `scripts/setup.sh test` installs other programs, such as etcd.
+/// The directory in which `scripts/setup.sh test` installs other programs, such as etcd.
 pub fn tools() -> PathBuf {
     let cache = env::var_os("MESHSTORE_CACHE").map(PathBuf::from);
     cache.unwrap_or_else(|| PathBuf::from(env::var_os("HOME").unwrap()).join(".cache/meshstore")).join("bin")
@@ -77,7 +77,7 @@ pub fn search_path() -> String {
     path.unwrap().into_string().unwrap()
 }
 
-/// `long` in a long run, which `MESHSTORE_TEST_LONG=1` asks for; otherwise `quick`, in CI too.
+/// `long` in a long run, which `MESHSTORE_TEST_LONG=1` requests; otherwise `quick`, in CI too.
 pub fn quick_or_long<T>(quick: T, long: T) -> T {
     let is_long = env::var("MESHSTORE_TEST_LONG").is_ok_and(|value| !matches!(value.as_str(), "" | "0"));
     if is_long { long } else { quick }

@@ -13,11 +13,11 @@ const TAIL_BYTES: usize = 4_000;
 /// What Rust's panic hook writes after the name of the thread.
 const PANIC: &str = " panicked at ";
 
-/// A file with the output of a process and its children. On drop, it fails the test if there is a panic in it, and prints its
-/// end if the test fails.
+/// A file with the output of a process and its children. On drop, it fails the test if there is a panic in it, and
+/// prints its end if the test fails.
 #[derive(Debug)]
 pub struct Log {
-    /// Stays readable when another log replaces this one, or its folder is deleted.
+    /// Stays readable when another log replaces this one, or its directory is deleted.
     file: File,
     path: PathBuf,
     expects_panic: bool,
@@ -75,12 +75,12 @@ pub fn assert_no_panic(source: &str, output: &[u8]) {
     }
 }
 
-/// The same for all files in folders named `logs`, at any depth.
-pub(crate) fn assert_no_panic_below(folder: &Path) {
-    for path in fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()) {
+/// The same for all files in directories named `logs`, at any depth.
+pub(crate) fn assert_no_panic_below(dir: &Path) {
+    for path in fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
         if path.is_dir() {
             assert_no_panic_below(&path);
-        } else if folder.ends_with("logs") {
+        } else if dir.ends_with("logs") {
             assert_no_panic(&path.to_string_lossy(), &fs::read(&path).unwrap_or_default());
         }
     }

@@ -20,7 +20,7 @@ pub struct Mesh {
     /// The server's command line.
     server: Vec<String>,
     processes: Vec<Process>,
-    folder: TempDir,
+    dir: TempDir,
     address: SocketAddr,
     clients: SocketAddr,
 }
@@ -37,7 +37,7 @@ pub struct Pod {
 
 impl Mesh {
     /// Bootstraps a cluster with a join token for each service account of namespace `default`. Waits until the mesh API
-    /// answers.
+    /// responds.
     pub async fn start(service_accounts: &[&str]) -> Self {
         Self::start_with(service_accounts, &[]).await
     }
@@ -49,15 +49,15 @@ impl Mesh {
 
     /// Like [`start_with`](Self::start_with), with another binary.
     pub async fn start_program(program: PathBuf, service_accounts: &[&str], flags: &[&str]) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let (etcd, address) = (free_port(), free_port());
-        let mut mesh = Self { program, server: Vec::new(), processes: Vec::new(), folder, address, clients: etcd };
+        let mut mesh = Self { program, server: Vec::new(), processes: Vec::new(), dir, address, clients: etcd };
         let tokens =
             service_accounts.iter().flat_map(|account| ["--join-token".to_owned(), format!("default/{account}")]);
         let bootstrap = ["cluster", "bootstrap", "--trust-domain", "cluster.local"].map(str::to_owned).into_iter();
-        let folders =
+        let dirs =
             ["--data-dir".to_owned(), mesh.path("data"), "--credentials-dir".to_owned(), mesh.path("credentials")];
-        mesh.run(bootstrap.chain(folders).chain(tokens)).await.unwrap();
+        mesh.run(bootstrap.chain(dirs).chain(tokens)).await.unwrap();
 
         let url = format!("http://{etcd}");
         let (data, listen) = (mesh.path("data"), address.to_string());
@@ -65,12 +65,12 @@ impl Mesh {
         let words = ["server", "--data-dir", &data];
         mesh.server = words.iter().chain(&own).chain(flags).map(|word| (*word).to_owned()).collect();
         mesh.spawn("server", mesh.server.clone());
-        mesh.answers().await;
+        mesh.wait_until_ready().await;
         mesh
     }
 
-    /// Waits until the mesh API answers.
-    async fn answers(&self) {
+    /// Waits until the mesh API responds.
+    async fn wait_until_ready(&self) {
         listening(self.address).await;
         eventually("the mesh API", || async { self.mesh(&["status"]).await.ok() }).await;
     }
@@ -98,8 +98,8 @@ impl Mesh {
     /// Kills the server and starts it again.
     pub async fn restart_server(&mut self) {
         self.kill_server();
-        self.processes[0] = Process::start("server-again", &self.program, &self.server, self.folder.path());
-        self.answers().await;
+        self.processes[0] = Process::start("server-again", &self.program, &self.server, self.dir.path());
+        self.wait_until_ready().await;
     }
 
     /// The process ID of the server.
@@ -117,20 +117,20 @@ impl Mesh {
         self.clients
     }
 
-    /// A path in this mesh's temporary folder.
+    /// A path in this mesh's temporary directory.
     pub fn path(&self, name: &str) -> String {
-        self.folder.path().join(name).to_str().unwrap().to_owned()
+        self.dir.path().join(name).to_str().unwrap().to_owned()
     }
 
     /// The root certificates of the trust domain.
     pub fn roots(&self) -> PathBuf {
-        self.folder.path().join("credentials/ca.crt")
+        self.dir.path().join("credentials/ca.crt")
     }
 
     /// The join token of a service account.
     pub fn token_file(&self, service_account: &str) -> PathBuf {
         let prefix = format!("default.{service_account}.");
-        let tokens = fs::read_dir(self.folder.path().join("credentials/tokens")).unwrap();
+        let tokens = fs::read_dir(self.dir.path().join("credentials/tokens")).unwrap();
         let mut paths = tokens.map(|entry| entry.unwrap().path());
         paths.find(|path| path.file_name().unwrap().to_str().unwrap().starts_with(&prefix)).unwrap()
     }
@@ -138,11 +138,11 @@ impl Mesh {
     /// Creates a join token for `NAMESPACE/SERVICE_ACCOUNT` as the administrator. `flags`: more flags of the command.
     pub async fn create_token(&self, account: &str, flags: &[&str]) -> PathBuf {
         let (credentials, endpoint) = (self.path("credentials"), self.address.to_string());
-        let administration = ["--credentials", &credentials, "--mesh-endpoint", &endpoint];
+        let admin_flags = ["--credentials", &credentials, "--mesh-endpoint", &endpoint];
         let command = ["cluster", "token", "create", account];
-        let command = command.iter().chain(flags).chain(&administration);
+        let command = command.iter().chain(flags).chain(&admin_flags);
         let token = self.run(command.map(|word| (*word).to_owned())).await.unwrap();
-        let file = tempfile::Builder::new().prefix("token-").tempfile_in(self.folder.path()).unwrap();
+        let file = tempfile::Builder::new().prefix("token-").tempfile_in(self.dir.path()).unwrap();
         let (_, path) = file.keep().unwrap();
         fs::write(&path, token).unwrap();
         path
@@ -221,11 +221,11 @@ impl Mesh {
     }
 
     fn spawn<A: AsRef<std::ffi::OsStr>>(&mut self, name: &str, arguments: impl IntoIterator<Item = A>) {
-        self.processes.push(Process::start(name, &self.program, arguments, self.folder.path()));
+        self.processes.push(Process::start(name, &self.program, arguments, self.dir.path()));
     }
 
     async fn run(&self, arguments: impl IntoIterator<Item = String>) -> Result<String, String> {
-        super::outcome(Command::new(&self.program).args(arguments).current_dir(self.folder.path())).await
+        super::outcome(Command::new(&self.program).args(arguments).current_dir(self.dir.path())).await
     }
 }
 

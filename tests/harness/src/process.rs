@@ -19,22 +19,22 @@ use super::{
 pub struct Process {
     child: Child,
     log: Log,
-    /// The folder of a demo, whose processes have log files of their own.
+    /// The directory of a demo, whose processes have log files of their own.
     demo: Option<PathBuf>,
 }
 
 impl Process {
-    /// Starts `program`. Its output replaces the file `FOLDER/NAME.log`.
+    /// Starts `program`. Its output replaces the file `DIR/NAME.log`.
     pub fn start<A: AsRef<OsStr>>(
         name: &str,
         program: impl AsRef<OsStr>,
         arguments: impl IntoIterator<Item = A>,
-        folder: &Path,
+        dir: &Path,
     ) -> Self {
         watchdog::arm();
         let arguments: Vec<OsString> = arguments.into_iter().map(|word| word.as_ref().to_owned()).collect();
         let demo = arguments.iter().skip_while(|word| *word != "demo").skip_while(|word| *word != "--dir").nth(1);
-        let log = Log::create(folder.join(format!("{name}.log")));
+        let log = Log::create(dir.join(format!("{name}.log")));
         let mut command = Command::new(program.as_ref());
         command.args(&arguments).stdin(Stdio::null()).stdout(log.stdio()).stderr(log.stdio());
         let child = command.spawn().unwrap_or_else(|error| panic!("cannot start {name}: {error}"));
@@ -96,8 +96,8 @@ impl Drop for Process {
         for child in started {
             let _ = rustix::process::kill_process(child, Signal::KILL);
         }
-        if let Some(folder) = self.demo.as_ref().filter(|_| !thread::panicking()) {
-            assert_no_panic_below(folder);
+        if let Some(dir) = self.demo.as_ref().filter(|_| !thread::panicking()) {
+            assert_no_panic_below(dir);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A single member: `meshstore server` on free ports, with its data in a temporary folder.
+//! A single member: `meshstore server` on free ports, with its data in a temporary directory.
 
 use std::{
     env,
@@ -17,7 +17,7 @@ const TESTED_PROGRAM: &str = "MESHSTORE_TEST_ETCD";
 /// A running member without a mesh.
 pub struct Server {
     process: Process,
-    folder: TempDir,
+    dir: TempDir,
     etcd: SocketAddr,
     mesh: SocketAddr,
     flags: Vec<String>,
@@ -31,12 +31,12 @@ impl Server {
 
     /// Like [`start`](Self::start), with more flags.
     pub async fn start_with(flags: &[&str]) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let flags: Vec<_> = flags.iter().map(ToString::to_string).collect();
         let (etcd, mesh) = (free_port(), free_port());
-        let process = run(folder.path(), etcd, mesh, &flags);
+        let process = run(dir.path(), etcd, mesh, &flags);
         listening(etcd).await;
-        Self { process, folder, etcd, mesh, flags }
+        Self { process, dir, etcd, mesh, flags }
     }
 
     /// SIGTERM. Does not wait for the exit.
@@ -54,7 +54,7 @@ impl Server {
     /// SIGKILL, and a new start on the same data. Waits until it accepts connections.
     pub async fn crash_and_restart(&mut self) {
         self.process.kill();
-        self.process = run(self.folder.path(), self.etcd, self.mesh, &self.flags);
+        self.process = run(self.dir.path(), self.etcd, self.mesh, &self.flags);
         listening(self.etcd).await;
     }
 
@@ -75,7 +75,7 @@ impl Server {
 
     /// The path of a file in its data directory.
     pub fn file(&self, name: &str) -> PathBuf {
-        self.folder.path().join("data").join(name)
+        self.dir.path().join("data").join(name)
     }
 
     /// The address for clients.
@@ -84,18 +84,18 @@ impl Server {
     }
 }
 
-fn run(folder: &Path, etcd: SocketAddr, mesh: SocketAddr, flags: &[String]) -> Process {
+fn run(dir: &Path, etcd: SocketAddr, mesh: SocketAddr, flags: &[String]) -> Process {
     let url = format!("http://{etcd}");
-    let data = folder.join("data");
+    let data = dir.join("data");
     let data = data.to_str().unwrap();
     let common = ["--data-dir", data, "--listen-client-urls", &url, "--advertise-client-urls", &url];
     let common = common.into_iter().chain(flags.iter().map(String::as_str));
     if let Ok(program) = env::var(TESTED_PROGRAM) {
         let peer_url = format!("http://{mesh}");
         let own = ["--listen-peer-urls", peer_url.as_str()];
-        return Process::start("server", program, common.chain(own), folder);
+        return Process::start("server", program, common.chain(own), dir);
     }
     let mesh = mesh.to_string();
     let own = ["--listen-mesh-addr", mesh.as_str()];
-    Process::start("server", meshstore(), ["server"].into_iter().chain(common).chain(own), folder)
+    Process::start("server", meshstore(), ["server"].into_iter().chain(common).chain(own), dir)
 }

@@ -1,8 +1,9 @@
 //! The time limit of a test.
 //!
-//! - Rust's test runner gives each test a thread with the test's name, and has no time limit. Here the time of a test starts
-//!   when its thread first uses the harness, and stops when that thread exits.
-//! - A thread cannot be killed. So a test that takes too long fails by name, and ends the test program and its processes.
+//! - Rust's test runner gives each test a thread with the test's name, and has no time limit. Here the time of a test
+//!   starts when its thread first uses the harness, and stops when that thread exits.
+//! - A thread cannot be killed. So a test that takes too long fails by name, and ends the test program and its
+//!   processes.
 
 use std::{
     cell::OnceCell,

@@ -1,4 +1,4 @@
-//! Records what clients of a cluster see, and checks whether a correct store could have answered them so.
+//! Records what clients of a cluster see, and checks whether a correct store could have produced it.
 //!
 //! Owns: the record of operations and watches ([`Recorder`], [`History`]), and the checks ([`check`]).
 //! In:   the start and end of each call, and each response to a watch.
@@ -6,20 +6,20 @@
 //!
 //! - This code does not know processes, sockets, runtimes or clocks, so it serves both real and simulated clusters.
 //! - It uses no type of the code under test. Revisions are `int64` as in the protocol, keys and values are text.
-//! - An operation without an answer may have been applied at any time after its call. Watches of all keys decide that:
+//! - An operation without a response may have been applied at any time after its call. Watches of all keys decide that:
 //!   together they show every change from revision 2 on.
 //! - `tests` breaks each rule once and expects the check to find it.
 
-mod answers;
+mod indeterminate;
 mod linearizability;
 mod log;
 mod operation;
 mod real_time;
 mod recorder;
+mod responses;
 mod state;
 #[cfg(test)]
 mod tests;
-mod unanswered;
 mod watch;
 mod watch_guarantees;
 
@@ -27,7 +27,7 @@ use std::fmt;
 
 pub use self::{
     log::Log,
-    operation::{Answer, Compare, KeyValue, Keys, Operation, Outcome, Request, Response, Target},
+    operation::{Compare, KeyValue, Keys, OpResult, Operation, Outcome, Request, Response, Target},
     recorder::{History, Recorder},
     watch::{Change, Event, Filter, Notification, Watch, WatchSpec},
 };
@@ -44,14 +44,14 @@ pub enum Rule {
     /// A refused operation changes nothing.
     Refused,
     /// Every change was requested by a client, and not before the request.
-    Asked,
+    Requested,
     /// A response matches the state at its revision. This includes serializable reads.
-    Answered,
+    Consistent,
     /// A response is at least as new as everything that any client knew when the call started.
     Fresh,
-    /// The linearizable responses to one client never go back in revisions, whichever member answers.
+    /// The linearizable responses to one client never go back in revisions, whichever member responds.
     Forward,
-    /// There is an order of all operations that explains every answer and respects real time.
+    /// There is an order of all operations that explains every response and respects real time.
     Linearizable,
     /// A watch delivers events in the order of their revisions.
     Ordered,
@@ -116,7 +116,7 @@ impl fmt::Display for Report {
         let Self { operations, acknowledged, unknown, happened, events, revision } = self;
         write!(
             f,
-            "{operations} operations, {acknowledged} writes acknowledged, {happened} of {unknown} unanswered operations applied, \
+            "{operations} operations, {acknowledged} writes acknowledged, {happened} of {unknown} indeterminate operations applied, \
              {events} events watched, revision {revision}"
         )
     }
@@ -133,10 +133,10 @@ pub fn check(history: &History) -> Result<Report, Vec<Violation>> {
     let log = Log::gathered(&history.watches).map_err(|violation| vec![violation])?;
     let mut violations = real_time::forward(&history.operations);
     violations.extend(watch_guarantees::check(&log, &history.watches));
-    violations.extend(answers::check(&log, &history.operations));
+    violations.extend(responses::check(&log, &history.operations));
     let known_revisions = real_time::known_revisions(history);
     violations.extend(real_time::fresh(history, &known_revisions));
-    let assignment = unanswered::assign(&log, &history.operations, &known_revisions);
+    let assignment = indeterminate::assign(&log, &history.operations, &known_revisions);
     violations.extend(assignment.violations.iter().cloned());
     if violations.is_empty() {
         violations.extend(linearizability::check(&log, &history.operations, &assignment));

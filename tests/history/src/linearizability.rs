@@ -1,8 +1,8 @@
 //! An independent check by porcupine, which does not rely on revisions: is there an order of all operations that
-//! respects real time, and in which a simple store gives every answer?
+//! respects real time, and in which a simple store gives every response?
 //!
-//! Unanswered calls are included if the log shows their effect. Reads of old revisions and serializable reads are not
-//! included.
+//! Indeterminate calls are included if the log shows their effect. Reads of old revisions and serializable reads are
+//! not included.
 
 use std::marker::PhantomData;
 
@@ -10,10 +10,10 @@ use porcupine_rs::{Model, check_operations, check_operations_info};
 
 use super::{
     Rule, Violation,
+    indeterminate::Assignment,
     log::Log,
-    operation::{Answer, Keys, Operation, Request},
+    operation::{Keys, OpResult, Operation, Request},
     state::State,
-    unanswered::Assignment,
     watch::Event,
 };
 
@@ -22,9 +22,9 @@ type Timed<'a> = porcupine_rs::Operation<StoreModel<'a>>;
 /// Searches for an order. If there is none, the violation says how far the search came.
 pub(crate) fn check(log: &Log, operations: &[Operation], found: &Assignment) -> Option<Violation> {
     let ended: Vec<_> = found.ended.iter().map(|revision| (*revision, deletions(log.at(*revision)))).collect();
-    let answered = operations.iter().filter_map(|operation| Step::of(operation, found));
+    let responded = operations.iter().filter_map(|operation| Step::of(operation, found));
     let steps: Vec<_> =
-        answered.chain(ended.iter().map(|(revision, request)| Step::ended(*revision, request))).collect();
+        responded.chain(ended.iter().map(|(revision, request)| Step::ended(*revision, request))).collect();
     if check_operations(&steps) {
         return None;
     }
@@ -46,8 +46,8 @@ fn stuck(steps: &[Timed<'_>], orders: &[Vec<usize>]) -> String {
 struct Step<'a> {
     request: &'a Request,
     revision: i64,
-    /// `None` if the operation was not answered.
-    answer: Option<&'a Answer>,
+    /// `None` if the operation got no response.
+    result: Option<&'a OpResult>,
 }
 
 impl<'a> Step<'a> {
@@ -58,19 +58,19 @@ impl<'a> Step<'a> {
         }
         let (called, request) = (operation.called.order, &operation.request);
         if let Some(response) = operation.response() {
-            let step = Self { request, revision: response.revision, answer: Some(&response.answer) };
+            let step = Self { request, revision: response.revision, result: Some(&response.result) };
             return Some(step.between(called, operation.returned?.order));
         }
         let revision = *found.revisions.get(&operation.id)?;
-        Some(Self { request, revision, answer: None }.between(called, u64::MAX))
+        Some(Self { request, revision, result: None }.between(called, u64::MAX))
     }
 
     /// The end of a lease, at any time.
     fn ended(revision: i64, request: &'a Request) -> Timed<'a> {
-        Self { request, revision, answer: None }.between(0, u64::MAX)
+        Self { request, revision, result: None }.between(0, u64::MAX)
     }
 
-    /// Sets the time of call and return. An unanswered call returns at the end of time.
+    /// Sets the time of call and return. An indeterminate call returns at the end of time.
     fn between(self, called: u64, returned: u64) -> Timed<'a> {
         let time = |order| i64::try_from(order).unwrap_or(i64::MAX);
         Timed { client_id: None, call_time: time(called), return_time: time(returned), op: self, metadata: None }
@@ -93,7 +93,7 @@ impl<'a> Model for StoreModel<'a> {
     fn step(state: &State, step: &Step<'a>) -> (bool, State) {
         let mut state = state.clone();
         let (response, _) = state.run(step.request);
-        let fits = response.revision == step.revision && step.answer.is_none_or(|answer| *answer == response.answer);
+        let fits = response.revision == step.revision && step.result.is_none_or(|result| *result == response.result);
         (fits, state)
     }
 }

@@ -39,7 +39,7 @@ impl Log {
     /// Adds the events of one revision, unless it is known. A key changes only once in a revision, so repeated events
     /// are an error of the watch.
     fn learn(&mut self, events: &[&Event]) {
-        let Some(at) = place(events[0].revision) else { return };
+        let Some(at) = position(events[0].revision) else { return };
         if self.revisions.len() <= at {
             self.revisions.resize(at + 1, Vec::new());
         }
@@ -79,7 +79,7 @@ impl Log {
 
     /// The changes of a revision. Empty if the log does not have it.
     pub fn at(&self, revision: i64) -> &[Event] {
-        place(revision).and_then(|at| self.revisions.get(at)).map_or(&[], Vec::as_slice)
+        position(revision).and_then(|at| self.revisions.get(at)).map_or(&[], Vec::as_slice)
     }
 
     /// All revisions with their changes, in order.
@@ -89,8 +89,8 @@ impl Log {
 
     /// All changes of the revisions `from` to `to`, both included.
     pub fn between(&self, from: i64, to: i64) -> impl Iterator<Item = &Event> {
-        let end = place(to + 1).unwrap_or(0).min(self.revisions.len());
-        let start = place(from).unwrap_or(0).min(end);
+        let end = position(to + 1).unwrap_or(0).min(self.revisions.len());
+        let start = position(from).unwrap_or(0).min(end);
         self.revisions[start..end].iter().flatten()
     }
 }
@@ -111,7 +111,7 @@ fn follows(revision: i64, event: &Event) -> bool {
     }
 }
 
-fn place(revision: i64) -> Option<usize> {
+fn position(revision: i64) -> Option<usize> {
     usize::try_from(revision - FIRST).ok()
 }
 

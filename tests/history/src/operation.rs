@@ -1,4 +1,4 @@
-//! Requests of clients, and their answers.
+//! Requests of clients, and their responses.
 
 #![expect(missing_docs, reason = "a field or variant without a docstring is that of the same name in etcd's API")]
 
@@ -52,9 +52,9 @@ pub enum Request {
         keys: Keys,
         /// The revision to read at. 0 means the current one.
         revision: i64,
-        /// Whether the member may answer from its local state.
+        /// Whether the member may respond from its local state.
         serializable: bool,
-        /// Most keys in the answer. 0 means all.
+        /// Most keys in the response. 0 means all.
         limit: i64,
     },
     Put {
@@ -62,7 +62,7 @@ pub enum Request {
         /// Unique in the history, so that an event can be attributed to its put.
         value: String,
         lease: i64,
-        /// Whether the answer contains the previous value.
+        /// Whether the response contains the previous value.
         prev: bool,
     },
     Delete {
@@ -88,7 +88,7 @@ impl Request {
         Self::Put { key: key.into(), value: value.into(), lease: 0, prev: true }
     }
 
-    /// Whether a member may answer from its local state.
+    /// Whether a member may respond from its local state.
     pub fn is_serializable(&self) -> bool {
         matches!(self, Self::Range { serializable: true, .. })
     }
@@ -110,32 +110,45 @@ pub enum Target {
     Version(i64),
 }
 
-/// A successful answer.
+/// A successful response.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Response {
     /// The revision in the header.
     pub revision: i64,
-    pub answer: Answer,
+    #[serde(rename = "answer")]
+    pub result: OpResult,
 }
 
-/// The content of an answer, by kind of request.
+/// The content of a response, by kind of request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Answer {
-    Range { kvs: Vec<KeyValue>, count: i64 },
-    Put { prev: Option<KeyValue> },
-    Delete { deleted: i64, prev: Vec<KeyValue> },
-    Txn { succeeded: bool, answers: Vec<Answer> },
+pub enum OpResult {
+    Range {
+        kvs: Vec<KeyValue>,
+        count: i64,
+    },
+    Put {
+        prev: Option<KeyValue>,
+    },
+    Delete {
+        deleted: i64,
+        prev: Vec<KeyValue>,
+    },
+    Txn {
+        succeeded: bool,
+        #[serde(rename = "answers")]
+        results: Vec<OpResult>,
+    },
 }
 
-impl Answer {
-    /// Whether the answer reports a change.
+impl OpResult {
+    /// Whether the response reports a change.
     pub fn is_change(&self) -> bool {
         match self {
             Self::Range { .. } => false,
             Self::Put { .. } => true,
             Self::Delete { deleted, .. } => *deleted > 0,
-            Self::Txn { answers, .. } => answers.iter().any(Self::is_change),
+            Self::Txn { results, .. } => results.iter().any(Self::is_change),
         }
     }
 }
@@ -144,7 +157,8 @@ impl Answer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    Answered(Response),
+    #[serde(rename = "answered")]
+    Succeeded(Response),
     /// The call had no effect and never will have.
     Failed(String),
     /// The call may have been applied, or may still be applied later.
@@ -170,14 +184,14 @@ impl Operation {
     /// The response, if the call has succeeded.
     pub fn response(&self) -> Option<&Response> {
         match &self.outcome {
-            Outcome::Answered(response) => Some(response),
+            Outcome::Succeeded(response) => Some(response),
             Outcome::Failed(_) | Outcome::Unknown(_) => None,
         }
     }
 
-    /// The revision of its change, if its answer reports one.
+    /// The revision of its change, if its response reports one.
     pub fn changed(&self) -> Option<i64> {
-        self.response().filter(|response| response.answer.is_change()).map(|response| response.revision)
+        self.response().filter(|response| response.result.is_change()).map(|response| response.revision)
     }
 
     /// A description for error messages.

@@ -9,7 +9,7 @@ use super::{
 };
 
 /// For each operation, by its index: the greatest revision that any client knew when the operation was called. Clients
-/// learn revisions from answers and watches, which contain only committed data.
+/// learn revisions from responses and watches, which contain only committed data.
 pub(crate) struct KnownRevisions(Vec<i64>);
 
 impl KnownRevisions {
@@ -29,13 +29,13 @@ pub(crate) fn known_revisions(history: &History) -> KnownRevisions {
     KnownRevisions(known_revisions)
 }
 
-/// Linearizable answers and writes must not be older than what any client knew.
+/// Linearizable responses and writes must not be older than what any client knew.
 pub(crate) fn fresh(history: &History, known_revisions: &KnownRevisions) -> Vec<Violation> {
     let stale = |operation: &Operation| stale(Rule::Fresh, operation, known_revisions.of(operation));
     history.operations.iter().filter_map(stale).collect()
 }
 
-/// Checks the answers to each client alone. This works even if the log is incomplete.
+/// Checks the responses to each client alone. This works even if the log is incomplete.
 pub(crate) fn forward(operations: &[Operation]) -> Vec<Violation> {
     let mut clients = BTreeMap::<u32, Vec<&Operation>>::new();
     for operation in operations {
@@ -49,10 +49,10 @@ pub(crate) fn forward(operations: &[Operation]) -> Vec<Violation> {
     clients.into_values().flat_map(of_client).collect()
 }
 
-/// A violation if an answer is older than `known`, or a change is not newer.
+/// A violation if a response is older than `known`, or a change is not newer.
 fn stale(rule: Rule, operation: &Operation, known: i64) -> Option<Violation> {
     let response = operation.response().filter(|_| !operation.request.is_serializable())?;
-    let least = if response.answer.is_change() { known + 1 } else { known };
+    let least = if response.result.is_change() { known + 1 } else { known };
     (response.revision < least).then(|| {
         Violation::new(rule, format!("{}, although revision {known} was known before the call", operation.describe()))
     })

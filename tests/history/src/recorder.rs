@@ -74,7 +74,7 @@ pub struct Call(usize);
 pub struct Opened(usize);
 
 /// The recorder of a run, shared by all clients. A client reports a call before it sends the request, and its end after
-/// it has the answer. So calls that are recorded one after the other did not overlap.
+/// it has the response. So calls that are recorded one after the other did not overlap.
 pub struct Recorder {
     clock: Box<dyn Fn() -> u64 + Send + Sync>,
     recorded: Mutex<Recorded>,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    operation::{Answer, Compare, KeyValue, Keys, Request, Response, Target},
+    operation::{Compare, KeyValue, Keys, OpResult, Request, Response, Target},
     watch::{Change, Event},
 };
 
@@ -47,22 +47,22 @@ impl State {
         }
     }
 
-    /// Applies a request. Returns the answer and the events. Reads ignore their revision.
+    /// Applies a request. Returns the response and the events. Reads ignore their revision.
     pub(crate) fn run(&mut self, request: &Request) -> (Response, Vec<Event>) {
         let mut events = Vec::new();
-        let answer = self.step(request, self.revision + 1, &mut events);
+        let result = self.step(request, self.revision + 1, &mut events);
         if !events.is_empty() {
             self.revision += 1;
         }
-        (Response { revision: self.revision, answer }, events)
+        (Response { revision: self.revision, result }, events)
     }
 
-    fn step(&mut self, request: &Request, next: i64, events: &mut Vec<Event>) -> Answer {
+    fn step(&mut self, request: &Request, next: i64, events: &mut Vec<Event>) -> OpResult {
         match request {
             Request::Range { keys, limit, .. } => range(self.select(keys), *limit),
             Request::Put { key, value, lease, prev } => {
                 let before = self.put(key, value, *lease, next, events);
-                Answer::Put { prev: before.filter(|_| *prev) }
+                OpResult::Put { prev: before.filter(|_| *prev) }
             }
             Request::Delete { keys, prev } => {
                 let gone = self.select(keys);
@@ -70,13 +70,13 @@ impl State {
                     self.emit(Change::Delete(kv.key.clone()), next, events);
                 }
                 let deleted = i64::try_from(gone.len()).expect("a test has few keys");
-                Answer::Delete { deleted, prev: if *prev { gone } else { Vec::new() } }
+                OpResult::Delete { deleted, prev: if *prev { gone } else { Vec::new() } }
             }
             Request::Txn { compares, success, failure } => {
                 let succeeded = compares.iter().all(|compare| self.holds(compare));
                 let steps = if succeeded { success } else { failure };
-                let answers = steps.iter().map(|step| self.step(step, next, events)).collect();
-                Answer::Txn { succeeded, answers }
+                let results = steps.iter().map(|step| self.step(step, next, events)).collect();
+                OpResult::Txn { succeeded, results }
             }
         }
     }
@@ -114,11 +114,11 @@ impl State {
     }
 }
 
-/// The answer to a read with these results.
-pub(crate) fn range(mut kvs: Vec<KeyValue>, limit: i64) -> Answer {
+/// The response to a read with these results.
+pub(crate) fn range(mut kvs: Vec<KeyValue>, limit: i64) -> OpResult {
     let count = i64::try_from(kvs.len()).expect("a test has few keys");
     if limit > 0 {
         kvs.truncate(usize::try_from(limit).expect("a limit is positive"));
     }
-    Answer::Range { kvs, count }
+    OpResult::Range { kvs, count }
 }

@@ -8,33 +8,33 @@ use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 
 use self::correct_store::CorrectStore;
 use super::{
-    Answer, Change, Compare, Event, Filter, History, Keys, Log, Notification, Operation, Outcome, Recorder, Request,
-    Rule, Target, Watch, WatchSpec, check, linearizability, real_time, unanswered,
+    Change, Compare, Event, Filter, History, Keys, Log, Notification, OpResult, Operation, Outcome, Recorder, Request,
+    Rule, Target, Watch, WatchSpec, check, indeterminate, linearizability, real_time,
 };
 
 /// A history with all kinds of operations. Watch 0 is of all keys; watch 1 of puts to `a…`, from its start on.
 fn sample() -> History {
     let mut store = CorrectStore::new();
     store.watch(WatchSpec::everything());
-    store.ask(&Request::put("a1", "first"));
+    store.issue(&Request::put("a1", "first"));
     store.watch(WatchSpec { keys: Keys::Prefix("a".into()), start: 0, prev: false, filter: Some(Filter::NoDelete) });
-    store.ask(&Request::put("b", "second"));
+    store.issue(&Request::put("b", "second"));
     let both = vec![Request::put("a1", "third"), Request::put("a2", "fourth")];
     let compares = vec![Compare { key: "a1".into(), target: Target::Value("first".into()) }];
-    store.ask(&Request::Txn { compares: compares.clone(), success: both, failure: Vec::new() });
+    store.issue(&Request::Txn { compares: compares.clone(), success: both, failure: Vec::new() });
     let never = vec![Request::put("a1", "never")];
-    store.ask(&Request::Txn { compares, success: never, failure: vec![Request::read(Keys::One("a1".into()))] });
-    store.ask(&Request::read(Keys::All));
+    store.issue(&Request::Txn { compares, success: never, failure: vec![Request::read(Keys::One("a1".into()))] });
+    store.issue(&Request::read(Keys::All));
     store.progress();
-    store.ask(&Request::Range { keys: Keys::One("b".into()), revision: 0, serializable: true, limit: 0 });
-    store.unanswered(&Request::put("a3", "happened"));
+    store.issue(&Request::Range { keys: Keys::One("b".into()), revision: 0, serializable: true, limit: 0 });
+    store.indeterminate(&Request::put("a3", "happened"));
     store.lost(Request::put("a3", "never happened"));
-    store.ask(&Request::put("a4", "sixth"));
-    store.ask(&Request::Delete { keys: Keys::Prefix("a".into()), prev: true });
+    store.issue(&Request::put("a4", "sixth"));
+    store.issue(&Request::Delete { keys: Keys::Prefix("a".into()), prev: true });
     store.refused(Request::put("a5", "refused"));
-    store.ask(&Request::Range { keys: Keys::All, revision: 4, serializable: false, limit: 1 });
-    store.ask(&Request::put("a6", "last"));
-    store.ask(&Request::read(Keys::Prefix("a".into())));
+    store.issue(&Request::Range { keys: Keys::All, revision: 4, serializable: false, limit: 1 });
+    store.issue(&Request::put("a6", "last"));
+    store.issue(&Request::read(Keys::Prefix("a".into())));
     store.progress();
     store.history()
 }
@@ -52,14 +52,14 @@ fn reader(history: &mut History) -> &mut Operation {
 
 fn revision_mut(operation: &mut Operation) -> &mut i64 {
     match &mut operation.outcome {
-        Outcome::Answered(response) => &mut response.revision,
+        Outcome::Succeeded(response) => &mut response.revision,
         other => panic!("{other:?}"),
     }
 }
 
-fn answer_mut(operation: &mut Operation) -> &mut Answer {
+fn result_mut(operation: &mut Operation) -> &mut OpResult {
     match &mut operation.outcome {
-        Outcome::Answered(response) => &mut response.answer,
+        Outcome::Succeeded(response) => &mut response.result,
         other => panic!("{other:?}"),
     }
 }
@@ -123,7 +123,7 @@ const PLANTED: &[(Rule, &str, Plant)] = &[
         let first = writer(history, "first").outcome.clone();
         writer(history, "second").outcome = first;
     }),
-    (Rule::Once, "an unanswered write that is applied twice", |history| {
+    (Rule::Once, "an indeterminate write that is applied twice", |history| {
         let sixth = writer(history, "sixth");
         sixth.request = Request::put("a9", "never");
         sixth.outcome = Outcome::Unknown("lost".into());
@@ -133,35 +133,35 @@ const PLANTED: &[(Rule, &str, Plant)] = &[
     (Rule::Refused, "a refused write that was applied", |history| {
         writer(history, "sixth").outcome = Outcome::Failed("etcdserver: no".into());
     }),
-    (Rule::Asked, "a change without a request", |history| {
+    (Rule::Requested, "a change without a request", |history| {
         let id = writer(history, "happened").id;
         history.operations[id].request = Request::put("a3", "something else");
     }),
-    (Rule::Asked, "an unanswered write that was applied before its call", |history| {
+    (Rule::Requested, "an indeterminate write that was applied before its call", |history| {
         let last = writer(history, "last").returned;
-        let unanswered = writer(history, "happened");
-        unanswered.called = last.unwrap();
+        let indeterminate = writer(history, "happened");
+        indeterminate.called = last.unwrap();
     }),
-    (Rule::Answered, "a read of a value that was never written", |history| {
-        let Answer::Range { kvs, .. } = answer_mut(reader(history)) else { panic!() };
+    (Rule::Consistent, "a read of a value that was never written", |history| {
+        let OpResult::Range { kvs, .. } = result_mut(reader(history)) else { panic!() };
         kvs[0].value = "never written".into();
     }),
-    (Rule::Answered, "a read that misses a key", |history| {
-        let Answer::Range { kvs, count } = answer_mut(reader(history)) else { panic!() };
+    (Rule::Consistent, "a read that misses a key", |history| {
+        let OpResult::Range { kvs, count } = result_mut(reader(history)) else { panic!() };
         kvs.pop();
         *count -= 1;
     }),
-    (Rule::Answered, "a serializable read with the wrong revision", |history| {
+    (Rule::Consistent, "a serializable read with the wrong revision", |history| {
         let reads = |operation: &&mut Operation| operation.request.is_serializable();
         *revision_mut(history.operations.iter_mut().find(reads).unwrap()) = 2;
     }),
-    (Rule::Answered, "a read at a future revision", |history| *revision_mut(reader(history)) = 9),
-    (Rule::Answered, "a wrong previous value in an answer", |history| {
-        let Answer::Range { kvs, .. } = answer_mut(reader(history)).clone() else { panic!() };
-        *answer_mut(writer(history, "sixth")) = Answer::Put { prev: kvs.into_iter().next() };
+    (Rule::Consistent, "a read at a future revision", |history| *revision_mut(reader(history)) = 9),
+    (Rule::Consistent, "a wrong previous value in a response", |history| {
+        let OpResult::Range { kvs, .. } = result_mut(reader(history)).clone() else { panic!() };
+        *result_mut(writer(history, "sixth")) = OpResult::Put { prev: kvs.into_iter().next() };
     }),
-    (Rule::Answered, "a transaction that reports the wrong branch", |history| {
-        let Answer::Txn { succeeded, .. } = answer_mut(writer(history, "never")) else { panic!() };
+    (Rule::Consistent, "a transaction that reports the wrong branch", |history| {
+        let OpResult::Txn { succeeded, .. } = result_mut(writer(history, "never")) else { panic!() };
         *succeeded = true;
     }),
     (Rule::Fresh, "a read that is older than an acknowledged write", stale_read),
@@ -253,13 +253,13 @@ fn each_rule_finds_its_violation() {
     }
 }
 
-/// Moves a read to the end, but keeps its old answer.
+/// Moves a read to the end, but keeps its old response.
 fn stale_read(history: &mut History) {
     let last = writer(history, "last").returned.unwrap();
     reader(history).called = last;
 }
 
-/// Replaces the value in the event of the sixth write by the unanswered write's value.
+/// Replaces the value in the event of the sixth write by the indeterminate write's value.
 fn rewrite_sixth(notification: &mut Notification) {
     let Notification::Events { events, .. } = notification else { return };
     for event in events {
@@ -271,7 +271,7 @@ fn rewrite_sixth(notification: &mut Notification) {
     }
 }
 
-/// Calls of many clients overlap randomly, and are applied and answered in random order.
+/// Calls of many clients overlap randomly, and are applied and completed in random order.
 #[test]
 fn concurrent_clients_of_a_correct_store_break_no_rule() {
     for seed in 0..60 {
@@ -317,7 +317,7 @@ fn the_search_finds_violations_by_itself() {
             writer(history, "second").request = Request::put("b", "another");
         }),
         ("a transaction that reports the wrong branch", |history| {
-            let Answer::Txn { succeeded, .. } = answer_mut(writer(history, "never")) else { panic!() };
+            let OpResult::Txn { succeeded, .. } = result_mut(writer(history, "never")) else { panic!() };
             *succeeded = true;
         }),
         ("a write with an earlier revision than a call before it", |history| {
@@ -327,7 +327,7 @@ fn the_search_finds_violations_by_itself() {
     ];
     let searched = |history: &History| {
         let log = Log::gathered(&history.watches).unwrap();
-        let found = unanswered::assign(&log, &history.operations, &real_time::known_revisions(history));
+        let found = indeterminate::assign(&log, &history.operations, &real_time::known_revisions(history));
         linearizability::check(&log, &history.operations, &found)
     };
     assert_eq!(searched(&sample()), None);
@@ -340,8 +340,8 @@ fn the_search_finds_violations_by_itself() {
 
 #[test]
 fn a_saved_history_is_the_same_when_it_is_loaded() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("history.jsonl");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("history.jsonl");
     let history = sample();
     history.save(&path).unwrap();
     assert_eq!(History::load(&path).unwrap(), history);
@@ -352,17 +352,17 @@ fn a_lease_expires_without_a_request_but_only_as_a_whole() {
     let leased = |key: &str, value: &str| Request::Put { key: key.into(), value: value.into(), lease: 7, prev: false };
     let mut store = CorrectStore::new();
     store.watch(WatchSpec::everything());
-    store.ask(&leased("a", "1"));
-    store.ask(&leased("b", "2"));
+    store.issue(&leased("a", "1"));
+    store.issue(&leased("b", "2"));
     store.happen(&Request::Delete { keys: Keys::All, prev: false });
     check(&store.history()).unwrap();
 
     let mut store = CorrectStore::new();
     store.watch(WatchSpec::everything());
-    store.ask(&leased("a", "1"));
-    store.ask(&leased("b", "2"));
+    store.issue(&leased("a", "1"));
+    store.issue(&leased("b", "2"));
     store.happen(&Request::Delete { keys: Keys::One("a".into()), prev: false });
-    assert_eq!(check(&store.history()).unwrap_err()[0].rule, Rule::Asked);
+    assert_eq!(check(&store.history()).unwrap_err()[0].rule, Rule::Requested);
 }
 
 /// Calls do not overlap just because the clock stands still.

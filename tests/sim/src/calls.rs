@@ -6,7 +6,7 @@ use client::{
     Client, ClientError, Compare as ClientCompare, Delete, Event as ClientEvent, Get, KeyValue as ClientKeyValue, Op,
     OpResponse, Put, Txn,
 };
-use history::{Answer, Change, Compare, Event, KeyValue, Keys, Outcome, Recorder, Request, Response, Target};
+use history::{Change, Compare, Event, KeyValue, Keys, OpResult, Outcome, Recorder, Request, Response, Target};
 use tokio::time::{Instant, sleep};
 use types::{KeyRange, LeaseId, Revision};
 
@@ -23,7 +23,7 @@ pub(crate) async fn members(context: &RunContext, until: Instant) -> Result<Vec<
             Ok(list) => {
                 let host = |url: &String| url.strip_prefix("https://")?.split(':').next().map(str::to_owned);
                 let hosts = list.members.iter().filter_map(|member| member.peer_urls.first().and_then(host));
-                // If the answer to an addition was lost, that member was never started.
+                // If the response to an addition was lost, that member was never started.
                 let started = context.hosts();
                 return Ok(hosts.filter(|host| started.contains(host)).collect());
             }
@@ -46,7 +46,7 @@ pub(crate) async fn call(
     recorder.returned(
         call,
         match &result {
-            Ok(response) => Outcome::Answered(response.clone()),
+            Ok(response) => Outcome::Succeeded(response.clone()),
             Err(ClientError::Uncertain { text }) => Outcome::Unknown(text.clone()),
             Err(error) => Outcome::Failed(error.to_string()),
         },
@@ -105,21 +105,21 @@ fn response(response: OpResponse) -> Response {
         OpResponse::Delete(delete) => delete.revision,
         OpResponse::Txn(txn) => txn.revision,
     };
-    Response { revision: revision.get(), answer: answer(response) }
+    Response { revision: revision.get(), result: op_result(response) }
 }
 
-fn answer(response: OpResponse) -> Answer {
+fn op_result(response: OpResponse) -> OpResult {
     let signed = |count: u64| i64::try_from(count).expect("few keys");
     match response {
         OpResponse::Get(get) => {
-            Answer::Range { kvs: get.kvs.iter().map(key_value).collect(), count: signed(get.count) }
+            OpResult::Range { kvs: get.kvs.iter().map(key_value).collect(), count: signed(get.count) }
         }
-        OpResponse::Put(put) => Answer::Put { prev: put.prev_kv.as_ref().map(key_value) },
+        OpResponse::Put(put) => OpResult::Put { prev: put.prev_kv.as_ref().map(key_value) },
         OpResponse::Delete(delete) => {
-            Answer::Delete { deleted: signed(delete.deleted), prev: delete.prev_kvs.iter().map(key_value).collect() }
+            OpResult::Delete { deleted: signed(delete.deleted), prev: delete.prev_kvs.iter().map(key_value).collect() }
         }
         OpResponse::Txn(txn) => {
-            Answer::Txn { succeeded: txn.succeeded, answers: txn.responses.into_iter().map(answer).collect() }
+            OpResult::Txn { succeeded: txn.succeeded, results: txn.responses.into_iter().map(op_result).collect() }
         }
     }
 }

@@ -5,7 +5,7 @@
 use std::{error::Error, time::Duration};
 
 use client::{Client, ClientError, Code};
-use history::{Answer, Compare, Keys, Request, Target};
+use history::{Compare, Keys, OpResult, Request, Target};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::sleep;
 use types::{LeaseId, Revision};
@@ -22,7 +22,7 @@ pub(crate) async fn read_and_write(context: RunContext, client_id: u32) -> Ended
     while !context.are_faults_over() {
         let request = client_state.request(&context);
         if let Ok(response) = call(&context, &client, client_id, request).await {
-            client_state.learn(&response.answer);
+            client_state.learn(&response.result);
         }
         let pause = client_state.rng.random_range(Duration::ZERO..=context.plan().client_pause);
         sleep(pause).await;
@@ -84,16 +84,16 @@ impl ReaderWriter {
         Request::Txn { compares: vec![Compare { key, target }], success, failure }
     }
 
-    fn learn(&mut self, answer: &Answer) {
-        match answer {
-            Answer::Range { kvs, .. } => {
+    fn learn(&mut self, result: &OpResult) {
+        match result {
+            OpResult::Range { kvs, .. } => {
                 for kv in kvs {
                     self.seen.retain(|(key, ..)| *key != kv.key);
                     self.seen.push((kv.key.clone(), kv.mod_revision, kv.value.clone()));
                 }
             }
-            Answer::Txn { answers, .. } => answers.iter().for_each(|answer| self.learn(answer)),
-            Answer::Put { .. } | Answer::Delete { .. } => {}
+            OpResult::Txn { results, .. } => results.iter().for_each(|result| self.learn(result)),
+            OpResult::Put { .. } | OpResult::Delete { .. } => {}
         }
     }
 }
@@ -116,7 +116,7 @@ pub(crate) async fn hold_leases(context: RunContext, client_id: u32) -> Ended {
 async fn hold_lease(context: &RunContext, client: &Client, client_id: u32, keys: Vec<String>, rng: &mut StdRng) {
     let lease = LeaseId::new(rng.random_range(1..=i64::MAX)).expect("not 0");
     let (mut called, ttl) = (context.now(), Duration::from_secs(rng.random_range(1..=3)));
-    context.leases().borrow_mut().ask(lease, ttl);
+    context.leases().borrow_mut().request(lease, ttl);
     let Ok(granted) = client.lease_grant(ttl, Some(lease)).await else { return };
     let mut until = called + granted.ttl;
     let put = |key: &String| Request::Put { key: key.clone(), value: key.clone(), lease: lease.get(), prev: false };
@@ -141,7 +141,7 @@ async fn hold_lease(context: &RunContext, client: &Client, client_id: u32, keys:
     }
     if rng.random_bool(0.3) {
         context.leases().borrow_mut().release(&keys);
-        // If the answer is lost, the lease expires by itself.
+        // If the response is lost, the lease expires by itself.
         drop(client.lease_revoke(lease).await);
     }
 }

@@ -16,14 +16,14 @@ use history::Recorder;
 use raft::{ClusterId, MemberId};
 
 use crate::{
-    lease_book::LeaseBook,
+    lease_tracker::LeaseTracker,
     machine::Machine,
     network::client_channel,
-    permissions::{self, PermissionBook},
+    permissions::{self, PermissionTracker},
     plan::Plan,
 };
 
-/// How long a client waits for an answer.
+/// How long a client waits for a response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a client waits for a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -36,8 +36,8 @@ struct Inner {
     plan: Plan,
     clock: Arc<AtomicU64>,
     recorder: Recorder,
-    leases: RefCell<LeaseBook>,
-    permissions: RefCell<PermissionBook>,
+    leases: RefCell<LeaseTracker>,
+    permissions: RefCell<PermissionTracker>,
     /// The machines of all members that clients may call.
     machines: RefCell<Vec<Machine>>,
     /// No more faults are injected.
@@ -88,11 +88,11 @@ impl RunContext {
         &self.0.recorder
     }
 
-    pub(crate) fn leases(&self) -> &RefCell<LeaseBook> {
+    pub(crate) fn leases(&self) -> &RefCell<LeaseTracker> {
         &self.0.leases
     }
 
-    pub(crate) fn permissions(&self) -> &RefCell<PermissionBook> {
+    pub(crate) fn permissions(&self) -> &RefCell<PermissionTracker> {
         &self.0.permissions
     }
 
@@ -190,7 +190,7 @@ impl RunContext {
     }
 
     /// Whether the observers have received everything up to the last revision.
-    pub(crate) fn is_told(&self) -> bool {
+    pub(crate) fn is_fully_observed(&self) -> bool {
         self.0.last.get().is_some_and(|last| self.observed() >= last)
     }
 

@@ -79,10 +79,10 @@ impl FaultInjector {
             }
             Fault::OneWay => {
                 let others = machines.iter().filter(|machine| machine.name() != victim.name());
-                let deaf = self.rng.random_bool(0.5);
+                let drops_inbound = self.rng.random_bool(0.5);
                 let all = self.rng.random_bool(0.5);
                 for other in others.filter(|_| all || self.rng.random_bool(0.5)).collect::<Vec<_>>() {
-                    let (from, to) = if deaf { (other, victim) } else { (victim, other) };
+                    let (from, to) = if drops_inbound { (other, victim) } else { (victim, other) };
                     sim.partition_oneway(from.name(), to.name());
                 }
                 self.cut(now);

@@ -51,7 +51,7 @@ pub(crate) async fn check_cluster(context: RunContext, client_id: u32) -> Ended 
     };
     context.finish_at(last);
     let until = Instant::now() + RECOVERY_MAX;
-    while !context.is_told() {
+    while !context.is_fully_observed() {
         if Instant::now() > until {
             return Err(format!("observers received events up to {}, not to {last}", context.observed()).into());
         }

@@ -16,7 +16,7 @@ pub(crate) const KEYS: &str = "l";
 /// limit, counted from now or from the last change of leaders, and its keys must disappear with it.
 ///
 /// # Errors
-/// Describes the lease or key that did not disappear, or why no member could be asked by `until`.
+/// Describes the lease or key that did not disappear, or why no member could be reached by `until`.
 pub(crate) async fn wait_until_all_expire(context: &RunContext, until: Instant) -> Result<(), String> {
     let client = context.client(0);
     let (mut term, mut since) = (0, Instant::now());

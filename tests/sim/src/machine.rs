@@ -26,7 +26,7 @@ use crate::{
 const SYNC_MICROS: u64 = 1_500;
 
 /// How often the member is asked whether its voters are changing.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One member's machine. Clones share it.
 #[derive(Clone)]
@@ -34,7 +34,7 @@ pub(crate) struct Machine(Arc<Inner>);
 
 struct Inner {
     name: String,
-    founding: InitialCluster,
+    initial: InitialCluster,
     joined: Option<(ClusterId, MemberId)>,
     plan: Plan,
     disk: SimulatedDisk,
@@ -44,7 +44,7 @@ struct Inner {
     leave: Notify,
     /// The member stopped because it was removed.
     removed: AtomicBool,
-    /// The member's last answer: whether its voters are changing.
+    /// The member's last response: whether its voters are changing.
     is_changing_voters: AtomicBool,
 }
 
@@ -64,12 +64,12 @@ impl Speed {
 
 impl Machine {
     /// The machine of one of the first members, which are named `m1`, `m2` and so on.
-    pub(crate) fn founder(number: usize, plan: &Plan) -> Self {
+    pub(crate) fn initial_member(number: usize, plan: &Plan) -> Self {
         let others =
             (1..=plan.members).map(|number| InitialMember { name: name(number), peer_urls: peer_urls(number) });
-        let founding =
+        let initial =
             if plan.members == 1 { InitialCluster::Single } else { InitialCluster::Members(others.collect()) };
-        Self::new(number, founding, None, plan)
+        Self::new(number, initial, None, plan)
     }
 
     /// The machine of a member that was added later.
@@ -77,7 +77,7 @@ impl Machine {
         Self::new(number, InitialCluster::Single, Some(ids), plan)
     }
 
-    fn new(number: usize, founding: InitialCluster, joined: Option<(ClusterId, MemberId)>, plan: &Plan) -> Self {
+    fn new(number: usize, initial: InitialCluster, joined: Option<(ClusterId, MemberId)>, plan: &Plan) -> Self {
         let speed = Arc::new(Speed { sync_micros_max: AtomicU64::new(SYNC_MICROS) });
         let pace = {
             let speed = Arc::clone(&speed);
@@ -91,7 +91,7 @@ impl Machine {
         let (leave, removed, is_changing_voters) = (Notify::new(), AtomicBool::new(false), AtomicBool::new(false));
         Self(Arc::new(Inner {
             name,
-            founding,
+            initial,
             joined,
             plan,
             disk,
@@ -148,18 +148,18 @@ impl Machine {
     async fn watch_voters(&self, member: &Member) {
         loop {
             self.0.is_changing_voters.store(member.is_changing_voters(), Ordering::Relaxed);
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     fn config(&self) -> Config {
-        let Inner { name, founding, plan, .. } = &*self.0;
+        let Inner { name, initial, plan, .. } = &*self.0;
         let defaults = store::Limits::default();
         Config {
             name: name.clone(),
             advertise_client_urls: vec![format!("http://{name}:{CLIENT_PORT}")],
             advertise_peer_urls: vec![format!("https://{name}:{PEER_PORT}")],
-            initial_cluster: founding.clone(),
+            initial_cluster: initial.clone(),
             learners_max: 2,
             heartbeat: plan.heartbeat,
             election_timeout: plan.election_timeout,
@@ -193,7 +193,7 @@ impl Machine {
         self.0.removed.load(Ordering::Relaxed)
     }
 
-    /// Whether the member lately reported an unfinished change of voters.
+    /// Whether the member recently reported an unfinished change of voters.
     pub(crate) fn is_changing_voters(&self) -> bool {
         self.0.is_changing_voters.load(Ordering::Relaxed)
     }

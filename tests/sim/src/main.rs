@@ -13,8 +13,8 @@
 //!   recover within a minute.
 //! - The recorded history must be linearizable; watches must be complete and in order; leases must expire in time;
 //!   permissions must hold; and in the end all members must have the same data.
-//! - Debug builds contain deliberate bugs (`types::Bug`), which are off unless planted. `tests/planted.rs` checks that the
-//!   simulation finds each of them.
+//! - Debug builds contain deliberate bugs (`types::Bug`), which are off unless planted. `tests/planted.rs` checks that
+//!   the simulation finds each of them.
 
 mod calls;
 mod churn;
@@ -22,7 +22,7 @@ mod clients;
 mod context;
 mod fault_injection;
 mod final_checks;
-mod lease_book;
+mod lease_tracker;
 mod leases;
 mod machine;
 mod network;

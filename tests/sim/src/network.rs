@@ -13,7 +13,7 @@ use std::{
 
 use futures_util::{Stream, stream};
 use hyper_util::rt::TokioIo;
-use raft::{DialError, Dialer, Lane, MemberId, Node};
+use raft::{ConnectionClass, DialError, Dialer, MemberId, Node};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::timeout,
@@ -29,14 +29,14 @@ use turmoil::net::{TcpListener, TcpStream};
 pub(crate) const PEER_PORT: u16 = 2380;
 /// Port for clients.
 pub(crate) const CLIENT_PORT: u16 = 2379;
-/// How often a client probes a silent connection, and how long it waits for the answer.
+/// How often a client probes a silent connection, and how long it waits for the response.
 const PROBE: Duration = Duration::from_millis(800);
 
 /// Dials other members.
 pub(crate) struct Dial(pub(crate) raft::Config);
 
 impl Dialer for Dial {
-    fn dial(&self, _member: MemberId, node: &Node, _lane: Lane) -> Result<Channel, DialError> {
+    fn dial(&self, _member: MemberId, node: &Node, _class: ConnectionClass) -> Result<Channel, DialError> {
         let url: Uri = node.peer_urls.first().ok_or("the member has no address yet")?.parse()?;
         let host = url.host().ok_or("an address without a host")?;
         let limit = self.0.election_timeout;

@@ -1,10 +1,10 @@
 //! Checks that operations had the necessary permissions, while permissions change.
 //!
-//! Owns: every requested change of permissions, with the time of its request and its answer; and from that, what the
+//! Owns: every requested change of permissions, with the time of its request and its response; and from that, what the
 //!       user can have been permitted at any time.
 //!
 //! - No key is in two ranges, and one administrator makes all changes, one after another.
-//! - A change without an answer may take effect at any time after its request. What it grants may be permitted from
+//! - A change without a response may take effect at any time after its request. What it grants may be permitted from
 //!   then on.
 //! - After a revocation is acknowledged, no operation that begins later may succeed. This does not hold for
 //!   serializable reads, which the user does not make.
@@ -38,12 +38,12 @@ pub(crate) enum Need {
 
 /// What is permitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct May {
+pub(crate) struct Grant {
     pub(crate) read: bool,
     pub(crate) write: bool,
 }
 
-impl May {
+impl Grant {
     pub(crate) const NOTHING: Self = Self { read: false, write: false };
     pub(crate) const READ: Self = Self { read: true, write: false };
     pub(crate) const WRITE: Self = Self { read: false, write: true };
@@ -70,15 +70,15 @@ pub(crate) enum Subject {
 #[derive(Clone, Debug)]
 struct Change {
     subject: Subject,
-    may: May,
-    asked: Duration,
+    may: Grant,
+    requested: Duration,
     /// When it was acknowledged. `None` if its outcome is unknown.
     acknowledged: Option<Duration>,
 }
 
 /// All changes, in the order of their requests.
 #[derive(Debug, Default)]
-pub(crate) struct PermissionBook {
+pub(crate) struct PermissionTracker {
     changes: Vec<Change>,
     /// Authentication is enabled.
     enabled: bool,
@@ -90,7 +90,7 @@ pub(crate) struct PermissionBook {
     taken: Vec<String>,
 }
 
-impl PermissionBook {
+impl PermissionTracker {
     /// Records that authentication is enabled.
     pub(crate) fn enable(&mut self) {
         self.enabled = true;
@@ -118,12 +118,12 @@ impl PermissionBook {
     }
 
     /// Records a change that was made, or whose outcome is unknown.
-    pub(crate) fn change(&mut self, subject: Subject, may: May, asked: Duration, acknowledged: Option<Duration>) {
+    pub(crate) fn change(&mut self, subject: Subject, may: Grant, requested: Duration, acknowledged: Option<Duration>) {
         match &subject {
             Subject::Range(range) if acknowledged.is_some() && !may.write => self.taken.push(range.clone()),
             Subject::Range(_) | Subject::Role => {}
         }
-        self.changes.push(Change { subject, may, asked, acknowledged });
+        self.changes.push(Change { subject, may, requested, acknowledged });
     }
 
     /// The range that was revoked last, and the number of revocations so far.
@@ -132,9 +132,9 @@ impl PermissionBook {
     }
 
     /// The current permissions of a subject. `None` if they are unknown.
-    pub(crate) fn settled(&self, subject: &Subject) -> Option<May> {
+    pub(crate) fn settled(&self, subject: &Subject) -> Option<Grant> {
         let mut changes = self.changes.iter().filter(|change| change.subject == *subject);
-        changes.try_fold(May::NOTHING, |_, change| change.acknowledged.map(|_| change.may))
+        changes.try_fold(Grant::NOTHING, |_, change| change.acknowledged.map(|_| change.may))
     }
 
     /// Operations that were wrongly permitted.
@@ -148,11 +148,14 @@ impl PermissionBook {
 
     /// Describes why an operation must not have succeeded, if so.
     fn violation(&self, operation: &Operation) -> Option<String> {
-        let asked = Duration::from_nanos(operation.called.ns);
+        let requested = Duration::from_nanos(operation.called.ns);
         let done = operation.response().and(operation.returned).map_or(Duration::MAX, |at| Duration::from_nanos(at.ns));
-        let forbidden = |(need, keys): &(Need, Keys)| !self.may(*need, keys, (asked, done));
+        let forbidden = |(need, keys): &(Need, Keys)| !self.may(*need, keys, (requested, done));
         let (need, keys) = needs(&operation.request).into_iter().find(forbidden)?;
-        Some(format!("{need:?} of {keys:?} was not permitted between {asked:?} and {done:?}: {}", operation.describe()))
+        Some(format!(
+            "{need:?} of {keys:?} was not permitted between {requested:?} and {done:?}: {}",
+            operation.describe()
+        ))
     }
 
     /// Whether an access can have been permitted at some moment of a span.
@@ -164,22 +167,22 @@ impl PermissionBook {
         self.can_be(need, |subject| *subject == Subject::Role, span) && self.can_be(need, covers, span)
     }
 
-    fn can_be(&self, need: Need, is_meant: impl Fn(&Subject) -> bool, (asked, done): (Duration, Duration)) -> bool {
+    fn can_be(&self, need: Need, is_meant: impl Fn(&Subject) -> bool, (requested, done): (Duration, Duration)) -> bool {
         self.changes.iter().enumerate().any(|(at, given)| {
             let is_taken = |later: &Change| {
-                let is_in_force = later.acknowledged.is_some_and(|at| at < asked);
+                let is_in_force = later.acknowledged.is_some_and(|at| at < requested);
                 given.acknowledged.is_some() && later.subject == given.subject && !later.may.has(need) && is_in_force
             };
-            let in_time = given.may.has(need) && given.asked <= done;
+            let in_time = given.may.has(need) && given.requested <= done;
             is_meant(&given.subject) && in_time && !self.changes[at + 1..].iter().any(is_taken)
         })
     }
 }
 
-/// Whether an operation took effect. Without an answer, it did if a watch showed its value.
+/// Whether an operation took effect. Without a response, it did if a watch showed its value.
 fn happened(operation: &Operation, history: &History) -> bool {
     match &operation.outcome {
-        Outcome::Answered(_) => true,
+        Outcome::Succeeded(_) => true,
         Outcome::Failed(_) => false,
         Outcome::Unknown(_) => {
             let values = values(&operation.request);
@@ -231,60 +234,60 @@ mod tests {
     }
 
     /// The role is granted. The range is granted by a call from 10 to 11, and revoked by one from 20 to 21.
-    fn book() -> PermissionBook {
-        let mut book = PermissionBook::default();
-        book.change(Subject::Role, May::ALL, at(1), Some(at(2)));
-        book.change(range(), May::ALL, at(10), Some(at(11)));
-        book.change(range(), May::NOTHING, at(20), Some(at(21)));
-        book
+    fn tracker() -> PermissionTracker {
+        let mut tracker = PermissionTracker::default();
+        tracker.change(Subject::Role, Grant::ALL, at(1), Some(at(2)));
+        tracker.change(range(), Grant::ALL, at(10), Some(at(11)));
+        tracker.change(range(), Grant::NOTHING, at(20), Some(at(21)));
+        tracker
     }
 
-    fn may(book: &PermissionBook, from: u64, to: u64) -> bool {
-        book.may(Need::Write, &Keys::One("p1.0".to_owned()), (at(from), at(to)))
+    fn may(tracker: &PermissionTracker, from: u64, to: u64) -> bool {
+        tracker.may(Need::Write, &Keys::One("p1.0".to_owned()), (at(from), at(to)))
     }
 
     #[test]
     fn a_permission_lasts_from_its_request_to_the_acknowledged_revocation() {
         let spans = [(5, 9, false), (5, 10, true), (12, 13, true), (21, 22, true), (22, 30, false)];
         for (from, to, expected) in spans {
-            assert_eq!(may(&book(), from, to), expected, "{from}..{to}");
+            assert_eq!(may(&tracker(), from, to), expected, "{from}..{to}");
         }
     }
 
     #[test]
-    fn a_change_without_an_answer_may_take_effect_at_any_time() {
-        let mut book = book();
-        book.change(range(), May::ALL, at(30), None);
-        book.change(range(), May::NOTHING, at(40), Some(at(41)));
-        assert!(!may(&book, 22, 29) && may(&book, 50, 51));
-        assert_eq!(book.settled(&range()), None);
+    fn a_change_without_a_response_may_take_effect_at_any_time() {
+        let mut tracker = tracker();
+        tracker.change(range(), Grant::ALL, at(30), None);
+        tracker.change(range(), Grant::NOTHING, at(40), Some(at(41)));
+        assert!(!may(&tracker, 22, 29) && may(&tracker, 50, 51));
+        assert_eq!(tracker.settled(&range()), None);
     }
 
     #[test]
     fn a_permission_covers_only_its_keys() {
-        let book = book();
+        let tracker = tracker();
         let span = (at(12), at(13));
         let one = |key: &str| Keys::One(key.to_owned());
-        assert!(book.may(Need::Read, &Keys::Prefix("p1.".to_owned()), span));
+        assert!(tracker.may(Need::Read, &Keys::Prefix("p1.".to_owned()), span));
         for keys in [one("p2.0"), one("p"), one("k0"), Keys::Prefix("p".to_owned()), Keys::All] {
-            assert!(!book.may(Need::Read, &keys, span), "{keys:?}");
+            assert!(!tracker.may(Need::Read, &keys, span), "{keys:?}");
         }
-        assert_eq!(book.settled(&Subject::Range("p9.".to_owned())), Some(May::NOTHING));
+        assert_eq!(tracker.settled(&Subject::Range("p9.".to_owned())), Some(Grant::NOTHING));
     }
 
     #[test]
     fn a_permission_needs_the_role_and_has_a_kind() {
-        let mut book = PermissionBook::default();
-        book.change(Subject::Role, May::ALL, at(1), Some(at(2)));
-        book.change(range(), May::ALL, at(3), Some(at(4)));
-        book.change(Subject::Role, May::NOTHING, at(5), Some(at(6)));
-        assert!(may(&book, 6, 7) && !may(&book, 7, 8));
-        book.change(Subject::Role, May::ALL, at(8), Some(at(9)));
-        assert!(may(&book, 9, 10));
-        book.change(range(), May::READ, at(11), Some(at(12)));
-        assert!(!may(&book, 13, 14));
-        assert!(book.may(Need::Read, &Keys::One("p1.0".to_owned()), (at(13), at(14))));
-        assert_eq!(book.settled(&range()), Some(May::READ));
+        let mut tracker = PermissionTracker::default();
+        tracker.change(Subject::Role, Grant::ALL, at(1), Some(at(2)));
+        tracker.change(range(), Grant::ALL, at(3), Some(at(4)));
+        tracker.change(Subject::Role, Grant::NOTHING, at(5), Some(at(6)));
+        assert!(may(&tracker, 6, 7) && !may(&tracker, 7, 8));
+        tracker.change(Subject::Role, Grant::ALL, at(8), Some(at(9)));
+        assert!(may(&tracker, 9, 10));
+        tracker.change(range(), Grant::READ, at(11), Some(at(12)));
+        assert!(!may(&tracker, 13, 14));
+        assert!(tracker.may(Need::Read, &Keys::One("p1.0".to_owned()), (at(13), at(14))));
+        assert_eq!(tracker.settled(&range()), Some(Grant::READ));
     }
 
     #[test]

@@ -77,7 +77,7 @@ struct Timespec {
 #[expect(unsafe_code, reason = "it has the name and the shape of the C library's, which it replaces")]
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: c_int, time: *mut Timespec) -> c_int {
-    let told = match clock {
+    let reported = match clock {
         0 if STATE.get().is_some() => shown(),
         0 => real(ClockId::Realtime),
         1 => real(ClockId::Monotonic),
@@ -88,7 +88,7 @@ unsafe extern "C" fn clock_gettime(clock: c_int, time: *mut Timespec) -> c_int {
         _ => return -1,
     };
     // SAFETY: the caller provides a place for the time.
-    unsafe { time.write(told) };
+    unsafe { time.write(reported) };
     0
 }
 

@@ -91,13 +91,13 @@ pub(crate) fn run(seed: u64, prepare: impl FnOnce() + Send + 'static) -> Result<
         simulate(&theirs)
     });
     let simulated = match run {
-        Ok(run) => run.join().unwrap_or_else(|panicked| Err(vec![format!("panicked: {}", told(&*panicked))])),
+        Ok(run) => run.join().unwrap_or_else(|panicked| Err(vec![format!("panicked: {}", panic_message(&*panicked))])),
         Err(error) => Err(vec![error.to_string()]),
     };
     simulated.map_err(|what| Box::new(Failed { plan, what }))
 }
 
-fn told(panicked: &(dyn Any + Send)) -> String {
+fn panic_message(panicked: &(dyn Any + Send)) -> String {
     let text = panicked.downcast_ref::<String>().cloned();
     text.or_else(|| panicked.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default()
 }
@@ -163,7 +163,7 @@ impl Simulation<'_> {
             .max_message_latency(plan.latency_max)
             .tcp_capacity(4_096)
             .build();
-        let machines: Vec<Machine> = (1..=plan.members).map(|number| Machine::founder(number, plan)).collect();
+        let machines: Vec<Machine> = (1..=plan.members).map(|number| Machine::initial_member(number, plan)).collect();
         let context = RunContext::new(plan, &machines);
         for machine in &machines {
             host(&mut sim, machine);

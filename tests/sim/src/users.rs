@@ -15,7 +15,7 @@ use crate::{
     calls::{call, members, range},
     clients::Ended,
     context::RunContext,
-    permissions::{May, ROOT, Subject, user},
+    permissions::{Grant, ROOT, Subject, user},
 };
 
 const USER: &str = "u";
@@ -25,7 +25,7 @@ const RANGES: usize = 3;
 /// Number of keys in each range.
 const KEYS: usize = 2;
 /// The permissions to choose from. Repeated ones are chosen more often.
-const MAYS: [May; 6] = [May::NOTHING, May::NOTHING, May::READ, May::WRITE, May::ALL, May::ALL];
+const GRANTS: [Grant; 6] = [Grant::NOTHING, Grant::NOTHING, Grant::READ, Grant::WRITE, Grant::ALL, Grant::ALL];
 const PAUSE: Duration = Duration::from_millis(100);
 /// How soon a revoked range is written to.
 const REVOKED_WRITE_PAUSE: Duration = Duration::from_millis(5);
@@ -44,7 +44,7 @@ pub(crate) async fn administer(context: RunContext, client_id: u32) -> Ended {
     }
     while !context.are_faults_over() {
         let subject = choose(&context, &mut rng);
-        let may = *MAYS.choose(&mut rng).expect("there are some");
+        let may = *GRANTS.choose(&mut rng).expect("there are some");
         drop(change(&context, &client, subject, may).await);
         sleep(Duration::from_millis(rng.random_range(5..=400))).await;
     }
@@ -74,7 +74,7 @@ async fn enable(context: &RunContext, root: &Client) -> Result<(), ClientError> 
         root.role_add(name).await.map(drop).or_else(unless_there)?;
     }
     root.user_grant_role(ROOT, ROOT).await?;
-    change(context, root, Subject::Role, May::ALL).await?;
+    change(context, root, Subject::Role, Grant::ALL).await?;
     root.auth_enable().await?;
     context.permissions().borrow_mut().enable();
     Ok(())
@@ -85,13 +85,13 @@ fn unless_there(error: ClientError) -> Result<(), ClientError> {
 }
 
 /// Changes a permission. Records the change unless it certainly failed.
-async fn change(context: &RunContext, root: &Client, subject: Subject, may: May) -> Result<(), ClientError> {
-    let asked = context.now();
+async fn change(context: &RunContext, root: &Client, subject: Subject, may: Grant) -> Result<(), ClientError> {
+    let requested = context.now();
     let permission = match may {
-        May { read: true, write: true } => Some(PermissionKind::ReadWrite),
-        May { read: true, write: false } => Some(PermissionKind::Read),
-        May { read: false, write: true } => Some(PermissionKind::Write),
-        May { read: false, write: false } => None,
+        Grant { read: true, write: true } => Some(PermissionKind::ReadWrite),
+        Grant { read: true, write: false } => Some(PermissionKind::Read),
+        Grant { read: false, write: true } => Some(PermissionKind::Write),
+        Grant { read: false, write: false } => None,
     };
     let changed = match (&subject, permission) {
         (Subject::Role, Some(_)) => root.user_grant_role(USER, ROLE).await,
@@ -104,11 +104,11 @@ async fn change(context: &RunContext, root: &Client, subject: Subject, may: May)
             root.role_revoke_permission(ROLE, &range(&Keys::Prefix(prefix.clone()))).await
         }
     };
-    let may = if subject == Subject::Role && permission.is_some() { May::ALL } else { may };
-    let mut book = context.permissions().borrow_mut();
+    let may = if subject == Subject::Role && permission.is_some() { Grant::ALL } else { may };
+    let mut tracker = context.permissions().borrow_mut();
     match &changed {
-        Ok(_) => book.change(subject, may, asked, Some(context.now())),
-        Err(ClientError::Uncertain { .. }) => book.change(subject, may, asked, None),
+        Ok(_) => tracker.change(subject, may, requested, Some(context.now())),
+        Err(ClientError::Uncertain { .. }) => tracker.change(subject, may, requested, None),
         Err(_) => {}
     }
     changed.map(drop)
@@ -180,8 +180,8 @@ pub(crate) async fn write_revoked(context: RunContext, client_id: u32) -> Ended 
     let mut defied = 0;
     while !context.are_faults_over() {
         let range = {
-            let book = context.permissions().borrow();
-            let (taken, range) = book.taken();
+            let tracker = context.permissions().borrow();
+            let (taken, range) = tracker.taken();
             range.filter(|_| std::mem::replace(&mut defied, taken) < taken).map(str::to_owned)
         };
         if let Some(range) = range {
@@ -202,7 +202,7 @@ pub(crate) async fn write_revoked(context: RunContext, client_id: u32) -> Ended 
 /// with the history.
 ///
 /// # Errors
-/// Describes the member that refuses, or why no member could be asked by `until`.
+/// Describes the member that refuses, or why no member could be reached by `until`.
 pub(crate) async fn check_permissions(context: &RunContext, members: &[String], until: Instant) -> Result<(), String> {
     let client = context.client(0);
     while let Err(error) = enable(context, &client).await {
@@ -211,7 +211,7 @@ pub(crate) async fn check_permissions(context: &RunContext, members: &[String], 
     let fresh = context.permissions().borrow_mut().new_range();
     let as_user = |host: &String| (host.clone(), RunContext::client_as(user(USER), vec![host.clone()]));
     let mut checker = PermissionChecker { context, members: members.iter().map(as_user).collect(), until, puts: 0 };
-    for (subject, may) in [(&fresh, May::ALL), (&fresh, May::READ), (&fresh, May::NOTHING)] {
+    for (subject, may) in [(&fresh, Grant::ALL), (&fresh, Grant::READ), (&fresh, Grant::NOTHING)] {
         while let Err(error) = change(context, &client, subject.clone(), may).await {
             retry_until(until, &error).await?;
         }
@@ -243,22 +243,22 @@ struct PermissionChecker<'a> {
 }
 
 impl PermissionChecker<'_> {
-    async fn check_subject(&mut self, subject: &Subject, may: May) -> Result<(), String> {
+    async fn check_subject(&mut self, subject: &Subject, may: Grant) -> Result<(), String> {
         let Subject::Range(range) = subject else { return Ok(()) };
         let key = format!("{range}0");
         for at in 0..self.members.len() {
-            self.ask(at, may.write, |puts| {
+            self.issue(at, may.write, |puts| {
                 let value = format!("{PERMISSION_CHECKER}.{puts}");
                 Request::Put { key: key.clone(), value, lease: 0, prev: false }
             })
             .await?;
-            self.ask(at, may.read, |_| Request::read(Keys::One(key.clone()))).await?;
+            self.issue(at, may.read, |_| Request::read(Keys::One(key.clone()))).await?;
         }
         Ok(())
     }
 
-    /// Sends a request until there is an answer.
-    async fn ask(&mut self, at: usize, is_granted: bool, request: impl Fn(u32) -> Request) -> Result<(), String> {
+    /// Sends a request until there is a response.
+    async fn issue(&mut self, at: usize, is_granted: bool, request: impl Fn(u32) -> Request) -> Result<(), String> {
         let (host, client) = &self.members[at];
         loop {
             self.puts += 1;

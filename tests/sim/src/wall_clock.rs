@@ -4,8 +4,8 @@
 //!
 //! - No two members agree on the time of day, and no lease may depend on it.
 //! - A clock belongs to the machine, and runs on while the member is down.
-//! - The runtime that a caller runs in tells which member it belongs to. Outside of members the clock shows the true
-//!   time.
+//! - The runtime that a caller runs in determines which member it belongs to. Outside of members the clock shows the
+//!   true time.
 //! - Clocks may be set during a run, so they cannot measure durations.
 
 use std::{

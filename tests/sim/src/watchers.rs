@@ -16,14 +16,14 @@ use crate::{
 };
 
 /// How often a watcher checks whether it is done.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A watch without any message for this long, not even progress, has lost its member.
 const SILENCE_MAX: Duration = Duration::from_secs(8);
 
 /// Watches all keys, from the first change to the last.
 pub(crate) async fn watch_everything(context: RunContext, client_id: u32) -> Ended {
     let mut from = Revision::FIRST;
-    while !context.is_told() {
+    while !context.is_fully_observed() {
         let spec = WatchSpec { start: from.get(), ..WatchSpec::everything() };
         let ended = watch(&context, client_id, &spec, None).await;
         from = match ended {
@@ -31,7 +31,7 @@ pub(crate) async fn watch_everything(context: RunContext, client_id: u32) -> End
             Ok(reached) => Revision::new(reached).map_or(from, Revision::next),
             Err(_) => from,
         };
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -50,7 +50,7 @@ pub(crate) async fn watch_briefly(context: RunContext, client_id: u32) -> Ended 
         let spec = WatchSpec { keys, start, prev: rng.random_bool(0.5), filter };
         let until = Instant::now() + Duration::from_millis(rng.random_range(100..=3_000));
         drop(watch(&context, client_id, &spec, Some(until)).await);
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -77,13 +77,13 @@ async fn watch(
     let opening = client.watch(range(&spec.keys), options);
     let late = Instant::now() + Duration::from_secs(30);
     let Ok(watch) = timeout_at(until.unwrap_or(late), opening).await else { return Ok(spec.start - 1) };
-    let tell = |notification| context.recorder().notified(opened, notification);
-    follow(context, &tell, watch?, until, spec).await
+    let notify = |notification| context.recorder().notified(opened, notification);
+    follow(context, &notify, watch?, until, spec).await
 }
 
 async fn follow(
     context: &RunContext,
-    tell: &impl Fn(Notification),
+    notify: &impl Fn(Notification),
     mut watch: Watch,
     until: Option<Instant>,
     spec: &WatchSpec,
@@ -91,21 +91,23 @@ async fn follow(
     let is_observer = until.is_none();
     let (mut reached, mut heard) = (spec.start - 1, Instant::now());
     loop {
-        let look = Instant::now() + LOOK;
+        let look = Instant::now() + POLL_INTERVAL;
         match timeout_at(until.map_or(look, |until| until.min(look)), watch.next()).await {
             Ok(Some(Ok(batch))) => {
                 (reached, heard) = (batch.revision.get(), Instant::now());
-                tell(notification(&batch));
+                notify(notification(&batch));
                 if is_observer {
                     context.observe(reached);
                 }
             }
             Ok(Some(Err(error))) => {
-                tell(Notification::Ended { reason: error.to_string() });
+                notify(Notification::Ended { reason: error.to_string() });
                 return Err(error);
             }
             Ok(None) => return Ok(reached),
-            Err(_) if until.is_some_and(|until| Instant::now() >= until) || context.is_told() => return Ok(reached),
+            Err(_) if until.is_some_and(|until| Instant::now() >= until) || context.is_fully_observed() => {
+                return Ok(reached);
+            }
             Err(_) if heard.elapsed() > SILENCE_MAX => return Ok(reached),
             Err(_) => {}
         }

@@ -29,10 +29,10 @@ fn every_planted_bug_is_found() {
             println!("{name}: NOT FOUND");
             return false;
         };
-        let what = ran.said.lines().find(|line| line.starts_with("- ")).unwrap_or("it crashed");
+        let what = ran.stdout.lines().find(|line| line.starts_with("- ")).unwrap_or("it crashed");
         println!("{name}: seed {seed}: {what}");
         let control = run(seed, None, None);
-        assert!(control.passed, "seed {seed} fails without {name}, too:\n{}", control.said);
+        assert!(control.passed, "seed {seed} fails without {name}, too:\n{}", control.stdout);
         true
     });
     let missed: Vec<_> = bugs.iter().zip(found).filter(|(_, found)| !found).map(|(bug, _)| bug).collect();

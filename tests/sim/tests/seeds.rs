@@ -22,14 +22,14 @@ fn number(name: &str) -> Option<u64> {
 fn all_seeds_pass() {
     if let Some(seed) = number("MESHSTORE_SIM_SEED") {
         let ran = run(seed, None, Some(&env::var("RUST_LOG").unwrap_or_else(|_| LOG.to_owned())));
-        println!("{}", ran.said);
+        println!("{}", ran.stdout);
         assert!(ran.passed, "seed {seed} failed");
         return;
     }
     let seeds: Vec<u64> = (1..=number("MESHSTORE_SIM_SEEDS").unwrap_or(SEEDS)).collect();
     let ran = in_parallel(&seeds, |seed| {
         let ran = run(*seed, None, None);
-        println!("{}", ran.said);
+        println!("{}", ran.stdout);
         ran
     });
     let failed: Vec<u64> = seeds.iter().zip(&ran).filter(|(_, ran)| !ran.passed).map(|(seed, _)| *seed).collect();
@@ -42,6 +42,6 @@ fn a_seed_always_gives_the_same_result() {
     let twice: Vec<u64> = seeds.iter().flat_map(|seed| [*seed; 2]).collect();
     let ran: Vec<Ran> = in_parallel(&twice, |seed| run(*seed, None, None));
     for pair in ran.chunks(2) {
-        assert_eq!(pair[0].said, pair[1].said);
+        assert_eq!(pair[0].stdout, pair[1].stdout);
     }
 }

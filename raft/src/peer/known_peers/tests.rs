@@ -37,9 +37,9 @@ impl Side {
         let recovered = log::recover(disk, &Config::new(id.0, id.1), None)?;
         let (starts, fatal) = ((recovered.own.clone(), recovered.known.clone()), Fatal::new());
         let (store, writer, _) = LogStore::new(disk.clone(), recovered, usize::MAX, fatal.clone());
-        let (releases, roster) =
+        let (releases, member_set) =
             (Releases::new(Release::THIS, watch::channel(None).1), watch::channel(Arc::default()).1);
-        let known_peers = KnownPeers::new(id, starts, releases, store.peer_store(), roster, fatal.clone());
+        let known_peers = KnownPeers::new(id, starts, releases, store.peer_store(), member_set, fatal.clone());
         Ok(Self { member, known_peers, fatal, store, writer: tokio::spawn(writer.run(WorkLoop::default())) })
     }
 
@@ -109,7 +109,7 @@ async fn a_called_member_on_an_older_copy_stops_for_good() {
     let reason = copied.reason();
     assert!(reason.starts_with("member 1 reports that this member had another start 2"), "{reason}");
     let third = Side::start(3, &disk());
-    assert_eq!(third.call(&copied).await, Err(Refusal::Stopped), "whoever calls");
+    assert_eq!(third.call(&copied).await, Err(Refusal::Stopped), "for any caller");
     copied.end().await;
     match Side::try_start(2, &older) {
         Err(RaftError::LostData { reason: kept }) => assert_eq!(kept, reason),
@@ -179,7 +179,7 @@ async fn held_entries_are_remembered_across_starts_and_shared() {
     let (one, two, third) = (Side::start(1, &mine), Side::start(2, &right), Side::start(3, &disk()));
     two.call(&one).await.unwrap();
     two.call(&third).await.unwrap();
-    one.known_peers.note_held(2, held(5).unwrap());
+    one.known_peers.record_held(2, held(5).unwrap());
     one.known_peers.save_changes().await;
     one.end().await;
     two.end().await;

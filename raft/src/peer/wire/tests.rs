@@ -58,12 +58,12 @@ fn impossibly_large_numbers_are_refused() {
         assert_eq!(append_from_wire(append).unwrap_err(), Fault::Impossible("index"));
         let append = pb::AppendRequest { vote: vote(5), committed: at(5, far), ..pb::AppendRequest::default() };
         assert_eq!(append_from_wire(append).unwrap_err(), Fault::Impossible("index"));
-        let asked = pb::VoteRequest { vote: vote(far), ..pb::VoteRequest::default() };
-        assert_eq!(vote_request_from_wire(&asked).unwrap_err(), Fault::Impossible("term"));
-        let asked = pb::VoteRequest { vote: vote(5), last_log_id: at(far, 1), ..pb::VoteRequest::default() };
-        assert_eq!(vote_request_from_wire(&asked).unwrap_err(), Fault::Impossible("term"));
-        let answer = pb::VoteResponse { vote: vote(5), last_log_id: at(5, far), granted: true };
-        assert_eq!(vote_response_from_wire(answer).unwrap_err(), Fault::Impossible("index"));
+        let requested = pb::VoteRequest { vote: vote(far), ..pb::VoteRequest::default() };
+        assert_eq!(vote_request_from_wire(&requested).unwrap_err(), Fault::Impossible("term"));
+        let requested = pb::VoteRequest { vote: vote(5), last_log_id: at(far, 1), ..pb::VoteRequest::default() };
+        assert_eq!(vote_request_from_wire(&requested).unwrap_err(), Fault::Impossible("term"));
+        let response = pb::VoteResponse { vote: vote(5), last_log_id: at(5, far), granted: true };
+        assert_eq!(vote_response_from_wire(response).unwrap_err(), Fault::Impossible("index"));
         let outcome = Some(pb::append_response::Outcome::Conflict(pb::LogId { term: 1, index: far }));
         assert_eq!(
             append_result_from_wire(pb::AppendResponse { outcome, starts: 1 }).unwrap_err(),
@@ -105,7 +105,7 @@ fn deadlines_are_relative_to_the_opening_of_the_stream() {
         assert_eq!(until_from_wire(seen, until_us), Some(seen + Duration::from_micros(us)));
     }
     assert_eq!(until_to_wire(seen, opened), 1, "it was over before");
-    assert_eq!(until_from_wire(seen, 0), None, "an earlier release tells none");
+    assert_eq!(until_from_wire(seen, 0), None, "an earlier release sends none");
     assert!(until_from_wire(seen, u64::MAX).is_none_or(|until| until > seen));
 }
 

@@ -1,4 +1,4 @@
-//! Valid and invalid JSON web tokens.
+//! Valid and invalid JWTs.
 
 use std::path::Path;
 
@@ -48,7 +48,7 @@ fn actor(name: &str, revision: u64) -> Actor {
 
 #[test]
 fn only_the_signing_key_verifies_a_token() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     for method in SignMethod::ALL {
         let name = method.name();
         let (jwt, other) = if hmac_of(method).is_some() {
@@ -79,7 +79,7 @@ fn only_the_signing_key_verifies_a_token() {
 
 #[test]
 fn only_the_configured_signature_method_is_accepted() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let secret = dir.path().join("secret");
     fs::write(&secret, b"secret").expect("written");
     let jwt = load(SignMethod::HS256, Some(&secret), None).expect("a secret");
@@ -122,7 +122,7 @@ fn only_the_configured_signature_method_is_accepted() {
 
 #[test]
 fn unsuitable_keys_are_refused_and_never_printed() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let (private, public) = pair(&dir, SignMethod::ES256, "es256");
     assert!(matches!(load(SignMethod::RS256, Some(&private), None), Err(KeyError::Unusable { .. })));
     assert!(matches!(load(SignMethod::EdDSA, None, Some(&public)), Err(KeyError::Unusable { .. })));

@@ -21,7 +21,7 @@ fn txn(put: PutRequest) -> TxnRequest {
 
 #[tokio::test]
 async fn clients_cannot_use_the_lease_of_a_workload() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let member =
         Member::start(Config { data_dir: dir.path().join("data"), ..Config::default() }).await.expect("starts");
     let keys = KeyStore::new(dir.path().join("ca"), dir.path().join("kek"));
@@ -39,8 +39,8 @@ async fn clients_cannot_use_the_lease_of_a_workload() {
 
     let mut renew = async |id| {
         let requests = tokio_stream::iter([LeaseKeepAliveRequest { id }]);
-        let mut answers = leases.lease_keep_alive(requests).await?.into_inner();
-        answers.next().await.expect("an answer").map(|answer| answer.ttl)
+        let mut responses = leases.lease_keep_alive(requests).await?.into_inner();
+        responses.next().await.expect("a response").map(|response| response.ttl)
     };
     assert_eq!(renew(2).await.expect("its own"), 600);
     let renewed = renew(1).await.map(drop);

@@ -34,8 +34,8 @@ impl Malformed {
         }
     }
 
-    /// The status for an answer that cannot be written as JSON, which is a bug of ours.
-    pub(crate) fn in_answer(&self) -> Status {
+    /// The status for a response that cannot be written as JSON, which is a bug of ours.
+    pub(crate) fn in_response(&self) -> Status {
         Status::internal(self.to_string())
     }
 }
@@ -71,7 +71,7 @@ pub(crate) fn write(message: &MessageDescriptor, encoded: impl Buf, json: &mut V
 /// An encoded message as JSON, which is about a third longer.
 pub(crate) fn to_text(output: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> {
     let mut text = Vec::with_capacity(message.len() / 2 * 3);
-    write(output, message, &mut text).map_err(|malformed| malformed.in_answer())?;
+    write(output, message, &mut text).map_err(|malformed| malformed.in_response())?;
     Ok(text)
 }
 

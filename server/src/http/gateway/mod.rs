@@ -2,8 +2,8 @@
 //!
 //! - The gateway only translates. Each message goes to the same gRPC services that the client port has, with the same
 //!   limits, authentication and errors.
-//! - A streaming method reads JSON objects in a row, and answers with one line a message: `{"result":…}`, or
-//!   `{"error":…}` at the end if it failed. An invalid object ends the stream after the answers to earlier ones.
+//! - A streaming method reads JSON objects in a row, and responds with one line a message: `{"result":…}`, or
+//!   `{"error":…}` at the end if it failed. An invalid object ends the stream after the responses to earlier ones.
 //! - Client certificates are ignored. As in etcd, only the header `authorization` authenticates a request.
 
 pub(crate) mod json;
@@ -106,20 +106,20 @@ impl Gateway {
         Self { services: self.services.for_thread(), ..self.clone() }
     }
 
-    /// Answers a request. `path`: the part after `/v3/`.
-    pub(crate) async fn answer(&self, path: &str, request: Request<Body>) -> Response<Body> {
+    /// Handles a request. `path`: the part after `/v3/`.
+    pub(crate) async fn handle(&self, path: &str, request: Request<Body>) -> Response<Body> {
         let Some(rpc) = self.methods.0.get(path) else {
             return response::error(&status::no_such_path());
         };
         if request.method() != Method::POST {
             return response::error(&status::only_post());
         }
-        let answered = match (rpc.streams_in, rpc.streams_out) {
+        let result = match (rpc.streams_in, rpc.streams_out) {
             (false, false) => self.unary(rpc, request).await,
             (false, true) => self.stream_out(rpc, request).await,
             (true, _) => self.stream_both(rpc, request).await,
         };
-        answered.unwrap_or_else(|status| response::error(&status))
+        result.unwrap_or_else(|status| response::error(&status))
     }
 
     async fn unary(&self, rpc: &Rpc, request: Request<Body>) -> Result<Response<Body>, Status> {
@@ -128,8 +128,8 @@ impl Gateway {
             return self.range(rpc, request).await;
         }
         let mut services = self.services();
-        let answer = services.unary(request.map(Ok), rpc.path.clone(), Raw).await?;
-        let (metadata, message) = (answer.metadata().clone(), answer.into_inner());
+        let response = services.unary(request.map(Ok), rpc.path.clone(), Raw).await?;
+        let (metadata, message) = (response.metadata().clone(), response.into_inner());
         let text = if message.len() <= AT_ONCE_BYTES_MAX {
             json::to_text(&rpc.output, message)?
         } else {
@@ -140,16 +140,16 @@ impl Gateway {
         Ok(with_metadata(response::json(StatusCode::OK, text), &metadata))
     }
 
-    /// Answers a `Range` whose response may be long.
+    /// Handles a `Range` whose response may be long.
     async fn range(&self, rpc: &Rpc, mut request: tonic::Request<Bytes>) -> Result<Response<Body>, Status> {
         request.extensions_mut().insert(AnyRange);
         let mut services = self.services();
-        let path = PathAndQuery::from_static(range::PIECES_PATH);
-        let answer = services.server_streaming(request.map(Ok), path, Raw).await?;
-        let metadata = answer.metadata().clone();
-        let response = match range::answer(rpc.output.clone(), answer.into_inner()).await? {
-            range::Answer::Whole(text) => response::json(StatusCode::OK, text),
-            range::Answer::Long(text) => {
+        let path = PathAndQuery::from_static(range::PAGES_PATH);
+        let reply = services.server_streaming(request.map(Ok), path, Raw).await?;
+        let metadata = reply.metadata().clone();
+        let response = match range::to_json(rpc.output.clone(), reply.into_inner()).await? {
+            range::RangeBody::Whole(text) => response::json(StatusCode::OK, text),
+            range::RangeBody::Long(text) => {
                 let mut response = Response::new(Body::new(StreamBody::new(text.map_ok(http_body::Frame::data))));
                 response.headers_mut().insert(header::CONTENT_TYPE, response::JSON);
                 response
@@ -161,8 +161,8 @@ impl Gateway {
     async fn stream_out(&self, rpc: &Rpc, request: Request<Body>) -> Result<Response<Body>, Status> {
         let request = self.read(rpc, request).await?;
         let mut services = self.services();
-        let answer = services.server_streaming(request.map(Ok), rpc.path.clone(), Raw).await?;
-        Ok(lines(rpc, answer, None))
+        let response = services.server_streaming(request.map(Ok), rpc.path.clone(), Raw).await?;
+        Ok(lines(rpc, response, None))
     }
 
     async fn stream_both(&self, rpc: &Rpc, request: Request<Body>) -> Result<Response<Body>, Status> {
@@ -170,8 +170,8 @@ impl Gateway {
         let (head, body) = request.into_parts();
         let messages = messages(body, rpc.input.clone(), self.body_bytes_max, failed);
         let mut services = self.services();
-        let answer = services.streaming(grpc_request(&head.headers, messages)?, rpc.path.clone(), Raw).await?;
-        Ok(lines(rpc, answer, Some(failure)))
+        let response = services.streaming(grpc_request(&head.headers, messages)?, rpc.path.clone(), Raw).await?;
+        Ok(lines(rpc, response, Some(failure)))
     }
 
     fn services(&self) -> Grpc<GrpcService> {
@@ -253,11 +253,11 @@ fn messages(
 /// One line for each message. `failure`: why the request ended early, if it did.
 fn lines(
     rpc: &Rpc,
-    answer: tonic::Response<Streaming<Bytes>>,
+    reply: tonic::Response<Streaming<Bytes>>,
     failure: Option<oneshot::Receiver<Malformed>>,
 ) -> Response<Body> {
-    let metadata = answer.metadata().clone();
-    let lines = Lines { output: rpc.output.clone(), messages: answer.into_inner(), failure, ended: false };
+    let metadata = reply.metadata().clone();
+    let lines = Lines { output: rpc.output.clone(), messages: reply.into_inner(), failure, ended: false };
     let frames = stream::unfold(lines, |mut lines| async {
         lines.next().await.map(|line| (Ok::<_, Status>(http_body::Frame::data(line)), lines))
     });
@@ -301,7 +301,7 @@ impl Lines {
 fn result(output: &MessageDescriptor, message: Bytes) -> Result<Bytes, Status> {
     let mut line = Vec::with_capacity(message.len() * JSON_PER_MESSAGE);
     line.put_slice(br#"{"result":"#);
-    json::write(output, message, &mut line).map_err(|malformed| malformed.in_answer())?;
+    json::write(output, message, &mut line).map_err(|malformed| malformed.in_response())?;
     line.put_slice(b"}\n");
     Ok(line.into())
 }

@@ -19,8 +19,8 @@ use crate::{
 };
 
 /// The method that returns pages.
-pub(crate) const PIECES_PATH: &str = "/etcdserverpb.KV/RangeStream";
-/// Requests with a smaller limit are answered at once.
+pub(crate) const PAGES_PATH: &str = "/etcdserverpb.KV/RangeStream";
+/// Requests with a smaller limit are served in one response.
 const KEYS_MIN: u64 = 100;
 
 /// Whether the response to a request may be long.
@@ -33,23 +33,23 @@ pub(crate) fn may_be_long(request: &Bytes) -> bool {
 }
 
 /// A response.
-pub(crate) enum Answer<S> {
+pub(crate) enum RangeBody<S> {
     Whole(Vec<u8>),
     /// The text in several parts. It ends early at an error.
     Long(S),
 }
 
 /// Joins the pages to one JSON object of the message `output`.
-pub(crate) async fn answer(
+pub(crate) async fn to_json(
     output: MessageDescriptor,
-    mut pieces: Streaming<Bytes>,
-) -> Result<Answer<impl Stream<Item = Result<Bytes, Status>> + Send + 'static>, Status> {
-    let first = next(&mut pieces).await?;
+    mut pages: Streaming<Bytes>,
+) -> Result<RangeBody<impl Stream<Item = Result<Bytes, Status>> + Send + 'static>, Status> {
+    let first = next(&mut pages).await?;
     if first.header.is_some() {
-        return to_text(&output, first.encode_to_vec().into()).map(Answer::Whole);
+        return to_text(&output, first.encode_to_vec().into()).map(RangeBody::Whole);
     }
-    let writer = Writer { output, pieces, has_keys: false };
-    Ok(Answer::Long(stream::unfold(Some((writer, Some(first))), |state| async {
+    let writer = Writer { output, pages, has_keys: false };
+    Ok(RangeBody::Long(stream::unfold(Some((writer, Some(first))), |state| async {
         let (mut writer, first) = state?;
         match writer.step(first).await {
             Ok((text, is_last)) => Some((Ok(text), (!is_last).then_some((writer, None)))),
@@ -58,15 +58,15 @@ pub(crate) async fn answer(
     })))
 }
 
-async fn next(pieces: &mut Streaming<Bytes>) -> Result<RangeResponse, Status> {
-    let piece = pieces.next().await.ok_or_else(status::server_stopped)??;
-    let piece = RangeStreamResponse::decode(piece).map_err(|error| Status::internal(error.to_string()))?;
-    Ok(piece.range_response.unwrap_or_default())
+async fn next(pages: &mut Streaming<Bytes>) -> Result<RangeResponse, Status> {
+    let page = pages.next().await.ok_or_else(status::server_stopped)??;
+    let page = RangeStreamResponse::decode(page).map_err(|error| Status::internal(error.to_string()))?;
+    Ok(page.range_response.unwrap_or_default())
 }
 
 struct Writer {
     output: MessageDescriptor,
-    pieces: Streaming<Bytes>,
+    pages: Streaming<Bytes>,
     /// Keys were written already.
     has_keys: bool,
 }
@@ -76,21 +76,21 @@ impl Writer {
     async fn step(&mut self, first: Option<RangeResponse>) -> Result<(Bytes, bool), Status> {
         const KEYS: &[u8] = br#"{"kvs":["#;
         const END: &[u8] = b"]}";
-        let mut piece = match first {
+        let mut page = match first {
             Some(first) => first,
-            None => next(&mut self.pieces).await?,
+            None => next(&mut self.pages).await?,
         };
         let mut out = Vec::new();
-        let keys = RangeResponse { kvs: std::mem::take(&mut piece.kvs), ..RangeResponse::default() };
+        let keys = RangeResponse { kvs: std::mem::take(&mut page.kvs), ..RangeResponse::default() };
         if !keys.kvs.is_empty() {
             let text = to_text(&self.output, keys.encode_to_vec().into())?;
             out.put_slice(if self.has_keys { b"," } else { KEYS });
             out.put_slice(&text[KEYS.len()..text.len() - END.len()]);
             self.has_keys = true;
         }
-        let is_last = piece.header.is_some();
+        let is_last = page.header.is_some();
         if is_last {
-            let rest = to_text(&self.output, piece.encode_to_vec().into())?;
+            let rest = to_text(&self.output, page.encode_to_vec().into())?;
             // Replaces the opening brace.
             out.put_slice(if self.has_keys { b"]," } else { b"{" });
             out.put_slice(&rest[1..]);

@@ -44,13 +44,13 @@ struct Server {
 
 /// How a request is authenticated.
 #[derive(Clone, Debug)]
-enum Shown {
+enum TestCredential {
     Nothing,
     Token(String),
     Certificate(&'static str),
 }
 
-impl Shown {
+impl TestCredential {
     fn with<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         match self {
@@ -87,7 +87,7 @@ impl Server {
     }
 
     async fn with(auth: AuthConfig) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let auth = AuthConfig { bcrypt_cost: 4, ..auth };
         let config = Config { data_dir: dir.path().join("data"), auth, ..Config::default() };
         let member = Member::start(config).await.expect("the member starts");
@@ -96,7 +96,7 @@ impl Server {
         server
     }
 
-    /// Shuts the member down, so that nothing of it runs when the test process ends.
+    /// Shuts the member down, so that nothing of it runs when the test process exits.
     async fn stop(self) {
         self.member.shutdown().await.expect("it stops");
     }
@@ -140,22 +140,22 @@ impl Server {
     }
 
     /// Logs in a user whose password is their name.
-    async fn as_user(&self, name: &str) -> Shown {
-        Shown::Token(self.log_in(name, name).await.expect("the password is right"))
+    async fn as_user(&self, name: &str) -> TestCredential {
+        TestCredential::Token(self.log_in(name, name).await.expect("the password is right"))
     }
 
-    async fn get(&self, shown: &Shown, key: &str) -> Result<pb::RangeResponse, Status> {
+    async fn get(&self, credential: &TestCredential, key: &str) -> Result<pb::RangeResponse, Status> {
         let request = pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
-        Ok(self.kv().range(shown.with(request)).await?.into_inner())
+        Ok(self.kv().range(credential.with(request)).await?.into_inner())
     }
 
-    async fn put(&self, shown: &Shown, key: &str, lease: i64) -> Result<(), Status> {
+    async fn put(&self, credential: &TestCredential, key: &str, lease: i64) -> Result<(), Status> {
         let request = pb::PutRequest { key: key.to_owned().into(), lease, ..Default::default() };
-        self.kv().put(shown.with(request)).await.map(drop)
+        self.kv().put(credential.with(request)).await.map(drop)
     }
 
-    async fn grant(&self, shown: &Shown, id: i64) {
-        self.lease().lease_grant(shown.with(pb::LeaseGrantRequest { ttl: 600, id })).await.expect("free");
+    async fn grant(&self, credential: &TestCredential, id: i64) {
+        self.lease().lease_grant(credential.with(pb::LeaseGrantRequest { ttl: 600, id })).await.expect("free");
     }
 }
 
@@ -170,7 +170,7 @@ async fn a_login_returns_a_token_in_etcds_format() {
     let (word, index) = token.split_once('.').expect("two parts");
     assert!(word.len() == 16 && word.bytes().all(|byte| byte.is_ascii_alphabetic()));
     assert!(index.parse::<u64>().expect("a number") > 0);
-    assert!(server.get(&Shown::Token(token), "b").await.is_ok());
+    assert!(server.get(&TestCredential::Token(token), "b").await.is_ok());
     server.stop().await;
 }
 
@@ -196,14 +196,14 @@ async fn tokens_are_ignored_while_auth_is_disabled() {
     let server = Server::with(AuthConfig::default()).await;
     let disabled = (Code::FailedPrecondition, "etcdserver: authentication is not enabled");
     assert_refused(server.log_in("root", "root").await, disabled);
-    server.put(&Shown::Token("bad.1".into()), "x", 0).await.expect("everybody may");
+    server.put(&TestCredential::Token("bad.1".into()), "x", 0).await.expect("any caller may");
     let status = server.auth().auth_status(pb::AuthStatusRequest {}).await.expect("public").into_inner();
     assert_eq!((status.enabled, status.auth_revision), (false, 7));
     server.stop().await;
 }
 
 #[tokio::test]
-async fn tokens_end_when_the_password_changes_or_the_user_or_auth_is_gone() {
+async fn tokens_are_invalidated_by_a_new_password_a_deleted_user_or_disabled_auth() {
     let server = Server::start().await;
     let root = server.as_user("root").await;
     let user = server.as_user("user").await;
@@ -237,7 +237,7 @@ async fn a_simple_token_has_its_users_current_permissions() {
 
 #[tokio::test]
 async fn a_jwt_is_refused_after_a_change_of_users() {
-    let keys = tempfile::tempdir().expect("a folder");
+    let keys = tempfile::tempdir().expect("a directory");
     let key = Ed25519KeyPair::generate().expect("a key").to_pkcs8().expect("encoded");
     let path = keys.path().join("key");
     let pem = format!("-----BEGIN PRIVATE KEY-----\n{}\n-----END PRIVATE KEY-----\n", STANDARD.encode(key.as_ref()));
@@ -254,22 +254,23 @@ async fn a_jwt_is_refused_after_a_change_of_users() {
     assert_refused(server.put(&user, "b1", 0).await, OLD_REVISION);
     assert_refused(server.get(&user, "b1").await, OLD_REVISION);
     assert!(server.get(&server.as_user("user").await, "b1").await.is_ok());
-    let forged = Shown::Token("eyJhbGciOiJub25lIn0.eyJ1c2VybmFtZSI6InJvb3QiLCJyZXZpc2lvbiI6OX0.".into());
+    let forged = TestCredential::Token("eyJhbGciOiJub25lIn0.eyJ1c2VybmFtZSI6InJvb3QiLCJyZXZpc2lvbiI6OX0.".into());
     assert_refused(server.get(&forged, "b1").await, INVALID_TOKEN);
     server.stop().await;
 }
 
 #[tokio::test]
 async fn common_names_are_users_if_configured() {
-    let named = Shown::Certificate("user");
+    let named = TestCredential::Certificate("user");
     let server = Server::with(AuthConfig { client_cert_auth: true, ..AuthConfig::default() }).await;
     server.enable().await;
     server.put(&named, "b1", 0).await.expect("permitted");
     assert_refused(server.put(&named, "a", 0).await, DENIED);
-    assert_refused(server.put(&Shown::Certificate("stranger"), "b1", 0).await, DENIED);
-    assert_refused(server.put(&Shown::Nothing, "b1", 0).await, USER_EMPTY);
+    assert_refused(server.put(&TestCredential::Certificate("stranger"), "b1", 0).await, DENIED);
+    assert_refused(server.put(&TestCredential::Nothing, "b1", 0).await, USER_EMPTY);
     // A token takes precedence over a certificate, and a gateway's certificate does not authenticate its users.
-    let mut both = Shown::Token("bad.1".into()).with(pb::RangeRequest { key: "b1".into(), ..Default::default() });
+    let mut both =
+        TestCredential::Token("bad.1".into()).with(pb::RangeRequest { key: "b1".into(), ..Default::default() });
     *both.extensions_mut() = named.with(()).into_parts().1;
     assert_refused(server.kv().range(both).await, INVALID_TOKEN);
     let mut gateway = named.with(pb::RangeRequest { key: "b1".into(), ..Default::default() });
@@ -311,18 +312,18 @@ async fn users_read_their_own_roles_and_root_reads_all() {
 async fn any_user_reads_alarms_and_only_root_changes_them() {
     let server = Server::start().await;
     let (root, user) = (server.as_user("root").await, server.as_user("user").await);
-    let change = async |shown: &Shown, action: AlarmAction| {
+    let change = async |credential: &TestCredential, action: AlarmAction| {
         let alarm = pb::AlarmType::Nospace.into();
         let request = pb::AlarmRequest { action: action.into(), alarm, ..Default::default() };
-        MaintenanceClient::new(server.member.routes()).alarm(shown.with(request)).await
+        MaintenanceClient::new(server.member.routes()).alarm(credential.with(request)).await
     };
     for action in [AlarmAction::Activate, AlarmAction::Deactivate] {
         assert_refused(change(&user, action).await, DENIED);
-        assert_refused(change(&Shown::Nothing, action).await, USER_EMPTY);
+        assert_refused(change(&TestCredential::Nothing, action).await, USER_EMPTY);
     }
     change(&root, AlarmAction::Activate).await.expect("root");
     assert_eq!(change(&user, AlarmAction::Get).await.expect("any user").into_inner().alarms.len(), 1);
-    assert_refused(change(&Shown::Nothing, AlarmAction::Get).await, USER_EMPTY);
+    assert_refused(change(&TestCredential::Nothing, AlarmAction::Get).await, USER_EMPTY);
     change(&root, AlarmAction::Deactivate).await.expect("root");
     server.stop().await;
 }
@@ -361,10 +362,13 @@ fn bcrypt_hash(password: &str) -> String {
 }
 
 /// Opens a watch stream.
-async fn watch(server: &Server, shown: &Shown) -> (mpsc::Sender<pb::WatchRequest>, Streaming<pb::WatchResponse>) {
+async fn watch(
+    server: &Server,
+    credential: &TestCredential,
+) -> (mpsc::Sender<pb::WatchRequest>, Streaming<pb::WatchResponse>) {
     let (requests, stream) = mpsc::channel(8);
     let mut client = WatchClient::new(server.member.routes());
-    (requests, client.watch(shown.with(ReceiverStream::new(stream))).await.expect("open").into_inner())
+    (requests, client.watch(credential.with(ReceiverStream::new(stream))).await.expect("open").into_inner())
 }
 
 /// The cancel reason of a refused watch.
@@ -414,7 +418,7 @@ async fn permission_for_one_key_allows_no_wider_watch() {
 #[tokio::test]
 async fn a_stream_authenticates_its_caller_for_each_watch() {
     let server = Server::with(AuthConfig::default()).await;
-    let (anonymous, mut to_anonymous) = watch(&server, &Shown::Nothing).await;
+    let (anonymous, mut to_anonymous) = watch(&server, &TestCredential::Nothing).await;
     anonymous.send(create("x", "")).await.expect("open");
     assert!(!next(&mut to_anonymous).await.canceled);
     server.enable().await;
@@ -489,7 +493,7 @@ async fn an_observer_sees_no_leader_after_losing_the_permission() {
 #[tokio::test]
 async fn a_watch_ends_when_its_user_is_no_longer_authenticated() {
     let server = Server::with(AuthConfig::default()).await;
-    let (anonymous, mut to_anonymous) = watch(&server, &Shown::Nothing).await;
+    let (anonymous, mut to_anonymous) = watch(&server, &TestCredential::Nothing).await;
     anonymous.send(create("b", "")).await.expect("open");
     assert!(!next(&mut to_anonymous).await.canceled);
     server.enable().await;
@@ -512,18 +516,18 @@ async fn renewing_a_lease_needs_write_permission_for_all_its_keys() {
     let (root, user) = (server.as_user("root").await, server.as_user("user").await);
     server.grant(&user, 1).await;
     server.put(&user, "b1", 1).await.expect("permitted");
-    let renew = async |shown: &Shown, id| {
+    let renew = async |credential: &TestCredential, id| {
         let requests = tokio_stream::iter([pb::LeaseKeepAliveRequest { id }]);
-        let mut answers = server.lease().lease_keep_alive(shown.with(requests)).await?.into_inner();
-        answers.next().await.expect("an answer").map(|answer| answer.ttl)
+        let mut responses = server.lease().lease_keep_alive(credential.with(requests)).await?.into_inner();
+        responses.next().await.expect("a response").map(|response| response.ttl)
     };
     assert_eq!(renew(&user, 1).await.expect("own keys"), 600);
     assert_eq!(renew(&user, 99).await.expect("no keys"), 0);
     server.put(&root, "secret", 1).await.expect("root");
     assert_refused(renew(&user, 1).await, DENIED);
-    assert_refused(renew(&Shown::Nothing, 1).await, USER_EMPTY);
-    assert_refused(renew(&Shown::Nothing, 99).await, USER_EMPTY);
-    assert_refused(renew(&Shown::Token("bad.1".into()), 1).await, INVALID_TOKEN);
+    assert_refused(renew(&TestCredential::Nothing, 1).await, USER_EMPTY);
+    assert_refused(renew(&TestCredential::Nothing, 99).await, USER_EMPTY);
+    assert_refused(renew(&TestCredential::Token("bad.1".into()), 1).await, INVALID_TOKEN);
     assert_eq!(renew(&root, 1).await.expect("root"), 600);
 
     assert_refused(server.put(&user, "b2", 1).await, DENIED);
@@ -544,7 +548,7 @@ async fn users_survive_a_restart() {
     member.shutdown().await.expect("it stops");
     let config = Config { data_dir: dir.path().join("data"), ..Config::default() };
     let server = Server { member: Member::start(config).await.expect("the member starts"), dir };
-    assert_refused(server.get(&Shown::Nothing, "b").await, USER_EMPTY);
+    assert_refused(server.get(&TestCredential::Nothing, "b").await, USER_EMPTY);
     assert!(server.get(&server.as_user("user").await, "b").await.is_ok());
     server.stop().await;
 }

@@ -74,25 +74,25 @@ impl Service<Request<Body>> for KvFastPath {
         let (service, bytes_max) = (self.service.clone(), self.request_bytes_max);
         let is_plain = request.headers().get(ENCODING).is_none_or(|encoding| encoding == "identity");
         match request.uri().path().strip_prefix(KV_PATHS).filter(|_| is_plain) {
-            Some("Range") => Box::pin(answer(request, bytes_max, |request| async move {
+            Some("Range") => Box::pin(handle(request, bytes_max, |request| async move {
                 match service.range_of_any_length(request).await? {
-                    RangeResult::Whole(answer) => respond(tonic::Response::new(answer)),
-                    RangeResult::TooLong(actor, range) => long_range::answer(&service.core, actor, range).await,
+                    RangeResult::Whole(response) => respond(tonic::Response::new(response)),
+                    RangeResult::TooLong(actor, range) => long_range::handle(&service.core, actor, range).await,
                 }
             })),
             Some("Put") => {
-                Box::pin(answer(request, bytes_max, |request| async move { respond(service.put(request).await?) }))
+                Box::pin(handle(request, bytes_max, |request| async move { respond(service.put(request).await?) }))
             }
             Some("Txn") => {
-                Box::pin(answer(request, bytes_max, |request| async move { respond(service.txn(request).await?) }))
+                Box::pin(handle(request, bytes_max, |request| async move { respond(service.txn(request).await?) }))
             }
             _ => self.rest.call(request),
         }
     }
 }
 
-/// Answers a unary call.
-async fn answer<Q, F>(
+/// Handles a unary call.
+async fn handle<Q, F>(
     request: Request<Body>,
     bytes_max: usize,
     handle: impl FnOnce(tonic::Request<Q>) -> F,
@@ -102,11 +102,11 @@ where
     F: Future<Output = Result<Response<Body>, Status>>,
 {
     let (head, body) = request.into_parts();
-    let question = match receive(body, bytes_max).await {
-        Ok(question) => question,
+    let message = match receive(body, bytes_max).await {
+        Ok(message) => message,
         Err(status) => return Ok(status.into_http()),
     };
-    let request = tonic::Request::from_parts(MetadataMap::from_headers(head.headers), head.extensions, question);
+    let request = tonic::Request::from_parts(MetadataMap::from_headers(head.headers), head.extensions, message);
     Ok(handle(request).await.unwrap_or_else(Status::into_http))
 }
 
@@ -153,8 +153,8 @@ async fn whole(mut body: Body, bytes_max: usize) -> Result<Bytes, Status> {
 }
 
 /// The services set no metadata, so the response consists of the message alone.
-fn respond<A: Message>(answer: tonic::Response<A>) -> Result<Response<Body>, Status> {
-    let message = answer.into_inner();
+fn respond<A: Message>(reply: tonic::Response<A>) -> Result<Response<Body>, Status> {
+    let message = reply.into_inner();
     let length = message.encoded_len();
     let mut data = BytesMut::with_capacity(PREFIX_BYTES + length);
     write_prefix(&mut data, length)?;

@@ -30,10 +30,10 @@ pub(crate) const IN_MEMORY_BYTES_MAX: usize = 4 << 20;
 /// Pages in the queue of a slow client.
 const QUEUE_MAX: usize = 1;
 
-type Frames = response_stream::Answers<Frame<Bytes>>;
+type Frames = response_stream::ResponseSender<Frame<Bytes>>;
 
 /// Measures the response and starts to send it.
-pub(crate) async fn answer(core: &Arc<Core>, actor: Actor, range: Range) -> Result<Response<Body>, Status> {
+pub(crate) async fn handle(core: &Arc<Core>, actor: Actor, range: Range) -> Result<Response<Body>, Status> {
     // The length does not depend on the order, and reading in key order takes one pass.
     let order = if range.limit.is_none() { Order::default() } else { range.order };
     let mut measured = range_pages::begin(core, actor, Range { order, ..range.clone() }).await?;
@@ -62,7 +62,7 @@ pub(crate) async fn answer(core: &Arc<Core>, actor: Actor, range: Range) -> Resu
 }
 
 async fn send(core: &Core, begin: Bytes, mut unread: PagedRange, length: usize, frames: &Frames) -> Result<(), Status> {
-    tell(frames, Frame::data(begin)).await?;
+    send_to_client(frames, Frame::data(begin)).await?;
     let mut sent = 0;
     while !unread.is_finished() {
         let part;
@@ -73,29 +73,29 @@ async fn send(core: &Core, begin: Bytes, mut unread: PagedRange, length: usize, 
         if sent > length {
             break;
         }
-        tell(frames, Frame::data(data.freeze())).await?;
+        send_to_client(frames, Frame::data(data.freeze())).await?;
     }
     if sent != length {
         return Err(Status::internal("etcdserver: the range was not what it was measured as"));
     }
-    tell(frames, end(&Status::ok(""))).await
+    send_to_client(frames, end(&Status::ok(""))).await
 }
 
 /// Reads the next keys as a partial response.
-async fn next(core: &Core, pieces: PagedRange) -> Result<(PagedRange, pb::RangeResponse), Status> {
-    let (pieces, kvs) = range_pages::next(core, pieces, usize::MAX).await?;
-    Ok((pieces, pb::RangeResponse { kvs: kvs.into_iter().map(convert::key_value).collect(), ..Default::default() }))
+async fn next(core: &Core, pages: PagedRange) -> Result<(PagedRange, pb::RangeResponse), Status> {
+    let (pages, kvs) = range_pages::next(core, pages, usize::MAX).await?;
+    Ok((pages, pb::RangeResponse { kvs: kvs.into_iter().map(convert::key_value).collect(), ..Default::default() }))
 }
 
-/// Fails if the client has disconnected, which ends the task; see [`answer`].
-async fn tell(frames: &Frames, frame: Frame<Bytes>) -> Result<(), Status> {
+/// Fails if the client has disconnected, which ends the task; see [`handle`].
+async fn send_to_client(frames: &Frames, frame: Frame<Bytes>) -> Result<(), Status> {
     frames.send(Ok(frame)).await.map_err(|_gone| crate::wire::status::server_stopped())
 }
 
 /// The last frame of a call, with its status.
 fn end(status: &Status) -> Frame<Bytes> {
     let mut trailers = HeaderMap::new();
-    // All texts of core_for_task are valid header values.
-    let _unfit_text = status.add_header(&mut trailers).is_err();
+    // All status messages are valid header values.
+    let _invalid_text = status.add_header(&mut trailers).is_err();
     Frame::trailers(trailers)
 }

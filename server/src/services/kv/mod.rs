@@ -9,7 +9,7 @@ pub(crate) mod range_stream;
 use std::sync::Arc;
 
 use proto::etcdserverpb::{self as pb, kv_server::Kv, request_op};
-use store::{Actor, Answer, Command, Compact, Range, RangeAnswer};
+use store::{Actor, Command, CommandResponse, Compact, Range, RangeResponse};
 use tonic::{Request, Response, Status};
 
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
     services::kv::range_stream::AnyRange,
     wire::{
         convert,
-        status::{not_for_learners, refused, unexpected_answer},
+        status::{not_for_learners, refused, unexpected_response},
     },
 };
 
@@ -33,8 +33,8 @@ pub(crate) struct KvService {
 impl Kv for KvService {
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
         let (actor, range) = self.check_range(request).await?;
-        let answer = self.core.read_range(&actor, &range, usize::MAX).await?;
-        Ok(Response::new(self.range_response(answer.expect("no answer is longer"))))
+        let response = self.core.read_range(&actor, &range, usize::MAX).await?;
+        Ok(Response::new(self.range_response(response.expect("no response is longer"))))
     }
 
     type RangeStreamStream = range_stream::Pages;
@@ -52,11 +52,11 @@ impl Kv for KvService {
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
         let caller = Caller::of(&request);
         match self.propose(Command::Put(convert::put(request.into_inner())?), &caller).await? {
-            Answer::Put(answer) => {
-                let header = self.core.header(answer.revision);
-                Ok(Response::new(convert::put_response(answer, header)))
+            CommandResponse::Put(response) => {
+                let header = self.core.header(response.revision);
+                Ok(Response::new(convert::put_response(response, header)))
             }
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -66,11 +66,11 @@ impl Kv for KvService {
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let caller = Caller::of(&request);
         match self.propose(Command::DeleteRange(convert::delete_range(request.into_inner())), &caller).await? {
-            Answer::DeleteRange(answer) => {
-                let header = self.core.header(answer.revision);
-                Ok(Response::new(convert::delete_range_response(answer, header)))
+            CommandResponse::DeleteRange(response) => {
+                let header = self.core.header(response.revision);
+                Ok(Response::new(convert::delete_range_response(response, header)))
             }
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -79,7 +79,7 @@ impl Kv for KvService {
         let request = request.into_inner();
         let serializable = is_serializable(&request);
         let txn = convert::txn(request)?;
-        let answer = match txn.read_only() {
+        let response = match txn.read_only() {
             Some(reads) => {
                 store::validate_read_only(&reads, &self.limits).map_err(|refusal| refused(&refusal))?;
                 if !serializable {
@@ -92,12 +92,12 @@ impl Kv for KvService {
                 read.await?
             }
             None => match self.propose(Command::Txn(txn), &caller).await? {
-                Answer::Txn(answer) => answer,
-                other => return Err(unexpected_answer(&other)),
+                CommandResponse::Txn(response) => response,
+                other => return Err(unexpected_response(&other)),
             },
         };
-        let header = self.core.header(answer.revision);
-        Ok(Response::new(convert::txn_response(answer, header)))
+        let header = self.core.header(response.revision);
+        Ok(Response::new(convert::txn_response(response, header)))
     }
 
     async fn compact(
@@ -107,13 +107,13 @@ impl Kv for KvService {
         let caller = Caller::of(&request);
         let request = request.into_inner();
         match self.propose(Command::Compact(Compact { revision: request.revision }), &caller).await? {
-            Answer::Compact(answer) => {
+            CommandResponse::Compact(response) => {
                 if request.physical {
                     self.core.view.swept().await;
                 }
-                Ok(Response::new(pb::CompactionResponse { header: Some(self.core.header(answer.revision)) }))
+                Ok(Response::new(pb::CompactionResponse { header: Some(self.core.header(response.revision)) }))
             }
-            other => Err(unexpected_answer(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 }
@@ -131,10 +131,10 @@ impl KvService {
         let (actor, range) = self.check_range(request).await?;
         let bytes_max =
             if range.is_in_key_order() { long_range::IN_MEMORY_BYTES_MAX } else { self.limits.sorted_bytes_max };
-        let answer = self.core.read_range(&actor, &range, bytes_max).await?;
-        Ok(answer.map_or_else(
+        let response = self.core.read_range(&actor, &range, bytes_max).await?;
+        Ok(response.map_or_else(
             || RangeResult::TooLong(actor, range),
-            |answer| RangeResult::Whole(self.range_response(answer)),
+            |response| RangeResult::Whole(self.range_response(response)),
         ))
     }
 
@@ -154,12 +154,12 @@ impl KvService {
         Ok((caller.actor(), range))
     }
 
-    fn range_response(&self, answer: RangeAnswer) -> pb::RangeResponse {
-        let header = self.core.header(answer.revision);
-        convert::range_response(answer, header)
+    fn range_response(&self, response: RangeResponse) -> pb::RangeResponse {
+        let header = self.core.header(response.revision);
+        convert::range_response(response, header)
     }
 
-    async fn propose(&self, command: Command, caller: &Caller) -> Result<Answer, Status> {
+    async fn propose(&self, command: Command, caller: &Caller) -> Result<CommandResponse, Status> {
         self.core.propose(&command, caller, &self.limits).await
     }
 }

@@ -22,18 +22,18 @@ pub(crate) async fn begin(core: &Core, actor: Actor, range: Range) -> Result<Pag
 /// The next page with at most `keys_max` keys; empty at the end.
 pub(crate) async fn next(
     core: &Core,
-    mut pieces: PagedRange,
+    mut pages: PagedRange,
     keys_max: usize,
 ) -> Result<(PagedRange, Vec<KeyValue>), Status> {
     let bytes_max = core.config.store.request_bytes_max;
     let read = core.read(true, move |_| {
-        let kvs = pieces.next_page(keys_max, bytes_max)?;
-        Ok((pieces, kvs))
+        let kvs = pages.next_page(keys_max, bytes_max)?;
+        Ok((pages, kvs))
     });
     read.await
 }
 
 /// The number of keys in the whole range.
-pub(crate) async fn count(core: &Core, pieces: PagedRange) -> Result<i64, Status> {
-    core.read(true, move |_| Ok(pieces.count()?.cast_signed())).await
+pub(crate) async fn count(core: &Core, pages: PagedRange) -> Result<i64, Status> {
+    core.read(true, move |_| Ok(pages.count()?.cast_signed())).await
 }

@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-type Stream = response_stream::Answers<pb::RangeStreamResponse>;
+type Stream = response_stream::ResponseSender<pb::RangeStreamResponse>;
 
 /// The stream.
 pub(crate) type Pages = ReceiverStream<Result<pb::RangeStreamResponse, Status>>;
@@ -49,30 +49,30 @@ pub(crate) fn check(range: Range) -> Result<Range, Status> {
 /// Starts the stream.
 pub(crate) fn start(core: &Arc<Core>, actor: Actor, range: Range) -> Pages {
     let core_for_task = Arc::clone(core);
-    let answer = |stream| async move { send(&core_for_task, actor, range, &stream).await };
-    ReceiverStream::new(response_stream::start(core, QUEUE_MAX, answer))
+    let response = |stream| async move { send(&core_for_task, actor, range, &stream).await };
+    ReceiverStream::new(response_stream::start(core, QUEUE_MAX, response))
 }
 
 async fn send(core: &Core, actor: Actor, range: Range, stream: &Stream) -> Result<(), Status> {
-    let (mut pieces, mut keys_max) = (range_pages::begin(core, actor, range).await?, FIRST_KEYS);
+    let (mut pages, mut keys_max) = (range_pages::begin(core, actor, range).await?, FIRST_KEYS);
     loop {
         let kvs;
-        (pieces, kvs) = range_pages::next(core, pieces, keys_max).await?;
+        (pages, kvs) = range_pages::next(core, pages, keys_max).await?;
         keys_max = usize::MAX;
-        let mut piece =
+        let mut page =
             pb::RangeResponse { kvs: kvs.into_iter().map(convert::key_value).collect(), ..Default::default() };
-        if pieces.is_finished() {
-            piece.more = pieces.has_more();
-            piece.header = Some(core.header(pieces.revision()));
-            piece.count = range_pages::count(core, pieces).await?;
-            return tell(stream, piece).await;
+        if pages.is_finished() {
+            page.more = pages.has_more();
+            page.header = Some(core.header(pages.revision()));
+            page.count = range_pages::count(core, pages).await?;
+            return send_to_client(stream, page).await;
         }
-        tell(stream, piece).await?;
+        send_to_client(stream, page).await?;
     }
 }
 
 /// Fails if the client has disconnected, which ends the task; see [`start`].
-async fn tell(stream: &Stream, piece: pb::RangeResponse) -> Result<(), Status> {
-    let sent = stream.send(Ok(pb::RangeStreamResponse { range_response: Some(piece) })).await;
+async fn send_to_client(stream: &Stream, page: pb::RangeResponse) -> Result<(), Status> {
+    let sent = stream.send(Ok(pb::RangeStreamResponse { range_response: Some(page) })).await;
     sent.map_err(|_gone| crate::wire::status::server_stopped())
 }

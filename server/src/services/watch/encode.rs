@@ -31,7 +31,7 @@ const EVENTS_FIELD: u32 = 11;
 
 /// One response.
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub(crate) enum WatchMessage {
     Whole(WatchResponse),
     /// A response whose events are encoded already: see [`encode`].
     Encoded {
@@ -63,28 +63,28 @@ pub(crate) fn event(change: &Change, previous: Option<&KeyValue>) -> mvccpb::Eve
 }
 
 /// Some responses, or the status that ends the stream.
-pub(crate) type Batch = Result<Vec<Answer>, Status>;
+pub(crate) type Batch = Result<Vec<WatchMessage>, Status>;
 
 /// The responses of one stream.
 #[derive(Debug)]
-pub(crate) struct Answers {
+pub(crate) struct WatchMessages {
     batches: mpsc::Receiver<Batch>,
-    here: vec::IntoIter<Answer>,
+    here: vec::IntoIter<WatchMessage>,
 }
 
-impl Answers {
+impl WatchMessages {
     pub(crate) fn new(batches: mpsc::Receiver<Batch>) -> Self {
         Self { batches, here: Vec::new().into_iter() }
     }
 }
 
-impl Stream for Answers {
-    type Item = Result<Answer, Status>;
+impl Stream for WatchMessages {
+    type Item = Result<WatchMessage, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
-            if let Some(answer) = self.here.next() {
-                return Poll::Ready(Some(Ok(answer)));
+            if let Some(message) = self.here.next() {
+                return Poll::Ready(Some(Ok(message)));
             }
             match ready!(self.batches.poll_recv(cx)) {
                 Some(Ok(batch)) => self.here = batch.into_iter(),
@@ -95,17 +95,17 @@ impl Stream for Answers {
     }
 }
 
-/// Reads requests as usual, and writes [`Answer`]s.
+/// Reads requests as usual, and writes [`WatchMessage`]s.
 pub(crate) struct WatchCodec;
 
 impl Codec for WatchCodec {
-    type Encode = Answer;
+    type Encode = WatchMessage;
     type Decode = WatchRequest;
-    type Encoder = AnswerEncoder;
+    type Encoder = MessageEncoder;
     type Decoder = ProstDecoder<WatchRequest>;
 
-    fn encoder(&mut self) -> AnswerEncoder {
-        AnswerEncoder
+    fn encoder(&mut self) -> MessageEncoder {
+        MessageEncoder
     }
 
     fn decoder(&mut self) -> Self::Decoder {
@@ -113,16 +113,16 @@ impl Codec for WatchCodec {
     }
 }
 
-pub(crate) struct AnswerEncoder;
+pub(crate) struct MessageEncoder;
 
-impl Encoder for AnswerEncoder {
-    type Item = Answer;
+impl Encoder for MessageEncoder {
+    type Item = WatchMessage;
     type Error = Status;
 
-    fn encode(&mut self, answer: Answer, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        let (own, events) = match answer {
-            Answer::Whole(response) => (response, Bytes::new()),
-            Answer::Encoded { header, watch_id, events } => {
+    fn encode(&mut self, message: WatchMessage, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        let (own, events) = match message {
+            WatchMessage::Whole(response) => (response, Bytes::new()),
+            WatchMessage::Encoded { header, watch_id, events } => {
                 (WatchResponse { header: Some(header), watch_id, ..Default::default() }, events)
             }
         };

@@ -2,7 +2,7 @@
 //!
 //! - One task for each stream handles all of its watches.
 //! - `created` comes before all events of a watch, and nothing follows `canceled`.
-//! - All events of a revision are in one response, or in consecutive fragments if the client asked for these. A slow
+//! - All events of a revision are in one response, or in consecutive fragments if the client requested these. A slow
 //!   client gets several revisions in one response.
 //! - A watch ends when its user loses the permission to read its keys, before it sends another event.
 //! - A client that does not read fills only its own queue. Its watches fall behind, and the store reads their events
@@ -27,8 +27,8 @@ use types::{KeyRange, Revision};
 use crate::{
     auth::caller::Caller,
     core::{Core, response_stream},
-    services::watch::encode::{Answer, Answers},
-    wire::status::{COMPACTED, as_go_prints, auth_refused, server_stopped},
+    services::watch::encode::{WatchMessage, WatchMessages},
+    wire::status::{COMPACTED, auth_refused, go_error_string, server_stopped},
 };
 
 /// Batches in the queue of a slow client, and most deliveries in one batch.
@@ -45,9 +45,9 @@ pub(crate) struct WatchService(pub(crate) Arc<Core>);
 
 impl WatchService {
     /// Starts a client's stream.
-    pub(crate) fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Answers {
+    pub(crate) fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> WatchMessages {
         let caller = Caller::of(&request);
-        let session = |answers| Session {
+        let session = |messages| Session {
             core: Arc::clone(&self.0),
             caller,
             stream: self.0.view.watches().stream(),
@@ -55,10 +55,10 @@ impl WatchService {
             next_id: 0,
             checked_at: None,
             progress_requested: ProgressRequested::default(),
-            answers,
+            messages,
         };
-        let run = |answers| session(answers).run(request.into_inner());
-        Answers::new(response_stream::start(&self.0, BATCHES_MAX, run))
+        let run = |messages| session(messages).run(request.into_inner());
+        WatchMessages::new(response_stream::start(&self.0, BATCHES_MAX, run))
     }
 }
 
@@ -72,7 +72,7 @@ struct Session {
     /// The auth revision at which the permissions of all watches were checked; `None` while authentication is disabled.
     checked_at: Option<u64>,
     progress_requested: ProgressRequested,
-    answers: response_stream::Answers<Vec<Answer>>,
+    messages: response_stream::ResponseSender<Vec<WatchMessage>>,
 }
 
 /// What the stream knows of a watch.
@@ -138,7 +138,7 @@ impl Session {
             return self.refuse(COMPACTED).await;
         }
         if let Err(refused) = self.check_permission(&keys).await {
-            return self.refuse(&as_go_prints(&refused)).await;
+            return self.refuse(&go_error_string(&refused)).await;
         }
         if keys.is_empty() {
             return self.refuse("mvcc: watcher range is empty").await;
@@ -178,7 +178,7 @@ impl Session {
 
     /// Ends the watches that the user may not read any more. Events are published after the changes of users and roles
     /// before them.
-    fn cancel_forbidden(&mut self, batch: &mut Vec<Answer>) {
+    fn cancel_forbidden(&mut self, batch: &mut Vec<WatchMessage>) {
         let view = &self.core.view;
         let revision = view.auth_is_enabled().then(|| view.auth_revision());
         if std::mem::replace(&mut self.checked_at, revision) == revision || revision.is_none() {
@@ -190,11 +190,11 @@ impl Session {
         for (id, status) in self.watches.iter().filter_map(refused).collect::<Vec<_>>() {
             self.watches.remove(&id);
             self.stream.cancel(id);
-            batch.push(Answer::Whole(WatchResponse {
+            batch.push(WatchMessage::Whole(WatchResponse {
                 header: Some(self.core.header(self.core.view.revision())),
                 watch_id: id.0,
                 canceled: true,
-                cancel_reason: as_go_prints(&status),
+                cancel_reason: go_error_string(&status),
                 ..Default::default()
             }));
         }
@@ -244,7 +244,7 @@ impl Session {
                 Delivery::Events(events) => self.events(&events, &mut batch),
                 Delivery::Compacted { watcher, oldest } => {
                     self.watches.remove(&watcher);
-                    batch.push(Answer::Whole(WatchResponse {
+                    batch.push(WatchMessage::Whole(WatchResponse {
                         header: Some(self.core.header_without_revision()),
                         watch_id: watcher.0,
                         canceled: true,
@@ -259,20 +259,20 @@ impl Session {
         self.send_all(batch).await
     }
 
-    fn events(&mut self, events: &Events, batch: &mut Vec<Answer>) {
+    fn events(&mut self, events: &Events, batch: &mut Vec<WatchMessage>) {
         let Some(options) = self.watches.get_mut(&events.watcher()) else { return };
         options.idle = false;
         let (header, watch_id) = (self.core.header(events.revision()), events.watcher().0);
         if !options.fragment {
             let events = events.encoded(encode::encode);
-            return batch.push(Answer::Encoded { header, watch_id, events });
+            return batch.push(WatchMessage::Encoded { header, watch_id, events });
         }
         let wire_events = events.iter().map(|(change, previous)| encode::event(change, previous)).collect();
         let bytes_max = self.core.config.store.request_bytes_max + FRAGMENT_OVERHEAD_BYTES;
         let mut parts = fragments(wire_events, bytes_max).into_iter().peekable();
         while let Some(events) = parts.next() {
             let fragment = parts.peek().is_some();
-            batch.push(Answer::Whole(WatchResponse {
+            batch.push(WatchMessage::Whole(WatchResponse {
                 header: Some(header),
                 watch_id,
                 fragment,
@@ -289,7 +289,7 @@ impl Session {
         }
     }
 
-    fn progress(&mut self, revision: Revision, of_all: bool, batch: &mut Vec<Answer>) {
+    fn progress(&mut self, revision: Revision, of_all: bool, batch: &mut Vec<WatchMessage>) {
         let progress_requested = std::mem::take(&mut self.progress_requested);
         let mut ids = Vec::new();
         if progress_requested.by_client && of_all {
@@ -305,15 +305,15 @@ impl Session {
         }
         let header = Some(self.core.header(revision));
         let response = |watch_id| WatchResponse { header, watch_id, ..Default::default() };
-        batch.extend(ids.into_iter().map(|watch_id| Answer::Whole(response(watch_id))));
+        batch.extend(ids.into_iter().map(|watch_id| WatchMessage::Whole(response(watch_id))));
     }
 
     async fn send(&mut self, response: WatchResponse) -> Result<(), Disconnected> {
-        self.send_all(vec![Answer::Whole(response)]).await
+        self.send_all(vec![WatchMessage::Whole(response)]).await
     }
 
-    async fn send_all(&mut self, batch: Vec<Answer>) -> Result<(), Disconnected> {
-        self.answers.send(Ok(batch)).await.map_err(|_closed| Disconnected)
+    async fn send_all(&mut self, batch: Vec<WatchMessage>) -> Result<(), Disconnected> {
+        self.messages.send(Ok(batch)).await.map_err(|_closed| Disconnected)
     }
 }
 

@@ -18,7 +18,7 @@ use tower::Service;
 
 use crate::services::watch::{
     WatchService,
-    encode::{Answer, Answers, WatchCodec},
+    encode::{WatchCodec, WatchMessage, WatchMessages},
 };
 
 /// The watch service, with its own encoding.
@@ -59,12 +59,12 @@ impl Service<Request<Body>> for WatchServer {
 }
 
 impl StreamingService<WatchRequest> for WatchService {
-    type Response = Answer;
-    type ResponseStream = Answers;
-    type Future = BoxFuture<'static, Result<Response<Answers>, Status>>;
+    type Response = WatchMessage;
+    type ResponseStream = WatchMessages;
+    type Future = BoxFuture<'static, Result<Response<WatchMessages>, Status>>;
 
     fn call(&mut self, request: tonic::Request<Streaming<WatchRequest>>) -> Self::Future {
-        let answers = self.watch(request);
-        Box::pin(async move { Ok(Response::new(answers)) })
+        let messages = self.watch(request);
+        Box::pin(async move { Ok(Response::new(messages)) })
     }
 }

@@ -15,8 +15,8 @@ type Rows = Vec<(Space, Vec<u8>, Vec<u8>)>;
 
 /// The files of a journal with puts, overwrites, deletes and range deletes.
 static SAMPLE: LazyLock<Vec<(String, Vec<u8>)>> = LazyLock::new(|| {
-    let dir = tempfile::tempdir().expect("a temporary folder");
-    let journal = open(dir.path()).expect("a fresh folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let journal = open(dir.path()).expect("a fresh directory");
     for key in 0_u8..20 {
         let mut batch = Batch::new();
         batch.put(LOG, vec![key], vec![key + 1; 40]);
@@ -52,18 +52,18 @@ fn open(dir: &Path) -> Result<Journal, EngineError> {
 /// If it does neither.
 pub fn journal(bytes: &[u8]) {
     let Some((repair, changes)) = bytes.split_first() else { return };
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let total: usize = SAMPLE.iter().map(|(_, content)| content.len()).sum();
     let mut files = SAMPLE.clone();
     for change in changes.chunks_exact(CHANGE_BYTES) {
-        let mut place = usize::from(u16::from_be_bytes([change[0], change[1]])) % total;
+        let mut position = usize::from(u16::from_be_bytes([change[0], change[1]])) % total;
         for (_, content) in &mut files {
-            match content.get_mut(place) {
+            match content.get_mut(position) {
                 Some(byte) => {
                     *byte = change[2];
                     break;
                 }
-                None => place -= content.len(),
+                None => position -= content.len(),
             }
         }
     }

@@ -29,10 +29,10 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// A thread that deletes segments. Dropping this value waits until all queued segments are deleted.
 #[derive(Debug)]
 pub(super) struct Remover {
-    /// `None` once the thread is told to end.
+    /// `None` once the thread is signalled to exit.
     queue: Option<SyncSender<Arc<Segment>>>,
     thread: Option<JoinHandle<Result<(), EngineError>>>,
-    /// Tells the thread to stop pausing.
+    /// Signals the thread to stop pausing.
     is_ending: Arc<AtomicBool>,
 }
 
@@ -41,9 +41,9 @@ impl Remover {
     pub(super) fn start(dir: &Path) -> Result<Self, EngineError> {
         let (queue, segments) = sync_channel(QUEUE_MAX);
         let is_ending = Arc::new(AtomicBool::new(false));
-        let (folder, ends) = (dir.to_owned(), Arc::clone(&is_ending));
+        let (directory, ends) = (dir.to_owned(), Arc::clone(&is_ending));
         let thread = thread::Builder::new().name("journal-remove".to_owned());
-        let thread = thread.spawn(move || remove(&folder, &segments, &ends)).map_err(io_error(dir))?;
+        let thread = thread.spawn(move || remove(&directory, &segments, &ends)).map_err(io_error(dir))?;
         Ok(Self { queue: Some(queue), thread: Some(thread), is_ending })
     }
 
@@ -53,7 +53,7 @@ impl Remover {
         if is_queued { Ok(()) } else { self.end() }
     }
 
-    /// Waits until the queue is empty. Returns how the thread ended.
+    /// Waits until the queue is empty. Returns how the thread exited.
     fn end(&mut self) -> Result<(), EngineError> {
         self.queue = None;
         self.is_ending.store(true, Ordering::Relaxed);

@@ -62,8 +62,8 @@ fn left(dir: &Path, max: usize) {
 
 /// A directory with ten rows of `bytes` bytes, each in its own frame, and the position of the last frame in its file.
 fn ten(bytes: usize) -> (tempfile::TempDir, Range<usize>) {
-    let dir = tempfile::tempdir().expect("a temporary folder");
-    let journal = Journal::open(dir.path(), &[LOG, META]).expect("a fresh folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let journal = Journal::open(dir.path(), &[LOG, META]).expect("a fresh directory");
     let at = || usize::try_from(journal.0.writer.lock().at).expect("small");
     (0..9).for_each(|key| put(&journal, LOG, key, &vec![b'v'; bytes]));
     let start = at();
@@ -74,9 +74,9 @@ fn ten(bytes: usize) -> (tempfile::TempDir, Range<usize>) {
 }
 
 #[test]
-fn the_oldest_segments_go_with_their_rows_and_what_lives_on_moves() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
-    let journal = open(dir.path()).expect("a fresh folder");
+fn the_oldest_segments_are_removed_and_their_live_rows_are_moved() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let journal = open(dir.path()).expect("a fresh directory");
     put(&journal, META, 7, b"lives long");
     for key in 0..400 {
         put(&journal, LOG, key, &[b'v'; 100]);
@@ -97,9 +97,9 @@ fn the_oldest_segments_go_with_their_rows_and_what_lives_on_moves() {
 }
 
 #[test]
-fn what_is_pinned_is_read_from_a_segment_that_is_gone() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
-    let journal = open(dir.path()).expect("a fresh folder");
+fn a_pinned_record_is_readable_after_its_segment_is_removed() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let journal = open(dir.path()).expect("a fresh directory");
     put(&journal, LOG, 0, b"first");
     let pinned = journal.snapshot();
     (1..200).for_each(|key| put(&journal, LOG, key, &[b'v'; 100]));
@@ -109,9 +109,9 @@ fn what_is_pinned_is_read_from_a_segment_that_is_gone() {
 }
 
 #[test]
-fn all_that_was_let_go_is_removed_when_the_journal_ends() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
-    let journal = open(dir.path()).expect("a fresh folder");
+fn all_released_segments_are_removed_when_the_journal_closes() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let journal = open(dir.path()).expect("a fresh directory");
     (0..400).for_each(|key| put(&journal, LOG, key, &[b'v'; 100]));
     purge(&journal, 400);
     drop(journal);
@@ -120,13 +120,13 @@ fn all_that_was_let_go_is_removed_when_the_journal_ends() {
 
 #[test]
 fn a_second_process_is_kept_out() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
-    let _journal = open(dir.path()).expect("a fresh folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let _journal = open(dir.path()).expect("a fresh directory");
     assert!(matches!(open(dir.path()), Err(EngineError::InUse(_))));
 }
 
 #[test]
-fn a_write_that_was_cut_short_at_any_sector_is_forgotten_and_the_journal_goes_on() {
+fn a_write_torn_at_any_sector_is_discarded_and_the_journal_continues() {
     let (whole, Range { start, end }) = ten(3000);
     let file = segments(whole.path()).pop().expect("a segment");
     let content = fs::read(&file).expect("readable");
@@ -139,7 +139,7 @@ fn a_write_that_was_cut_short_at_any_sector_is_forgotten_and_the_journal_goes_on
             let from = ((first + sector) * 512).max(start);
             torn[from..((first + sector + 1) * 512).min(end)].fill(0);
         }
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         fs::write(dir.path().join(file.file_name().expect("a name")), &torn).expect("written");
         let journal = Journal::open(dir.path(), &[LOG, META]).expect("a torn end is cut");
         assert_eq!(keys(&journal, LOG), (0..9).collect::<Vec<_>>(), "{missing:b}");
@@ -166,16 +166,16 @@ fn a_file_that_ends_within_the_last_frame_was_being_written() {
 }
 
 #[test]
-fn a_bit_turned_anywhere_in_what_was_written_is_damage_that_names_the_file() {
+fn any_bit_flip_is_reported_as_corruption_with_the_file_name() {
     let (whole, last) = ten(40);
     let file = segments(whole.path()).pop().expect("a segment");
     let content = fs::read(&file).expect("readable");
     for at in 0..last.end {
-        let mut spoiled = content.clone();
-        spoiled[at] ^= 4;
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let mut corrupted = content.clone();
+        corrupted[at] ^= 4;
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join(file.file_name().expect("a name"));
-        fs::write(&path, &spoiled).expect("written");
+        fs::write(&path, &corrupted).expect("written");
         match Journal::open(dir.path(), &[LOG, META]) {
             Err(error) => {
                 assert!(error.is_damage(), "byte {at}: {error}");
@@ -204,8 +204,8 @@ fn a_value_that_spoils_while_the_journal_is_open_is_not_given_out() {
 
 #[test]
 fn a_segment_that_is_missing_is_noticed_unless_it_is_the_oldest() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
-    let journal = open(dir.path()).expect("a fresh folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let journal = open(dir.path()).expect("a fresh directory");
     (0..200).for_each(|key| put(&journal, LOG, key, &[b'v'; 100]));
     drop(journal);
     let middle = segments(dir.path()).swap_remove(1);
@@ -217,8 +217,8 @@ fn a_segment_that_is_missing_is_noticed_unless_it_is_the_oldest() {
 #[test]
 fn a_segment_that_claims_a_number_to_which_nothing_counts_is_damaged() {
     for (number, first) in [(1, u64::MAX), (1, u64::MAX - 1), (u64::MAX, 1)] {
-        let dir = tempfile::tempdir().expect("a temporary folder");
-        let segment = Segment::create(dir.path(), number, first).expect("a fresh folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let segment = Segment::create(dir.path(), number, first).expect("a fresh directory");
         let (mut frame, row) = (Vec::new(), Write::Put(LOG, vec![0; 8].into(), vec![b'v'; 5_000].into()));
         frame::encode(&mut frame, segment.salt(), first, &[row]).expect("small");
         segment.write(&frame, segment::HEADER_BYTES as u64).expect("written");
@@ -228,9 +228,9 @@ fn a_segment_that_claims_a_number_to_which_nothing_counts_is_damaged() {
 }
 
 #[test]
-fn a_folder_of_another_engine_is_left_alone() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
-    drop(crate::Engine::open(dir.path(), &[LOG], &crate::Options::default()).expect("a fresh folder"));
+fn a_directory_of_another_engine_is_not_modified() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    drop(crate::Engine::open(dir.path(), &[LOG], &crate::Options::default()).expect("a fresh directory"));
     assert!(matches!(open(dir.path()), Err(EngineError::Layout(_))));
 }
 

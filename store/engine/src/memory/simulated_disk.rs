@@ -38,18 +38,18 @@ impl fmt::Debug for DiskLatency {
 #[derive(Debug)]
 pub(crate) struct SimulatedDisk {
     latency: DiskLatency,
-    state: Mutex<State>,
+    state: Mutex<DiskState>,
 }
 
 #[derive(Debug)]
-struct State {
+struct DiskState {
     synced: BTreeMap<Space, Arc<Keys>>,
     since: Vec<Batch>,
 }
 
 impl SimulatedDisk {
     pub(crate) fn new(synced: BTreeMap<Space, Arc<Keys>>, latency: DiskLatency) -> Self {
-        Self { latency, state: Mutex::new(State { synced, since: Vec::new() }) }
+        Self { latency, state: Mutex::new(DiskState { synced, since: Vec::new() }) }
     }
 
     pub(crate) fn latency(&self) -> &DiskLatency {
@@ -81,7 +81,7 @@ impl SimulatedDisk {
     }
 }
 
-impl State {
+impl DiskState {
     /// Syncs the first `count` batches.
     fn sync(&mut self, count: usize) {
         let count = count.min(self.since.len());
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_leaves_what_was_synced_and_a_first_part_of_the_rest() {
+    fn a_crash_keeps_synced_writes_and_a_prefix_of_the_rest() {
         for (kept, expected) in [(0, &["1", "2"][..]), (1, &["1", "2", "3"]), (9, &["1", "2", "3", "4"])] {
             let engine = engine();
             put(&engine, "1", Buffered);

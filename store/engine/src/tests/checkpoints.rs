@@ -10,15 +10,15 @@ use super::{A, B, Step, any_step, batch, forward};
 use crate::*;
 
 /// An engine directory on disk or in memory.
-struct Place {
+struct TestDir {
     /// The temporary directory; `None` in memory.
     temp: Option<TempDir>,
     dir: EngineDir,
 }
 
-impl Place {
+impl TestDir {
     fn on_disk() -> Self {
-        let temp = tempfile::tempdir().expect("a temporary folder");
+        let temp = tempfile::tempdir().expect("a temporary directory");
         Self { dir: open(temp.path()), temp: Some(temp) }
     }
 
@@ -51,7 +51,7 @@ impl Place {
 }
 
 fn open(dir: &Path) -> EngineDir {
-    EngineDir::open(dir, &[A, B], &Options::default()).expect("a free folder")
+    EngineDir::open(dir, &[A, B], &Options::default()).expect("a free directory")
 }
 
 fn put(engine: &Engine, key: u8, value: u8) {
@@ -62,21 +62,21 @@ fn value(engine: &Engine, key: u8) -> Option<Bytes> {
     engine.get(A, &[key]).expect("readable")
 }
 
-/// Copies missing bytes, at most `pieces_max` pieces. Returns whether the checkpoint is complete.
-fn copy(checkpoint: &Checkpoint, incoming: &mut IncomingCheckpoint, pieces_max: usize) -> bool {
-    let mut pieces = 0;
+/// Copies missing bytes, at most `chunks_max` chunks. Returns whether the checkpoint is complete.
+fn copy(checkpoint: &Checkpoint, incoming: &mut IncomingCheckpoint, chunks_max: usize) -> bool {
+    let mut chunks = 0;
     for (number, part) in checkpoint.parts().iter().enumerate() {
         loop {
             let held = incoming.held(part);
             if held == part.bytes {
                 break;
             }
-            if pieces == pieces_max {
+            if chunks == chunks_max {
                 return false;
             }
-            pieces += 1;
-            let piece = checkpoint.read(number, held, 700).expect("readable");
-            incoming.write(part, held, &piece).expect("writable");
+            chunks += 1;
+            let chunk = checkpoint.read(number, held, 700).expect("readable");
+            incoming.write(part, held, &chunk).expect("writable");
         }
     }
     true
@@ -90,8 +90,8 @@ fn collect(checkpoint: &Checkpoint, dir: &EngineDir) -> IncomingCheckpoint {
 }
 
 #[test]
-fn an_image_takes_the_place_of_what_was_there_and_readers_of_that_go_on() {
-    for (from, to) in Place::both().into_iter().zip(Place::both()) {
+fn a_checkpoint_replaces_the_state_while_existing_readers_continue() {
+    for (from, to) in TestDir::both().into_iter().zip(TestDir::both()) {
         put(&from.dir.engine(), 1, 1);
         let checkpoint = from.dir.create_checkpoint().expect("made");
         put(&from.dir.engine(), 1, 2);
@@ -110,8 +110,8 @@ fn an_image_takes_the_place_of_what_was_there_and_readers_of_that_go_on() {
 }
 
 #[test]
-fn what_was_adopted_is_there_after_a_restart_and_nothing_else_is() {
-    let (from, to) = (Place::on_disk(), Place::on_disk());
+fn only_the_adopted_checkpoint_is_present_after_a_restart() {
+    let (from, to) = (TestDir::on_disk(), TestDir::on_disk());
     put(&from.dir.engine(), 1, 1);
     let before = to.dir.engine();
     put(&before, 7, 7);
@@ -128,7 +128,7 @@ fn what_was_adopted_is_there_after_a_restart_and_nothing_else_is() {
 
 #[test]
 fn a_crash_after_the_new_one_has_its_name_leaves_the_new_one() {
-    let (from, to) = (Place::on_disk(), Place::on_disk());
+    let (from, to) = (TestDir::on_disk(), TestDir::on_disk());
     put(&from.dir.engine(), 1, 1);
     put(&to.dir.engine(), 7, 7);
     let checkpoint = from.dir.create_checkpoint().expect("made");
@@ -142,8 +142,8 @@ fn a_crash_after_the_new_one_has_its_name_leaves_the_new_one() {
 }
 
 #[test]
-fn a_crash_before_that_leaves_the_old_one_and_what_has_come_is_not_sent_again() {
-    for (from, to) in Place::both().into_iter().zip(Place::both()) {
+fn a_crash_before_adoption_keeps_the_old_state_and_the_received_chunks() {
+    for (from, to) in TestDir::both().into_iter().zip(TestDir::both()) {
         (0..200).for_each(|key| put(&from.dir.engine(), key, key));
         put(&to.dir.engine(), 7, 9);
         let checkpoint = from.dir.create_checkpoint().expect("made");
@@ -163,8 +163,8 @@ fn a_crash_before_that_leaves_the_old_one_and_what_has_come_is_not_sent_again() 
 }
 
 #[test]
-fn what_came_of_another_image_goes_when_one_comes_in() {
-    for (from, to) in Place::both().into_iter().zip(Place::both()) {
+fn a_new_transfer_deletes_the_files_of_another_checkpoint() {
+    for (from, to) in TestDir::both().into_iter().zip(TestDir::both()) {
         put(&from.dir.engine(), 1, 1);
         let (old, new) = (from.dir.create_checkpoint().expect("made"), from.dir.create_checkpoint().expect("made"));
         assert_ne!(old.id(), new.id());
@@ -178,22 +178,22 @@ fn what_came_of_another_image_goes_when_one_comes_in() {
 }
 
 #[test]
-fn an_image_goes_when_it_is_dropped_and_those_a_crash_has_left_at_the_start() {
-    let place = Place::on_disk();
-    put(&place.dir.engine(), 1, 1);
-    let checkpoints = || fs::read_dir(place.path().join("images")).expect("there").count();
-    let checkpoint = place.dir.create_checkpoint().expect("made");
+fn a_checkpoint_is_deleted_on_drop_or_at_the_start_after_a_crash() {
+    let test_dir = TestDir::on_disk();
+    put(&test_dir.dir.engine(), 1, 1);
+    let checkpoints = || fs::read_dir(test_dir.path().join("images")).expect("there").count();
+    let checkpoint = test_dir.dir.create_checkpoint().expect("made");
     assert_eq!(checkpoints(), 1);
     drop(checkpoint);
     assert_eq!(checkpoints(), 0);
-    std::mem::forget(place.dir.create_checkpoint().expect("made"));
-    let place = place.reopen();
-    assert_eq!(place.names(), ["db-1", "lock"]);
+    std::mem::forget(test_dir.dir.create_checkpoint().expect("made"));
+    let test_dir = test_dir.reopen();
+    assert_eq!(test_dir.names(), ["db-1", "lock"]);
 }
 
 #[test]
-fn what_is_not_whole_is_not_adopted_and_a_part_that_differs_is_to_be_sent_again() {
-    let (from, to) = (Place::on_disk(), Place::on_disk());
+fn an_incomplete_checkpoint_is_not_adopted_and_a_corrupt_part_is_requested_again() {
+    let (from, to) = (TestDir::on_disk(), TestDir::on_disk());
     (0..200).for_each(|key| put(&from.dir.engine(), key, key));
     let checkpoint = from.dir.create_checkpoint().expect("made");
     let mut incoming = to.dir.receive_checkpoint(checkpoint.id()).expect("an id");
@@ -214,8 +214,8 @@ fn what_is_not_whole_is_not_adopted_and_a_part_that_differs_is_to_be_sent_again(
 }
 
 #[test]
-fn what_was_damaged_where_it_came_from_is_not_adopted() {
-    let (from, to) = (Place::on_disk(), Place::on_disk());
+fn a_checkpoint_corrupted_at_its_source_is_not_adopted() {
+    let (from, to) = (TestDir::on_disk(), TestDir::on_disk());
     (0..200).for_each(|key| put(&from.dir.engine(), key, key));
     let checkpoint = from.dir.create_checkpoint().expect("made");
     let table = table(&checkpoint);
@@ -229,12 +229,12 @@ fn what_was_damaged_where_it_came_from_is_not_adopted() {
 }
 
 #[test]
-fn names_that_lead_elsewhere_and_bytes_without_a_place_are_refused() {
-    for place in Place::both() {
+fn path_traversal_and_chunks_at_invalid_offsets_are_rejected() {
+    for test_dir in TestDir::both() {
         for id in ["", ".", "..", "../x", "a/b", "a\0", &"x".repeat(200)] {
-            assert!(place.dir.receive_checkpoint(id).is_err(), "{id:?}");
+            assert!(test_dir.dir.receive_checkpoint(id).is_err(), "{id:?}");
         }
-        let mut incoming = place.dir.receive_checkpoint("x").expect("an id");
+        let mut incoming = test_dir.dir.receive_checkpoint("x").expect("an id");
         for name in ["", "..", "../../x", "/x", ".hidden"] {
             let part = Part { name: name.to_owned(), bytes: 4 };
             assert!(incoming.write(&part, 0, b"data").is_err(), "{name:?}");
@@ -253,29 +253,31 @@ fn names_that_lead_elsewhere_and_bytes_without_a_place_are_refused() {
 }
 
 #[test]
-fn a_home_is_one_process_s_and_no_engine_s_own_folder() {
-    let place = Place::on_disk();
-    let again = EngineDir::open(place.path(), &[A, B], &Options::default());
+fn an_engine_dir_is_locked_by_one_process_and_is_not_itself_a_database() {
+    let test_dir = TestDir::on_disk();
+    let again = EngineDir::open(test_dir.path(), &[A, B], &Options::default());
     assert!(matches!(again, Err(EngineError::InUse(_))), "{again:?}");
-    let dir = tempfile::tempdir().expect("a temporary folder");
-    drop(Engine::open(dir.path(), &[A, B], &Options::default()).expect("a fresh folder"));
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    drop(Engine::open(dir.path(), &[A, B], &Options::default()).expect("a fresh directory"));
     let flat = EngineDir::open(dir.path(), &[A, B], &Options::default());
     assert!(matches!(flat, Err(EngineError::Layout(_))), "{flat:?}");
 }
 
 #[test]
-fn an_image_of_a_newer_version_is_refused_and_one_of_an_older_is_not() {
-    let (dir, older) = (tempfile::tempdir().expect("a temporary folder"), tempfile::tempdir().expect("another"));
-    let newer = EngineDir::open(dir.path(), &[A, B, Space::new("c")], &Options::default()).expect("a free folder");
-    let older = EngineDir::open(older.path(), &[A], &Options::default()).expect("a free folder");
-    let place = Place::on_disk();
+fn a_checkpoint_of_a_newer_version_is_refused_and_one_of_an_older_is_not() {
+    let (dir, older) = (tempfile::tempdir().expect("a temporary directory"), tempfile::tempdir().expect("another"));
+    let newer = EngineDir::open(dir.path(), &[A, B, Space::new("c")], &Options::default()).expect("a free directory");
+    let older = EngineDir::open(older.path(), &[A], &Options::default()).expect("a free directory");
+    let test_dir = TestDir::on_disk();
     let checkpoint = newer.create_checkpoint().expect("made");
-    let mut incoming = place.dir.receive_checkpoint(checkpoint.id()).expect("an id");
+    let mut incoming = test_dir.dir.receive_checkpoint(checkpoint.id()).expect("an id");
     copy(&checkpoint, &mut incoming, usize::MAX);
     let error = incoming.finish(checkpoint.parts()).expect_err("of a newer version");
     assert!(error.to_string().contains("newer version"), "{error}");
-    let adopted =
-        place.dir.install_checkpoint(&collect(&older.create_checkpoint().expect("made"), &place.dir)).expect("adopted");
+    let adopted = test_dir
+        .dir
+        .install_checkpoint(&collect(&older.create_checkpoint().expect("made"), &test_dir.dir))
+        .expect("adopted");
     adopted.write(batch(&Step::Put(false, 1, 1)), Durability::Buffered).expect("space b was made");
 }
 
@@ -300,12 +302,12 @@ fn contents(engine: &Engine) -> [Vec<(Vec<u8>, Vec<u8>)>; 2] {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
     #[test]
-    fn an_image_is_what_was_there_when_it_was_made(
+    fn a_checkpoint_holds_the_state_at_its_creation(
         before in vec(any_step(), 1..40), after in vec(any_step(), 0..20), elsewhere in vec(any_step(), 0..20),
     ) {
-        for (from, to) in Place::both().into_iter().zip(Place::both()) {
-            let write = |place: &Place, steps: &[Step]| {
-                let engine = place.dir.engine();
+        for (from, to) in TestDir::both().into_iter().zip(TestDir::both()) {
+            let write = |test_dir: &TestDir, steps: &[Step]| {
+                let engine = test_dir.dir.engine();
                 for step in steps {
                     engine.write(batch(step), Durability::Buffered).expect("written");
                 }

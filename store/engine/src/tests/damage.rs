@@ -12,8 +12,8 @@ const KEYS: u32 = 2000;
 
 /// An engine's directory with `KEYS` keys: in a table file if it is flushed, else in the write-ahead log.
 fn filled(flushed: bool) -> tempfile::TempDir {
-    let dir = tempfile::tempdir().expect("a temporary folder");
-    let engine = Engine::open(dir.path(), &[A, B], &Options::default()).expect("a fresh folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let engine = Engine::open(dir.path(), &[A, B], &Options::default()).expect("a fresh directory");
     for key in 0..KEYS {
         let mut batch = Batch::new();
         batch.put(A, key.to_be_bytes().to_vec(), vec![b'v'; 100]);
@@ -92,7 +92,7 @@ fn a_data_block_with_a_byte_turned_names_its_file() {
 }
 
 #[test]
-fn a_table_that_is_gone_or_cut_short_is_noticed() {
+fn a_missing_or_truncated_table_is_detected() {
     let dir = filled(true);
     let table = files(&dir, "", ".sst").pop().expect("a table");
     let whole = fs::read(&table).expect("readable");

@@ -90,14 +90,14 @@ impl Watching {
         match step {
             Step::Batch(commands) => {
                 for command in &commands {
-                    let _answer = self.model.apply(command);
+                    let _response = self.model.apply(command);
                 }
                 self.other.apply(commands.clone());
                 self.rig.apply(commands);
             }
             Step::Adopt(commands) => {
                 for command in &commands {
-                    let _answer = self.model.apply(command);
+                    let _response = self.model.apply(command);
                 }
                 self.other.apply_alone(commands);
                 self.rig.replace_state(&self.other);
@@ -134,7 +134,7 @@ impl Watching {
     /// Reads up to `deliveries` messages, if the watchers must get that many.
     async fn read(&mut self, deliveries: usize) {
         for _ in 0..deliveries {
-            if self.watchers.values().all(|watcher| self.owed(watcher).is_none()) {
+            if self.watchers.values().all(|watcher| self.missing(watcher).is_none()) {
                 return;
             }
             self.read_one().await;
@@ -149,8 +149,9 @@ impl Watching {
                 assert!(ended.next < oldest.get() && oldest.get() <= self.model.compacted, "ended without a reason");
             }
             Delivery::Progress { revision, .. } => {
-                assert!(revision >= self.progress.take().expect("asked for"));
-                let owes = |watcher: &Expected| self.owed(watcher).is_some_and(|(owed, _)| owed <= revision.get());
+                assert!(revision >= self.progress.take().expect("requested"));
+                let owes =
+                    |watcher: &Expected| self.missing(watcher).is_some_and(|(missing, _)| missing <= revision.get());
                 assert!(!self.watchers.values().any(owes), "progress overtook its events");
             }
         }
@@ -158,12 +159,12 @@ impl Watching {
 
     fn check_events(&mut self, events: &Events) {
         let id = events.watcher().0;
-        let told: Vec<_> = events.iter().collect();
-        for told in told.chunk_by(|(one, _), (next, _)| one.revision() == next.revision()) {
-            let (revision, owed) = self.owed(&self.watchers[&id]).expect("nothing is delivered that is not owed");
-            assert_eq!(told[0].0.revision().get(), revision, "watcher {id} has a gap or a duplicate");
-            assert_eq!(told.iter().map(|(change, _)| happened(change)).collect::<Vec<_>>(), owed);
-            for (change, previous) in told {
+        let delivered: Vec<_> = events.iter().collect();
+        for delivered in delivered.chunk_by(|(one, _), (next, _)| one.revision() == next.revision()) {
+            let (revision, missing) = self.missing(&self.watchers[&id]).expect("nothing is delivered that is not owed");
+            assert_eq!(delivered[0].0.revision().get(), revision, "watcher {id} has a gap or a duplicate");
+            assert_eq!(delivered.iter().map(|(change, _)| happened(change)).collect::<Vec<_>>(), missing);
+            for (change, previous) in delivered {
                 self.check_previous(&self.watchers[&id], revision, change.key(), *previous);
             }
             self.watchers.get_mut(&id).expect("it is there").next = revision + 1;
@@ -172,23 +173,23 @@ impl Watching {
     }
 
     /// The replaced version must be there if it was requested, unless it is compacted.
-    fn check_previous(&self, watcher: &Expected, revision: i64, key: &bytes::Bytes, told: Option<&KeyValue>) {
+    fn check_previous(&self, watcher: &Expected, revision: i64, key: &bytes::Bytes, delivered: Option<&KeyValue>) {
         let before = usize::try_from(revision - 2).expect("the first revision has no events");
         let expected = self.model.states[before].get(key).filter(|_| watcher.request.prev_kv);
         let compacted = revision - 1 < self.model.compacted;
-        assert!(told == expected || (told.is_none() && compacted), "{told:?} instead of {expected:?}");
+        assert!(delivered == expected || (delivered.is_none() && compacted), "{delivered:?} instead of {expected:?}");
     }
 
     /// The next revision that a watcher must receive, with its changes.
-    fn owed(&self, watcher: &Expected) -> Option<(i64, Vec<Happened>)> {
+    fn missing(&self, watcher: &Expected) -> Option<(i64, Vec<Happened>)> {
         (watcher.next..=self.model.revision().get()).find_map(|revision| {
             let events = &self.model.events[usize::try_from(revision - 1).expect("positive")];
             let wanted = |(key, kv): &&Happened| {
                 let Filter { no_put, no_delete } = watcher.request.filter;
                 watcher.request.keys.contains(key) && !if kv.is_some() { no_put } else { no_delete }
             };
-            let owed: Vec<_> = events.iter().filter(wanted).cloned().collect();
-            (!owed.is_empty()).then_some((revision, owed))
+            let missing: Vec<_> = events.iter().filter(wanted).cloned().collect();
+            (!missing.is_empty()).then_some((revision, missing))
         })
     }
 }

@@ -23,7 +23,7 @@ requests:
 - request: GET cors.test/direct origin:https://a.test => 200 access-control-allow-origin:https://a.test
   difference: Envoy ignores the policy of a route that does not forward.
 - request: OPTIONS cors.test/vary origin:https://a.test access-control-request-method:PUT => 200 vary:origin
-  difference: Envoy sets a route's headers in all its own answers but this one.
+  difference: Envoy sets a route's headers in all its local replies but this one.
 - OPTIONS cors.test/without origin:https://a.test access-control-request-method:PUT => 200 v2
 ---
 apiVersion: networking.istio.io/v1

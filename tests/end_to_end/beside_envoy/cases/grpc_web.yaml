@@ -7,7 +7,7 @@ requests:
 - request: gateway:7080 POST grpc-web.test/a.B/C content-type:application/grpc-web body:5 x-do:503@v1 => 503 grpc-status:14
   difference: Envoy waits for the error page, and copies it into grpc-message.
 - request: gateway:7080 POST grpc-web.test/unknown content-type:application/grpc-web http:2 => 200 grpc-status:12
-  difference: Envoy answers with 404, which clients read as the same gRPC status.
+  difference: Envoy responds with 404, which clients read as the same gRPC status.
 - gateway:7080 POST grpc-web.test/a.B/C content-type:application/grpc body:5 http:2 => 200 content-type:application/grpc grpc-status:0
 - gateway:7080 GET grpc-web.test/a.B/page => 200 content-type:text/plain
 - gateway POST grpc-web.test/a.B/C content-type:application/grpc-web body:5 => 200 >content-type:application/grpc-web

@@ -20,7 +20,7 @@ requests:
 - GET headers.test/variables x-tenant:%PROTOCOL% => 200 >x-copy:%PROTOCOL%
 - GET headers.test/variables?page=7 x-do:404@v1 => 404 >x-page:7 x-code:404 x-from:v1
 - request: POST headers.test/variables body:1 x-do:close@v1 => 503 x-code:503 x-flags:UC <x-from
-  difference: In its own answers, Envoy writes 0 for the status.
+  difference: In its local replies, Envoy writes 0 for the status.
 - GET headers.test/moved x-old:1 => 200 >x-old >x-new
 - GET headers.test/direct x-tenant:blue => 200 x-tenant:blue
 ---

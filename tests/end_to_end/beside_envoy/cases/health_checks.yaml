@@ -1,4 +1,4 @@
-# The checks tell the backends how to answer. To gRPC's health service, only v2 says that it serves.
+# The checks tell the backends how to respond. To gRPC's health service, only v2 says that it serves.
 ready:
 - 30x GET check-status.test/ready => 200 v2|v3
 - GET check-near.test/ready => 200 v2

@@ -107,10 +107,11 @@ async fn put(site: &Site, key: &str, value: &str) {
 
 /// The value of a key on one host's member, and the response's revision.
 async fn got(site: &Site, host: usize, key: &str) -> (String, i64) {
-    let told = site.retry(host, &format!("meshstore get {key} -w fields --endpoints https://10.0.0.{host}:2379")).await;
+    let reported =
+        site.retry(host, &format!("meshstore get {key} -w fields --endpoints https://10.0.0.{host}:2379")).await;
     let field = |name: &str| {
-        let line = told.lines().find_map(|line| line.strip_prefix(&format!("\"{name}\" : ")));
-        line.unwrap_or_else(|| panic!("no {name} in {told}")).trim_matches('"').to_owned()
+        let line = reported.lines().find_map(|line| line.strip_prefix(&format!("\"{name}\" : ")));
+        line.unwrap_or_else(|| panic!("no {name} in {reported}")).trim_matches('"').to_owned()
     };
     (field("Value"), field("Revision").parse().unwrap())
 }
@@ -170,7 +171,7 @@ async fn replaced(manual: &mut Commands, hosts: &mut Hosts<'_>) {
 async fn compared(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     let site = hosts.site;
     stop(hosts.server(3)).await;
-    rewrite(&site.folder(3).join("default.meshstore"), b"as it was written", b"as it was made up");
+    rewrite(&site.dir(3).join("default.meshstore"), b"as it was written", b"as it was made up");
     hosts.serve(3, JOINED).await;
     site.retry_until(1, &manual.next(REPORT), "alarm CORRUPT at c").await;
     assert!(site.run(1, "meshstore put kept 'something else'").await.unwrap_err().contains("corrupt cluster"));

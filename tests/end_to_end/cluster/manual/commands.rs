@@ -92,11 +92,11 @@ pub(super) fn matches_except_secrets(printed: &str, manual: &str) -> bool {
 
 /// The commands in the `sh` blocks of a part, without comments. Continued lines are joined.
 fn of_a_part(part: &str) -> Vec<String> {
-    // Every second piece is a code block.
-    let pieces: Vec<_> = part.split("\n```").collect();
-    assert_eq!(pieces.len() % 2, 1, "a code block is not closed");
+    // Every second part is a code block.
+    let chunks: Vec<_> = part.split("\n```").collect();
+    assert_eq!(chunks.len() % 2, 1, "a code block is not closed");
     let mut commands = Vec::new();
-    for block in pieces.into_iter().skip(1).step_by(2) {
+    for block in chunks.into_iter().skip(1).step_by(2) {
         match block.split_once('\n') {
             Some(("sh", lines)) => {
                 let lines = lines.replace("\\\n", " ");

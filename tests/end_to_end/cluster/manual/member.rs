@@ -146,7 +146,7 @@ async fn log_moved(manual: &mut Commands, site: &Site) {
     let server = site.serve(1, &manual.next("meshstore server")).await;
     assert_eq!(greeting(site).await, "hello");
     stop(server).await;
-    assert!(site.folder(1).join("data/log").is_symlink());
+    assert!(site.dir(1).join("data/log").is_symlink());
 }
 
 async fn out_of_space(manual: &mut Commands, site: &Site) {

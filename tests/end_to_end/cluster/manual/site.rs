@@ -21,9 +21,9 @@ const HOSTS: usize = 4;
 /// Longest wait for a command to succeed.
 const TIMEOUT: Duration = Duration::from_secs(50);
 
-/// Hosts 10.0.0.1, 10.0.0.2 and so on, each with a folder and an environment.
+/// Hosts 10.0.0.1, 10.0.0.2 and so on, each with a directory and an environment.
 pub(super) struct Site {
-    folder: TempDir,
+    dir: TempDir,
     ports: RefCell<HashMap<(usize, u16), u16>>,
     /// Variables of all hosts, in addition to those that the text sets.
     variables: RefCell<BTreeMap<String, String>>,
@@ -34,13 +34,13 @@ pub(super) struct Site {
 
 impl Site {
     pub(super) fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        peer_certificates(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        peer_certificates(dir.path());
         let path = search_path();
         let variables = [("PATH", path.as_str()), ("ETCDCTL_API", "3")];
         let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
         Self {
-            folder,
+            dir,
             ports: RefCell::default(),
             variables: RefCell::new(variables.into()),
             exports: RefCell::default(),
@@ -81,16 +81,16 @@ impl Site {
         self.exports.borrow_mut().entry(host).or_default().extend([command, "\n"]);
     }
 
-    /// The host's folder, with the certificates that the operator supplies.
-    pub(super) fn folder(&self, host: usize) -> PathBuf {
-        let folder = self.folder.path().join(format!("host-{host}"));
-        if !folder.exists() {
-            std::fs::create_dir(&folder).unwrap();
+    /// The host's directory, with the certificates that the operator supplies.
+    pub(super) fn dir(&self, host: usize) -> PathBuf {
+        let dir = self.dir.path().join(format!("host-{host}"));
+        if !dir.exists() {
+            std::fs::create_dir(&dir).unwrap();
             for (from, to) in [("peer.crt", "host.crt"), ("peer.key", "host.key"), ("peers.crt", "ca.crt")] {
-                std::fs::copy(self.folder.path().join(from), folder.join(to)).unwrap();
+                std::fs::copy(self.dir.path().join(from), dir.join(to)).unwrap();
             }
         }
-        folder
+        dir
     }
 
     /// Writes `etcd.conf.yml` on the first host, with default addresses and this data directory.
@@ -99,12 +99,12 @@ impl Site {
             "data-dir: {data_dir}\nlisten-client-urls: http://127.0.0.1:2379\n\
              advertise-client-urls: http://127.0.0.1:2379\nlisten-mesh-addr: 127.0.0.1:15012\n"
         );
-        std::fs::write(self.folder(1).join("etcd.conf.yml"), self.with_real_addresses(&file)).unwrap();
+        std::fs::write(self.dir(1).join("etcd.conf.yml"), self.with_real_addresses(&file)).unwrap();
     }
 
     /// Deletes everything on a host except the operator's certificates.
     pub(super) fn wipe(&self, host: usize) {
-        std::fs::remove_dir_all(self.folder(host)).unwrap();
+        std::fs::remove_dir_all(self.dir(host)).unwrap();
     }
 
     /// Replaces the addresses in `text` by the real ones.
@@ -126,7 +126,7 @@ impl Site {
         // By default all hosts would advertise the same port of this machine.
         let peers = format!("ETCD_INITIAL_ADVERTISE_PEER_URLS=https://10.0.0.{host}:{PEERS}");
         let peers = if exports.is_empty() { String::new() } else { format!("export {peers}\n") };
-        self.with_real_addresses(&format!("cd '{}'\n{peers}{exports}{command}", self.folder(host).display()))
+        self.with_real_addresses(&format!("cd '{}'\n{peers}{exports}{command}", self.dir(host).display()))
     }
 
     /// Runs a command on a host. Returns its output, or its error output if it fails.
@@ -149,12 +149,12 @@ impl Site {
     /// Repeats a command until its output contains `words`.
     pub(super) async fn retry_until(&self, host: usize, command: &str, words: &str) -> String {
         let last = RefCell::new(String::new());
-        let asked = || async {
+        let requested = || async {
             let outcome = self.run(host, command).await;
             last.replace(format!("{outcome:?}"));
             outcome.ok().filter(|printed| printed.contains(words))
         };
-        let waited = tokio::time::timeout(TIMEOUT, eventually(command, asked)).await;
+        let waited = tokio::time::timeout(TIMEOUT, eventually(command, requested)).await;
         waited.unwrap_or_else(|_| panic!("{command}, until {words:?}: {}", last.borrow()))
     }
 
@@ -166,7 +166,7 @@ impl Site {
         let script = self.script(host, &format!("exec env {command}"));
         let words = variables.chain(["sh", "-e", "-c", &script].map(str::to_owned));
         let log = format!("host-{host}-{}", self.logs.replace(self.logs.get() + 1));
-        let process = Process::start(&log, "env", words, self.folder.path());
+        let process = Process::start(&log, "env", words, self.dir.path());
         listening(self.address(host, CLIENTS).parse().unwrap()).await;
         process
     }
@@ -174,13 +174,13 @@ impl Site {
 
 /// Replaces an address in a text.
 fn replace_address(text: &str, from: &str, to: &str) -> String {
-    let mut pieces = text.split(from);
-    let mut replace_address = pieces.next().unwrap().to_owned();
-    for piece in pieces {
+    let mut chunks = text.split(from);
+    let mut replace_address = chunks.next().unwrap().to_owned();
+    for chunk in chunks {
         // A longer port number may start with this one.
-        let is_whole = !piece.starts_with(|next: char| next.is_ascii_digit());
+        let is_whole = !chunk.starts_with(|next: char| next.is_ascii_digit());
         replace_address += if is_whole { to } else { from };
-        replace_address += piece;
+        replace_address += chunk;
     }
     replace_address
 }

@@ -17,8 +17,8 @@ pub(super) async fn follow(manual: &mut Commands) {
 
     site.write_config("default.meshstore");
     let _server = site.serve(1, &manual.next("meshstore server --config-file")).await;
-    for answer in [r#""value":"aGVsbG8=""#, r#""health":"true""#, "etcd_server_has_leader 1"] {
-        site.retry_until(1, &manual.next("curl"), answer).await;
+    for response in [r#""value":"aGVsbG8=""#, r#""health":"true""#, "etcd_server_has_leader 1"] {
+        site.retry_until(1, &manual.next("curl"), response).await;
     }
 }
 

@@ -2,7 +2,7 @@ import com.sun.net.httpserver.HttpServer;
 import java.net.InetSocketAddress;
 import java.net.URI;
 
-/** Answers on port 8080 with "java", and the answer of the URL in its argument. */
+/** Responds on port 8080 with "java", and the response of the URL in its argument. */
 public class Hop {
   public static void main(String[] arguments) throws Exception {
     var server = HttpServer.create(new InetSocketAddress(8080), 0);

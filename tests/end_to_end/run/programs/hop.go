@@ -1,4 +1,4 @@
-// Answers on port 8080 with "go", and the answer of the URL in its argument.
+// Responds on port 8080 with "go", and the response of the URL in its argument.
 package main
 
 import (

@@ -1,4 +1,4 @@
-// Answers on port 8080 with "node", and the answer of the URL in its argument.
+// Responds on port 8080 with "node", and the response of the URL in its argument.
 import { createServer } from "node:http";
 
 createServer(async (_, out) => {

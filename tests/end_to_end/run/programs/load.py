@@ -8,8 +8,8 @@ kept = http.client.HTTPConnection(sys.argv[1], timeout=60)
 for number in itertools.count(1):
     for connection in kept, http.client.HTTPConnection(sys.argv[1], timeout=60):
         connection.request("POST", "/", b"order")
-        answer = connection.getresponse()
-        outcome = answer.status, answer.read()
+        response = connection.getresponse()
+        outcome = response.status, response.read()
         assert outcome == (200, b"5"), outcome
     if number % 20 == 0:
         print("served", flush=True)

@@ -1,4 +1,4 @@
-"""`serve`: gRPC on port 7001, WebSocket on 7002, and on 7003 an answer after the client's last byte. `call HOST` uses them."""
+"""`serve`: gRPC on port 7001, WebSocket on 7002, and on 7003 a response after the client's last byte. `call HOST` uses them."""
 import queue
 import socket
 import socketserver
@@ -45,12 +45,12 @@ def call(host):
     assert list(channel.unary_stream("/Words/Split")(b"a b")) == [b"a", b"b"]
     assert channel.stream_unary("/Words/Join")(iter([b"a", b"b"])) == b"a b"
     words = queue.Queue()
-    answers = channel.stream_stream("/Words/Shout")(iter(words.get, None))
+    responses = channel.stream_stream("/Words/Shout")(iter(words.get, None))
     for word in b"a", b"b":
         words.put(word)
-        assert next(answers) == word.upper()
+        assert next(responses) == word.upper()
     words.put(None)
-    assert list(answers) == []
+    assert list(responses) == []
 
     with client.connect(f"ws://{host}:7002/") as connection:
         connection.send("hello")

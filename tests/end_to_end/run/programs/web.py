@@ -7,7 +7,7 @@ class Web(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
 
-    def answer(self, text):
+    def respond(self, text):
         self.send_response_only(200)
         self.send_header("content-length", len(text))
         self.end_headers()
@@ -15,10 +15,10 @@ class Web(http.server.BaseHTTPRequestHandler):
 
     def do_GET(self):
         time.sleep(3 if self.path == "/slow" else 0)
-        self.answer("python, called by " + self.headers.get("x-forwarded-client-cert", "nobody").split("/")[-1])
+        self.respond("python, called by " + self.headers.get("x-forwarded-client-cert", "nobody").split("/")[-1])
 
     def do_POST(self):
-        self.answer(str(len(self.rfile.read(int(self.headers["content-length"])))))
+        self.respond(str(len(self.rfile.read(int(self.headers["content-length"])))))
 
 
 http.server.ThreadingHTTPServer.request_queue_size = 128

@@ -43,18 +43,18 @@ impl CorrectStore {
         }
     }
 
-    /// Makes a call that is answered at once.
-    pub(crate) fn ask(&mut self, request: &Request) {
+    /// Makes a call that completes at once.
+    pub(crate) fn issue(&mut self, request: &Request) {
         let call = self.recorder.call(1, MEMBER, request.clone());
         let outcome = self.happen(request);
         self.recorder.returned(call, outcome);
     }
 
-    /// Makes a call that is applied, but its answer is lost.
-    pub(crate) fn unanswered(&mut self, request: &Request) {
+    /// Makes a call that is applied, but its response is lost.
+    pub(crate) fn indeterminate(&mut self, request: &Request) {
         let call = self.recorder.call(1, MEMBER, request.clone());
         self.happen(request);
-        self.recorder.returned(call, Outcome::Unknown("the answer is lost".into()));
+        self.recorder.returned(call, Outcome::Unknown("the response is lost".into()));
     }
 
     /// Makes a call whose request is lost.
@@ -84,10 +84,10 @@ impl CorrectStore {
                 self.recorder.notified(*opened, Notification::Events { revision: response.revision, events });
             }
         }
-        Outcome::Answered(response)
+        Outcome::Succeeded(response)
     }
 
-    /// The answer to a read of an old revision, computed from the events of watch 0.
+    /// The response to a read of an old revision, computed from the events of watch 0.
     fn past(&self, keys: &Keys, revision: i64, limit: i64) -> Outcome {
         let mut then = State::default();
         let events: Vec<_> =
@@ -96,7 +96,7 @@ impl CorrectStore {
         let read = Request::Range { keys: keys.clone(), revision: 0, serializable: false, limit };
         let mut response = then.run(&read).0;
         response.revision = self.state.revision;
-        Outcome::Answered(response)
+        Outcome::Succeeded(response)
     }
 
     /// Starts a call.
@@ -105,7 +105,7 @@ impl CorrectStore {
         self.waiting.push((call, request));
     }
 
-    /// Applies a random waiting request, without answering it.
+    /// Applies a random waiting request, without responding.
     pub(crate) fn execute(&mut self, rng: &mut Xoshiro256PlusPlus) {
         if self.waiting.is_empty() {
             return;
@@ -115,14 +115,14 @@ impl CorrectStore {
         self.executed.push((call, outcome));
     }
 
-    /// Answers a random applied request. Sometimes the answer is lost.
+    /// Responds to a random applied request. Sometimes the response is lost.
     pub(crate) fn reply(&mut self, rng: &mut Xoshiro256PlusPlus) {
         if self.executed.is_empty() {
             return;
         }
         let (call, outcome) = self.executed.swap_remove(rng.random_range(0..self.executed.len()));
         let lost = rng.random_range(0..8) == 0;
-        let outcome = if lost { Outcome::Unknown("the answer is lost".into()) } else { outcome };
+        let outcome = if lost { Outcome::Unknown("the response is lost".into()) } else { outcome };
         self.recorder.returned(call, outcome);
     }
 }

@@ -13,7 +13,7 @@ use std::{
 pub(crate) struct Ran {
     pub(crate) passed: bool,
     /// Its standard output.
-    pub(crate) said: String,
+    pub(crate) stdout: String,
 }
 
 /// Runs a seed, with or without a planted bug. With a log filter, the logs go to standard error.
@@ -24,15 +24,15 @@ pub(crate) fn run(seed: u64, bug: Option<&str>, log: Option<&str>) -> Ran {
         command.env("RUST_LOG", log).stderr(std::process::Stdio::inherit());
     }
     let output = command.output().expect("the simulation is built with its tests");
-    let mut said = String::from_utf8_lossy(&output.stdout).trim_end().to_owned();
+    let mut stdout = String::from_utf8_lossy(&output.stdout).trim_end().to_owned();
     if !output.status.success() && log.is_none() {
-        said.push_str(&String::from_utf8_lossy(&output.stderr));
-        if said.is_empty() {
+        stdout.push_str(&String::from_utf8_lossy(&output.stderr));
+        if stdout.is_empty() {
             // Something outside has killed it.
-            said = format!("seed {seed}: {}", output.status);
+            stdout = format!("seed {seed}: {}", output.status);
         }
     }
-    Ran { passed: output.status.success(), said }
+    Ran { passed: output.status.success(), stdout }
 }
 
 /// Runs `work` for each item, on all cores, and returns the results in order.

@@ -55,20 +55,25 @@ impl Decoder for Raw {
 }
 
 /// The first response to a call. A call that takes longer was accepted.
-async fn call(server: &Server, shown: &Shown, path: &'static str, message: Bytes) -> Result<Bytes, Status> {
+async fn call(
+    server: &Server,
+    credential: &TestCredential,
+    path: &'static str,
+    message: Bytes,
+) -> Result<Bytes, Status> {
     let mut client = Grpc::new(server.member.routes());
     client.ready().await.expect("in process");
-    let request = shown.with(tokio_stream::iter([message]));
-    let answer = async {
-        let mut answers = client.streaming(request, PathAndQuery::from_static(path), Raw).await?.into_inner();
-        match answers.next().await {
-            Some(answer) => answer,
+    let request = credential.with(tokio_stream::iter([message]));
+    let response = async {
+        let mut responses = client.streaming(request, PathAndQuery::from_static(path), Raw).await?.into_inner();
+        match responses.next().await {
+            Some(response) => response,
             // As in etcd, the stream of an observer without permission ends without a status.
             None if path.ends_with("/Observe") => Err(Status::unknown(DENIED.1)),
             None => Ok(Bytes::new()),
         }
     };
-    tokio::time::timeout(Duration::from_secs(2), answer).await.unwrap_or(Ok(Bytes::new()))
+    tokio::time::timeout(Duration::from_secs(2), response).await.unwrap_or(Ok(Bytes::new()))
 }
 
 /// Why access was denied, if it was. A watch says so in its response; locks and elections use no code.
@@ -78,9 +83,9 @@ fn turned_away(path: &str, outcome: &Result<Bytes, Status>) -> Option<&'static s
     match outcome {
         Err(status) if path.starts_with("/v3") => known(&|(_, message)| message == status.message()),
         Err(status) => known(&|(code, message)| (code, message) == (status.code(), status.message())),
-        Ok(answer) if path.ends_with("/Watch") => {
-            let said = pb::WatchResponse::decode(answer.clone()).expect("a response").cancel_reason;
-            known(&|one| reason(one) == said)
+        Ok(response) if path.ends_with("/Watch") => {
+            let output = pb::WatchResponse::decode(response.clone()).expect("a response").cancel_reason;
+            known(&|one| reason(one) == output)
         }
         Ok(_) => None,
     }
@@ -124,7 +129,7 @@ async fn every_method_enforces_its_rule() {
     const OWN: (&str, i64) = ("b1", 2);
     let server = Server::start().await;
     let (root, user) = (server.as_user("root").await, server.as_user("user").await);
-    let bad = Shown::Token("bad.1".into());
+    let bad = TestCredential::Token("bad.1".into());
     let turned = |known: (Code, &'static str)| Some(known.1);
     for (path, rule) in RULES.iter().filter(|(path, _)| !path.ends_with("/AuthDisable")) {
         if matches!(call(&server, &root, path, Bytes::new()).await, Err(status) if status.code() == Code::Unimplemented)
@@ -145,30 +150,36 @@ async fn every_method_enforces_its_rule() {
             Rule::Public | Rule::User | Rule::Root => Bytes::new(),
             Rule::Keys | Rule::KeysOfEachMessage => about(path, FOREIGN.0, FOREIGN.1),
         };
-        let as_shown =
-            async |shown: &Shown, message: Bytes| turned_away(path, &call(&server, shown, path, message).await);
+        let as_credential = async |credential: &TestCredential, message: Bytes| {
+            turned_away(path, &call(&server, credential, path, message).await)
+        };
         let public = *rule == Rule::Public;
         let expected = |known| if public { None } else { turned(known) };
-        assert_eq!(as_shown(&Shown::Nothing, foreign.clone()).await, expected(USER_EMPTY), "{path} as nobody");
-        assert_eq!(as_shown(&bad, foreign.clone()).await, expected(INVALID_TOKEN), "{path} with a bad token");
-        // Users can read only their own user and roles. An empty name is somebody else's.
+        assert_eq!(
+            as_credential(&TestCredential::Nothing, foreign.clone()).await,
+            expected(USER_EMPTY),
+            "{path} anonymously"
+        );
+        assert_eq!(as_credential(&bad, foreign.clone()).await, expected(INVALID_TOKEN), "{path} with a bad token");
+        // Users can read only their own user and roles. An empty name belongs to another user.
         let others = path.ends_with("/UserGet") || path.ends_with("/RoleGet");
         let for_user = match rule {
             Rule::Public => None,
             Rule::User => turned(DENIED).filter(|_| others),
             Rule::Keys | Rule::KeysOfEachMessage | Rule::Root => turned(DENIED),
         };
-        assert_eq!(as_shown(&user, foreign.clone()).await, for_user, "{path} as a user");
+        assert_eq!(as_credential(&user, foreign.clone()).await, for_user, "{path} as a user");
         if matches!(rule, Rule::Keys | Rule::KeysOfEachMessage) && !path.ends_with("/LeaseLeases") {
             let own = about(path, OWN.0, OWN.1);
-            assert_eq!(as_shown(&user, own).await, None, "{path} as a user with the permission");
+            assert_eq!(as_credential(&user, own).await, None, "{path} as a user with the permission");
         }
-        assert_eq!(as_shown(&root, foreign).await, None, "{path} as root");
+        assert_eq!(as_credential(&root, foreign).await, None, "{path} as root");
     }
     let disable = "/etcdserverpb.Auth/AuthDisable";
-    for (shown, expected) in [(Shown::Nothing, turned(USER_EMPTY)), (user, turned(DENIED)), (root, None)] {
-        let outcome = call(&server, &shown, disable, Bytes::new()).await;
-        assert_eq!(turned_away(disable, &outcome), expected, "{shown:?}");
+    for (credential, expected) in [(TestCredential::Nothing, turned(USER_EMPTY)), (user, turned(DENIED)), (root, None)]
+    {
+        let outcome = call(&server, &credential, disable, Bytes::new()).await;
+        assert_eq!(turned_away(disable, &outcome), expected, "{credential:?}");
     }
     server.stop().await;
 }

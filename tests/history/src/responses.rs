@@ -1,24 +1,24 @@
-//! Checks that every answer matches the log at its revision.
+//! Checks that every response matches the log at its revision.
 
 use super::{
     Rule, Violation,
     log::{Log, same},
-    operation::{Answer, Operation, Request, Response},
+    operation::{OpResult, Operation, Request, Response},
     state::{State, range},
 };
 
-/// Replays the log once, and compares each answer with the state at its revision.
+/// Replays the log once, and compares each respond with the state at its revision.
 pub(crate) fn check(log: &Log, operations: &[Operation]) -> Vec<Violation> {
-    let mut answered: Vec<_> =
+    let mut responded: Vec<_> =
         operations.iter().filter_map(|operation| Some((operation, operation.response()?))).collect();
-    answered.sort_by_key(|(operation, response)| subject(operation, response));
+    responded.sort_by_key(|(operation, response)| subject(operation, response));
     let mut violations = Vec::new();
     let mut state = State::default();
     let mut changes = log.iter();
-    for of_one in answered.chunk_by(|one, other| subject(one.0, one.1).0 == subject(other.0, other.1).0) {
+    for of_one in responded.chunk_by(|one, other| subject(one.0, one.1).0 == subject(other.0, other.1).0) {
         let (revision, _) = subject(of_one[0].0, of_one[0].1);
         let (writes, reads): (Vec<_>, Vec<_>) =
-            of_one.iter().copied().partition(|(_, response)| response.answer.is_change());
+            of_one.iter().copied().partition(|(_, response)| response.result.is_change());
         // A write was applied to the state before its revision.
         while state.revision + 1 < revision {
             let Some((_, events)) = changes.next() else { break };
@@ -35,11 +35,11 @@ pub(crate) fn check(log: &Log, operations: &[Operation]) -> Vec<Violation> {
     violations
 }
 
-/// The revision of an answer, and whether the answer only read it: a write sorts before its readers.
+/// The revision of a response, and whether the operation only read it: a write sorts before its readers.
 fn subject(operation: &Operation, response: &Response) -> (i64, bool) {
     match operation.request {
         Request::Range { revision, .. } if revision > 0 => (revision, true),
-        _ => (response.revision, !response.answer.is_change()),
+        _ => (response.revision, !response.result.is_change()),
     }
 }
 
@@ -60,27 +60,27 @@ fn written(log: &Log, before: &State, revision: i64, writes: &[(&Operation, &Res
         if !same(&events, log.at(revision)) {
             let what = format!("{}, but revision {revision} is {:?}", operation.describe(), log.at(revision));
             violations.push(Violation::new(Rule::Kept, what));
-        } else if expected.answer != response.answer {
-            violations.push(wrong(operation, &expected.answer));
+        } else if expected.result != response.result {
+            violations.push(wrong(operation, &expected.result));
         }
     }
     violations
 }
 
-/// Checks the answer to an operation that changed nothing.
+/// Checks the response to an operation that changed nothing.
 fn read(state: &State, operation: &Operation, response: &Response) -> Option<Violation> {
     let (about, _) = subject(operation, response);
     if state.revision != about || response.revision < about {
         let what = format!("{}, but the last revision is {}", operation.describe(), state.revision);
-        return Some(Violation::new(Rule::Answered, what));
+        return Some(Violation::new(Rule::Consistent, what));
     }
     let expected = match &operation.request {
         Request::Range { keys, limit, .. } => range(state.select(keys), *limit),
-        request => state.clone().run(request).0.answer,
+        request => state.clone().run(request).0.result,
     };
-    (expected != response.answer).then(|| wrong(operation, &expected))
+    (expected != response.result).then(|| wrong(operation, &expected))
 }
 
-fn wrong(operation: &Operation, expected: &Answer) -> Violation {
-    Violation::new(Rule::Answered, format!("{}, but the right answer is {expected:?}", operation.describe()))
+fn wrong(operation: &Operation, expected: &OpResult) -> Violation {
+    Violation::new(Rule::Consistent, format!("{}, but the correct result is {expected:?}", operation.describe()))
 }

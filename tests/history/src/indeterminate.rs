@@ -1,4 +1,4 @@
-//! Finds out which unanswered calls were applied, and at which revision.
+//! Finds out which indeterminate calls were applied, and at which revision.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -14,7 +14,7 @@ use super::{
 /// The origin of all revisions that no acknowledged operation made.
 #[derive(Default)]
 pub(crate) struct Assignment {
-    /// The revision of each unanswered operation, by its index. Operations that are missing here were not applied.
+    /// The revision of each indeterminate operation, by its index. Operations that are missing here were not applied.
     pub revisions: BTreeMap<usize, i64>,
     /// The revisions at which a lease expired, without a request.
     pub ended: Vec<i64>,
@@ -26,12 +26,13 @@ struct UnclaimedRevision<'a> {
     revision: i64,
     events: &'a [Event],
     is_end_of_lease: bool,
-    /// Unanswered writes that were called earlier and would have made exactly these changes.
+    /// Indeterminate writes that were called earlier and would have made exactly these changes.
     fitting: Vec<usize>,
 }
 
-/// Assigns each unclaimed revision to an unanswered write that was called earlier and makes exactly these changes. Each
-/// write is used at most once. Puts have unique values; a deletion can fit several revisions, which needs a matching.
+/// Assigns each unclaimed revision to an indeterminate write that was called earlier and makes exactly these changes.
+/// Each write is used at most once. Puts have unique values; a deletion can fit several revisions, which needs a
+/// matching.
 pub(crate) fn assign(log: &Log, operations: &[Operation], known_revisions: &KnownRevisions) -> Assignment {
     let claimed: BTreeSet<_> = operations.iter().filter_map(Operation::changed).collect();
     let candidates = Candidates::new(operations);
@@ -53,7 +54,7 @@ pub(crate) fn assign(log: &Log, operations: &[Operation], known_revisions: &Know
         if left.is_end_of_lease {
             found.ended.push(left.revision);
         } else {
-            found.violations.push(unasked(operations, &found.revisions, left.revision, left.events));
+            found.violations.push(unrequested(operations, &found.revisions, left.revision, left.events));
         }
     }
     found
@@ -62,14 +63,16 @@ pub(crate) fn assign(log: &Log, operations: &[Operation], known_revisions: &Know
 /// A maximum bipartite matching between operations and revisions, by augmenting paths. Maps operations to indexes in
 /// `unclaimed`.
 fn matching(unclaimed: &[UnclaimedRevision<'_>]) -> BTreeMap<usize, usize> {
-    fn place(
+    fn position(
         at: usize,
         unclaimed: &[UnclaimedRevision<'_>],
         makers: &mut BTreeMap<usize, usize>,
-        asked: &mut BTreeSet<usize>,
+        requested: &mut BTreeSet<usize>,
     ) -> bool {
         for &id in &unclaimed[at].fitting {
-            if asked.insert(id) && makers.get(&id).copied().is_none_or(|other| place(other, unclaimed, makers, asked)) {
+            if requested.insert(id)
+                && makers.get(&id).copied().is_none_or(|other| position(other, unclaimed, makers, requested))
+            {
                 makers.insert(id, at);
                 return true;
             }
@@ -78,12 +81,12 @@ fn matching(unclaimed: &[UnclaimedRevision<'_>]) -> BTreeMap<usize, usize> {
     }
     let mut makers = BTreeMap::new();
     for at in 0..unclaimed.len() {
-        place(at, unclaimed, &mut makers, &mut BTreeSet::new());
+        position(at, unclaimed, &mut makers, &mut BTreeSet::new());
     }
     makers
 }
 
-/// Unanswered writes, indexed by their values.
+/// Indeterminate writes, indexed by their values.
 struct Candidates<'a> {
     operations: &'a [Operation],
     by_value: HashMap<&'a str, usize>,
@@ -146,19 +149,19 @@ fn is_end_of_lease(before: &State, events: &[Event]) -> bool {
 }
 
 /// The violation for a revision that no operation can have made.
-fn unasked(operations: &[Operation], found: &BTreeMap<usize, i64>, revision: i64, events: &[Event]) -> Violation {
+fn unrequested(operations: &[Operation], found: &BTreeMap<usize, i64>, revision: i64, events: &[Event]) -> Violation {
     let writes = |operation: &&Operation| {
         let values = values(&operation.request);
         events.iter().any(|event| matches!(&event.change, Change::Put(kv) if values.contains(&kv.value.as_str())))
     };
     let Some(operation) = operations.iter().find(writes) else {
-        return Violation::new(Rule::Asked, format!("no client requested revision {revision}: {events:?}"));
+        return Violation::new(Rule::Requested, format!("no client requested revision {revision}: {events:?}"));
     };
     let rule = match &operation.outcome {
         Outcome::Failed(_) => Rule::Refused,
-        Outcome::Answered(_) => Rule::Once,
+        Outcome::Succeeded(_) => Rule::Once,
         Outcome::Unknown(_) if found.contains_key(&operation.id) => Rule::Once,
-        Outcome::Unknown(_) => Rule::Asked,
+        Outcome::Unknown(_) => Rule::Requested,
     };
     Violation::new(
         rule,

@@ -1,9 +1,9 @@
-//! Receives images of the state from other members.
+//! Receives checkpoints of the state from other members.
 //!
-//! - One image is received at a time. A new offer ends the transfer before it, whose sender may be gone. An invalid
-//!   chunk ends the transfer too. What was received before stays for the next attempt.
-//! - Images are written without blocking the async threads.
-//! - openraft decides whether a complete image is still needed. An older one changes nothing.
+//! - One checkpoint is received at a time. A new offer ends the transfer before it, whose sender may be gone. An
+//!   invalid chunk ends the transfer too. What was received before stays for the next attempt.
+//! - Checkpoints are written without blocking the async threads.
+//! - openraft decides whether a complete checkpoint is still needed. An older one changes nothing.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,10 +18,10 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
 use crate::{
-    Config, ImagePart, ImageReceiver,
+    CheckpointPart, CheckpointReceiver, Config,
     codec::Record,
     peer::{Refusal, wire},
-    types::{ReceivedImage, Snapshot, SnapshotContent, SnapshotMeta, Vote},
+    types::{ReceivedCheckpoint, Snapshot, SnapshotContent, SnapshotMeta, Vote},
 };
 
 /// Limits for the number of parts in an offer, and for the length of their names.
@@ -31,22 +31,22 @@ const NAME_BYTES_MAX: usize = 1_024;
 /// Without a chunk for this long, the sender counts as gone.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
 
-/// Ensures that only one image is received at a time.
-pub(crate) struct ImageSlot {
+/// Ensures that only one checkpoint is received at a time.
+pub(crate) struct CheckpointSlot {
     one: Arc<Semaphore>,
     /// Ends the current transfer.
     end: Mutex<CancellationToken>,
-    /// Where images are written.
+    /// Where checkpoints are written.
     pub(super) workers: ExecutionMode,
 }
 
-impl ImageSlot {
+impl CheckpointSlot {
     pub(crate) fn new(workers: ExecutionMode) -> Self {
         Self { one: Arc::new(Semaphore::new(1)), end: Mutex::default(), workers }
     }
 
-    /// Ends the current transfer, and waits until the slot is free. Fails if the other image is being installed. The
-    /// new transfer must end when the token is cancelled.
+    /// Ends the current transfer, and waits until the slot is free. Fails if the other checkpoint is being installed.
+    /// The new transfer must end when the token is cancelled.
     pub(super) async fn acquire(
         &self,
         request_timeout: Duration,
@@ -55,31 +55,31 @@ impl ImageSlot {
         std::mem::replace(&mut *self.end.lock(), token.clone()).cancel();
         match timeout(request_timeout, Arc::clone(&self.one).acquire_owned()).await {
             Ok(Ok(permit)) => Ok((permit, token)),
-            Ok(Err(_)) | Err(_) => Err(Status::unavailable("another image is being installed")),
+            Ok(Err(_)) | Err(_) => Err(Status::unavailable("another checkpoint is being installed")),
         }
     }
 }
 
 /// What another member offers to send.
-pub(crate) struct ImageOffer {
+pub(crate) struct CheckpointOffer {
     pub(super) vote: Vote,
     pub(super) record: Record,
     pub(super) id: String,
-    pub(super) parts: Vec<ImagePart>,
+    pub(super) parts: Vec<CheckpointPart>,
 }
 
-impl ImageOffer {
+impl CheckpointOffer {
     pub(crate) fn read(offer: pb::ImageOffer) -> Result<Self, Refusal> {
         let vote = wire::vote_from_wire(offer.vote)?;
         let record = wire::record_from_wire(offer.record)?;
         let parts: Vec<_> =
-            offer.parts.into_iter().map(|part| ImagePart { name: part.name, bytes: part.bytes }).collect();
+            offer.parts.into_iter().map(|part| CheckpointPart { name: part.name, bytes: part.bytes }).collect();
         let names = parts.iter().map(|part| &part.name).chain([&offer.id]);
         if parts.len() > PARTS_MAX || names.into_iter().any(|name| name.is_empty() || name.len() > NAME_BYTES_MAX) {
             return Err(Refusal::Invalid(wire::Fault::Contradiction("parts")));
         }
         let fits = record.applied.is_some_and(|applied| {
-            let changed_at = record.roster.membership.log_id();
+            let changed_at = record.member_set.membership.log_id();
             *changed_at <= Some(applied) && applied.leader_id.term <= vote.leader_id.term
         });
         if !fits || !vote.committed {
@@ -88,27 +88,29 @@ impl ImageOffer {
         Ok(Self { vote, record, id: offer.id, parts })
     }
 
-    /// The received image as a snapshot for openraft.
-    pub(super) fn snapshot(self, received: ReceivedImage) -> (Vote, Snapshot) {
-        let meta =
-            SnapshotMeta { last_log_id: self.record.applied, last_membership: self.record.roster.membership.clone() };
-        (self.vote, Snapshot { meta, snapshot: SnapshotContent::Image(received) })
+    /// The received checkpoint as a snapshot for openraft.
+    pub(super) fn snapshot(self, received: ReceivedCheckpoint) -> (Vote, Snapshot) {
+        let meta = SnapshotMeta {
+            last_log_id: self.record.applied,
+            last_membership: self.record.member_set.membership.clone(),
+        };
+        (self.vote, Snapshot { meta, snapshot: SnapshotContent::Checkpoint(received) })
     }
 }
 
-/// Receives all chunks, and checks that the image is complete.
+/// Receives all chunks, and checks that the checkpoint is complete.
 pub(super) async fn receive_chunks(
-    parts: &[ImagePart],
-    mut received: ReceivedImage,
+    parts: &[CheckpointPart],
+    mut received: ReceivedCheckpoint,
     requests: &mut Streaming<pb::ImageRequest>,
     end: &CancellationToken,
-) -> Result<ReceivedImage, Status> {
+) -> Result<ReceivedCheckpoint, Status> {
     use pb::image_request::Step;
     loop {
         let request = end.run_until_cancelled(timeout(SILENCE_MAX, requests.message())).await;
-        let request = request.ok_or_else(|| Status::aborted("another image transfer has started"))?;
-        let request = request.map_err(|_| Status::deadline_exceeded("the transfer of the image stalled"))??;
-        let request = request.ok_or_else(|| Status::aborted("the transfer of the image was cut short"))?;
+        let request = request.ok_or_else(|| Status::aborted("another checkpoint transfer has started"))?;
+        let request = request.map_err(|_| Status::deadline_exceeded("the transfer of the checkpoint stalled"))??;
+        let request = request.ok_or_else(|| Status::aborted("the transfer of the checkpoint was cut short"))?;
         match request.step {
             Some(Step::Chunk(chunk)) => received = write_chunk(parts, received, chunk).await?,
             Some(Step::End(pb::ImageEnd {})) => return finish(parts.to_vec(), received).await,
@@ -120,14 +122,14 @@ pub(super) async fn receive_chunks(
 }
 
 async fn write_chunk(
-    parts: &[ImagePart],
-    received: ReceivedImage,
+    parts: &[CheckpointPart],
+    received: ReceivedCheckpoint,
     chunk: pb::ImageChunk,
-) -> Result<ReceivedImage, Status> {
+) -> Result<ReceivedCheckpoint, Status> {
     let invalid = |what| Refusal::Invalid(wire::Fault::Contradiction(what)).status();
     let part = parts.get(chunk.part as usize).ok_or_else(|| invalid("part"))?.clone();
     let ends_at = chunk.offset.checked_add(chunk.data.len() as u64);
-    if chunk.data.is_empty() || chunk.data.len() > Config::IMAGE_CHUNK_BYTES_MAX || ends_at > Some(part.bytes) {
+    if chunk.data.is_empty() || chunk.data.len() > Config::CHECKPOINT_CHUNK_BYTES_MAX || ends_at > Some(part.bytes) {
         return Err(invalid("chunk"));
     }
     if crc32fast::hash(&chunk.data) != chunk.checksum {
@@ -142,7 +144,7 @@ async fn write_chunk(
     .await
 }
 
-async fn finish(parts: Vec<ImagePart>, received: ReceivedImage) -> Result<ReceivedImage, Status> {
+async fn finish(parts: Vec<CheckpointPart>, received: ReceivedCheckpoint) -> Result<ReceivedCheckpoint, Status> {
     run_blocking(received, move |receiver| {
         if let Some(short) = parts.iter().find(|part| receiver.held(part) != part.bytes) {
             return Err(Status::aborted(format!("part {} is not complete", short.name)));
@@ -153,9 +155,9 @@ async fn finish(parts: Vec<ImagePart>, received: ReceivedImage) -> Result<Receiv
 }
 
 async fn run_blocking(
-    mut received: ReceivedImage,
-    work: impl FnOnce(&mut dyn ImageReceiver) -> Result<(), Status> + Send + 'static,
-) -> Result<ReceivedImage, Status> {
+    mut received: ReceivedCheckpoint,
+    work: impl FnOnce(&mut dyn CheckpointReceiver) -> Result<(), Status> + Send + 'static,
+) -> Result<ReceivedCheckpoint, Status> {
     let done = received.workers.run_blocking(move || {
         work(&mut *received.receiver)?;
         Ok(received)
@@ -165,9 +167,9 @@ async fn run_blocking(
 
 /// How much of each part is already there.
 pub(super) async fn held_bytes(
-    parts: Vec<ImagePart>,
-    received: ReceivedImage,
-) -> Result<(Vec<u64>, ReceivedImage), Status> {
+    parts: Vec<CheckpointPart>,
+    received: ReceivedCheckpoint,
+) -> Result<(Vec<u64>, ReceivedCheckpoint), Status> {
     let counted = received.workers.run_blocking(move || {
         let held = parts.iter().map(|part| received.receiver.held(part).min(part.bytes)).collect();
         (held, received)

@@ -1,8 +1,8 @@
-//! Answers to commands and reads.
+//! Responses to commands and reads.
 //!
-//! Owns: the key-value type, and one answer type for each request.
+//! Owns: the key-value type, and one response type for each request.
 //!
-//! - Every answer has the store's revision after the request, including the request's own writes.
+//! - Every response has the store's revision after the request, including the request's own writes.
 
 use std::time::Duration;
 
@@ -52,34 +52,34 @@ impl std::fmt::Debug for KeyValue {
     }
 }
 
-/// The answer to a [`Command`](crate::Command), of the same name.
+/// The response to a [`Command`](crate::Command), of the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum CommandResponse {
     /// To a put.
-    Put(PutAnswer),
+    Put(PutResponse),
     /// To a delete.
-    DeleteRange(DeleteRangeAnswer),
+    DeleteRange(DeleteRangeResponse),
     /// To a transaction.
-    Txn(TxnAnswer),
+    Txn(TxnResponse),
     /// To a compaction.
-    Compact(CompactAnswer),
+    Compact(CompactResponse),
     /// To a grant.
-    LeaseGrant(LeaseGrantAnswer),
+    LeaseGrant(LeaseGrantResponse),
     /// To a revoke.
-    LeaseRevoke(LeaseRevokeAnswer),
+    LeaseRevoke(LeaseRevokeResponse),
     /// To a checkpoint.
-    LeaseCheckpoint(LeaseCheckpointAnswer),
+    LeaseCheckpoint(LeaseCheckpointResponse),
     /// To an alarm raised or cleared.
-    Alarm(AlarmAnswer),
-    /// To one batch of deletes of ended leases.
-    LeaseCleanup(LeaseCleanupAnswer),
+    Alarm(AlarmResponse),
+    /// To one batch of deletes of revoked leases.
+    LeaseCleanup(LeaseCleanupResponse),
     /// To a change of users and roles, or a login.
-    Auth(AuthAnswer),
+    Auth(AuthResponse),
 }
 
 /// A key was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PutAnswer {
+pub struct PutResponse {
     /// The revision of the write.
     pub revision: Revision,
     /// The replaced version, if it was requested and the key existed.
@@ -88,7 +88,7 @@ pub struct PutAnswer {
 
 /// Keys were deleted. There may have been none.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DeleteRangeAnswer {
+pub struct DeleteRangeResponse {
     /// The revision of the deletes. The store's revision if there was no key to delete.
     pub revision: Revision,
     /// How many keys were deleted.
@@ -99,31 +99,31 @@ pub struct DeleteRangeAnswer {
 
 /// A transaction ran.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TxnAnswer {
+pub struct TxnResponse {
     /// The revision of the writes. The store's revision if nothing was written.
     pub revision: Revision,
     /// Whether all compares were true.
     pub succeeded: bool,
-    /// One answer for each operation of the branch that ran.
-    pub ops: Vec<OpAnswer>,
+    /// One response for each operation of the branch that ran.
+    pub ops: Vec<OpResponse>,
 }
 
-/// The answer to one [`Op`](crate::Op), of the same name.
+/// The response to one [`Op`](crate::Op), of the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum OpAnswer {
+pub enum OpResponse {
     /// To a read.
-    Range(RangeAnswer),
+    Range(RangeResponse),
     /// To a put.
-    Put(PutAnswer),
+    Put(PutResponse),
     /// To a delete.
-    DeleteRange(DeleteRangeAnswer),
+    DeleteRange(DeleteRangeResponse),
     /// To a nested transaction.
-    Txn(TxnAnswer),
+    Txn(TxnResponse),
 }
 
 /// The keys of a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RangeAnswer {
+pub struct RangeResponse {
     /// The store's revision at the time of the read, not the requested revision.
     pub revision: Revision,
     /// The keys, up to the limit. Empty if only the count was requested.
@@ -136,14 +136,14 @@ pub struct RangeAnswer {
 
 /// History was compacted. The [`Sweeper`](crate::Sweeper) deletes the compacted rows later.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CompactAnswer {
+pub struct CompactResponse {
     /// The store's revision. Compactions do not change it.
     pub revision: Revision,
 }
 
 /// A lease was granted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeaseGrantAnswer {
+pub struct LeaseGrantResponse {
     /// The store's revision. Grants do not change it.
     pub revision: Revision,
     /// The lease's id.
@@ -154,7 +154,7 @@ pub struct LeaseGrantAnswer {
 
 /// Leases were revoked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeaseRevokeAnswer {
+pub struct LeaseRevokeResponse {
     /// The store's revision after the last revocation.
     pub revision: Revision,
     /// The revoked leases, in order. Unknown leases are left out.
@@ -165,7 +165,7 @@ pub struct LeaseRevokeAnswer {
 
 /// Remaining times of leases were stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeaseCheckpointAnswer {
+pub struct LeaseCheckpointResponse {
     /// The store's revision. Checkpoints do not change it.
     pub revision: Revision,
     /// The existing leases with their stored remaining times.
@@ -174,25 +174,25 @@ pub struct LeaseCheckpointAnswer {
 
 /// An alarm was raised or cleared.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AlarmAnswer {
+pub struct AlarmResponse {
     /// The store's revision. Alarms do not change it.
     pub revision: Revision,
     /// The alarm that was raised or cleared. `None` if an alarm to clear was not raised.
     pub alarm: Option<Alarm>,
 }
 
-/// More keys of ended leases were deleted.
+/// More keys of revoked leases were deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaseCleanupAnswer {
+pub struct LeaseCleanupResponse {
     /// The store's revision. The cleanup does not change it.
     pub revision: Revision,
-    /// Whether all keys of ended leases are deleted.
+    /// Whether all keys of revoked leases are deleted.
     pub is_done: bool,
 }
 
 /// Users or roles were changed, or a user logged in.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AuthAnswer {
+pub struct AuthResponse {
     /// The store's revision. Changes of users and roles do not affect it.
     pub revision: Revision,
     /// The auth revision after the change.

@@ -1,4 +1,4 @@
-//! A member that is far behind gets an image of the state.
+//! A member that is far behind gets a checkpoint of the state.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -11,13 +11,13 @@ use super::{
 };
 use crate::{Config, MemberId};
 
-/// Purges nearly everything, and sends images in small chunks.
+/// Purges nearly everything, and sends checkpoints in small chunks.
 fn purging_often(config: Config) -> Config {
     Config {
         snapshot_every_entries: 20,
         catch_up_entries: 5,
         entry_commands_max: 1,
-        image_chunk_bytes: 1_000,
+        checkpoint_chunk_bytes: 1_000,
         ..config
     }
 }
@@ -30,7 +30,7 @@ fn long(number: usize) -> Bytes {
 
 async fn fill(cluster: &Cluster, numbers: std::ops::Range<usize>) {
     for number in numbers {
-        in_time("answer", cluster.raft(cluster.leader().await).propose(long(number))).await.unwrap();
+        in_time("response", cluster.raft(cluster.leader().await).propose(long(number))).await.unwrap();
     }
 }
 
@@ -42,14 +42,14 @@ async fn wait_until_purged(cluster: &Cluster, index: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_member_gets_an_image_if_the_log_is_purged() {
+async fn a_new_member_gets_a_checkpoint_if_the_log_is_purged() {
     let mut cluster = Cluster::with_config(3, purging_often).await;
     fill(&cluster, 0..100).await;
     cluster.raft(1).add_learner(MemberId(4), node(4)).await.unwrap();
     cluster.start(4).await;
     let journal = cluster.agreed(&[1, 2, 3, 4], 100).await;
     assert_eq!(journal, (0..100).map(long).collect::<Vec<_>>());
-    assert!(cluster.disks[&4].partial_images.written.load(Ordering::Relaxed) > 0, "it came by the log");
+    assert!(cluster.disks[&4].partial_checkpoints.written.load(Ordering::Relaxed) > 0, "it came by the log");
 
     fill(&cluster, 100..110).await;
     cluster.agreed(&[1, 2, 3, 4], 110).await;
@@ -62,7 +62,7 @@ async fn a_new_member_gets_an_image_if_the_log_is_purged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_member_gets_an_image_after_purge_applied() {
+async fn a_new_member_gets_a_checkpoint_after_purge_applied() {
     let mut cluster = Cluster::with_config(1, |config| config).await;
     fill(&cluster, 0..10).await;
     cluster.raft(1).purge_applied().await.unwrap();
@@ -70,7 +70,7 @@ async fn a_new_member_gets_an_image_after_purge_applied() {
     cluster.start(2).await;
     let journal = cluster.agreed(&[1, 2], 10).await;
     assert_eq!(journal, (0..10).map(long).collect::<Vec<_>>());
-    assert!(cluster.disks[&2].partial_images.written.load(Ordering::Relaxed) > 0, "it came by the log");
+    assert!(cluster.disks[&2].partial_checkpoints.written.load(Ordering::Relaxed) > 0, "it came by the log");
     cluster.end().await;
 }
 
@@ -85,48 +85,49 @@ async fn purge_applied_works_right_after_the_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_was_away_for_long_gets_an_image() {
+async fn a_member_that_was_away_for_long_gets_a_checkpoint() {
     let mut cluster = Cluster::with_config(3, purging_often).await;
     fill(&cluster, 0..3).await;
     let away = cluster.follower().await;
     let last = cluster.raft(away).status().log_index;
     cluster.stop(away).await.unwrap();
     fill(&cluster, 3..120).await;
-    // No more than that: the image that the leader tries to send keeps the entries after it in the log.
+    // No more than that: the checkpoint that the leader tries to send keeps the entries after it in the log.
     wait_until_purged(&cluster, last + 1).await;
     cluster.start(away).await;
     cluster.agreed(&[1, 2, 3], 120).await;
-    assert!(cluster.disks[&away].partial_images.written.load(Ordering::Relaxed) > 0, "it came by the log");
-    in_time("answer", cluster.raft(away).propose(long(120))).await.unwrap();
+    assert!(cluster.disks[&away].partial_checkpoints.written.load(Ordering::Relaxed) > 0, "it came by the log");
+    in_time("response", cluster.raft(away).propose(long(120))).await.unwrap();
     cluster.agreed(&[1, 2, 3], 121).await;
     cluster.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_interrupted_image_transfer_continues_where_it_stopped() {
+async fn an_interrupted_checkpoint_transfer_continues_where_it_stopped() {
     let mut cluster = Cluster::with_config(3, purging_often).await;
     fill(&cluster, 0..200).await;
-    // The image has 100 kB, and each connection carries a third of it. Meanwhile the log grows.
-    cluster.net.break_image_transfers_after(Some(33_000));
+    // The checkpoint has 100 kB, and each connection carries a third of it. Meanwhile the log grows.
+    cluster.net.break_checkpoint_transfers_after(Some(33_000));
     cluster.net.delay(Duration::from_millis(1));
     cluster.raft(1).add_learner(MemberId(4), node(4)).await.unwrap();
     cluster.start(4).await;
     fill(&cluster, 200..220).await;
     cluster.agreed(&[1, 2, 3, 4], 220).await;
-    let written = cluster.disks[&4].partial_images.written.load(Ordering::Relaxed);
+    let written = cluster.disks[&4].partial_checkpoints.written.load(Ordering::Relaxed);
     assert!((100_000..200_000).contains(&written), "{written} bytes were sent");
     cluster.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_restarts_during_an_image_transfer_gets_the_rest() {
+async fn a_member_that_restarts_during_a_checkpoint_transfer_gets_the_rest() {
     let mut cluster =
-        Cluster::with_config(3, |config| Config { image_bytes_per_second: 100_000, ..purging_often(config) }).await;
+        Cluster::with_config(3, |config| Config { checkpoint_bytes_per_second: 100_000, ..purging_often(config) })
+            .await;
     fill(&cluster, 0..200).await;
     cluster.raft(1).add_learner(MemberId(4), node(4)).await.unwrap();
     cluster.start(4).await;
-    let written = cluster.disks[&4].partial_images.written.clone();
-    cluster.until("the start of an image", || (written.load(Ordering::Relaxed) > 10_000).then_some(())).await;
+    let written = cluster.disks[&4].partial_checkpoints.written.clone();
+    cluster.until("the start of a checkpoint", || (written.load(Ordering::Relaxed) > 10_000).then_some(())).await;
     cluster.stop(4).await.unwrap();
     let before = written.load(Ordering::Relaxed);
     cluster.start(4).await;

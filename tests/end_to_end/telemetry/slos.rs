@@ -1,9 +1,9 @@
-//! Objectives, and a rollout that is bound to one.
+//! SLOs, and a rollout that is bound to one.
 
 use harness::{Mesh, eventually};
 use serde_json::Value;
 
-use super::{ratings_answers, two_services};
+use super::{two_services, wait_for_ratings};
 use crate::envoy::get;
 
 /// Aborts this share of the requests to ratings.
@@ -20,7 +20,7 @@ fn route(aborted_percent: u32) -> String {
     )
 }
 
-const OBJECTIVE: &str = "
+const SLO: &str = "
 apiVersion: meshstore.io/v1
 kind: Objective
 metadata: {name: ratings, namespace: default}
@@ -32,45 +32,45 @@ spec:
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rollout_that_burns_the_budget_is_set_back() {
+async fn a_rollout_that_burns_the_budget_is_rolled_back() {
     let (mut mesh, details) = two_services().await;
     mesh.apply_text("route.yaml", &route(0)).await;
-    mesh.apply_text("objective.yaml", OBJECTIVE).await;
-    let healthy = eventually("requests in the objective", || async {
+    mesh.apply_text("objective.yaml", SLO).await;
+    let healthy = eventually("requests in the SLO", || async {
         get(details, "ratings:9080", "/ratings/0").await?;
-        objective(&mesh).await.filter(|objective| objective["requests"].as_u64() > Some(0))
+        slo(&mesh).await.filter(|slo| slo["requests"].as_u64() > Some(0))
     })
     .await;
     assert_eq!((&healthy["state"], &healthy["seenPercent"]), (&"ok".into(), &100.0.into()), "{healthy}");
 
     mesh.apply_text("route.yaml", &route(100)).await;
-    ratings_answers(details, 500).await;
+    wait_for_ratings(details, 500).await;
     let burned = eventually("the rollback", || async {
         get(details, "ratings:9080", "/ratings/0").await?;
-        let objective = objective(&mesh).await?;
-        objective["rollout"].as_str()?.contains("was rolled back").then_some(objective)
+        let slo = slo(&mesh).await?;
+        slo["rollout"].as_str()?.contains("was rolled back").then_some(slo)
     })
     .await;
     assert_eq!(burned["state"], "fast burn", "{burned}");
-    ratings_answers(details, 200).await;
+    wait_for_ratings(details, 200).await;
 
     mesh.restart_server().await;
-    let after = eventually("the objective after a restart", || objective(&mesh)).await;
+    let after = eventually("the SLO after a restart", || slo(&mesh)).await;
     assert!(after["rollout"].as_str().unwrap().contains("was rolled back"), "{after}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_history_is_deleted_with_its_objective() {
+async fn the_history_is_deleted_with_its_slo() {
     let (mesh, _) = two_services().await;
     let store = client::Client::connect(&client::Config::new([mesh.client_address().to_string()])).unwrap();
     let keys = || async { store.get(client::Get::prefix("/mesh/objectives/")).await.unwrap().count };
-    mesh.apply_text("objective.yaml", &OBJECTIVE.replace("  rollback: {virtualService: ratings}\n", "")).await;
+    mesh.apply_text("objective.yaml", &SLO.replace("  rollback: {virtualService: ratings}\n", "")).await;
     eventually("the stored state", || async { (keys().await > 0).then_some(()) }).await;
     mesh.mesh(&["delete", "objective", "ratings"]).await.unwrap();
     eventually("the end of the history", || async { (keys().await == 0).then_some(()) }).await;
 }
 
-async fn objective(mesh: &Mesh) -> Option<Value> {
+async fn slo(mesh: &Mesh) -> Option<Value> {
     let all: Value = serde_json::from_str(&mesh.mesh(&["objectives", "-o", "json"]).await.ok()?).ok()?;
     all.get(0).cloned()
 }

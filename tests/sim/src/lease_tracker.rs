@@ -1,7 +1,7 @@
 //! Checks that leases expire neither too early nor too late.
 //!
 //! Owns: for each key with a lease, the earliest time at which it may expire, counted from the start of the call that
-//!       granted or last renewed the lease; and each lease's TTL, to check that it expires when nobody renews it.
+//!       granted or last renewed the lease; and each lease's TTL, to check that it expires when it is not renewed.
 //!
 //! - `history` checks that all keys of a lease disappear together.
 
@@ -16,16 +16,16 @@ const LATE_MAX: Duration = Duration::from_secs(1);
 
 /// Leases that clients requested, and the times that they were promised.
 #[derive(Default)]
-pub(crate) struct LeaseBook {
-    asked: BTreeMap<LeaseId, Duration>,
+pub(crate) struct LeaseTracker {
+    requested: BTreeMap<LeaseId, Duration>,
     /// By key. No key ever has two leases.
     promised: BTreeMap<String, Duration>,
 }
 
-impl LeaseBook {
+impl LeaseTracker {
     /// Records that a lease is about to be requested.
-    pub(crate) fn ask(&mut self, lease: LeaseId, ttl: Duration) {
-        self.asked.insert(lease, ttl);
+    pub(crate) fn request(&mut self, lease: LeaseId, ttl: Duration) {
+        self.requested.insert(lease, ttl);
     }
 
     /// Records that the lease of these keys was granted or renewed, by a call that began at `called`.
@@ -48,11 +48,11 @@ impl LeaseBook {
             let Notification::Events { events, .. } = notification else { continue };
             for event in events {
                 let Change::Delete(key) = &event.change else { continue };
-                let told_at = Duration::from_nanos(at.ns);
-                if let Some(until) = self.promised.get(key).filter(|until| told_at < **until) {
+                let promised_at = Duration::from_nanos(at.ns);
+                if let Some(until) = self.promised.get(key).filter(|until| promised_at < **until) {
                     let revision = event.revision;
                     early.push(format!(
-                        "{key} expired by {told_at:?} (revision {revision}), but was promised until {until:?}"
+                        "{key} expired by {promised_at:?} (revision {revision}), but was promised until {until:?}"
                     ));
                 }
             }
@@ -63,6 +63,6 @@ impl LeaseBook {
     /// The longest time that a lease may remain without renewals and changes of leaders. A new leader gives each lease
     /// its full TTL again, and an election timeout more.
     pub(crate) fn stays(&self, lease: LeaseId, election_timeout: Duration) -> Option<Duration> {
-        Some(*self.asked.get(&lease)? + election_timeout + LATE_MAX)
+        Some(*self.requested.get(&lease)? + election_timeout + LATE_MAX)
     }
 }

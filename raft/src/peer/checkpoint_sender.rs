@@ -1,9 +1,9 @@
-//! Sends images of the state to other members.
+//! Sends checkpoints of the state to other members.
 //!
-//! - The sender keeps an image until it is delivered, so that an interrupted transfer continues where it stopped.
-//!   Concurrent transfers share one image.
-//! - The image is read in chunks, without blocking the async threads, and no faster than
-//!   [`crate::Config::image_bytes_per_second`].
+//! - The sender keeps a checkpoint until it is delivered, so that an interrupted transfer continues where it stopped.
+//!   Concurrent transfers share one checkpoint.
+//! - The checkpoint is read in chunks, without blocking the async threads, and no faster than
+//!   [`crate::Config::checkpoint_bytes_per_second`].
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,46 +20,46 @@ use super::{
     wire,
 };
 use crate::{
-    Lane, MachineError, MemberId, Node,
-    apply::{ApplyHandle, SharedImage},
+    ConnectionClass, MachineError, MemberId, Node,
+    apply::{ApplyHandle, SharedCheckpoint},
     codec,
     types::Vote,
 };
 
-/// Sends this member's image to one other member.
-pub(super) struct ImageSender {
+/// Sends this member's checkpoint to one other member.
+pub(super) struct CheckpointSender {
     apply_handle: ApplyHandle,
-    /// The image that is being sent, until it is delivered.
-    image: Option<Arc<SharedImage>>,
+    /// The checkpoint that is being sent, until it is delivered.
+    checkpoint: Option<Arc<SharedCheckpoint>>,
 }
 
-/// Why an image was not sent.
+/// Why a checkpoint was not sent.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ImageError {
+pub(super) enum CheckpointError {
     #[error(transparent)]
     Call(#[from] CallError),
     #[error(transparent)]
     StateMachine(#[from] MachineError),
-    #[error("no image: {0}")]
+    #[error("no checkpoint: {0}")]
     Stopped(std::io::Error),
     #[error("{0}")]
     Interrupted(String),
 }
 
-impl ImageSender {
+impl CheckpointSender {
     pub(super) fn new(apply_handle: ApplyHandle) -> Self {
-        Self { apply_handle, image: None }
+        Self { apply_handle, checkpoint: None }
     }
 
-    /// Sends the missing parts, and returns the receiver's vote after it has installed the image.
-    pub(super) async fn send(&mut self, peers: &Peers, to: (u64, &Node), vote: Vote) -> Result<Vote, ImageError> {
-        let image = match self.image.take().filter(|image| image.is_recent()) {
-            Some(image) => image,
-            None => self.apply_handle.image().await.map_err(ImageError::Stopped)?,
+    /// Sends the missing parts, and returns the receiver's vote after it has installed the checkpoint.
+    pub(super) async fn send(&mut self, peers: &Peers, to: (u64, &Node), vote: Vote) -> Result<Vote, CheckpointError> {
+        let checkpoint = match self.checkpoint.take().filter(|checkpoint| checkpoint.is_recent()) {
+            Some(checkpoint) => checkpoint,
+            None => self.apply_handle.checkpoint().await.map_err(CheckpointError::Stopped)?,
         };
-        self.image = Some(Arc::clone(&image));
-        let vote = transfer(peers, to, vote, &image).await?;
-        self.image = None;
+        self.checkpoint = Some(Arc::clone(&checkpoint));
+        let vote = transfer(peers, to, vote, &checkpoint).await?;
+        self.checkpoint = None;
         Ok(vote)
     }
 }
@@ -68,16 +68,16 @@ async fn transfer(
     peers: &Peers,
     (member, node): (u64, &Node),
     vote: Vote,
-    image: &Arc<SharedImage>,
-) -> Result<Vote, ImageError> {
-    let mut client = peers.client(member, Some(node), Lane::Images)?;
+    checkpoint: &Arc<SharedCheckpoint>,
+) -> Result<Vote, CheckpointError> {
+    let mut client = peers.client(member, Some(node), ConnectionClass::Checkpoints)?;
     let (requests, queue) = mpsc::channel(2);
     let offer = pb::ImageOffer {
         header: Some(peers.header(member)),
         vote: Some(wire::vote_to_wire(&vote)),
-        record: codec::encode_record(&image.record),
-        id: image.data.id().to_owned(),
-        parts: image
+        record: codec::encode_record(&checkpoint.record),
+        id: checkpoint.data.id().to_owned(),
+        parts: checkpoint
             .data
             .parts()
             .iter()
@@ -93,12 +93,12 @@ async fn transfer(
             step.map(|step| (pb::ImageRequest { step: Some(step) }, (None, queue)))
         });
     let deadline = peers.config.election_timeout * 2;
-    let mut responses = peers.answer(member, deadline, client.image(requests_out)).await?;
+    let mut responses = peers.await_response(member, deadline, client.image(requests_out)).await?;
     let Some(image_response::Step::Held(held)) = next(peers, member, deadline, &mut responses).await? else {
-        return Err(invalid(member, &wire::Fault::Missing("answer")).into());
+        return Err(invalid(member, &wire::Fault::Missing("response")).into());
     };
     let begun = Instant::now();
-    let chunks = Chunks { peers, image, requests };
+    let chunks = Chunks { peers, checkpoint, requests };
     let sending = chunks.send(&held.bytes);
     tokio::pin!(sending);
     let early = tokio::select! {
@@ -111,18 +111,18 @@ async fn transfer(
     if let Some(early) = early {
         let reason =
             early.err().map_or_else(|| "the receiver ended the transfer".to_owned(), |status| status.to_string());
-        return Err(ImageError::Interrupted(reason));
+        return Err(CheckpointError::Interrupted(reason));
     }
-    // Syncing and installing an image can take long.
+    // Syncing and installing a checkpoint can take long.
     let Some(image_response::Step::Installed(vote)) = next(peers, member, INSTALL_MAX, &mut responses).await? else {
         return Err(invalid(member, &wire::Fault::Missing("vote")).into());
     };
-    let (member, bytes) = (MemberId(member), image.data.parts().iter().map(|part| part.bytes).sum::<u64>());
-    info!(%member, bytes, elapsed_ms = begun.elapsed().as_millis(), "sent an image of the state");
+    let (member, bytes) = (MemberId(member), checkpoint.data.parts().iter().map(|part| part.bytes).sum::<u64>());
+    info!(%member, bytes, elapsed_ms = begun.elapsed().as_millis(), "sent a checkpoint");
     wire::vote_from_wire(Some(vote)).map_err(|fault| invalid(member.0, &fault).into())
 }
 
-/// Longest time for a receiver to install an image.
+/// Longest time for a receiver to install a checkpoint.
 const INSTALL_MAX: Duration = Duration::from_mins(10);
 
 async fn next(
@@ -141,21 +141,22 @@ async fn next(
 /// Everything that follows the offer.
 struct Chunks<'a> {
     peers: &'a Peers,
-    image: &'a Arc<SharedImage>,
+    checkpoint: &'a Arc<SharedCheckpoint>,
     requests: mpsc::Sender<Step>,
 }
 
 impl Chunks<'_> {
     /// Sends the rest of each part. `held` is how much of each part the receiver has.
-    async fn send(self, held: &[u64]) -> Result<(), ImageError> {
-        let (chunk_bytes, rate) = (self.peers.config.image_chunk_bytes, self.peers.config.image_bytes_per_second);
+    async fn send(self, held: &[u64]) -> Result<(), CheckpointError> {
+        let (chunk_bytes, rate) =
+            (self.peers.config.checkpoint_chunk_bytes, self.peers.config.checkpoint_bytes_per_second);
         let (begun, mut sent) = (Instant::now(), 0_u64);
-        for (part, described) in self.image.data.parts().iter().enumerate() {
+        for (part, described) in self.checkpoint.data.parts().iter().enumerate() {
             let mut offset = held.get(part).copied().unwrap_or(0);
             while offset < described.bytes {
                 let data = self.read(part, offset, chunk_bytes).await?;
                 if data.is_empty() {
-                    return Err(MachineError::new(format!("part {} of the image is short", described.name)).into());
+                    return Err(MachineError::new(format!("part {} of the checkpoint is short", described.name)).into());
                 }
                 let (bytes, checksum) = (data.len() as u64, crc32fast::hash(&data));
                 let part = u32::try_from(part).unwrap_or(u32::MAX);
@@ -168,14 +169,14 @@ impl Chunks<'_> {
         self.push(Step::End(pb::ImageEnd {})).await
     }
 
-    async fn read(&self, part: usize, offset: u64, bytes: usize) -> Result<bytes::Bytes, ImageError> {
-        let image = Arc::clone(&self.image.data);
-        let read = self.peers.workers.run_blocking(move || image.read(part, offset, bytes)).await;
-        Ok(read.map_err(|error| ImageError::Interrupted(error.to_string()))??)
+    async fn read(&self, part: usize, offset: u64, bytes: usize) -> Result<bytes::Bytes, CheckpointError> {
+        let checkpoint = Arc::clone(&self.checkpoint.data);
+        let read = self.peers.workers.run_blocking(move || checkpoint.read(part, offset, bytes)).await;
+        Ok(read.map_err(|error| CheckpointError::Interrupted(error.to_string()))??)
     }
 
-    async fn push(&self, step: Step) -> Result<(), ImageError> {
-        let ended = |_| ImageError::Interrupted("the connection ended".to_owned());
+    async fn push(&self, step: Step) -> Result<(), CheckpointError> {
+        let ended = |_| CheckpointError::Interrupted("the connection ended".to_owned());
         self.requests.send(step).await.map_err(ended)
     }
 }
