@@ -90,7 +90,8 @@ async fn measure(mesh: &Mesh, time: Duration) -> anyhow::Result<Measured> {
     let file = |name: &str| mesh.path(&format!("credentials/{name}"));
     let [chain, key, roots] = ["admin.crt", "admin.key", "ca.crt"].map(file);
     let credentials = Credentials::from_files(chain.as_ref(), key.as_ref(), roots.as_ref())?;
-    let (mut puts, mut callers) = (Vec::new(), Vec::new());
+    let mut puts = Vec::new();
+    let mut callers = Vec::new();
     let end = Instant::now() + time;
     while Instant::now() < end {
         let begin = Instant::now();

@@ -145,7 +145,8 @@ impl Cluster {
     }
 
     async fn leader(&self) -> Option<usize> {
-        let (mut leaders, mut leading) = (Vec::new(), None);
+        let mut leaders = Vec::new();
+        let mut leading = None;
         for at in 0..MEMBERS {
             let status = timeout(RESPONSE_TIMEOUT, self.write_and_status(at)).await.ok()?.ok()?;
             let own = status.header?.member_id;

@@ -75,7 +75,8 @@ async fn main() -> anyhow::Result<()> {
     for (cluster, measured) in clusters.iter().zip(&mut measured) {
         measured.sort_unstable();
         let at = |percent: usize| measured[(measured.len() - 1) * percent / 100].as_secs_f64() * 1e3;
-        let (name, kills) = (cluster.name, measured.len());
+        let name = cluster.name;
+        let kills = measured.len();
         println!("{name:10} {kills:>6} {:>8.0} {:>8.0} {:>8.0} {:>8.0}", at(0), at(50), at(99), at(100));
     }
     Ok(())

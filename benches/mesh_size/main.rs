@@ -94,7 +94,8 @@ async fn with_sidecar(mesh: &Mesh, admin: &Client, changes: u32) -> anyhow::Resu
         first_calls.push(sent.elapsed());
         ensure!(response == "200 v1", "s{number} returns {response}");
     }
-    let (server, proxy) = (mesh.server_id(), sidecar.process.id());
+    let server = mesh.server_id();
+    let proxy = sidecar.process.id();
     let (server_before, proxy_before) = (cpu(server)?, cpu(proxy)?);
     let mut applies = Vec::new();
     for percent in (1..100).cycle().take(changes as usize) {
@@ -116,7 +117,8 @@ async fn with_sidecar(mesh: &Mesh, admin: &Client, changes: u32) -> anyhow::Resu
 /// Times are from sending the change until a subscriber has it.
 async fn with_subscribers(mesh: &Mesh, admin: &Client, args: &Args, services: usize) -> anyhow::Result<[String; 2]> {
     let mut subscribers = Subscribers::connect(mesh, args.subscribers, services).await?;
-    let (before, mut delays) = (cpu(mesh.server_id())?, Vec::new());
+    let before = cpu(mesh.server_id())?;
+    let mut delays = Vec::new();
     for percent in (1..100).cycle().take(args.changes as usize) {
         let sent = Instant::now();
         apply(admin, setup::route(0, percent)).await?;

@@ -90,7 +90,9 @@ impl Client {
 
     /// Reads all keys page by page at one revision. With `is_written`, puts a key before each next page.
     pub(crate) async fn pages(&self, is_written: bool) -> anyhow::Result<usize> {
-        let (mut bytes, mut key, mut revision) = (0, Vec::new(), 0);
+        let mut bytes = 0;
+        let mut key = Vec::new();
+        let mut revision = 0;
         loop {
             let page = RangeRequest { limit: PAGE_KEYS, revision, ..everything(key) };
             let response = self.kv().range(page).await?.into_inner();

@@ -80,7 +80,8 @@ async fn kept(program: &Program, server: &Server, leases: usize) -> anyhow::Resu
     grant(&client, leases, KEPT_TTL).await?;
     let granted = begun.elapsed();
     let small_requests = SmallRequests::start(server.client().await?);
-    let (begun, third) = (Instant::now(), Duration::from_secs(KEPT_TTL.unsigned_abs()) / 3);
+    let begun = Instant::now();
+    let third = Duration::from_secs(KEPT_TTL.unsigned_abs()) / 3;
     let mut rounds = Vec::new();
     while begun.elapsed() < KEPT {
         let round = Instant::now();
@@ -132,7 +133,8 @@ async fn ended(program: &Program, server: &Server, leases: usize) -> anyhow::Res
     let small_requests = SmallRequests::start(server.client().await?);
     let renewed = renew_all(server, leases).await?;
     let ttl = Duration::from_secs(ENDING_TTL.unsigned_abs());
-    let (mut early, mut late) = (0, Vec::with_capacity(leases));
+    let mut early = 0;
+    let mut late = Vec::with_capacity(leases);
     while late.len() < leases {
         let gone = tokio::time::timeout(ENDING_MAX, watch.recv()).await?.context("the watch ended")?;
         for (id, at) in gone {
@@ -206,7 +208,8 @@ async fn revoked(program: &Program, server: &Server, keys: usize) -> anyhow::Res
     client.revoke(1).await?;
     let took = begun.elapsed();
     tokio::time::sleep(Duration::from_secs(10)).await;
-    let (name, seen) = (program.name(), small_requests.stop().await?);
+    let name = program.name();
+    let seen = small_requests.stop().await?;
     println!("{name:10} a lease with {keys} keys is revoked in {:.0} ms", took.as_secs_f64() * 1000.0);
     println!("{name:10} alone:                     {alone}");
     println!("{name:10} while it is revoked:     {seen}");

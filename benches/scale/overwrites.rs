@@ -34,7 +34,8 @@ pub(crate) async fn measure(program: &Program, overwrites: usize) -> anyhow::Res
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    let (name, seen) = (program.name(), small_requests.stop().await?);
+    let name = program.name();
+    let seen = small_requests.stop().await?;
     let back = back.map_or("never".to_owned(), |span| format!("after {:.1} s", span.as_secs_f64()));
     println!(
         "{name:10} {live_mib} MiB live: disk {before} MiB before the compaction, {} MiB after a minute; twice the live data {back}",

@@ -56,7 +56,8 @@ fn no_echo<T>() -> Result<Response<T>, Status> {
 
 fn found(revision: i64) -> KeyValue {
     static VALUE: [u8; VALUE_BYTES] = [b'v'; VALUE_BYTES];
-    let (key, value) = ("key/00000000".into(), VALUE.as_slice().into());
+    let key = "key/00000000".into();
+    let value = VALUE.as_slice().into();
     KeyValue { key, value, version: 1, create_revision: 1, mod_revision: revision, lease: 0 }
 }
 

@@ -115,7 +115,8 @@ async fn clusters(etcd: &str) -> anyhow::Result<Vec<Server>> {
 
 /// Two clusters of each program, without and with a slow disk.
 async fn slowed(etcd: &str, slowness: Duration) -> anyhow::Result<Vec<Vec<Server>>> {
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for slowness in [Duration::from_micros(1), slowness] {
         ours.push(Server::of(Cluster::meshstore(Some(slowness)).await?));
         if is_there(etcd) {

@@ -78,7 +78,8 @@ impl Workload {
         let count = self.clients.min(CONNECTIONS_MAX);
         let is_reading = matches!(self.operation, Operation::Get | Operation::Serializable | Operation::Range);
         let endpoints = server.endpoints(is_reading).await?;
-        let (threads, mut connections) = (Threads::start()?, Vec::with_capacity(count));
+        let threads = Threads::start()?;
+        let mut connections = Vec::with_capacity(count);
         for number in 0..count {
             let endpoint = endpoints[number % endpoints.len()].clone();
             connections.push(threads.of(number).spawn(async move { Client::connect(&endpoint).await }).await??);

@@ -70,8 +70,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 async fn measure(dir: &Path, clients: usize, span: Duration) -> Result<(), Box<dyn std::error::Error>> {
     let raft = start(dir).await?;
-    let (entries_before, started) = (raft.status().log_index, Instant::now());
-    let (noise, mut tasks) = (noise(), JoinSet::new());
+    let entries_before = raft.status().log_index;
+    let started = Instant::now();
+    let noise = noise();
+    let mut tasks = JoinSet::new();
     for client in 0..clients {
         tasks.spawn(propose_until(raft.clone(), noise.clone(), client, started + span));
     }
@@ -111,7 +113,8 @@ fn dir_bytes(dir: &Path) -> std::io::Result<u64> {
 
 /// Proposes a different part of `noise` each time.
 async fn propose_until(raft: Raft<Store>, noise: Bytes, client: usize, end: Instant) -> Vec<Duration> {
-    let (mut at, mut latencies) = (client * COMMAND_BYTES, Vec::new());
+    let mut at = client * COMMAND_BYTES;
+    let mut latencies = Vec::new();
     while Instant::now() < end {
         at = (at + 4_099) % (noise.len() - COMMAND_BYTES);
         let started = Instant::now();

@@ -320,7 +320,8 @@ impl<M: StateMachine> ApplyThread<M> {
     }
 
     fn new_checkpoint(&mut self) -> Result<Arc<SharedCheckpoint>, RaftError> {
-        let (record, checkpoint) = (self.record.clone(), self.machine.checkpoint()?);
+        let record = self.record.clone();
+        let checkpoint = self.machine.checkpoint()?;
         let checkpoint = Arc::new(SharedCheckpoint { record, data: checkpoint, is_stale: AtomicBool::new(false) });
         self.checkpoint = Arc::downgrade(&checkpoint);
         Ok(checkpoint)

@@ -420,7 +420,9 @@ impl Fields {
             if nodes.last_key_value().is_some_and(|(last, _)| *last >= member) {
                 return Err(Damage::Value("members"));
             }
-            let (name, peer_urls, client_urls) = (self.text()?, self.texts()?, self.texts()?);
+            let name = self.text()?;
+            let peer_urls = self.texts()?;
+            let client_urls = self.texts()?;
             let wants_vote = self.flag("wants_vote")?;
             let node = Node { name, peer_urls, client_urls, wants_vote };
             nodes.insert(member, node);

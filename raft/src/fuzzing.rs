@@ -95,7 +95,8 @@ pub fn log(bytes: &[u8]) {
     let mut batch = Batch::new();
     let mut rest = bytes;
     while rest.remaining() >= 2 {
-        let (what, length) = (rest.get_u8(), usize::from(rest.get_u8()));
+        let what = rest.get_u8();
+        let length = usize::from(rest.get_u8());
         let (record, after) = rest.split_at(length.min(rest.len()));
         log::put_record(&mut batch, what, sealed(record));
         rest = after;

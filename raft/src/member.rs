@@ -136,11 +136,13 @@ impl<M: StateMachine> Raft<M> {
         let Parts { config, fatal, pending, apply_handle, progress, peers, stall, last_vote, log_syncs, threads, log } =
             parts;
         let apply::Progress { applied, member_set, version: _ } = progress;
-        let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+        let tasks = TaskTracker::new();
+        let stop = CancellationToken::new();
         let member_state = Arc::new(MemberState::new(config.member));
         let leadership = watch_leadership(&openraft, Arc::clone(&member_state), applied.clone(), fatal.clone(), &tasks);
         let (commands, batcher) = {
-            let (member_state, peers) = (Arc::clone(&member_state), Arc::clone(&peers));
+            let member_state = Arc::clone(&member_state);
+            let peers = Arc::clone(&peers);
             Batcher::new(&config, openraft.clone(), pending, leadership.clone(), member_state, peers)
         };
         let batcher = tokio::spawn(fatal.clone().guard("raft-batcher", batcher.run(stop.clone())));

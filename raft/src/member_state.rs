@@ -51,7 +51,9 @@ impl Drop for VoterChange<'_> {
 
 impl MemberState {
     pub(crate) fn new(member: MemberId) -> Self {
-        let (term, leads_alone, changes) = (AtomicU64::new(0), AtomicBool::new(false), AtomicU64::new(0));
+        let term = AtomicU64::new(0);
+        let leads_alone = AtomicBool::new(false);
+        let changes = AtomicU64::new(0);
         let (is_learner, is_stalled) = (AtomicBool::new(false), AtomicBool::new(false));
         Self { member, term, leads_alone, is_learner, is_stalled, changes, heard: Mutex::default() }
     }

@@ -169,7 +169,8 @@ impl Changes {
         if !self.leadership.borrow().acting {
             return Err(ChangeError::NoLeader);
         }
-        let (metrics, member_set) = (self.metrics(), self.member_set.borrow().clone());
+        let metrics = self.metrics();
+        let member_set = self.member_set.borrow().clone();
         let view = ClusterView { metrics: &metrics, member_set: &member_set, config: &self.config };
         match change {
             Change::AddLearner(member, node) => view.check_add(*member, node),
@@ -329,7 +330,8 @@ impl ClusterView<'_> {
         if self.is_voter(member) {
             return Err(ChangeError::NotLearner(member));
         }
-        let (matched, last) = (self.matched(member.0), self.metrics.last_log_index.unwrap_or(0));
+        let matched = self.matched(member.0);
+        let last = self.metrics.last_log_index.unwrap_or(0);
         if u128::from(matched) * 10 < u128::from(last) * 9 || !self.is_active(member.0) {
             return Err(ChangeError::NotReady { member, matched, last });
         }

@@ -92,7 +92,8 @@ pub(crate) struct PendingProposals<A> {
 impl<A> PendingProposals<A> {
     /// For entries that this start of this member proposes.
     pub(crate) fn new(member: u64, session: u64) -> Self {
-        let (entries, is_closed) = (Mutex::default(), AtomicBool::new(false));
+        let entries = Mutex::default();
+        let is_closed = AtomicBool::new(false);
         Self { member, session, entries, is_closed, term: AtomicU64::new(0), lost: Notify::new() }
     }
 
@@ -136,7 +137,8 @@ impl<A> PendingProposals<A> {
         if !entry.callers.iter().any(|caller| caller.has_expired(now)) {
             return None;
         }
-        let (mut wanted, mut late) = (Vec::new(), Vec::new());
+        let mut wanted = Vec::new();
+        let mut late = Vec::new();
         for (position, caller) in std::mem::take(&mut entry.callers).into_iter().enumerate() {
             if caller.has_expired(now) {
                 late.push(caller);
@@ -257,7 +259,8 @@ mod tests {
 
     #[test]
     fn each_caller_gets_its_own_result_once() {
-        let (slots, pending) = (Arc::new(Semaphore::new(3)), PendingProposals::new(7, 2));
+        let slots = Arc::new(Semaphore::new(3));
+        let pending = PendingProposals::new(7, 2);
         let (entry, mut responses) = entry(&slots);
         pending.add(1, entry);
         let earlier = [Tag { member: 8, ..pending.tag(1) }, Tag { session: 1, ..pending.tag(1) }, pending.tag(2)];
@@ -274,7 +277,8 @@ mod tests {
 
     #[test]
     fn a_dropped_caller_frees_its_slot() {
-        let (slots, pending) = (Arc::new(Semaphore::new(1)), PendingProposals::new(7, 2));
+        let slots = Arc::new(Semaphore::new(1));
+        let pending = PendingProposals::new(7, 2);
         let (entry, responses) = entry(&slots);
         pending.add(1, entry);
         drop(responses);
@@ -285,7 +289,8 @@ mod tests {
 
     #[test]
     fn sent_entries_are_lost_once_a_later_term_is_applied() {
-        let (slots, pending) = (Arc::new(Semaphore::new(3)), PendingProposals::new(7, 2));
+        let slots = Arc::new(Semaphore::new(3));
+        let pending = PendingProposals::new(7, 2);
         let (entries, _responses): (Vec<_>, Vec<_>) = (0..3).map(|_| entry(&slots)).unzip();
         for (sequence, entry) in (1..).zip(entries) {
             pending.add(sequence, entry);
@@ -307,7 +312,8 @@ mod tests {
 
     #[test]
     fn an_entry_without_callers_is_not_sent_again() {
-        let (slots, pending) = (Arc::new(Semaphore::new(1)), PendingProposals::new(7, 2));
+        let slots = Arc::new(Semaphore::new(1));
+        let pending = PendingProposals::new(7, 2);
         let (entry, responses) = entry(&slots);
         pending.add(1, entry);
         drop(responses);
@@ -317,7 +323,8 @@ mod tests {
 
     #[test]
     fn expired_callers_are_dropped_from_unsent_entries() {
-        let (slots, pending) = (Arc::new(Semaphore::new(1)), PendingProposals::new(7, 2));
+        let slots = Arc::new(Semaphore::new(1));
+        let pending = PendingProposals::new(7, 2);
         let now = Instant::now();
         let (soon, later) = (now + Duration::from_secs(1), now + Duration::from_secs(9));
         let (entry, mut responses) = waiting_until(&slots, [soon, later]);
@@ -336,7 +343,8 @@ mod tests {
 
     #[test]
     fn entries_added_after_close_fail_at_once() {
-        let (slots, pending) = (Arc::new(Semaphore::new(2)), PendingProposals::new(7, 2));
+        let slots = Arc::new(Semaphore::new(2));
+        let pending = PendingProposals::new(7, 2);
         let (early, mut early_responses) = entry(&slots);
         let (late, mut late_responses) = entry(&slots);
         pending.add(1, early);
@@ -349,7 +357,8 @@ mod tests {
 
     #[test]
     fn fail_all_fails_every_caller() {
-        let (slots, pending) = (Arc::new(Semaphore::new(2)), PendingProposals::new(7, 2));
+        let slots = Arc::new(Semaphore::new(2));
+        let pending = PendingProposals::new(7, 2);
         let (first, mut first_responses) = entry(&slots);
         let (second, mut second_responses) = entry(&slots);
         pending.add(1, first);

@@ -161,7 +161,8 @@ impl<A: Send + 'static> Batcher<A> {
         let (commands, queue) = mpsc::channel(config.queue_commands_max);
         let free_bytes = Arc::new(Semaphore::new(config.queue_bytes_max));
         let limits = Limits::of(config);
-        let (command_bytes_max, request_timeout) = (config.command_bytes_max, limits.request_timeout);
+        let command_bytes_max = config.command_bytes_max;
+        let request_timeout = limits.request_timeout;
         let sender = Queue { commands, free_bytes, command_bytes_max, request_timeout };
         let batcher = Self {
             raft,
@@ -392,7 +393,9 @@ async fn next_entry<A>(
         Some(queued) => Some(queued),
         None => Some(queue.recv().await?),
     };
-    let (mut commands, mut callers, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut commands = Vec::new();
+    let mut callers = Vec::new();
+    let mut bytes = 0;
     let now = Instant::now();
     while let Some(Queued { command, caller, .. }) = next.take() {
         // The caller has given up, and nothing was promised to it.

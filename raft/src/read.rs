@@ -63,7 +63,8 @@ impl Rounds {
             let index = match leader {
                 Some(leader) if leader == self.member => self.leader_check.read_index().await,
                 Some(leader) => {
-                    let (leader, deadline) = ((leader, self.term_voted_for(leader)), self.deadline());
+                    let leader = (leader, self.term_voted_for(leader));
+                    let deadline = self.deadline();
                     self.peers.read_index(&mut self.read_index_stream, leader, deadline).await
                 }
                 None => Err(ReadError::NoLeader),

@@ -72,7 +72,8 @@ mod tests {
 
     #[test]
     fn a_release_runs_at_its_own_version_and_the_one_before() {
-        let (first, this) = (Release::FIRST, Release::THIS);
+        let first = Release::FIRST;
+        let this = Release::THIS;
         let later = Release::from_number(this.number() + 1);
         let check = |own, version| Releases::new(own, watch::channel(None).1).check(version);
         assert!(check(this, this).is_ok() && check(this, first).is_ok() && check(first, first).is_ok());

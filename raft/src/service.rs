@@ -152,7 +152,8 @@ impl Inner {
         let proposal = codec::decode_proposal(request.proposal);
         let proposal = proposal.map_err(|damage| invalid(Fault::Damaged("proposal", damage)))?;
         self.check_proposal(sender, &proposal)?;
-        let (sequence, outcome) = (proposal.tag.sequence, pb::ForwardOutcome::Refused.into());
+        let sequence = proposal.tag.sequence;
+        let outcome = pb::ForwardOutcome::Refused.into();
         let refusal = pb::ForwardResponse { sequence, outcome };
         if wire::until_from_wire(opened, request.until_us).is_some_and(|until| until <= Instant::now()) {
             return Ok(std::future::ready(Some(refusal)).boxed());
@@ -332,7 +333,8 @@ impl Peer for Service {
         let member_state = Arc::clone(&self.0.member_state);
         let requests = requests.inspect(move |request| member_state.heard_from_leader(request.vote.leader_id.term));
         let starts = self.0.peers.known.own().disk.starts;
-        let (only_news, mut last_sent) = (opening.only_news, None);
+        let only_news = opening.only_news;
+        let mut last_sent = None;
         let outcomes = self.0.raft.stream_append(requests).filter_map(move |outcome| {
             let outcome = match outcome {
                 Ok(Ok(matched)) if only_news && last_sent.replace(matched) == Some(matched) => None,

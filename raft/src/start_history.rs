@@ -105,7 +105,8 @@ impl StartHistory {
 
     /// Compares this with what is remembered of the member.
     pub(crate) fn mismatch(&self, known: &LastSeen) -> Option<Mismatch> {
-        let (now, before) = (self.disk.starts, known.disk.starts);
+        let now = self.disk.starts;
+        let before = known.disk.starts;
         if self.disk.incarnation != known.disk.incarnation {
             return Some(Mismatch::Disk);
         }

@@ -63,7 +63,8 @@ impl Disk {
 }
 
 pub(crate) fn copy(from: &Engine, spaces: &'static [Space]) -> Engine {
-    let (to, mut batch) = (Engine::in_memory(spaces), Batch::new());
+    let to = Engine::in_memory(spaces);
+    let mut batch = Batch::new();
     for space in spaces {
         from.rows(*space).unwrap().into_iter().for_each(|(key, value)| batch.put(*space, key, value));
     }

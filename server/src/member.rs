@@ -281,7 +281,8 @@ impl Member {
     }
 
     fn services(&self, caller_kind: CallerKind, limits: &store::Limits) -> Routes {
-        let (core, limits) = (&self.core, limits.clone());
+        let core = &self.core;
+        let limits = limits.clone();
         let kv = KvService { core: Arc::clone(core), limits: limits.clone() };
         let service = self.kv(&limits);
         let lease = LeaseService { core: Arc::clone(core), limits };
@@ -429,8 +430,9 @@ impl Member {
     /// # Errors
     /// See [`SnapshotError`]. A file that was there before stays as it is.
     pub async fn save_snapshot(&self, path: PathBuf) -> Result<u64, SnapshotError> {
-        let (state, info, stop) =
-            (self.state.clone(), snapshot::write::SnapshotInfo::of(&self.core), self.core.stop.clone());
+        let state = self.state.clone();
+        let info = snapshot::write::SnapshotInfo::of(&self.core);
+        let stop = self.core.stop.clone();
         let saving = tokio::task::spawn_blocking(move || snapshot::write::save(&state, &info, &stop, &path));
         saving.await.map_err(|_| SnapshotError::Interrupted)?
     }

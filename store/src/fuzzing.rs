@@ -108,7 +108,8 @@ fn valid_entries(bytes: &[u8]) -> Vec<(u8, Option<Entry>)> {
     let mut entries = Vec::new();
     let mut rest = Bytes::copy_from_slice(bytes);
     while rest.remaining() >= 3 {
-        let (kind, length) = (rest.get_u8(), usize::from(rest.get_u16()));
+        let kind = rest.get_u8();
+        let length = usize::from(rest.get_u16());
         let entry = Entry::decode(&rest.split_to(length.min(rest.len()))).ok();
         entries.push((kind, entry.filter(|entry| validate(&entry.command, &Limits::default()).is_ok())));
     }

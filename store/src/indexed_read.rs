@@ -179,7 +179,8 @@ impl IndexedRange {
             return Ok(None);
         }
         // Copied instead of reference-counted: counters that all processors update are slower.
-        let (mut text, mut keys) = (Vec::new(), Vec::with_capacity(wanted));
+        let mut text = Vec::new();
+        let mut keys = Vec::with_capacity(wanted);
         for Entry { prefix, newest } in head.key_index.from(&start).take(wanted) {
             if text.len() + prefix.len() > TEXT_BYTES_MAX {
                 return Ok(None);

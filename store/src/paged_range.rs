@@ -52,7 +52,8 @@ impl View {
 
 impl PagedRange {
     fn new(pinned: Arc<PinnedRevision>, range: Range) -> Self {
-        let (left, sorted) = (range.keys_max(), Vec::new().into_iter());
+        let left = range.keys_max();
+        let sorted = Vec::new().into_iter();
         Self { pinned, range, left, sorted, last: None, has_rest: true, count: 0 }
     }
 
@@ -103,7 +104,8 @@ impl PagedRange {
 
     fn scan_page(&mut self, bounds: (usize, usize)) -> Result<Vec<KeyValue>, Failure> {
         let keys = &self.range.keys;
-        let (mut selector, mut rest) = (KeySelector::new(&self.range, bounds, None), None);
+        let mut selector = KeySelector::new(&self.range, bounds, None);
+        let mut rest = None;
         self.pinned.scan(keys, |found| {
             selector.add(&found)?;
             if !selector.has_left_out() {
@@ -130,7 +132,8 @@ impl PagedRange {
             self.select_sorted(&Range { show, ..self.range.clone() })?;
         }
         let mut values = if reads_values { Some(self.pinned.reader()?) } else { None };
-        let (mut kvs, mut bytes) = (Vec::new(), 0);
+        let mut kvs = Vec::new();
+        let mut bytes = 0;
         while kvs.len() < keys_max
             && bytes < bytes_max
             && let Some(mut kv) = self.sorted.next()

@@ -122,7 +122,8 @@ impl Sweeper {
     /// Starts the next sweep, if there is one. It starts at the last revision of the previous sweep, whose deletes were
     /// kept.
     fn begin(&self) -> Option<Progress> {
-        let (compacted, swept) = (self.shared.published().compacted, *self.shared.swept.borrow());
+        let compacted = self.shared.published().compacted;
+        let swept = *self.shared.swept.borrow();
         // Revisions with missing deletes must not be skipped.
         let complete = self.shared.lease_cleanups.borrow().first_revision().map_or(i64::MAX, |first| first.get() - 1);
         let target = self.shared.pinned_revisions.sweepable(Compacted(compacted.0.min(complete)));

@@ -90,7 +90,8 @@ impl Run {
         let clock = move || u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX);
         let recorder = Arc::new(Recorder::new(clock));
         let cluster = Cluster::prepare_at(&members, &flags);
-        let (load, watchers) = (Workload::new(Arc::clone(&recorder)), Watchers::new(Arc::clone(&recorder)));
+        let load = Workload::new(Arc::clone(&recorder));
+        let watchers = Watchers::new(Arc::clone(&recorder));
         let rng = Xoshiro256PlusPlus::seed_from_u64(seed);
         let net = Network::new();
         let relays = Vec::new();
@@ -132,7 +133,8 @@ impl Run {
 
     /// Starts the relay through which the others reach a member.
     async fn relay_to(&mut self, at: usize) {
-        let (outside, inside) = (self.cluster.member(at).peer, free_port());
+        let outside = self.cluster.member(at).peer;
+        let inside = free_port();
         self.cluster.member_mut(at).listen_to_peers(inside);
         self.relays.push(Relay::start(Arc::clone(&self.net), at, outside, inside).await.unwrap());
     }

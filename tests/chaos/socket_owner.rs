@@ -72,7 +72,8 @@ mod tests {
         let connected = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (_accepted, from) = listener.accept().unwrap();
         let to = listener.local_addr().unwrap();
-        let (own, other) = ((7, std::process::id()), (8, u32::MAX));
+        let own = (7, std::process::id());
+        let other = (8, u32::MAX);
         assert_eq!(owner(&[other, own], from, to).unwrap(), Some(7));
         assert_eq!(owner(&[other], from, to).unwrap(), None);
         drop(connected);

@@ -62,7 +62,8 @@ impl Watchers {
             WatchSpec { keys: Keys::Prefix("k0".to_owned()), start: 1, prev: false, filter: Some(Filter::NoPut) };
         for (what, spec) in [("all of", WatchSpec::everything()), ("a part of", part)] {
             let reached = self.progress(&format!("{what} {member}"));
-            let (recorder, member) = (Arc::clone(&self.recorder), member.to_owned());
+            let recorder = Arc::clone(&self.recorder);
+            let member = member.to_owned();
             self.tasks.spawn(watch_with_grpc(member, address, recorder, spec, reached));
         }
     }

@@ -41,7 +41,8 @@ struct WorkloadState {
 
 impl Workload {
     pub(crate) fn new(recorder: Arc<Recorder>) -> Self {
-        let (stop, acknowledged) = (AtomicBool::new(false), AtomicU64::new(0));
+        let stop = AtomicBool::new(false);
+        let acknowledged = AtomicU64::new(0);
         Self { shared: Arc::new(WorkloadState { recorder, stop, acknowledged }), clients: JoinSet::new(), next: 0 }
     }
 

@@ -110,7 +110,8 @@ async fn a_stream_ends_when_its_certificate_expires() {
     };
     issue("server", Duration::from_hours(1));
     let secure = free_port();
-    let (url, ca) = (format!("https://{secure}"), path("ca.crt"));
+    let url = format!("https://{secure}");
+    let ca = path("ca.crt");
     let files = [path("server.crt"), path("server.key")];
     let certificate =
         ["--cert-file", &files[0], "--key-file", &files[1], "--trusted-ca-file", &ca, "--client-cert-auth"];

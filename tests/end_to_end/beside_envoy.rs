@@ -103,7 +103,8 @@ async fn failures_of(files: &mut [File]) -> Vec<String> {
     }
 
     let cases = files.iter().flat_map(|file| &file.cases);
-    let (backends, peers) = (&backends, &peers);
+    let backends = &backends;
+    let peers = &peers;
     let run = |case| async move { (case, Box::pin(run(case, backends, peers)).await) };
     let results: Vec<_> = stream::iter(cases.map(run)).buffered(PARALLEL).collect().await;
     results.iter().filter_map(|(case, problem)| Some(format!("{case}\n{}", problem.as_ref()?))).collect()

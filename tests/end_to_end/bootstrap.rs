@@ -18,7 +18,8 @@ async fn keys_that_no_mesh_api_has_checked_do_not_become_configuration() {
     server.terminate();
     server.exit_code().await;
     let (data, credentials) = (server.file(""), server.file("../credentials"));
-    let (data, credentials) = (data.to_str().unwrap(), credentials.to_str().unwrap());
+    let data = data.to_str().unwrap();
+    let credentials = credentials.to_str().unwrap();
     let (succeeded, text) = bootstrap(data, credentials).await;
     assert!(!succeeded && text.contains("/mesh/VirtualService/default/web") && text.contains("del --prefix"), "{text}");
     assert!(!text.contains("own,"), "{text}");

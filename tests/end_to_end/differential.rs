@@ -270,7 +270,8 @@ impl Pair {
 
     /// Compares the start and end of all watches. Compares their events too if they are `settled`, that is, complete.
     fn same_watches(&mut self, settled: bool) -> Result<(), String> {
-        let (theirs, ours) = (&mut self.etcd.watches.received, &mut self.ours.watches.received);
+        let theirs = &mut self.etcd.watches.received;
+        let ours = &mut self.ours.watches.received;
         for (theirs, ours) in theirs.iter_mut().zip(ours) {
             let begun = theirs.created == ours.created && theirs.ended == ours.ended;
             if !begun || (settled && theirs.events != ours.events) {

@@ -65,10 +65,11 @@ async fn the_log_stays_in_its_directory() {
         assert_eq!(found, keys);
     };
     put(&server, "k1").await;
-    let (data, journals) = (server.file(""), || {
+    let data = server.file("");
+    let journals = || {
         let files = fs::read_dir(&wal).unwrap().map(|file| file.unwrap().path());
         files.filter(|file| file.extension().is_some_and(|extension| extension == "journal")).count()
-    });
+    };
     assert!(journals() > 0 && fs::read_link(data.join("log")).unwrap() == fs::canonicalize(&wal).unwrap());
     let error = refusal(&dir.path().join("another"), &[&wal_dir]).await;
     assert!(error.contains("is not empty") && error.contains("--wal-dir"), "{error}");

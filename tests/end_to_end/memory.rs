@@ -39,7 +39,8 @@ fn everything() -> RangeRequest {
 }
 
 fn newest_first() -> RangeRequest {
-    let (target, order) = (SortTarget::Mod.into(), SortOrder::Descend.into());
+    let target = SortTarget::Mod.into();
+    let order = SortOrder::Descend.into();
     RangeRequest { sort_target: target, sort_order: order, ..everything() }
 }
 
@@ -57,7 +58,8 @@ async fn whole(mut kv: KvClient<Channel>, request: RangeRequest) -> usize {
 }
 
 async fn in_pages(mut kv: KvClient<Channel>) -> usize {
-    let (mut keys, mut from) = (0, everything().key);
+    let mut keys = 0;
+    let mut from = everything().key;
     loop {
         let page = RangeRequest { key: from, limit: PAGE_KEYS, ..everything() };
         let page = kv.range(page).await.unwrap().into_inner();

@@ -75,8 +75,9 @@ async fn each_member_reports_for_the_whole_cluster() {
         let words =
             ["cluster", "token", "create", &account, "--credentials", &credentials, "--mesh-endpoint", &endpoint];
         std::fs::write(cluster.path(name), cluster.run(&words).await.unwrap()).unwrap();
-        let (token, state, admin) =
-            (cluster.path(name), cluster.path(&format!("{name}-state")), free_port().to_string());
+        let token = cluster.path(name);
+        let state = cluster.path(&format!("{name}-state"));
+        let admin = free_port().to_string();
         let roots = format!("{credentials}/ca.crt");
         let flags = ["--server", &endpoint, "--trust-bundle", &roots, "--token-file", &token, "--state-dir", &state];
         let more = ["--name", name, "--service-account", name, "--admin", &admin];
@@ -121,7 +122,9 @@ async fn line_with(mesh: &Mesh, text: &str) -> String {
 
 fn start_gateway(mesh: &Mesh) -> Process {
     let (token, roots) = (mesh.token_file("ingress"), mesh.roots());
-    let (server, state, admin) = (mesh.address().to_string(), mesh.path("ingress-state"), free_port().to_string());
+    let server = mesh.address().to_string();
+    let state = mesh.path("ingress-state");
+    let admin = free_port().to_string();
     let flags = [
         ("--server", server.as_str()),
         ("--trust-bundle", roots.to_str().unwrap()),

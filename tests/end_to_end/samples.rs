@@ -83,7 +83,8 @@ async fn respond(mut stream: BufReader<TcpStream>, version: &str) -> std::io::Re
 }
 
 async fn send(sidecar: SocketAddr, request: &str) -> Option<String> {
-    let (mut stream, mut response) = (TcpStream::connect(sidecar).await.ok()?, String::new());
+    let mut stream = TcpStream::connect(sidecar).await.ok()?;
+    let mut response = String::new();
     stream.write_all(format!("{request}|connection: close||").replace('|', "\r\n").as_bytes()).await.ok()?;
     stream.read_to_string(&mut response).await.ok()?;
     Some(response)

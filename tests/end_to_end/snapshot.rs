@@ -45,7 +45,9 @@ async fn save(store: &Store, file: &str) {
 
 /// Starts an etcd on a restored snapshot.
 async fn etcd_of(dir: &TempDir, file: &str, name: &str) -> Store {
-    let (listen, data, peer) = (free_port(), path(dir, name), format!("http://{}", free_port()));
+    let listen = free_port();
+    let data = path(dir, name);
+    let peer = format!("http://{}", free_port());
     let cluster = format!("default={peer}");
     let members = ["--initial-cluster", &cluster, "--initial-advertise-peer-urls", &peer];
     run("etcdutl", &[&["snapshot", "restore", file, "--data-dir", &data][..], &members].concat()).await;
@@ -162,7 +164,8 @@ async fn a_restored_mesh_has_its_ledger_and_accepts_old_credentials() {
         let (from, to) = (Path::new(&data).join(name), Path::new(&restored).join(name));
         run("cp", &["-a", from.to_str().unwrap(), to.to_str().unwrap()]).await;
     }
-    let (listen, mesh) = (format!("http://{}", free_port()), free_port().to_string());
+    let listen = format!("http://{}", free_port());
+    let mesh = free_port().to_string();
     let flags = ["--data-dir", &restored, "--listen-client-urls", &listen, "--listen-mesh-addr", &mesh];
     let _server = Process::start("restored", meshstore(), [&["server"][..], &flags].concat(), dir.path());
     let status = ["mesh", "status", "--credentials", &credentials, "--mesh-endpoint", &mesh];

@@ -53,7 +53,8 @@ fn text(attributes: &[KeyValue], key: &str) -> Option<String> {
 
 #[tokio::test]
 async fn a_call_continues_the_callers_trace() {
-    let (collector, address) = (Collector::default(), free_port());
+    let collector = Collector::default();
+    let address = free_port();
     let port = Port::builder().add_service(TraceServiceServer::new(collector.clone())).serve(address);
     let port = tokio::spawn(port);
     let flags = [

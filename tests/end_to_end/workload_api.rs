@@ -31,7 +31,8 @@ const WAIT_MAX: Duration = Duration::from_mins(1);
 async fn start_proxy(mesh: &mut Mesh, account: &str) -> String {
     let socket = mesh.path(&format!("{account}.sock"));
     let (token, roots, state) = (mesh.token_file(account), mesh.roots(), mesh.path(&format!("{account}-state")));
-    let (server, admin) = (mesh.address().to_string(), free_port().to_string());
+    let server = mesh.address().to_string();
+    let admin = free_port().to_string();
     let flags = [
         ("--server", &*server),
         ("--trust-bundle", roots.to_str().unwrap()),

@@ -105,7 +105,8 @@ fn count_start(engine: &Engine, config: &Config, is_new: bool) -> Result<(Disk, 
     let Config { cluster, member, .. } = *config;
     let before = match meta(engine, IDENTITY, codec::decode_identity)? {
         Some(found) if (found.cluster, found.member) != (cluster.0, member.0) => {
-            let (found_cluster, found_member) = (ClusterId(found.cluster), MemberId(found.member));
+            let found_cluster = ClusterId(found.cluster);
+            let found_member = MemberId(found.member);
             return Err(RaftError::WrongOwner { cluster, member, found_cluster, found_member });
         }
         Some(found) => found.disk,
@@ -161,7 +162,9 @@ fn known_peers(engine: &Engine) -> Result<BTreeMap<u64, LastSeen>, RaftError> {
 /// Reads all entries after `purged`, and caches the last ones.
 fn scan(engine: &Engine, purged: Option<LogId>, bytes_max: usize) -> Result<Scanned, RaftError> {
     let first = purged.next_index();
-    let (mut last, mut membership, mut cache) = (purged, None, LogCache::new(first, bytes_max));
+    let mut last = purged;
+    let mut membership = None;
+    let mut cache = LogCache::new(first, bytes_max);
     let whole = Span { start: 0, end: u64::MAX };
     for_each(engine, whole, |entry| {
         let LogId { leader_id, index } = entry.log_id;
@@ -185,7 +188,8 @@ fn scan(engine: &Engine, purged: Option<LogId>, bytes_max: usize) -> Result<Scan
 
 /// The entries of `span` on disk, until they exceed `bytes_max`.
 pub(super) fn read(engine: &Engine, span: Span, bytes_max: usize) -> Result<Vec<Entry>, RaftError> {
-    let (mut entries, mut bytes) = (Vec::new(), 0_usize);
+    let mut entries = Vec::new();
+    let mut bytes = 0_usize;
     for_each(engine, span, |entry| {
         bytes = bytes.saturating_add(payload_bytes(&entry));
         entries.push(entry);

@@ -38,7 +38,8 @@ pub(crate) fn force_new_cluster(
     let mut batch = Batch::new();
     disk::put_forced(&mut batch, config.force_new_cluster);
     if config.force_new_cluster {
-        let (member, before) = (config.member, latest(recovered, record));
+        let member = config.member;
+        let before = latest(recovered, record);
         let own = before.get_node(&member.0).cloned().ok_or_else(|| refused(NO_MEMBER))?;
         if !is_alone(&before, member) {
             if was_forced {
@@ -208,7 +209,8 @@ mod tests {
         fn the_log_is_kept_and_all_others_are_removed(
             changes in any_changes(), voted in 0..20_u64, applied_part in 0..=100_u64, purges: bool,
         ) {
-            let (mut entries, mut term) = (Vec::new(), 1);
+            let mut entries = Vec::new();
+            let mut term = 1;
             for (sets, more, terms) in changes {
                 term += terms;
                 let sets: Vec<&[u64]> = sets.iter().map(Vec::as_slice).collect();
@@ -276,7 +278,8 @@ mod tests {
         for entries in
             [vec![changed(1, 0, membership(&[&[1, 2]], &[1, 2]))], vec![changed(1, 0, membership(&[&[1]], &[1]))]]
         {
-            let (engine, record) = (Engine::in_memory(SPACES), Record::default());
+            let engine = Engine::in_memory(SPACES);
+            let record = Record::default();
             write(&engine, &entries, &Vote::new(1, 1));
             let (mut entries, ..) = started(&engine, &forced(), &record).unwrap();
             let vote = Vote::new_committed(9, 1);

@@ -62,7 +62,8 @@ struct Builder;
 /// Each store has a disk of its own.
 impl suite::StoreBuilder<Types, LogStore, ApplyHandle, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, LogStore, ApplyHandle), StorageError<Types>> {
-        let (dir, fatal) = (tempfile::tempdir().unwrap(), Fatal::new());
+        let dir = tempfile::tempdir().unwrap();
+        let fatal = Fatal::new();
         let engine = Engine::open(dir.path(), SPACES, &engine::Options::default()).unwrap();
         let (store, _) = open(engine, fatal.clone());
         let machine = Journal::new(Engine::in_memory(journal::SPACES));
@@ -190,7 +191,8 @@ fn impossibly_large_numbers_in_the_log_are_damage() {
         (5, codec::encode_entry(&entry(1, u64::MAX))),
     ];
     for (what, record) in records {
-        let (engine, mut batch) = (Engine::in_memory(SPACES), Batch::new());
+        let engine = Engine::in_memory(SPACES);
+        let mut batch = Batch::new();
         put_record(&mut batch, what, record);
         engine.write(batch, Durability::Buffered).unwrap();
         let recovered = recover(&engine, &config(), None);
@@ -201,7 +203,8 @@ fn impossibly_large_numbers_in_the_log_are_damage() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_write_stops_the_log_for_good() {
     let engine = Engine::in_memory(SPACES);
-    let (recovered, fatal) = (recover(&engine, &config(), None).unwrap(), Fatal::new());
+    let recovered = recover(&engine, &config(), None).unwrap();
+    let fatal = Fatal::new();
     // An engine without the log's spaces fails every write.
     let (mut store, writer, _) = LogStore::new(Engine::in_memory(&[]), recovered, usize::MAX, fatal.clone());
     let writer = on_a_thread(writer.run(WorkLoop::default()));

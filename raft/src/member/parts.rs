@@ -58,7 +58,8 @@ pub(super) async fn prepare<M: StateMachine>(
     let (store, writer, closed) = LogStore::new(log, recovered, config.append_bytes_max, fatal.clone());
     let releases = Releases::new(config.release, progress.version.clone());
     let known_peers = {
-        let (ids, member_set) = ((config.cluster, config.member), progress.member_set.clone());
+        let ids = (config.cluster, config.member);
+        let member_set = progress.member_set.clone();
         Arc::new(KnownPeers::new(ids, starts, releases, store.peer_store(), member_set, fatal.clone()))
     };
     let ways = (dialer, workers);

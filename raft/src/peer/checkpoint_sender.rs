@@ -117,7 +117,8 @@ async fn transfer(
     let Some(image_response::Step::Installed(vote)) = next(peers, member, INSTALL_MAX, &mut responses).await? else {
         return Err(invalid(member, &wire::Fault::Missing("vote")).into());
     };
-    let (member, bytes) = (MemberId(member), checkpoint.data.parts().iter().map(|part| part.bytes).sum::<u64>());
+    let member = MemberId(member);
+    let bytes = checkpoint.data.parts().iter().map(|part| part.bytes).sum::<u64>();
     info!(%member, bytes, elapsed_ms = begun.elapsed().as_millis(), "sent a checkpoint");
     wire::vote_from_wire(Some(vote)).map_err(|fault| invalid(member.0, &fault).into())
 }
@@ -150,7 +151,8 @@ impl Chunks<'_> {
     async fn send(self, held: &[u64]) -> Result<(), CheckpointError> {
         let (chunk_bytes, rate) =
             (self.peers.config.checkpoint_chunk_bytes, self.peers.config.checkpoint_bytes_per_second);
-        let (begun, mut sent) = (Instant::now(), 0_u64);
+        let begun = Instant::now();
+        let mut sent = 0_u64;
         for (part, described) in self.checkpoint.data.parts().iter().enumerate() {
             let mut offset = held.get(part).copied().unwrap_or(0);
             while offset < described.bytes {
@@ -158,7 +160,8 @@ impl Chunks<'_> {
                 if data.is_empty() {
                     return Err(MachineError::new(format!("part {} of the checkpoint is short", described.name)).into());
                 }
-                let (bytes, checksum) = (data.len() as u64, crc32fast::hash(&data));
+                let bytes = data.len() as u64;
+                let checksum = crc32fast::hash(&data);
                 let part = u32::try_from(part).unwrap_or(u32::MAX);
                 self.push(Step::Chunk(pb::ImageChunk { part, offset, data, checksum })).await?;
                 offset += bytes;

@@ -94,7 +94,8 @@ impl Network {
     }
 
     fn link(&self, target: u64, node: &Node, class: ConnectionClass) -> Link {
-        let (peers, acknowledged) = (Arc::clone(&self.peers), Arc::clone(&self.acknowledged));
+        let peers = Arc::clone(&self.peers);
+        let acknowledged = Arc::clone(&self.acknowledged);
         let checkpoints = CheckpointSender::new(self.apply_handle.clone());
         Link { peers, acknowledged, purged: self.purged.clone(), target, node: node.clone(), class, checkpoints }
     }
@@ -186,7 +187,8 @@ impl Link {
         let mut client =
             self.peers.client(self.target, Some(&self.node), self.class).map_err(|error| rpc_error(&error))?;
         // The index after the last sent entry.
-        let (sent, stop) = (Arc::new(AtomicU64::new(0)), CancellationToken::new());
+        let sent = Arc::new(AtomicU64::new(0));
+        let stop = CancellationToken::new();
         let header = Some(self.peers.header(self.target));
         let opening = proto::peer::AppendRequest { header, only_news: true, ..proto::peer::AppendRequest::default() };
         let requests = {
@@ -341,8 +343,9 @@ impl Link {
         let request_state = Arc::new(Mutex::new(RequestState::default()));
         let broken_off = CancellationToken::new();
         let tracked = {
-            let (request_state, purged, broken_off) =
-                (Arc::clone(&request_state), self.purged.clone(), broken_off.clone());
+            let request_state = Arc::clone(&request_state);
+            let purged = self.purged.clone();
+            let broken_off = broken_off.clone();
             input.take_while(move |request| {
                 *request_state.lock() = RequestState::of(request);
                 // A request without entries is at the end of the log, or follows an entry that is purged.
@@ -355,7 +358,8 @@ impl Link {
         };
         let outcomes = self.stream(tracked).await?;
         let end = {
-            let (broken_off, member) = (broken_off.clone(), MemberId(self.target));
+            let broken_off = broken_off.clone();
+            let member = MemberId(self.target);
             futures_util::stream::once(async move {
                 let reason = "the next entries that it needs are purged".to_owned();
                 broken_off.is_cancelled().then(|| Err(rpc_error(&CallError::Unreachable { member, reason })))

@@ -93,7 +93,8 @@ async fn ping_all(peers: &Peers, others: &[(u64, Node)], ping_results: &PingResu
     let deadline = peers.config.election_timeout.min(PING_INTERVAL);
     let before = ping_results.last();
     let pings = others.iter().map(|(member, node)| {
-        let (was_reachable, name) = (before.contains_key(member), &node.name);
+        let was_reachable = before.contains_key(member);
+        let name = &node.name;
         async move {
             let replies = peers.ping(*member, Some(node), deadline).await;
             let id = MemberId(*member);

@@ -71,7 +71,8 @@ impl LeaderLink {
     }
 
     fn connect(&self, leader: MemberId, term: u64, after: Duration) -> LinkState {
-        let (peers, entries_max) = (Arc::clone(&self.peers), self.entries_max);
+        let peers = Arc::clone(&self.peers);
+        let entries_max = self.entries_max;
         let connecting = async move {
             tokio::time::sleep(after).await;
             let connected = peers.forward(leader, term, entries_max).await;
@@ -110,7 +111,8 @@ impl LeaderLink {
         match &mut self.state {
             LinkState::NoLeader | LinkState::Local { .. } => pending().await,
             LinkState::Connecting { leader, term, connecting } => {
-                let (leader, term) = (*leader, *term);
+                let leader = *leader;
+                let term = *term;
                 self.state = match connecting.await {
                     Some(proposal_stream) => LinkState::Connected { leader, proposal_stream },
                     None => self.connect(leader, term, self.retry_pause),
@@ -118,7 +120,8 @@ impl LeaderLink {
                 None
             }
             LinkState::Connected { leader, proposal_stream } => {
-                let (leader, term) = (*leader, proposal_stream.term);
+                let leader = *leader;
+                let term = proposal_stream.term;
                 let outcome = proposal_stream.next().await;
                 if outcome.is_none() {
                     // The leader may have appended what was sent: the apply thread will find out.

@@ -102,7 +102,8 @@ impl LeaderCheck {
     }
 
     fn send_heartbeat(&self, voter: u64, vote: Vote) -> BoxFuture<'static, VoterReply> {
-        let (peers, round) = (Arc::clone(&self.peers), self.round);
+        let peers = Arc::clone(&self.peers);
+        let round = self.round;
         let reply = async move {
             let follows = peers.follows(voter, vote).await.ok();
             if follows.is_none() {

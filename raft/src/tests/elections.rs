@@ -18,7 +18,8 @@ async fn all_members_accept_proposals_and_apply_the_same_entries() {
     for member in 1..=3_u64 {
         let raft = cluster.raft(member);
         for number in 0..100 {
-            let (raft, command) = (raft.clone(), command(usize::try_from(member).unwrap() * 1_000 + number));
+            let raft = raft.clone();
+            let command = command(usize::try_from(member).unwrap() * 1_000 + number);
             callers.spawn(async move { (raft.propose(command.clone()).await.unwrap(), command) });
         }
     }
@@ -35,7 +36,8 @@ async fn all_members_accept_proposals_and_apply_the_same_entries() {
 async fn a_read_on_any_member_follows_every_write_acknowledged_before_it() {
     let cluster = Cluster::with_members(3).await;
     for number in 0..30 {
-        let (writer, reader) = (number % 3 + 1, (number / 3) % 3 + 1);
+        let writer = number % 3 + 1;
+        let reader = (number / 3) % 3 + 1;
         let position = usize::try_from(number).unwrap();
         cluster.raft(writer).propose(command(position)).await.unwrap();
         in_time("read", cluster.raft(reader).read_barrier()).await.unwrap();
@@ -302,7 +304,8 @@ async fn an_unreachable_member_is_not_dialed_in_a_loop() {
     let follower = cluster.follower().await;
     cluster.stop(follower).await.unwrap();
     let leader = cluster.leader().await;
-    let (heartbeats, before) = (20, cluster.net.refused());
+    let heartbeats = 20;
+    let before = cluster.net.refused();
     for number in 0..heartbeats {
         cluster.raft(leader).propose(command(number)).await.unwrap();
         tokio::time::sleep(cluster.config.heartbeat).await;

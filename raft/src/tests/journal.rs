@@ -51,8 +51,11 @@ pub(crate) struct GateControl {
 
 impl Journal {
     pub(crate) fn new(engine: Engine) -> Self {
-        let (next, version) = (read(&engine).len() as u64, version_in(&read(&engine)));
-        let (partial_checkpoints, syncs, stall) = (PartialCheckpoints::default(), Arc::default(), Arc::default());
+        let next = read(&engine).len() as u64;
+        let version = version_in(&read(&engine));
+        let partial_checkpoints = PartialCheckpoints::default();
+        let syncs = Arc::default();
+        let stall = Arc::default();
         Self { engine, partial_checkpoints, next, version, syncs, stall, gate: None, fails_at: None }
     }
 
@@ -119,7 +122,8 @@ impl StateMachine for Journal {
 
     fn sync(&self) -> impl Future<Output = Result<(), MachineError>> + Send + 'static {
         self.syncs.fetch_add(1, Ordering::Relaxed);
-        let (synced, stall) = (self.engine.sync().map_err(MachineError::new), Arc::clone(&self.stall));
+        let synced = self.engine.sync().map_err(MachineError::new);
+        let stall = Arc::clone(&self.stall);
         async move {
             drop(stall.lock().await);
             synced
@@ -153,7 +157,8 @@ impl StateMachine for Journal {
         let mut parts = received.parts.lock();
         let mut batch = Batch::new();
         batch.delete_range(JOURNAL, Bytes::new(), Bytes::from_static(&[u8::MAX; 9]));
-        let (mut commands, mut next) = (Bytes::from(parts.remove("commands").unwrap()), 0_u64);
+        let mut commands = Bytes::from(parts.remove("commands").unwrap());
+        let mut next = 0_u64;
         while !commands.is_empty() {
             let bytes = usize::try_from(commands.get_u64()).unwrap();
             batch.put(JOURNAL, Bytes::copy_from_slice(&next.to_be_bytes()), commands.split_to(bytes));

@@ -189,7 +189,8 @@ async fn crash_during_voter_change(
     after: impl Fn(u64) -> BTreeSet<u64>,
 ) {
     let leader = cluster.leader().await;
-    let (after, all) = (after(leader), cluster.members.keys().copied().collect::<BTreeSet<u64>>());
+    let after = after(leader);
+    let all = cluster.members.keys().copied().collect::<BTreeSet<u64>>();
     let left: BTreeSet<u64> = after.iter().copied().filter(|member| *member != leader).collect();
     begin_voter_change(cluster, leader, [before, &after]).await;
     cluster.net.isolate(leader, all);

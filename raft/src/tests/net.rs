@@ -156,7 +156,9 @@ impl Net {
         broken: CancellationToken,
     ) {
         let _breaks_both = broken.clone().drop_guard();
-        let (mut rules, mut buffer, mut carried) = (self.0.rules.subscribe(), vec![0; BUFFER_BYTES], 0_u64);
+        let mut rules = self.0.rules.subscribe();
+        let mut buffer = vec![0; BUFFER_BYTES];
+        let mut carried = 0_u64;
         let mut ending = rules.clone();
         let carrying = async {
             while let Ok(bytes @ 1..) = from.read(&mut buffer).await {
@@ -190,7 +192,8 @@ struct Dialing {
 
 impl Dialer for Dialing {
     fn dial(&self, member: MemberId, _node: &Node, class: ConnectionClass) -> Result<Channel, DialError> {
-        let (net, from) = (self.net.clone(), self.config.member.0);
+        let net = self.net.clone();
+        let from = self.config.member.0;
         let connector = tower::service_fn(move |_| net.clone().connect(from, member.0, class));
         let endpoint = crate::tune_endpoint(Endpoint::from_static("http://member"), &self.config);
         Ok(endpoint.connect_with_connector_lazy(connector))

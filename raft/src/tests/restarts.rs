@@ -140,7 +140,8 @@ async fn member_to_be_killed() {
     let raft = Disk::open(&PathBuf::from(dir)).start(config()).await.unwrap();
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0..16 {
-        let (raft, round) = (raft.clone(), round.clone());
+        let raft = raft.clone();
+        let round = round.clone();
         tasks.spawn(async move {
             for number in 0.. {
                 let command = format!("{round}.{task}.{number}");

@@ -105,7 +105,9 @@ mod tests {
 
     /// `/package.Service/Method` of each method that a `.proto` file declares.
     fn methods(proto: &str) -> Vec<String> {
-        let (mut package, mut service, mut methods) = ("", "", Vec::new());
+        let mut package = "";
+        let mut service = "";
+        let mut methods = Vec::new();
         for line in proto.lines() {
             let word = |prefix| {
                 line.trim_start().strip_prefix(prefix).and_then(|rest: &str| rest.split([';', ' ', '(']).next())

@@ -56,7 +56,8 @@ impl Passwords {
 
     /// Whether `password` matches the hash. Without a hash it never matches, but takes the same time.
     pub(crate) async fn check(&self, password: Password, expected: Option<PasswordHash>) -> Result<bool, Status> {
-        let (cost, decoy) = (self.cost, Arc::clone(&self.decoy));
+        let cost = self.cost;
+        let decoy = Arc::clone(&self.decoy);
         self.work(move || {
             let decoy = decoy.get_or_init(|| hash("decoy", cost).unwrap_or_default());
             let matches = verify(&password, expected.as_ref().unwrap_or(decoy));

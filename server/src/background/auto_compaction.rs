@@ -129,7 +129,8 @@ mod tests {
         let mut schedule = Schedule::new(mode);
         let mut compactions = Vec::new();
         for tick in 0..ticks {
-            let (now, revision) = (schedule.tick() * tick, i64::from(tick) + 1);
+            let now = schedule.tick() * tick;
+            let revision = i64::from(tick) + 1;
             if let Some(past) = schedule.next(now, revision) {
                 schedule.compacted(now, past);
                 compactions.push((now, past));

@@ -69,7 +69,8 @@ impl Wake for Task {
 /// Wakes the tasks of this thread that other threads have woken. Spawn it once on each single-threaded runtime; it ends
 /// with the runtime.
 pub async fn batch_wakeups() {
-    let (here, mut ready) = (HERE.with(|here| Arc::clone(here.get_or_init(Arc::default))), Vec::new());
+    let here = HERE.with(|here| Arc::clone(here.get_or_init(Arc::default)));
+    let mut ready = Vec::new();
     poll_fn(|cx| {
         here.wake_all(&mut ready, cx);
         Poll::<()>::Pending
@@ -81,7 +82,8 @@ pub async fn batch_wakeups() {
 pub(crate) async fn batched<F: Future>(future: F) -> F::Output {
     let Some(thread) = HERE.with(|here| here.get().cloned()) else { return future.await };
     let task = Arc::new(Task { thread, waker: AtomicWaker::new() });
-    let (batched, mut future) = (Waker::from(Arc::clone(&task)), pin!(future));
+    let batched = Waker::from(Arc::clone(&task));
+    let mut future = pin!(future);
     poll_fn(|cx| {
         task.waker.register(cx.waker());
         future.as_mut().poll(&mut Context::from_waker(&batched))
@@ -112,9 +114,12 @@ mod tests {
 
     #[test]
     fn a_batch_of_tasks_wakes_the_thread_once() {
-        let (woken, gatherer, task) = (Woken::default(), Arc::new(Count::default()), Arc::new(Count::default()));
+        let woken = Woken::default();
+        let gatherer = Arc::new(Count::default());
+        let task = Arc::new(Count::default());
         let waker = Waker::from(Arc::clone(&gatherer));
-        let (cx, mut ready) = (Context::from_waker(&waker), Vec::new());
+        let cx = Context::from_waker(&waker);
+        let mut ready = Vec::new();
         woken.wake_all(&mut ready, &cx);
         for round in 1..=3 {
             for _ in 0..10 {

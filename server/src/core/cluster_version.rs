@@ -51,7 +51,8 @@ impl Core {
     pub(crate) fn member_releases(&self) -> Vec<MemberRelease> {
         let progress = self.raft.progress();
         let with_release = |member: raft::Member| {
-            let (is_this, other) = (member.id == self.member, progress.iter().find(|other| other.member == member.id));
+            let is_this = member.id == self.member;
+            let other = progress.iter().find(|other| other.member == member.id);
             let release = if is_this { Some(self.config.release) } else { other.and_then(|other| other.release) };
             let is_connected = is_this || other.is_some_and(|other| other.round_trip.is_some());
             MemberRelease { id: member.id, name: member.node.name, release, is_connected }
@@ -66,7 +67,8 @@ impl Core {
         proposal: Proposal,
         until: Option<Deadline>,
     ) -> Result<state_machine::ApplyResult, NotAgreed> {
-        let (needed, version) = (proposal.since(), self.version());
+        let needed = proposal.since();
+        let version = self.version();
         if needed > version {
             return Err(TooEarly { needed, version, members: self.member_releases() }.into());
         }

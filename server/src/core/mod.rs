@@ -79,7 +79,8 @@ impl Core {
     ) -> Self {
         let long_reads = Semaphore::new(LONG_READS_MAX);
         let has_ca_keys = workload_ca_keys(&config.data_dir).exists();
-        let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+        let tasks = TaskTracker::new();
+        let stop = CancellationToken::new();
         Self {
             raft,
             view,

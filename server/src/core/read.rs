@@ -66,7 +66,8 @@ impl Core {
                 return Ok(Some(response));
             }
         }
-        let (actor, range) = (actor.clone(), range.clone());
+        let actor = actor.clone();
+        let range = range.clone();
         self.read(is_walk, move |view| {
             let may = |access: &Access<'_>| Ok(access.read(&range.keys)?);
             view.read_as(&actor, may, |view| view.range_within(&range, bytes_max))

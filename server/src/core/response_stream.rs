@@ -27,7 +27,8 @@ where
 {
     let (sender, stream) = mpsc::channel(waiting_max + 1);
     let end = sender.clone().try_reserve_owned().expect("a new queue has a place");
-    let (client, stop) = (sender.clone(), core.stop.clone());
+    let client = sender.clone();
+    let stop = core.stop.clone();
     let producing = produce(sender);
     core.tasks.spawn(async move {
         let outcome = tokio::select! {

@@ -50,7 +50,8 @@ fn written(message: &MessageDescriptor, encoded: &Bytes) -> Vec<u8> {
 
 /// The objects of a stream that arrives `step` bytes at a time, and how it ends.
 fn objects(bytes: &[u8], step: usize) -> (Vec<Bytes>, Result<bool, Malformed>) {
-    let (mut objects, mut found) = (Objects::new(usize::MAX), Vec::new());
+    let mut objects = Objects::new(usize::MAX);
+    let mut found = Vec::new();
     for chunk in bytes.chunks(step) {
         objects.push(chunk);
         loop {

@@ -23,7 +23,8 @@ pub fn requests(bytes: &[u8]) {
     let mut member = InMemory::new();
     let mut rest = Bytes::copy_from_slice(bytes);
     while rest.remaining() >= 3 {
-        let (which, length) = (rest.get_u8(), usize::from(rest.get_u16()));
+        let which = rest.get_u8();
+        let length = usize::from(rest.get_u16());
         let message = rest.split_to(length.min(rest.len()));
         // An error is a valid response.
         let _response = member.serve(which, message);
@@ -40,7 +41,8 @@ struct InMemory {
 
 impl InMemory {
     fn new() -> Self {
-        let (engine, limits) = (Engine::in_memory(Store::SPACES), Limits::default());
+        let engine = Engine::in_memory(Store::SPACES);
+        let limits = Limits::default();
         let (store, view) = Store::open(engine.clone(), limits.clone()).expect("memory does not fail");
         Self { engine, store, view, limits }
     }

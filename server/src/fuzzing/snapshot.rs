@@ -33,7 +33,9 @@ pub fn snapshot(bytes: &[u8]) {
     let mut buckets = Buckets::new();
     let mut rest = Bytes::copy_from_slice(bytes);
     while rest.remaining() >= 3 {
-        let (bucket, key, value) = (rest.get_u8(), usize::from(rest.get_u8()), usize::from(rest.get_u8()));
+        let bucket = rest.get_u8();
+        let key = usize::from(rest.get_u8());
+        let value = usize::from(rest.get_u8());
         let name = match BUCKETS.get(usize::from(bucket) % (BUCKETS.len() + 1)) {
             Some(&name) => name.to_owned(),
             None => format::own_bucket(Ledger::SPACES[0]),
@@ -97,7 +99,9 @@ mod tests {
     fn sample() -> Vec<Vec<u8>> {
         let revision = |number| Revision::new(number).expect("positive");
         let put = |at, version| {
-            let (key, value, lease) = ("k".into(), "v".into(), LeaseId::new(7));
+            let key = "k".into();
+            let value = "v".into();
+            let lease = LeaseId::new(7);
             Change::Put(KeyValue {
                 key,
                 value,

@@ -157,7 +157,8 @@ where
         if !require_leader::is_requested(&request) {
             return self.authenticate(request);
         }
-        let (core, responding) = (Arc::clone(&self.core), self.authenticate(request));
+        let core = Arc::clone(&self.core);
+        let responding = self.authenticate(request);
         Box::pin(async move {
             let response = responding.await?;
             Ok(response.map(|body| Body::new(LeaderRequired::new(body, core))))

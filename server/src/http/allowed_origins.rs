@@ -145,7 +145,8 @@ mod tests {
             if let Some(origin) = origin {
                 request = request.header("origin", origin);
             }
-            let (request, mut response) = (request.body(()).unwrap(), HeaderMap::new());
+            let request = request.body(()).unwrap();
+            let mut response = HeaderMap::new();
             access.add_cors_headers(request.headers(), &mut response);
             let allowed = response.get("access-control-allow-origin").map(|value| value.to_str().unwrap());
             let refused = access.refuse(&request, false, false).map(|refused| refused.status());

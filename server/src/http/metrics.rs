@@ -43,7 +43,8 @@ pub(crate) fn page(core: &Core) -> Page {
 }
 
 fn write_member(core: &Core, page: &mut Page) {
-    let (status, metrics) = (core.raft.status(), &core.metrics);
+    let status = core.raft.status();
+    let metrics = &core.metrics;
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let id = status.member.to_string();
     page.gauge("etcd_server_id", "The member's ID, as a label.").with(&[("server_id", &id)], 1);
@@ -116,7 +117,8 @@ fn write_disk(core: &Core, page: &mut Page) {
 }
 
 fn write_store(core: &Core, page: &mut Page) {
-    let (view, watches) = (&core.view, core.view.watches().load());
+    let view = &core.view;
+    let watches = core.view.watches().load();
     page.gauge("etcd_debugging_mvcc_current_revision", "The store's revision.").is(view.revision().get());
     let compacted = view.compacted().map_or(0, types::Revision::get);
     page.gauge("etcd_debugging_mvcc_compact_revision", "The compacted revision.").is(compacted);

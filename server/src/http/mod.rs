@@ -194,7 +194,8 @@ impl HttpService {
     }
 
     async fn metrics(&self) -> Response<Body> {
-        let (core, more) = (Arc::clone(&self.core), self.more_metrics.clone());
+        let core = Arc::clone(&self.core);
+        let more = self.more_metrics.clone();
         let write = move || {
             let mut page = metrics::page(&core);
             if let Some(MoreMetrics(write)) = more {

@@ -203,7 +203,8 @@ mod tests {
     fn a_joined_member_has_encrypted_keys_and_keeps_its_identity() {
         let dir = tempfile::tempdir().expect("a directory");
         fs::create_dir(dir.path().join("a")).expect("a directory");
-        let (response, data) = (join_response(&dir.path().join("a")), dir.path().join("b"));
+        let response = join_response(&dir.path().join("a"));
+        let data = dir.path().join("b");
         let urls = ["https://10.0.0.2:2380".to_owned()];
         assert_eq!(last_start(&data).expect("readable"), None);
         let joined = create_joined_member(&data, "b", &urls, &response).expect("prepared");
@@ -223,7 +224,8 @@ mod tests {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().expect("a directory");
         fs::create_dir(dir.path().join("a")).expect("a directory");
-        let (response, data) = (join_response(&dir.path().join("a")), dir.path().join("b"));
+        let response = join_response(&dir.path().join("a"));
+        let data = dir.path().join("b");
         let nonce = join_nonce(&data).expect("begun");
         assert_eq!(join_nonce(&data).expect("taken up"), nonce);
         assert_ne!(join_nonce(&dir.path().join("c")).expect("another"), nonce);

@@ -109,7 +109,8 @@ impl Membership for JoinService {
         let ca_cert_hash = CaCertHash::of(&oldest_ca.issuing).to_string();
         let (token, expires) =
             self.issuer.invite(name, learner, ttl).await.map_err(|error| invitation_error(&error))?;
-        let (token, expires_at) = (token.reveal().to_owned(), expires.to_wire());
+        let token = token.reveal().to_owned();
+        let expires_at = expires.to_wire();
         Ok(Response::new(pb::InviteResponse { token, expires_at, ca_cert_hash }))
     }
 

@@ -189,7 +189,8 @@ async fn restoring_with_a_bumped_revision_compacts_the_history() {
 #[tokio::test]
 async fn a_damaged_file_restores_nothing() {
     let dir = saved().await;
-    let (path, whole) = (dir.path().join("saved.db"), fs::read(dir.path().join("saved.db")).expect("read"));
+    let path = dir.path().join("saved.db");
+    let whole = fs::read(dir.path().join("saved.db")).expect("read");
     let mut flipped = whole.clone();
     flipped[9_000] ^= 1;
     let without_digest = &whole[..whole.len() - 32];

@@ -47,7 +47,8 @@ impl PeerSecurity {
             return Ok(Some(security));
         }
         let Some(member_ca) = MemberCa::open(key_store)? else { return Ok(None) };
-        let (found, expected) = (member_ca.cluster(), spiffe_id::members_trust_domain(cluster));
+        let found = member_ca.cluster();
+        let expected = spiffe_id::members_trust_domain(cluster);
         if *found != expected {
             return Err(ServerError::ForeignCa { found: found.clone(), expected });
         }

@@ -50,7 +50,8 @@ pub(crate) async fn find_own_id(
                 continue;
             }
         };
-        let (cluster, member) = (ClusterId(response.cluster_id), MemberId(response.member_id));
+        let cluster = ClusterId(response.cluster_id);
+        let member = MemberId(response.member_id);
         if member.0 == 0 {
             return Err(ServerError::NotAdded { cluster, peer_urls: own_urls.to_vec() });
         }

@@ -30,7 +30,8 @@ mod tests {
 
     #[test]
     fn an_identity_names_a_member_only_in_its_own_cluster() {
-        let (cluster, id) = (ClusterId(0xcdf8_1819_4e3a_8c32), MemberId(7));
+        let cluster = ClusterId(0xcdf8_1819_4e3a_8c32);
+        let id = MemberId(7);
         let name = identity(cluster, id);
         assert_eq!(name.to_string(), "spiffe://cdf818194e3a8c32.members/ns/meshstore-system/sa/0000000000000007");
         assert_eq!(member(cluster, &name), Some(id));

@@ -240,7 +240,8 @@ impl AuthService {
                 return Err(auth_refused(AuthRefusal::AuthFailed));
             }
             let new_token = self.0.auth.tokens.new_token();
-            let (user, checked_at) = (name.to_owned(), auth.revision());
+            let user = name.to_owned();
+            let checked_at = auth.revision();
             match self.0.propose_login(AuthCommand::Authenticate { user, checked_at, token: new_token.digest }).await? {
                 Ok(index) => return self.0.auth.tokens.issue(new_token, name, index, checked_at),
                 Err(Refusal::Auth(AuthRefusal::OldRevision)) => {}

@@ -69,7 +69,8 @@ impl Lease for LeaseService {
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let (core, caller) = (Arc::clone(&self.core), Caller::of(&request));
+        let core = Arc::clone(&self.core);
+        let caller = Caller::of(&request);
         let response = |sender| serve_renewals(core, caller, request.into_inner(), sender);
         Ok(Response::new(ReceiverStream::new(response_stream::start(&self.core, KEEP_ALIVE_QUEUE_MAX, response))))
     }
@@ -145,7 +146,8 @@ async fn serve_renewals(
 ) -> Result<(), Status> {
     let mut requests = requests.ready_chunks(KEEP_ALIVE_BATCH_MAX);
     while let Some(batch) = requests.next().await {
-        let (mut ids, mut malformed) = (Vec::with_capacity(batch.len()), None);
+        let mut ids = Vec::with_capacity(batch.len());
+        let mut malformed = None;
         for request in batch {
             match request {
                 Ok(request) if malformed.is_none() => ids.push(request.id),

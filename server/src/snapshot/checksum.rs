@@ -43,7 +43,9 @@ fn compare(mut file: &File, bytes: u64, seen: &mut impl FnMut(u64)) -> io::Resul
 
 /// Computes the checksum of everything that `from` returns.
 pub(crate) fn digest(mut from: impl Read, seen: &mut impl FnMut(u64)) -> io::Result<[u8; DIGEST_BYTES]> {
-    let (mut sha, mut chunk, mut total) = (Sha256::new(), vec![0; CHUNK_BYTES], 0);
+    let mut sha = Sha256::new();
+    let mut chunk = vec![0; CHUNK_BYTES];
+    let mut total = 0;
     loop {
         let read = from.read(&mut chunk)?;
         if read == 0 {

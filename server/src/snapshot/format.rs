@@ -80,7 +80,8 @@ pub(crate) fn read_revision_key(key: &[u8]) -> Option<(i64, u64, bool)> {
     let (revision, rest) = key.split_first_chunk()?;
     let (&separator, rest) = rest.split_first()?;
     let (sub_revision, mark) = rest.split_first_chunk()?;
-    let (revision, sub_revision) = (i64::from_be_bytes(*revision), u64::from_be_bytes(*sub_revision));
+    let revision = i64::from_be_bytes(*revision);
+    let sub_revision = u64::from_be_bytes(*sub_revision);
     let is_form = separator == SEPARATOR && mark.len() <= 1 && revision >= 0;
     is_form.then_some((revision, sub_revision, mark == [TOMBSTONE]))
 }
@@ -150,7 +151,9 @@ struct LeaseRecord {
 /// A lease as an entry of [`LEASE`].
 pub(crate) fn lease_entry(lease: Lease) -> ([u8; 8], Vec<u8>) {
     let seconds = |span: Duration| i64::try_from(span.as_secs()).unwrap_or(i64::MAX);
-    let (id, ttl, remaining) = (lease.id.get(), seconds(lease.ttl), lease.remaining.map_or(0, seconds));
+    let id = lease.id.get();
+    let ttl = seconds(lease.ttl);
+    let remaining = lease.remaining.map_or(0, seconds);
     (id.to_be_bytes(), LeaseRecord { id, ttl, remaining }.encode_to_vec())
 }
 
@@ -161,7 +164,9 @@ pub(crate) fn read_lease(key: &[u8], value: &[u8]) -> Option<Lease> {
         return None;
     }
     let span = |seconds: i64| Some(Duration::from_secs(u64::try_from(seconds).ok()?));
-    let (id, ttl, remaining) = (LeaseId::new(record.id)?, span(record.ttl)?, span(record.remaining)?);
+    let id = LeaseId::new(record.id)?;
+    let ttl = span(record.ttl)?;
+    let remaining = span(record.remaining)?;
     Some(Lease { id, ttl, remaining: Some(remaining).filter(|left| !left.is_zero() && *left < ttl) })
 }
 

@@ -33,7 +33,8 @@ impl SnapshotFile {
 
     /// The names of its buckets.
     pub(crate) fn buckets(&self) -> Result<Vec<Vec<u8>>, SnapshotError> {
-        let (mut names, mut entries) = (Vec::new(), self.database.root().entries()?);
+        let mut names = Vec::new();
+        let mut entries = self.database.root().entries()?;
         while let Some(entry) = entries.next()? {
             names.push(entry.key.to_vec());
         }

@@ -55,7 +55,8 @@ pub(crate) fn stream(
     state: EngineDir,
     snapshots: &SnapshotSlots,
 ) -> ReceiverStream<Result<SnapshotResponse, Status>> {
-    let (core_for_task, slots) = (Arc::clone(core), Arc::clone(&snapshots.0));
+    let core_for_task = Arc::clone(core);
+    let slots = Arc::clone(&snapshots.0);
     let response = |sender| async move {
         // Dropped with the stream, which stops writing the file.
         let stop = core_for_task.stop.child_token();
@@ -78,15 +79,21 @@ async fn send(
     sender: &Sender,
     stop: &CancellationToken,
 ) -> Result<(), SnapshotError> {
-    let (info, dir, stop) = (SnapshotInfo::of(core), core.config.data_dir.clone(), stop.clone());
+    let info = SnapshotInfo::of(core);
+    let dir = core.config.data_dir.clone();
+    let stop = stop.clone();
     // The thread holds the slot, even if the client disconnects meanwhile.
     let writing = spawn_blocking(move || (slot, write(&state, &info, &stop, || temporary_file(&dir))));
     let (_slot, written) = writing.await.map_err(|_| SnapshotError::Interrupted)?;
     let (file, total) = written?;
     info!(bytes = total, "sending a snapshot");
-    let (file, mut sha, mut sent) = (Arc::new(file), Sha256::new(), 0);
+    let file = Arc::new(file);
+    let mut sha = Sha256::new();
+    let mut sent = 0;
     while sent < total {
-        let (file, at, hashed) = (Arc::clone(&file), sent, sha);
+        let file = Arc::clone(&file);
+        let at = sent;
+        let hashed = sha;
         let reading = spawn_blocking(move || chunk(&file, at, total, hashed));
         let (chunk, hashed) = reading.await.map_err(|_| SnapshotError::Interrupted)??;
         sha = hashed;

@@ -46,7 +46,8 @@ pub(crate) fn write(auth: &Auth, writer: &mut Writer<File>) -> Result<(), Snapsh
 
 /// Reads users and roles. There are none in a file without these buckets.
 pub(crate) fn read(source: &SnapshotFile) -> Result<Auth, SnapshotError> {
-    let (mut enabled, mut revision) = (false, 0);
+    let mut enabled = false;
+    let mut revision = 0;
     source.visit_values(AUTH, |key, value| {
         if key == ENABLED.as_bytes() {
             enabled = value == [1];
@@ -57,7 +58,8 @@ pub(crate) fn read(source: &SnapshotFile) -> Result<Auth, SnapshotError> {
         }
         Ok(())
     })?;
-    let (mut users, mut roles) = (Vec::new(), Vec::new());
+    let mut users = Vec::new();
+    let mut roles = Vec::new();
     source.visit_values(USERS, |_, value| {
         users.push(user(value).ok_or_else(|| invalid_entry(USERS, "an entry is not a user"))?);
         Ok(())

@@ -104,8 +104,10 @@ impl StateMachine {
         release: Release,
         (clock, metrics): (Clock, Arc<Metrics>),
     ) -> Result<Self, EngineError> {
-        let (state, has_trust_domain) = (home.engine(), Arc::new(AtomicBool::new(ledger.has_ca())));
-        let (token_changes, version) = (Vec::new(), version_of(&state)?);
+        let state = home.engine();
+        let has_trust_domain = Arc::new(AtomicBool::new(ledger.has_ca()));
+        let token_changes = Vec::new();
+        let version = version_of(&state)?;
         Ok(Self {
             home,
             state,

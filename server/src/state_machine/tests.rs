@@ -101,7 +101,8 @@ impl Rig {
 }
 
 fn put(key: &str, value: &str) -> Command {
-    let (key, value) = (key.to_owned().into(), PutValue::Set(value.to_owned().into()));
+    let key = key.to_owned().into();
+    let value = PutValue::Set(value.to_owned().into());
     Command::Put(Put { key, value, lease: PutLease::Set(None), prev_kv: false })
 }
 
@@ -245,7 +246,8 @@ async fn no_token_is_valid_at_the_revision_that_invalidated_it() {
         let login = |token| AuthCommand::Authenticate { user: "root".to_owned(), checked_at, token: Some(token) };
         rig.store_trusted(vec![login(digests[0])]);
         let token = format!("{}.{}", words[0], rig.index);
-        let (view, tokens) = (rig.view.clone(), Arc::clone(&rig.tokens));
+        let view = rig.view.clone();
+        let tokens = Arc::clone(&rig.tokens);
         let spied = std::thread::spawn(move || {
             // In the same order as the authentication of a caller.
             let mut seen = (view.auth_revision(), tokens.find(&token));

@@ -132,7 +132,8 @@ mod tests {
             (ServerError::NotInLog, false),
         ];
         for (error, expected) in cases {
-            let (before, after) = (error.to_string(), with_advice(error).to_string());
+            let before = error.to_string();
+            let after = with_advice(error).to_string();
             assert_eq!(
                 after.contains("000012.sst") && after.contains("meshstore cluster replace"),
                 expected,

@@ -131,7 +131,9 @@ impl SpaceQuota {
     pub(crate) async fn reclaim(self: &Arc<Self>, view: &View) {
         let done = self.reclaimed.notified();
         if !self.reclaiming.swap(true, Ordering::AcqRel) {
-            let (workers, space, view) = (self.workers(), Arc::clone(self), view.clone());
+            let workers = self.workers();
+            let space = Arc::clone(self);
+            let view = view.clone();
             // The engine owns this thread, and ends it early at shutdown.
             drop(tokio::spawn(workers.run_blocking(move || space.rewrite(&view))));
         }

@@ -63,7 +63,8 @@ impl Server {
     }
 
     fn campaign(&self, lease: i64, value: &str) -> JoinHandle<Result<(i64, LeaderKey), Status>> {
-        let (mut client, value) = (self.election(), value.to_owned());
+        let mut client = self.election();
+        let value = value.to_owned();
         tokio::spawn(async move {
             let response = client.campaign(CampaignRequest { name: "name".into(), lease, value: value.into() }).await?;
             let response = response.into_inner();
@@ -188,7 +189,8 @@ async fn candidates_lead_in_turn_and_a_former_leader_cannot_proclaim() {
     server.until_keys(&["name/1", "name/2"]).await;
 
     let proclaim = |leader: Option<LeaderKey>, value: &str| {
-        let (mut client, value) = (server.election(), value.to_owned());
+        let mut client = server.election();
+        let value = value.to_owned();
         async move { client.proclaim(ProclaimRequest { leader, value: value.into() }).await.map(drop) }
     };
     proclaim(Some(leader.clone()), "still one").await.expect("it leads");

@@ -201,7 +201,8 @@ fn flip(path: &Path, at: u64) {
 }
 
 fn expect_advice(error: &ServerError, file: &Path) {
-    let (text, name) = (error.to_string(), file.file_name().expect("a file").to_string_lossy());
+    let text = error.to_string();
+    let name = file.file_name().expect("a file").to_string_lossy();
     assert!(matches!(error, ServerError::Damaged(_)), "{text}");
     assert!(text.contains(&*name), "{text} does not name {name}");
     assert!(text.contains("meshstore cluster replace"), "{text}");

@@ -127,7 +127,8 @@ fn step(random: &mut StdRng, revision: i64, compacted: i64) -> Step {
 /// Runs a step. Returns the store's revision, or the error.
 macro_rules! perform {
     ($transport:expr, $step:expr) => {{
-        let (mut kv, mut lease) = (KvClient::new($transport), LeaseClient::new($transport));
+        let mut kv = KvClient::new($transport);
+        let mut lease = LeaseClient::new($transport);
         let header = match $step.clone() {
             Step::Put(request) => kv.put(request).await.map(|response| response.into_inner().header),
             Step::Delete(request) => kv.delete_range(request).await.map(|response| response.into_inner().header),
@@ -176,7 +177,8 @@ async fn hashes_equal_those_of_a_real_etcd() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let config = Config { data_dir: dir.path().join("data"), ..Config::default() };
     let member = Member::start(config).await.expect("the member starts");
-    let (ours, seed) = (member.routes(), 20_261_123);
+    let ours = member.routes();
+    let seed = 20_261_123;
     let mut random = StdRng::seed_from_u64(seed);
     let (mut revision, mut compacted) = (1, -1);
     compare(&etcd, &ours, 0..=1, seed).await;

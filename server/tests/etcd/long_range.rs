@@ -30,7 +30,9 @@ async fn call(server: &Server, request: &pb::RangeRequest) -> Body {
 
 /// The body's bytes, the length of its longest frame, and its trailers.
 async fn drained(mut body: Body) -> (Bytes, usize, HeaderMap) {
-    let (mut bytes, mut most, mut trailers) = (BytesMut::new(), 0, HeaderMap::new());
+    let mut bytes = BytesMut::new();
+    let mut most = 0;
+    let mut trailers = HeaderMap::new();
     while let Some(frame) = body.frame().await {
         match frame.expect("a frame").into_data() {
             Ok(data) => {

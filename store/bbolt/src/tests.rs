@@ -25,11 +25,13 @@ fn write(buckets: &Buckets) -> Vec<u8> {
 
 fn read(file: &[u8]) -> Result<Buckets, Error> {
     let database = Database::open(file)?;
-    let (mut buckets, mut names) = (Buckets::new(), database.root().entries()?);
+    let mut buckets = Buckets::new();
+    let mut names = database.root().entries()?;
     while let Some(entry) = names.next()? {
         let Content::Bucket(bucket) = entry.content else { continue };
         let name = entry.key.to_vec();
-        let (mut values, mut entries) = (BTreeMap::new(), bucket.entries()?);
+        let mut values = BTreeMap::new();
+        let mut entries = bucket.entries()?;
         while let Some(Entry { key, content: Content::Value(value) }) = entries.next()? {
             values.insert(key.to_vec(), value.to_vec());
         }

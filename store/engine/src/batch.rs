@@ -26,7 +26,8 @@ impl Batch {
 
     /// Sets the value of a key.
     pub fn put(&mut self, space: Space, key: impl Into<Bytes>, value: impl Into<Bytes>) {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         self.bytes += key.len() + value.len();
         self.writes.push(Write::Put(space, key, value));
     }
@@ -40,7 +41,8 @@ impl Batch {
 
     /// Deletes the keys from `from` (inclusive) to `to` (exclusive). Does nothing if `from` is not below `to`.
     pub fn delete_range(&mut self, space: Space, from: impl Into<Bytes>, to: impl Into<Bytes>) {
-        let (from, to) = (from.into(), to.into());
+        let from = from.into();
+        let to = to.into();
         if from < to {
             self.bytes += from.len() + to.len();
             self.writes.push(Write::DeleteRange(space, from, to));

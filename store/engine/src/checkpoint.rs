@@ -140,7 +140,9 @@ pub(crate) fn checksum_line(part: &Part, sum: u32) -> String {
 /// CRC-32C of the first `bytes` bytes of a file.
 pub(crate) fn file_checksum(path: &Path, bytes: u64) -> Result<u32, EngineError> {
     let file = File::open(path).map_err(io_error(path))?;
-    let (mut sum, mut at, mut chunk) = (0, 0, vec![0; BUFFER_BYTES]);
+    let mut sum = 0;
+    let mut at = 0;
+    let mut chunk = vec![0; BUFFER_BYTES];
     while at < bytes {
         let length = usize::try_from(bytes - at).map_or(BUFFER_BYTES, |left| left.min(BUFFER_BYTES));
         file.read_exact_at(&mut chunk[..length], at).map_err(io_error(path))?;

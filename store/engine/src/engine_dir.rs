@@ -125,7 +125,8 @@ impl EngineDir {
     pub fn create_checkpoint(&self) -> Result<Checkpoint, EngineError> {
         match (&self.engine().0, &self.0.location) {
             (Kind::Rocks(rocks), Location::Directory { path, .. }) => {
-                let (id, checkpoints) = (format!("{:032x}", rand::rng().random::<u128>()), path.join(CHECKPOINTS));
+                let id = format!("{:032x}", rand::rng().random::<u128>());
+                let checkpoints = path.join(CHECKPOINTS);
                 create_dir(&checkpoints)?;
                 let dir = OwnedDir(checkpoints.join(&id));
                 rocks.checkpoint(&dir.0)?;

@@ -264,7 +264,8 @@ impl Writer {
         if self.at >= self.segment_bytes {
             self.start_segment()?;
         }
-        let (start, offsets) = (self.at, self.append(&writes)?);
+        let start = self.at;
+        let offsets = self.append(&writes)?;
         self.has_failed = false;
         let Some(segment) = self.segments.back().map(|usage| Arc::clone(&usage.segment)) else { return Ok(()) };
         let mut spaces = spaces.write();
@@ -272,7 +273,8 @@ impl Writer {
             let Some(index) = spaces.get_mut(&write.space()).map(Arc::make_mut) else { continue };
             match write {
                 Write::Put(_, key, value) => {
-                    let (bytes, sum) = (value.len(), crc32c::crc32c(&value));
+                    let bytes = value.len();
+                    let sum = crc32c::crc32c(&value);
                     self.put(
                         index,
                         key,
@@ -289,7 +291,8 @@ impl Writer {
     /// Appends and syncs a frame. Returns the offset of each write's value in the frame.
     fn append(&mut self, writes: &[Write]) -> Result<Vec<u64>, EngineError> {
         let Some(usage) = self.segments.back_mut() else { return Ok(Vec::new()) };
-        let (salt, sequence) = (usage.segment.salt(), self.sequence);
+        let salt = usage.segment.salt();
+        let sequence = self.sequence;
         let offsets = frame::encode(&mut self.buffer, salt, sequence, writes)?;
         let end = self.at + self.buffer.len() as u64;
         if end > usage.file_bytes {

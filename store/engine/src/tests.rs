@@ -79,7 +79,9 @@ proptest! {
     fn the_disk_and_memory_engines_return_the_same_results(steps in vec(any_step(), 1..60), from in any::<u8>()) {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let log = dir.path().join("journal");
-        let (mut disk, mut logged, memory) = (open(dir.path()), journal(&log), Engine::in_memory(&[A, B]));
+        let mut disk = open(dir.path());
+        let mut logged = journal(&log);
+        let memory = Engine::in_memory(&[A, B]);
         for step in &steps {
             if matches!(step, Step::Reopen) {
                 drop((disk, logged));

@@ -69,7 +69,9 @@ impl Store {
         batch: &mut Batch,
         revoke: &LeaseRevoke,
     ) -> Result<LeaseRevokeResponse, Failure> {
-        let (mut revoked, mut left, mut budget) = (Vec::new(), Vec::new(), KEYS_PER_CLEANUP);
+        let mut revoked = Vec::new();
+        let mut left = Vec::new();
+        let mut budget = KEYS_PER_CLEANUP;
         for &id in &revoke.ids {
             if !self.has_lease(id) {
                 continue;

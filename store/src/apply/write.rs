@@ -185,7 +185,8 @@ impl<'a> RevisionWriter<'a> {
         ranges: impl IntoIterator<Item = KeyRange>,
         with_value: bool,
     ) -> Result<Vec<(Bytes, CurrentVersion)>, StoreError> {
-        let (mut keys_found, mut reader) = (Vec::new(), None);
+        let mut keys_found = Vec::new();
+        let mut reader = None;
         for keys in ranges {
             if let KeyRange::One(key) = keys {
                 keys_found.extend(self.store.current(&key, with_value)?.map(|current| (key, current)));

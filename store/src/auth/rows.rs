@@ -26,7 +26,8 @@ const ROLE: u8 = b'p';
 pub(crate) fn load(engine: &impl Read) -> Result<Auth, StoreError> {
     let malformed = |what| move || corrupt(SPACE, what);
     let mut auth = Auth::default();
-    let (mut users, mut roles) = (Vec::new(), Vec::new());
+    let mut users = Vec::new();
+    let mut roles = Vec::new();
     engine.walk(SPACE, |key, value| {
         match key {
             ENABLED => auth.enabled = true,

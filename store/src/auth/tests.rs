@@ -108,7 +108,8 @@ fn nested(op: Op) -> Command {
 fn changes_are_refused_as_etcd_refuses_them() {
     use AuthCommand as C;
     use AuthRefusal as R;
-    let (u, r) = (|| name("u"), || name("r"));
+    let u = || name("u");
+    let r = || name("r");
     let steps = [
         (C::Enable, Err(R::RootUserNotExist)),
         (user_add(""), Err(R::UserEmpty)),

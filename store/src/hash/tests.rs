@@ -64,7 +64,8 @@ proptest! {
     #[test]
     fn it_matches_etcds_hash_after_any_compaction_and_sweep(commands in vec(command(), 1..60), swept in vec(any::<bool>(), 60)) {
         let limits = Limits { sweep_rows: 3, ..Limits::default() };
-        let (mut rig, mut unswept) = (Rig::with_limits(limits), Rig::in_memory());
+        let mut rig = Rig::with_limits(limits);
+        let mut unswept = Rig::in_memory();
         for (command, sweep) in commands.into_iter().zip(swept) {
             unswept.run(command.clone()).ok();
             rig.run(command).ok();
@@ -72,7 +73,8 @@ proptest! {
                 rig.sweep();
             }
         }
-        let (view, log) = (rig.view(), log(&mut unswept));
+        let view = rig.view();
+        let log = log(&mut unswept);
         let compacted = view.compacted().map_or(-1, Revision::get);
         for at in compacted.max(1)..=view.revision().get() {
             let hash = rig.hash_keys(Some(revision(at))).expect("readable");

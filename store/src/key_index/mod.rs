@@ -77,7 +77,8 @@ impl KeyIndex {
     pub(crate) fn insert(&mut self, prefix: &[u8], newest: LatestVersion) {
         let number = self.block_of(prefix);
         let Some(block) = self.block(number) else {
-            let (key, mut block) = (Arc::<[u8]>::from(prefix), Run::default());
+            let key = Arc::<[u8]>::from(prefix);
+            let mut block = Run::default();
             block.insert(0, Arc::clone(&key), newest);
             return self.blocks.insert(0, key, block);
         };
@@ -130,7 +131,8 @@ impl KeyIndex {
 
     /// The number of keys from `start` (inclusive) to `end` (exclusive); `None` means no end.
     pub(crate) fn count(&self, start: &[u8], end: Option<&[u8]>) -> usize {
-        let (from, to) = (self.position_of(start), self.end_of(end));
+        let from = self.position_of(start);
+        let to = self.end_of(end);
         let blocks = self.blocks.entries();
         let keys =
             |blocks: &[run::Entry<Run<LatestVersion>>]| blocks.iter().map(|block| block.value.len()).sum::<usize>();
@@ -226,7 +228,8 @@ mod tests {
             writes in prop::collection::vec((any::<bool>(), 0u16..2000), 0..4000),
             requested in prop::collection::vec((0u16..2000, prop::option::of(0u16..2000)), 1..20),
         ) {
-            let (mut index, mut model) = (KeyIndex::default(), BTreeMap::new());
+            let mut index = KeyIndex::default();
+            let mut model = BTreeMap::new();
             for (number, &(insert, written)) in writes.iter().enumerate() {
                 let key = key(written);
                 if insert || number < 1000 {
@@ -240,7 +243,8 @@ mod tests {
             }
             check(&index, &model);
             for (start, end) in requested {
-                let (start, end) = (key(start), end.map(key));
+                let start = key(start);
+                let end = end.map(key);
                 let expected: Vec<_> = model
                     .iter()
                     .filter(|(key, _)| key[..] >= start[..] && end.as_ref().is_none_or(|end| key[..] < end[..]))

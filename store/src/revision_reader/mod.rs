@@ -107,7 +107,8 @@ impl<'a> RevisionReader<'a> {
         bytes_max: usize,
         count: Option<u64>,
     ) -> Result<Outcome, Failure> {
-        let (at, keys_max) = (self.at(range.revision)?, range.keys_max());
+        let at = self.at(range.revision)?;
+        let keys_max = range.keys_max();
         let mut selector = KeySelector::new(range, (keys_max, bytes_max), None);
         self.scan(&range.keys, at, |found| {
             selector.add(&found)?;

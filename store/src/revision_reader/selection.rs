@@ -61,7 +61,8 @@ pub(crate) struct SelectedKeys {
 impl<'a> KeySelector<'a> {
     /// Selects up to `keys_max` keys, and no more once they take `bytes_max` bytes, but at least one.
     pub(crate) fn new(range: &'a Range, (keys_max, bytes_max): (usize, usize), after: Option<&'a KeyValue>) -> Self {
-        let (kept, last) = (Vec::new(), None);
+        let kept = Vec::new();
+        let last = None;
         Self { range, keys_max, bytes_max, after, kept, kept_bytes: 0, unsorted_bytes: 0, last, count: 0, passed: 0 }
     }
 
@@ -114,7 +115,8 @@ impl<'a> KeySelector<'a> {
         if !self.range.is_in_key_order() {
             self.order_and_cut();
         }
-        let (last, more) = (self.kept.last().cloned(), self.has_left_out());
+        let last = self.kept.last().cloned();
+        let more = self.has_left_out();
         if self.range.show == Show::KeysOnly {
             self.kept.iter_mut().for_each(|kv| kv.value.clear());
         }

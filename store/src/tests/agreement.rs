@@ -61,7 +61,8 @@ pub(super) fn same_view(view: &View, model: &Model, ranges: &[Range]) {
 }
 
 fn in_pages(view: &View, range: &Range) -> Result<RangeResponse, Failure> {
-    let (mut pages, mut kvs) = (view.paged_range(range.clone())?, Vec::new());
+    let mut pages = view.paged_range(range.clone())?;
+    let mut kvs = Vec::new();
     while !pages.is_finished() {
         kvs.extend(pages.next_page(3, 100)?);
     }

@@ -196,7 +196,8 @@ impl Rig {
 
     /// Copies all rows to a new engine.
     pub(crate) fn copy_engine(&self) -> Engine {
-        let (from, copy) = (self.engine(), Engine::in_memory(Store::SPACES));
+        let from = self.engine();
+        let copy = Engine::in_memory(Store::SPACES);
         let mut batch = Batch::new();
         for &space in Store::SPACES {
             from.rows(space).expect("readable").into_iter().for_each(|(key, value)| batch.put(space, key, value));

@@ -86,7 +86,9 @@ impl Model {
     }
 
     fn revoke(&mut self, ids: &[LeaseId]) -> Result<CommandResponse, Refusal> {
-        let (mut revoked, mut left, mut budget) = (Vec::new(), Vec::new(), KEYS_PER_CLEANUP);
+        let mut revoked = Vec::new();
+        let mut left = Vec::new();
+        let mut budget = KEYS_PER_CLEANUP;
         for id in ids {
             let keys = self.lease_keys(*id).len();
             if self.leases.contains_key(id) && keys > budget && !revoked.is_empty() {

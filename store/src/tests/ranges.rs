@@ -109,7 +109,8 @@ fn history_is_read_for_a_count_only_if_that_is_shorter_than_a_visit() {
     let mut rig = Rig::in_memory();
     let of = |letter, number| (0..number).map(move |number| put(&format!("{letter}{number}"), ""));
     rig.apply(of("a", 10).chain(of("b", 20)).collect());
-    let (view, keys) = (rig.view(), KeyRange::prefix("a"));
+    let view = rig.view();
+    let keys = KeyRange::prefix("a");
     let at = view.revision();
     let count = || indexed_read::count(&view.shared(), &keys, at).expect("the engine works");
     rig.apply(vec![put("a0", "again"), put("a", "")]);

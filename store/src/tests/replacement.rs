@@ -108,7 +108,8 @@ fn no_reader_sees_half_of_both() {
     };
     other.apply(vec![both(0), put("c", "0")]);
     rig.replace_state(&other);
-    let (view, done) = (rig.view(), AtomicBool::new(false));
+    let view = rig.view();
+    let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for _ in 0..2 {
             scope.spawn(|| {

@@ -30,7 +30,8 @@ impl<'a, R: Read> Export<'a, R> {
         if !layout::lease_cleanups(from)?.is_empty() {
             return Err(StoreError::LeaseCleanupPending);
         }
-        let (compacted, swept) = (layout::compacted(from)?, layout::swept(from)?);
+        let compacted = layout::compacted(from)?;
+        let swept = layout::swept(from)?;
         Ok(Self { from, revision: layout::revision(from)?, compacted, swept })
     }
 

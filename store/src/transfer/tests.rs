@@ -19,7 +19,8 @@ fn revision(value: i64) -> Revision {
 }
 
 fn moved(from: &Engine) -> (Engine, Loaded) {
-    let (pinned, to) = (from.snapshot(), Engine::in_memory(Store::SPACES));
+    let pinned = from.snapshot();
+    let to = Engine::in_memory(Store::SPACES);
     let export = Export::new(&pinned).expect("readable");
     let mut load = Load::new(&to).expect("empty");
     for lease in export.leases().expect("readable") {

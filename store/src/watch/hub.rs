@@ -331,7 +331,8 @@ impl Inbox {
     /// Takes the next queued revisions, as many as fit into one response.
     pub(super) fn take(&self) -> Dequeued {
         let mut queued = self.state.lock();
-        let (mut revisions, mut bytes) = (Vec::new(), 0);
+        let mut revisions = Vec::new();
+        let mut bytes = 0;
         while revisions.len() < REVISIONS_AT_ONCE
             && let Some(next) = queued.revisions.pop_front_if(|next| bytes == 0 || bytes + next.bytes <= BYTES_AT_ONCE)
         {

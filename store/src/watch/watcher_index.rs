@@ -103,7 +103,8 @@ mod tests {
         fn it_finds_exactly_the_ranges_that_contain_the_key(
             steps in vec((any::<bool>(), range(), 0..4_u8), 1..80), keys in vec(key(), 8),
         ) {
-            let (mut interest, mut model) = (WatcherIndex::default(), BTreeSet::new());
+            let mut interest = WatcherIndex::default();
+            let mut model = BTreeSet::new();
             let watched = |model: &BTreeSet<(_, u8)>, range: &_| model.iter().any(|(other, _)| other == range);
             for (add, range, subscriber) in steps {
                 let wire = range.to_wire();

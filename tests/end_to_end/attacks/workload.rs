@@ -84,7 +84,8 @@ async fn a_workload_cannot_fill_the_memory_of_a_member() {
     let mesh = Mesh::start(&["noisy"]).await;
     let before = memory(mesh.server_id());
     let channel = connect(&mesh, "noisy").await;
-    let (mut open, mut refused) = (Vec::new(), 0);
+    let mut open = Vec::new();
+    let mut refused = 0;
     for stream in 0..20 {
         let (requests, outgoing) = mpsc::channel(1);
         requests.send(subscription(Some(node("noisy")), Vec::new())).await.unwrap();

@@ -60,7 +60,8 @@ fn new_ca(name: &str) -> CertifiedIssuer<'static, KeyPair> {
 }
 
 fn revocations(ca: &CertifiedIssuer<'_, KeyPair>) -> String {
-    let (serial_number, revocation_time) = (SerialNumber::from_slice(b"revoked"), date_time_ymd(2020, 1, 1));
+    let serial_number = SerialNumber::from_slice(b"revoked");
+    let revocation_time = date_time_ymd(2020, 1, 1);
     let list = CertificateRevocationListParams {
         this_update: revocation_time,
         next_update: date_time_ymd(4000, 1, 1),
@@ -80,7 +81,8 @@ fn revocations(ca: &CertifiedIssuer<'_, KeyPair>) -> String {
 /// Fills in `{text:NAME.crt}`, and `{file:NAME.crt}` with a file in `dir`.
 pub(super) fn render(config: String, dir: &Path) -> String {
     TEXTS.iter().fold(config, |config, (name, text)| {
-        let (placeholder, path) = (format!("{{file:{name}}}"), dir.join(format!("case-{name}")));
+        let placeholder = format!("{{file:{name}}}");
+        let path = dir.join(format!("case-{name}"));
         if config.contains(&placeholder) {
             fs::write(&path, text).unwrap();
         }

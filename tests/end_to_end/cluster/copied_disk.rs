@@ -73,7 +73,8 @@ async fn an_old_copy_can_be_forced_when_no_other_member_is_left() {
     cluster.client().put(Put::new("k", "1")).await.unwrap();
     cluster.client_of(2).get(Get::key("k")).await.unwrap();
     cluster.stop(2).await;
-    let (data, old) = (cluster.member(2).data.clone(), Path::new(&cluster.path("old")).to_owned());
+    let data = cluster.member(2).data.clone();
+    let old = Path::new(&cluster.path("old")).to_owned();
     copy(&data, &old);
     cluster.start(2).await;
     cluster.wait_for_voters(3).await;

@@ -12,7 +12,8 @@ use store::Store;
 pub(super) fn rewrite(data: &Path, from: &[u8], to: &[u8]) {
     let spaces = [Store::SPACES, Ledger::SPACES, &[Space::new("raft")]].concat();
     let home = EngineDir::open(&data.join("state"), &spaces, &Options::default()).unwrap();
-    let (engine, mut batch) = (home.engine(), Batch::new());
+    let engine = home.engine();
+    let mut batch = Batch::new();
     let mut rewritten = 0;
     for &space in Store::SPACES {
         for (key, mut value) in engine.rows(space).unwrap() {

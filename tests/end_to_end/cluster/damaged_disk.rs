@@ -18,7 +18,8 @@ fn largest(dir: &Path, wanted: &str) -> PathBuf {
 
 /// Flips one bit.
 fn flip(file: &Path, at: u64) {
-    let (open, mut byte) = (File::options().read(true).write(true).open(file).unwrap(), [0]);
+    let open = File::options().read(true).write(true).open(file).unwrap();
+    let mut byte = [0];
     open.read_exact_at(&mut byte, at).unwrap();
     open.write_all_at(&[byte[0] ^ 1], at).unwrap();
 }

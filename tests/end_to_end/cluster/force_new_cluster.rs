@@ -25,7 +25,8 @@ async fn write(client: Client, writer: usize, acknowledged: Arc<Mutex<BTreeSet<S
 
 /// The keys on one member.
 async fn keys_of(cluster: &Cluster, at: usize) -> BTreeSet<String> {
-    let (client, get) = (cluster.client_of(at), Get { serializable: true, ..Get::prefix("") });
+    let client = cluster.client_of(at);
+    let get = Get { serializable: true, ..Get::prefix("") };
     let read = || async { client.get(get.clone()).await.ok() };
     let found = eventually("a read", read).await;
     found.kvs.iter().map(|kv| String::from_utf8(kv.key.to_vec()).unwrap()).collect()
@@ -41,7 +42,8 @@ async fn the_last_member_continues_with_all_its_data() {
     let mut cluster = Cluster::of_three().await;
     let left = (cluster.leader().await + 1) % 3;
     let lost: Vec<_> = (0..3).filter(|at| *at != left).collect();
-    let (acknowledged, mut writers) = (Arc::<Mutex<BTreeSet<String>>>::default(), JoinSet::new());
+    let acknowledged = Arc::<Mutex<BTreeSet<String>>>::default();
+    let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
         writers.spawn(write(cluster.client(), writer, Arc::clone(&acknowledged)));
     }

@@ -29,7 +29,8 @@ async fn an_invitation_is_good_for_one_member_with_one_name_in_one_cluster() {
     assert!(refusal.contains("has the peer address") && refusal.contains("--initial-advertise-peer-urls"), "{refusal}");
 
     // A new invitation replaces a lost one.
-    let (lost, line) = (line, cluster.invite(&["add", "c"]).await.unwrap());
+    let lost = line;
+    let line = cluster.invite(&["add", "c"]).await.unwrap();
     let refusal = cluster.join_as(&lost, &cluster.new_member("c")).await.unwrap_err();
     assert!(refusal.contains("was withdrawn"), "{refusal}");
     let at = cluster.join(&line, "c").await.unwrap();

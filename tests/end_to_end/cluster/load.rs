@@ -72,7 +72,8 @@ pub(super) struct Load {
 
 impl Load {
     pub(super) fn start(cluster: &Cluster) -> Self {
-        let (shared, client) = (Arc::new(LoadState::default()), cluster.client());
+        let shared = Arc::new(LoadState::default());
+        let client = cluster.client();
         let writer = |writer| tokio::spawn(write(client.clone(), writer, Arc::clone(&shared)));
         let writers = (0..WRITERS).map(writer).collect();
         let watcher = tokio::spawn(watch(client.clone(), Arc::clone(&shared)));
@@ -90,7 +91,8 @@ impl Load {
     /// the watch or on a member.
     pub(super) async fn end(self, cluster: &Cluster) {
         self.shared.stop.store(true, Ordering::Relaxed);
-        let (mut acknowledged, mut failures) = (0, Failures::default());
+        let mut acknowledged = 0;
+        let mut failures = Failures::default();
         for writer in self.writers {
             let (number, failed) = writer.await.unwrap();
             failures.add(failed);
@@ -113,7 +115,8 @@ impl Load {
 
 /// Puts keys and reads each one back. Returns the number of acknowledged puts, and the failures.
 async fn write(client: Client, writer: usize, shared: Arc<LoadState>) -> (u64, Failures) {
-    let (mut number, mut failures) = (0, Failures::default());
+    let mut number = 0;
+    let mut failures = Failures::default();
     while !shared.stop.load(Ordering::Relaxed) {
         let key = format!("{writer}/{number:06}");
         match client.put(Put::new(key.clone(), "1")).await {

@@ -20,7 +20,8 @@ async fn page(address: SocketAddr, path: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_quorum_a_member_reports_no_leader_and_ends_watches() {
     let mut cluster = Cluster::of_three().await;
-    let (left, dir) = (cluster.leader().await, tempfile::tempdir().unwrap());
+    let left = cluster.leader().await;
+    let dir = tempfile::tempdir().unwrap();
     let address = cluster.member(left).etcd;
     // etcdctl requires a leader for its watches.
     let flags = [&format!("--endpoints={address}"), "watch", "k"];

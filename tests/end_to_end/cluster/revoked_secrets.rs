@@ -7,7 +7,9 @@ use harness::{Cluster, free_port};
 
 /// Tries to start a sidecar with a join token. Returns why that failed.
 async fn join_by_token(cluster: &Cluster, token: &str) -> String {
-    let (mesh, inbound, admin) = (cluster.member(0).mesh.to_string(), free_port(), free_port());
+    let mesh = cluster.member(0).mesh.to_string();
+    let inbound = free_port();
+    let admin = free_port();
     let (roots, state) = (cluster.path("credentials/ca.crt"), cluster.path("sidecar"));
     let inbound = format!("http={inbound}:1");
     let admin = admin.to_string();

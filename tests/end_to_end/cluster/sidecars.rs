@@ -75,7 +75,8 @@ impl Mesh {
         let token = self.admin(&["cluster", "token", "create", "default/details"]).await.unwrap();
         let token_file = self.cluster.path(&format!("{name}.token"));
         std::fs::write(&token_file, token).unwrap();
-        let (app_text, outbound_text) = (app.to_string(), outbound.to_string());
+        let app_text = app.to_string();
+        let outbound_text = outbound.to_string();
         let app_flags = ["demo", "app", "details", "--pod", name, "--listen", &app_text, "--outbound", &outbound_text];
         let app_process = serves.then(|| Process::start(&format!("{name}-app"), meshstore(), app_flags, &dir));
         let mut flags = vec![

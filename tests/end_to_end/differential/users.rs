@@ -157,7 +157,9 @@ pub(crate) trait Draw {
     }
 
     fn about(&mut self) -> About {
-        let (user, role, password) = (self.user(), self.user(), self.password());
+        let user = self.user();
+        let role = self.user();
+        let password = self.password();
         match self.below(34) {
             0..2 => About::Enable(pb::AuthEnableRequest {}),
             2 => About::Disable(pb::AuthDisableRequest {}),

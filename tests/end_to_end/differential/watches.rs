@@ -93,7 +93,8 @@ impl Watches {
     /// Creates a watch and waits for the response, which becomes the last one in `received`. With `ends`, waits for its
     /// end too.
     pub(crate) async fn create(&mut self, request: pb::WatchCreateRequest, ends: bool) -> Result<(), Violation> {
-        let (index, start) = (self.received.len(), request.start_revision);
+        let index = self.received.len();
+        let start = request.start_revision;
         self.send(pb::watch_request::RequestUnion::CreateRequest(request)).await;
         while self
             .received

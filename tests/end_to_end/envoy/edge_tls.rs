@@ -39,7 +39,8 @@ impl Certificate {
 
     /// The `Secret` NAME with it.
     fn secret(&self, name: &str, cas: Option<&str>) -> String {
-        let (key, cas) = (self.key.serialize_pem(), cas.unwrap_or_default());
+        let key = self.key.serialize_pem();
+        let cas = cas.unwrap_or_default();
         let data = json!({ "tls.crt": self.pem, "tls.key": key, "ca.crt": cas });
         json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": name }, "stringData": data }).to_string()
     }

@@ -392,8 +392,10 @@ async fn both_proxies_send_check_requests_for_connections() {
             });
         }
     });
-    let (is_open, checks) = (Arc::new(AtomicBool::new(true)), CheckRequests::default());
-    let (decision, known) = (is_open.clone(), checks.clone());
+    let is_open = Arc::new(AtomicBool::new(true));
+    let checks = CheckRequests::default();
+    let decision = is_open.clone();
+    let known = checks.clone();
     let service = serve(move |_, body| {
         let attributes = CheckRequest::decode(&body[5..]).unwrap().attributes.unwrap();
         let source = attributes.source.unwrap().address.map(|address| format!("{address:?}").contains("127.0.0.1"));

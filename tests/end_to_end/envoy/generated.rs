@@ -171,8 +171,8 @@ impl Random {
     }
 
     fn policy(&mut self) -> Value {
-        let (span, number) =
-            (|random: &mut Self| json!(random.one(SPANS)), |random: &mut Self| json!(random.one(NUMBERS)));
+        let span = |random: &mut Self| json!(random.one(SPANS));
+        let number = |random: &mut Self| json!(random.one(NUMBERS));
         let keepalive = vec![("probes", number(self)), ("time", span(self)), ("interval", span(self))];
         let keepalive = self.some(keepalive);
         let tcp = vec![("maxConnections", number(self)), ("connectTimeout", span(self)), ("tcpKeepalive", keepalive)];

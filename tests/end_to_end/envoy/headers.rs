@@ -109,7 +109,8 @@ async fn clients_cannot_use_the_headers_of_proxies() {
     });
     mesh.apply_text("echo.yaml", &resources(app, [(ours.0, ours.2[0]), (envoy.0, envoy.2[0])])).await;
     for (name, program, [_, inbound, outbound]) in [&ours, &envoy] {
-        let (inbound, outbound) = (format!("--inbound=http={inbound}:{}", app.port()), outbound.port());
+        let inbound = format!("--inbound=http={inbound}:{}", app.port());
+        let outbound = outbound.port();
         let sidecar = [inbound, format!("--http-outbound={outbound}"), "--health=none".to_owned()];
         start_proxy(&mut mesh, "sidecar", name, program.as_deref(), &sidecar).await;
         start_proxy(&mut mesh, "gateway", name, program.as_deref(), &[format!("--labels=gateway={name}")]).await;

@@ -54,13 +54,15 @@ async fn each_server_connection_names_its_own_client() {
         }
     });
     for program in [None, Some(program())] {
-        let (mut mesh, gateway) = (Mesh::start(&[]).await, free_port());
+        let mut mesh = Mesh::start(&[]).await;
+        let gateway = free_port();
         let file = mesh.path("config.yaml");
         std::fs::write(&file, config.replace("GATEWAY", &gateway.port().to_string())).unwrap();
         mesh.mesh(&["apply", "-f", &file]).await.unwrap();
         start_proxy(&mut mesh, "gateway", "edge", program.as_deref(), &["--labels=app=edge".to_owned()]).await;
         let ask = |header: &'static [u8]| async move {
-            let (mut stream, mut response) = (TcpStream::connect(gateway).await.ok()?, String::new());
+            let mut stream = TcpStream::connect(gateway).await.ok()?;
+            let mut response = String::new();
             stream
                 .write_all(&[header, b"GET / HTTP/1.1\r\nhost: web.test\r\nconnection: close\r\n\r\n"].concat())
                 .await

@@ -55,7 +55,9 @@ impl Load {
         servers: &[(&'static str, SocketAddr)],
         request: impl Fn(SocketAddr) -> F + Clone + Send + Sync + 'static,
     ) -> Self {
-        let (on, sent, failures) = (Arc::new(AtomicBool::new(true)), Arc::default(), Arc::default());
+        let on = Arc::new(AtomicBool::new(true));
+        let sent = Arc::default();
+        let failures = Arc::default();
         let mut load = Self { on, sent, failures, senders: Vec::new() };
         for (name, address) in servers.iter().copied() {
             let (on, sent, failures) = (load.on.clone(), load.sent.clone(), load.failures.clone());

@@ -203,7 +203,9 @@ async fn start_issuer() -> (String, JoinHandle<()>) {
 async fn keys_are_fetched_once_and_outlive_their_issuer() {
     let limits = ["--limit=jwks-local-addresses=true", "--limit=jwks-refresh-interval=1s"];
     let mut mesh = Mesh::start_with(&[], &limits).await;
-    let (app, inbound, late) = (start_echo().await, free_port(), free_port());
+    let app = start_echo().await;
+    let inbound = free_port();
+    let late = free_port();
     let flags = |inbound| [format!("--inbound=http={inbound}:{}", app.port()), "--health=none".to_owned()];
     start_proxy(&mut mesh, "sidecar", "early", None, &flags(inbound)).await;
     let (issuer, serving) = start_issuer().await;

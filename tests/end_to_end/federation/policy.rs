@@ -111,7 +111,8 @@ struct Hostile(Issuer<'static, KeyPair>);
 impl Hostile {
     /// Returns it with its `ClusterPeer`.
     fn new() -> (Self, String) {
-        let (mut params, key) = (named(&["spiffe://hostile.example"]), KeyPair::generate().unwrap());
+        let mut params = named(&["spiffe://hostile.example"]);
+        let key = KeyPair::generate().unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let roots = params.self_signed(&key).unwrap().pem();
         let peer = json!({
@@ -123,7 +124,8 @@ impl Hostile {
 
     /// A certificate with these identities, and its key, PEM.
     fn issue(&self, ids: &[&str]) -> [String; 2] {
-        let (mut params, key) = (named(ids), KeyPair::generate().unwrap());
+        let mut params = named(ids);
+        let key = KeyPair::generate().unwrap();
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.distinguished_name.push(DnType::CommonName, "workload");
         [params.signed_by(&key, &self.0).unwrap().pem(), key.serialize_pem()]

@@ -74,7 +74,8 @@ impl Site {
     }
 
     pub(super) fn start_member(&mut self, at: usize) {
-        let (clients, mesh) = (format!("http://127.0.0.1:{}", 3370 + at), 15012 + at);
+        let clients = format!("http://127.0.0.1:{}", 3370 + at);
+        let mesh = 15012 + at;
         let command = format!(
             "meshstore server --data-dir data-{at} --initial-cluster-state existing --open-dashboard --listen-client-urls {clients} \
              --advertise-client-urls {clients} --listen-mesh-addr 0.0.0.0:{mesh} --advertise-mesh-addr {}:{mesh}",

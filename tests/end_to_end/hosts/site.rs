@@ -100,7 +100,8 @@ impl Site {
 
     /// Runs `work` on a thread whose new sockets are on this host.
     pub(super) fn spawn(&self, host: Ipv4Addr, work: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
-        let (network, at) = (Arc::clone(&self.network), self.index(host));
+        let network = Arc::clone(&self.network);
+        let at = self.index(host);
         thread::spawn(move || {
             network.enter(at);
             work();

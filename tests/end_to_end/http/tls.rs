@@ -46,12 +46,16 @@ fn health() -> Request<Empty<Bytes>> {
 
 #[tokio::test]
 async fn http_1_and_2_work_over_tls_and_use_a_replaced_certificate() {
-    let (issuer, dir) = (test_ca(), tempfile::tempdir().unwrap());
-    let (path, ca) = (|name: &str| dir.path().join(name).display().to_string(), dir.path().join("ca.crt"));
+    let issuer = test_ca();
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    let ca = dir.path().join("ca.crt");
     fs::write(&ca, issuer.pem()).unwrap();
     let first = certify(&issuer, dir.path());
     let secure = free_port();
-    let (url, cert, key) = (format!("https://{secure}"), path("server.crt"), path("server.key"));
+    let url = format!("https://{secure}");
+    let cert = path("server.crt");
+    let key = path("server.key");
     let server = Server::start_with(&["--listen-client-urls", &url, "--cert-file", &cert, "--key-file", &key]).await;
 
     let stream = eventually("TLS", || connect(secure, &ca, b"http/1.1")).await;

@@ -46,7 +46,8 @@ impl Store {
     }
 
     pub(crate) async fn meshstore(dir: &Path, data: &str, listen: SocketAddr) -> Self {
-        let (url, mesh) = (format!("http://{listen}"), free_port().to_string());
+        let url = format!("http://{listen}");
+        let mesh = free_port().to_string();
         let clients = ["server", "--data-dir", data, "--listen-client-urls", &url, "--advertise-client-urls", &url];
         Self::start(dir, meshstore(), &[&clients[..], &["--listen-mesh-addr", &mesh]].concat(), listen).await
     }

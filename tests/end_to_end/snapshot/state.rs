@@ -104,7 +104,8 @@ async fn leases(store: &Store) -> BTreeMap<i64, (i64, Vec<Bytes>)> {
 }
 
 async fn hashes(store: &Store, revisions: impl Iterator<Item = i64>) -> Option<BTreeMap<i64, u32>> {
-    let (mut client, mut hashes) = (MaintenanceClient::new(store.channel()), BTreeMap::new());
+    let mut client = MaintenanceClient::new(store.channel());
+    let mut hashes = BTreeMap::new();
     for revision in revisions {
         match client.hash_kv(HashKvRequest { revision }).await {
             Ok(response) => drop(hashes.insert(revision, response.into_inner().hash)),
@@ -118,7 +119,8 @@ async fn hashes(store: &Store, revisions: impl Iterator<Item = i64>) -> Option<B
 /// Makes random writes of every kind and one compaction. A seed always gives the same writes.
 pub(crate) async fn work(store: &Store, seed: u64, writes: usize) {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
-    let (mut kv, mut lease) = (KvClient::new(store.channel()), LeaseClient::new(store.channel()));
+    let mut kv = KvClient::new(store.channel());
+    let mut lease = LeaseClient::new(store.channel());
     let leases: Vec<i64> = (1..=6).map(|number| i64::try_from(seed * 100 + number).unwrap()).collect();
     for &id in &leases {
         lease.lease_grant(LeaseGrantRequest { id, ttl: 3600 + id }).await.unwrap();

@@ -72,7 +72,8 @@ async fn a_page_gives_one_trace_of_all_its_hops() {
     let accounts = apps.map(|app| format!("bookinfo-{app}"));
     let mut mesh = Mesh::start(&accounts.each_ref().map(String::as_str)).await;
     mesh.apply_examples(&["services.yaml"]).await;
-    let (collector, address) = (Collector::default(), free_port());
+    let collector = Collector::default();
+    let address = free_port();
     let _serving = collector.serve(address);
     trace_all(&mesh, address).await;
     let mut pods = Vec::new();
@@ -105,7 +106,8 @@ fn services(spans: &[(String, Span)]) -> BTreeSet<&str> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_collector_slows_nothing_and_gets_what_waited() {
     let (mesh, details) = two_services().await;
-    let (collector, address) = (Collector::default(), free_port());
+    let collector = Collector::default();
+    let address = free_port();
     trace_all(&mesh, address).await;
     let mut responded = 0;
     for number in 0..200 {

@@ -195,7 +195,8 @@ impl Cluster {
 
     /// Runs `cluster add` or `cluster replace`. Returns the join command that it prints.
     pub async fn invite(&self, words: &[&str]) -> Result<String, String> {
-        let (credentials, mesh) = (self.path("credentials"), self.reachable().mesh.to_string());
+        let credentials = self.path("credentials");
+        let mesh = self.reachable().mesh.to_string();
         let flags = ["--credentials", credentials.as_str(), "--mesh-endpoint", mesh.as_str()];
         let endpoints = self.endpoints();
         let replace: &[&str] = if words[0] == "replace" { &["--endpoints", &endpoints] } else { &[] };

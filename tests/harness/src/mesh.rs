@@ -60,7 +60,8 @@ impl Mesh {
         mesh.run(bootstrap.chain(dirs).chain(tokens)).await.unwrap();
 
         let url = format!("http://{etcd}");
-        let (data, listen) = (mesh.path("data"), address.to_string());
+        let data = mesh.path("data");
+        let listen = address.to_string();
         let own = ["--listen-client-urls", &url, "--advertise-client-urls", &url, "--listen-mesh-addr", &listen];
         let words = ["server", "--data-dir", &data];
         mesh.server = words.iter().chain(&own).chain(flags).map(|word| (*word).to_owned()).collect();
@@ -137,7 +138,8 @@ impl Mesh {
 
     /// Creates a join token for `NAMESPACE/SERVICE_ACCOUNT` as the administrator. `flags`: more flags of the command.
     pub async fn create_token(&self, account: &str, flags: &[&str]) -> PathBuf {
-        let (credentials, endpoint) = (self.path("credentials"), self.address.to_string());
+        let credentials = self.path("credentials");
+        let endpoint = self.address.to_string();
         let admin_flags = ["--credentials", &credentials, "--mesh-endpoint", &endpoint];
         let command = ["cluster", "token", "create", account];
         let command = command.iter().chain(flags).chain(&admin_flags);
@@ -182,7 +184,9 @@ impl Mesh {
     /// Starts a Bookinfo app. Returns its address.
     pub async fn start_app(&mut self, app: &str, outbound: SocketAddr) -> SocketAddr {
         let listen = free_port();
-        let (pod, listen_text, outbound) = (format!("{app}-v1"), listen.to_string(), outbound.to_string());
+        let pod = format!("{app}-v1");
+        let listen_text = listen.to_string();
+        let outbound = outbound.to_string();
         let flags = ["--pod", &pod, "--listen", &listen_text, "--outbound", &outbound];
         self.spawn(&pod, ["demo", "app", app].into_iter().chain(flags));
         listening(listen).await;
@@ -194,7 +198,8 @@ impl Mesh {
         let (inbound, outbound, admin) = (free_port(), free_port(), free_port());
         let app_address = self.start_app(app, outbound).await;
         let name = format!("{app}-sidecar");
-        let (token, roots) = (self.token_file(service_account), self.roots());
+        let token = self.token_file(service_account);
+        let roots = self.roots();
         let flags = [
             ("server", self.address.to_string()),
             ("trust-bundle", roots.to_str().unwrap().to_owned()),

@@ -55,7 +55,8 @@ impl Namespaces {
     }
 
     fn try_connect(&self) -> Result<(), String> {
-        let (hub, outside) = (self.hub(), &self.name);
+        let hub = self.hub();
+        let outside = &self.name;
         run("ip", &["netns", "add", &hub])?;
         run("ip", &["-n", &hub, "link", "add", "bridge", "type", "bridge"])?;
         run("ip", &["-n", &hub, "link", "set", "bridge", "up"])?;
@@ -66,7 +67,8 @@ impl Namespaces {
             run("ip", &["link", "set", outside, "up"])?;
         }
         for (at, address) in self.hosts.iter().enumerate() {
-            let (host, port) = (self.host(at), port(at));
+            let host = self.host(at);
+            let port = port(at);
             let address = format!("{address}/{PREFIX}");
             run("ip", &["netns", "add", &host])?;
             run("ip", &["-n", &host, "link", "set", "lo", "up"])?;
@@ -148,7 +150,8 @@ impl Drop for Namespaces {
 /// A name that no other network on this machine has, and a number.
 fn name() -> (String, u32) {
     static BUILT: AtomicU32 = AtomicU32::new(0);
-    let (process, number) = (process::id(), BUILT.fetch_add(1, Ordering::Relaxed));
+    let process = process::id();
+    let number = BUILT.fetch_add(1, Ordering::Relaxed);
     (format!("net{number}p{process}"), process + number)
 }
 

@@ -37,7 +37,8 @@ fn stuck(steps: &[Timed<'_>], orders: &[Vec<usize>]) -> String {
     let longest = orders.iter().max_by_key(|order| order.len()).map_or(&[][..], Vec::as_slice);
     let left = steps.iter().enumerate().filter(|(at, _)| !longest.contains(at)).map(|(_, step)| step);
     let next = left.min_by_key(|step| step.return_time).map(|step| step.op.request);
-    let (count, total) = (longest.len(), steps.len());
+    let count = longest.len();
+    let total = steps.len();
     format!("no order explains more than {count} of {total} operations; the next one is {next:?}")
 }
 
@@ -56,7 +57,8 @@ impl<'a> Step<'a> {
         if is_past || operation.request.is_serializable() {
             return None;
         }
-        let (called, request) = (operation.called.order, &operation.request);
+        let called = operation.called.order;
+        let request = &operation.request;
         if let Some(response) = operation.response() {
             let step = Self { request, revision: response.revision, result: Some(&response.result) };
             return Some(step.between(called, operation.returned?.order));

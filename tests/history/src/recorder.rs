@@ -97,7 +97,8 @@ impl Recorder {
         let mut recorded = self.lock();
         let called = self.now(&mut recorded);
         let id = recorded.history.operations.len();
-        let (endpoint, outcome) = (endpoint.to_owned(), Outcome::Unknown("still open".to_owned()));
+        let endpoint = endpoint.to_owned();
+        let outcome = Outcome::Unknown("still open".to_owned());
         let operation = Operation { id, client, endpoint, called, returned: None, request, outcome };
         recorded.history.operations.push(operation);
         Call(id)

@@ -85,7 +85,8 @@ impl State {
         let before = self.get(key).cloned();
         let (create_revision, version) =
             before.as_ref().map_or((revision, 1), |kv| (kv.create_revision, kv.version + 1));
-        let (key, value) = (key.to_owned(), value.to_owned());
+        let key = key.to_owned();
+        let value = value.to_owned();
         let kv = KeyValue { key, value, create_revision, mod_revision: revision, version, lease };
         self.emit(Change::Put(kv), revision, events);
         before

@@ -104,7 +104,8 @@ fn without_gaps(log: &Log, watch: &Watch) -> Vec<Broken> {
 /// Checks that all earlier events were delivered before a progress response.
 fn bookmarks(log: &Log, watch: &Watch) -> Vec<Broken> {
     let Some(first) = watch.first() else { return Vec::new() };
-    let (mut delivered, mut broken) = (first - 1, Vec::new());
+    let mut delivered = first - 1;
+    let mut broken = Vec::new();
     for (_, response) in &watch.notifications {
         match response {
             Notification::Events { events, .. } => {

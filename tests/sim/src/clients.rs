@@ -115,7 +115,8 @@ pub(crate) async fn hold_leases(context: RunContext, client_id: u32) -> Ended {
 
 async fn hold_lease(context: &RunContext, client: &Client, client_id: u32, keys: Vec<String>, rng: &mut StdRng) {
     let lease = LeaseId::new(rng.random_range(1..=i64::MAX)).expect("not 0");
-    let (mut called, ttl) = (context.now(), Duration::from_secs(rng.random_range(1..=3)));
+    let mut called = context.now();
+    let ttl = Duration::from_secs(rng.random_range(1..=3));
     context.leases().borrow_mut().request(lease, ttl);
     let Ok(granted) = client.lease_grant(ttl, Some(lease)).await else { return };
     let mut until = called + granted.ttl;

@@ -31,7 +31,8 @@ pub(crate) struct FaultInjector {
 impl FaultInjector {
     pub(crate) fn new(plan: &Plan) -> Self {
         let rng = StdRng::seed_from_u64(!plan.seed);
-        let (down, slow) = (BTreeMap::new(), Vec::new());
+        let down = BTreeMap::new();
+        let slow = Vec::new();
         Self { plan: plan.clone(), rng, next: Duration::from_millis(500), down, cut_until: None, slow }
     }
 

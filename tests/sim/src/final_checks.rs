@@ -78,7 +78,8 @@ async fn check_all_serve(
 
 /// Checks that all members have the same data at the last revision, and returns that revision.
 async fn check_same_data(context: &RunContext, members: &[String], client_id: u32) -> Result<i64, String> {
-    let (mut hashes, mut last) = (Vec::new(), None);
+    let mut hashes = Vec::new();
+    let mut last = None;
     for host in members {
         let client = context.client_of(vec![host.clone()]);
         let read = Request::read(Keys::All);

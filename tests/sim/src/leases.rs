@@ -19,7 +19,8 @@ pub(crate) const KEYS: &str = "l";
 /// Describes the lease or key that did not disappear, or why no member could be reached by `until`.
 pub(crate) async fn wait_until_all_expire(context: &RunContext, until: Instant) -> Result<(), String> {
     let client = context.client(0);
-    let (mut term, mut since) = (0, Instant::now());
+    let mut term = 0;
+    let mut since = Instant::now();
     loop {
         match left(&client).await {
             Ok(left) if left.leases.is_empty() && left.keys.is_empty() => return Ok(()),

@@ -88,7 +88,9 @@ impl Machine {
         };
         let (disk, plan, wall_clock) = (SimulatedDisk::new(&pace), plan.clone(), WallClock::new(plan.seed, number));
         let name = name(number);
-        let (leave, removed, is_changing_voters) = (Notify::new(), AtomicBool::new(false), AtomicBool::new(false));
+        let leave = Notify::new();
+        let removed = AtomicBool::new(false);
+        let is_changing_voters = AtomicBool::new(false);
         Self(Arc::new(Inner {
             name,
             initial,

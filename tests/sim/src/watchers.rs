@@ -89,7 +89,8 @@ async fn follow(
     spec: &WatchSpec,
 ) -> Result<i64, ClientError> {
     let is_observer = until.is_none();
-    let (mut reached, mut heard) = (spec.start - 1, Instant::now());
+    let mut reached = spec.start - 1;
+    let mut heard = Instant::now();
     loop {
         let look = Instant::now() + POLL_INTERVAL;
         match timeout_at(until.map_or(look, |until| until.min(look)), watch.next()).await {

@@ -35,10 +35,11 @@ impl Side {
     fn try_start(member: u64, disk: &Engine) -> Result<Self, RaftError> {
         let id = (ClusterId(1), MemberId(member));
         let recovered = log::recover(disk, &Config::new(id.0, id.1), None)?;
-        let (starts, fatal) = ((recovered.own.clone(), recovered.known.clone()), Fatal::new());
+        let starts = (recovered.own.clone(), recovered.known.clone());
+        let fatal = Fatal::new();
         let (store, writer, _) = LogStore::new(disk.clone(), recovered, usize::MAX, fatal.clone());
-        let (releases, member_set) =
-            (Releases::new(Release::THIS, watch::channel(None).1), watch::channel(Arc::default()).1);
+        let releases = Releases::new(Release::THIS, watch::channel(None).1);
+        let member_set = watch::channel(Arc::default()).1;
         let known_peers = KnownPeers::new(id, starts, releases, store.peer_store(), member_set, fatal.clone());
         Ok(Self { member, known_peers, fatal, store, writer: tokio::spawn(writer.run(WorkLoop::default())) })
     }
@@ -83,7 +84,8 @@ fn data_lost(refused: Result<u64, Refusal>) -> String {
 
 /// Member 1, which knows member 2; member 2 on an older copy of its disk, with the same number of starts; and the copy.
 async fn one_and_a_copy() -> (Side, Side, Engine) {
-    let (one, right) = (Side::start(1, &disk()), disk());
+    let one = Side::start(1, &disk());
+    let right = disk();
     Side::start(2, &right).end().await;
     let older = copy(&right, log::SPACES);
     let two = Side::start(2, &right);
@@ -155,7 +157,8 @@ async fn a_session_that_is_sent_later_is_remembered() {
 
 #[tokio::test]
 async fn a_member_that_lost_entries_is_refused_until_its_next_start() {
-    let (one, right) = (Side::start(1, &disk()), disk());
+    let one = Side::start(1, &disk());
+    let right = disk();
     let two = Side::start(2, &right);
     two.call(&one).await.unwrap();
     one.known_peers.report_lost_entries(2, &log_id(1, 5));

@@ -28,9 +28,10 @@ async fn clients_cannot_use_the_lease_of_a_workload() {
     let genesis = keys.create(&TrustDomain::parse("cluster.local").expect("a name"), Time::now()).expect("new");
     member.ledger_log().propose(LedgerCommand::Genesis(genesis)).await.expect("a leader").expect("the first");
 
-    let (mut mesh_keys, mut mesh) =
-        (KvClient::new(member.control_plane_routes()), LeaseClient::new(member.control_plane_routes()));
-    let (mut keys, mut leases) = (KvClient::new(member.routes()), LeaseClient::new(member.routes()));
+    let mut mesh_keys = KvClient::new(member.control_plane_routes());
+    let mut mesh = LeaseClient::new(member.control_plane_routes());
+    let mut keys = KvClient::new(member.routes());
+    let mut leases = LeaseClient::new(member.routes());
     for id in [1, 2] {
         mesh.lease_grant(LeaseGrantRequest { id, ttl: 600 }).await.expect("new");
     }

@@ -71,7 +71,8 @@ impl Service<Request<Body>> for KvFastPath {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let (service, bytes_max) = (self.service.clone(), self.request_bytes_max);
+        let service = self.service.clone();
+        let bytes_max = self.request_bytes_max;
         let is_plain = request.headers().get(ENCODING).is_none_or(|encoding| encoding == "identity");
         match request.uri().path().strip_prefix(KV_PATHS).filter(|_| is_plain) {
             Some("Range") => Box::pin(handle(request, bytes_max, |request| async move {
@@ -128,7 +129,8 @@ async fn receive<Q: Message + Default>(body: Body, bytes_max: usize) -> Result<Q
 
 /// Reads the whole body, which nearly always arrives in one frame.
 async fn whole(mut body: Body, bytes_max: usize) -> Result<Bytes, Status> {
-    let (mut first, mut rest) = (Bytes::new(), BytesMut::new());
+    let mut first = Bytes::new();
+    let mut rest = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame?.into_data() else { continue };
         let received = first.len() + rest.len() + data.len();

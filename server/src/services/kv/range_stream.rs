@@ -54,7 +54,8 @@ pub(crate) fn start(core: &Arc<Core>, actor: Actor, range: Range) -> Pages {
 }
 
 async fn send(core: &Core, actor: Actor, range: Range, stream: &Stream) -> Result<(), Status> {
-    let (mut pages, mut keys_max) = (range_pages::begin(core, actor, range).await?, FIRST_KEYS);
+    let mut pages = range_pages::begin(core, actor, range).await?;
+    let mut keys_max = FIRST_KEYS;
     loop {
         let kvs;
         (pages, kvs) = range_pages::next(core, pages, keys_max).await?;

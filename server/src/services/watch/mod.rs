@@ -262,7 +262,8 @@ impl Session {
     fn events(&mut self, events: &Events, batch: &mut Vec<WatchMessage>) {
         let Some(options) = self.watches.get_mut(&events.watcher()) else { return };
         options.idle = false;
-        let (header, watch_id) = (self.core.header(events.revision()), events.watcher().0);
+        let header = self.core.header(events.revision());
+        let watch_id = events.watcher().0;
         if !options.fragment {
             let events = events.encoded(encode::encode);
             return batch.push(WatchMessage::Encoded { header, watch_id, events });

@@ -176,7 +176,8 @@ impl<'a> Frame<'a> {
 
     /// Decodes the rows; `None` if they are malformed.
     pub(super) fn rows(&self) -> Option<Vec<Row<'a>>> {
-        let (mut rows, mut rest) = (Vec::new(), self.rows);
+        let mut rows = Vec::new();
+        let mut rest = self.rows;
         while !rest.is_empty() {
             let (&[kind, name], after) = rest.split_first_chunk()?;
             let (space, after) = after.split_at_checked(name.into())?;

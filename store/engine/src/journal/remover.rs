@@ -41,7 +41,8 @@ impl Remover {
     pub(super) fn start(dir: &Path) -> Result<Self, EngineError> {
         let (queue, segments) = sync_channel(QUEUE_MAX);
         let is_ending = Arc::new(AtomicBool::new(false));
-        let (directory, ends) = (dir.to_owned(), Arc::clone(&is_ending));
+        let directory = dir.to_owned();
+        let ends = Arc::clone(&is_ending);
         let thread = thread::Builder::new().name("journal-remove".to_owned());
         let thread = thread.spawn(move || remove(&directory, &segments, &ends)).map_err(io_error(dir))?;
         Ok(Self { queue: Some(queue), thread: Some(thread), is_ending })

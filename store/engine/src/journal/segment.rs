@@ -88,7 +88,8 @@ impl Segment {
 
     /// Creates an empty segment and syncs its name.
     pub(super) fn create(dir: &Path, number: u64, first: u64) -> Result<Self, EngineError> {
-        let (unnamed, path) = (dir.join(UNNAMED), path_of(dir, number));
+        let unnamed = dir.join(UNNAMED);
+        let path = path_of(dir, number);
         let salt: u64 = rand::rng().random_range(1..=u64::MAX);
         let mut header = Vec::with_capacity(HEADER_BYTES);
         header.put_slice(MAGIC);

@@ -219,7 +219,8 @@ fn a_segment_that_claims_a_number_to_which_nothing_counts_is_damaged() {
     for (number, first) in [(1, u64::MAX), (1, u64::MAX - 1), (u64::MAX, 1)] {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let segment = Segment::create(dir.path(), number, first).expect("a fresh directory");
-        let (mut frame, row) = (Vec::new(), Write::Put(LOG, vec![0; 8].into(), vec![b'v'; 5_000].into()));
+        let mut frame = Vec::new();
+        let row = Write::Put(LOG, vec![0; 8].into(), vec![b'v'; 5_000].into());
         frame::encode(&mut frame, segment.salt(), first, &[row]).expect("small");
         segment.write(&frame, segment::HEADER_BYTES as u64).expect("written");
         let written = open(dir.path()).map(|journal| put(&journal, LOG, 1, b"v"));

@@ -314,7 +314,8 @@ proptest! {
             };
             write(&from, &before);
             write(&to, &elsewhere);
-            let (expected, checkpoint) = (contents(&from.dir.engine()), from.dir.create_checkpoint().expect("made"));
+            let expected = contents(&from.dir.engine());
+            let checkpoint = from.dir.create_checkpoint().expect("made");
             write(&from, &after);
             to.dir.install_checkpoint(&collect(&checkpoint, &to.dir)).expect("adopted");
             prop_assert_eq!(&contents(&to.dir.engine()), &expected);

@@ -44,7 +44,8 @@ impl Hosts<'_> {
 }
 
 pub(super) async fn follow(manual: &mut Commands) {
-    let (site, prepared) = (Site::new(), Prepared::of(manual));
+    let site = Site::new();
+    let prepared = Prepared::of(manual);
     prepared.on(&site);
     // The cluster is upgraded later.
     site.set("ETCD_AS_RELEASE", Release::THIS.before().to_string());

@@ -82,7 +82,8 @@ impl Commands {
 
 /// Whether a printed command equals the one in the text, except for its secrets.
 pub(super) fn matches_except_secrets(printed: &str, manual: &str) -> bool {
-    let (printed, manual) = (printed.split(' ').collect::<Vec<_>>(), manual.split(' ').collect::<Vec<_>>());
+    let printed = printed.split(' ').collect::<Vec<_>>();
+    let manual = manual.split(' ').collect::<Vec<_>>();
     printed.len() == manual.len()
         && printed.iter().zip(manual).all(|(printed, manual)| match manual.strip_suffix('…') {
             Some(begins) => begins == "5f" || printed.starts_with(begins),

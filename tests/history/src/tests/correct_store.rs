@@ -21,7 +21,9 @@ pub(crate) struct CorrectStore {
 
 impl CorrectStore {
     pub(crate) fn new() -> Self {
-        let (watches, waiting, executed) = (Vec::new(), Vec::new(), Vec::new());
+        let watches = Vec::new();
+        let waiting = Vec::new();
+        let executed = Vec::new();
         Self { recorder: Recorder::new(|| 0), state: State::default(), watches, waiting, executed }
     }
 

@@ -37,7 +37,8 @@ pub(crate) fn run(seed: u64, bug: Option<&str>, log: Option<&str>) -> Ran {
 
 /// Runs `work` for each item, on all cores, and returns the results in order.
 pub(crate) fn in_parallel<T: Sync, R: Send>(all: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    let (next, done) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let next = AtomicUsize::new(0);
+    let done = Mutex::new(Vec::new());
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {

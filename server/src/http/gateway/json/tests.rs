@@ -141,7 +141,8 @@ proptest! {
 
 /// The objects of a stream, until what is none.
 fn cut(parts: &[&[u8]]) -> (Vec<Bytes>, Option<Malformed>) {
-    let (mut objects, mut found) = (Objects::new(1024), Vec::new());
+    let mut objects = Objects::new(1024);
+    let mut found = Vec::new();
     for part in parts {
         objects.push(part);
         loop {
