@@ -457,7 +457,10 @@ impl WatchBreak {
 
 /// Why the server canceled the watch. The response has no status code, only etcd's error text.
 fn canceled(response: &pb::WatchResponse) -> WatchBreak {
-    let text = response.cancel_reason.clone();
+    // Servers send some reasons as Go prints a status: `rpc error: code = PermissionDenied desc = TEXT`.
+    let reason = response.cancel_reason.as_str();
+    let status = reason.strip_prefix("rpc error: ").and_then(|status| status.split_once(" desc = "));
+    let text = status.map_or(reason, |(_code, text)| text).to_owned();
     if response.compact_revision != 0 || text == COMPACTED {
         let oldest = Revision::new(response.compact_revision);
         return WatchBreak::Watch(ClientError::Compacted { oldest, text: COMPACTED.to_owned() });

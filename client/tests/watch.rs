@@ -149,6 +149,17 @@ async fn an_error_that_any_endpoint_would_return_ends_a_watch() {
 }
 
 #[tokio::test]
+async fn a_cancel_reason_in_the_form_of_a_go_status_is_recognized() {
+    let fake = Fake::new();
+    let reason = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
+    fake.state().watch_faults.push_back(WatchFault::Cancel(reason.into()));
+    let mut watch = watch_from(&Client::in_process(fake.routes()), None).await;
+    let error = next(&mut watch).await.unwrap().unwrap_err();
+    assert!(matches!(error, ClientError::Denied { .. }), "{error:?}");
+    assert_eq!(error.to_string(), "etcdserver: permission denied");
+}
+
+#[tokio::test]
 async fn a_dropped_watch_is_canceled_on_the_server() {
     let fake = Fake::new();
     let node = Node::start(&fake);
