@@ -96,7 +96,7 @@ async fn watch_with_our_client(client: Client, recorder: Arc<Recorder>, reached:
     };
     let opened = recorder.watch(u32::MAX, "anywhere", WatchSpec::everything());
     let progress = watch.progress();
-    let mut ask = interval(PROGRESS_INTERVAL);
+    let mut progress_timer = interval(PROGRESS_INTERVAL);
     loop {
         tokio::select! {
             batch = watch.next() => {
@@ -111,7 +111,7 @@ async fn watch_with_our_client(client: Client, recorder: Arc<Recorder>, reached:
                 recorder.notified(opened, notification);
                 reached.store(revision, Ordering::Relaxed);
             }
-            _ = ask.tick() => progress.request(),
+            _ = progress_timer.tick() => progress.request(),
         }
     }
 }
@@ -149,7 +149,7 @@ async fn record(
     let opened = recorder.watch(u32::MAX, member, spec);
     let Ok(Ok(responses)) = timeout(SILENT_MAX, client.watch(ReceiverStream::new(outgoing))).await else { return };
     let mut responses = responses.into_inner();
-    let mut ask = interval(PROGRESS_INTERVAL);
+    let mut progress_timer = interval(PROGRESS_INTERVAL);
     let mut silent_since = tokio::time::Instant::now();
     while silent_since.elapsed() < SILENT_MAX {
         tokio::select! {
@@ -166,7 +166,7 @@ async fn record(
                 recorder.notified(opened, notification);
                 reached.fetch_max(complete.unwrap_or(0), Ordering::Relaxed);
             }
-            _ = ask.tick() => {
+            _ = progress_timer.tick() => {
                 // A full queue has a progress request already.
                 let _ = requests.try_send(request(RequestUnion::ProgressRequest(WatchProgressRequest {})));
             }

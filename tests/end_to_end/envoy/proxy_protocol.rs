@@ -60,7 +60,7 @@ async fn each_server_connection_names_its_own_client() {
         std::fs::write(&file, config.replace("GATEWAY", &gateway.port().to_string())).unwrap();
         mesh.mesh(&["apply", "-f", &file]).await.unwrap();
         start_proxy(&mut mesh, "gateway", "edge", program.as_deref(), &["--labels=app=edge".to_owned()]).await;
-        let ask = |header: &'static [u8]| async move {
+        let send = |header: &'static [u8]| async move {
             let mut stream = TcpStream::connect(gateway).await.ok()?;
             let mut response = String::new();
             stream
@@ -71,9 +71,9 @@ async fn each_server_connection_names_its_own_client() {
             response.starts_with("HTTP/1.1 200").then_some(response)
         };
         for (header, client) in HEADERS.repeat(4) {
-            let response = eventually("a response", || ask(header)).await;
+            let response = eventually("a response", || send(header)).await;
             assert!(response.contains(&format!("PROXY TCP4 {client} 127.0.0.1 1000 ")), "{program:?}: {response}");
         }
-        assert_eq!(ask(b"").await, None);
+        assert_eq!(send(b"").await, None);
     }
 }
