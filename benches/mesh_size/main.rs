@@ -1,8 +1,8 @@
 //! Question: does one changed weight cost the same in a small mesh and in a large one?
 //!
-//! Load: one member with 100, 1,000 and 10,000 services, each with a `DestinationRule` and a `VirtualService`, applied as
-//! one file. One of our sidecars calls ten of them, and the weights of one of these change repeatedly. Then 1,000 xDS
-//! clients subscribe to that service and nine others each, and its weights change again.
+//! Load: one member with 100, 1,000 and 10,000 services, each with a `DestinationRule` and a `VirtualService`, applied
+//! as one file. One of our sidecars calls ten of them, and the weights of one of these change repeatedly. Then 1,000
+//! xDS clients subscribe to that service and nine others each, and its weights change again.
 //! Unit: milliseconds for each change, and MiB. Linux only.
 //!
 //! `cargo bench --bench mesh_size`
@@ -90,11 +90,12 @@ async fn with_sidecar(mesh: &Mesh, admin: &Client, changes: u32) -> anyhow::Resu
     let mut first_calls = Vec::new();
     for number in 0..CALLED {
         let sent = Instant::now();
-        let answer = sidecar.call(&format!("s{number}")).await;
+        let response = sidecar.call(&format!("s{number}")).await;
         first_calls.push(sent.elapsed());
-        ensure!(answer == "200 v1", "s{number} answers {answer}");
+        ensure!(response == "200 v1", "s{number} returns {response}");
     }
-    let (server, proxy) = (mesh.server_id(), sidecar.process.id());
+    let server = mesh.server_id();
+    let proxy = sidecar.process.id();
     let (server_before, proxy_before) = (cpu(server)?, cpu(proxy)?);
     let mut applies = Vec::new();
     for percent in (1..100).cycle().take(changes as usize) {
@@ -116,7 +117,8 @@ async fn with_sidecar(mesh: &Mesh, admin: &Client, changes: u32) -> anyhow::Resu
 /// Times are from sending the change until a subscriber has it.
 async fn with_subscribers(mesh: &Mesh, admin: &Client, args: &Args, services: usize) -> anyhow::Result<[String; 2]> {
     let mut subscribers = Subscribers::connect(mesh, args.subscribers, services).await?;
-    let (before, mut delays) = (cpu(mesh.server_id())?, Vec::new());
+    let before = cpu(mesh.server_id())?;
+    let mut delays = Vec::new();
     for percent in (1..100).cycle().take(args.changes as usize) {
         let sent = Instant::now();
         apply(admin, setup::route(0, percent)).await?;
@@ -135,7 +137,7 @@ async fn apply(admin: &Client, text: String) -> anyhow::Result<Duration> {
     Ok(sent.elapsed())
 }
 
-/// The CPU time of a process so far, with that of threads that have ended. Source: proc(5), in ticks of 10 ms.
+/// The CPU time of a process so far, with that of threads that have exited. Source: proc(5), in ticks of 10 ms.
 fn cpu(process: u32) -> anyhow::Result<Duration> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
     let (_, fields) = stat.rsplit_once(')').context("no name in stat")?;

@@ -1,4 +1,5 @@
-//! The upper limit: a server that stores nothing and answers at once, with the same gRPC stack and threads as a member.
+//! The upper limit: a server that stores nothing and responds at once, with the same gRPC stack and threads as a
+//! member.
 
 use std::{
     net::SocketAddr,
@@ -55,7 +56,8 @@ fn no_echo<T>() -> Result<Response<T>, Status> {
 
 fn found(revision: i64) -> KeyValue {
     static VALUE: [u8; VALUE_BYTES] = [b'v'; VALUE_BYTES];
-    let (key, value) = ("key/00000000".into(), VALUE.as_slice().into());
+    let key = "key/00000000".into();
+    let value = VALUE.as_slice().into();
     KeyValue { key, value, version: 1, create_revision: 1, mod_revision: revision, lease: 0 }
 }
 
@@ -142,12 +144,12 @@ impl Watch for Echo {
                 Ok(response(watchers.fetch_add(1, Ordering::Relaxed), Vec::new()))
             })
         };
-        let told = events().ready_chunks(TOGETHER_MAX).flat_map(move |events| {
+        let reported = events().ready_chunks(TOGETHER_MAX).flat_map(move |events| {
             stream::iter(
                 (0..watchers.load(Ordering::Relaxed)).map(move |watcher| Ok(response(watcher, events.clone()))),
             )
         });
-        Ok(Response::new(stream::select(created, told).boxed()))
+        Ok(Response::new(stream::select(created, reported).boxed()))
     }
 }
 

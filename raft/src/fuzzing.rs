@@ -14,7 +14,7 @@ use crate::{
     codec::{self, Damage},
     log,
     peer::wire,
-    service::ImageOffer,
+    service::CheckpointOffer,
     types::{COUNT_MAX, log_id},
 };
 
@@ -71,7 +71,7 @@ pub fn messages(bytes: &[u8]) {
     }
     if let Ok(mut offer) = pb::ImageOffer::decode(bytes) {
         offer.record = sealed(&offer.record);
-        let _refusal = ImageOffer::read(offer).err();
+        let _refusal = CheckpointOffer::read(offer).err();
     }
     // An error is a valid result.
     let _vote = pb::VoteRequest::decode(bytes).map(|request| wire::vote_request_from_wire(&request));
@@ -95,7 +95,8 @@ pub fn log(bytes: &[u8]) {
     let mut batch = Batch::new();
     let mut rest = bytes;
     while rest.remaining() >= 2 {
-        let (what, length) = (rest.get_u8(), usize::from(rest.get_u8()));
+        let what = rest.get_u8();
+        let length = usize::from(rest.get_u8());
         let (record, after) = rest.split_at(length.min(rest.len()));
         log::put_record(&mut batch, what, sealed(record));
         rest = after;

@@ -62,7 +62,8 @@ impl Watchers {
             WatchSpec { keys: Keys::Prefix("k0".to_owned()), start: 1, prev: false, filter: Some(Filter::NoPut) };
         for (what, spec) in [("all of", WatchSpec::everything()), ("a part of", part)] {
             let reached = self.progress(&format!("{what} {member}"));
-            let (recorder, member) = (Arc::clone(&self.recorder), member.to_owned());
+            let recorder = Arc::clone(&self.recorder);
+            let member = member.to_owned();
             self.tasks.spawn(watch_with_grpc(member, address, recorder, spec, reached));
         }
     }
@@ -95,7 +96,7 @@ async fn watch_with_our_client(client: Client, recorder: Arc<Recorder>, reached:
     };
     let opened = recorder.watch(u32::MAX, "anywhere", WatchSpec::everything());
     let progress = watch.progress();
-    let mut ask = interval(PROGRESS_INTERVAL);
+    let mut progress_timer = interval(PROGRESS_INTERVAL);
     loop {
         tokio::select! {
             batch = watch.next() => {
@@ -110,7 +111,7 @@ async fn watch_with_our_client(client: Client, recorder: Arc<Recorder>, reached:
                 recorder.notified(opened, notification);
                 reached.store(revision, Ordering::Relaxed);
             }
-            _ = ask.tick() => progress.request(),
+            _ = progress_timer.tick() => progress.request(),
         }
     }
 }
@@ -148,7 +149,7 @@ async fn record(
     let opened = recorder.watch(u32::MAX, member, spec);
     let Ok(Ok(responses)) = timeout(SILENT_MAX, client.watch(ReceiverStream::new(outgoing))).await else { return };
     let mut responses = responses.into_inner();
-    let mut ask = interval(PROGRESS_INTERVAL);
+    let mut progress_timer = interval(PROGRESS_INTERVAL);
     let mut silent_since = tokio::time::Instant::now();
     while silent_since.elapsed() < SILENT_MAX {
         tokio::select! {
@@ -165,7 +166,7 @@ async fn record(
                 recorder.notified(opened, notification);
                 reached.fetch_max(complete.unwrap_or(0), Ordering::Relaxed);
             }
-            _ = ask.tick() => {
+            _ = progress_timer.tick() => {
                 // A full queue has a progress request already.
                 let _ = requests.try_send(request(RequestUnion::ProgressRequest(WatchProgressRequest {})));
             }

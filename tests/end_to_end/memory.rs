@@ -39,15 +39,16 @@ fn everything() -> RangeRequest {
 }
 
 fn newest_first() -> RangeRequest {
-    let (target, order) = (SortTarget::Mod.into(), SortOrder::Descend.into());
+    let target = SortTarget::Mod.into();
+    let order = SortOrder::Descend.into();
     RangeRequest { sort_target: target, sort_order: order, ..everything() }
 }
 
 async fn streamed(mut kv: KvClient<Channel>) -> usize {
-    let mut pieces = kv.range_stream(everything()).await.unwrap().into_inner();
+    let mut chunks = kv.range_stream(everything()).await.unwrap().into_inner();
     let mut keys = 0;
-    while let Some(piece) = pieces.message().await.unwrap() {
-        keys += piece.range_response.unwrap().kvs.len();
+    while let Some(chunk) = chunks.message().await.unwrap() {
+        keys += chunk.range_response.unwrap().kvs.len();
     }
     keys
 }
@@ -57,7 +58,8 @@ async fn whole(mut kv: KvClient<Channel>, request: RangeRequest) -> usize {
 }
 
 async fn in_pages(mut kv: KvClient<Channel>) -> usize {
-    let (mut keys, mut from) = (0, everything().key);
+    let mut keys = 0;
+    let mut from = everything().key;
     loop {
         let page = RangeRequest { key: from, limit: PAGE_KEYS, ..everything() };
         let page = kv.range(page).await.unwrap().into_inner();
@@ -72,10 +74,10 @@ async fn in_pages(mut kv: KvClient<Channel>) -> usize {
 
 async fn saved(channel: Channel) -> usize {
     let mut maintenance = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
-    let mut pieces = maintenance.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
+    let mut chunks = maintenance.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
     let mut bytes = 0;
-    while let Some(piece) = pieces.message().await.unwrap() {
-        bytes += piece.blob.len();
+    while let Some(chunk) = chunks.message().await.unwrap() {
+        bytes += chunk.blob.len();
     }
     bytes / VALUE_BYTES
 }

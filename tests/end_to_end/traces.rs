@@ -53,7 +53,8 @@ fn text(attributes: &[KeyValue], key: &str) -> Option<String> {
 
 #[tokio::test]
 async fn a_call_continues_the_callers_trace() {
-    let (collector, address) = (Collector::default(), free_port());
+    let collector = Collector::default();
+    let address = free_port();
     let port = Port::builder().add_service(TraceServiceServer::new(collector.clone())).serve(address);
     let port = tokio::spawn(port);
     let flags = [
@@ -79,7 +80,7 @@ async fn a_call_continues_the_callers_trace() {
     let named = ["service.name", "service.instance.id"].map(|key| text(resource, key).unwrap());
     assert_eq!(named, ["etcd", "first"]);
     let spans = sent.into_iter().flat_map(|of| of.scope_spans).flat_map(|of| of.spans);
-    let told: Vec<_> = spans
+    let reported: Vec<_> = spans
         .map(|span| {
             assert_eq!(span.trace_id, TRACE.to_be_bytes());
             assert_eq!(span.parent_span_id, CALLER.to_be_bytes());
@@ -87,5 +88,5 @@ async fn a_call_continues_the_callers_trace() {
         })
         .collect();
     let expected = [("etcdserverpb.KV/Put", "IntValue(0)"), ("etcdserverpb.KV/Range", "IntValue(3)")];
-    assert_eq!(told, expected.map(|(name, code)| (name.to_owned(), code.to_owned())));
+    assert_eq!(reported, expected.map(|(name, code)| (name.to_owned(), code.to_owned())));
 }

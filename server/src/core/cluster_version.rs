@@ -19,7 +19,7 @@ pub(crate) struct MemberRelease {
     pub(crate) name: String,
     /// What the member said last; `None` if this member has not heard from it since it started.
     pub(crate) release: Option<Release>,
-    /// It is this member, or it answered the last heartbeat.
+    /// It is this member, or it responded to the last heartbeat.
     pub(crate) is_connected: bool,
 }
 
@@ -51,7 +51,8 @@ impl Core {
     pub(crate) fn member_releases(&self) -> Vec<MemberRelease> {
         let progress = self.raft.progress();
         let with_release = |member: raft::Member| {
-            let (is_this, other) = (member.id == self.member, progress.iter().find(|other| other.member == member.id));
+            let is_this = member.id == self.member;
+            let other = progress.iter().find(|other| other.member == member.id);
             let release = if is_this { Some(self.config.release) } else { other.and_then(|other| other.release) };
             let is_connected = is_this || other.is_some_and(|other| other.round_trip.is_some());
             MemberRelease { id: member.id, name: member.node.name, release, is_connected }
@@ -59,14 +60,15 @@ impl Core {
         self.raft.members().into_iter().map(with_release).collect()
     }
 
-    /// Proposes a command, and returns its answer once it is applied. Refuses a command that some member cannot read yet.
-    /// `until`: when the call that it belongs to is dropped.
+    /// Proposes a command, and returns its response once it is applied. Refuses a command that some member cannot read
+    /// yet. `until`: when the call that it belongs to is dropped.
     pub(crate) async fn agree(
         &self,
         proposal: Proposal,
         until: Option<Deadline>,
-    ) -> Result<state_machine::Answer, NotAgreed> {
-        let (needed, version) = (proposal.since(), self.version());
+    ) -> Result<state_machine::ApplyResult, NotAgreed> {
+        let needed = proposal.since();
+        let version = self.version();
         if needed > version {
             return Err(TooEarly { needed, version, members: self.member_releases() }.into());
         }

@@ -44,7 +44,7 @@ pub(crate) struct Core {
     pub(crate) space: Arc<SpaceQuota>,
     /// A trust domain exists, so only the mesh API may write `/mesh/`.
     has_mesh: Arc<AtomicBool>,
-    /// This member has the keys of a mesh's authority. A new member has them before it receives the log.
+    /// This member has the keys of a mesh's CA. A new member has them before it receives the log.
     has_ca_keys: bool,
     pub(crate) damage: Damage,
     pub(crate) auth: Authenticator,
@@ -79,7 +79,8 @@ impl Core {
     ) -> Self {
         let long_reads = Semaphore::new(LONG_READS_MAX);
         let has_ca_keys = workload_ca_keys(&config.data_dir).exists();
-        let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+        let tasks = TaskTracker::new();
+        let stop = CancellationToken::new();
         Self {
             raft,
             view,

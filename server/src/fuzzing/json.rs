@@ -38,7 +38,7 @@ pub fn json(bytes: &[u8]) {
     }
     let whole = objects(bytes, bytes.len().max(1));
     for step in [1, 2, 7] {
-        assert_eq!(objects(bytes, step), whole, "in pieces of {step}");
+        assert_eq!(objects(bytes, step), whole, "in chunks of {step}");
     }
 }
 
@@ -50,9 +50,10 @@ fn written(message: &MessageDescriptor, encoded: &Bytes) -> Vec<u8> {
 
 /// The objects of a stream that arrives `step` bytes at a time, and how it ends.
 fn objects(bytes: &[u8], step: usize) -> (Vec<Bytes>, Result<bool, Malformed>) {
-    let (mut objects, mut found) = (Objects::new(usize::MAX), Vec::new());
-    for piece in bytes.chunks(step) {
-        objects.push(piece);
+    let mut objects = Objects::new(usize::MAX);
+    let mut found = Vec::new();
+    for chunk in bytes.chunks(step) {
+        objects.push(chunk);
         loop {
             match objects.next() {
                 Ok(Some(object)) => found.push(object),

@@ -33,7 +33,9 @@ pub fn snapshot(bytes: &[u8]) {
     let mut buckets = Buckets::new();
     let mut rest = Bytes::copy_from_slice(bytes);
     while rest.remaining() >= 3 {
-        let (bucket, key, value) = (rest.get_u8(), usize::from(rest.get_u8()), usize::from(rest.get_u8()));
+        let bucket = rest.get_u8();
+        let key = usize::from(rest.get_u8());
+        let value = usize::from(rest.get_u8());
         let name = match BUCKETS.get(usize::from(bucket) % (BUCKETS.len() + 1)) {
             Some(&name) => name.to_owned(),
             None => format::own_bucket(Ledger::SPACES[0]),
@@ -43,8 +45,8 @@ pub fn snapshot(bytes: &[u8]) {
             buckets.entry(name).or_default().insert(key, value);
         }
     }
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let path = folder.path().join("snapshot");
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let path = dir.path().join("snapshot");
     write(&buckets, &path);
     restored(&path);
 }
@@ -97,7 +99,9 @@ mod tests {
     fn sample() -> Vec<Vec<u8>> {
         let revision = |number| Revision::new(number).expect("positive");
         let put = |at, version| {
-            let (key, value, lease) = ("k".into(), "v".into(), LeaseId::new(7));
+            let key = "k".into();
+            let value = "v".into();
+            let lease = LeaseId::new(7);
             Change::Put(KeyValue {
                 key,
                 value,
@@ -108,7 +112,7 @@ mod tests {
             })
         };
         let changes = [put(2, 1), put(3, 2), Change::Delete { key: "k".into(), revision: revision(4) }];
-        let steps = changes.map(|change| format::entry(Step { place: 0, change }));
+        let steps = changes.map(|change| format::entry(Step { sub_revision: 0, change }));
         let keys = steps.map(|(key, value)| entry(0, &key, &value));
         let ttl = std::time::Duration::from_mins(1);
         let lease = store::Lease { id: LeaseId::new(7).expect("not 0"), ttl, remaining: None };

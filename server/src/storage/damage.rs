@@ -1,7 +1,7 @@
 //! What to do about a damaged disk.
 //!
-//! - A member that cannot read its own state stops. It would give wrong answers, and the other members have all of the
-//!   data.
+//! - A member that cannot read its own state stops. It would give wrong responses, and the other members have all of
+//!   the data.
 
 use std::{error::Error, sync::Arc};
 
@@ -132,7 +132,8 @@ mod tests {
             (ServerError::NotInLog, false),
         ];
         for (error, expected) in cases {
-            let (before, after) = (error.to_string(), with_advice(error).to_string());
+            let before = error.to_string();
+            let after = with_advice(error).to_string();
             assert_eq!(
                 after.contains("000012.sst") && after.contains("meshstore cluster replace"),
                 expected,

@@ -11,21 +11,21 @@ use std::cmp::Ordering;
 use types::Revision;
 
 use super::Found;
-use crate::{KeyValue, Order, OrderBy, Range, RangeAnswer, Show, StoreError};
+use crate::{KeyValue, Order, OrderBy, Range, RangeResponse, Show, StoreError};
 
 /// Size of collected keys before they are sorted and cut to the limit.
 const UNSORTED_BYTES_MAX: usize = 4 << 20;
 
 /// The result of a read with a size limit.
 pub(crate) enum Outcome {
-    Whole(RangeAnswer),
+    Whole(RangeResponse),
     TooLong,
 }
 
 impl Outcome {
-    pub(crate) fn whole(self) -> Option<RangeAnswer> {
+    pub(crate) fn whole(self) -> Option<RangeResponse> {
         match self {
-            Self::Whole(answer) => Some(answer),
+            Self::Whole(response) => Some(response),
             Self::TooLong => None,
         }
     }
@@ -61,7 +61,8 @@ pub(crate) struct SelectedKeys {
 impl<'a> KeySelector<'a> {
     /// Selects up to `keys_max` keys, and no more once they take `bytes_max` bytes, but at least one.
     pub(crate) fn new(range: &'a Range, (keys_max, bytes_max): (usize, usize), after: Option<&'a KeyValue>) -> Self {
-        let (kept, last) = (Vec::new(), None);
+        let kept = Vec::new();
+        let last = None;
         Self { range, keys_max, bytes_max, after, kept, kept_bytes: 0, unsorted_bytes: 0, last, count: 0, passed: 0 }
     }
 
@@ -114,7 +115,8 @@ impl<'a> KeySelector<'a> {
         if !self.range.is_in_key_order() {
             self.order_and_cut();
         }
-        let (last, more) = (self.kept.last().cloned(), self.has_left_out());
+        let last = self.kept.last().cloned();
+        let more = self.has_left_out();
         if self.range.show == Show::KeysOnly {
             self.kept.iter_mut().for_each(|kv| kv.value.clear());
         }
@@ -147,7 +149,7 @@ impl SelectedKeys {
         if more && kvs.len() < keys_max {
             return Outcome::TooLong;
         }
-        Outcome::Whole(RangeAnswer { revision, kvs, more, count })
+        Outcome::Whole(RangeResponse { revision, kvs, more, count })
     }
 }
 

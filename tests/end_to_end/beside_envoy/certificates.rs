@@ -1,4 +1,5 @@
-//! The certificates of the cases, made anew in each run. The authority `ca` issues all but `stranger`, and has revoked `revoked`.
+//! The certificates of the cases, made anew in each run. The CA `ca` issues all but `stranger`, and has revoked
+//! `revoked`.
 //!
 //! The certificate `NAME` is for `NAME.test` and `NAME.tls.localhost`, and `bob` and `secure` also for `spiffe://partner.test/NAME`.
 //! Only `rsa` has an RSA key.
@@ -26,7 +27,7 @@ const NAMES: [&str; 8] = ["alice", "bob", "other", "revoked", "rsa", "secure", "
 
 /// `NAME.crt`, `NAME.key` and `ca.crl` in PEM; `NAME.hash` and `NAME.spki` as a Gateway names a client.
 static TEXTS: LazyLock<BTreeMap<String, String>> = LazyLock::new(|| {
-    let [ca, unknown] = ["ca", "unknown"].map(authority);
+    let [ca, unknown] = ["ca", "unknown"].map(new_ca);
     let mut texts = BTreeMap::from([("ca.crt".to_owned(), ca.pem()), ("ca.crl".to_owned(), revocations(&ca))]);
     for name in NAMES {
         let algorithm = if name == "rsa" { &rcgen::PKCS_RSA_SHA256 } else { &rcgen::PKCS_ECDSA_P256_SHA256 };
@@ -52,14 +53,15 @@ fn wanted(name: &str) -> CertificateParams {
     wanted
 }
 
-fn authority(name: &str) -> CertifiedIssuer<'static, KeyPair> {
+fn new_ca(name: &str) -> CertifiedIssuer<'static, KeyPair> {
     let mut wanted = wanted(name);
     wanted.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     CertifiedIssuer::self_signed(wanted, KeyPair::generate().unwrap()).unwrap()
 }
 
 fn revocations(ca: &CertifiedIssuer<'_, KeyPair>) -> String {
-    let (serial_number, revocation_time) = (SerialNumber::from_slice(b"revoked"), date_time_ymd(2020, 1, 1));
+    let serial_number = SerialNumber::from_slice(b"revoked");
+    let revocation_time = date_time_ymd(2020, 1, 1);
     let list = CertificateRevocationListParams {
         this_update: revocation_time,
         next_update: date_time_ymd(4000, 1, 1),
@@ -76,10 +78,11 @@ fn revocations(ca: &CertifiedIssuer<'_, KeyPair>) -> String {
     list.signed_by(ca).unwrap().pem().unwrap()
 }
 
-/// Fills in `{text:NAME.crt}`, and `{file:NAME.crt}` with a file in `folder`.
-pub(super) fn render(config: String, folder: &Path) -> String {
+/// Fills in `{text:NAME.crt}`, and `{file:NAME.crt}` with a file in `dir`.
+pub(super) fn render(config: String, dir: &Path) -> String {
     TEXTS.iter().fold(config, |config, (name, text)| {
-        let (placeholder, path) = (format!("{{file:{name}}}"), folder.join(format!("case-{name}")));
+        let placeholder = format!("{{file:{name}}}");
+        let path = dir.join(format!("case-{name}"));
         if config.contains(&placeholder) {
             fs::write(&path, text).unwrap();
         }
@@ -91,7 +94,7 @@ fn certificate(name: &str) -> CertificateDer<'static> {
     CertificateDer::from_pem_slice(TEXTS[&format!("{name}.crt")].as_bytes()).unwrap()
 }
 
-/// The authority `ca`.
+/// The CA `ca`.
 pub(super) fn roots() -> RootCertStore {
     tls::web::authorities(TEXTS["ca.crt"].as_bytes()).unwrap()
 }

@@ -73,7 +73,8 @@ async fn an_old_copy_can_be_forced_when_no_other_member_is_left() {
     cluster.client().put(Put::new("k", "1")).await.unwrap();
     cluster.client_of(2).get(Get::key("k")).await.unwrap();
     cluster.stop(2).await;
-    let (data, old) = (cluster.member(2).data.clone(), Path::new(&cluster.path("old")).to_owned());
+    let data = cluster.member(2).data.clone();
+    let old = Path::new(&cluster.path("old")).to_owned();
     copy(&data, &old);
     cluster.start(2).await;
     cluster.wait_for_voters(3).await;
@@ -111,8 +112,8 @@ async fn a_stopped_member_is_exported_without_contacting_the_cluster() {
     let (file, empty) = (cluster.path("exported.db"), cluster.path("empty"));
     let data = cluster.member(2).data_dir().to_owned();
     cluster.run(&["snapshot", "export", &file, "--data-dir", &data]).await.unwrap();
-    let told = cluster.run(&["snapshot", "status", &file, "-w", "json"]).await.unwrap();
-    assert!(!told.contains("\"totalKey\":0"), "{told}");
+    let reported = cluster.run(&["snapshot", "status", &file, "-w", "json"]).await.unwrap();
+    assert!(!reported.contains("\"totalKey\":0"), "{reported}");
     assert_eq!(known(&cluster).await, before);
     cluster.start(2).await;
     cluster.wait_for_voters(3).await;

@@ -23,7 +23,7 @@ const WRITERS: usize = 8;
 const TIMEOUT: &str = "no response within";
 
 #[derive(Default)]
-struct Shared {
+struct LoadState {
     stop: AtomicBool,
     done: AtomicU64,
     /// The keys that the watcher has seen.
@@ -45,7 +45,7 @@ impl Failures {
             _ if text.contains(TIMEOUT) => None,
             ClientError::Unavailable { .. } => Some("no member could serve it"),
             // Repeating the same put is harmless.
-            ClientError::Uncertain { .. } if text.contains("etcdserver: ") => Some("an unavailable server's answer"),
+            ClientError::Uncertain { .. } if text.contains("etcdserver: ") => Some("an unavailable server's response"),
             ClientError::Uncertain { .. } => Some("the connection broke"),
             _ => None,
         };
@@ -65,14 +65,15 @@ impl Failures {
 
 /// Clients of all members. Writers put keys and read them back; one watcher watches all keys.
 pub(super) struct Load {
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     writers: Vec<JoinHandle<(u64, Failures)>>,
     watcher: JoinHandle<()>,
 }
 
 impl Load {
     pub(super) fn start(cluster: &Cluster) -> Self {
-        let (shared, client) = (Arc::new(Shared::default()), cluster.client());
+        let shared = Arc::new(LoadState::default());
+        let client = cluster.client();
         let writer = |writer| tokio::spawn(write(client.clone(), writer, Arc::clone(&shared)));
         let writers = (0..WRITERS).map(writer).collect();
         let watcher = tokio::spawn(watch(client.clone(), Arc::clone(&shared)));
@@ -90,7 +91,8 @@ impl Load {
     /// the watch or on a member.
     pub(super) async fn end(self, cluster: &Cluster) {
         self.shared.stop.store(true, Ordering::Relaxed);
-        let (mut acknowledged, mut failures) = (0, Failures::default());
+        let mut acknowledged = 0;
+        let mut failures = Failures::default();
         for writer in self.writers {
             let (number, failed) = writer.await.unwrap();
             failures.add(failed);
@@ -112,8 +114,9 @@ impl Load {
 }
 
 /// Puts keys and reads each one back. Returns the number of acknowledged puts, and the failures.
-async fn write(client: Client, writer: usize, shared: Arc<Shared>) -> (u64, Failures) {
-    let (mut number, mut failures) = (0, Failures::default());
+async fn write(client: Client, writer: usize, shared: Arc<LoadState>) -> (u64, Failures) {
+    let mut number = 0;
+    let mut failures = Failures::default();
     while !shared.stop.load(Ordering::Relaxed) {
         let key = format!("{writer}/{number:06}");
         match client.put(Put::new(key.clone(), "1")).await {
@@ -138,7 +141,7 @@ async fn write(client: Client, writer: usize, shared: Arc<Shared>) -> (u64, Fail
 }
 
 /// Watches all keys from the first revision on.
-async fn watch(client: Client, shared: Arc<Shared>) {
+async fn watch(client: Client, shared: Arc<LoadState>) {
     let options = WatchOptions { start: Revision::new(1), ..WatchOptions::default() };
     let mut watch = client.watch(KeyRange::all(), options).await.unwrap();
     while let Some(batch) = watch.next().await {

@@ -20,7 +20,7 @@ pub struct Mesh {
     /// The server's command line.
     server: Vec<String>,
     processes: Vec<Process>,
-    folder: TempDir,
+    dir: TempDir,
     address: SocketAddr,
     clients: SocketAddr,
 }
@@ -37,7 +37,7 @@ pub struct Pod {
 
 impl Mesh {
     /// Bootstraps a cluster with a join token for each service account of namespace `default`. Waits until the mesh API
-    /// answers.
+    /// responds.
     pub async fn start(service_accounts: &[&str]) -> Self {
         Self::start_with(service_accounts, &[]).await
     }
@@ -49,28 +49,29 @@ impl Mesh {
 
     /// Like [`start_with`](Self::start_with), with another binary.
     pub async fn start_program(program: PathBuf, service_accounts: &[&str], flags: &[&str]) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let (etcd, address) = (free_port(), free_port());
-        let mut mesh = Self { program, server: Vec::new(), processes: Vec::new(), folder, address, clients: etcd };
+        let mut mesh = Self { program, server: Vec::new(), processes: Vec::new(), dir, address, clients: etcd };
         let tokens =
             service_accounts.iter().flat_map(|account| ["--join-token".to_owned(), format!("default/{account}")]);
         let bootstrap = ["cluster", "bootstrap", "--trust-domain", "cluster.local"].map(str::to_owned).into_iter();
-        let folders =
+        let dirs =
             ["--data-dir".to_owned(), mesh.path("data"), "--credentials-dir".to_owned(), mesh.path("credentials")];
-        mesh.run(bootstrap.chain(folders).chain(tokens)).await.unwrap();
+        mesh.run(bootstrap.chain(dirs).chain(tokens)).await.unwrap();
 
         let url = format!("http://{etcd}");
-        let (data, listen) = (mesh.path("data"), address.to_string());
+        let data = mesh.path("data");
+        let listen = address.to_string();
         let own = ["--listen-client-urls", &url, "--advertise-client-urls", &url, "--listen-mesh-addr", &listen];
         let words = ["server", "--data-dir", &data];
         mesh.server = words.iter().chain(&own).chain(flags).map(|word| (*word).to_owned()).collect();
         mesh.spawn("server", mesh.server.clone());
-        mesh.answers().await;
+        mesh.wait_until_ready().await;
         mesh
     }
 
-    /// Waits until the mesh API answers.
-    async fn answers(&self) {
+    /// Waits until the mesh API responds.
+    async fn wait_until_ready(&self) {
         listening(self.address).await;
         eventually("the mesh API", || async { self.mesh(&["status"]).await.ok() }).await;
     }
@@ -98,8 +99,8 @@ impl Mesh {
     /// Kills the server and starts it again.
     pub async fn restart_server(&mut self) {
         self.kill_server();
-        self.processes[0] = Process::start("server-again", &self.program, &self.server, self.folder.path());
-        self.answers().await;
+        self.processes[0] = Process::start("server-again", &self.program, &self.server, self.dir.path());
+        self.wait_until_ready().await;
     }
 
     /// The process ID of the server.
@@ -117,32 +118,33 @@ impl Mesh {
         self.clients
     }
 
-    /// A path in this mesh's temporary folder.
+    /// A path in this mesh's temporary directory.
     pub fn path(&self, name: &str) -> String {
-        self.folder.path().join(name).to_str().unwrap().to_owned()
+        self.dir.path().join(name).to_str().unwrap().to_owned()
     }
 
     /// The root certificates of the trust domain.
     pub fn roots(&self) -> PathBuf {
-        self.folder.path().join("credentials/ca.crt")
+        self.dir.path().join("credentials/ca.crt")
     }
 
     /// The join token of a service account.
     pub fn token_file(&self, service_account: &str) -> PathBuf {
         let prefix = format!("default.{service_account}.");
-        let tokens = fs::read_dir(self.folder.path().join("credentials/tokens")).unwrap();
+        let tokens = fs::read_dir(self.dir.path().join("credentials/tokens")).unwrap();
         let mut paths = tokens.map(|entry| entry.unwrap().path());
         paths.find(|path| path.file_name().unwrap().to_str().unwrap().starts_with(&prefix)).unwrap()
     }
 
     /// Creates a join token for `NAMESPACE/SERVICE_ACCOUNT` as the administrator. `flags`: more flags of the command.
     pub async fn create_token(&self, account: &str, flags: &[&str]) -> PathBuf {
-        let (credentials, endpoint) = (self.path("credentials"), self.address.to_string());
-        let administration = ["--credentials", &credentials, "--mesh-endpoint", &endpoint];
+        let credentials = self.path("credentials");
+        let endpoint = self.address.to_string();
+        let admin_flags = ["--credentials", &credentials, "--mesh-endpoint", &endpoint];
         let command = ["cluster", "token", "create", account];
-        let command = command.iter().chain(flags).chain(&administration);
+        let command = command.iter().chain(flags).chain(&admin_flags);
         let token = self.run(command.map(|word| (*word).to_owned())).await.unwrap();
-        let file = tempfile::Builder::new().prefix("token-").tempfile_in(self.folder.path()).unwrap();
+        let file = tempfile::Builder::new().prefix("token-").tempfile_in(self.dir.path()).unwrap();
         let (_, path) = file.keep().unwrap();
         fs::write(&path, token).unwrap();
         path
@@ -182,7 +184,9 @@ impl Mesh {
     /// Starts a Bookinfo app. Returns its address.
     pub async fn start_app(&mut self, app: &str, outbound: SocketAddr) -> SocketAddr {
         let listen = free_port();
-        let (pod, listen_text, outbound) = (format!("{app}-v1"), listen.to_string(), outbound.to_string());
+        let pod = format!("{app}-v1");
+        let listen_text = listen.to_string();
+        let outbound = outbound.to_string();
         let flags = ["--pod", &pod, "--listen", &listen_text, "--outbound", &outbound];
         self.spawn(&pod, ["demo", "app", app].into_iter().chain(flags));
         listening(listen).await;
@@ -194,7 +198,8 @@ impl Mesh {
         let (inbound, outbound, admin) = (free_port(), free_port(), free_port());
         let app_address = self.start_app(app, outbound).await;
         let name = format!("{app}-sidecar");
-        let (token, roots) = (self.token_file(service_account), self.roots());
+        let token = self.token_file(service_account);
+        let roots = self.roots();
         let flags = [
             ("server", self.address.to_string()),
             ("trust-bundle", roots.to_str().unwrap().to_owned()),
@@ -221,11 +226,11 @@ impl Mesh {
     }
 
     fn spawn<A: AsRef<std::ffi::OsStr>>(&mut self, name: &str, arguments: impl IntoIterator<Item = A>) {
-        self.processes.push(Process::start(name, &self.program, arguments, self.folder.path()));
+        self.processes.push(Process::start(name, &self.program, arguments, self.dir.path()));
     }
 
     async fn run(&self, arguments: impl IntoIterator<Item = String>) -> Result<String, String> {
-        super::outcome(Command::new(&self.program).args(arguments).current_dir(self.folder.path())).await
+        super::outcome(Command::new(&self.program).args(arguments).current_dir(self.dir.path())).await
     }
 }
 

@@ -74,7 +74,7 @@ pub struct Call(usize);
 pub struct Opened(usize);
 
 /// The recorder of a run, shared by all clients. A client reports a call before it sends the request, and its end after
-/// it has the answer. So calls that are recorded one after the other did not overlap.
+/// it has the response. So calls that are recorded one after the other did not overlap.
 pub struct Recorder {
     clock: Box<dyn Fn() -> u64 + Send + Sync>,
     recorded: Mutex<Recorded>,
@@ -97,7 +97,8 @@ impl Recorder {
         let mut recorded = self.lock();
         let called = self.now(&mut recorded);
         let id = recorded.history.operations.len();
-        let (endpoint, outcome) = (endpoint.to_owned(), Outcome::Unknown("still open".to_owned()));
+        let endpoint = endpoint.to_owned();
+        let outcome = Outcome::Unknown("still open".to_owned());
         let operation = Operation { id, client, endpoint, called, returned: None, request, outcome };
         recorded.history.operations.push(operation);
         Call(id)

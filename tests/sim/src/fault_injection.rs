@@ -31,7 +31,8 @@ pub(crate) struct FaultInjector {
 impl FaultInjector {
     pub(crate) fn new(plan: &Plan) -> Self {
         let rng = StdRng::seed_from_u64(!plan.seed);
-        let (down, slow) = (BTreeMap::new(), Vec::new());
+        let down = BTreeMap::new();
+        let slow = Vec::new();
         Self { plan: plan.clone(), rng, next: Duration::from_millis(500), down, cut_until: None, slow }
     }
 
@@ -79,10 +80,10 @@ impl FaultInjector {
             }
             Fault::OneWay => {
                 let others = machines.iter().filter(|machine| machine.name() != victim.name());
-                let deaf = self.rng.random_bool(0.5);
+                let drops_inbound = self.rng.random_bool(0.5);
                 let all = self.rng.random_bool(0.5);
                 for other in others.filter(|_| all || self.rng.random_bool(0.5)).collect::<Vec<_>>() {
-                    let (from, to) = if deaf { (other, victim) } else { (victim, other) };
+                    let (from, to) = if drops_inbound { (other, victim) } else { (victim, other) };
                     sim.partition_oneway(from.name(), to.name());
                 }
                 self.cut(now);

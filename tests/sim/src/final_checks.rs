@@ -51,7 +51,7 @@ pub(crate) async fn check_cluster(context: RunContext, client_id: u32) -> Ended 
     };
     context.finish_at(last);
     let until = Instant::now() + RECOVERY_MAX;
-    while !context.is_told() {
+    while !context.is_fully_observed() {
         if Instant::now() > until {
             return Err(format!("observers received events up to {}, not to {last}", context.observed()).into());
         }
@@ -78,7 +78,8 @@ async fn check_all_serve(
 
 /// Checks that all members have the same data at the last revision, and returns that revision.
 async fn check_same_data(context: &RunContext, members: &[String], client_id: u32) -> Result<i64, String> {
-    let (mut hashes, mut last) = (Vec::new(), None);
+    let mut hashes = Vec::new();
+    let mut last = None;
     for host in members {
         let client = context.client_of(vec![host.clone()]);
         let read = Request::read(Keys::All);

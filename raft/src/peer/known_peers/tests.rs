@@ -35,11 +35,12 @@ impl Side {
     fn try_start(member: u64, disk: &Engine) -> Result<Self, RaftError> {
         let id = (ClusterId(1), MemberId(member));
         let recovered = log::recover(disk, &Config::new(id.0, id.1), None)?;
-        let (starts, fatal) = ((recovered.own.clone(), recovered.known.clone()), Fatal::new());
+        let starts = (recovered.own.clone(), recovered.known.clone());
+        let fatal = Fatal::new();
         let (store, writer, _) = LogStore::new(disk.clone(), recovered, usize::MAX, fatal.clone());
-        let (releases, roster) =
-            (Releases::new(Release::THIS, watch::channel(None).1), watch::channel(Arc::default()).1);
-        let known_peers = KnownPeers::new(id, starts, releases, store.peer_store(), roster, fatal.clone());
+        let releases = Releases::new(Release::THIS, watch::channel(None).1);
+        let member_set = watch::channel(Arc::default()).1;
+        let known_peers = KnownPeers::new(id, starts, releases, store.peer_store(), member_set, fatal.clone());
         Ok(Self { member, known_peers, fatal, store, writer: tokio::spawn(writer.run(WorkLoop::default())) })
     }
 
@@ -83,7 +84,8 @@ fn data_lost(refused: Result<u64, Refusal>) -> String {
 
 /// Member 1, which knows member 2; member 2 on an older copy of its disk, with the same number of starts; and the copy.
 async fn one_and_a_copy() -> (Side, Side, Engine) {
-    let (one, right) = (Side::start(1, &disk()), disk());
+    let one = Side::start(1, &disk());
+    let right = disk();
     Side::start(2, &right).end().await;
     let older = copy(&right, log::SPACES);
     let two = Side::start(2, &right);
@@ -109,7 +111,7 @@ async fn a_called_member_on_an_older_copy_stops_for_good() {
     let reason = copied.reason();
     assert!(reason.starts_with("member 1 reports that this member had another start 2"), "{reason}");
     let third = Side::start(3, &disk());
-    assert_eq!(third.call(&copied).await, Err(Refusal::Stopped), "whoever calls");
+    assert_eq!(third.call(&copied).await, Err(Refusal::Stopped), "for any caller");
     copied.end().await;
     match Side::try_start(2, &older) {
         Err(RaftError::LostData { reason: kept }) => assert_eq!(kept, reason),
@@ -155,7 +157,8 @@ async fn a_session_that_is_sent_later_is_remembered() {
 
 #[tokio::test]
 async fn a_member_that_lost_entries_is_refused_until_its_next_start() {
-    let (one, right) = (Side::start(1, &disk()), disk());
+    let one = Side::start(1, &disk());
+    let right = disk();
     let two = Side::start(2, &right);
     two.call(&one).await.unwrap();
     one.known_peers.report_lost_entries(2, &log_id(1, 5));
@@ -179,7 +182,7 @@ async fn held_entries_are_remembered_across_starts_and_shared() {
     let (one, two, third) = (Side::start(1, &mine), Side::start(2, &right), Side::start(3, &disk()));
     two.call(&one).await.unwrap();
     two.call(&third).await.unwrap();
-    one.known_peers.note_held(2, held(5).unwrap());
+    one.known_peers.record_held(2, held(5).unwrap());
     one.known_peers.save_changes().await;
     one.end().await;
     two.end().await;
