@@ -4,7 +4,7 @@
 //! In:   the store, which is read each second.
 //! Out:  [`Directory`]: the mesh addresses of all members, and the signal to end streams.
 //!
-//! - A member that has been gone for a minute is not listed any more.
+//! - A member that has been down for a minute is not listed any more.
 //! - A member that cannot read the directory has lost its leader. It delivers no changes, so it ends its streams, and
 //!   proxies continue with another member. It still accepts new streams: if no member has a leader, a proxy that starts
 //!   gets the last configuration.
@@ -30,7 +30,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// A stream that is opened on a member without a leader ends after this time.
 const STALE_STREAM: Duration = Duration::from_secs(10);
-/// How long a member is listed after its last sign of life.
+/// How long a member is listed after it last renewed its lease.
 const TTL: Duration = Duration::from_mins(1);
 
 /// Why a member that has no leader ends its streams.
@@ -50,18 +50,18 @@ pub struct ServerEntry {
 pub struct OwnServer {
     /// The ID of the member, unique in the cluster.
     pub member: String,
-    /// What others read.
+    /// The value of its entry.
     pub server: ServerEntry,
 }
 
 /// What this member knows of the mesh ports. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Directory {
-    state: watch::Receiver<State>,
+    state: watch::Receiver<DirectoryState>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct State {
+struct DirectoryState {
     /// By the ID of the member.
     servers: BTreeMap<String, ServerEntry>,
     has_leader: bool,
@@ -108,14 +108,14 @@ impl Directory {
 
 /// Starts the task that reads the directory each second, and keeps this member in it.
 pub(crate) fn follow(client: Client, own: Option<OwnServer>, tasks: &TaskGroup) -> Directory {
-    let (publish, state) = watch::channel(State { servers: BTreeMap::new(), has_leader: true });
+    let (publish, state) = watch::channel(DirectoryState { servers: BTreeMap::new(), has_leader: true });
     tasks.spawn_restarting("mesh-directory", move || {
         DirectoryTask { client: client.clone(), own: own.clone(), renewed: None, publish: publish.clone() }.run()
     });
     Directory { state }
 }
 
-/// By the ID of the member: what it says, and the lease of its entry.
+/// By the ID of the member: its entry, and the entry's lease.
 type Entries = BTreeMap<String, (ServerEntry, Option<LeaseId>)>;
 
 struct DirectoryTask {
@@ -123,7 +123,7 @@ struct DirectoryTask {
     own: Option<OwnServer>,
     /// When the lease of this member's entry was last renewed.
     renewed: Option<Instant>,
-    publish: watch::Sender<State>,
+    publish: watch::Sender<DirectoryState>,
 }
 
 impl DirectoryTask {
@@ -135,7 +135,7 @@ impl DirectoryTask {
                     last_read = Instant::now();
                     let servers =
                         entries.iter().map(|(member, (server, _))| (member.clone(), server.clone())).collect();
-                    self.set(|state| *state = State { servers, has_leader: true });
+                    self.set(|state| *state = DirectoryState { servers, has_leader: true });
                     if let Err(error) = self.keep_listed(&entries).await {
                         warn!(%error, "cannot write this member's mesh address to the store, will try again");
                     }
@@ -151,7 +151,7 @@ impl DirectoryTask {
         }
     }
 
-    fn set(&self, change: impl FnOnce(&mut State)) {
+    fn set(&self, change: impl FnOnce(&mut DirectoryState)) {
         self.publish.send_if_modified(|state| {
             let before = state.clone();
             change(state);
@@ -226,7 +226,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_ends_when_the_member_loses_its_leader() {
-        let (publish, state) = watch::channel(State { servers: BTreeMap::new(), has_leader: true });
+        let (publish, state) = watch::channel(DirectoryState { servers: BTreeMap::new(), has_leader: true });
         let directory = Directory { state };
         let stream = tokio::spawn(directory.clone().leader_lost());
         publish.send_modify(|state| state.has_leader = false);

@@ -5,7 +5,7 @@
 //! Out:  the JWKS of each issuer, which all members read together with the configuration.
 //!
 //! - Only one member fetches, once for the whole mesh. Its writes are fenced.
-//! - A URL cannot reach the server's own host, or the service by which a cloud gives credentials to its machines.
+//! - A URL cannot reach the server's own host, or a cloud's metadata service.
 //! - If a fetch fails, the issuer's last JWKS stays in use.
 
 mod fetch;
@@ -90,7 +90,7 @@ async fn refresh(
         let mut results = stream::iter(due).map(fetch).buffer_unordered(PARALLEL);
         while let Some((fetched, url)) = results.next().await {
             let mut backoff = known.remove(&url).map_or_else(|| first_backoff.clone(), |due| due.backoff);
-            let pause = match fetched {
+            let delay = match fetched {
                 Ok(keys) => {
                     store(client, &fence, &snapshot, &url, keys).await?;
                     backoff.reset();
@@ -103,7 +103,7 @@ async fn refresh(
                     backoff.next_delay()
                 }
             };
-            known.insert(url, FetchSchedule { at: Instant::now() + pause, backoff });
+            known.insert(url, FetchSchedule { at: Instant::now() + delay, backoff });
         }
         sleep(INTERVAL).await;
     }

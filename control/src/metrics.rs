@@ -20,7 +20,7 @@ use types::{Durations, prometheus::Page};
 
 use crate::registry::Registry;
 
-/// Upper bounds of the sizes of responses, bytes. Source: Istio.
+/// Upper bounds of the sizes of responses, bytes: those of Istio's `pilot_xds_config_size_bytes`, and 100 MB.
 const SIZES: [u64; 7] = [1, 10_000, 1_000_000, 4_000_000, 10_000_000, 40_000_000, 100_000_000];
 
 /// The counters of the control plane. Clones share them.
@@ -102,7 +102,7 @@ impl Metrics {
         let mut sizes = self.counts.sizes.lock();
         sizes.count += 1;
         sizes.sum = sizes.sum.saturating_add(bytes);
-        sizes.up_to.iter_mut().zip(SIZES).filter(|(_, most)| bytes <= *most).for_each(|(count, _)| *count += 1);
+        sizes.up_to.iter_mut().zip(SIZES).filter(|(_, bound)| bytes <= *bound).for_each(|(count, _)| *count += 1);
     }
 
     /// A proxy rejected a response (NACK).
@@ -125,7 +125,7 @@ impl Metrics {
         self.counts.failures.fetch_add(1, Relaxed);
     }
 
-    /// The store has so many resources that this member cannot read.
+    /// Sets the number of stored resources that this member cannot read.
     pub(crate) fn set_unreadable(&self, count: usize) {
         self.counts.unreadable.store(count, Relaxed);
     }

@@ -25,7 +25,7 @@ pub fn require_admin<T>(request: &Request<T>) -> Result<(), Status> {
     if id.is_administrator() {
         return Ok(());
     }
-    Err(refused(&id))
+    Err(permission_denied(&id))
 }
 
 /// Requires the certificate of an administrator of the cluster or of a member.
@@ -37,9 +37,9 @@ pub fn require_operator<T>(request: &Request<T>) -> Result<(), Status> {
     if id.is_administrator() || id.has_account(SYSTEM_NAMESPACE, SERVER) {
         return Ok(());
     }
-    Err(refused(&id))
+    Err(permission_denied(&id))
 }
 
-fn refused(id: &SpiffeId) -> Status {
+fn permission_denied(id: &SpiffeId) -> Status {
     Status::permission_denied(format!("{id} is not an administrator of the cluster"))
 }

@@ -4,7 +4,7 @@
 //!
 //! - Each member publishes the kinds, fields and enum values that it knows. The schema stays while the member is down,
 //!   since it will read the store again. It is ignored once the member is removed from the cluster.
-//! - A member that is older than a stored resource all the same, after a downgrade or a restore, fails closed.
+//! - A member that still meets a resource that is too new for it, after a downgrade or a restore, fails closed.
 
 use std::sync::Arc;
 

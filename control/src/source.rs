@@ -5,7 +5,7 @@
 //! Out:  complete revisions in order. Several revisions that arrive at once are published as one.
 //!
 //! - A change is compiled as soon as it arrives. After a change of policies for mutual TLS, the same revision is compiled
-//!   once more, when all proxies had time to follow them.
+//!   once more, when all proxies have had time to receive them.
 //! - If the store has compacted the history that the watch needs, all resources are read again.
 //! - A resource that cannot be read is never dropped: a substitute denies the traffic that it may apply to.
 
@@ -103,7 +103,7 @@ impl Source {
         }
     }
 
-    /// Ends the time in which proxies may still follow the policies of the revision before.
+    /// Ends the transition in which proxies may still enforce the policies of the previous revision.
     async fn settle(&self) {
         let Some(compiled) = self.publish.borrow().clone() else { return };
         self.publish_next(move || compiled.settled()).await;

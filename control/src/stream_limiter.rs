@@ -24,7 +24,7 @@ use types::{RateLimiter, SpiffeId};
 
 use crate::{Limits, peer};
 
-/// Accounts and certificates whose rates are known at the same time.
+/// Accounts and certificates that a rate limiter tracks.
 pub(crate) const KEYS_MAX: usize = 10_000;
 
 /// The certificate of a caller.
@@ -34,7 +34,7 @@ struct Certificate {
     id: CertificateId,
 }
 
-/// Tells certificates of one account apart.
+/// Distinguishes the certificates of one account.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum CertificateId {
     Serial([u8; 16]),
@@ -90,8 +90,8 @@ impl StreamLimiter {
         let limits = &self.0.limits;
         let mut open = self.0.open.lock();
         if let Err(wait) = open.opened.take(&certificate, 1, Instant::now()) {
-            let most = limits.stream_opens_max;
-            return Err(rate_limited(&certificate.account, &format!("opened {most} streams within a minute"), wait));
+            let max = limits.stream_opens_max;
+            return Err(rate_limited(&certificate.account, &format!("opened {max} streams within a minute"), wait));
         }
         let streams = open.accounts.get(&certificate.account).map_or(0, |usage| usage.streams);
         if streams >= limits.account_streams_max {
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_that_never_ends_is_a_refusal_too() {
+    fn an_infinite_wait_does_not_overflow() {
         let account = peer::caller(&request("a", 1)).unwrap();
         assert_eq!(rate_limited(&account, "is too large", Duration::MAX).code(), tonic::Code::ResourceExhausted);
     }
@@ -257,9 +257,9 @@ mod tests {
     fn an_account_has_a_bounded_number_of_streams() {
         let limiter = StreamLimiter::new(&limits(), &CancellationToken::new());
         let mut open: Vec<_> = (1..=3).map(|serial| limiter.open(&request("a", serial)).unwrap()).collect();
-        let refused = limiter.open(&request("a", 4)).unwrap_err();
-        assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
-        assert!(refused.message().contains("account-streams-max"), "{refused}");
+        let rejected = limiter.open(&request("a", 4)).unwrap_err();
+        assert_eq!(rejected.code(), tonic::Code::ResourceExhausted);
+        assert!(rejected.message().contains("account-streams-max"), "{rejected}");
         limiter.open(&request("b", 4)).expect("another account has its own streams");
         open.pop();
         open.push(limiter.open(&request("a", 4)).expect("one has ended"));
@@ -273,8 +273,8 @@ mod tests {
         for _ in 0..5 {
             limiter.open(&request("a", 1)).unwrap();
         }
-        let refused = limiter.open(&request("a", 1)).unwrap_err();
-        assert!(refused.message().contains("opened 5 streams within a minute: try again in"), "{refused}");
+        let rejected = limiter.open(&request("a", 1)).unwrap_err();
+        assert!(rejected.message().contains("opened 5 streams within a minute: try again in"), "{rejected}");
         limiter.open(&request("a", 2)).expect("another certificate");
     }
 

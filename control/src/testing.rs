@@ -24,7 +24,7 @@ use tonic::{Request, Response, Status, Streaming, service::Routes};
 use types::KeyRange;
 
 #[derive(Debug)]
-struct State {
+struct StoreState {
     values_read: usize,
     revision: i64,
     keys: BTreeMap<Bytes, KeyValue>,
@@ -36,13 +36,13 @@ struct State {
 /// A store in memory. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<StoreState>>,
     changed: watch::Sender<i64>,
 }
 
 impl Store {
     pub(crate) fn new() -> Self {
-        let state = State {
+        let state = StoreState {
             revision: 1,
             keys: BTreeMap::new(),
             history: Vec::new(),
@@ -102,7 +102,7 @@ impl Store {
         self.change(|state| state.revoke(lease));
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    fn change<T>(&self, change: impl FnOnce(&mut StoreState) -> T) -> T {
         let mut state = self.state.lock();
         let result = change(&mut state);
         self.changed.send_replace(state.revision);
@@ -110,7 +110,7 @@ impl Store {
     }
 }
 
-impl State {
+impl StoreState {
     fn header(&self) -> pb::ResponseHeader {
         pb::ResponseHeader { revision: self.revision, cluster_id: 1, member_id: 1, raft_term: 1 }
     }
@@ -343,13 +343,13 @@ impl lease_server::Lease for Store {
     }
 }
 
-/// Turns the bits around, and refuses the value of another key.
+/// Inverts the bits, and rejects the value of another key.
 pub(crate) fn cipher() -> Cipher {
-    let turn = |value: &[u8]| value.iter().map(|byte| !byte).collect::<Vec<_>>();
+    let invert = |value: &[u8]| value.iter().map(|byte| !byte).collect::<Vec<_>>();
     Cipher::new(
-        move |key, value| Ok(turn(&[key.as_bytes(), value].concat())),
+        move |key, value| Ok(invert(&[key.as_bytes(), value].concat())),
         move |key, value| {
-            let value = turn(value);
+            let value = invert(value);
             let value = value.strip_prefix(key.as_bytes());
             value.map(<[u8]>::to_vec).ok_or_else(|| CipherError("the value belongs to another key".to_owned()))
         },

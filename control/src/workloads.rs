@@ -10,7 +10,7 @@
 //! - Its address means one host for all callers: see [`address`].
 //! - A registration belongs to the workload, not to a stream. After the end of a stream the workload stays registered
 //!   until its lease expires. If the proxy reconnects before, to this or another member, the registration continues.
-//! - If the proxy leaves, the workload is removed at once.
+//! - If the proxy deregisters, the workload is removed at once.
 
 mod address;
 mod follow;
@@ -61,8 +61,8 @@ const ATTEMPTS: usize = 8;
 /// With this value of [`TLS_MODE_LABEL`], callers speak mutual TLS only if a destination rule says so.
 const GATEWAY_TLS_MODE: &str = "disabled";
 
-/// The least time between two messages of a stream. Proxies send one in some seconds.
-const MESSAGE_PAUSE: Duration = Duration::from_millis(100);
+/// The minimum interval between two messages of a stream. Proxies send one every few seconds.
+const MESSAGE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// How often, and how long, the proxies' ACKs are polled.
 const PROXIES_INTERVAL: Duration = Duration::from_millis(10);
@@ -90,7 +90,7 @@ pub(crate) struct Config {
 struct WorkloadsState {
     config: Config,
     registrations: StreamLimiter,
-    followers: StreamLimiter,
+    server_lists: StreamLimiter,
     identities: StreamLimiter,
     probes: StreamLimiter,
     waiting: StreamLimiter,
@@ -104,7 +104,7 @@ impl Workloads {
         let written = config.limits.account_registration_bytes_max;
         Self(Arc::new(WorkloadsState {
             registrations: streams(),
-            followers: streams(),
+            server_lists: streams(),
             identities: streams(),
             probes: streams(),
             waiting: streams(),
@@ -147,7 +147,7 @@ impl workloads_server::Workloads for Workloads {
     }
 
     async fn servers(&self, request: Request<ServersRequest>) -> Result<Response<Self::ServersStream>, Status> {
-        let open = self.0.followers.open(&request)?;
+        let open = self.0.server_lists.open(&request)?;
         let directory = &self.0.config.directory;
         let leader_lost = Box::pin(directory.clone().leader_lost());
         let state = (directory.clone(), BTreeMap::new(), leader_lost, open);
@@ -241,12 +241,12 @@ impl Registration {
             next = next => next,
         };
         let Some(request) = next? else { return Ok(None) };
-        self.next_message = Instant::now() + MESSAGE_PAUSE;
+        self.next_message = Instant::now() + MESSAGE_INTERVAL_MIN;
         let ttl = match (request.request, &self.registered) {
             (Some(register_request::Request::Workload(workload)), _) => self.register(workload).await?,
             (Some(register_request::Request::KeepAlive(_)), Some(_)) => self.renew().await?,
             (Some(register_request::Request::Leave(_)), _) => {
-                let left_revision = self.leave().await?.map_or(0, Revision::get);
+                let left_revision = self.deregister().await?.map_or(0, Revision::get);
                 return Ok(Some(RegisterResponse { ttl_seconds: 0, left_revision }));
             }
             (Some(register_request::Request::KeepAlive(_)), None) => {
@@ -425,8 +425,8 @@ impl Registration {
         Err(Status::aborted("another client kept changing the registration at the same time, try again"))
     }
 
-    /// Renews the lease. If the workload's entry is gone, because its lease expired or an administrator deleted it, the
-    /// workload is registered again. The same happens after a change of its group.
+    /// Renews the lease. If the workload's entry is missing, because its lease expired or an administrator deleted it,
+    /// the workload is registered again. The same happens after a change of its group.
     async fn renew(&mut self) -> Result<Duration, Status> {
         if let Some(held) = &self.registered
             && self.with_group(held.described.clone()) != held.resource
@@ -468,8 +468,8 @@ impl Registration {
         }
     }
 
-    /// Removes the workload. Returns the revision that removed it, unless it was gone before.
-    async fn leave(&mut self) -> Result<Option<Revision>, Status> {
+    /// Removes the workload. Returns the revision that removed it, unless it had already expired.
+    async fn deregister(&mut self) -> Result<Option<Revision>, Status> {
         let Some(held) = self.registered.take() else { return Ok(None) };
         let revision = match self.client().lease_revoke(held.lease).await {
             Ok((_, revision)) => Some(revision),

@@ -44,7 +44,7 @@ impl WebSite for DashboardSite {
             return std::future::ready(text(StatusCode::NOT_FOUND, "404 page not found\n")).boxed();
         }
         match self.dashboard.get().cloned() {
-            Some(dashboard) => async move { dashboard.answer(request, secure).await }.boxed(),
+            Some(dashboard) => async move { dashboard.handle(request, secure).await }.boxed(),
             None => std::future::ready(text(StatusCode::SERVICE_UNAVAILABLE, CLOSED)).boxed(),
         }
     }

@@ -141,7 +141,7 @@ impl MeshPort {
             log_streams: control.stream_limiter(),
             envoy_streams: control.thread_stream_limiter(),
             clients,
-            telemetry_folder: telemetry,
+            telemetry_directory: telemetry,
             credentials: credentials.clone(),
             dashboard,
             limits: limits.observe,
@@ -171,7 +171,7 @@ impl MeshPort {
         // Any client with an invitation can join. `membership` finds it in the body, which is short for unauthenticated clients.
         let routes = membership
             .add_service(federation.invitations())
-            .add_service(for_callers(are_administrators, federation.administration()))
+            .add_service(for_callers(are_administrators, federation.admin_service()))
             .add_service(for_callers(can_prove_themselves, certificates))
             .add_service(for_callers(have_certificates, tokens))
             .add_service(for_callers(are_administrators, administration))

@@ -23,7 +23,7 @@ p50Ms: number | null, p99Ms: number | null,
 connectionsPerSecond: number, requestBytesPerSecond: number, responseBytesPerSecond: number, };
 
 /**
- * In order: the worse comes later. "idle": no requests in the time. "down": no healthy endpoint.
+ * From best to worst. "idle": no requests in the time range. "down": no healthy endpoint.
  */
 export type Health = "idle" | "healthy" | "degraded" | "failing" | "down";
 
@@ -36,12 +36,12 @@ problem: string, };
 /**
  * `GET /v1/mesh/graph?until=UNIX&seconds=60&expand=NAMESPACE,…&service=NAMESPACE/NAME`
  *
- * `until`: the end of the time, by default now. `expand`: namespaces to show in full, although the graph is large. `service`:
+ * `until`: the end of the time range, by default now. `expand`: namespaces to show in full, although the graph is large. `service`:
  * only this service with its callers and callees.
  */
 export type Graph = { until: number,
 /**
- * The length of the time that was counted.
+ * The length of the time range.
  */
 seconds: number,
 /**
@@ -73,7 +73,7 @@ name: string, namespace: string,
  */
 parent?: string,
 /**
- * For a namespace: how many services it stands for.
+ * For a namespace: the number of its services.
  */
 services?: number, health: Health,
 /**
@@ -158,7 +158,7 @@ export type Instance = { workload: string, version: string,
  */
 address: string, state: InstanceState,
 /**
- * Why callers avoid it.
+ * Why callers send it no requests.
  */
 reason?: string, numbers: Numbers, };
 
@@ -210,11 +210,11 @@ certificateEnds: number | null, };
  */
 export type Backend = { name: string, member: string, state: "working" | "failing" | "paused", error?: string,
 /**
- * Bytes that wait.
+ * Queued bytes.
  */
 queued: number,
 /**
- * Maximum number of bytes that may wait.
+ * The queue's capacity in bytes.
  */
 queueMax: number, sent: number, dropped: number, };
 

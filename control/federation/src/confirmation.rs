@@ -1,6 +1,6 @@
 //! Finds out whether the proxies of all peers have this cluster's roots and revocations.
 //!
-//! - The peers are asked each time. So no acknowledgement is stored that a restored backup could make wrong.
+//! - The peers are queried each time. So no acknowledgement is stored that a restored backup could make wrong.
 
 use config::Peer;
 use futures_util::future::join_all;
@@ -14,7 +14,7 @@ use types::Revision;
 
 use crate::{Config, dial, error::Unconfirmed};
 
-/// Asks all peers.
+/// Queries all peers.
 pub(crate) async fn lagging(config: &Config) -> Result<ListLaggingResponse, Status> {
     let peers = config.configuration.clone().current().await.peers();
     if peers.is_empty() {

@@ -18,10 +18,11 @@ use crate::{Config, error::PeerCallError, excerpt};
 /// Timeout of a call to a peer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The time that a peer gets while a command waits. It is shorter than the command's own timeout, so that it learns the reason.
+/// The time that a peer gets while a command waits. It is shorter than the command's own timeout, so that the command
+/// can report the reason.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Connects to any server of `peer`, by mutual TLS. `learned`: the servers that the peer has named.
+/// Connects to any server of `peer`, by mutual TLS. `learned`: the servers that the peer has advertised.
 pub(crate) async fn peer(config: &Config, peer: &Peer, learned: Vec<String>) -> Result<Channel, PeerCallError> {
     let server = Expect::OneOf(vec![SpiffeId::server(peer.trust_domain().clone())]);
     // `Connector::mesh` would trust a peer that calls our own certificate revoked.
@@ -33,19 +34,19 @@ pub(crate) async fn peer(config: &Config, peer: &Peer, learned: Vec<String>) -> 
 pub(crate) async fn inviting(servers: Vec<String>, ca_cert_hash: CaCertHash) -> Result<Channel, PeerCallError> {
     let connector =
         Connector::tls(tls::pinned_client_config(ca_cert_hash, Namespace::system(), ServiceAccount::server(), tls::H2));
-    let silent = PeerCallError::Unreachable(excerpt(&servers.join(", ")));
-    timeout(COMMAND_TIMEOUT, any(servers, &connector)).await.map_err(|_| silent)?
+    let unreachable = PeerCallError::Unreachable(excerpt(&servers.join(", ")));
+    timeout(COMMAND_TIMEOUT, any(servers, &connector)).await.map_err(|_| unreachable)?
 }
 
 /// The response to a call, or why it failed.
 pub(crate) async fn response_of<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, PeerCallError> {
-    in_time(call).await.map_err(|status| PeerCallError::Status(reason(&status)))
+    with_timeout(call).await.map_err(|status| PeerCallError::Status(reason(&status)))
 }
 
 /// The response to a call.
-pub(crate) async fn in_time<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
+pub(crate) async fn with_timeout<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
     timeout(CALL_TIMEOUT, call).await.map_err(|_| Status::deadline_exceeded(""))?.map(Response::into_inner)
 }
 

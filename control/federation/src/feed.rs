@@ -1,7 +1,8 @@
 //! The updates that one peer gets.
 //!
-//! - The peer says what it has by digests, and gets what differs. That holds for any member, and after a restored backup.
-//! - A member without a leader sends nothing, so that a peer never trades a revocation for an older state.
+//! - The peer sends the digests of its state, and receives a delta. That holds for any member, and after a restored
+//!   backup.
+//! - A member without a leader sends nothing, so that a peer never loses a revocation to a stale state.
 
 use std::{collections::HashMap, mem, sync::Arc};
 
@@ -19,9 +20,8 @@ use types::SpiffeId;
 
 use crate::{Config, HEARTBEAT, digest, unavailable};
 
-/// Comparing the exports takes at most the reciprocal of this as a fraction of the time, however often the
-/// configuration changes.
-const COMPARISON_SHARE: u32 = 5;
+/// Comparisons of the exports start at least this many times their duration apart, which bounds their CPU use.
+const COMPARISON_SPACING: u32 = 5;
 
 pub(crate) struct Feed {
     config: Arc<Config>,
@@ -35,9 +35,9 @@ pub(crate) struct Feed {
     next_comparison: Instant,
 }
 
-/// What an update has to look at.
+/// The trigger of an update, which decides what is compared.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Cause {
+enum Trigger {
     Start,
     PeerTrust,
     Configuration,
@@ -55,8 +55,8 @@ impl Feed {
     pub(crate) async fn next(&mut self) -> Result<Update, Status> {
         let heartbeat = Instant::now() + HEARTBEAT;
         loop {
-            let cause = self.cause(heartbeat).await;
-            let update = self.differences(cause).await?;
+            let trigger = self.trigger(heartbeat).await;
+            let update = self.differences(trigger).await?;
             if update != Update::default() || Instant::now() >= heartbeat {
                 let ledger_size = self.config.issuer.ledger().tree_head().map_err(unavailable)?.size;
                 return Ok(Update { ledger_size, ..update });
@@ -64,36 +64,36 @@ impl Feed {
         }
     }
 
-    async fn cause(&mut self, heartbeat: Instant) -> Cause {
+    async fn trigger(&mut self, heartbeat: Instant) -> Trigger {
         if self.topology.is_none() {
-            return Cause::Start;
+            return Trigger::Start;
         }
         let configuration_changed = async {
             sleep_until(self.next_comparison).await;
             self.configuration.changed().await;
         };
         tokio::select! {
-            Ok(()) = self.trust_changes.changed() => Cause::PeerTrust,
-            () = configuration_changed => Cause::Configuration,
-            () = sleep_until(heartbeat) => Cause::Heartbeat,
+            Ok(()) = self.trust_changes.changed() => Trigger::PeerTrust,
+            () = configuration_changed => Trigger::Configuration,
+            () = sleep_until(heartbeat) => Trigger::Heartbeat,
         }
     }
 
-    async fn differences(&mut self, cause: Cause) -> Result<Update, Status> {
+    async fn differences(&mut self, trigger: Trigger) -> Result<Update, Status> {
         self.config.catch_up().await?;
         let mut update = Update::default();
         let mut topology = Topology { servers: self.config.own_servers(), ..self.topology.clone().unwrap_or_default() };
-        if matches!(cause, Cause::Start | Cause::Configuration) {
+        if matches!(trigger, Trigger::Start | Trigger::Configuration) {
             let view = self.configuration.current().await;
             let peer = peer_of(&view, &self.caller)?;
-            let begun = Instant::now();
+            let started = Instant::now();
             topology.gateways = view.gateways();
             let known = mem::take(&mut self.known.services);
             let compared = spawn_blocking(move || compare(view.exports(&peer), known));
             (update, self.known.services) = compared.await.map_err(unavailable)?;
-            self.next_comparison = begun + begun.elapsed() * COMPARISON_SHARE;
+            self.next_comparison = started + started.elapsed() * COMPARISON_SPACING;
         }
-        if matches!(cause, Cause::Start | Cause::PeerTrust) {
+        if matches!(trigger, Trigger::Start | Trigger::PeerTrust) {
             let trust = self.config.own_trust().await?;
             update.trust = (mem::replace(&mut self.known.trust, trust.digest.clone()) != trust.digest).then_some(trust);
         }
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_gets_only_what_differs() {
+    fn a_peer_gets_only_the_delta() {
         let exports = vec![service("kept", "a"), service("changed", "a"), service("gone", "a")];
         let (first, known) = compare(exports.clone(), HashMap::new());
         assert_eq!(first.services.len(), 3);

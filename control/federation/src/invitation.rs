@@ -47,7 +47,7 @@ pub(crate) async fn invite(config: &Config, request: InviteRequest) -> Result<St
         secret: secret.to_vec().into(),
     };
     let lease = config.store.lease_grant(ttl, None).await.map_err(unavailable)?.id;
-    // A lease starts again with each new leader, and with a restored backup.
+    // The value has the expiry too, because a lease's TTL restarts with each new leader and with a restored backup.
     let value = [&(now() + ttl.as_secs()).to_be_bytes()[..], &request.encode_to_vec()].concat();
     let record = Put { lease: Some(lease), ..Put::new(key(&secret), value) };
     config.store.put(record).await.map_err(unavailable)?;
@@ -66,7 +66,7 @@ pub(crate) async fn join(
     let name =
         if name.is_empty() { trust_domain.split('.').next().unwrap_or_default().replace('_', "-") } else { name };
     check_name(&name)?;
-    check_free(config, &name, &trust_domain).await?;
+    check_available(config, &name, &trust_domain).await?;
     let request = AcceptRequest { secret, introduction: Some(introduction(config, own).await?) };
     let failed = |reason: &dyn std::fmt::Display| Status::failed_precondition(format!("cannot join {name}: {reason}"));
     let channel = dial::inviting(servers, ca_cert_hash).await.map_err(|error| failed(&error))?;
@@ -79,10 +79,10 @@ pub(crate) async fn join(
     Ok(JoinResponse { name, trust_domain })
 }
 
-pub(crate) struct Service(pub(crate) Arc<Config>);
+pub(crate) struct InvitationService(pub(crate) Arc<Config>);
 
 #[tonic::async_trait]
-impl Invitations for Service {
+impl Invitations for InvitationService {
     async fn accept(&self, request: Request<AcceptRequest>) -> Result<Response<Introduction>, Status> {
         let config = &*self.0;
         let request = request.into_inner();
@@ -92,7 +92,7 @@ impl Invitations for Service {
         let found = config.store.get(Get::key(key.clone())).await.map_err(unavailable)?;
         let invited = found.kvs.first().and_then(|kv| unexpired(&kv.value)).ok_or_else(unknown)?;
         // A rejected request does not consume the invitation.
-        check_free(config, &invited.name, &other.trust_domain).await?;
+        check_available(config, &invited.name, &other.trust_domain).await?;
         commit_peer(config, &invited.name, &other, Mode::Strict { dry_run: true, require_references: false }).await?;
         let own = introduction(config, invited.own).await?;
         if config.store.delete(Delete::key(key)).await.map_err(unavailable)?.deleted == 0 {
@@ -109,8 +109,8 @@ fn key(secret: &[u8]) -> String {
 
 /// Reads a stored invitation: its expiry in Unix seconds, and the administrator's request.
 fn unexpired(value: &[u8]) -> Option<InviteRequest> {
-    let (end, request) = value.split_first_chunk()?;
-    InviteRequest::decode(request).ok().filter(|_| now() <= u64::from_be_bytes(*end))
+    let (expires_at, request) = value.split_first_chunk()?;
+    InviteRequest::decode(request).ok().filter(|_| now() <= u64::from_be_bytes(*expires_at))
 }
 
 fn parse(line: &str) -> Option<(Invitation, CaCertHash)> {
@@ -119,7 +119,7 @@ fn parse(line: &str) -> Option<(Invitation, CaCertHash)> {
     CaCertHash::parse(&invitation.ca_cert_hash).map(|ca_cert_hash| (invitation, ca_cert_hash))
 }
 
-/// What this cluster tells a new peer. `given`: the addresses that the administrator has named.
+/// This cluster's introduction to a new peer. `given`: the addresses that the administrator has specified.
 async fn introduction(config: &Config, given: Option<Addresses>) -> Result<Introduction, Status> {
     let trust_domain = config.credentials.trust_domain().to_string();
     if trust_domain == "cluster.local" {
@@ -143,8 +143,8 @@ fn check_name(name: &str) -> Result<(), Status> {
     is_label(name).then_some(()).ok_or_else(invalid)
 }
 
-/// Checks that neither name nor trust domain is taken. A present peer may be introduced again, with other roots.
-async fn check_free(config: &Config, name: &str, trust_domain: &str) -> Result<(), Status> {
+/// Checks that neither name nor trust domain is taken. An existing peer may be introduced again, with other roots.
+async fn check_available(config: &Config, name: &str, trust_domain: &str) -> Result<(), Status> {
     let view = config.configuration.clone().current().await;
     let is_own = trust_domain == config.credentials.trust_domain().as_str();
     let conflict = match view.peer_of(trust_domain) {

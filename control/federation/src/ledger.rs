@@ -21,31 +21,31 @@ pub(crate) struct KnownLedger {
     /// 0 before the first one.
     pub(crate) size: u64,
     root: [u8; 32],
-    /// The last time that a tree did not continue the one before.
+    /// The last time that a tree was inconsistent with the previous one.
     pub(crate) problem: String,
 }
 
 impl KnownLedger {
-    /// Asks the peer for its present tree, and for the proof that it continues this one.
+    /// Requests the peer's current tree head, and a consistency proof from this one.
     pub(crate) async fn advance(&self, peer: Channel, roots: &TrustBundle) -> Result<Self, PeerCallError> {
         let mut client = ProofsClient::new(peer);
         let since = ProveRequest { first_tree_size: self.size, ..ProveRequest::default() };
-        let proven = match dial::in_time(client.prove(since)).await {
-            // The peer has a smaller tree, or has forgotten ours.
+        let proven = match dial::with_timeout(client.prove(since)).await {
+            // The peer has a smaller tree, or no longer has the one that we know.
             Err(status) if status.code() == Code::NotFound => {
                 dial::response_of(client.prove(ProveRequest::default())).await?
             }
             response => response.map_err(|status| PeerCallError::Status(dial::reason(&status)))?,
         };
         let head = signed_head(&proven, roots)?;
-        let problem = match self.check_continued(&head, &proven) {
+        let problem = match self.check_consistent(&head, &proven) {
             Ok(()) => self.problem.clone(),
             Err(error) => format!("at {}, {error}", Time::now().rfc3339()),
         };
         Ok(Self { size: head.size, root: head.root, problem })
     }
 
-    fn check_continued(&self, head: &TreeHead, proven: &ProveResponse) -> Result<(), ProofError> {
+    fn check_consistent(&self, head: &TreeHead, proven: &ProveResponse) -> Result<(), ProofError> {
         if self.size == 0 {
             return Ok(());
         }
@@ -53,7 +53,7 @@ impl KnownLedger {
     }
 }
 
-/// Checks that the certificate is in a tree that continues the `known` one.
+/// Checks that the certificate is in a tree that is consistent with the `known` one.
 pub(crate) fn check_included(
     certificate: &[u8],
     proven: &ProveResponse,
@@ -61,7 +61,7 @@ pub(crate) fn check_included(
     known: &KnownLedger,
 ) -> Result<(), ProofError> {
     let head = signed_head(proven, roots)?;
-    known.check_continued(&head, proven)?;
+    known.check_consistent(&head, proven)?;
     proof::verify_entry(&proven.leaf_input, certificate)?;
     proof::verify_inclusion(&head, proven.leaf_index, &proven.leaf_input, &hashes(&proven.audit_path)?)
 }

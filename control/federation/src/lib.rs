@@ -6,10 +6,10 @@
 //!
 //! - Only an update from the peer or an administrator removes something that was learned. A broken link removes
 //!   nothing.
-//! - A peer speaks for itself only. Nothing that it sends is passed on, so trust is not transitive.
+//! - A peer is authoritative for itself only. Nothing that it sends is forwarded, so trust is not transitive.
 //! - Everything from a peer is checked and bounded before it is stored.
 
-mod administration;
+mod admin;
 mod confirmation;
 mod dial;
 mod error;
@@ -86,7 +86,7 @@ pub struct Config {
     pub issuer: Arc<Issuer>,
     /// The server's certificate. The federation adds the roots of the peers.
     pub credentials: Credentials,
-    /// Tells whether a peer's revocations are in force.
+    /// Lists the proxies, to check that they have acknowledged a peer's revocations.
     pub proxies: AllProxies,
     /// Counts the streams of peers.
     pub streams: StreamLimiter,
@@ -111,7 +111,7 @@ impl Federation {
         // Without this task, the mesh port would continue accepting a removed or revoked peer.
         tasks.spawn("federation-trust", supervisor::trust_peers(self.0.clone()));
         let config = self.0.clone();
-        tasks.spawn_restarting("federation-links", move || supervisor::keep_links(config.clone()));
+        tasks.spawn_restarting("federation-links", move || supervisor::lead_links(config.clone()));
     }
 
     /// The clients that the mesh port accepts: all identities of this cluster, and the servers of peers.
@@ -125,13 +125,13 @@ impl Federation {
     }
 
     /// The service for administrators.
-    pub fn administration(&self) -> FederationServer<impl federation_server::Federation + use<>> {
-        FederationServer::new(administration::Service(self.0.clone()))
+    pub fn admin_service(&self) -> FederationServer<impl federation_server::Federation + use<>> {
+        FederationServer::new(admin::AdminService(self.0.clone()))
     }
 
     /// The service for invited clusters. They have no certificate that this cluster could check.
     pub fn invitations(&self) -> InvitationsServer<impl Invitations + use<>> {
-        InvitationsServer::new(invitation::Service(self.0.clone())).max_decoding_message_size(invitation::BYTES_MAX)
+        InvitationsServer::new(invitation::InvitationService(self.0.clone())).max_decoding_message_size(invitation::BYTES_MAX)
     }
 
     /// Lets a new CA wait for the proxies of the peers, beside the `own` ones.
@@ -174,10 +174,10 @@ impl Config {
         self.directory.servers().into_values().map(|server| server.address).collect()
     }
 
-    /// Whether the next CA has waited long enough. A lost peer must not let the present one expire.
+    /// Whether the next CA has waited long enough. An unreachable peer must not make the active CA expire.
     fn has_waited_for_peers(&self) -> bool {
-        let authorities = self.issuer.ledger().trusted_cas().unwrap_or_default();
-        let mut published = authorities.iter().filter(|one| one.phase == CaPhase::Published);
+        let cas = self.issuer.ledger().trusted_cas().unwrap_or_default();
+        let mut published = cas.iter().filter(|one| one.phase == CaPhase::Published);
         published.any(|one| Time::now().since(one.since) >= self.limits.peer_rotation_wait)
     }
 }
@@ -192,7 +192,7 @@ fn unavailable(error: impl Display) -> Status {
     Status::unavailable(error.to_string())
 }
 
-/// A text with words of a peer, fit for the store and for terminals.
+/// Truncates and escapes text from a peer, for the store and for terminals.
 fn excerpt(text: &str) -> String {
     const CHARS_MAX: usize = 400;
     types::printable(text).chars().take(CHARS_MAX).collect()

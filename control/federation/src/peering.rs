@@ -24,12 +24,12 @@ use crate::{
     feed::{Feed, peer_of},
 };
 
-/// The peers whose calls are counted.
-const COUNTED_MAX: usize = 1024;
+/// The peers that the rate limiter tracks.
+const RATE_LIMITED_PEERS_MAX: usize = 1024;
 
 pub(crate) fn routes(config: &Arc<Config>) -> Routes {
     let calls =
-        Arc::new(Mutex::new(RateLimiter::new(config.limits.peer_calls_max, Duration::from_mins(1), COUNTED_MAX)));
+        Arc::new(Mutex::new(RateLimiter::new(config.limits.peer_calls_max, Duration::from_mins(1), RATE_LIMITED_PEERS_MAX)));
     let admit = move |request: Request<()>| {
         let caller = control::caller(&request)?;
         if caller != SpiffeId::server(caller.trust_domain().clone()) {
@@ -38,14 +38,14 @@ pub(crate) fn routes(config: &Arc<Config>) -> Routes {
         let counted = calls.lock().take(&caller, 1, Instant::now());
         counted.map(|()| request).map_err(|_| Status::resource_exhausted("too many requests from this cluster"))
     };
-    Routes::new(InterceptedService::new(PeeringServer::new(Service(config.clone())), admit.clone()))
+    Routes::new(InterceptedService::new(PeeringServer::new(PeeringService(config.clone())), admit.clone()))
         .add_service(InterceptedService::new(ca::proof_service(config.issuer.clone()), admit))
 }
 
-struct Service(Arc<Config>);
+struct PeeringService(Arc<Config>);
 
 #[tonic::async_trait]
-impl Peering for Service {
+impl Peering for PeeringService {
     type FollowStream = BoxStream<'static, Result<Update, Status>>;
 
     async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {

@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{KEY_PREFIX, ledger::KnownLedger};
 
-/// What the link to a peer tells all members.
+/// The status of the link to a peer, stored for all members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Record {
-    /// Tells the record from that of an earlier peer with the same name.
+pub(crate) struct LinkStatus {
+    /// Distinguishes the record from that of an earlier peer with the same name.
     trust_domain: String,
     pub(crate) connected: bool,
     pub(crate) problem: String,
@@ -25,7 +25,7 @@ pub(crate) struct Record {
     pub(crate) ledger: KnownLedger,
 }
 
-impl Record {
+impl LinkStatus {
     pub(crate) fn key(peer: &str) -> String {
         format!("{KEY_PREFIX}links/{peer}")
     }
@@ -57,13 +57,13 @@ impl Statuses {
         Self { store, configuration }
     }
 
-    /// All peers, and this cluster's own gateways. It asks no peer.
+    /// All peers, and this cluster's own gateways. It contacts no peer.
     pub async fn read(&self) -> Result<ListPeersResponse, ClientError> {
         let view = self.configuration.clone().current().await;
         let mut peers = Vec::new();
         for peer in view.peers() {
-            let Record { trust_domain, connected, problem, heard_at, ledger } =
-                Record::read(&self.store, &peer).await?;
+            let LinkStatus { trust_domain, connected, problem, heard_at, ledger } =
+                LinkStatus::read(&self.store, &peer).await?;
             peers.push(PeerStatus {
                 name: peer.name().to_owned(),
                 trust_domain,

@@ -14,9 +14,9 @@ use resources::Author;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use crate::{Config, KEY_PREFIX, link, status::Record};
+use crate::{Config, KEY_PREFIX, link, status::LinkStatus};
 
-/// Another member takes over this long after the holder of the lock is gone.
+/// Another member takes over this long after the holder of the lock has failed.
 const LOCK_TTL: Duration = Duration::from_secs(3);
 
 /// Keeps the roots and revocations of the peers in the server's credentials.
@@ -38,7 +38,7 @@ pub(crate) async fn trust_peers(config: Arc<Config>) {
 }
 
 /// Runs the links while there are peers and this member is their leader.
-pub(crate) async fn keep_links(config: Arc<Config>) {
+pub(crate) async fn lead_links(config: Arc<Config>) {
     let needed = || async {
         let mut configuration = config.configuration.clone();
         while !has_work(&configuration.current().await) {
@@ -71,8 +71,8 @@ async fn run_links(config: &Arc<Config>, fence: Comparison) -> Result<(), Client
         };
         links = view.peers().into_iter().map(keep_or_start).collect();
         for Leftover { peer, is_removed, deletions } in view.leftovers() {
-            let forget = Txn::new().when(fence.clone()).when(is_removed.clone()).then(Op::delete(Record::key(&peer)));
-            config.store.txn(forget).await?;
+            let delete_status = Txn::new().when(fence.clone()).when(is_removed.clone()).then(Op::delete(LinkStatus::key(&peer)));
+            config.store.txn(delete_status).await?;
             config
                 .editor
                 .commit(deletions, Author::Peer(peer), Mode::PerObject { fence: vec![fence.clone(), is_removed] })

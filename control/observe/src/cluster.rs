@@ -44,11 +44,11 @@ impl MemberClients {
     }
 
     /// Queries these members concurrently.
-    pub(crate) async fn ask<T, F>(
+    pub(crate) async fn fan_out<T, F>(
         &self,
         members: Vec<ServerEntry>,
         request: &ObserveRequest,
-        ask: impl Fn(ObserveClient<Channel>, ObserveRequest) -> F,
+        send: impl Fn(ObserveClient<Channel>, ObserveRequest) -> F,
     ) -> Vec<(ObservedMember, Option<T>)>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -56,7 +56,7 @@ impl MemberClients {
         self.channels.lock().retain(|address, _| members.iter().any(|member| member.address == *address));
         join_all(members.into_iter().map(async |member| {
             let query = async {
-                let call = ask(self.client(&member.address)?, ObserveRequest { this_member: true, ..request.clone() });
+                let call = send(self.client(&member.address)?, ObserveRequest { this_member: true, ..request.clone() });
                 let limit = self.member_query_timeout;
                 let response = timeout(limit, call).await.map_err(|_| MemberQueryError::Timeout(limit))?;
                 response.map(Response::into_inner).map_err(|status| MemberQueryError::Status(Box::new(status)))
@@ -85,7 +85,7 @@ impl MemberClients {
         }
         let endpoint = Endpoint::from_shared(format!("https://{address}"));
         let endpoint = endpoint.map_err(|_| MemberQueryError::Address(address.to_owned()))?;
-        // A call that finds the other host gone closes the connection, so that the next call opens another one.
+        // Keepalive closes the connection to a dead host, so that the next call reconnects.
         let endpoint = endpoint
             .http2_keep_alive_interval(self.member_query_timeout / 2)
             .keep_alive_timeout(self.member_query_timeout);

@@ -1,4 +1,4 @@
-//! Adds up counts of requests, and reads them.
+//! Sums, quantiles and error rates of traffic counters.
 
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ pub fn requests(traffic: &Traffic) -> u64 {
 }
 
 /// The percentage of requests without a response, or with a server error. `None` without requests.
-#[expect(clippy::cast_precision_loss, reason = "a share for people")]
+#[expect(clippy::cast_precision_loss, reason = "a percentage for display")]
 pub fn error_percent(traffic: &Traffic) -> Option<f64> {
     let all = requests(traffic);
     (all > 0).then(|| 100.0 * traffic.server_errors.saturating_add(traffic.unanswered) as f64 / all as f64)

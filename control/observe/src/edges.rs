@@ -1,4 +1,4 @@
-//! The edges that several proxies and members report, each once.
+//! Deduplicates the edges that several proxies and members report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,15 +9,15 @@ use crate::{
     history::merge_steps,
 };
 
-/// The edges of all members, each once, ordered by their ends. A callee's report is left out if the caller's proxy
-/// reports the same calls. `reporting`: the accounts whose proxies report.
-pub(crate) fn each_once(all: Vec<Edge>, reporting: &BTreeSet<String>) -> Vec<Edge> {
+/// The edges of all members, each once, ordered by source and destination. A callee's report is left out if the
+/// caller's proxy reports the same calls. `reporting`: the accounts whose proxies report.
+pub(crate) fn deduplicate(all: Vec<Edge>, reporting: &BTreeSet<String>) -> Vec<Edge> {
     let reported = reported_calls(&all);
     let mut edges: Vec<_> =
         all.into_iter().filter(|edge| !edge.inbound || !is_reported(edge, reporting, &reported)).collect();
-    edges.sort_by_cached_key(ends);
+    edges.sort_by_cached_key(sort_key);
     edges.dedup_by(|later, earlier| {
-        let same = ends(later) == ends(earlier);
+        let same = sort_key(later) == sort_key(earlier);
         if same {
             merge(earlier.traffic.get_or_insert_default(), &later.traffic.take().unwrap_or_default());
             merge_steps(&mut earlier.steps, std::mem::take(&mut later.steps));
@@ -27,8 +27,8 @@ pub(crate) fn each_once(all: Vec<Edge>, reporting: &BTreeSet<String>) -> Vec<Edg
     edges
 }
 
-/// What tells edges apart, in the order in which they are listed.
-fn ends(edge: &Edge) -> impl Ord + use<> {
+/// The key by which edges are sorted and merged.
+fn sort_key(edge: &Edge) -> impl Ord + use<> {
     let traffic_peer = |traffic_peer: &Option<TrafficPeer>| {
         let TrafficPeer { namespace, service_account, app, version, service, workload } =
             traffic_peer.clone().unwrap_or_default();
@@ -38,10 +38,10 @@ fn ends(edge: &Edge) -> impl Ord + use<> {
 }
 
 /// The caller's account, which is empty in plain text, and the called service.
-type EdgeEnds = (String, String);
+type AccountAndService = (String, String);
 
 /// The calls that callers' proxies report.
-fn reported_calls(all: &[Edge]) -> BTreeMap<EdgeEnds, u64> {
+fn reported_calls(all: &[Edge]) -> BTreeMap<AccountAndService, u64> {
     let mut calls = BTreeMap::new();
     for edge in all.iter().filter(|edge| !edge.inbound) {
         *calls.entry(account_and_service(edge)).or_default() += calls_of(edge);
@@ -51,12 +51,12 @@ fn reported_calls(all: &[Edge]) -> BTreeMap<EdgeEnds, u64> {
 
 /// Whether a caller's proxy reports this callee's edge, too: it does so now, or what it has reported explains most of the edge.
 /// In plain text the caller is not known, so only the latter counts.
-fn is_reported(edge: &Edge, reporting: &BTreeSet<String>, reported: &BTreeMap<EdgeEnds, u64>) -> bool {
-    let ends = account_and_service(edge);
-    reporting.contains(&ends.0) || reported.get(&ends).is_some_and(|calls| calls * 2 > calls_of(edge))
+fn is_reported(edge: &Edge, reporting: &BTreeSet<String>, reported: &BTreeMap<AccountAndService, u64>) -> bool {
+    let key = account_and_service(edge);
+    reporting.contains(&key.0) || reported.get(&key).is_some_and(|calls| calls * 2 > calls_of(edge))
 }
 
-fn account_and_service(edge: &Edge) -> EdgeEnds {
+fn account_and_service(edge: &Edge) -> AccountAndService {
     let source = edge.source.clone().filter(|_| edge.mutual_tls);
     let account = source.map(|source| format!("{}/{}", source.namespace, source.service_account));
     let service = edge.destination.as_ref().map(|traffic_peer| traffic_peer.service.clone());
@@ -91,22 +91,22 @@ mod tests {
     #[test]
     fn an_edge_is_counted_by_its_caller_if_that_reports() {
         let all = vec![edge("shop", false, 2), edge("envoy", true, 7), edge("shop", true, 5), edge("shop", false, 3)];
-        let found = each_once(all, &BTreeSet::from(["default/shop".to_owned()]));
+        let found = deduplicate(all, &BTreeSet::from(["default/shop".to_owned()]));
         let count = |edge: &Edge| (edge.source.clone().expect("set").app, edge.traffic.clone().expect("set").succeeded);
         assert_eq!(found.iter().map(count).collect::<Vec<_>>(), [("envoy".to_owned(), 7), ("shop".to_owned(), 5)]);
     }
 
     #[test]
-    fn a_caller_that_is_gone_has_reported_its_calls() {
+    fn a_disconnected_caller_has_reported_its_calls() {
         let all = vec![edge("shop", false, 9), edge("shop", true, 10)];
-        let found = each_once(all, &BTreeSet::new());
+        let found = deduplicate(all, &BTreeSet::new());
         assert_eq!(found.iter().map(|edge| edge.inbound).collect::<Vec<_>>(), [false]);
     }
 
     #[test]
     fn callers_in_plain_text_are_listed_once() {
         let plain = |source: &str, inbound, succeeded| Edge { mutual_tls: false, ..edge(source, inbound, succeeded) };
-        let listed = |all| each_once(all, &BTreeSet::new()).iter().map(|edge| edge.inbound).collect::<Vec<_>>();
+        let listed = |all| deduplicate(all, &BTreeSet::new()).iter().map(|edge| edge.inbound).collect::<Vec<_>>();
         assert_eq!(listed(vec![plain("", true, 10)]), [true]);
         assert_eq!(listed(vec![plain("", true, 10), plain("shop", false, 9)]), [false]);
         assert_eq!(listed(vec![plain("", true, 10), plain("shop", false, 1)]), [true, false]);

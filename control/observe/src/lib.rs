@@ -128,8 +128,8 @@ pub struct Config {
     /// The store and the mesh API, for the SLOs.
     pub clients: Clients,
     /// The directory for files with telemetry.
-    pub telemetry_folder: PathBuf,
-    /// The certificate of this member's mesh port. It also proves this member to others.
+    pub telemetry_directory: PathBuf,
+    /// The certificate of this member's mesh port. It also authenticates this member to the others.
     pub credentials: Credentials,
     /// The access settings of the dashboard.
     pub dashboard: DashboardAccess,
@@ -167,13 +167,13 @@ struct ObserveState {
 pub fn service(config: Config) -> ObserveService {
     let Config { own_server, connected, directory, description, settings, streams, credentials, .. } = config;
     let Config { dashboard, peers, limits, stop, .. } = config;
-    let Config { log_streams, envoy_streams, clients, telemetry_folder, .. } = config;
+    let Config { log_streams, envoy_streams, clients, telemetry_directory, .. } = config;
     let capacity =
         Capacity { edges: limits.edges_max, account_edges: limits.account_edges_max, bytes: limits.history_bytes_max };
-    let backends = backends::Settings {
+    let backends = backends::ExportSettings {
         member: own_server.server.name.clone(),
-        directory: telemetry_folder,
-        pause_max: limits.backend_backoff_max,
+        directory: telemetry_directory,
+        backoff_max: limits.backend_backoff_max,
     };
     ObserveService(Arc::new(ObserveState {
         requests: Requests::new(log_streams, envoy_streams, &limits),

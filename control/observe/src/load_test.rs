@@ -10,7 +10,7 @@ use proto::mesh::{ProxyReport, ReportedEdge, Responses, Traffic, TrafficPeer};
 
 use crate::{
     api::{Catalog, Selection, draw},
-    history::{Capacity, EdgeKey, History, Range},
+    history::{Capacity, EdgeKey, History, QueryRange},
 };
 
 const PROXIES: usize = 200;
@@ -100,30 +100,30 @@ fn two_hundred_proxies_with_ten_thousand_edges() {
     let before = memory();
     for second in 0..SECONDS {
         let reports: Vec<_> = (0..PROXIES).map(|proxy| report(proxy, second)).collect();
-        let begun = cpu();
+        let started = cpu();
         for (proxy, report) in reports.iter().enumerate() {
             receive(&mut history, proxy, report, START + Duration::from_secs(second.into()));
         }
-        receiving += cpu().saturating_sub(begun);
+        receiving += cpu().saturating_sub(started);
     }
     println!("reports: {:.2} % of a core", 100.0 * receiving.as_secs_f64() / f64::from(SECONDS));
-    println!("memory: {} MiB, of which steps {} KiB", memory() - before, history.steps_bytes() >> 10);
+    println!("memory: {} MiB, of which buckets {} KiB", memory() - before, history.buckets_bytes() >> 10);
 
     let now = START + Duration::from_secs(SECONDS.into());
-    let range = |seconds: u64, step| Range { from: now.as_secs() - seconds, until: now, step };
-    let begun = cpu();
+    let range = |seconds: u64, step| QueryRange { from: now.as_secs() - seconds, until: now, step };
+    let started = cpu();
     let traffic = history.extract(range(60, 0), now, |_| true).sum();
-    println!("a minute of {} edges: {:?}", traffic.edges.len(), cpu().saturating_sub(begun));
+    println!("a minute of {} edges: {:?}", traffic.edges.len(), cpu().saturating_sub(started));
     assert_eq!(traffic.edges.len(), PROXIES * EDGES);
 
-    let begun = cpu();
+    let started = cpu();
     let catalog = Catalog::new(services(), &traffic.edges, &[]);
     let graph = draw(&catalog, &traffic.edges, &Selection::default(), traffic.seconds);
     let json = serde_json::to_vec(&graph).expect("it is JSON").len();
-    println!("the graph of {} nodes, {} KiB of JSON: {:?}", graph.0.len(), json >> 10, cpu().saturating_sub(begun));
+    println!("the graph of {} nodes, {} KiB of JSON: {:?}", graph.0.len(), json >> 10, cpu().saturating_sub(started));
 
-    let begun = cpu();
+    let started = cpu();
     let of_one = |key: &EdgeKey| key.destination.service == host(7);
     let steps = history.extract(range(900, 5), now, of_one).sum();
-    println!("15 minutes of one service in steps, {} edges: {:?}", steps.edges.len(), cpu().saturating_sub(begun));
+    println!("15 minutes of one service in steps, {} edges: {:?}", steps.edges.len(), cpu().saturating_sub(started));
 }

@@ -41,7 +41,7 @@ pub(crate) fn series(edges: &[Edge], domain: &TrustDomain) -> Vec<Series> {
     all
 }
 
-/// Name, description, and the values of an edge with the labels that tell them apart.
+/// Name, description, and the values of an edge with the labels that distinguish them.
 type Family = (&'static str, &'static str, fn(&Edge, &Traffic) -> Vec<(Labels, Sample)>);
 const FAMILIES: [Family; 8] = [
     ("istio_requests_total", "Requests.", |edge, _| edge.responses.iter().map(response).collect()),
@@ -94,7 +94,7 @@ fn histogram(edge: &Edge, counts: &[u64], sum: f64) -> Vec<(Labels, Sample)> {
     vec![(vec![(istio_labels::PROTOCOL, protocol(grpc))], Sample::Histogram(Histogram { bounds, counts, sum }))]
 }
 
-/// The bytes of requests and connections cannot be told apart, so connections count only without requests.
+/// The bytes of requests and connections are not counted separately, so connections count only without requests.
 fn tcp(traffic: &Traffic, count: u64) -> Vec<(Labels, Sample)> {
     if traffic.connections == 0 || requests(traffic) > 0 {
         return Vec::new();
@@ -111,8 +111,8 @@ fn labels(edge: &Edge, domain: &TrustDomain) -> Labels {
     if !edge.member.is_empty() {
         labels.push(("member", edge.member.clone()));
     }
-    end_labels(&mut labels, istio_labels::SOURCE, source, domain);
-    end_labels(&mut labels, istio_labels::DESTINATION, destination, domain);
+    peer_labels(&mut labels, istio_labels::SOURCE, source, domain);
+    peer_labels(&mut labels, istio_labels::DESTINATION, destination, domain);
     let host = &destination.service;
     let (name, namespace) = types::names::service_of_host(host).unwrap_or((host.as_str(), ""));
     labels.extend(istio_labels::SERVICE.into_iter().zip([host.as_str(), name, namespace].map(or_unknown)));
@@ -125,8 +125,8 @@ fn labels(edge: &Edge, domain: &TrustDomain) -> Labels {
     labels
 }
 
-fn end_labels(labels: &mut Labels, names: [&'static str; 8], end: &TrafficPeer, domain: &TrustDomain) {
-    let TrafficPeer { namespace, service_account, app, version, workload, .. } = end;
+fn peer_labels(labels: &mut Labels, names: [&'static str; 8], peer: &TrafficPeer, domain: &TrustDomain) {
+    let TrafficPeer { namespace, service_account, app, version, workload, .. } = peer;
     let principal = match service_account.as_str() {
         "" => UNKNOWN.to_owned(),
         account => format!("spiffe://{domain}/ns/{namespace}/sa/{account}"),
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_are_counted_apart() {
+    fn connections_are_counted_separately() {
         let traffic = Traffic { connections: 2, response_bytes: 70, ..Traffic::default() };
         let text = scraped(Edge { inbound: true, traffic: Some(traffic), ..Edge::default() });
         let value = |name: &str| {

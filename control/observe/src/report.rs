@@ -1,4 +1,4 @@
-//! Takes the reports of one proxy.
+//! Receives the reports of one proxy.
 
 use std::{
     sync::Arc,
@@ -46,7 +46,7 @@ impl ObserveState {
             for counts in [&mut traffic.durations, &mut traffic.request_sizes, &mut traffic.response_sizes] {
                 counts.truncate(Durations::MESH.len() + 1);
             }
-            let peer = named(edge.peer.unwrap_or_default());
+            let peer = truncated(edge.peer.unwrap_or_default());
             let (source, mut destination) = if edge.inbound { (peer, own.clone()) } else { (own.clone(), peer) };
             destination.service = shorten(&edge.service);
             let key = EdgeKey { source, destination, mutual_tls: edge.mutual_tls, inbound: edge.inbound };
@@ -63,7 +63,7 @@ impl Drop for ReportingProxy {
     }
 }
 
-/// The time since the beginning of Unix time.
+/// The time since the Unix epoch.
 pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
@@ -73,10 +73,10 @@ pub(crate) fn own_peer(account: &SpiffeId, workload: TrafficPeer) -> TrafficPeer
     let account = account.account();
     let (namespace, service_account) =
         account.map(|(namespace, account)| (namespace.to_string(), account.to_string())).unwrap_or_default();
-    TrafficPeer { namespace, service_account, service: String::new(), ..named(workload) }
+    TrafficPeer { namespace, service_account, service: String::new(), ..truncated(workload) }
 }
 
-pub(crate) fn named(traffic_peer: TrafficPeer) -> TrafficPeer {
+pub(crate) fn truncated(traffic_peer: TrafficPeer) -> TrafficPeer {
     let TrafficPeer { namespace, service_account, app, version, service, workload } = traffic_peer;
     TrafficPeer {
         namespace: shorten(&namespace),

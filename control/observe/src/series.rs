@@ -1,4 +1,4 @@
-//! Metrics in one form, from which every exporter makes its own.
+//! The metrics model that every exporter converts to its own format.
 
 /// A metric with its labels.
 #[derive(Clone, Debug, PartialEq)]

@@ -18,8 +18,8 @@ use crate::{
     report::ReportingProxy, requests,
 };
 
-/// The least time between two reports of a proxy. It sends one in a second.
-const REPORT_PAUSE: Duration = Duration::from_millis(50);
+/// The minimum interval between two reports of a proxy. It sends one per second.
+const REPORT_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 /// The service `Observe` of one member.
 #[derive(Clone)]
@@ -45,7 +45,7 @@ impl Observe for ObserveService {
     async fn sign_in(&self, request: Request<SignInRequest>) -> Result<Response<SignInResponse>, Status> {
         require_admin(&request)?;
         let mut sessions = self.0.sessions.lock();
-        let token = if request.into_inner().session { sessions.begin() } else { sessions.invite() };
+        let token = if request.into_inner().session { sessions.begin() } else { sessions.issue_sign_in_token() };
         Ok(Response::new(SignInResponse { token, urls: self.0.dashboard.urls.clone() }))
     }
 
@@ -71,7 +71,7 @@ impl Observe for ObserveService {
             let next = next.map_err(|_| Status::deadline_exceeded("the proxy sent no report in time"))?;
             let Some(report) = next? else { return Ok(Response::new(ReportResponse {})) };
             proxy.receive(open.account(), report);
-            sleep(REPORT_PAUSE).await;
+            sleep(REPORT_INTERVAL_MIN).await;
         }
     }
 
@@ -128,7 +128,7 @@ impl ObserveService {
         tasks.spawn_restarting("slo-evaluator", move || objectives::run(Arc::clone(&shared)));
     }
 
-    /// Sends what waits for backends, for at most this time.
+    /// Drains the queues of the backends, for at most this time.
     pub async fn flush(&self, limit: Duration) {
         self.0.backends.flush(limit).await;
     }

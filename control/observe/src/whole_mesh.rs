@@ -1,4 +1,4 @@
-//! What this member knows, and what all members know together.
+//! Queries for proxies and traffic: of this member, and aggregated over all members.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,14 +11,14 @@ use types::Revision;
 
 use crate::{
     ObserveState, edges,
-    history::{EdgeKey, Range, SHORT},
+    history::{EdgeKey, QueryRange, SHORT},
     proxies::newest,
     report::unix_time,
 };
 
 const MINUTE: u64 = 60;
-/// For this many seconds, traffic is known in steps of five seconds. Before that, it is known in minutes.
-const SHORT_KNOWN: u64 = 15 * MINUTE;
+/// For this many seconds, traffic is kept in five-second buckets. Older traffic is kept in one-minute buckets.
+const SHORT_RETENTION: u64 = 15 * MINUTE;
 
 impl ObserveState {
     /// This member. Without a leader it delivers no changes.
@@ -38,7 +38,7 @@ impl ObserveState {
     pub(crate) fn own_proxies(&self) -> ProxiesResponse {
         let connected = self.connected.list();
         let proxies =
-            self.reports.lock().with(connected, &self.own_server.server.name, self.limits.disconnected_proxy_retention);
+            self.reports.lock().observed_proxies(connected, &self.own_server.server.name, self.limits.disconnected_proxy_retention);
         let revisions = self.connected.revisions().into_iter().map(Revision::get).collect();
         ProxiesResponse { revisions, members: vec![self.this_member()], proxies, backends: self.backends.states() }
     }
@@ -46,12 +46,12 @@ impl ObserveState {
     /// The proxies of all members.
     pub(crate) async fn proxies(&self) -> ProxiesResponse {
         let mut all = self.own_proxies();
-        let ask = |mut client: ObserveClient<Channel>, request| async move { client.proxies(request).await };
+        let send = |mut client: ObserveClient<Channel>, request| async move { client.proxies(request).await };
         let mut revisions: BTreeSet<_> = all.revisions.drain(..).collect();
-        for (mut member, response) in self.others.ask(self.other_members(), &ObserveRequest::default(), ask).await {
+        for (mut member, response) in self.others.fan_out(self.other_members(), &ObserveRequest::default(), send).await {
             if let Some(response) = response {
-                if let Some(answering) = response.members.into_iter().next() {
-                    (member.problem, member.urls) = (answering.problem, answering.urls);
+                if let Some(responder) = response.members.into_iter().next() {
+                    (member.problem, member.urls) = (responder.problem, responder.urls);
                 }
                 revisions.extend(response.revisions);
                 all.proxies.extend(response.proxies);
@@ -91,10 +91,10 @@ impl ObserveState {
 
     /// The traffic in the whole mesh.
     pub(crate) async fn all_traffic(&self, request: ObserveRequest) -> Result<TrafficResponse, Status> {
-        let ask = |mut client: ObserveClient<Channel>, request| async move { client.traffic(request).await };
+        let send = |mut client: ObserveClient<Channel>, request| async move { client.traffic(request).await };
         let (own, others) = tokio::join!(
             self.own_traffic(request.clone()),
-            Box::pin(self.others.ask(self.other_members(), &request, ask))
+            Box::pin(self.others.fan_out(self.other_members(), &request, send))
         );
         let mut all = own?;
         for (member, response) in others {
@@ -108,7 +108,7 @@ impl ObserveState {
         }
         all.members.sort_by(|left, right| left.name.cmp(&right.name));
         if !request.totals {
-            all.edges = edges::each_once(all.edges, &all.reporting.iter().cloned().collect());
+            all.edges = edges::deduplicate(all.edges, &all.reporting.iter().cloned().collect());
         }
         Ok(all)
     }
@@ -131,16 +131,16 @@ fn is_workload(traffic_peer: &TrafficPeer, namespace: &str, name: &str) -> bool 
     traffic_peer.namespace == namespace && (traffic_peer.workload == name || traffic_peer.app == name)
 }
 
-/// The time that a request asks for. `now`: since the beginning of Unix time.
-pub(crate) fn range(request: &ObserveRequest, now: Duration) -> Range {
-    let asked = u64::try_from(request.until).ok().filter(|until| *until > 0);
-    let until = asked.map_or(now, |until| now.min(Duration::from_secs(until)));
+/// The time range of a request. `now`: since the Unix epoch.
+pub(crate) fn range(request: &ObserveRequest, now: Duration) -> QueryRange {
+    let requested = u64::try_from(request.until).ok().filter(|until| *until > 0);
+    let until = requested.map_or(now, |until| now.min(Duration::from_secs(until)));
     let length = if request.seconds == 0 { MINUTE } else { u64::from(request.seconds) };
     let end = until.as_secs().next_multiple_of(SHORT);
     let from = end.saturating_sub(length.next_multiple_of(SHORT));
-    let unit = if from + SHORT_KNOWN < now.as_secs() { MINUTE } else { SHORT };
+    let unit = if from + SHORT_RETENTION < now.as_secs() { MINUTE } else { SHORT };
     let step = u64::from(request.step_seconds).next_multiple_of(unit);
-    Range { from: from - from % unit, until, step }
+    QueryRange { from: from - from % unit, until, step }
 }
 
 #[cfg(test)]
@@ -148,20 +148,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_aligned_to_the_steps_that_are_kept() {
+    fn time_ranges_are_aligned_to_the_stored_buckets() {
         let now = Duration::from_millis(1_800_000_003_500);
-        let asked = |until, seconds, step_seconds| {
+        let requested = |until, seconds, step_seconds| {
             let request = ObserveRequest { until, seconds, step_seconds, ..ObserveRequest::default() };
-            let Range { from, until, step } = range(&request, now);
+            let QueryRange { from, until, step } = range(&request, now);
             (from - 1_799_990_000, until, step)
         };
-        assert_eq!(asked(0, 0, 0), (9945, now, 0), "by default the last minute, with the present step");
-        assert_eq!(asked(0, 900, 7), (9105, now, 10));
+        assert_eq!(requested(0, 0, 0), (9945, now, 0), "by default the last minute, with the current bucket");
+        assert_eq!(requested(0, 900, 7), (9105, now, 10));
         assert_eq!(
-            asked(1_799_996_400, 60, 5),
+            requested(1_799_996_400, 60, 5),
             (6340, Duration::from_hours(499_999), 60),
             "an hour ago there are only minutes"
         );
-        assert_eq!(asked(1_900_000_000, 60, 5), (9945, now, 5), "the future is not known");
+        assert_eq!(requested(1_900_000_000, 60, 5), (9945, now, 5), "the future is not known");
     }
 }

@@ -92,7 +92,7 @@ pub struct Documents {
     /// Those with Kustomize's `$patch: delete`. They need no more than a name.
     pub deleted: Vec<Parsed>,
     /// A warning for each document of a kind that the mesh does not need.
-    pub passed_over: Vec<Problem>,
+    pub skipped: Vec<Problem>,
     /// Why documents could not be read.
     pub problems: Vec<Problem>,
 }
@@ -163,7 +163,7 @@ impl Reader<'_> {
             let line = document.line_of("kind");
             let message = other.message(&label);
             let finding = Finding { line, field: "kind".to_owned(), message, ..Finding::default() };
-            let list = if other.is_ignored { &mut self.found.passed_over } else { &mut self.found.problems };
+            let list = if other.is_ignored { &mut self.found.skipped } else { &mut self.found.problems };
             return list.push(problem(source, &label, finding));
         }
         match kind_of(&document) {

@@ -1,6 +1,6 @@
 //! The xDS protocol for one stream, as a state machine without IO.
 //!
-//! Owns: the client's subscriptions, the resources it has, the unanswered responses, and what to send next.
+//! Owns: the client's subscriptions, the resources it has, the unacknowledged responses, and what to send next.
 //! In:   [`Session::request`] for each request, [`Session::set_config`] for each new configuration.
 //! Out:  [`Session::next`], until it returns `None`.
 //!
@@ -29,8 +29,8 @@ use types::{Revision, names::ROOTS_SECRET};
 const UNACKED_MAX: usize = 32;
 /// The most bytes of resources in one delta response. gRPC clients usually accept messages of up to 4 MB.
 const RESPONSE_BYTES_MAX: usize = 2 << 20;
-/// The most names of changed resources that a session remembers. After that, it compares all resources.
-const LEFT_MAX: usize = 1000;
+/// The most names of changed resources that a session tracks. After that, it compares all resources.
+const DIRTY_MAX: usize = 1000;
 /// What a session needs for each name that it keeps, besides the name itself. An estimate.
 const BYTES_PER_NAME: usize = 100;
 /// The name that subscribes to all resources of a type.
@@ -72,7 +72,7 @@ pub(super) struct Response {
     pub(super) removed: Vec<String>,
 }
 
-/// The resource that a client has under a name, or will have when the responses on their way arrive. `None`: some other
+/// The resource that a client has under a name, or will have when the responses in flight arrive. `None`: some other
 /// content, from an earlier stream or subscription.
 type Held = Option<Arc<Encoded>>;
 
@@ -99,11 +99,12 @@ struct Subscription {
     compared: Option<Compared>,
 }
 
-/// The client has, or will have, what it should have of `resources`. Only the resources with the names `left` may differ.
+/// The client has, or will have, what it should have of `resources`. Only the resources with the names `dirty` may
+/// differ.
 #[derive(Debug)]
 struct Compared {
     resources: Resources,
-    left: BTreeSet<String>,
+    dirty: BTreeSet<String>,
 }
 
 /// The state of one stream.
@@ -304,7 +305,7 @@ impl Session {
         Response { resource_type, nonce, revision, resources, removed }
     }
 
-    /// Called when nothing is left to send. Types without unanswered responses are at the newest revision.
+    /// Called when nothing is left to send. Types without unacknowledged responses are at the newest revision.
     fn mark_up_to_date(&mut self) {
         let config = self.config.clone();
         for (resource_type, subscription) in &mut self.subscriptions {
@@ -313,7 +314,7 @@ impl Session {
             if !subscription.is_open || !subscription.may_send() || holds_more {
                 continue;
             }
-            subscription.compared = Some(Compared { resources: resources.clone(), left: BTreeSet::new() });
+            subscription.compared = Some(Compared { resources: resources.clone(), dirty: BTreeSet::new() });
             if subscription.unacked.is_empty() && subscription.progress.rejected.is_none() {
                 subscription.progress.sent = Some(config.revision);
                 subscription.progress.acknowledged = Some(config.revision);
@@ -350,24 +351,24 @@ impl Subscription {
             self.compared = None;
             return;
         };
-        compared.left.extend(changed.cloned());
+        compared.dirty.extend(changed.cloned());
         compared.resources = resources.clone();
-        if compared.left.len() > LEFT_MAX {
+        if compared.dirty.len() > DIRTY_MAX {
             self.compared = None;
         }
     }
 
     fn is_up_to_date(&self) -> bool {
-        let nothing_left = self.compared.as_ref().is_some_and(|compared| compared.left.is_empty());
-        nothing_left && self.resend.is_empty() && !self.needs_response
+        let is_clean = self.compared.as_ref().is_some_and(|compared| compared.dirty.is_empty());
+        is_clean && self.resend.is_empty() && !self.needs_response
     }
 
     /// The names of resources that the client has and that do not exist any more.
     fn outdated<'a>(&'a self, resources: &'a Resources) -> impl Iterator<Item = &'a String> {
-        let left = self.compared.iter().flat_map(|compared| &compared.left);
-        let left = left.filter(|name| self.held.contains_key(*name));
+        let dirty = self.compared.iter().flat_map(|compared| &compared.dirty);
+        let dirty = dirty.filter(|name| self.held.contains_key(*name));
         let all = self.held.keys().filter(|_| self.compared.is_none());
-        left.chain(all).filter(|name| resources.get(name).is_none())
+        dirty.chain(all).filter(|name| resources.get(name).is_none())
     }
 
     /// Handles the acknowledgement or rejection in a request. An unknown or outdated nonce has no meaning.
@@ -437,7 +438,7 @@ impl Subscription {
         self.resend.retain(|name| names.contains(name));
         self.reported_missing.retain(|name| names.contains(name));
         if !wildcard {
-            // If the client subscribes again before a response on its way arrives, it will keep the resources in it.
+            // If the client subscribes again before a response in flight arrives, it will keep the resources in it.
             let may_arrive = !self.unacked.is_empty();
             self.held.retain(|name, held| {
                 let is_wanted = names.contains(name);
@@ -469,7 +470,7 @@ impl Subscription {
             !holds || self.resend.contains(&resource.name)
         };
         if let Some(compared) = &self.compared {
-            let names = compared.left.union(&self.resend);
+            let names = compared.dirty.union(&self.resend);
             let subscribed = names.filter(|name| self.wildcard || self.names.contains(*name));
             return subscribed.filter_map(|name| resources.get(name)).filter(differs).cloned().collect();
         }
@@ -485,7 +486,7 @@ impl Subscription {
             resources.get(name).is_none() && !self.reported_missing.contains(*name) && !self.held.contains_key(*name)
         };
         if let Some(compared) = &self.compared {
-            return compared.left.intersection(&self.names).filter(is_missing).cloned().collect();
+            return compared.dirty.intersection(&self.names).filter(is_missing).cloned().collect();
         }
         self.names.iter().filter(is_missing).cloned().collect()
     }

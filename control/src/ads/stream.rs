@@ -162,7 +162,7 @@ impl<F: XdsVariant> Connection<F> {
             }
         }
         if resource_type == ResourceType::Route {
-            self.follow_demand(&request.names)?;
+            self.update_on_demand(&request.names)?;
         }
         if let Some((_, session)) = &mut self.state {
             session.request(resource_type, request);
@@ -173,7 +173,7 @@ impl<F: XdsVariant> Connection<F> {
     }
 
     /// Compiles the hosts whose route tables a sidecar subscribes to, before the session looks for these tables.
-    fn follow_demand(&mut self, tables: &Names) -> Result<(), Status> {
+    fn update_on_demand(&mut self, tables: &Names) -> Result<(), Status> {
         let Names::Change { subscribe, unsubscribe, .. } = tables else { return Ok(()) };
         let Some((Proxy { role: Role::Sidecar, demand: Some(demand), .. }, _)) = &mut self.state else { return Ok(()) };
         if !demand.change(subscribe, unsubscribe) {
@@ -238,9 +238,9 @@ impl<F: XdsVariant> Connection<F> {
     fn recompile(&mut self) {
         let Some(compiled) = self.compiled.borrow_and_update().clone() else { return };
         if let Some((proxy, session)) = &mut self.state {
-            let begun = Instant::now();
+            let started = Instant::now();
             let config = compiled.for_proxy(proxy, Some(session.config()));
-            self.config.metrics.compiled(begun.elapsed());
+            self.config.metrics.compiled(started.elapsed());
             session.set_config(Arc::new(config));
         }
     }

@@ -34,10 +34,10 @@ use crate::{
 };
 
 /// The timeout of every step.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An ADS server on loopback that takes every caller for one workload.
-struct Bench {
+/// An ADS server on loopback that authenticates every caller as one workload.
+struct Fixture {
     snapshot: Snapshot,
     publish: watch::Sender<Option<Arc<Compiled>>>,
     registry: Registry,
@@ -45,7 +45,7 @@ struct Bench {
     addr: SocketAddr,
 }
 
-impl Bench {
+impl Fixture {
     async fn start(caller: &str) -> Self {
         Self::with_limits(caller, Limits::default()).await
     }
@@ -65,19 +65,19 @@ impl Bench {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
         let addr = listener.local_addr().expect("bound");
         let spiffe_id = Some(SpiffeId::parse(caller).expect("valid"));
-        let prove = move |mut request: Request<()>| {
+        let authenticate = move |mut request: Request<()>| {
             request
                 .extensions_mut()
                 .insert(PeerInfo { spiffe_id: spiffe_id.clone(), ..PeerInfo::without_certificate(addr) });
             Ok(request)
         };
-        let service = AggregatedDiscoveryServiceServer::with_interceptor(ads, prove);
+        let service = AggregatedDiscoveryServiceServer::with_interceptor(ads, authenticate);
         let serving = tonic::transport::Server::builder().add_service(service);
         let until = stop.clone().cancelled_owned();
         tokio::spawn(serving.serve_with_incoming_shutdown(TcpListenerStream::new(listener), until));
-        let mut bench = Self { snapshot, publish, registry, stop, addr };
-        bench.publish(bench.snapshot.clone());
-        bench
+        let mut fixture = Self { snapshot, publish, registry, stop, addr };
+        fixture.publish(fixture.snapshot.clone());
+        fixture
     }
 
     fn publish(&mut self, snapshot: Snapshot) {
@@ -94,7 +94,7 @@ impl Bench {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("not up to date: {:#?}", self.registry.list()));
+        timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("not up to date: {:#?}", self.registry.list()));
     }
 
     fn is_up_to_date(&self, wanted: Revision) -> bool {
@@ -103,7 +103,7 @@ impl Bench {
             assert_eq!(progress.rejected, None, "{resource_type:?}");
         }
         let done = |proxy: &ProxyStatus| proxy.types.values().all(|progress| progress.acknowledged == Some(wanted));
-        // No gateway has a certificate here, so nobody asks for secrets.
+        // No gateway has a certificate here, so no proxy subscribes to secrets.
         let types = ResourceType::all().filter(|resource_type| *resource_type != ResourceType::Secret).count();
         proxies.len() == 1 && proxies[0].types.len() == types && proxies.iter().all(done)
     }
@@ -136,32 +136,32 @@ fn delta(resource_type: ResourceType, names: &[&str], node: Option<Node>) -> Del
 
 #[tokio::test]
 async fn a_change_reaches_a_client_that_subscribed() {
-    let mut bench = Bench::start(RATINGS).await;
+    let mut fixture = Fixture::start(RATINGS).await;
     let mut client =
-        AggregatedDiscoveryServiceClient::connect(format!("http://{}", bench.addr)).await.expect("connected");
+        AggregatedDiscoveryServiceClient::connect(format!("http://{}", fixture.addr)).await.expect("connected");
     let (requests, outgoing) = mpsc::channel(8);
     requests.send(delta(ResourceType::Route, &["http_proxy"], Some(node("bookinfo-ratings")))).await.expect("sent");
     let mut responses =
         client.delta_aggregated_resources(ReceiverStream::new(outgoing)).await.expect("opened").into_inner();
-    let first = timeout(PATIENCE, responses.message()).await.expect("in time").expect("a response").expect("one");
+    let first = timeout(TIMEOUT, responses.message()).await.expect("in time").expect("a response").expect("one");
     assert_eq!((first.resources.len(), &*first.resources[0].name), (1, "http_proxy"));
-    assert_eq!(first.system_version_info, bench.snapshot.revision.to_string());
+    assert_eq!(first.system_version_info, fixture.snapshot.revision.to_string());
 
-    bench.publish(with(&bench.snapshot, FLIP));
-    let second = timeout(PATIENCE, responses.message()).await.expect("in time").expect("a response").expect("one");
+    fixture.publish(with(&fixture.snapshot, FLIP));
+    let second = timeout(TIMEOUT, responses.message()).await.expect("in time").expect("a response").expect("one");
     assert_ne!(second.resources[0].version, first.resources[0].version);
-    assert_eq!(second.system_version_info, bench.snapshot.revision.to_string());
-    assert_eq!(bench.registry.list().len(), 1);
+    assert_eq!(second.system_version_info, fixture.snapshot.revision.to_string());
+    assert_eq!(fixture.registry.list().len(), 1);
 
-    bench.stop.cancel();
-    assert!(timeout(PATIENCE, responses.message()).await.expect("in time").is_err());
+    fixture.stop.cancel();
+    assert!(timeout(TIMEOUT, responses.message()).await.expect("in time").is_err());
 }
 
 #[tokio::test]
 async fn a_node_must_match_its_certificate() {
-    let bench = Bench::start(RATINGS).await;
+    let fixture = Fixture::start(RATINGS).await;
     let mut client =
-        AggregatedDiscoveryServiceClient::connect(format!("http://{}", bench.addr)).await.expect("connected");
+        AggregatedDiscoveryServiceClient::connect(format!("http://{}", fixture.addr)).await.expect("connected");
     for (request, code) in [
         (delta(ResourceType::Cluster, &[], Some(node("bookinfo-reviews"))), tonic::Code::PermissionDenied),
         (delta(ResourceType::Cluster, &[], None), tonic::Code::InvalidArgument),
@@ -170,7 +170,7 @@ async fn a_node_must_match_its_certificate() {
         requests.send(request).await.expect("sent");
         let outcome = client.delta_aggregated_resources(ReceiverStream::new(outgoing)).await;
         let status = match outcome {
-            Ok(response) => response.into_inner().message().await.expect_err("refused"),
+            Ok(response) => response.into_inner().message().await.expect_err("rejected"),
             Err(status) => status,
         };
         assert_eq!(status.code(), code, "{status}");
@@ -184,9 +184,9 @@ struct Proxy {
 }
 
 impl Proxy {
-    async fn open(bench: &Bench, first: DeltaDiscoveryRequest) -> Result<Self, Status> {
+    async fn open(fixture: &Fixture, first: DeltaDiscoveryRequest) -> Result<Self, Status> {
         let mut client =
-            AggregatedDiscoveryServiceClient::connect(format!("http://{}", bench.addr)).await.expect("connected");
+            AggregatedDiscoveryServiceClient::connect(format!("http://{}", fixture.addr)).await.expect("connected");
         let (requests, outgoing) = mpsc::channel(8);
         requests.send(first).await.expect("sent");
         let responses = client.delta_aggregated_resources(ReceiverStream::new(outgoing)).await?.into_inner();
@@ -194,19 +194,19 @@ impl Proxy {
     }
 
     async fn next(&mut self) -> Result<DeltaDiscoveryResponse, Status> {
-        Ok(timeout(PATIENCE, self.responses.message()).await.expect("in time")?.expect("a response"))
+        Ok(timeout(TIMEOUT, self.responses.message()).await.expect("in time")?.expect("a response"))
     }
 }
 
 #[tokio::test]
-async fn a_proxy_that_asks_for_too_many_missing_resources_is_rejected() {
+async fn a_proxy_that_subscribes_to_too_many_missing_resources_is_rejected() {
     let limits = Limits { account_names_bytes_max: 100_000, ..Limits::default() };
-    let bench = Bench::with_limits(RATINGS, limits).await;
+    let fixture = Fixture::with_limits(RATINGS, limits).await;
     let mut proxy =
-        Proxy::open(&bench, delta(ResourceType::Route, &["http_proxy"], Some(node("bookinfo-ratings")))).await.unwrap();
+        Proxy::open(&fixture, delta(ResourceType::Route, &["http_proxy"], Some(node("bookinfo-ratings")))).await.unwrap();
     proxy.next().await.expect("configured");
     let mut sent = 0;
-    let refused = loop {
+    let rejected = loop {
         let names: Vec<_> = (0..100).map(|number| format!("missing-{sent}-{number}")).collect();
         let names: Vec<_> = names.iter().map(String::as_str).collect();
         sent += 1;
@@ -215,37 +215,37 @@ async fn a_proxy_that_asks_for_too_many_missing_resources_is_rejected() {
             break status;
         }
     };
-    assert_eq!(refused.code(), tonic::Code::ResourceExhausted, "{refused}");
-    assert!((3..10).contains(&sent), "refused after {sent} requests");
+    assert_eq!(rejected.code(), tonic::Code::ResourceExhausted, "{rejected}");
+    assert!((3..10).contains(&sent), "rejected after {sent} requests");
 }
 
 #[tokio::test]
 async fn the_streams_of_one_certificate_are_bounded() {
     let limits = Limits { certificate_streams_max: 2, ..Limits::default() };
-    let bench = Bench::with_limits(RATINGS, limits).await;
+    let fixture = Fixture::with_limits(RATINGS, limits).await;
     let mut open = Vec::new();
     for _ in 0..10 {
         let first = delta(ResourceType::Route, &["http_proxy"], Some(node("bookinfo-ratings")));
-        let mut proxy = Proxy::open(&bench, first).await.expect("opened");
+        let mut proxy = Proxy::open(&fixture, first).await.expect("opened");
         proxy.next().await.expect("the newest stream is served");
         open.push(proxy);
     }
     for proxy in &mut open[..8] {
         assert_eq!(proxy.next().await.expect_err("ended").code(), tonic::Code::Aborted);
     }
-    assert_eq!(bench.registry.list().len(), 2);
+    assert_eq!(fixture.registry.list().len(), 2);
 }
 
 #[tokio::test]
-async fn a_proxy_that_describes_itself_at_length_is_rejected() {
-    let bench = Bench::start(RATINGS).await;
+async fn a_proxy_with_oversized_node_metadata_is_rejected() {
+    let fixture = Fixture::start(RATINGS).await;
     let mut long = node("bookinfo-ratings");
     long.metadata.as_mut().expect("set").fields.insert("LABELS".to_owned(), text(&"a".repeat(100_000)));
-    let refused = match Proxy::open(&bench, delta(ResourceType::Cluster, &[], Some(long))).await {
-        Ok(mut proxy) => proxy.next().await.expect_err("refused"),
+    let rejected = match Proxy::open(&fixture, delta(ResourceType::Cluster, &[], Some(long))).await {
+        Ok(mut proxy) => proxy.next().await.expect_err("rejected"),
         Err(status) => status,
     };
-    assert!(refused.message().contains("the limit is 65536"), "{refused}");
+    assert!(rejected.message().contains("the limit is 65536"), "{rejected}");
 }
 
 /// A running Envoy. It is stopped at the end of the test.
@@ -308,8 +308,8 @@ fn bootstrap(directory: &Path, addr: SocketAddr, api_type: &str, role: &str) -> 
 
 async fn drive(api_type: &str, role: &str) {
     let directory = tempfile::tempdir().expect("a directory");
-    let mut bench = Bench::start(RATINGS).await;
-    let config = bootstrap(directory.path(), bench.addr, api_type, role);
+    let mut fixture = Fixture::start(RATINGS).await;
+    let config = bootstrap(directory.path(), fixture.addr, api_type, role);
     let log = std::fs::File::create(directory.path().join("envoy.log")).expect("created");
     let envoy = Command::new(envoy())
         .args(["--concurrency", "1", "--disable-hot-restart", "--log-level", "warning", "--config-path"])
@@ -319,12 +319,12 @@ async fn drive(api_type: &str, role: &str) {
         .spawn()
         .expect("Envoy starts; scripts/setup.sh test installs it");
     let _envoy = Envoy(envoy);
-    bench.wait_until_up_to_date().await;
-    bench.publish(with(&bench.snapshot, FLIP));
-    bench.wait_until_up_to_date().await;
-    bench.publish(with(&bench.snapshot, LIMITS));
+    fixture.wait_until_up_to_date().await;
+    fixture.publish(with(&fixture.snapshot, FLIP));
+    fixture.wait_until_up_to_date().await;
+    fixture.publish(with(&fixture.snapshot, LIMITS));
     let sent = std::time::Instant::now();
-    bench.wait_until_up_to_date().await;
+    fixture.wait_until_up_to_date().await;
     assert!(sent.elapsed() < Duration::from_secs(5), "a changed cluster waited for its endpoints");
 }
 

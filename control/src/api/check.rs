@@ -7,15 +7,15 @@ use resources::{Id, Kind};
 use tonic::Status;
 use types::SpiffeId;
 
-pub(super) fn check(compiled: &Compiled, asked: &CheckRequest) -> Result<CheckResponse, Status> {
-    let caller = Some(&asked.caller).filter(|id| !id.is_empty()).map(|id| SpiffeId::parse(id)).transpose();
+pub(super) fn check(compiled: &Compiled, message: &CheckRequest) -> Result<CheckResponse, Status> {
+    let caller = Some(&message.caller).filter(|id| !id.is_empty()).map(|id| SpiffeId::parse(id)).transpose();
     let caller = caller.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let address = asked.address.parse().map_err(|_| invalid(&asked.address, "an IP address"))?;
-    let port = u16::try_from(asked.port).map_err(|_| invalid(&asked.port.to_string(), "a port"))?;
+    let address = message.address.parse().map_err(|_| invalid(&message.address, "an IP address"))?;
+    let port = u16::try_from(message.port).map_err(|_| invalid(&message.port.to_string(), "a port"))?;
     let call = Call {
-        service: Id::new(Kind::Service, &asked.namespace, &asked.service),
+        service: Id::new(Kind::Service, &message.namespace, &message.service),
         port: Some(port).filter(|port| *port != 0),
-        request: (!asked.method.is_empty()).then(|| request(asked)).transpose()?,
+        request: (!message.method.is_empty()).then(|| request(message)).transpose()?,
         caller,
         address,
     };

@@ -58,7 +58,7 @@ impl Mesh for MeshApi {
             revision: outcome.revision.map_or(0, Revision::get),
             changes: outcome.changes,
             problems: wire::problems(outcome.problems),
-            warnings: wire::problems([outcome.warnings, documents.passed_over].concat()),
+            warnings: wire::problems([outcome.warnings, documents.skipped].concat()),
         }))
     }
 
@@ -120,12 +120,12 @@ impl MeshApi {
     /// The resource that a call to delete names.
     async fn key_of(&self, name: ResourceName, default_namespace: &str) -> Result<Result<Key, Box<Problem>>, Status> {
         let namespace = if name.namespace.is_empty() { default_namespace } else { &name.namespace };
-        let refuse = |message, suggestion| Err(Box::new(Problem { message, suggestion, ..Problem::default() }));
+        let reject = |message, suggestion| Err(Box::new(Problem { message, suggestion, ..Problem::default() }));
         Ok(match KindFilter::parse(&name.kind) {
             Ok(KindFilter::One(kind)) => Ok(Key::from(&Id::new(kind, namespace, &name.name))),
             Ok(KindFilter::Named(kind)) => Ok(self.only_stored(kind, namespace, &name.name).await?),
             Ok(KindFilter::All) => {
-                refuse("resources are deleted by kind and name: add the kind".to_owned(), String::new())
+                reject("resources are deleted by kind and name: add the kind".to_owned(), String::new())
             }
             Err(unknown) => {
                 let compiled = self.editor.newest().await.map_err(|error| status(&error))?;
@@ -135,7 +135,7 @@ impl MeshApi {
                         && [namespace, ""].contains(&&*key.namespace)
                 };
                 let stored = compiled.snapshot.of_unknown_kinds().find(is_named).cloned();
-                stored.map_or_else(|| refuse(unknown.message, unknown.suggestion), Ok)
+                stored.map_or_else(|| reject(unknown.message, unknown.suggestion), Ok)
             }
         })
     }

@@ -37,12 +37,12 @@ fn api(store: &Store, cipher: Cipher, txn_ops_max: usize) -> MeshApi {
     .mesh
 }
 
-struct Bench {
+struct Fixture {
     store: Store,
     api: MeshApi,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         let store = Store::new();
         let api = api(&store, cipher(), 128);
@@ -66,8 +66,9 @@ impl Bench {
         self.api.delete(by(ADMIN, request)).await.expect("a response").into_inner()
     }
 
-    /// Writes a value past the editor, as another release or a damaged backup would, and waits until it is compiled.
-    async fn damage(&self, key: &str, value: &str) {
+    /// Writes a value directly to the store, as another release or a corrupt backup would, and waits until it is
+    /// compiled.
+    async fn put_raw(&self, key: &str, value: &str) {
         let written =
             self.store.client().put(client::Put::new(key.to_owned(), value.to_owned())).await.expect("stored");
         while self.api.editor.newest().await.expect("compiled").revision() < written.revision {
@@ -110,53 +111,53 @@ fn actions(changes: &[proto::mesh::Change]) -> Vec<Action> {
 
 #[tokio::test]
 async fn two_kinds_have_the_name_gateway() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let istio = "apiVersion: networking.istio.io/v1\nkind: Gateway\nmetadata: {name: edge}\n\
                  spec: {servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ['*']}]}";
-    bench.apply(istio, false).await;
-    bench.apply(include_str!("../../../examples/gateway-api/gateway.yaml"), false).await;
-    assert_eq!(bench.get("gateways").await, ["Gateway edge", "Gateway edge"]);
+    fixture.apply(istio, false).await;
+    fixture.apply(include_str!("../../../examples/gateway-api/gateway.yaml"), false).await;
+    assert_eq!(fixture.get("gateways").await, ["Gateway edge", "Gateway edge"]);
     let names = vec![ResourceName { kind: "gateway".to_owned(), name: "edge".to_owned(), ..Default::default() }];
-    let ambiguous = bench.api.delete(by(ADMIN, DeleteRequest { names, ..Default::default() })).await.expect_err("two");
+    let ambiguous = fixture.api.delete(by(ADMIN, DeleteRequest { names, ..Default::default() })).await.expect_err("two");
     assert!(ambiguous.message().contains("gateways.gateway.networking.k8s.io"), "{ambiguous}");
     for kind in ["gw", "gateway"] {
-        assert_eq!(actions(&bench.delete(kind, "edge").await.changes), [Action::Deleted], "{kind}");
+        assert_eq!(actions(&fixture.delete(kind, "edge").await.changes), [Action::Deleted], "{kind}");
     }
 }
 
 #[tokio::test]
 async fn a_class_is_in_every_namespace_and_its_status_can_be_applied() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let class = "{apiVersion: gateway.networking.k8s.io/v1, kind: GatewayClass, metadata: {name: x}, spec: {controllerName: a/b}}";
-    assert_eq!(bench.apply(class, false).await.warnings.len(), 1);
+    assert_eq!(fixture.apply(class, false).await.warnings.len(), 1);
     let request = GetRequest { namespace: "other".to_owned(), ..Default::default() };
-    let json = bench.api.get(by(ADMIN, request)).await.expect("a response").into_inner().resources.remove(0).json;
+    let json = fixture.api.get(by(ADMIN, request)).await.expect("a response").into_inner().resources.remove(0).json;
     assert!(json.contains(r#""reason":"Pending""#), "{json}");
-    assert_eq!(actions(&bench.apply(&json, false).await.changes), [Action::Unchanged]);
-    assert_eq!(actions(&bench.delete("gc", "x").await.changes), [Action::Deleted]);
+    assert_eq!(actions(&fixture.apply(&json, false).await.changes), [Action::Unchanged]);
+    assert_eq!(actions(&fixture.delete("gc", "x").await.changes), [Action::Deleted]);
 }
 
 #[tokio::test]
 async fn a_call_stores_its_changes_at_one_revision() {
-    let bench = Bench::new();
-    assert_eq!(bench.apply(BOOKINFO, true).await.revision, 0);
-    assert_eq!(bench.store.revision(), 1, "a dry run stores nothing");
-    let first = bench.apply(BOOKINFO, false).await;
+    let fixture = Fixture::new();
+    assert_eq!(fixture.apply(BOOKINFO, true).await.revision, 0);
+    assert_eq!(fixture.store.revision(), 1, "a dry run stores nothing");
+    let first = fixture.apply(BOOKINFO, false).await;
     assert_eq!((first.revision, &first.problems[..]), (2, &[][..]));
     assert!(actions(&first.changes).iter().all(|action| *action == Action::Created) && first.changes.len() == 15);
 
-    let again = bench.apply(BOOKINFO, false).await;
-    assert_eq!((again.revision, bench.store.revision()), (0, 2), "nothing changed, nothing is written");
+    let again = fixture.apply(BOOKINFO, false).await;
+    assert_eq!((again.revision, fixture.store.revision()), (0, 2), "nothing changed, nothing is written");
     assert!(actions(&again.changes).iter().all(|action| *action == Action::Unchanged));
 
-    let edited = bench.apply(&BOOKINFO.replace("timeout: 2s", "timeout: 3s"), false).await;
+    let edited = fixture.apply(&BOOKINFO.replace("timeout: 2s", "timeout: 3s"), false).await;
     let changed: Vec<_> = edited.changes.iter().filter(|change| change.action() == Action::Updated).collect();
     let resource = changed[0].resource.as_ref().expect("named");
     assert_eq!((changed.len(), edited.revision, &*resource.name), (1, 3, "reviews"));
     assert_eq!((resource.create_revision, resource.mod_revision), (2, 3));
-    assert_eq!(bench.get("vs").await, ["VirtualService bookinfo", "VirtualService ratings", "VirtualService reviews"]);
-    assert_eq!(bench.get("all").await.len(), 15);
-    let (json, _) = bench.store.get("/mesh/config/core/Service/default/details").expect("stored");
+    assert_eq!(fixture.get("vs").await, ["VirtualService bookinfo", "VirtualService ratings", "VirtualService reviews"]);
+    assert_eq!(fixture.get("all").await.len(), 15);
+    let (json, _) = fixture.store.get("/mesh/config/core/Service/default/details").expect("stored");
     assert!(
         json.starts_with(r#"{"apiVersion":"v1","kind":"Service","metadata":{"name":"details","namespace":"default"}"#)
     );
@@ -164,52 +165,52 @@ async fn a_call_stores_its_changes_at_one_revision() {
 
 #[tokio::test]
 async fn private_keys_are_neither_stored_in_plaintext_nor_shown() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let text = secret("shop", "shop.example");
-    let applied = bench.apply(&text, false).await;
+    let applied = fixture.apply(&text, false).await;
     assert_eq!((applied.revision, &applied.problems[..]), (2, &[][..]));
-    let stored = bench.store.bytes("/mesh/config/core/Secret/default/shop").expect("stored");
+    let stored = fixture.store.bytes("/mesh/config/core/Secret/default/shop").expect("stored");
     assert!(!String::from_utf8_lossy(&stored).contains("Secret"), "the value is encrypted");
-    assert_eq!(actions(&bench.apply(&text, false).await.changes), [Action::Unchanged]);
+    assert_eq!(actions(&fixture.apply(&text, false).await.changes), [Action::Unchanged]);
 
     let request = GetRequest { kind: "secret".to_owned(), ..Default::default() };
-    let found = bench.api.get(by(ADMIN, request)).await.expect("a response").into_inner();
+    let found = fixture.api.get(by(ADMIN, request)).await.expect("a response").into_inner();
     let shown = &found.resources[0].json;
     assert!(shown.contains("BEGIN CERTIFICATE") && !shown.contains("PRIVATE KEY"), "{shown}");
-    let again = bench.apply(shown, false).await;
+    let again = fixture.apply(shown, false).await;
     assert_eq!((again.revision, &*again.problems[0].suggestion), (0, "apply the original secret"));
 
-    let refusing = api(&bench.store, Cipher::default(), 128);
+    let without_key = api(&fixture.store, Cipher::default(), 128);
     let request = ApplyRequest { sources: sources(&secret("other", "shop.example")), ..Default::default() };
-    let refused = refusing.apply(by(ADMIN, request)).await.expect("a response").into_inner();
-    assert_eq!((refused.revision, refused.problems.len()), (0, 1));
+    let rejected = without_key.apply(by(ADMIN, request)).await.expect("a response").into_inner();
+    assert_eq!((rejected.revision, rejected.problems.len()), (0, 1));
 }
 
 #[tokio::test]
 async fn a_call_with_an_error_stores_nothing() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let broken = format!("{BOOKINFO}---\napiVersion: v1\nkind: Service\nmetadata: {{name: x}}\nspec: {{port: 1}}\n");
-    let refused = bench.apply(&broken, false).await;
-    assert_eq!((refused.revision, refused.problems.len(), refused.changes.len()), (0, 1, 0));
-    assert_eq!((&*refused.problems[0].field, &*refused.problems[0].source), ("spec.port", "mesh.yaml"));
+    let rejected = fixture.apply(&broken, false).await;
+    assert_eq!((rejected.revision, rejected.problems.len(), rejected.changes.len()), (0, 1, 0));
+    assert_eq!((&*rejected.problems[0].field, &*rejected.problems[0].source), ("spec.port", "mesh.yaml"));
     let wrong =
         "hosts: [x], http: [{timeout: 7, retries: {attempts: -1}, route: [{destination: {host: x}, weight: a}]}]";
     let wrong = format!(
         "{broken}---\napiVersion: networking.istio.io/v1\nkind: VirtualService\nmetadata: {{name: x}}\nspec: {{{wrong}}}\n---\napiVersion: v1\nkind: Service\nmetadata: {{name: y}}\nspec: {{ports: [{{port: 0}}]}}\n"
     );
-    let refused = bench.apply(&wrong, false).await;
-    let fields: Vec<_> = refused.problems.iter().map(|problem| &*problem.field).collect();
+    let rejected = fixture.apply(&wrong, false).await;
+    let fields: Vec<_> = rejected.problems.iter().map(|problem| &*problem.field).collect();
     let of_route = ["spec.http[0].retries.attempts", "spec.http[0].route[0].weight", "spec.http[0].timeout"];
-    assert_eq!(fields, [&["spec.port"], &of_route[..], &["spec.ports[0].port"]].concat(), "{:?}", refused.problems);
-    assert_eq!(bench.store.revision(), 1);
+    assert_eq!(fields, [&["spec.port"], &of_route[..], &["spec.ports[0].port"]].concat(), "{:?}", rejected.problems);
+    assert_eq!(fixture.store.revision(), 1);
 }
 
 #[tokio::test]
 async fn a_change_that_exceeds_a_transaction_stores_routes_after_their_services() {
-    let mut bench = Bench::new();
-    bench.api = api(&bench.store, cipher(), 5);
-    let applied = bench.apply(BOOKINFO, false).await;
-    assert_eq!((applied.revision, bench.get("all").await.len()), (5, 15));
+    let mut fixture = Fixture::new();
+    fixture.api = api(&fixture.store, cipher(), 5);
+    let applied = fixture.apply(BOOKINFO, false).await;
+    assert_eq!((applied.revision, fixture.get("all").await.len()), (5, 15));
     assert!(applied.warnings[0].message.starts_with("15 changed resources take 4 transactions"), "{applied:?}");
     for resource in applied.changes.iter().filter_map(|change| change.resource.as_ref()) {
         assert_eq!(resource.mod_revision == 5, resource.kind == "VirtualService", "{resource:?}");
@@ -218,29 +219,29 @@ async fn a_change_that_exceeds_a_transaction_stores_routes_after_their_services(
 
 #[tokio::test]
 async fn a_member_that_compiles_nothing_validates_against_the_store() {
-    let mut bench = Bench::new();
-    bench.apply(BOOKINFO, false).await;
-    bench.api.editor = Editor::new(&bench.store.source(), 128);
-    assert_eq!(bench.delete_strictly("svc", "reviews").await.revision, 0);
-    assert_eq!(bench.delete_strictly("svc", "details").await.revision, 3);
+    let mut fixture = Fixture::new();
+    fixture.apply(BOOKINFO, false).await;
+    fixture.api.editor = Editor::new(&fixture.store.source(), 128);
+    assert_eq!(fixture.delete_strictly("svc", "reviews").await.revision, 0);
+    assert_eq!(fixture.delete_strictly("svc", "details").await.revision, 3);
 }
 
 #[tokio::test]
 async fn a_deletion_warns_of_the_references_that_it_breaks() {
-    let bench = Bench::new();
-    bench.apply(BOOKINFO, false).await;
-    let refused = bench.delete_strictly("svc", "reviews").await;
-    assert!(refused.revision == 0 && !refused.problems.is_empty());
-    let missing = bench.delete("svc", "detials").await;
+    let fixture = Fixture::new();
+    fixture.apply(BOOKINFO, false).await;
+    let rejected = fixture.delete_strictly("svc", "reviews").await;
+    assert!(rejected.revision == 0 && !rejected.problems.is_empty());
+    let missing = fixture.delete("svc", "detials").await;
     assert_eq!(missing.problems[0].suggestion, "did you mean \"details\"?");
-    let deleted = bench.delete("service", "reviews").await;
+    let deleted = fixture.delete("service", "reviews").await;
     assert_eq!((deleted.revision, actions(&deleted.changes)), (3, vec![Action::Deleted]));
-    assert_eq!(deleted.warnings, refused.problems);
-    assert_eq!(bench.store.get("/mesh/config/core/Service/default/reviews"), None);
+    assert_eq!(deleted.warnings, rejected.problems);
+    assert_eq!(fixture.store.get("/mesh/config/core/Service/default/reviews"), None);
 
     let names = vec![ResourceName { kind: "svc".to_owned(), name: "reviews".to_owned(), ..Default::default() }];
     let request = DeleteRequest { names, ignore_not_found: true, ..Default::default() };
-    assert_eq!(bench.api.delete(by(ADMIN, request)).await.expect("a response").into_inner(), DeleteResponse::default());
+    assert_eq!(fixture.api.delete(by(ADMIN, request)).await.expect("a response").into_inner(), DeleteResponse::default());
 }
 
 #[tokio::test]
@@ -253,30 +254,30 @@ async fn resources_apply_and_delete_one_at_a_time_in_any_order() {
         } else {
             resources.rotate_left(1);
         }
-        let bench = Bench::new();
+        let fixture = Fixture::new();
         for resource in &resources {
-            assert_eq!(bench.apply(&resource.to_json(), false).await.problems, [], "{}", resource.id);
+            assert_eq!(fixture.apply(&resource.to_json(), false).await.problems, [], "{}", resource.id);
         }
-        for document in bench.documents("all", "").await {
+        for document in fixture.documents("all", "").await {
             assert!(!document["status"].to_string().contains("False"), "{document}");
         }
         for Id { kind, namespace, name } in resources.iter().map(|resource| resource.id.clone()) {
             let names = vec![ResourceName { kind: kind.name().to_owned(), namespace, name }];
-            let deleted = bench.api.delete(by(ADMIN, DeleteRequest { names, ..Default::default() })).await;
+            let deleted = fixture.api.delete(by(ADMIN, DeleteRequest { names, ..Default::default() })).await;
             assert_eq!(deleted.expect("a response").into_inner().problems, []);
         }
     }
 }
 
 #[tokio::test]
-async fn a_missing_subset_is_a_warning_and_a_condition_until_it_comes() {
-    let bench = Bench::new();
+async fn a_missing_subset_is_a_warning_and_a_condition_until_it_exists() {
+    let fixture = Fixture::new();
     let dangling = BOOKINFO.replace("subset: v2", "subset: v9");
     let strict = ApplyRequest { sources: sources(&dangling), strict: true, ..Default::default() };
-    let refused = bench.api.apply(by(ADMIN, strict)).await.expect("a response").into_inner();
-    assert_eq!((refused.revision, refused.problems.len()), (0, 1), "{refused:?}");
-    assert_eq!(bench.apply(&dangling, false).await.warnings, refused.problems);
-    let route = bench.documents("vs", "reviews").await.remove(0);
+    let rejected = fixture.api.apply(by(ADMIN, strict)).await.expect("a response").into_inner();
+    assert_eq!((rejected.revision, rejected.problems.len()), (0, 1), "{rejected:?}");
+    assert_eq!(fixture.apply(&dangling, false).await.warnings, rejected.problems);
+    let route = fixture.documents("vs", "reviews").await.remove(0);
     let resolved = &route["status"]["conditions"][1];
     assert_eq!((&resolved["type"], &resolved["status"]), (&"ResolvedRefs".into(), &"False".into()), "{route}");
     assert_eq!(
@@ -284,8 +285,8 @@ async fn a_missing_subset_is_a_warning_and_a_condition_until_it_comes() {
         (&"user".into(), &ADMIN.into())
     );
 
-    bench.apply(BOOKINFO, false).await;
-    let route = bench.documents("vs", "reviews").await.remove(0);
+    fixture.apply(BOOKINFO, false).await;
+    let route = fixture.documents("vs", "reviews").await.remove(0);
     assert_eq!(
         (&route["status"]["conditions"][1]["status"], &route["metadata"]["generation"]),
         (&"True".into(), &2.into())
@@ -296,22 +297,22 @@ async fn a_missing_subset_is_a_warning_and_a_condition_until_it_comes() {
 async fn concurrent_changes_never_break_a_reference_unnoticed() {
     let text = "apiVersion: networking.istio.io/v1\nkind: VirtualService\nmetadata: {name: x}\nspec: {hosts: [x], http: [{route: [{destination: {host: details}}]}]}\n";
     for _ in 0..50 {
-        let bench = Bench::new();
-        bench.apply(BOOKINFO, false).await;
-        let other = Bench { api: api(&bench.store, cipher(), 128), store: bench.store.clone() };
-        let (applied, deleted) = tokio::join!(bench.apply(text, false), other.delete("svc", "details"));
+        let fixture = Fixture::new();
+        fixture.apply(BOOKINFO, false).await;
+        let other = Fixture { api: api(&fixture.store, cipher(), 128), store: fixture.store.clone() };
+        let (applied, deleted) = tokio::join!(fixture.apply(text, false), other.delete("svc", "details"));
         assert_eq!(applied.warnings.len() + deleted.warnings.len(), 1, "{applied:?} {deleted:?}");
     }
 }
 
 #[tokio::test]
 async fn reading_one_resource_reads_no_other() {
-    let bench = Bench::new();
-    bench.apply(BOOKINFO, false).await;
-    bench.get("all").await;
-    let before = bench.store.values_read();
-    assert_eq!(bench.documents("vs", "reviews").await.len(), 1);
-    assert_eq!(bench.store.values_read() - before, 2, "the resource, and the revision of the last change");
+    let fixture = Fixture::new();
+    fixture.apply(BOOKINFO, false).await;
+    fixture.get("all").await;
+    let before = fixture.store.values_read();
+    assert_eq!(fixture.documents("vs", "reviews").await.len(), 1);
+    assert_eq!(fixture.store.values_read() - before, 2, "the resource, and the revision of the last change");
 }
 
 const DENY_ADMIN: &str = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: no-admin}, \
@@ -319,33 +320,33 @@ const DENY_ADMIN: &str = "{apiVersion: security.istio.io/v1, kind: Authorization
 
 #[tokio::test]
 async fn an_unreadable_policy_denies_and_can_be_listed_replaced_and_deleted() {
-    let bench = Bench::new();
-    bench.apply(BOOKINFO, false).await;
-    bench.apply(DENY_ADMIN, false).await;
+    let fixture = Fixture::new();
+    fixture.apply(BOOKINFO, false).await;
+    fixture.apply(DENY_ADMIN, false).await;
     let key = "/mesh/config/security.istio.io/AuthorizationPolicy/default/no-admin";
-    let (json, _) = bench.store.get(key).expect("stored");
-    assert!(!bench.allows("details", "/admin").await && bench.allows("details", "/").await);
+    let (json, _) = fixture.store.get(key).expect("stored");
+    assert!(!fixture.allows("details", "/admin").await && fixture.allows("details", "/").await);
 
-    bench.damage(key, &json.replace("\"paths\"", "\"laterField\"")).await;
-    assert!(!bench.allows("details", "/admin").await && !bench.allows("details", "/").await);
-    assert!(bench.allows("reviews", "/").await, "its selector is readable");
-    let shown = bench.documents("authorizationpolicy", "no-admin").await.remove(0);
+    fixture.put_raw(key, &json.replace("\"paths\"", "\"laterField\"")).await;
+    assert!(!fixture.allows("details", "/admin").await && !fixture.allows("details", "/").await);
+    assert!(fixture.allows("reviews", "/").await, "its selector is readable");
+    let shown = fixture.documents("authorizationpolicy", "no-admin").await.remove(0);
     let accepted = &shown["status"]["conditions"][0];
     assert!(accepted["reason"] == "Unreadable" && accepted["message"].to_string().contains("laterField"), "{shown}");
     let sources = vec![Source { name: "shown.json".to_owned(), text: shown.to_string() }];
-    let deleted = bench.api.delete(by(ADMIN, DeleteRequest { sources, dry_run: true, ..Default::default() })).await;
+    let deleted = fixture.api.delete(by(ADMIN, DeleteRequest { sources, dry_run: true, ..Default::default() })).await;
     assert_eq!(actions(&deleted.expect("a response").into_inner().changes), [Action::Deleted]);
-    assert_eq!(actions(&bench.apply(DENY_ADMIN, false).await.changes), [Action::Updated]);
-    assert!(bench.allows("details", "/").await);
+    assert_eq!(actions(&fixture.apply(DENY_ADMIN, false).await.changes), [Action::Updated]);
+    assert!(fixture.allows("details", "/").await);
 
     let later_key = json.replace("\"to\":", r#""when":[{"key":"later.key","values":["a"]}],"to":"#);
-    bench.damage(key, &later_key).await;
-    assert!(!bench.allows("details", "/").await, "it parses, but cannot be enforced");
+    fixture.put_raw(key, &later_key).await;
+    assert!(!fixture.allows("details", "/").await, "it parses, but cannot be enforced");
 
-    bench.damage(key, "\u{0}").await;
-    assert!(!bench.allows("reviews", "/").await, "nothing says which workloads of the namespace it was for");
-    assert_eq!(actions(&bench.delete("authorizationpolicy", "no-admin").await.changes), [Action::Deleted]);
-    assert!(bench.allows("details", "/admin").await);
+    fixture.put_raw(key, "\u{0}").await;
+    assert!(!fixture.allows("reviews", "/").await, "nothing says which workloads of the namespace it was for");
+    assert_eq!(actions(&fixture.delete("authorizationpolicy", "no-admin").await.changes), [Action::Deleted]);
+    assert!(fixture.allows("details", "/admin").await);
 }
 
 #[tokio::test]
@@ -357,44 +358,44 @@ async fn what_policies_depend_on_denies_too_if_it_is_unreadable() {
         ("core/ConfigMap/istio-system/istio", settings, "configmap"),
         ("networking.istio.io/WorkloadGroup/default/x", "{}", "workloadgroup"),
     ] {
-        let bench = Bench::new();
-        bench.apply(BOOKINFO, false).await;
-        bench.damage(&format!("/mesh/config/{key}"), value).await;
-        assert!(!bench.allows("details", "/").await, "{key}");
+        let fixture = Fixture::new();
+        fixture.apply(BOOKINFO, false).await;
+        fixture.put_raw(&format!("/mesh/config/{key}"), value).await;
+        assert!(!fixture.allows("details", "/").await, "{key}");
         let mut found =
-            bench.api.get(by(ADMIN, GetRequest { kind: kind.to_owned(), ..Default::default() })).await.expect("known");
+            fixture.api.get(by(ADMIN, GetRequest { kind: kind.to_owned(), ..Default::default() })).await.expect("known");
         assert_eq!(found.get_ref().unreadable.len(), 1, "{key}");
-        assert_eq!(bench.get("all").await.len(), 16, "{key}");
+        assert_eq!(fixture.get("all").await.len(), 16, "{key}");
         let proto::mesh::Resource { kind, namespace, name, .. } = found.get_mut().resources.remove(0);
         let request = DeleteRequest { names: vec![ResourceName { kind, namespace, name }], ..Default::default() };
-        assert_eq!(bench.api.delete(by(ADMIN, request)).await.expect("a response").into_inner().problems, []);
-        assert!(bench.allows("details", "/").await, "{key}");
+        assert_eq!(fixture.api.delete(by(ADMIN, request)).await.expect("a response").into_inner().problems, []);
+        assert!(fixture.allows("details", "/").await, "{key}");
     }
 }
 
 #[tokio::test]
 async fn a_field_is_rejected_until_every_member_knows_it() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let older = resources::SCHEMA.replace("AuthorizationPolicy spec.rules.*.to.*.operation.paths\n", "");
-    bench.damage("/mesh/config-schemas/a1", &older).await;
-    assert_eq!(bench.apply(BOOKINFO, false).await.problems, []);
-    let refused = bench.apply(DENY_ADMIN, false).await;
+    fixture.put_raw("/mesh/config-schemas/a1", &older).await;
+    assert_eq!(fixture.apply(BOOKINFO, false).await.problems, []);
+    let rejected = fixture.apply(DENY_ADMIN, false).await;
     assert!(
-        refused.revision == 0 && refused.problems[0].message.contains("member a1 runs an earlier release"),
-        "{refused:?}"
+        rejected.revision == 0 && rejected.problems[0].message.contains("member a1 runs an earlier release"),
+        "{rejected:?}"
     );
-    bench.damage("/mesh/config-schemas/a1", resources::SCHEMA).await;
-    assert_eq!(bench.apply(DENY_ADMIN, false).await.problems, []);
+    fixture.put_raw("/mesh/config-schemas/a1", resources::SCHEMA).await;
+    assert_eq!(fixture.apply(DENY_ADMIN, false).await.problems, []);
 }
 
 #[tokio::test]
 async fn only_the_administrator_may_call_the_api() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let request = || GetRequest::default();
-    assert!(bench.api.get(by(ADMIN, request())).await.is_ok());
+    assert!(fixture.api.get(by(ADMIN, request())).await.is_ok());
     let workload = "spiffe://cluster.local/ns/default/sa/admin";
-    let refused = bench.api.get(by(workload, request())).await.expect_err("refused");
-    assert_eq!(refused.code(), tonic::Code::PermissionDenied);
-    let unknown = bench.api.get(Request::new(request())).await.expect_err("refused");
+    let rejected = fixture.api.get(by(workload, request())).await.expect_err("rejected");
+    assert_eq!(rejected.code(), tonic::Code::PermissionDenied);
+    let unknown = fixture.api.get(Request::new(request())).await.expect_err("rejected");
     assert_eq!(unknown.code(), tonic::Code::Unauthenticated);
 }

@@ -13,7 +13,7 @@ pub struct Change {
     /// The revision that must have changed the resource last; 0 if it must not exist.
     expected: Option<i64>,
     pub(super) lease: Option<LeaseId>,
-    /// Whether the resource to delete may be gone already.
+    /// Whether the resource to delete may already be deleted.
     pub(super) is_optional: bool,
 }
 

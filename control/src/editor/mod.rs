@@ -33,14 +33,14 @@ use transactions::{Guard, batches, last_change, store};
 
 pub use change::Change;
 
-/// How often a commit is planned again because of other clients' changes, before it fails.
+/// The attempts of a commit that conflicts with other clients' changes.
 const ATTEMPTS: usize = 16;
 /// How long a call waits until this member has compiled the last change.
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A commit that writes this many resources indexes them itself, so that the next small one does not pay for that.
 const MANY_WRITES: usize = 100;
 /// Reads of one commit that run at the same time. The store confirms them with one round trip to the leader.
-const READS_AT_ONCE: usize = 64;
+const CONCURRENT_READS: usize = 64;
 
 /// What a commit does with invalid changes.
 #[derive(Clone, Debug)]
@@ -208,7 +208,7 @@ impl Editor {
     ) -> Result<Plan, ClientError> {
         let keys: Vec<_> = planner.changes.iter().map(|change| change.key.path()).collect();
         let read = |key| async move { self.client.get(Get::key(key)).await.map(|mut found| found.kvs.pop()) };
-        let values: Vec<Option<KeyValue>> = stream::iter(keys).map(read).buffered(READS_AT_ONCE).try_collect().await?;
+        let values: Vec<Option<KeyValue>> = stream::iter(keys).map(read).buffered(CONCURRENT_READS).try_collect().await?;
         let planner = planner.clone();
         blocking(move || {
             let current: Vec<_> = values.iter().map(|value| planner.cipher.read(value.as_ref()?)).collect();

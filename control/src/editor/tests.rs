@@ -31,11 +31,11 @@ fn route(name: &str, status: u32) -> Resource {
 }
 
 async fn put(editor: &Editor, resource: &Resource, author: Author, mode: Mode) -> Outcome {
-    editor.commit(vec![Change::put(resource.clone())], author, mode).await.expect("the store answers")
+    editor.commit(vec![Change::put(resource.clone())], author, mode).await.expect("the store responds")
 }
 
 async fn stored(editor: &Editor, resource: &Resource) -> Record {
-    editor.get(&resource.id, None).await.expect("the store answers").expect("it exists")
+    editor.get(&resource.id, None).await.expect("the store responds").expect("it exists")
 }
 
 #[tokio::test]
@@ -116,7 +116,7 @@ async fn a_deposed_leader_changes_nothing() {
     let mode = Mode::PerObject { fence: vec![Compare::mod_revision("/lock").equal(locked.get())] };
     assert!(put(&editor, &route("a", 200), controller(), mode.clone()).await.revision.is_some());
     store.client().put(Put::new("/lock", "")).await.unwrap();
-    let refused = editor.commit(vec![Change::put(route("a", 201))], controller(), mode).await;
-    assert!(matches!(refused, Err(ClientError::Refused { code: Code::FailedPrecondition, .. })), "{refused:?}");
+    let rejected = editor.commit(vec![Change::put(route("a", 201))], controller(), mode).await;
+    assert!(matches!(rejected, Err(ClientError::Refused { code: Code::FailedPrecondition, .. })), "{rejected:?}");
     assert_eq!(stored(&editor, &route("a", 200)).await.content.unwrap(), route("a", 200));
 }

@@ -1,7 +1,7 @@
 //! Writes a validated change to the store.
 //!
 //! - Every transaction of a strict commit also writes the key [`LAST_CHANGE`], and fails if another commit has written it
-//!   since the validation. So one comparison stands for all resources that the change was validated against.
+//!   since the validation. So one comparison covers all resources that the change was validated against.
 //! - A change is one transaction, unless it exceeds the store's limits for one.
 
 use client::{Client, ClientError, Compare, Comparison, Get, Op, Put, Txn};

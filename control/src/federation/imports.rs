@@ -21,7 +21,7 @@ pub struct Import {
     pub service: String,
     /// The name by which this cluster's workloads call it.
     pub host: String,
-    /// The peer's name for its content.
+    /// The peer's digest of its content.
     pub digest: String,
 }
 

@@ -4,7 +4,8 @@
 //! In:   each compiled revision.
 //! Out:  the peers, what this cluster exports to each, and changes that store what a peer has sent.
 //!
-//! - Proxies are configured from the local store alone. So nothing waits for a peer, and nothing is lost while one is away.
+//! - Proxies are configured from the local store alone. So nothing waits for a peer, and nothing is lost while one is
+//!   unreachable.
 
 mod imports;
 

@@ -48,10 +48,10 @@ fn a_peer_declares_only_hosts_below_its_own_name() {
         put_import(&west, service).ok().map(|(import, _)| import.host)
     };
     assert_eq!(host(["shop", "cart", "cart", "a.peer"]).as_deref(), Some("cart.shop.west.mesh"));
-    for place in 0..4 {
+    for position in 0..4 {
         for wrong in ["", "*", "a/b", "..", "a\n"] {
             let mut words = ["shop", "cart", "cart", "a.peer"];
-            words[place] = wrong;
+            words[position] = wrong;
             assert_eq!(host(words), None, "{words:?}");
         }
     }

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_https_issuer_cannot_lead_to_http_keys() {
+    fn an_https_issuer_cannot_name_an_http_jwks_uri() {
         for (issuer, keys, is_allowed) in [
             ("https://a.example", "https://b.example/keys", true),
             ("https://a.example", "http://a.example/keys", false),

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use super::*;
 use crate::testing::Store;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test]
 async fn publishes_each_revision_and_keeps_unreadable_resources() {
@@ -23,7 +23,7 @@ async fn publishes_each_revision_and_keeps_unreadable_resources() {
     let mut reach = async |revision| {
         let is_there =
             |compiled: &Option<Arc<Compiled>>| compiled.as_ref().is_some_and(|now| now.revision() >= revision);
-        let now = timeout(PATIENCE, compiled.wait_for(is_there)).await.expect("in time").expect("alive").clone();
+        let now = timeout(TIMEOUT, compiled.wait_for(is_there)).await.expect("in time").expect("alive").clone();
         now.expect("there")
     };
     assert_eq!(reach(loaded).await.snapshot.iter().count(), 15);

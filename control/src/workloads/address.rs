@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gateway_cannot_lead_its_callers_to_another_host() {
+    fn a_gateway_cannot_register_another_hosts_address() {
         let peer = "[::ffff:10.0.0.9]:4000".parse().ok();
         assert!(check_own_address("10.0.0.9", peer).is_ok());
         assert!(check_own_address("10.0.0.7", peer).is_err() && check_own_address("10.0.0.9", None).is_err());
@@ -51,33 +51,33 @@ mod tests {
 
     #[test]
     fn an_address_means_one_host_for_all_callers() {
-        let here = "127.0.0.1:4000";
-        let there = "10.0.0.9:4000";
+        let loopback = "127.0.0.1:4000";
+        let remote = "10.0.0.9:4000";
         for (address, peer, is_allowed) in [
-            ("10.0.0.7", there, true),
-            ("10.0.0.7", here, true),
-            ("fd00::7", there, true),
-            ("127.0.0.1", here, true),
+            ("10.0.0.7", remote, true),
+            ("10.0.0.7", loopback, true),
+            ("fd00::7", remote, true),
+            ("127.0.0.1", loopback, true),
             ("127.0.0.1", "[::ffff:127.0.0.1]:4000", true),
-            ("127.0.0.1", there, false),
-            ("::1", there, false),
-            ("::ffff:127.0.0.1", there, false),
-            ("0.0.0.0", here, false),
-            ("::", here, false),
-            ("169.254.169.254", here, false),
-            ("::ffff:169.254.169.254", here, false),
-            ("fe80::1", there, false),
-            ("224.0.0.1", there, false),
-            ("ff02::1", there, false),
-            ("255.255.255.255", there, false),
-            ("fd00:ec2::254", here, false),
+            ("127.0.0.1", remote, false),
+            ("::1", remote, false),
+            ("::ffff:127.0.0.1", remote, false),
+            ("0.0.0.0", loopback, false),
+            ("::", loopback, false),
+            ("169.254.169.254", loopback, false),
+            ("::ffff:169.254.169.254", loopback, false),
+            ("fe80::1", remote, false),
+            ("224.0.0.1", remote, false),
+            ("ff02::1", remote, false),
+            ("255.255.255.255", remote, false),
+            ("fd00:ec2::254", loopback, false),
         ] {
             let checked = check_address(address, Some(peer.parse().expect("an address")));
             assert_eq!(checked.is_ok(), is_allowed, "{address} from {peer}: {checked:?}");
         }
-        let refused = check_address("127.0.0.1", None).expect_err("from an unknown peer");
+        let rejected = check_address("127.0.0.1", None).expect_err("from an unknown peer");
         let expected = "other hosts cannot reach the workload at 127.0.0.1, a loopback address: give its proxy another \
                         --address, or connect to the mesh server by its loopback address";
-        assert_eq!(refused.message(), expected);
+        assert_eq!(rejected.message(), expected);
     }
 }

@@ -1,4 +1,4 @@
-//! The check of workloads' labels, which the CA knows.
+//! The hook by which the CA checks the labels of a workload.
 
 use std::{collections::BTreeMap, fmt, future::ready, pin::Pin, sync::Arc};
 

@@ -15,8 +15,8 @@ use types::names::CREATE_SERVICE_LABEL;
 /// The Service that a workload requests, if it may have one and it is valid.
 pub(super) fn wanted(workload: &Resource) -> Option<Resource> {
     let Spec::WorkloadEntry(entry) = &workload.spec else { return None };
-    let is_asked_for = entry.labels.contains_key(CREATE_SERVICE_LABEL);
-    let name = entry.labels.get("app").filter(|app| is_asked_for && **app == entry.service_account)?;
+    let is_requested = entry.labels.contains_key(CREATE_SERVICE_LABEL);
+    let name = entry.labels.get("app").filter(|app| is_requested && **app == entry.service_account)?;
     let port =
         |(name, port): (&str, u16)| ServicePort { name: name.to_owned(), port: port.into(), ..ServicePort::default() };
     let spec = Service {

@@ -10,9 +10,9 @@ use super::*;
 use crate::{directory, testing::Store};
 
 const KEY: &str = "/mesh/config/networking.istio.io/WorkloadEntry/default/reviews-1.reviews";
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A server that takes every caller for `caller`.
+/// A server that authenticates every caller as `caller`.
 async fn serve(store: &Store, caller: &str, stop: &CancellationToken) -> String {
     serve_with(store, caller, stop, Limits::default()).await
 }
@@ -38,13 +38,13 @@ async fn serve_with(store: &Store, caller: &str, stop: &CancellationToken, limit
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
     let addr = listener.local_addr().expect("bound");
     let spiffe_id = Some(SpiffeId::parse(caller).expect("valid"));
-    let prove = move |mut request: Request<()>| {
+    let authenticate = move |mut request: Request<()>| {
         request
             .extensions_mut()
             .insert(PeerInfo { spiffe_id: spiffe_id.clone(), ..PeerInfo::without_certificate(addr) });
         Ok(request)
     };
-    let serving = tonic::transport::Server::builder().add_service(WorkloadsServer::with_interceptor(workloads, prove));
+    let serving = tonic::transport::Server::builder().add_service(WorkloadsServer::with_interceptor(workloads, authenticate));
     tokio::spawn(serving.serve_with_incoming(TcpListenerStream::new(listener)));
     format!("http://{addr}")
 }
@@ -90,12 +90,12 @@ impl Peer {
     }
 
     async fn response(&mut self) -> Result<Option<i64>, Status> {
-        let next = timeout(PATIENCE, self.responses.message()).await.expect("in time");
+        let next = timeout(TIMEOUT, self.responses.message()).await.expect("in time");
         next.map(|response| response.map(|response| response.ttl_seconds))
     }
 }
 
-/// The answer to `first` on a new stream.
+/// The response to `first` on a new stream.
 async fn outcome(server: &str, first: RegisterRequest) -> Result<Option<i64>, Status> {
     Peer::open(server, first).await?.response().await
 }
@@ -145,7 +145,7 @@ async fn a_restarted_server_continues_a_registration() {
     let mut second = Peer::open(&server, register(workload())).await.expect("opened");
     second.response().await.expect("registered");
     let (after, lease) = store.get(KEY).expect("still there");
-    assert_eq!((after, lease), (before, 1), "the same lease goes on");
+    assert_eq!((after, lease), (before, 1), "the same lease continues");
 
     let moved = Workload { address: "127.0.0.2".to_owned(), ..workload() };
     second.requests.send(register(moved)).await.expect("open");
@@ -163,7 +163,7 @@ async fn a_registration_outlives_its_stream() {
     first.response().await.expect("registered");
     let Peer { requests, mut responses } = first;
     drop(requests);
-    assert!(timeout(PATIENCE, responses.message()).await.expect("in time").expect("in good order").is_none());
+    assert!(timeout(TIMEOUT, responses.message()).await.expect("in time").expect("closed cleanly").is_none());
     assert_eq!(store.get(KEY).expect("still there").1, 1);
 }
 
@@ -178,18 +178,18 @@ async fn a_proxy_cannot_register_workloads_of_others() {
     let other = serve(&store, RATINGS, &stop).await;
     let own = Workload { service_account: "ratings".to_owned(), ..workload() };
     let bad_address = Workload { address: "reviews.example.com".to_owned(), ..own.clone() };
-    let everywhere = Workload { address: "169.254.169.254".to_owned(), ..own.clone() };
+    let metadata_address = Workload { address: "169.254.169.254".to_owned(), ..own.clone() };
     let bad_name = Workload { name: "a/b".to_owned(), ..own };
     let cases = [
         (register(workload()), Code::PermissionDenied),
         (register(bad_address), Code::InvalidArgument),
-        (register(everywhere), Code::InvalidArgument),
+        (register(metadata_address), Code::InvalidArgument),
         (register(bad_name), Code::InvalidArgument),
         (alive(), Code::FailedPrecondition),
     ];
     for (request, code) in cases {
-        let refused = outcome(&other, request).await.expect_err("refused");
-        assert_eq!(refused.code(), code, "{refused}");
+        let rejected = outcome(&other, request).await.expect_err("rejected");
+        assert_eq!(rejected.code(), code, "{rejected}");
     }
     assert_eq!(store.get(KEY).expect("still there").1, 1);
 }
@@ -222,16 +222,16 @@ async fn an_account_writes_a_bounded_amount() {
         let labels = (0..labels).map(|number| (format!("label-{number}"), "a".repeat(60))).collect();
         register(Workload { name: name.to_owned(), labels, ..workload() })
     };
-    let refused = outcome(&server, large("a", 40)).await.expect_err("too large");
-    assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
+    let rejected = outcome(&server, large("a", 40)).await.expect_err("too large");
+    assert_eq!(rejected.code(), Code::InvalidArgument, "{rejected}");
     for name in ["a", "b"] {
         outcome(&server, large(name, 20)).await.expect("registered");
     }
     let before = store.revision();
-    let refused = outcome(&server, large("c", 20)).await.expect_err("too much");
-    assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
+    let rejected = outcome(&server, large("c", 20)).await.expect_err("too much");
+    assert_eq!(rejected.code(), Code::ResourceExhausted, "{rejected}");
     for _ in 0..10 {
-        outcome(&server, large("a", 20)).await.expect("an unchanged registration goes on");
+        outcome(&server, large("a", 20)).await.expect("an unchanged registration continues");
     }
     assert_eq!((store.revision(), store.leases_granted()), (before, 2), "neither has written anything");
 }
@@ -244,15 +244,15 @@ async fn an_account_has_a_bounded_number_of_workloads() {
     let named = |number: u32| register(Workload { name: format!("w-{number}"), ..workload() });
     let mut number = 0;
     // A member counts the workloads that its own watch has delivered.
-    let refused = loop {
+    let rejected = loop {
         number += 1;
         if let Err(status) = outcome(&server, named(number)).await {
             break status;
         }
         sleep(Duration::from_millis(50)).await;
     };
-    assert!(refused.message().contains("account-workloads-max"), "{refused}");
-    assert!((3..20).contains(&number), "refused at {number}");
+    assert!(rejected.message().contains("account-workloads-max"), "{rejected}");
+    assert!((3..20).contains(&number), "rejected at {number}");
     outcome(&server, named(1)).await.expect("it is registered already");
     let ratings = Workload { service_account: "ratings".to_owned(), ..workload() };
     outcome(&serve(&store, RATINGS, &stop).await, register(ratings)).await.expect("another account");
@@ -267,11 +267,11 @@ async fn a_name_belongs_to_one_workload() {
     owner.response().await.expect("registered");
     let copy = Workload { instance: "two".to_owned(), address: "127.0.0.2".to_owned(), ..workload() };
     let mut second = Peer::open(&server, register(copy.clone())).await.expect("opened");
-    let refused = second.response().await.expect_err("the name is taken");
-    assert_eq!(refused.code(), Code::AlreadyExists);
+    let rejected = second.response().await.expect_err("the name is taken");
+    assert_eq!(rejected.code(), Code::AlreadyExists);
     let expected =
         "the name default/reviews-1.reviews belongs to the workload at 127.0.0.1:20001: give this one another --name";
-    assert_eq!(refused.message(), expected);
+    assert_eq!(rejected.message(), expected);
     // Its own workload continues, as after a restart.
     let mut again = Peer::open(&server, register(workload())).await.expect("opened");
     again.response().await.expect("registered");

@@ -214,7 +214,7 @@ pub mod evidence {
         /// It is the certificate of a server.
         #[prost(bool, tag = "4")]
         Server(bool),
-        /// A proxy has identified the program, and this registration entry allows it: `NAMESPACE/NAME`.
+        /// A proxy has attested the program, and this registration entry allows it: `NAMESPACE/NAME`.
         #[prost(string, tag = "5")]
         RegistrationEntry(::prost::alloc::string::String),
     }

@@ -54,7 +54,7 @@ pub struct JoinResponse {
     #[prost(string, tag = "2")]
     pub trust_domain: ::prost::alloc::string::String,
 }
-/// What a cluster tells a new peer about itself.
+/// What a cluster sends a new peer about itself.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Introduction {
     #[prost(string, tag = "1")]
@@ -126,7 +126,7 @@ pub struct Gateway {
     /// REGION/ZONE/SUBZONE.
     #[prost(string, tag = "2")]
     pub locality: ::prost::alloc::string::String,
-    /// What the receiver has found out. It ignores the sender's value.
+    /// The result of the receiver's probes. It ignores the sender's value.
     #[prost(bool, tag = "3")]
     pub unreachable: bool,
 }
@@ -136,7 +136,7 @@ pub struct ExportedService {
     pub namespace: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// As in Trust.
+    /// As in PeerTrust.
     #[prost(string, tag = "3")]
     pub digest: ::prost::alloc::string::String,
     /// Those of its workloads.
@@ -173,7 +173,7 @@ pub struct ExportedSubset {
 pub struct ConfirmTrustRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmTrustResponse {
-    /// That of the stored Trust.
+    /// That of the stored PeerTrust.
     #[prost(string, tag = "1")]
     pub digest: ::prost::alloc::string::String,
     /// Whether all connected proxies have acknowledged it.
@@ -402,7 +402,7 @@ pub mod federation_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Asks all peers whether their proxies have this cluster's present roots and revocations.
+        /// Queries all peers for whether their proxies have this cluster's current roots and revocations.
         pub async fn list_lagging(
             &mut self,
             request: impl tonic::IntoRequest<super::ListLaggingRequest>,
@@ -484,7 +484,7 @@ pub mod federation_server {
             tonic::Response<super::ListPeersResponse>,
             tonic::Status,
         >;
-        /// Asks all peers whether their proxies have this cluster's present roots and revocations.
+        /// Queries all peers for whether their proxies have this cluster's current roots and revocations.
         async fn list_lagging(
             &self,
             request: tonic::Request<super::ListLaggingRequest>,
@@ -915,7 +915,7 @@ pub mod invitations_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Trades the secret of an invitation for a peering.
+        /// Exchanges the secret of an invitation for a peering.
         pub async fn accept(
             &mut self,
             request: impl tonic::IntoRequest<super::AcceptRequest>,
@@ -954,7 +954,7 @@ pub mod invitations_server {
     /// Generated trait containing gRPC methods that should be implemented for use with InvitationsServer.
     #[async_trait]
     pub trait Invitations: std::marker::Send + std::marker::Sync + 'static {
-        /// Trades the secret of an invitation for a peering.
+        /// Exchanges the secret of an invitation for a peering.
         async fn accept(
             &self,
             request: tonic::Request<super::AcceptRequest>,

@@ -97,7 +97,7 @@ pub mod change {
         }
     }
 }
-/// A mistake in a resource.
+/// A validation error or warning of a resource.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Problem {
     #[prost(string, tag = "1")]
@@ -326,7 +326,7 @@ pub struct Workload {
     /// The ports of the workload's proxy, by name.
     #[prost(map = "string, uint32", tag = "6")]
     pub ports: ::std::collections::HashMap<::prost::alloc::string::String, u32>,
-    /// A random text that the proxy keeps on disk. Of two workloads with the same name, the registered one keeps it.
+    /// A random ID that the proxy keeps on disk. Of two workloads with the same name, the registered one keeps it.
     #[prost(string, tag = "7")]
     pub instance: ::prost::alloc::string::String,
 }
@@ -1640,7 +1640,7 @@ pub struct ReportedEdge {
     /// The proxy's workload was called. Otherwise it was the caller.
     #[prost(bool, tag = "1")]
     pub inbound: bool,
-    /// The other end.
+    /// The other side of the edge.
     #[prost(message, optional, tag = "2")]
     pub peer: ::core::option::Option<TrafficPeer>,
     /// The host name of the called service.
@@ -1717,7 +1717,7 @@ pub struct ObserveRequest {
     /// The rest is for Traffic. Unix time in seconds; 0 means now.
     #[prost(int64, tag = "2")]
     pub until: i64,
-    /// The length of the time before `until`; 0 means a minute.
+    /// The length of the time range before `until`; 0 means a minute.
     #[prost(uint32, tag = "3")]
     pub seconds: u32,
     /// Also returns the traffic in steps of this length, a multiple of 5 seconds; 0 means none.
@@ -1726,11 +1726,11 @@ pub struct ObserveRequest {
     /// Only edges from or to the service with this host name; empty means all.
     #[prost(string, tag = "5")]
     pub service: ::prost::alloc::string::String,
-    /// The counts since each member has known the edge, for metrics, instead of those of a time.
+    /// Each member's cumulative counters, for metrics, instead of the counts of a time range.
     #[prost(bool, tag = "6")]
     pub totals: bool,
 }
-/// A member that was asked.
+/// A member that was queried.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ObservedMember {
     #[prost(string, tag = "1")]
@@ -1738,7 +1738,7 @@ pub struct ObservedMember {
     /// HOST:PORT of its mesh port.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
-    /// Why its response is missing or out of date; empty if all is well.
+    /// Why its response is missing or out of date; empty if it is healthy.
     #[prost(string, tag = "3")]
     pub problem: ::prost::alloc::string::String,
     /// The URLs of its client port; empty if it did not respond.
@@ -1793,7 +1793,7 @@ pub struct BackendState {
     /// Why it failed last; empty while it works.
     #[prost(string, tag = "4")]
     pub error: ::prost::alloc::string::String,
-    /// Bytes that wait, and the most that may.
+    /// Queued bytes, and the queue's capacity.
     #[prost(uint64, tag = "5")]
     pub queued: u64,
     #[prost(uint64, tag = "6")]
@@ -1871,7 +1871,7 @@ pub struct ServiceState {
     /// "healthy", "degraded", "failing", "down" or "idle".
     #[prost(string, tag = "3")]
     pub health: ::prost::alloc::string::String,
-    /// Why the health is not better.
+    /// Why the service is not healthy.
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
     #[prost(uint32, tag = "5")]
@@ -1884,7 +1884,7 @@ pub struct ServiceState {
 pub struct LoggedRequests {
     #[prost(message, repeated, tag = "1")]
     pub requests: ::prost::alloc::vec::Vec<LoggedRequest>,
-    /// Requests that were left out, because there were more than the limit.
+    /// Requests that were dropped by the rate limit.
     #[prost(uint64, tag = "2")]
     pub dropped: u64,
 }
@@ -1954,7 +1954,7 @@ pub struct TapConfig {
     /// Those that match one of them; none without a filter.
     #[prost(message, repeated, tag = "1")]
     pub filters: ::prost::alloc::vec::Vec<TapFilter>,
-    /// The most in a second.
+    /// Maximum requests per second.
     #[prost(uint32, tag = "2")]
     pub rate_max: u32,
 }
@@ -1979,7 +1979,7 @@ pub struct TapFilter {
 pub struct TapRequest {
     #[prost(message, optional, tag = "1")]
     pub filter: ::core::option::Option<TapFilter>,
-    /// The most in a second of the whole cluster; 0 means 100.
+    /// Maximum requests per second of the whole cluster; 0 means 100.
     #[prost(uint32, tag = "2")]
     pub rate_max: u32,
     /// Only of the proxies of the responding member. Set in requests between members.

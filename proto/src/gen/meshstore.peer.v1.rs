@@ -592,7 +592,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("meshstore.peer.v1.Peer", "Greet"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the member that answers at this address, and which of its starts. Changes nothing.
+        /// Returns the member at this address, and the ID of its current start. Changes nothing.
         pub async fn identify(
             &mut self,
             request: impl tonic::IntoRequest<super::IdentifyRequest>,
@@ -854,7 +854,7 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::GreetRequest>,
         ) -> std::result::Result<tonic::Response<super::GreetResponse>, tonic::Status>;
-        /// Returns the member that answers at this address, and which of its starts. Changes nothing.
+        /// Returns the member at this address, and the ID of its current start. Changes nothing.
         async fn identify(
             &self,
             request: tonic::Request<super::IdentifyRequest>,

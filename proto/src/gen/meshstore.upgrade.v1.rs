@@ -114,7 +114,7 @@ pub mod upgrade_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Returns what this member knows. It does not ask others.
+        /// Returns what this member knows. It does not query other members.
         pub async fn versions(
             &mut self,
             request: impl tonic::IntoRequest<super::VersionsRequest>,
@@ -177,7 +177,7 @@ pub mod upgrade_server {
     /// Generated trait containing gRPC methods that should be implemented for use with UpgradeServer.
     #[async_trait]
     pub trait Upgrade: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns what this member knows. It does not ask others.
+        /// Returns what this member knows. It does not query other members.
         async fn versions(
             &self,
             request: tonic::Request<super::VersionsRequest>,

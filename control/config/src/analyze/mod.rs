@@ -51,7 +51,7 @@ pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str) -> Vec<Messa
     let errors = problems.into_iter().map(|problem| (Level::Error, problem));
     let warnings = warnings.into_iter().map(|warning| (warning.code.map_or(Level::Warning, level), warning));
     let mut all: Vec<_> =
-        errors.chain(warnings).chain(documents.passed_over.into_iter().map(|note| (Level::Info, note))).collect();
+        errors.chain(warnings).chain(documents.skipped.into_iter().map(|note| (Level::Info, note))).collect();
     all.sort_by(|(_, left), (_, right)| left.cmp(right));
     all.into_iter().map(|(level, problem)| message(level, problem)).collect()
 }

@@ -18,7 +18,7 @@ use tokio::{
 use super::{Link, change};
 use crate::excerpt;
 
-/// Together, these mark a lost gateway within 1.5 s.
+/// Together, these mark an unreachable gateway within 1.5 s.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
@@ -53,21 +53,21 @@ async fn probe((address, locality): (SocketAddr, String)) -> Gateway {
 
 async fn keep_resolving(link: &Link<'_>, publish: &watch::Sender<Resolved>) -> Infallible {
     let declared = link.peer.addresses();
-    let mut offered = link.offered.subscribe();
+    let mut advertised = link.advertised.subscribe();
     let is_on_this_host = declared.servers.iter().all(|server| is_loopback(server));
     loop {
-        let mut gateways = offered.borrow_and_update().clone();
+        let mut gateways = advertised.borrow_and_update().clone();
         if !declared.gateways.is_empty() {
-            let behind = gateways.pop().unwrap_or_default();
+            let template = gateways.pop().unwrap_or_default();
             gateways = declared
                 .gateways
                 .iter()
-                .map(|address| Gateway { address: address.clone(), ..behind.clone() })
+                .map(|address| Gateway { address: address.clone(), ..template.clone() })
                 .collect();
         }
-        let answers = join_all(gateways.into_iter().map(resolve)).await;
-        change(publish, |known| *known = merge(answers, known, is_on_this_host));
-        let _either = timeout(LOOKUP_INTERVAL, offered.changed()).await;
+        let lookups = join_all(gateways.into_iter().map(resolve)).await;
+        change(publish, |known| *known = merge(lookups, known, is_on_this_host));
+        let _either = timeout(LOOKUP_INTERVAL, advertised.changed()).await;
     }
 }
 
@@ -76,12 +76,13 @@ async fn resolve(gateway: Gateway) -> Option<Resolved> {
     Some(addresses.map(|address| (address, excerpt(&gateway.locality))).collect())
 }
 
-/// The addresses after some lookups. A peer on another host cannot lead callers to their own host or to a cloud's metadata.
-fn merge(answers: Vec<Option<Resolved>>, known: &Resolved, is_on_this_host: bool) -> Resolved {
-    let kept = answers.contains(&None).then(|| known.clone());
+/// The addresses after some lookups. A peer on another host cannot direct callers to their own host or to a cloud's
+/// metadata service.
+fn merge(lookups: Vec<Option<Resolved>>, known: &Resolved, is_on_this_host: bool) -> Resolved {
+    let kept = lookups.contains(&None).then(|| known.clone());
     let filter = if is_on_this_host { AddressFilter::HostsAndLoopback } else { AddressFilter::Hosts };
     let is_usable = |(address, _): &(SocketAddr, String)| address.port() != 0 && filter.allows(*address);
-    answers.into_iter().chain([kept]).flatten().flatten().filter(is_usable).take(ADDRESSES_MAX).collect()
+    lookups.into_iter().chain([kept]).flatten().flatten().filter(is_usable).take(ADDRESSES_MAX).collect()
 }
 
 fn is_loopback(server: &str) -> bool {
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_answer_removes_an_address() {
+    fn only_a_successful_lookup_removes_an_address() {
         let old = at(&["10.0.0.1"]);
         let new = at(&["10.0.0.2"]);
         assert_eq!(merge(vec![Some(new.clone())], &old, false), new);

@@ -1,7 +1,8 @@
 //! The link to one peer: follows its updates, probes its gateways, checks its ledger, and stores the results.
 //!
-//! - These parts run side by side and meet in watch channels. So gateways are probed while the peer's servers are away.
-//! - After a failure of the local store, the link begins again with what the store has.
+//! - These parts run concurrently and share state by watch channels. So gateways are probed while the peer's servers
+//!   are down.
+//! - After a failure of the local store, the link restarts from the stored state.
 
 mod gateways;
 mod updates;
@@ -25,20 +26,20 @@ use tonic::transport::Channel;
 use tracing::{debug, error, warn};
 use types::RateLimiter;
 
-use crate::{Config, dial, error::PeerCallError, ledger::KnownLedger, status::Record};
+use crate::{Config, dial, error::PeerCallError, ledger::KnownLedger, status::LinkStatus};
 
 /// The delays after a failure of the store.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
-/// Maximum number of changes that are paid for and committed at once.
+/// Maximum number of changes that are charged to the write budget and committed at once.
 const CHANGES_MAX: usize = 100;
-/// The shortest wait for the budget of writes.
+/// The shortest wait for the write budget.
 const BUDGET_WAIT_MIN: Duration = Duration::from_millis(500);
 /// The shortest time between two checks of a growing ledger.
-const AUDIT_PAUSE: Duration = Duration::from_secs(5);
+const AUDIT_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// A ledger of unchanged size is checked after this time, since its content may have changed.
 const AUDIT_INTERVAL: Duration = Duration::from_mins(10);
 
-/// Why a link has to begin again.
+/// Why a link has to restart.
 #[derive(Debug, thiserror::Error)]
 enum LinkError {
     #[error(transparent)]
@@ -46,7 +47,7 @@ enum LinkError {
     #[error("the peer was changed, or another member took over")]
     Replaced,
     #[error("{}: {}", .0.resource, .0.message)]
-    Refused(Box<Problem>),
+    Rejected(Box<Problem>),
 }
 
 struct Link<'a> {
@@ -56,10 +57,10 @@ struct Link<'a> {
     /// The bytes that the link may still write.
     budget: &'a Mutex<RateLimiter<()>>,
     learned: watch::Sender<Learned>,
-    record: watch::Sender<Record>,
-    /// The gateways that the peer has named last.
-    offered: watch::Sender<Vec<Gateway>>,
-    /// The size that the peer has named last.
+    record: watch::Sender<LinkStatus>,
+    /// The gateways that the peer advertised last.
+    advertised: watch::Sender<Vec<Gateway>>,
+    /// The size that the peer advertised last.
     ledger_size: watch::Sender<u64>,
 }
 
@@ -90,13 +91,13 @@ async fn run_once(
         peer,
         has_lock,
         budget,
-        offered: watch::Sender::new(learned.gateways.clone()),
+        advertised: watch::Sender::new(learned.gateways.clone()),
         learned: watch::Sender::new(learned.clone()),
-        record: watch::Sender::new(Record::read(&config.store, peer).await?),
+        record: watch::Sender::new(LinkStatus::read(&config.store, peer).await?),
         ledger_size: watch::Sender::new(0),
     };
     if learned.trust.digest.is_empty() {
-        // It precedes all other keys, since it is the sign that a removed peer has left something behind.
+        // The `PeerState` is written before all other keys, since the cleanup of a removed peer looks for it.
         link.store_learned(learned).await?;
     }
     tokio::select! {
@@ -123,8 +124,8 @@ impl Link<'_> {
         self.commit(vec![Change::put(self.peer.state_with(learned))]).await
     }
 
-    async fn store_record(&self, record: Record) -> Result<(), LinkError> {
-        let key = Record::key(self.peer.name());
+    async fn store_record(&self, record: LinkStatus) -> Result<(), LinkError> {
+        let key = LinkStatus::key(self.peer.name());
         let value = serde_json::json!(record).to_string();
         self.spend((key.len() + value.len()) as u64).await;
         let txn = self.fence().into_iter().fold(Txn::new(), Txn::when).then(Op::put(key, value));
@@ -138,7 +139,7 @@ impl Link<'_> {
             let outcome =
                 self.config.editor.commit(changes.to_vec(), author, Mode::PerObject { fence: self.fence() }).await?;
             if let Some(problem) = outcome.problems.into_iter().next() {
-                return Err(LinkError::Refused(Box::new(problem)));
+                return Err(LinkError::Rejected(Box::new(problem)));
             }
         }
         Ok(())
@@ -179,7 +180,7 @@ impl Link<'_> {
                 }
                 Err(error) => debug!(peer = self.peer.name(), %error, "cannot check a peer's ledger"),
             }
-            sleep(AUDIT_PAUSE).await;
+            sleep(AUDIT_INTERVAL_MIN).await;
         }
     }
 

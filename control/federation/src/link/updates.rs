@@ -31,29 +31,29 @@ use crate::{
 };
 
 /// A stream without an update for this time is broken.
-const SILENCE_MAX: Duration = HEARTBEAT.saturating_mul(4);
+const HEARTBEAT_TIMEOUT: Duration = HEARTBEAT.saturating_mul(4);
 /// The delays before the next connection.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// The reasons of this many consecutive failures are all stored.
 const FIRST_FAILURES: u64 = 6;
-/// While a peer is away, a new reason is stored at most this often. Each of its servers has another.
+/// While a peer is unreachable, a new reason is stored at most this often. Each of its servers has another.
 const REASON_INTERVAL: Duration = Duration::from_secs(30);
-/// The most rejected parts that are remembered.
-const REFUSALS_MAX: usize = 16;
+/// Maximum number of rejections that are kept.
+const REJECTIONS_MAX: usize = 16;
 
-struct Receiver<'a> {
+struct UpdateReceiver<'a> {
     link: &'a Link<'a>,
     /// By `NAMESPACE/NAME`.
     imports: BTreeMap<String, Import>,
     /// The parts that were rejected on this stream, each with the reason.
-    refused: BTreeMap<String, String>,
+    rejections: BTreeMap<String, String>,
 }
 
 /// Follows the peer, and connects again whenever the stream ends.
 pub(super) async fn follow(link: &Link<'_>) -> Result<Infallible, LinkError> {
     let imports = read_imports(link.peer, &link.config.editor).await?;
     let imports = imports.into_iter().map(|import| (import.service.clone(), import)).collect();
-    let mut receiver = Receiver { link, imports, refused: BTreeMap::new() };
+    let mut receiver = UpdateReceiver { link, imports, rejections: BTreeMap::new() };
     let mut backoff = RECONNECT;
     let mut failures = 0;
     let mut next_reason = Instant::now();
@@ -64,7 +64,7 @@ pub(super) async fn follow(link: &Link<'_>) -> Result<Infallible, LinkError> {
             backoff.reset();
             failures = 0;
         }
-        // The first attempts tell more than the end of the stream does.
+        // The errors of the first reconnects are more useful than that of the closed stream.
         if failures < FIRST_FAILURES || next_reason <= Instant::now() {
             next_reason = Instant::now() + REASON_INTERVAL;
             change(&link.record, |record| (record.connected, record.problem) = (false, reason));
@@ -74,20 +74,20 @@ pub(super) async fn follow(link: &Link<'_>) -> Result<Infallible, LinkError> {
     }
 }
 
-impl Receiver<'_> {
+impl UpdateReceiver<'_> {
     /// Reads one stream. Returns why it has ended.
     async fn receive(&mut self) -> Result<String, LinkError> {
         let mut updates = match self.open().await {
             Ok(updates) => updates,
             Err(error) => return Ok(error.to_string()),
         };
-        self.refused.clear();
+        self.rejections.clear();
         loop {
-            match timeout(SILENCE_MAX, updates.message()).await {
+            match timeout(HEARTBEAT_TIMEOUT, updates.message()).await {
                 Ok(Ok(Some(update))) => self.apply(update).await?,
                 Ok(Ok(None)) => return Ok("the peer has closed the stream".to_owned()),
                 Ok(Err(status)) => return Ok(dial::reason(&status)),
-                Err(_) => return Ok(format!("no heartbeat within {SILENCE_MAX:?}")),
+                Err(_) => return Ok(format!("no heartbeat within {HEARTBEAT_TIMEOUT:?}")),
             }
         }
     }
@@ -112,26 +112,26 @@ impl Receiver<'_> {
             );
         }
         if let Some(trust) = trust {
-            let outcome = self.take_trust(trust);
-            self.note("roots", outcome);
+            let outcome = self.apply_trust(trust);
+            self.record_outcome("roots", outcome);
         }
         if let Some(topology) = topology {
-            self.take_topology(topology);
+            self.apply_topology(topology);
         }
         link.commit(self.remove_services(&removed)).await?;
-        link.commit(self.take_services(services)).await?;
+        link.commit(self.apply_services(services)).await?;
         change(&link.ledger_size, |size| *size = ledger_size);
         // The time is stored with the next change only.
         link.record.send_if_modified(|record| {
             record.heard_at = Some(now());
             false
         });
-        let problem = self.refused.first_key_value().map(|(part, reason)| format!("rejected its {part}: {reason}"));
+        let problem = self.rejections.first_key_value().map(|(part, reason)| format!("rejected its {part}: {reason}"));
         change(&link.record, |record| (record.connected, record.problem) = (true, problem.unwrap_or_default()));
         Ok(())
     }
 
-    fn take_trust(&self, trust: PeerTrust) -> Result<(), UpdateRejection> {
+    fn apply_trust(&self, trust: PeerTrust) -> Result<(), UpdateRejection> {
         let Link { config, peer, learned, .. } = self.link;
         if trust.encoded_len() > config.limits.peer_trust_bytes_max {
             return Err(UpdateRejection::TrustTooLarge);
@@ -143,39 +143,39 @@ impl Receiver<'_> {
         Ok(())
     }
 
-    fn take_topology(&self, Topology { servers, gateways }: Topology) {
+    fn apply_topology(&self, Topology { servers, gateways }: Topology) {
         let servers: Vec<_> = servers.into_iter().filter(|server| is_host_port(server)).take(ADDRESSES_MAX).collect();
         // A member that has just started does not know the servers yet.
         if !servers.is_empty() {
             change(&self.link.learned, |learned| learned.servers = servers);
         }
         let gateways = gateways.into_iter().filter(|gateway| is_host_port(&gateway.address)).take(ADDRESSES_MAX);
-        change(&self.link.offered, |offered| *offered = gateways.collect());
+        change(&self.link.advertised, |advertised| *advertised = gateways.collect());
     }
 
     fn remove_services(&mut self, names: &[String]) -> Vec<Change> {
         let remove = |name: &String| {
-            self.note(&format!("service {name}"), Ok(()));
+            self.record_outcome(&format!("service {name}"), Ok(()));
             self.imports.remove(name).as_ref().map(Import::delete)
         };
         names.iter().filter_map(remove).collect()
     }
 
-    fn take_services(&mut self, services: Vec<ExportedService>) -> Vec<Change> {
+    fn apply_services(&mut self, services: Vec<ExportedService>) -> Vec<Change> {
         let mut changes = Vec::new();
         let mut seen = BTreeSet::new();
         for service in services {
             let name = format!("{}/{}", service.namespace, service.name);
             // A transaction must not write a key twice.
             if seen.insert(name.clone()) {
-                let outcome = self.take_service(&name, service).map(|put| changes.push(put));
-                self.note(&format!("service {name}"), outcome);
+                let outcome = self.apply_service(&name, service).map(|put| changes.push(put));
+                self.record_outcome(&format!("service {name}"), outcome);
             }
         }
         changes
     }
 
-    fn take_service(&mut self, name: &str, service: ExportedService) -> Result<Change, UpdateRejection> {
+    fn apply_service(&mut self, name: &str, service: ExportedService) -> Result<Change, UpdateRejection> {
         if !self.imports.contains_key(name) && self.imports.len() >= self.link.config.limits.peer_services_max {
             return Err(UpdateRejection::TooManyServices);
         }
@@ -184,13 +184,13 @@ impl Receiver<'_> {
         Ok(put)
     }
 
-    fn note(&mut self, part: &str, outcome: Result<(), UpdateRejection>) {
+    fn record_outcome(&mut self, part: &str, outcome: Result<(), UpdateRejection>) {
         let part = excerpt(part);
-        self.refused.remove(&part);
+        self.rejections.remove(&part);
         if let Err(reason) = outcome
-            && self.refused.len() < REFUSALS_MAX
+            && self.rejections.len() < REJECTIONS_MAX
         {
-            self.refused.insert(part, excerpt(&reason.to_string()));
+            self.rejections.insert(part, excerpt(&reason.to_string()));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Who may use the API.
+//! Authentication and CSRF protection of the API.
 //!
 //! - A browser has the session's token in a cookie that no script can read and no other site can send. A script sends it as
 //!   `Authorization: Bearer TOKEN`.
@@ -19,9 +19,9 @@ use tls::PeerInfo;
 use super::error::ApiError;
 use crate::{ObserveState, sessions::SESSION_TTL};
 
-/// The request came by TLS.
+/// Whether the request arrived over TLS.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Secure(pub(super) bool);
+pub(super) struct OverTls(pub(super) bool);
 
 /// Rejects requests without a session.
 pub(super) async fn require_session(
@@ -34,23 +34,23 @@ pub(super) async fn require_session(
             "sign in first: 'meshstore dashboard' prints a link, and 'meshstore dashboard --token' a token for scripts";
         return Err(ApiError::new(StatusCode::UNAUTHORIZED, text));
     }
-    if !request.method().is_safe() && !is_intended(request.headers()) {
+    if !request.method().is_safe() && !is_csrf_safe(request.headers()) {
         let text = "send JSON, or the header 'x-requested-with: meshstore'";
         return Err(ApiError::new(StatusCode::FORBIDDEN, text));
     }
     Ok(next.run(request).await)
 }
 
-/// Whether no form of another site can have sent this.
-fn is_intended(headers: &HeaderMap) -> bool {
+/// Whether the request cannot come from a cross-site form.
+fn is_csrf_safe(headers: &HeaderMap) -> bool {
     let is_json = |content: &HeaderValue| content.as_bytes().starts_with(b"application/json");
     headers.contains_key("x-requested-with") || headers.get(header::CONTENT_TYPE).is_some_and(is_json)
 }
 
 impl ObserveState {
     fn is_signed_in(&self, request: &Request) -> bool {
-        let is_here = |peer: &PeerInfo| peer.addr.ip().to_canonical().is_loopback();
-        if self.dashboard.open_on_loopback && request.extensions().get().is_some_and(is_here) {
+        let is_loopback = |peer: &PeerInfo| peer.addr.ip().to_canonical().is_loopback();
+        if self.dashboard.open_on_loopback && request.extensions().get().is_some_and(is_loopback) {
             return true;
         }
         session(request.headers(), request.uri()).is_some_and(|token| self.sessions.lock().is_open(token))
@@ -81,7 +81,7 @@ pub(super) struct SignIn {
 /// Exchanges the token of a link for a session.
 pub(super) async fn sign_in(
     State(shared): State<Arc<ObserveState>>,
-    axum::Extension(Secure(secure)): axum::Extension<Secure>,
+    axum::Extension(OverTls(secure)): axum::Extension<OverTls>,
     uri: Uri,
     headers: HeaderMap,
     body: Result<Json<SignIn>, JsonRejection>,
@@ -98,7 +98,7 @@ pub(super) async fn sign_in(
 
 pub(super) async fn sign_out(
     State(shared): State<Arc<ObserveState>>,
-    axum::Extension(Secure(secure)): axum::Extension<Secure>,
+    axum::Extension(OverTls(secure)): axum::Extension<OverTls>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {

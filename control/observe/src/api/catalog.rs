@@ -17,8 +17,8 @@ use super::{
 };
 use crate::{counts::requests, proxies::ProxyNode};
 
-/// What proxies call hosts that no resource names, if they do not know more.
-const UNNAMED: [&str; 2] = [types::names::PASSTHROUGH_CLUSTER, types::names::BLACK_HOLE_CLUSTER];
+/// The clusters that proxies report for hosts that no resource declares.
+const FALLBACK_CLUSTERS: [&str; 2] = [types::names::PASSTHROUGH_CLUSTER, types::names::BLACK_HOLE_CLUSTER];
 
 /// Namespace and name.
 pub(crate) type Name = (String, String);
@@ -65,7 +65,7 @@ impl GraphLocation {
         }
     }
 
-    /// For people.
+    /// The display name.
     pub(crate) fn name(&self) -> &str {
         match self {
             Self::Client => "clients",
@@ -87,7 +87,7 @@ impl GraphLocation {
 
     /// Without the version.
     #[must_use]
-    pub(crate) fn whole(self) -> Self {
+    pub(crate) fn without_version(self) -> Self {
         if let Self::Version(service, _) = self { Self::Service(service) } else { self }
     }
 
@@ -105,12 +105,12 @@ impl GraphLocation {
 pub(crate) struct KnownWorkload {
     pub(crate) version: String,
     /// Seconds since its proxy disconnected.
-    pub(crate) gone: Option<u64>,
-    /// What its proxy cannot do, for example because the application does not respond.
+    pub(crate) disconnected: Option<u64>,
+    /// A problem that its proxy reports, for example that the application does not respond.
     pub(crate) problem: Option<String>,
 }
 
-/// All services that are known.
+/// An index of all known services and workloads.
 #[derive(Debug, Default)]
 pub(crate) struct Catalog {
     /// Those of the configuration, and their positions in the list.
@@ -121,7 +121,7 @@ pub(crate) struct Catalog {
     /// The service of a workload, by the workload's name.
     workloads: HashMap<Name, Name>,
     /// The workloads of a service, by their names.
-    behind: BTreeMap<Name, BTreeMap<String, KnownWorkload>>,
+    workloads_by_service: BTreeMap<Name, BTreeMap<String, KnownWorkload>>,
     gateways: HashSet<Name>,
 }
 
@@ -169,17 +169,17 @@ impl Catalog {
         let proxy = proxies.get(&workload);
         let known = KnownWorkload {
             version: version.to_owned(),
-            gone: proxy.map(|proxy| proxy.disconnected_seconds).filter(|seconds| *seconds > 0),
+            disconnected: proxy.map(|proxy| proxy.disconnected_seconds).filter(|seconds| *seconds > 0),
             problem: proxy.and_then(|proxy| proxy.problems.first().cloned()),
         };
-        self.behind.entry(service.clone()).or_default().insert(name.to_owned(), known);
+        self.workloads_by_service.entry(service.clone()).or_default().insert(name.to_owned(), known);
         self.workloads.entry(workload).or_insert_with(|| service.clone());
     }
 
     /// The locations of the configuration's services, and of their versions.
     pub(crate) fn declared(&self) -> impl Iterator<Item = GraphLocation> {
         self.described.iter().flat_map(|(name, index)| {
-            if !self.is_inside(name) {
+            if !self.is_in_mesh(name) {
                 return vec![GraphLocation::Outside(self.services[*index].host.clone())];
             }
             let versions =
@@ -200,7 +200,7 @@ impl Catalog {
 
     /// The workloads of a service that are registered, or were called.
     pub(crate) fn workloads(&self, service: &Name) -> impl Iterator<Item = (&String, &KnownWorkload)> {
-        self.behind.get(service).into_iter().flatten()
+        self.workloads_by_service.get(service).into_iter().flatten()
     }
 
     /// The versions of a service's workloads.
@@ -212,14 +212,14 @@ impl Catalog {
     /// The service with this host name; `None` for a host outside the mesh.
     fn service_at(&self, host: &str) -> Option<Name> {
         if let Some(name) = self.hosts.get(host) {
-            return self.is_inside(name).then(|| name.clone());
+            return self.is_in_mesh(name).then(|| name.clone());
         }
         let (name, namespace) = types::names::service_of_host(host)?;
         Some((namespace.to_owned(), name.to_owned()))
     }
 
     /// Whether a service of the configuration has its workloads in the mesh.
-    fn is_inside(&self, name: &Name) -> bool {
+    fn is_in_mesh(&self, name: &Name) -> bool {
         let has_workloads =
             |service: &ServiceDescription| service.endpoints.iter().any(|endpoint| !endpoint.workload.is_empty());
         self.description(name).is_some_and(|service| service.host.contains(".svc.") || has_workloads(service))
@@ -251,7 +251,7 @@ impl Catalog {
         match self.service_at(&traffic_peer.service) {
             Some(service) if traffic_peer.version.is_empty() => GraphLocation::Service(service),
             Some(service) => GraphLocation::Version(service, traffic_peer.version.clone()),
-            None if UNNAMED.contains(&traffic_peer.service.as_str()) => {
+            None if FALLBACK_CLUSTERS.contains(&traffic_peer.service.as_str()) => {
                 GraphLocation::Outside("hosts outside the mesh".to_owned())
             }
             None => GraphLocation::Outside(traffic_peer.service.clone()),
@@ -260,8 +260,8 @@ impl Catalog {
 
     /// The health of a service, or one version of it. `received`: the requests that it received.
     pub(crate) fn verdict(&self, service: &Name, version: Option<&str>, received: &Traffic) -> HealthVerdict {
-        let judged = HealthVerdict::of(received);
-        let is_empty = self.is_inside(service) && self.description(service).is_some_and(|one| one.endpoints.is_empty());
+        let by_traffic = HealthVerdict::of(received);
+        let is_empty = self.is_in_mesh(service) && self.description(service).is_some_and(|one| one.endpoints.is_empty());
         if is_empty && version.is_none() && requests(received) + received.connections > 0 {
             let mut known = self.workloads(service);
             let problem = known.find_map(|(name, workload)| Some(format!("{name}: {}", workload.problem.as_ref()?)));
@@ -270,10 +270,10 @@ impl Catalog {
         }
         let of_version = |workload: &KnownWorkload| version.is_none_or(|version| workload.version == version);
         let all: Vec<_> = self.workloads(service).filter(|(_, workload)| of_version(workload)).collect();
-        let gone: Vec<_> = all.iter().filter_map(|(name, workload)| Some((name, workload.gone?))).collect();
-        let Some((name, seconds)) = gone.first() else { return judged };
+        let disconnected: Vec<_> = all.iter().filter_map(|(name, workload)| Some((name, workload.disconnected?))).collect();
+        let Some((name, seconds)) = disconnected.first() else { return by_traffic };
         let reason = format!("the proxy of {name} has been disconnected for {seconds} s");
-        let health = if gone.len() == all.len() { Health::Down } else { Health::Degraded };
-        judged.or_worse(HealthVerdict::new(health, reason))
+        let health = if disconnected.len() == all.len() { Health::Down } else { Health::Degraded };
+        by_traffic.or_worse(HealthVerdict::new(health, reason))
     }
 }

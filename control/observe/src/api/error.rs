@@ -1,4 +1,4 @@
-//! Refused requests.
+//! Error responses of the JSON API.
 
 use axum::{
     Json,

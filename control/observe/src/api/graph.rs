@@ -1,6 +1,7 @@
 //! The service graph, reduced to a readable size.
 //!
-//! - If there are too many nodes, versions of services are joined, then services of a namespace, then what is least used.
+//! - If there are too many nodes, the versions of a service are merged, then the services of a namespace, then the
+//!   nodes with the least traffic.
 //! - Namespaces that the user expanded are merged last.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,26 +32,26 @@ pub(crate) struct Selection {
 pub(crate) struct Link {
     pub(crate) traffic: Traffic,
     mutual: bool,
-    plain: bool,
+    plaintext: bool,
 }
 
 impl Link {
     pub(crate) fn add(&mut self, edge: &Edge) {
         let traffic = edge.traffic.clone().unwrap_or_default();
         self.mutual |= edge.mutual_tls;
-        self.plain |= !edge.mutual_tls && was_connected(&traffic);
+        self.plaintext |= !edge.mutual_tls && was_connected(&traffic);
         merge(&mut self.traffic, &traffic);
     }
 
     pub(crate) fn join(&mut self, other: &Self) {
         self.mutual |= other.mutual;
-        self.plain |= other.plain;
+        self.plaintext |= other.plaintext;
         merge(&mut self.traffic, &other.traffic);
     }
 
     /// `None` if no connection was made.
     pub(crate) fn mutual_tls(&self) -> Option<bool> {
-        (self.mutual || self.plain).then_some(!self.plain)
+        (self.mutual || self.plaintext).then_some(!self.plaintext)
     }
 }
 
@@ -77,8 +78,8 @@ fn add_clients_of_gateways(links: &mut Links) {
     for ((gateway, _), link) in forwarded {
         merge(&mut sent.entry((GraphLocation::Client, gateway.clone())).or_default().traffic, &link.traffic);
     }
-    for (ends, link) in sent {
-        links.entry(ends).or_insert(link);
+    for (key, link) in sent {
+        links.entry(key).or_insert(link);
     }
 }
 
@@ -90,7 +91,7 @@ enum Detail {
     Versions,
 }
 
-/// Draws the graph. `seconds`: the time in which the traffic was counted.
+/// Draws the graph. `seconds`: the length of the time range.
 pub(crate) fn draw(
     catalog: &Catalog,
     edges: &[Edge],
@@ -143,10 +144,10 @@ impl<'a> Drawing<'a> {
 
     /// All nodes, with the services that versions belong to.
     fn shown(&self) -> BTreeSet<GraphLocation> {
-        self.drawn.values().flat_map(|location| [location.clone(), location.clone().whole()]).collect()
+        self.drawn.values().flat_map(|location| [location.clone(), location.clone().without_version()]).collect()
     }
 
-    /// Joins what is least used into one node.
+    /// Merges the nodes with the least traffic into one.
     fn without_least_used(mut self, links: &Links) -> Self {
         let mut used = BTreeMap::<GraphLocation, u64>::new();
         for ((from, to), link) in links {
@@ -172,15 +173,16 @@ impl<'a> Drawing<'a> {
         seconds: f64,
     ) -> (Vec<GraphNode>, Vec<GraphEdge>) {
         let mut drawn = Links::new();
-        let (mut received, mut senders) = (BTreeMap::<_, Traffic>::new(), BTreeSet::new());
+        let mut received = BTreeMap::<_, Traffic>::new();
+ let mut senders = BTreeSet::new();
         for ((from, to), link) in links {
             // A service counts what its versions receive.
             let from = &self.drawn[from];
             let at = &self.drawn[to];
-            for node in BTreeSet::from([to.clone(), to.clone().whole(), at.clone(), at.clone().whole()]) {
+            for node in BTreeSet::from([to.clone(), to.clone().without_version(), at.clone(), at.clone().without_version()]) {
                 merge(received.entry(node).or_default(), &link.traffic);
             }
-            senders.extend([from.clone(), from.clone().whole()]);
+            senders.extend([from.clone(), from.clone().without_version()]);
             if from != at {
                 drawn.entry((from.clone(), at.clone())).or_default().join(link);
             }
@@ -204,16 +206,16 @@ impl<'a> Drawing<'a> {
         (nodes.collect(), edges.collect())
     }
 
-    /// The locations that each joined node stands for.
+    /// The locations that each merged node contains.
     fn services_in(&self, locations: &BTreeSet<GraphLocation>) -> BTreeMap<GraphLocation, BTreeSet<GraphLocation>> {
         let mut services = BTreeMap::<_, BTreeSet<_>>::new();
         for location in locations {
-            services.entry(self.drawn[location].clone()).or_default().insert(location.clone().whole());
+            services.entry(self.drawn[location].clone()).or_default().insert(location.clone().without_version());
         }
         services
     }
 
-    /// The verdict on a node: for a joined node, the worst of its services.
+    /// The health of a node: for a merged node, the worst of its services.
     fn verdict(
         &self,
         location: &GraphLocation,
@@ -258,7 +260,7 @@ fn node(
     services: Option<usize>,
     seconds: f64,
 ) -> GraphNode {
-    let parent = matches!(location, GraphLocation::Version(..)).then(|| location.clone().whole().id());
+    let parent = matches!(location, GraphLocation::Version(..)).then(|| location.clone().without_version().id());
     GraphNode {
         id: location.id(),
         kind: location.kind(),

@@ -1,4 +1,4 @@
-//! The requests of the JSON API.
+//! The handlers of the JSON API.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ use crate::{
 type Parameters<T> = Result<Query<T>, QueryRejection>;
 type HandlerResult = Result<Response, ApiError>;
 
-/// The longest time that can be asked for: what members keep.
+/// The longest time range of a query: the retention of the history.
 const SECONDS_MAX: u32 = 6 * 3600;
 
 #[derive(Debug, Deserialize)]
@@ -87,7 +87,7 @@ pub(super) struct TimeParameters {
 }
 
 impl TimeParameters {
-    fn time(&self, default: u32) -> (u64, u32) {
+    fn range(&self, default: u32) -> (u64, u32) {
         (self.until, self.seconds.unwrap_or(default).clamp(5, SECONDS_MAX))
     }
 }
@@ -97,7 +97,7 @@ pub(super) async fn services(
     api_query: ApiQuery,
     parameters: Parameters<TimeParameters>,
 ) -> HandlerResult {
-    let time = parameters?.time(60);
+    let time = parameters?.range(60);
     let list = async { Ok(service_page::list(&*shared.view(time).await?)) };
     shared.response_cache.documents.respond(api_query, list).await
 }
@@ -108,7 +108,7 @@ pub(super) async fn service(
     api_query: ApiQuery,
     parameters: Parameters<TimeParameters>,
 ) -> HandlerResult {
-    let time = parameters?.time(900);
+    let time = parameters?.range(900);
     let describe = async {
         let service = shared.service(&name, time).await?;
         service.ok_or_else(|| {
@@ -150,7 +150,7 @@ pub(super) async fn session(State(shared): State<Arc<ObserveState>>) -> Json<Ses
     Json(Session { member, release })
 }
 
-/// Where Prometheus finds the metrics of all proxies and members.
+/// The scrape targets of all proxies and members, for Prometheus' HTTP service discovery.
 pub(super) async fn prometheus_targets(State(shared): State<Arc<ObserveState>>, api_query: ApiQuery) -> HandlerResult {
     let list = async { Ok(targets(&*shared.recent_proxies().await?)) };
     shared.response_cache.documents.respond(api_query, list).await

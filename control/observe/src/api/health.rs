@@ -1,4 +1,4 @@
-//! Rates, shares and health from counts.
+//! Rates, error ratios and health, computed from counters.
 //!
 //! The thresholds are Kiali's: <https://kiali.io/docs/configuration/health/>
 
@@ -15,8 +15,8 @@ const ERRORS: [f64; 2] = [1.0, 10.0];
 const CLIENT_ERRORS: [f64; 2] = [10.0, 20.0];
 
 impl Numbers {
-    /// `seconds`: the time in which the traffic was counted.
-    #[expect(clippy::cast_precision_loss, reason = "rates and shares for people")]
+    /// `seconds`: the length of the time range.
+    #[expect(clippy::cast_precision_loss, reason = "rates and percentages for display")]
     pub(crate) fn new(traffic: &Traffic, seconds: f64) -> Self {
         let seconds = if seconds > 0.0 { seconds } else { 1.0 };
         let all = requests(traffic);
@@ -45,7 +45,7 @@ pub(crate) fn milliseconds(span: Duration) -> f64 {
     rounded(span.as_secs_f64() * 1000.0)
 }
 
-/// Health, and why it is not better.
+/// Health, with the reason if it is degraded or worse.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HealthVerdict {
     pub(crate) health: Health,
@@ -60,8 +60,8 @@ impl HealthVerdict {
     /// The health that the requests of a time range show.
     pub(crate) fn of(traffic: &Traffic) -> Self {
         let numbers = Numbers::new(traffic, 1.0);
-        let unanswered = traffic.unanswered * 2 > traffic.server_errors + traffic.unanswered;
-        let failed = if unanswered { "get no response" } else { "fail" };
+        let mostly_no_response = traffic.unanswered * 2 > traffic.server_errors + traffic.unanswered;
+        let failed = if mostly_no_response { "get no response" } else { "fail" };
         let checks = [
             (numbers.error_percent, ERRORS, failed),
             (numbers.client_error_percent, CLIENT_ERRORS, "fail with a 4xx status"),
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_worst_share_decides() {
+    fn the_worst_error_rate_decides() {
         let verdict = |succeeded, client_errors, server_errors, unanswered| {
             let HealthVerdict { health, reason } = HealthVerdict::of(&Traffic {
                 succeeded,
@@ -110,12 +110,12 @@ mod tests {
             });
             (health, reason.unwrap_or_default())
         };
-        let refused = "15 % of the requests fail with a 4xx status";
+        let client_error_reason = "15 % of the requests fail with a 4xx status";
         for (counts, health, reason) in [
             ([0, 0, 0, 0], Health::Idle, ""),
             ([1000, 5, 5, 0], Health::Healthy, ""),
             ([95, 0, 5, 0], Health::Degraded, "5.0 % of the requests fail"),
-            ([85, 15, 0, 0], Health::Degraded, refused),
+            ([85, 15, 0, 0], Health::Degraded, client_error_reason),
             ([80, 15, 5, 0], Health::Degraded, "5.0 % of the requests fail"),
             ([70, 30, 0, 0], Health::Failing, "30 % of the requests fail with a 4xx status"),
             ([50, 0, 10, 40], Health::Failing, "50 % of the requests get no response"),

@@ -19,7 +19,7 @@ use super::{error::ApiError, response_cache::ResponseCache, view::too_many};
 /// The prefix of the documents that need no session. They take no parameters.
 const PUBLIC_PATHS: &str = "/v1/prometheus/";
 
-/// A document.
+/// A response body, uncompressed and in gzip.
 #[derive(Clone, Debug)]
 pub(super) struct Document {
     content_type: HeaderValue,
@@ -50,7 +50,7 @@ pub(super) struct ApiQuery {
     key: String,
     /// The path needs no session.
     is_public: bool,
-    pub(super) takes_gzip: bool,
+    pub(super) accepts_gzip: bool,
 }
 
 impl<S: Sync> FromRequestParts<S> for ApiQuery {
@@ -58,10 +58,10 @@ impl<S: Sync> FromRequestParts<S> for ApiQuery {
 
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Infallible> {
         let encodings = parts.headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
-        let takes_gzip = encodings.flat_map(|value| value.split(',')).any(|one| one.trim().starts_with("gzip"));
+        let accepts_gzip = encodings.flat_map(|value| value.split(',')).any(|one| one.trim().starts_with("gzip"));
         let is_public = parts.uri.path().starts_with(PUBLIC_PATHS);
         let key = if is_public { parts.uri.path().to_owned() } else { parts.uri.to_string() };
-        Ok(Self { key, is_public, takes_gzip })
+        Ok(Self { key, is_public, accepts_gzip })
     }
 }
 
@@ -74,7 +74,7 @@ pub(super) struct DocumentCache {
 }
 
 impl DocumentCache {
-    /// `max`: different requests of signed-in callers in a second.
+    /// `max`: distinct queries of signed-in callers per second.
     pub(super) fn new(max: usize) -> Self {
         Self { signed_in: ResponseCache::new(max), public: ResponseCache::new(usize::MAX) }
     }
@@ -99,7 +99,7 @@ impl DocumentCache {
         let Document { content_type, plain, gzip } = document.unwrap_or_else(|| too_many().map_err(ApiError::from))?;
         let headers =
             [(header::CONTENT_TYPE, content_type), (header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
-        if api_query.takes_gzip {
+        if api_query.accepts_gzip {
             return Ok((headers, [(header::CONTENT_ENCODING, "gzip")], gzip).into_response());
         }
         Ok((headers, plain).into_response())
@@ -124,7 +124,7 @@ mod tests {
         for number in 0..260 {
             assert_eq!(get(format!("/v1/prometheus/targets?{number}")).await, Ok(()));
         }
-        assert!(computed.load(Relaxed) < 100, "each query asks all members again");
+        assert!(computed.load(Relaxed) < 100, "each query fans out to all members again");
         assert_eq!(get("/v1/mesh/status".to_owned()).await, Ok(()));
     }
 }

@@ -41,7 +41,7 @@ use tower::ServiceExt;
 use self::{
     json::DocumentCache,
     response_cache::ResponseCache,
-    view::{MeshView, Time},
+    view::{MeshView, TimeRange},
 };
 use crate::{ObserveState, metrics::OBJECTIVES};
 
@@ -56,19 +56,19 @@ pub(crate) use {
 /// The responses of the last second.
 #[derive(Debug)]
 pub(crate) struct ResponseCaches {
-    views: ResponseCache<Time, Result<Arc<MeshView>, Status>>,
+    views: ResponseCache<TimeRange, Result<Arc<MeshView>, Status>>,
     proxies: ResponseCache<(), Arc<ProxiesResponse>>,
     documents: DocumentCache,
 }
 
 impl ResponseCaches {
-    /// `max`: different queries in a second.
+    /// `max`: distinct queries per second.
     pub(crate) fn new(max: usize) -> Self {
         Self { views: ResponseCache::new(max), proxies: ResponseCache::new(1), documents: DocumentCache::new(max) }
     }
 }
 
-/// Whether a browser has asked for something of the dashboard. `/` leads to it.
+/// Whether the path belongs to the dashboard or its API. `/` redirects to the dashboard.
 pub fn is_dashboard_path(path: &str) -> bool {
     path == "/" || path == "/dashboard" || ["/dashboard/", "/v1/"].iter().any(|start| path.starts_with(start))
 }
@@ -102,8 +102,8 @@ impl Dashboard {
     }
 
     /// Serves one request. `secure`: the connection uses TLS.
-    pub async fn answer(&self, mut request: Request<Body>, secure: bool) -> Response<Body> {
-        request.extensions_mut().insert(access::Secure(secure));
+    pub async fn handle(&self, mut request: Request<Body>, secure: bool) -> Response<Body> {
+        request.extensions_mut().insert(access::OverTls(secure));
         let Ok(response) = self.0.clone().oneshot(request).await;
         response.map(Body::new)
     }

@@ -11,8 +11,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
 use super::{error::ApiError, json::ApiQuery};
 
-/// Pages use nothing of other hosts, and no other page embeds them.
-const PROTECTION: [(HeaderName, HeaderValue); 6] = [
+/// The pages load nothing from other origins, and cannot be framed.
+const SECURITY_HEADERS: [(HeaderName, HeaderValue); 6] = [
     (
         header::CONTENT_SECURITY_POLICY,
         HeaderValue::from_static("default-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'"),
@@ -39,18 +39,18 @@ pub(super) async fn file(
 ) -> Result<Response, ApiError> {
     let file =
         dashboard::file(&path).ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "the dashboard has no such file"))?;
-    // Browsers ask each time whether the file has changed.
+    // Browsers revalidate the file on each use.
     let caching = [(header::ETAG, file.etag), (header::CACHE_CONTROL, "no-cache"), (header::VARY, "accept-encoding")];
     let known = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|value| value.to_str().ok());
     if known.flat_map(|value| value.split(',')).any(|etag| etag.trim().trim_start_matches("W/") == file.etag) {
-        return Ok((StatusCode::NOT_MODIFIED, PROTECTION, caching).into_response());
+        return Ok((StatusCode::NOT_MODIFIED, SECURITY_HEADERS, caching).into_response());
     }
     let content = [(header::CONTENT_TYPE, file.content_type)];
-    if api_query.takes_gzip {
-        return Ok((PROTECTION, caching, content, [(header::CONTENT_ENCODING, "gzip")], file.gzip).into_response());
+    if api_query.accepts_gzip {
+        return Ok((SECURITY_HEADERS, caching, content, [(header::CONTENT_ENCODING, "gzip")], file.gzip).into_response());
     }
     let mut plain = Vec::new();
     let unpacked = GzDecoder::new(file.gzip).read_to_end(&mut plain);
     unpacked.map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-    Ok((PROTECTION, caching, content, plain).into_response())
+    Ok((SECURITY_HEADERS, caching, content, plain).into_response())
 }

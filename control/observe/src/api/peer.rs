@@ -8,7 +8,7 @@ use serde::Serialize;
 #[cfg_attr(test, derive(ts_rs::TS), ts(rename = "Peer"))]
 #[serde(rename_all = "camelCase")]
 pub struct PeerDescription {
-    /// What this cluster calls it.
+    /// Its name in this cluster.
     pub name: String,
     /// Its trust domain.
     pub trust_domain: String,

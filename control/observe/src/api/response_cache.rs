@@ -1,6 +1,6 @@
 //! A cache of the last second's responses, shared by all clients with the same query.
 //!
-//! - While a response is computed, others wait for it. If the first one goes away, the next one continues.
+//! - Concurrent requests wait for one computation. If its request is cancelled, the next request takes over.
 
 use std::{
     collections::HashMap,
@@ -12,46 +12,46 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-/// How long a response is used.
+/// How long a response is cached.
 const AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Responses by query.
 #[derive(Debug)]
 pub(crate) struct ResponseCache<Q, A> {
     max: usize,
-    known: Mutex<HashMap<Q, CachedResponse<A>>>,
+    entries: Mutex<HashMap<Q, CachedResponse<A>>>,
 }
 
 #[derive(Debug)]
 struct CachedResponse<A> {
-    asked: Instant,
+    requested_at: Instant,
     cell: Arc<OnceCell<A>>,
 }
 
 impl<A> CachedResponse<A> {
     /// Whether it may be used, or is being computed.
-    fn is_useful(&self) -> bool {
+    fn is_live(&self) -> bool {
         let is_computed = self.cell.initialized();
-        if is_computed { self.asked.elapsed() < AGE_MAX } else { Arc::strong_count(&self.cell) > 1 }
+        if is_computed { self.requested_at.elapsed() < AGE_MAX } else { Arc::strong_count(&self.cell) > 1 }
     }
 }
 
 impl<Q: Eq + Hash, A: Clone> ResponseCache<Q, A> {
-    /// `max`: different queries in a second.
+    /// `max`: distinct queries per second.
     pub(crate) fn new(max: usize) -> Self {
-        Self { max, known: Mutex::default() }
+        Self { max, entries: Mutex::default() }
     }
 
-    /// The response, which `compute` finds if there is none. `None` if there are too many different queries.
+    /// The cached response, or the result of `compute`. `None` if the cache is full.
     pub(crate) async fn get(&self, query: Q, compute: impl Future<Output = A>) -> Option<A> {
         let cell = {
-            let mut known = self.known.lock();
-            known.retain(|_, answer| answer.is_useful());
-            if known.len() >= self.max && !known.contains_key(&query) {
+            let mut entries = self.entries.lock();
+            entries.retain(|_, response| response.is_live());
+            if entries.len() >= self.max && !entries.contains_key(&query) {
                 return None;
             }
-            let new = || CachedResponse { asked: Instant::now(), cell: Arc::default() };
-            Arc::clone(&known.entry(query).or_insert_with(new).cell)
+            let new = || CachedResponse { requested_at: Instant::now(), cell: Arc::default() };
+            Arc::clone(&entries.entry(query).or_insert_with(new).cell)
         };
         Some(cell.get_or_init(|| compute).await.clone())
     }
@@ -67,16 +67,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_answer_is_computed_once_for_all() {
+    async fn a_response_is_computed_once_for_all_clients() {
         let response_cache = ResponseCache::new(1);
         let computed = AtomicUsize::new(0);
-        let ask = || {
+        let query = || {
             response_cache.get("graph", async {
                 sleep(Duration::from_millis(10)).await;
                 computed.fetch_add(1, Ordering::Relaxed)
             })
         };
-        assert!(join_all((0..100).map(|_| ask())).await.iter().all(|answer| *answer == Some(0)));
+        assert!(join_all((0..100).map(|_| query())).await.iter().all(|response| *response == Some(0)));
         assert_eq!(response_cache.get("another", async { 5 }).await, None, "the cache is full");
     }
 }

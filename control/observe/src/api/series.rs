@@ -11,10 +11,10 @@ use crate::{
     whole_mesh::range,
 };
 
-/// Maximum number of points of a chart, if its steps may be that long.
+/// Maximum number of points of a chart.
 const POINTS: u32 = 180;
 
-/// Equal steps of time.
+/// The time axis of a chart: `count` steps of `length` seconds, as in a Prometheus range query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Steps {
     start: u64,
@@ -22,7 +22,7 @@ pub(super) struct Steps {
     count: usize,
 }
 
-/// Asks for as many steps as a chart needs. The present step is left out, because its counts are not complete.
+/// Sets the request's step for a chart. The current step is omitted, because its counts are incomplete.
 pub(super) fn steps(request: ObserveRequest) -> (ObserveRequest, Steps) {
     let now = unix_time();
     let request = ObserveRequest { step_seconds: request.seconds.div_ceil(POINTS).max(1), ..request };

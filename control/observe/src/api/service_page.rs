@@ -14,7 +14,7 @@ use super::{
     split::splits,
     telemetry,
     types::{AppliedResource, Instance, InstanceState, Neighbour, Numbers, Port, Service, ServiceSummary, Services},
-    view::{MeshView, Time},
+    view::{MeshView, TimeRange},
 };
 use crate::{ObserveState, counts::merge};
 
@@ -29,7 +29,7 @@ pub(crate) struct ServiceHealth {
 impl ServiceHealth {
     fn new(catalog: &Catalog, name: &Name, received: Traffic) -> Self {
         let described = catalog.description(name).map(|service| service.endpoints.len());
-        let called = || catalog.workloads(name).filter(|(_, workload)| workload.gone.is_none()).count();
+        let called = || catalog.workloads(name).filter(|(_, workload)| workload.disconnected.is_none()).count();
         Self {
             name: name.clone(),
             verdict: catalog.verdict(name, None, &received),
@@ -78,14 +78,14 @@ pub(super) fn list(view: &MeshView) -> Services {
 
 impl ObserveState {
     /// One service. Charts show the whole time, everything else its last minute. `None` if nothing is known about it.
-    pub(super) async fn service(&self, name: &Name, (until, seconds): Time) -> Result<Option<Service>, Status> {
+    pub(super) async fn service(&self, name: &Name, (until, seconds): TimeRange) -> Result<Option<Service>, Status> {
         let view = self.view((until, 0)).await?;
         let described = view.catalog.description(name);
         let host = self.host_of(name);
         let links = links(&view.catalog, &view.traffic.edges);
         let received = received(&links, name);
         let (series, history) = self.history_of(&host, (until, seconds)).await?;
-        let is_known = described.is_some() || links.keys().any(|(from, to)| [from, to].iter().any(|at| is(at, name)));
+        let is_known = described.is_some() || links.keys().any(|(from, to)| [from, to].iter().any(|at| is_service(at, name)));
         if !is_known && history.edges.is_empty() {
             return Ok(None);
         }
@@ -95,11 +95,11 @@ impl ObserveState {
             series,
             callers: neighbours(
                 &view,
-                links.iter().filter(|((_, to), _)| is(to, name)).map(|((from, _), link)| (from, link)),
+                links.iter().filter(|((_, to), _)| is_service(to, name)).map(|((from, _), link)| (from, link)),
             ),
             callees: neighbours(
                 &view,
-                links.iter().filter(|((from, _), _)| is(from, name)).map(|((_, to), link)| (to, link)),
+                links.iter().filter(|((from, _), _)| is_service(from, name)).map(|((_, to), link)| (to, link)),
             ),
             splits: splits(&self.description.splits(&host), &host, &history),
             resources: self.resources(&host),
@@ -123,7 +123,7 @@ impl ObserveState {
     async fn history_of(
         &self,
         host: &str,
-        (until, seconds): Time,
+        (until, seconds): TimeRange,
     ) -> Result<(super::types::Series, TrafficResponse), Status> {
         let until = i64::try_from(until).unwrap_or_default();
         let request = ObserveRequest { until, seconds, service: host.to_owned(), ..ObserveRequest::default() };
@@ -145,13 +145,13 @@ impl ObserveState {
     }
 }
 
-fn is(location: &GraphLocation, service: &Name) -> bool {
+fn is_service(location: &GraphLocation, service: &Name) -> bool {
     location.service() == Some(service)
 }
 
 fn received(links: &Links, service: &Name) -> Traffic {
     let mut received = Traffic::default();
-    links.iter().filter(|((_, to), _)| is(to, service)).for_each(|(_, link)| merge(&mut received, &link.traffic));
+    links.iter().filter(|((_, to), _)| is_service(to, service)).for_each(|(_, link)| merge(&mut received, &link.traffic));
     received
 }
 
@@ -164,10 +164,10 @@ fn ports(service: &ServiceDescription) -> Vec<Port> {
     service.ports.iter().map(port).collect()
 }
 
-/// The other ends of these links, with all versions of a service in one.
-fn neighbours<'a>(view: &MeshView, ends: impl Iterator<Item = (&'a GraphLocation, &'a Link)>) -> Vec<Neighbour> {
+/// The peers of these links, with all versions of a service in one.
+fn neighbours<'a>(view: &MeshView, peers: impl Iterator<Item = (&'a GraphLocation, &'a Link)>) -> Vec<Neighbour> {
     let mut joined = BTreeMap::<GraphLocation, Link>::new();
-    ends.for_each(|(location, link)| joined.entry(location.clone().whole()).or_default().join(link));
+    peers.for_each(|(location, link)| joined.entry(location.clone().without_version()).or_default().join(link));
     let neighbour = |(location, link): (GraphLocation, Link)| Neighbour {
         namespace: location.namespace().to_owned(),
         name: location.name().to_owned(),
@@ -206,18 +206,18 @@ fn instances(view: &MeshView, service: &Name, host: &str) -> Vec<Instance> {
         if instances.iter().any(|instance| instance.workload == *name) {
             continue;
         }
-        let gone = |seconds| format!("its proxy has been disconnected for {seconds} s");
+        let disconnected = |seconds| format!("its proxy has been disconnected for {seconds} s");
         instances.push(Instance {
             workload: name.clone(),
             version: workload.version.clone(),
             address: String::new(),
-            // Without a description, a workload that was called is taken for an endpoint.
-            state: if workload.gone.is_some() || !described.is_empty() {
-                InstanceState::Gone
+            // Without a description, a workload that was called counts as an endpoint.
+            state: if workload.disconnected.is_some() || !described.is_empty() {
+                InstanceState::Disconnected
             } else {
                 InstanceState::Serving
             },
-            reason: workload.gone.map(gone),
+            reason: workload.disconnected.map(disconnected),
             numbers: numbers(name),
         });
     }
@@ -237,14 +237,14 @@ fn endpoint_state(
     host: &str,
     endpoint: &config::EndpointDescription,
 ) -> (InstanceState, Option<String>) {
-    let gone = catalog.workloads(service).find(|(name, _)| **name == endpoint.workload);
-    if let Some(seconds) = gone.and_then(|(_, workload)| workload.gone) {
-        return (InstanceState::Gone, Some(format!("its proxy has been disconnected for {seconds} s")));
+    let disconnected = catalog.workloads(service).find(|(name, _)| **name == endpoint.workload);
+    if let Some(seconds) = disconnected.and_then(|(_, workload)| workload.disconnected) {
+        return (InstanceState::Disconnected, Some(format!("its proxy has been disconnected for {seconds} s")));
     }
     let unhealthy = proxies.proxies.iter().flat_map(|proxy| &proxy.unhealthy);
-    let mut here = unhealthy.filter(|one| one.service == host && endpoint.addresses.contains(&one.address));
-    match here.next() {
-        Some(unhealthy) => (InstanceState::Avoided, Some(unhealthy.reason.clone())),
+    let mut matching = unhealthy.filter(|one| one.service == host && endpoint.addresses.contains(&one.address));
+    match matching.next() {
+        Some(unhealthy) => (InstanceState::Unhealthy, Some(unhealthy.reason.clone())),
         None => (InstanceState::Serving, None),
     }
 }

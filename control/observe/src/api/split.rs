@@ -6,25 +6,26 @@ use proto::mesh::{Edge, TrafficResponse};
 use super::types::{Split, SplitDestination};
 use crate::counts::requests;
 
-/// Shares are those of the shortest of these times with enough requests, so that a changed route shows soon.
-const TIMES: [i64; 3] = [10, 30, 60];
-const ENOUGH: u64 = 20;
+/// Shares are computed over the shortest of these windows (seconds) that has enough requests, so that a changed route
+/// shows soon.
+const WINDOWS: [i64; 3] = [10, 30, 60];
+const REQUESTS_MIN: u64 = 20;
 
 /// The routes to a service. `history`: its traffic in steps.
-pub(super) fn splits(asked: &[SplitDescription], host: &str, history: &TrafficResponse) -> Vec<Split> {
-    let seen = ObservedSplit::latest(host, history);
+pub(super) fn splits(configured: &[SplitDescription], host: &str, history: &TrafficResponse) -> Vec<Split> {
+    let observed = ObservedSplit::latest(host, history);
     let split = |(index, split): (usize, &SplitDescription)| {
-        let others = asked.iter().enumerate().filter(|(other, _)| *other != index);
+        let others = configured.iter().enumerate().filter(|(other, _)| *other != index);
         let others: Vec<_> = others.flat_map(|(_, split)| &split.destinations).collect();
         let own = &split.destinations;
-        // What several routes share cannot be told apart.
+        // Traffic to a destination of several routes cannot be attributed to one of them.
         let is_shared = own.iter().any(|one| others.iter().any(|other| is_same(one, other)));
-        let counts: Vec<_> = own.iter().map(|one| seen.requests(one, host)).collect();
+        let counts: Vec<_> = own.iter().map(|one| observed.requests(one, host)).collect();
         // Without another route, requests that go elsewhere count, too.
-        let all = if others.is_empty() { seen.all() } else { counts.iter().flatten().sum() };
+        let all = if others.is_empty() { observed.all() } else { counts.iter().flatten().sum() };
         let destination = |(one, count): (&DestinationDescription, &Option<u64>)| SplitDestination {
             name: name(one),
-            asked_percent: one.percent,
+            configured_percent: one.percent,
             seen_percent: count.filter(|_| !is_shared && all > 0).map(|count| percent(count, all)),
         };
         Split {
@@ -35,7 +36,7 @@ pub(super) fn splits(asked: &[SplitDescription], host: &str, history: &TrafficRe
             destinations: own.iter().zip(&counts).map(destination).collect(),
         }
     };
-    asked.iter().enumerate().map(split).collect()
+    configured.iter().enumerate().map(split).collect()
 }
 
 fn is_same(one: &DestinationDescription, other: &DestinationDescription) -> bool {
@@ -48,7 +49,7 @@ fn name(destination: &DestinationDescription) -> String {
     if destination.subset.is_empty() { service.to_owned() } else { destination.subset.clone() }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a share for people")]
+#[expect(clippy::cast_precision_loss, reason = "a percentage for display")]
 fn percent(count: u64, all: u64) -> f64 {
     (1000.0 * count as f64 / all as f64).round() / 10.0
 }
@@ -62,9 +63,9 @@ impl ObservedSplit {
             |edge: &&Edge| edge.destination.as_ref().is_some_and(|traffic_peer| traffic_peer.service == host);
         let edges: Vec<_> = history.edges.iter().filter(received).collect();
         let end = edges.iter().filter_map(|edge| Some(edge.steps.last()?.start)).max().unwrap_or_default();
-        let mut times = TIMES.into_iter().map(|time| Self::since(end - time, &edges));
-        let enough = times.find(|seen| seen.all() >= ENOUGH);
-        enough.unwrap_or_else(|| Self::since(end - TIMES[TIMES.len() - 1], &edges))
+        let mut windows = WINDOWS.into_iter().map(|window| Self::since(end - window, &edges));
+        let enough = windows.find(|observed| observed.all() >= REQUESTS_MIN);
+        enough.unwrap_or_else(|| Self::since(end - WINDOWS[WINDOWS.len() - 1], &edges))
     }
 
     fn since(start: i64, edges: &[&Edge]) -> Self {
@@ -82,9 +83,9 @@ impl ObservedSplit {
 
     /// `None` for another service, whose traffic is not known here.
     fn requests(&self, destination: &DestinationDescription, host: &str) -> Option<u64> {
-        let is_there = |version: &str| destination.version.is_empty() || version == destination.version;
-        let there = self.0.iter().filter(|(version, _)| is_there(version)).map(|(_, count)| count);
-        (destination.host == host).then(|| there.sum())
+        let is_selected = |version: &str| destination.version.is_empty() || version == destination.version;
+        let selected = self.0.iter().filter(|(version, _)| is_selected(version)).map(|(_, count)| count);
+        (destination.host == host).then(|| selected.sum())
     }
 }
 
@@ -104,7 +105,7 @@ mod tests {
         SplitDescription { destinations, ..SplitDescription::default() }
     }
 
-    fn seen(version: &str, counts: &[(i64, u64)]) -> Edge {
+    fn observed(version: &str, counts: &[(i64, u64)]) -> Edge {
         let service = "reviews.a.svc".to_owned();
         let destination = Some(TrafficPeer { version: version.to_owned(), service, ..TrafficPeer::default() });
         let step = |(start, succeeded): &(i64, u64)| Step {
@@ -123,14 +124,14 @@ mod tests {
 
     #[test]
     fn a_changed_route_shows_within_seconds() {
-        let edges = vec![seen("v1", &[(100, 500), (105, 500), (110, 20)]), seen("v3", &[(110, 80), (115, 100)])];
+        let edges = vec![observed("v1", &[(100, 500), (105, 500), (110, 20)]), observed("v3", &[(110, 80), (115, 100)])];
         let found = shares(&[route(vec![to("v1", 0.0), to("v3", 100.0)])], edges);
         assert_eq!(found, [[Some(10.0), Some(90.0)]]);
     }
 
     #[test]
-    fn routes_with_destinations_of_their_own_are_told_apart() {
-        let edges = || vec![seen("v1", &[(100, 90)]), seen("v2", &[(100, 10)])];
+    fn routes_with_distinct_destinations_have_their_own_shares() {
+        let edges = || vec![observed("v1", &[(100, 90)]), observed("v2", &[(100, 10)])];
         let found = shares(&[route(vec![to("v2", 100.0)]), route(vec![to("v1", 100.0)])], edges());
         assert_eq!(found, [[Some(100.0)], [Some(100.0)]]);
         let found = shares(&[route(vec![to("v2", 100.0)]), route(vec![to("v1", 50.0), to("v2", 50.0)])], edges());

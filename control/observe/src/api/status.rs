@@ -13,11 +13,11 @@ use crate::{
 
 /// Proxies that are behind, reject their configuration, report a problem, or are disconnected.
 pub(super) fn with_problems(all: &ProxiesResponse) -> usize {
-    let is_well = |proxy: &&ObservedProxy| {
+    let is_healthy = |proxy: &&ObservedProxy| {
         proxy.stopping
             || ConfigState::of(proxy, &all.revisions) == ConfigState::Synced && proxy_problems(proxy).is_empty()
     };
-    all.proxies.iter().filter(|proxy| !is_well(proxy)).count()
+    all.proxies.iter().filter(|proxy| !is_healthy(proxy)).count()
 }
 
 pub(super) async fn status(shared: &ObserveState, all: &ProxiesResponse) -> MeshStatus {
@@ -47,14 +47,14 @@ fn describe(proxy: &ObservedProxy, revisions: &[i64]) -> ProxyStatus {
         spiffe_id: state.spiffe_id.clone(),
         member: proxy.member.clone(),
         state: match ConfigState::of(proxy, revisions) {
-            ConfigState::Gone => "gone",
+            ConfigState::Disconnected => "gone",
             _ if proxy.stopping => "stopping",
-            ConfigState::Refused => "refused",
+            ConfigState::Rejected => "refused",
             ConfigState::Synced => "synced",
             ConfigState::Starting | ConfigState::Behind(_) => "updating",
         },
         problems: proxy_problems(proxy),
         revision: state.types.iter().map(|one| one.acknowledged).min().unwrap_or_default(),
-        certificate_ends: Some(proxy.certificate_not_after).filter(|end| *end > 0),
+        certificate_not_after: Some(proxy.certificate_not_after).filter(|end| *end > 0),
     }
 }

@@ -32,8 +32,8 @@ pub(super) async fn tap(
     let filter = TapFilter { service: service.unwrap_or_default(), failed, ..TapFilter::default() };
     let request = TapRequest { filter: Some(filter), ..TapRequest::default() };
     let tapped = requests::tap(&shared, request)?;
-    let ended = tapped.take_while(|batch| std::future::ready(batch.is_ok())).filter_map(async |batch| batch.ok());
-    let events = ended.flat_map(|LoggedRequests { requests, .. }| stream::iter(requests)).map(event);
+    let batches = tapped.take_while(|batch| std::future::ready(batch.is_ok())).filter_map(async |batch| batch.ok());
+    let events = batches.flat_map(|LoggedRequests { requests, .. }| stream::iter(requests)).map(event);
     Ok(Sse::new(events.map(Ok)).keep_alive(KeepAlive::default()))
 }
 
@@ -43,7 +43,7 @@ fn event(request: LoggedRequest) -> Event {
 
 #[expect(clippy::cast_precision_loss, reason = "times of this century and of requests")]
 fn tapped(request: LoggedRequest) -> TappedRequest {
-    let given = |text: String| Some(text).filter(|text| !text.is_empty());
+    let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
     TappedRequest {
         time: request.time as f64 / 1e6,
         source: name(request.source),
@@ -55,12 +55,12 @@ fn tapped(request: LoggedRequest) -> TappedRequest {
         response_code: request.response_code,
         grpc_status: request.grpc_status,
         response_flags: request.response_flags,
-        details: given(request.details),
+        details: non_empty(request.details),
         duration_ms: request.duration_micros as f64 / 1000.0,
         route: request.route,
-        upstream: given(request.upstream),
+        upstream: non_empty(request.upstream),
         request_id: request.request_id,
-        trace_id: given(request.trace_id),
+        trace_id: non_empty(request.trace_id),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The documents of the JSON API. The dashboard's `app/api.generated.ts` is made from them: see the test below.
 //!
-//! All times are seconds of Unix time. All requests need the session cookie; without it the status is 401. A refused request has
-//! the body `{ "error": string }`. Every document covers the whole cluster.
+//! All times are seconds of Unix time. All requests need the session cookie; without it the status is 401. An error
+//! response has the body `{ "error": string }`. Every document covers the whole cluster.
 
 use serde::Serialize;
 
@@ -24,7 +24,7 @@ pub(crate) struct Numbers {
     pub(crate) response_bytes_per_second: f64,
 }
 
-/// In order: the worse comes later. "idle": no requests in the time. "down": no healthy endpoint.
+/// From best to worst. "idle": no requests in the time range. "down": no healthy endpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "lowercase")]
@@ -59,14 +59,14 @@ pub(crate) struct MemberProblem {
 
 /// `GET /v1/mesh/graph?until=UNIX&seconds=60&expand=NAMESPACE,…&service=NAMESPACE/NAME`
 ///
-/// `until`: the end of the time, by default now. `expand`: namespaces to show in full, although the graph is large. `service`:
-/// only this service with its callers and callees.
+/// `until`: the end of the time range, by default now. `expand`: namespaces to show in full, although the graph is
+/// large. `service`: only this service with its callers and callees.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Graph {
     pub(crate) until: u64,
-    /// The length of the time that was counted.
+    /// The length of the time range.
     pub(crate) seconds: u64,
     /// Of the whole mesh; each request counts once.
     pub(crate) total: Numbers,
@@ -105,7 +105,7 @@ pub(crate) struct GraphNode {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, ts(optional))]
     pub(crate) parent: Option<String>,
-    /// For a namespace: how many services it stands for.
+    /// For a namespace: the number of its services.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, ts(optional))]
     pub(crate) services: Option<usize>,
@@ -224,7 +224,8 @@ pub(crate) struct Split {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct SplitDestination {
     pub(crate) name: String,
-    pub(crate) asked_percent: f64,
+    #[serde(rename = "askedPercent")]
+    pub(crate) configured_percent: f64,
     pub(crate) seen_percent: Option<f64>,
 }
 
@@ -249,7 +250,7 @@ pub(crate) struct Instance {
     /// `IP:PORT`.
     pub(crate) address: String,
     pub(crate) state: InstanceState,
-    /// Why callers avoid it.
+    /// Why callers send it no requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, ts(optional))]
     pub(crate) reason: Option<String>,
@@ -261,8 +262,10 @@ pub(crate) struct Instance {
 #[serde(rename_all = "lowercase")]
 pub(crate) enum InstanceState {
     Serving,
-    Avoided,
-    Gone,
+    #[serde(rename = "avoided")]
+    Unhealthy,
+    #[serde(rename = "gone")]
+    Disconnected,
 }
 
 #[derive(Debug, Serialize)]
@@ -333,7 +336,8 @@ pub(crate) struct ProxyStatus {
     /// The revision of its configuration.
     pub(crate) revision: i64,
     /// When its certificate expires; null if it reports none, as an Envoy.
-    pub(crate) certificate_ends: Option<i64>,
+    #[serde(rename = "certificateEnds")]
+    pub(crate) certificate_not_after: Option<i64>,
 }
 
 /// A telemetry backend, at one member.
@@ -348,9 +352,9 @@ pub(crate) struct Backend {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, ts(optional))]
     pub(crate) error: Option<String>,
-    /// Bytes that wait.
+    /// Queued bytes.
     pub(crate) queued: u64,
-    /// Maximum number of bytes that may wait.
+    /// The queue's capacity in bytes.
     pub(crate) queue_max: u64,
     pub(crate) sent: u64,
     pub(crate) dropped: u64,

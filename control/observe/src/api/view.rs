@@ -8,7 +8,7 @@ use tonic::Status;
 use super::{catalog::Catalog, types::MemberProblem};
 use crate::ObserveState;
 
-/// The mesh at a time.
+/// The mesh in one time range.
 #[derive(Debug)]
 pub(crate) struct MeshView {
     pub(crate) catalog: Catalog,
@@ -16,12 +16,12 @@ pub(crate) struct MeshView {
     pub(crate) proxies: Arc<ProxiesResponse>,
 }
 
-/// The end and the length of a time, in seconds; 0 for now and for a minute.
-pub(crate) type Time = (u64, u32);
+/// The end and the length of a time range, in seconds; 0 for now and for a minute.
+pub(crate) type TimeRange = (u64, u32);
 
 impl ObserveState {
     /// The whole mesh. All requests for the same time range within a second get the same view.
-    pub(crate) async fn view(&self, (until, seconds): Time) -> Result<Arc<MeshView>, Status> {
+    pub(crate) async fn view(&self, (until, seconds): TimeRange) -> Result<Arc<MeshView>, Status> {
         // It is large, and part of every response.
         let compute = Box::pin(async {
             let until = i64::try_from(until).unwrap_or_default();

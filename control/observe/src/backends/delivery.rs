@@ -1,7 +1,7 @@
-//! Empties the queue of a backend.
+//! Drains the queue of a backend.
 //!
-//! - After a failure, the same batch is sent again, after a wait that grows.
-//! - After several failures, the backend is paused: it is tried again only now and then.
+//! - After a failure, the same batch is sent again, with exponential backoff.
+//! - After several failures, the backend's state is `paused`. Retries continue.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,16 +15,16 @@ use super::{
     exporter::{ExportAck, ExportError, Exporter},
 };
 
-/// Time in which small parts gather to a batch.
-const GATHER: Duration = Duration::from_millis(200);
-/// The wait after the first failure. It doubles with each further one.
-const WAIT_MIN: Duration = Duration::from_millis(200);
+/// How long to wait for more data before a small batch is sent.
+const BATCH_DELAY: Duration = Duration::from_millis(200);
+/// The backoff after the first failure. It doubles with each further one.
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
 /// Consecutive failures from which the backend is paused.
 const PAUSED_FROM: u32 = 5;
 
-/// How the last deliveries went.
+/// The outcome of the last deliveries.
 #[derive(Default)]
-pub(super) struct Health(Mutex<LastOutcome>);
+pub(super) struct DeliveryStatus(Mutex<LastOutcome>);
 
 #[derive(Default)]
 struct LastOutcome {
@@ -32,9 +32,9 @@ struct LastOutcome {
     error: String,
 }
 
-impl Health {
+impl DeliveryStatus {
     /// The state in a word, and the last error.
-    pub(super) fn shown(&self) -> (&'static str, String) {
+    pub(super) fn summary(&self) -> (&'static str, String) {
         let last = self.0.lock();
         let state = match last.failures {
             0 if last.error.is_empty() => "working",
@@ -50,15 +50,15 @@ impl Health {
     }
 }
 
-/// Sends what waits, until dropped. `pause_max`: the longest wait after a failure.
-pub(super) async fn run(backend: Arc<Backend>, pause_max: Duration) {
+/// Sends queued batches, until dropped.
+pub(super) async fn run(backend: Arc<Backend>, backoff_max: Duration) {
     let Some(exporter) = &backend.exporter else { return std::future::pending().await };
-    let mut backoff = Backoff::new(WAIT_MIN, pause_max);
+    let mut backoff = Backoff::new(BACKOFF_MIN, backoff_max);
     let mut failures = 0;
     loop {
-        backend.queue.filled().await;
+        backend.queue.wait_for_data().await;
         if backend.queue.bytes() < exporter.batch_bytes() {
-            sleep(GATHER).await;
+            sleep(BATCH_DELAY).await;
         }
         if deliver(&backend, &**exporter, failures).await {
             failures = 0;
@@ -79,17 +79,17 @@ async fn deliver(backend: &Backend, exporter: &dyn Exporter, failures: u32) -> b
     let name = &backend.name;
     match sent {
         Ok(ExportAck { rejected, reason }) => {
-            batch.taken(rejected);
-            let reason = if rejected > 0 { backend.secrets.hide(&reason) } else { String::new() };
+            batch.accepted(rejected);
+            let reason = if rejected > 0 { backend.secrets.redact(&reason) } else { String::new() };
             if backend.health.set(0, reason) > 0 {
                 info!(backend = %name, "telemetry backend recovered");
             }
             true
         }
-        Err(ExportError::Refused(error)) => {
-            batch.refused();
-            let error = backend.secrets.hide(&error);
-            if backend.health.shown().1 != error {
+        Err(ExportError::Rejected(error)) => {
+            batch.rejected();
+            let error = backend.secrets.redact(&error);
+            if backend.health.summary().1 != error {
                 warn!(backend = %name, %error, "telemetry backend rejected a batch, dropping it");
             }
             backend.health.set(0, error);
@@ -97,7 +97,7 @@ async fn deliver(backend: &Backend, exporter: &dyn Exporter, failures: u32) -> b
         }
         Err(ExportError::Failed(error)) => {
             drop(batch);
-            let error = backend.secrets.hide(&error);
+            let error = backend.secrets.redact(&error);
             if failures == 0 {
                 warn!(backend = %name, %error, "telemetry backend is unavailable, will retry");
             }
@@ -112,11 +112,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_back_end_is_paused_after_some_failures() {
-        let health = Health::default();
+    fn a_backend_is_paused_after_some_failures() {
+        let health = DeliveryStatus::default();
         let state = |failures| {
             health.set(failures, if failures > 0 { "refused".to_owned() } else { String::new() });
-            health.shown().0
+            health.summary().0
         };
         assert_eq!([0, 1, 4, 5, 0].map(state), ["working", "failing", "failing", "paused", "working"]);
     }

@@ -8,7 +8,7 @@ use proto::opentelemetry::collector::{logs::v1::ExportLogsServiceRequest, trace:
 
 use super::metrics::Metrics;
 
-/// A kind of data. Backends take each on its own.
+/// An OpenTelemetry signal. A batch contains only one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Signal {
     Traces,
@@ -68,29 +68,30 @@ pub(super) enum SettingsError {
     Tls(#[from] tls::CredentialsError),
 }
 
-/// Why a backend did not take a batch.
+/// Why a backend did not accept a batch.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ExportError {
-    /// It may take it later.
+    /// A retry may succeed.
     #[error("{0}")]
     Failed(String),
-    /// It will never take this batch.
+    /// A permanent error: the batch must not be retried.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
 }
 
-/// A backend has taken a batch.
+/// A backend's acknowledgement of a batch.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ExportAck {
-    /// The number of spans, metrics or log entries that it did not want.
+    /// The number of spans, metrics or log entries that it rejected.
     pub(super) rejected: u64,
-    /// Why it did not want them.
+    /// Why it rejected them.
     pub(super) reason: String,
 }
 
-/// Writes data in the form of a backend, and sends it.
+/// Encodes data in the format of a backend, and sends it.
 pub(super) trait Exporter: Send + Sync {
-    /// Writes data. A batch is the concatenation of what this returns. `None` if the backend takes no such data.
+    /// Encodes data. A batch is the concatenation of what this returns. `None` if the backend does not support the
+    /// signal.
     fn encode(&self, data: &Data<'_>) -> Option<Bytes>;
 
     /// Bytes of a batch, unless a single part has more. With 0, each part is sent alone.

@@ -27,7 +27,7 @@ fn attribute(key: &str, value: Value) -> KeyValue {
     KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(value) }), ..KeyValue::default() }
 }
 
-/// The sender of logs and metrics.
+/// The instrumentation scope of logs and metrics.
 fn scope() -> InstrumentationScope {
     let name = "meshstore".to_owned();
     let version = env!("CARGO_PKG_VERSION").to_owned();

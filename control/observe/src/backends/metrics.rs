@@ -12,7 +12,7 @@ use crate::{ObserveState, series::Series};
 
 /// Metrics in one message. A histogram has some twenty samples.
 const SERIES_MAX: usize = 200;
-/// The least time between two sets of metrics.
+/// The minimum export interval.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Reads the metrics.

@@ -1,11 +1,11 @@
 //! Telemetry backends: where members send spans, access logs and metrics.
 //!
-//! Owns: the queue of each backend, and the task that empties it.
+//! Owns: the queue of each backend, and the task that drains it.
 //! In:   the settings of the configuration; spans and requests from `requests`; the metrics of this member's proxies.
 //! Out:  the backends, and their state for `mesh status`.
 //!
 //! - Each backend has a queue of its own, so a dead one slows nothing.
-//! - Nothing is lost that fits the queue: a batch leaves it only after the backend has taken it.
+//! - Nothing is lost that fits the queue: a batch leaves it only after the backend has accepted it.
 //! - The values of headers are secrets. They appear in no log, error or response.
 //!
 //! **A new kind of backend** is one file here that implements [`Exporter`], a variant of
@@ -41,7 +41,7 @@ use tracing::{info, warn};
 
 pub(crate) use self::metrics::MetricsSource;
 use self::{
-    delivery::Health,
+    delivery::DeliveryStatus,
     exporter::{Data, Exporter, SettingsError},
     file::File,
     otlp::Otlp,
@@ -50,18 +50,18 @@ use self::{
     secrets::Secrets,
 };
 
-/// How long a backend that was removed still gets what waits for it.
-const LEAVING_MAX: Duration = Duration::from_mins(1);
+/// How long the queue of a removed backend is drained.
+const DRAIN_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// What is the same for all backends of a member.
+/// The settings that all backends of a member share.
 #[derive(Clone, Debug)]
-pub(crate) struct Settings {
+pub(crate) struct ExportSettings {
     /// The name of the member.
     pub(crate) member: String,
     /// The directory for the files of backends.
     pub(crate) directory: PathBuf,
-    /// The longest time until a backend that is down is tried again.
-    pub(crate) pause_max: Duration,
+    /// The maximum backoff between retries.
+    pub(crate) backoff_max: Duration,
 }
 
 /// A backend, as the configuration has it now.
@@ -72,17 +72,17 @@ struct Backend {
     exporter: Option<Box<dyn Exporter>>,
     secrets: Secrets,
     queue: Arc<Queue>,
-    health: Health,
+    health: DeliveryStatus,
 }
 
 /// The backends of one member.
 pub(crate) struct Backends {
-    settings: Settings,
+    settings: ExportSettings,
     current: RwLock<Arc<BTreeMap<String, Arc<Backend>>>>,
 }
 
 impl Backends {
-    pub(crate) fn new(settings: Settings) -> Self {
+    pub(crate) fn new(settings: ExportSettings) -> Self {
         Self { settings, current: RwLock::default() }
     }
 
@@ -90,7 +90,7 @@ impl Backends {
         Arc::clone(&self.current.read())
     }
 
-    /// Sends spans to these backends, or to all that take traces.
+    /// Sends spans to these backends, or to all that accept traces.
     pub(crate) fn trace(&self, names: Option<&[String]>, spans: &ExportTraceServiceRequest) {
         for (name, backend) in &*self.current() {
             if backend.settings.traces && names.is_none_or(|names| names.contains(name)) {
@@ -115,107 +115,107 @@ impl Backends {
         self.current().values().map(|backend| backend.state(&self.settings.member)).collect()
     }
 
-    /// Follows the configuration until dropped.
+    /// Watches the configuration until dropped.
     pub(crate) async fn run(&self, mut settings: watch::Receiver<Arc<TelemetrySettings>>, metrics: MetricsSource) {
         let mut running = BTreeMap::new();
-        let mut leaving = JoinSet::new();
+        let mut draining = JoinSet::new();
         loop {
             let wanted = Arc::clone(&settings.borrow_and_update());
-            running = self.change(running, &wanted.backends, &metrics, &mut leaving);
+            running = self.reconcile(running, &wanted.backends, &metrics, &mut draining);
             let current = running.iter().map(|(name, running)| (name.clone(), Arc::clone(&running.backend)));
             *self.current.write() = Arc::new(current.collect());
-            while leaving.try_join_next().is_some() {}
+            while draining.try_join_next().is_some() {}
             tokio::select! {
-                // An error means that the member is stopping. What waits is still sent.
+                // An error means that the member is stopping. The queues are still drained.
                 Ok(()) = settings.changed() => {}
-                () = tasks::propagate_failure(running.values_mut().flat_map(Running::tasks).collect()) => {}
+                () = tasks::propagate_failure(running.values_mut().flat_map(RunningBackend::tasks).collect()) => {}
             }
         }
     }
 
-    /// Starts, replaces and stops backends. What waits for a removed one is still sent, by `leaving`.
-    fn change(
+    /// Starts, replaces and stops backends. The queue of a removed one is drained by a task in `draining`.
+    fn reconcile(
         &self,
-        mut before: BTreeMap<String, Running>,
+        mut before: BTreeMap<String, RunningBackend>,
         wanted: &BTreeMap<String, BackendSettings>,
         metrics: &MetricsSource,
-        leaving: &mut JoinSet<()>,
-    ) -> BTreeMap<String, Running> {
+        draining: &mut JoinSet<()>,
+    ) -> BTreeMap<String, RunningBackend> {
         let mut now = BTreeMap::new();
         for (name, settings) in wanted {
             let running = match before.remove(name) {
                 Some(old) if old.backend.settings == *settings => old,
-                // What waits is written for this kind of target.
+                // The queued data is already encoded for this kind of target.
                 Some(old) if is_same_kind(&old.backend.settings.target, &settings.target) => {
                     let queue = Arc::clone(&old.backend.queue);
                     drop(old);
                     self.start(name, settings, queue, metrics)
                 }
                 old => {
-                    old.map(|old| leaving.spawn(old.leave()));
+                    old.map(|old| draining.spawn(old.drain()));
                     self.start(name, settings, Arc::default(), metrics)
                 }
             };
             now.insert(name.clone(), running);
         }
         for old in before.into_values() {
-            leaving.spawn(old.leave());
+            draining.spawn(old.drain());
         }
         now
     }
 
-    fn start(&self, name: &str, settings: &BackendSettings, queue: Arc<Queue>, metrics: &MetricsSource) -> Running {
+    fn start(&self, name: &str, settings: &BackendSettings, queue: Arc<Queue>, metrics: &MetricsSource) -> RunningBackend {
         queue.resize(settings.queue_bytes_max);
         let secrets = Secrets::of(&settings.target);
-        let health = Health::default();
+        let health = DeliveryStatus::default();
         let exporter = exporter(&settings.target, &self.settings.directory).map_err(|problem| {
-            let problem = secrets.hide(&problem.to_string());
+            let problem = secrets.redact(&problem.to_string());
             warn!(backend = name, %problem, "invalid telemetry backend configuration");
             health.set(0, problem);
         });
         let name = name.to_owned();
         let settings = settings.clone();
         let backend = Arc::new(Backend { name, exporter: exporter.ok(), secrets, queue, health, settings });
-        let delivery = tokio::spawn(delivery::run(Arc::clone(&backend), self.settings.pause_max));
+        let delivery = tokio::spawn(delivery::run(Arc::clone(&backend), self.settings.backoff_max));
         let metrics =
             backend.settings.metrics.then(|| tokio::spawn(metrics::run(Arc::clone(&backend), metrics.clone())));
-        Running { backend, delivery: AbortOnDropHandle::new(delivery), metrics: metrics.map(AbortOnDropHandle::new) }
+        RunningBackend { backend, delivery: AbortOnDropHandle::new(delivery), metrics: metrics.map(AbortOnDropHandle::new) }
     }
 
     /// Waits until all queues are empty, or for `limit`.
     pub(crate) async fn flush(&self, limit: Duration) {
         let all = async {
             for backend in self.current().values() {
-                backend.queue.empty().await;
+                backend.queue.wait_until_empty().await;
             }
         };
-        let _late = timeout(limit, all).await;
+        let _timed_out = timeout(limit, all).await;
     }
 }
 
 /// A backend with its tasks.
-struct Running {
+struct RunningBackend {
     backend: Arc<Backend>,
     delivery: AbortOnDropHandle<()>,
     metrics: Option<AbortOnDropHandle<()>>,
 }
 
-impl Running {
+impl RunningBackend {
     fn tasks(&mut self) -> impl Iterator<Item = &mut AbortOnDropHandle<()>> {
         self.metrics.iter_mut().chain([&mut self.delivery])
     }
 
-    /// Sends what waits, and ends.
-    async fn leave(self) {
+    /// Drains the queue, then stops the tasks.
+    async fn drain(self) {
         drop(self.metrics);
-        let _late = timeout(LEAVING_MAX, self.backend.queue.empty()).await;
+        let _timed_out = timeout(DRAIN_TIMEOUT, self.backend.queue.wait_until_empty()).await;
         info!(backend = %self.backend.name, lost_bytes = self.backend.queue.bytes(), "telemetry backend removed");
         drop(self.delivery);
     }
 }
 
 impl Backend {
-    /// Puts data into the queue, if the backend takes such data.
+    /// Puts data into the queue, if the backend supports the signal.
     fn push(&self, data: &Data<'_>) {
         if let Some(bytes) = self.exporter.as_ref().and_then(|exporter| exporter.encode(data)) {
             self.queue.push(data.signal(), data.count(), bytes);
@@ -223,22 +223,22 @@ impl Backend {
     }
 
     fn state(&self, member: &str) -> BackendState {
-        let counted = self.queue.counted();
-        let (state, error) = self.health.shown();
+        let stats = self.queue.stats();
+        let (state, error) = self.health.summary();
         BackendState {
             name: self.name.clone(),
             member: member.to_owned(),
             state: state.to_owned(),
             error,
-            queued: counted.bytes as u64,
-            queue_max: counted.bytes_max as u64,
-            sent: counted.sent,
-            dropped: counted.dropped,
+            queued: stats.bytes as u64,
+            queue_max: stats.bytes_max as u64,
+            sent: stats.sent,
+            dropped: stats.dropped,
         }
     }
 }
 
-/// Whether both take the same form of data.
+/// Whether both use the same encoding.
 fn is_same_kind(one: &BackendTarget, other: &BackendTarget) -> bool {
     std::mem::discriminant(one) == std::mem::discriminant(other)
 }

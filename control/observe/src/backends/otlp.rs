@@ -1,6 +1,6 @@
-//! OTLP by gRPC.
+//! OTLP over gRPC.
 //!
-//! - Messages wait in their encoded form. Encoded messages that follow each other are one message with all their spans.
+//! - Messages are queued encoded. Protobuf decodes concatenated messages as one message with all their spans.
 
 use std::collections::BTreeMap;
 
@@ -68,13 +68,13 @@ impl Exporter for Otlp {
     }
 }
 
-/// A collector without a service for the signal, or that cannot read the batch, will never take it. Wrong credentials
-/// can be fixed; until then the batch waits.
+/// A collector without a service for the signal, or that cannot read the batch, will never accept it. Wrong credentials
+/// can be fixed; until then the batch stays queued.
 fn error(status: &Status) -> ExportError {
     let text = call_error(status);
     match status.code() {
         Code::InvalidArgument | Code::Unimplemented | Code::OutOfRange | Code::FailedPrecondition => {
-            ExportError::Refused(text)
+            ExportError::Rejected(text)
         }
         _ => ExportError::Failed(text),
     }

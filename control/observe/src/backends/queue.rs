@@ -11,15 +11,15 @@ use tokio::sync::watch;
 
 use super::exporter::Signal;
 
-/// The parts that wait, by signal.
+/// The queued parts, by signal.
 pub(super) struct Queue {
-    state: Mutex<State>,
-    /// The bytes that wait or are being sent.
+    state: Mutex<QueueState>,
+    /// The bytes that are queued or in flight.
     bytes: watch::Sender<usize>,
 }
 
 #[derive(Default)]
-struct State {
+struct QueueState {
     bytes_max: usize,
     last_number: u64,
     traces: VecDeque<QueuePart>,
@@ -37,7 +37,7 @@ struct QueuePart {
     bytes: Bytes,
 }
 
-/// The numbers of a queue.
+/// The statistics of a queue.
 pub(super) struct QueueStats {
     pub(super) bytes: usize,
     pub(super) bytes_max: usize,
@@ -52,7 +52,7 @@ impl Default for Queue {
 }
 
 impl Queue {
-    /// Changes the most bytes that may wait.
+    /// Changes the capacity.
     pub(super) fn resize(&self, bytes_max: usize) {
         let mut state = self.state.lock();
         state.bytes_max = bytes_max;
@@ -73,8 +73,8 @@ impl Queue {
         self.bytes.send_modify(|bytes| *bytes += length);
     }
 
-    /// Drops the oldest parts until `more` bytes fit, or until nothing waits.
-    fn shrink(&self, state: &mut State, more: usize) {
+    /// Drops the oldest parts until `more` bytes fit, or until the queue is empty.
+    fn shrink(&self, state: &mut QueueState, more: usize) {
         while *self.bytes.borrow() + more > state.bytes_max {
             let Some(oldest) = state.oldest().and_then(|signal| state.parts(signal).pop_front()) else { return };
             state.dropped += oldest.count;
@@ -83,12 +83,12 @@ impl Queue {
     }
 
     /// Waits until there is something to send.
-    pub(super) async fn filled(&self) {
+    pub(super) async fn wait_for_data(&self) {
         self.wait_for(|bytes| bytes > 0).await;
     }
 
     /// Waits until everything is sent.
-    pub(super) async fn empty(&self) {
+    pub(super) async fn wait_until_empty(&self) {
         self.wait_for(|bytes| bytes == 0).await;
     }
 
@@ -98,12 +98,12 @@ impl Queue {
         let _always = bytes.wait_for(|bytes| wanted(*bytes)).await;
     }
 
-    /// The bytes that wait.
+    /// The bytes that are queued or in flight.
     pub(super) fn bytes(&self) -> usize {
         *self.bytes.borrow()
     }
 
-    pub(super) fn counted(&self) -> QueueStats {
+    pub(super) fn stats(&self) -> QueueStats {
         let state = self.state.lock();
         QueueStats { bytes: self.bytes(), bytes_max: state.bytes_max, sent: state.sent, dropped: state.dropped }
     }
@@ -112,10 +112,10 @@ impl Queue {
     pub(super) fn take(self: &Arc<Self>, batch_bytes: usize) -> Option<Batch> {
         let mut state = self.state.lock();
         let signal = state.oldest()?;
-        let waiting = state.parts(signal);
+        let queued = state.parts(signal);
         let mut parts = Vec::new();
         let mut bytes = 0;
-        while let Some(part) = waiting.pop_front_if(|part| parts.is_empty() || bytes + part.bytes.len() <= batch_bytes)
+        while let Some(part) = queued.pop_front_if(|part| parts.is_empty() || bytes + part.bytes.len() <= batch_bytes)
         {
             bytes += part.bytes.len();
             parts.push(part);
@@ -124,7 +124,7 @@ impl Queue {
     }
 }
 
-impl State {
+impl QueueState {
     fn parts(&mut self, signal: Signal) -> &mut VecDeque<QueuePart> {
         match signal {
             Signal::Traces => &mut self.traces,
@@ -158,17 +158,17 @@ impl Batch {
         body.freeze()
     }
 
-    /// The backend has taken all but `rejected` spans, metrics or log entries.
-    pub(super) fn taken(self, rejected: u64) {
-        self.end(rejected);
+    /// The backend has accepted all but `rejected` spans, metrics or log entries.
+    pub(super) fn accepted(self, rejected: u64) {
+        self.finish(rejected);
     }
 
-    /// The backend will never take it.
-    pub(super) fn refused(self) {
-        self.end(u64::MAX);
+    /// The backend has rejected the batch permanently.
+    pub(super) fn rejected(self) {
+        self.finish(u64::MAX);
     }
 
-    fn end(mut self, rejected: u64) {
+    fn finish(mut self, rejected: u64) {
         let count: u64 = self.parts.iter().map(|part| part.count).sum();
         let bytes: usize = self.parts.iter().map(|part| part.bytes.len()).sum();
         self.parts.clear();
@@ -185,8 +185,8 @@ impl Drop for Batch {
             return;
         }
         let mut state = self.queue.state.lock();
-        let waiting = state.parts(self.signal);
-        self.parts.drain(..).rev().for_each(|part| waiting.push_front(part));
+        let queued = state.parts(self.signal);
+        self.parts.drain(..).rev().for_each(|part| queued.push_front(part));
         self.queue.shrink(&mut state, 0);
     }
 }
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_parts_make_room_for_new_ones() {
+    fn the_oldest_parts_are_evicted_for_new_ones() {
         let queue = queue(6);
         for (signal, text) in
             [(Signal::Traces, "aa"), (Signal::Logs, "bb"), (Signal::Traces, "cc"), (Signal::Logs, "dd")]
@@ -212,11 +212,11 @@ mod tests {
         let batches: Vec<_> = std::iter::from_fn(|| queue.take(100)).collect();
         assert_eq!(batches.iter().map(Batch::body).collect::<Vec<_>>(), ["bbdd", "cc"]);
         queue.push(Signal::Logs, 1, Bytes::from_static(b"e"));
-        assert_eq!(queue.counted().dropped, 2, "the batch in flight fills the queue");
+        assert_eq!(queue.stats().dropped, 2, "the batch in flight fills the queue");
     }
 
     #[test]
-    fn what_was_not_delivered_is_sent_again_in_order() {
+    fn an_undelivered_batch_is_retried_in_order() {
         let queue = queue(100);
         for text in ["a", "b"] {
             queue.push(Signal::Logs, 1, Bytes::from_static(text.as_bytes()));
@@ -225,8 +225,8 @@ mod tests {
         queue.push(Signal::Logs, 1, Bytes::from_static(b"c"));
         let batch = queue.take(100).expect("a batch");
         assert_eq!(batch.body(), "abc");
-        batch.taken(1);
-        let counted = queue.counted();
-        assert_eq!((counted.bytes, counted.sent, counted.dropped), (0, 2, 1));
+        batch.accepted(1);
+        let stats = queue.stats();
+        assert_eq!((stats.bytes, stats.sent, stats.dropped), (0, 2, 1));
     }
 }

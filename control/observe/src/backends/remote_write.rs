@@ -1,6 +1,6 @@
-//! Prometheus' remote write protocol, version 1.0. It takes only metrics.
+//! Prometheus' remote write protocol, version 1.0. It carries only metrics.
 //!
-//! - Requests wait in their compressed form, which is much smaller: most labels repeat. So each is sent alone.
+//! - Requests are queued compressed, which is much smaller: most labels repeat. So each is sent alone.
 
 use std::{collections::BTreeMap, time::SystemTime};
 
@@ -56,12 +56,12 @@ impl RemoteWrite {
         }
         let body = read_body(response, ERROR_BYTES_MAX).await.unwrap_or_default();
         let text = format!("{status} {}", String::from_utf8_lossy(&body).trim()).trim_end().to_owned();
-        Err(if may_succeed_later(status) { ExportError::Failed(text) } else { ExportError::Refused(text) })
+        Err(if is_retryable(status) { ExportError::Failed(text) } else { ExportError::Rejected(text) })
     }
 }
 
-/// Wrong credentials can be fixed, and so can a wrong path; until then the batch waits.
-fn may_succeed_later(status: StatusCode) -> bool {
+/// Wrong credentials can be fixed, and so can a wrong path; until then the batch stays queued.
+fn is_retryable(status: StatusCode) -> bool {
     let temporary =
         [StatusCode::TOO_MANY_REQUESTS, StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::NOT_FOUND];
     status.is_server_error() || temporary.contains(&status)

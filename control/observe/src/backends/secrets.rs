@@ -1,4 +1,4 @@
-//! Keeps the credentials for backends out of texts.
+//! Redacts the credentials of backends from messages.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use resources::kinds::telemetry_backend::BackendTarget;
 
 use super::exporter::SettingsError;
 
-/// The shortest value that is hidden. Shorter ones would hide parts of ordinary words.
+/// The shortest value that is redacted. Shorter ones would match parts of ordinary words.
 const LENGTH_MIN: usize = 4;
 
 /// The values of headers, which often are credentials.
@@ -27,7 +27,7 @@ impl Secrets {
     }
 
     /// The text without secrets.
-    pub(super) fn hide(&self, text: &str) -> String {
+    pub(super) fn redact(&self, text: &str) -> String {
         self.0.iter().fold(text.to_owned(), |text, secret| text.replace(secret, "(hidden)"))
     }
 }
@@ -62,10 +62,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_server_repeats_is_hidden() {
+    fn credentials_that_a_server_echoes_are_redacted() {
         let headers = [("authorization".to_owned(), "Bearer s3cret".to_owned())].into();
         let secrets = Secrets::of(&BackendTarget::Otlp { endpoint: String::new(), headers });
-        assert_eq!(secrets.hide("s3cret is no valid token"), "(hidden) is no valid token");
-        assert_eq!(secrets.hide("got Bearer s3cret"), "got (hidden)");
+        assert_eq!(secrets.redact("s3cret is no valid token"), "(hidden) is no valid token");
+        assert_eq!(secrets.redact("got Bearer s3cret"), "got (hidden)");
     }
 }

@@ -1,4 +1,4 @@
-//! Backends that are down, change and answer again. They are real services on local ports.
+//! Backends that are down, change and recover. They are real services on local ports.
 
 use std::net::SocketAddr;
 
@@ -17,7 +17,7 @@ use super::*;
 
 const TOKEN: &str = "Bearer s3cret-token";
 
-/// A collector that stores the names of spans, and wants a token.
+/// A collector that stores the names of spans, and requires a token.
 #[derive(Clone, Default)]
 struct Collector(Arc<Mutex<Vec<String>>>);
 
@@ -67,19 +67,19 @@ fn span(name: &str) -> ExportTraceServiceRequest {
 }
 
 /// Backends that follow `settings`.
-struct Running {
+struct TestBackends {
     backends: Arc<Backends>,
     settings: watch::Sender<Arc<TelemetrySettings>>,
     directory: tempfile::TempDir,
     _task: AbortOnDropHandle<()>,
 }
 
-impl Running {
+impl TestBackends {
     fn start() -> Self {
-        let directory = tempfile::tempdir().expect("a folder");
-        let pause_max = Duration::from_millis(300);
+        let directory = tempfile::tempdir().expect("a directory");
+        let backoff_max = Duration::from_millis(300);
         let backends =
-            Arc::new(Backends::new(Settings { member: "a".into(), directory: directory.path().into(), pause_max }));
+            Arc::new(Backends::new(ExportSettings { member: "a".into(), directory: directory.path().into(), backoff_max }));
         let (settings, receiver) = watch::channel(Arc::default());
         let metrics = MetricsSource { member: "a".into(), read: Arc::new(Vec::new) };
         let running = Arc::clone(&backends);
@@ -93,9 +93,9 @@ impl Running {
         self.until(|| self.backends.current().get(name).is_some_and(|backend| backend.settings == settings)).await;
     }
 
-    async fn until(&self, is_so: impl Fn() -> bool) {
+    async fn until(&self, condition: impl Fn() -> bool) {
         let waiting = async {
-            while !is_so() {
+            while !condition() {
                 sleep(Duration::from_millis(10)).await;
             }
         };
@@ -103,13 +103,13 @@ impl Running {
     }
 
     fn state(&self) -> BackendState {
-        self.backends.states().pop().expect("a back end")
+        self.backends.states().pop().expect("a backend")
     }
 }
 
 #[tokio::test]
-async fn what_waits_for_a_dead_back_end_arrives_once_it_is_back() {
-    let running = Running::start();
+async fn queued_data_arrives_once_the_backend_recovers() {
+    let running = TestBackends::start();
     let collector = Collector::default();
     let address = free_port().await;
     running.set("jaeger", otlp(address, TOKEN)).await;
@@ -127,8 +127,8 @@ async fn what_waits_for_a_dead_back_end_arrives_once_it_is_back() {
 }
 
 #[tokio::test]
-async fn new_settings_take_over_what_waits() {
-    let running = Running::start();
+async fn new_settings_take_over_the_queue() {
+    let running = TestBackends::start();
     let collector = Collector::default();
     let address = free_port().await;
     let _serving = serve(&collector, address);
@@ -144,7 +144,7 @@ async fn new_settings_take_over_what_waits() {
 
 #[tokio::test]
 async fn a_file_has_a_message_in_each_line() {
-    let running = Running::start();
+    let running = TestBackends::start();
     let target = |path: &str| BackendSettings {
         target: BackendTarget::File { path: path.into() },
         ..otlp(([127, 0, 0, 1], 1).into(), "")

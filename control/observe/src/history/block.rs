@@ -1,7 +1,7 @@
-//! The counts of all edges in one step of time, in few bytes.
+//! The counts of all edges in one time bucket, packed.
 //!
-//! For each edge with traffic, in the order of their numbers: the distance to the number before, the length of the rest, a
-//! bit for each count that is not 0, and those counts. All are varints.
+//! For each edge with traffic, in the order of their numbers: the delta to the previous number, the length of the rest,
+//! a bit for each count that is not 0, and those counts. All are varints.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ pub(super) type EdgeNumber = u64;
 /// The counts that are kept besides the durations.
 const CLASSES: usize = 8;
 
-/// The traffic in one step of time.
+/// The traffic in one time bucket.
 #[derive(Debug)]
 pub(super) struct Block {
     /// Seconds of Unix time.

@@ -1,11 +1,11 @@
 //! The traffic that this member's proxies reported, by caller and callee.
 //!
-//! - The last hours are kept in steps: see [`steps`]. The counts since an edge is known are kept beside them.
+//! - The last hours are kept in time buckets: see [`buckets`]. Each edge also has cumulative counters.
 //! - Counts are bounded where they enter, so that no sum of them overflows: see [`COUNTS_PER_SECOND_MAX`].
-//! - When there are too many edges, the least recently used ones are evicted, if they have been idle for a minute.
+//! - When there are too many edges, those that have been idle for a minute are evicted.
 
 mod block;
-mod steps;
+mod buckets;
 mod totals;
 
 use std::{
@@ -19,24 +19,24 @@ use tracing::debug;
 
 use self::{
     block::{Block, EdgeNumber},
-    steps::Steps,
+    buckets::TimeBuckets,
     totals::Totals,
 };
 use crate::counts::{merge, requests};
 
-pub(crate) use steps::SHORT;
+pub(crate) use buckets::SHORT;
 
 /// The shortest time that a rate is computed over, so that a single request is no high rate.
 const COUNTED_MIN: Duration = Duration::from_secs(5);
 /// An edge without traffic for this time may be replaced by another one.
-const UNUSED: Duration = Duration::from_mins(1);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The most that all counts of an edge may add up to in one second: some 25 million requests. Any workload can report anything,
 /// but with this bound the sum over 20,000 edges of 7 members and 6 hours stays below 2^59. Sums over longer times, and those
 /// of bytes and microseconds, saturate.
 const COUNTS_PER_SECOND_MAX: u64 = 1 << 27;
 
-/// The two ends of an edge, and how they talk.
+/// What identifies an edge: its source, its destination, mutual TLS, and the reporter.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct EdgeKey {
     pub(crate) source: TrafficPeer,
@@ -67,24 +67,24 @@ impl EdgeKey {
 
 type Account = (String, String);
 
-/// A time.
+/// The time range and the resolution of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Range {
+pub(crate) struct QueryRange {
     /// Seconds of Unix time.
     pub(crate) from: u64,
-    /// Since the beginning of Unix time.
+    /// Since the Unix epoch.
     pub(crate) until: Duration,
-    /// Seconds of each step that is asked for; 0 for none.
+    /// The query's step in seconds; 0 for none.
     pub(crate) step: u64,
 }
 
-/// How much is kept at most.
+/// The limits of the history.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Capacity {
     pub(crate) edges: usize,
     /// Edges that the proxies of one account report.
     pub(crate) account_edges: usize,
-    /// Bytes of all steps.
+    /// Bytes of all time buckets.
     pub(crate) bytes: usize,
 }
 
@@ -105,7 +105,7 @@ pub(crate) struct History {
     last_number: EdgeNumber,
     /// The number of edges that each account reported.
     accounts: HashMap<Account, usize>,
-    steps: Steps,
+    buckets: TimeBuckets,
     /// The first report, or the first one after a minute without any.
     since: Duration,
     last_report: Duration,
@@ -122,7 +122,7 @@ impl History {
             edges: BTreeMap::new(),
             last_number: 0,
             accounts: HashMap::new(),
-            steps: Steps::new(capacity.bytes),
+            buckets: TimeBuckets::new(capacity.bytes),
             since: Duration::ZERO,
             last_report: Duration::ZERO,
             cleaned: 0,
@@ -130,10 +130,10 @@ impl History {
         }
     }
 
-    /// Adds the traffic of one edge. `now`: since the beginning of Unix time.
+    /// Adds the traffic of one edge. `now`: since the Unix epoch.
     pub(crate) fn add(&mut self, key: EdgeKey, traffic: &Traffic, responses: &[Responses], now: Duration) {
         let second = now.as_secs();
-        if now.saturating_sub(self.last_report) > UNUSED {
+        if now.saturating_sub(self.last_report) > IDLE_TIMEOUT {
             self.since = now;
         }
         self.last_report = now;
@@ -145,17 +145,17 @@ impl History {
                 return;
             }
         };
-        if let Some(known) = self.edges.get_mut(&number) {
-            let before = if known.used == second { known.counted } else { 0 };
+        if let Some(tracked) = self.edges.get_mut(&number) {
+            let before = if tracked.used == second { tracked.counted } else { 0 };
             let counted = before.saturating_add(sum_of_counts(traffic, responses));
             if counted > COUNTS_PER_SECOND_MAX {
-                return debug!(edge = ?known.key, "dropping a report with impossible counts");
+                return debug!(edge = ?tracked.key, "dropping a report with impossible counts");
             }
-            known.counted = counted;
-            known.used = second;
-            known.totals.add(traffic, responses);
+            tracked.counted = counted;
+            tracked.used = second;
+            tracked.totals.add(traffic, responses);
         }
-        self.steps.add(number, traffic, second);
+        self.buckets.add(number, traffic, second);
     }
 
     fn insert(&mut self, key: EdgeKey) -> EdgeNumber {
@@ -173,7 +173,7 @@ impl History {
             let reported = history.accounts.get(account).copied().unwrap_or_default();
             history.edges.len() >= history.capacity.edges || reported >= history.capacity.account_edges
         };
-        // Each look at all edges pays for many new ones.
+        // Scanning all edges is expensive, so it happens at most once per bucket.
         if is_full(self) && self.cleaned + SHORT <= now {
             self.cleaned = now;
             self.remove_unused(now);
@@ -184,9 +184,9 @@ impl History {
     /// Removes edges that have no traffic left in the history, then, if that is not enough, those unused for a minute.
     fn remove_unused(&mut self, now: u64) {
         let before = self.edges.len();
-        self.remove_used_before(self.steps.oldest());
+        self.remove_used_before(self.buckets.oldest());
         if self.edges.len() == before {
-            self.remove_used_before(now.saturating_sub(UNUSED.as_secs()));
+            self.remove_used_before(now.saturating_sub(IDLE_TIMEOUT.as_secs()));
         }
         if self.edges.len() < before {
             self.uncounted = 0;
@@ -194,42 +194,42 @@ impl History {
     }
 
     fn remove_used_before(&mut self, time: u64) {
-        self.edges.retain(|_, known| known.used >= time);
+        self.edges.retain(|_, tracked| tracked.used >= time);
         self.numbers.retain(|_, number| self.edges.contains_key(number));
         self.accounts.clear();
-        for known in self.edges.values() {
-            *self.accounts.entry(known.key.reporter()).or_default() += 1;
+        for tracked in self.edges.values() {
+            *self.accounts.entry(tracked.key.reporter()).or_default() += 1;
         }
     }
 
-    /// The edges that `is_wanted`, and the steps of a time, to be added up without a lock on the history.
-    pub(crate) fn extract(&mut self, range: Range, now: Duration, is_wanted: impl Fn(&EdgeKey) -> bool) -> Extract {
-        self.steps.advance(now.as_secs());
-        // The present step has only begun.
+    /// The edges that `is_wanted`, and the buckets of a time range, to be added up without a lock on the history.
+    pub(crate) fn extract(&mut self, range: QueryRange, now: Duration, is_wanted: impl Fn(&EdgeKey) -> bool) -> Extract {
+        self.buckets.advance(now.as_secs());
+        // The current bucket has only begun.
         let until = if range.until < now { range.until.as_secs() } else { u64::MAX };
-        let edges = self.edges.iter().filter(|(_, known)| known.used >= range.from && is_wanted(&known.key));
+        let edges = self.edges.iter().filter(|(_, tracked)| tracked.used >= range.from && is_wanted(&tracked.key));
         Extract {
-            edges: edges.map(|(number, known)| (*number, Arc::clone(&known.key))).collect(),
-            blocks: self.steps.between(range.from, until),
+            edges: edges.map(|(number, tracked)| (*number, Arc::clone(&tracked.key))).collect(),
+            blocks: self.buckets.between(range.from, until),
             step: range.step,
             counted: range.until.saturating_sub(self.since.max(Duration::from_secs(range.from))).max(COUNTED_MIN),
             uncounted: self.uncounted,
         }
     }
 
-    /// Bytes of all steps.
+    /// Bytes of all time buckets.
     #[cfg(test)]
-    pub(crate) fn steps_bytes(&self) -> usize {
-        self.steps.size()
+    pub(crate) fn buckets_bytes(&self) -> usize {
+        self.buckets.size()
     }
 
-    /// The counts since each edge is known.
+    /// The cumulative counters of each edge.
     pub(crate) fn totals(&self, is_wanted: impl Fn(&EdgeKey) -> bool) -> TrafficResponse {
-        let edges = self.edges.values().filter(|known| is_wanted(&known.key));
-        let edges = edges.map(|known| Edge {
-            traffic: Some(known.totals.traffic.clone()),
-            responses: known.totals.responses(),
-            ..known.key.edge()
+        let edges = self.edges.values().filter(|tracked| is_wanted(&tracked.key));
+        let edges = edges.map(|tracked| Edge {
+            traffic: Some(tracked.totals.traffic.clone()),
+            responses: tracked.totals.responses(),
+            ..tracked.key.edge()
         });
         TrafficResponse { edges: edges.collect(), uncounted: self.uncounted, ..TrafficResponse::default() }
     }
@@ -324,7 +324,7 @@ mod tests {
 
     fn last_minute(history: &mut History, now: u64) -> TrafficResponse {
         let until = Duration::from_secs(now);
-        history.extract(Range { from: now - 55, until, step: 0 }, until, |_| true).sum()
+        history.extract(QueryRange { from: now - 55, until, step: 0 }, until, |_| true).sum()
     }
 
     fn counted(history: &mut History, now: u64) -> (Vec<u64>, f64) {
@@ -359,7 +359,7 @@ mod tests {
             history.add(key("a", "orders"), traffic, &[], now);
         }
         add(&mut history, "orders", 7, START);
-        let edges = crate::edges::each_once(last_minute(&mut history, START).edges, &[].into());
+        let edges = crate::edges::deduplicate(last_minute(&mut history, START).edges, &[].into());
         let traffic = edges[0].traffic.as_ref().expect("set");
         assert_eq!((requests(traffic), traffic.durations.iter().sum::<u64>()), (7, 7));
     }
@@ -380,7 +380,7 @@ mod tests {
             add(&mut history, "a", 1, START + second);
         }
         let now = Duration::from_secs(START + 30);
-        let range = Range { from: START, until: now, step: 10 };
+        let range = QueryRange { from: START, until: now, step: 10 };
         let found = history.extract(range, now, |_| true).sum();
         let steps = found.edges[0].steps.iter();
         let steps: Vec<_> = steps.map(|step| (step.start, step.traffic.as_ref().expect("set").succeeded)).collect();
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn unused_edges_make_room_for_new_ones() {
+    fn idle_edges_are_evicted_for_new_ones() {
         let mut history = history(1, 1);
         add(&mut history, "a", 1, START);
         add(&mut history, "b", 1, START);

@@ -1,4 +1,4 @@
-//! The counts of an edge since it is known, for metrics.
+//! The cumulative counters of an edge, for metrics.
 
 use std::collections::HashMap;
 
@@ -12,18 +12,18 @@ const RESPONSES_MAX: usize = 64;
 const FLAGS_LENGTH_MAX: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Response {
+struct ResponseLabels {
     code: u32,
     grpc: bool,
     grpc_status: u32,
     flags: String,
 }
 
-/// The counts since an edge is known.
+/// The counters since an edge was first reported.
 #[derive(Debug, Default)]
 pub(super) struct Totals {
     pub(super) traffic: Traffic,
-    responses: HashMap<Response, u64>,
+    responses: HashMap<ResponseLabels, u64>,
 }
 
 impl Totals {
@@ -31,15 +31,15 @@ impl Totals {
         merge(&mut self.traffic, traffic);
         for Responses { code, grpc, grpc_status, flags, count } in responses {
             let flags = flags.chars().take(FLAGS_LENGTH_MAX).collect();
-            self.respond(Response { code: *code, grpc: *grpc, grpc_status: *grpc_status, flags }, *count);
+            self.count_response(ResponseLabels { code: *code, grpc: *grpc, grpc_status: *grpc_status, flags }, *count);
         }
     }
 
-    fn respond(&mut self, response: Response, count: u64) {
+    fn count_response(&mut self, response: ResponseLabels, count: u64) {
         let is_full = self.responses.len() >= RESPONSES_MAX && !self.responses.contains_key(&response);
         let response = if is_full {
             let code = response.code.min(999) / 100 * 100;
-            Response { code, grpc: false, grpc_status: 0, flags: "-".to_owned() }
+            ResponseLabels { code, grpc: false, grpc_status: 0, flags: "-".to_owned() }
         } else {
             response
         };
@@ -49,7 +49,7 @@ impl Totals {
 
     pub(super) fn responses(&self) -> Vec<Responses> {
         let all = self.responses.iter().map(|(response, count)| {
-            let Response { code, grpc, grpc_status, flags } = response.clone();
+            let ResponseLabels { code, grpc, grpc_status, flags } = response.clone();
             Responses { code, grpc, grpc_status, flags, count: *count }
         });
         all.collect()

@@ -32,14 +32,14 @@ pub(crate) struct ProxyKey {
 
 #[derive(Debug)]
 struct LastReport {
-    /// The number of the stream that the report came by.
+    /// The number of the stream that carried the report.
     stream: u64,
     certificate_not_after: i64,
     problems: Vec<String>,
     stopping: bool,
     metrics_address: String,
     unhealthy: Vec<UnhealthyEndpoint>,
-    gone: Option<Instant>,
+    disconnected: Option<Instant>,
 }
 
 /// The last reports of the proxies that this member serves or has served.
@@ -80,7 +80,7 @@ impl Reports {
             stopping: report.stopping,
             metrics_address: shorten(&report.metrics_address),
             unhealthy: unhealthy.collect(),
-            gone: None,
+            disconnected: None,
         };
         self.proxies.insert(key.clone(), reported);
     }
@@ -90,8 +90,8 @@ impl Reports {
     fn has_capacity(&mut self, account: &SpiffeId) -> bool {
         let own = self.proxies.iter().filter(|(key, _)| key.account == *account);
         if own.clone().count() >= self.account_max {
-            let gone = own.filter_map(|(key, reported)| Some((reported.gone?, key.clone())));
-            let Some((_, oldest)) = gone.min_by_key(|(gone, _)| *gone) else { return false };
+            let disconnected = own.filter_map(|(key, reported)| Some((reported.disconnected?, key.clone())));
+            let Some((_, oldest)) = disconnected.min_by_key(|(disconnected, _)| *disconnected) else { return false };
             self.proxies.remove(&oldest);
         }
         self.proxies.len() < self.max
@@ -103,19 +103,19 @@ impl Reports {
         if reported.stopping {
             self.proxies.remove(key);
         } else {
-            reported.gone = Some(Instant::now());
+            reported.disconnected = Some(Instant::now());
         }
     }
 
     /// Adds the reports to the states of the connected proxies, and the proxies that are disconnected.
-    pub(crate) fn with(
+    pub(crate) fn observed_proxies(
         &mut self,
         connected: Vec<ProxyState>,
         member: &str,
         disconnected_proxy_retention: Duration,
     ) -> Vec<ObservedProxy> {
         self.proxies
-            .retain(|_, reported| reported.gone.is_none_or(|gone| gone.elapsed() < disconnected_proxy_retention));
+            .retain(|_, reported| reported.disconnected.is_none_or(|disconnected| disconnected.elapsed() < disconnected_proxy_retention));
         let mut reports: HashMap<_, _> = self
             .proxies
             .iter()
@@ -127,8 +127,8 @@ impl Reports {
             certificate_not_after: reported.map_or(0, |reported| reported.certificate_not_after),
             problems: reported.map(|reported| reported.problems.clone()).unwrap_or_default(),
             disconnected_seconds: reported
-                .and_then(|reported| reported.gone)
-                .map_or(0, |gone| gone.elapsed().as_secs().max(1)),
+                .and_then(|reported| reported.disconnected)
+                .map_or(0, |disconnected| disconnected.elapsed().as_secs().max(1)),
             stopping: reported.is_some_and(|reported| reported.stopping),
             metrics_address: reported.map(|reported| reported.metrics_address.clone()).unwrap_or_default(),
             unhealthy: reported.map(|reported| reported.unhealthy.clone()).unwrap_or_default(),
@@ -140,8 +140,8 @@ impl Reports {
                 observed(state, reported)
             })
             .collect();
-        let gone = reports.into_iter().filter(|(_, reported)| reported.gone.is_some());
-        all.extend(gone.map(|((spiffe_id, id), reported)| {
+        let disconnected = reports.into_iter().filter(|(_, reported)| reported.disconnected.is_some());
+        all.extend(disconnected.map(|((spiffe_id, id), reported)| {
             observed(ProxyState { id, spiffe_id, ..ProxyState::default() }, Some(reported))
         }));
         all
@@ -149,7 +149,7 @@ impl Reports {
 
     /// `NAMESPACE/SERVICE_ACCOUNT` of each proxy that reports now.
     pub(crate) fn accounts(&self) -> Vec<String> {
-        let reporting = self.proxies.iter().filter(|(_, reported)| reported.gone.is_none());
+        let reporting = self.proxies.iter().filter(|(_, reported)| reported.disconnected.is_none());
         let accounts = reporting.filter_map(|(key, _)| key.account.account());
         let mut accounts: Vec<_> = accounts.map(|(namespace, account)| format!("{namespace}/{account}")).collect();
         accounts.sort();
@@ -175,7 +175,7 @@ mod tests {
     fn listed(reports: &mut Reports, connected: &[&str]) -> Vec<(String, bool)> {
         let connected = connected.iter().map(|node| state(node)).collect();
         let mut all: Vec<_> = reports
-            .with(connected, "m", Duration::from_mins(1))
+            .observed_proxies(connected, "m", Duration::from_mins(1))
             .into_iter()
             .map(|proxy| (proxy.state.expect("set").id, proxy.disconnected_seconds > 0))
             .collect();
@@ -184,13 +184,13 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_that_is_gone_stays_listed_unless_it_was_stopped() {
+    fn a_disconnected_proxy_stays_listed_unless_it_was_stopped() {
         let mut reports = Reports::new(10, 10);
         let dies = reports.new_stream();
         let stops = reports.new_stream();
         reports.put(&key("dies"), dies, &ProxyReport::default());
         reports.put(&key("stops"), stops, &ProxyReport { stopping: true, ..ProxyReport::default() });
-        assert_eq!(listed(&mut reports, &["dies", "stops", "envoy"]).iter().filter(|(_, gone)| *gone).count(), 0);
+        assert_eq!(listed(&mut reports, &["dies", "stops", "envoy"]).iter().filter(|(_, disconnected)| *disconnected).count(), 0);
         reports.end(&key("dies"), dies);
         reports.end(&key("stops"), stops);
         assert_eq!(listed(&mut reports, &["envoy"]), [("dies".to_owned(), true), ("envoy".to_owned(), false)]);
@@ -218,7 +218,7 @@ mod tests {
         assert_eq!(reports.proxies.len(), 2, "those of one account");
         reports.end(&key("b"), 1);
         reports.put(&key("c"), 1, &ProxyReport::default());
-        assert!(reports.proxies.contains_key(&key("c")) && !reports.proxies.contains_key(&key("b")), "it was gone");
+        assert!(reports.proxies.contains_key(&key("c")) && !reports.proxies.contains_key(&key("b")), "it was disconnected");
         let other = |node: &str| ProxyKey { account: SpiffeId::parse("spiffe://a/b").expect("valid"), ..key(node) };
         for node in ["a", "b"] {
             reports.put(&other(node), 1, &ProxyReport::default());

@@ -7,7 +7,7 @@ const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls
 
 /// The proxies of all members, each once: a proxy that moved to another member is not listed as disconnected.
 pub(crate) fn newest(mut proxies: Vec<ObservedProxy>) -> Vec<ObservedProxy> {
-    // Its address, which is the second part of its ID, may be another one towards another member.
+    // Its address, which is the second part of its ID, may differ from member to member.
     let id = |proxy: &ObservedProxy| {
         let state = proxy.state.clone().unwrap_or_default();
         (state.id.split('~').nth(2).unwrap_or(&state.id).to_owned(), state.spiffe_id)
@@ -20,7 +20,7 @@ pub(crate) fn newest(mut proxies: Vec<ObservedProxy>) -> Vec<ObservedProxy> {
 }
 
 /// Joins the two streams of an Envoy: its own, and that of the proxy which started it and gets the roots for it. Returns
-/// whether they are such a pair; `earlier` is then the whole.
+/// whether they are such a pair; `earlier` is then the merged proxy.
 fn join(later: &mut ObservedProxy, earlier: &mut ObservedProxy) -> bool {
     let is_for_roots = |proxy: &ObservedProxy| {
         let state = proxy.state.as_ref();
@@ -32,8 +32,8 @@ fn join(later: &mut ObservedProxy, earlier: &mut ObservedProxy) -> bool {
     if is_for_roots(earlier) {
         std::mem::swap(later, earlier);
     }
-    if let (Some(roots), Some(whole)) = (&later.state, &mut earlier.state) {
-        whole.roots_version = roots.roots_version;
+    if let (Some(roots), Some(merged)) = (&later.state, &mut earlier.state) {
+        merged.roots_version = roots.roots_version;
     }
     true
 }
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proxy_that_moved_is_not_gone() {
+    fn a_proxy_that_moved_is_not_disconnected() {
         let proxy = |id: &str, member: &str, disconnected_seconds| ObservedProxy {
             state: Some(ProxyState { id: id.to_owned(), ..ProxyState::default() }),
             member: member.to_owned(),

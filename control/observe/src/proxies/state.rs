@@ -2,19 +2,19 @@
 
 use proto::mesh::{ObservedProxy, TypeStatus};
 
-/// How far a proxy is with its configuration.
+/// The xDS sync status of a proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConfigState {
-    /// It has not asked for its configuration yet.
+    /// It has not acknowledged its first configuration yet.
     Starting,
     /// It runs the newest configuration.
     Synced,
     /// The number of newer revisions.
     Behind(usize),
     /// It rejected (NACK) the newest configuration, and runs an older one.
-    Refused,
+    Rejected,
     /// Its connection broke.
-    Gone,
+    Disconnected,
 }
 
 impl ConfigState {
@@ -22,10 +22,10 @@ impl ConfigState {
     pub fn of(proxy: &ObservedProxy, revisions: &[i64]) -> Self {
         let types = proxy.state.as_ref().map(|state| state.types.as_slice()).unwrap_or_default();
         if proxy.disconnected_seconds > 0 {
-            return Self::Gone;
+            return Self::Disconnected;
         }
         if types.iter().any(|one| one.rejected > 0) {
-            return Self::Refused;
+            return Self::Rejected;
         }
         match types.iter().map(|one| one.acknowledged).min() {
             None | Some(0) => Self::Starting,
@@ -36,14 +36,14 @@ impl ConfigState {
         }
     }
 
-    /// For people.
+    /// The status as `mesh status` shows it.
     pub fn text(self) -> String {
         match self {
             Self::Starting => "starting".to_owned(),
             Self::Synced => "synced".to_owned(),
             Self::Behind(count) => format!("{count} behind"),
-            Self::Refused => "refused".to_owned(),
-            Self::Gone => "gone".to_owned(),
+            Self::Rejected => "refused".to_owned(),
+            Self::Disconnected => "gone".to_owned(),
         }
     }
 }
@@ -85,15 +85,15 @@ impl<'a> ProxyNode<'a> {
 /// The problems of a proxy, as messages.
 pub fn proxy_problems(proxy: &ObservedProxy) -> Vec<String> {
     let types = proxy.state.iter().flat_map(|state| &state.types).filter(|one| one.rejected > 0);
-    let refused =
-        types.map(|one| format!("rejected {} of revision {}: {}", content(one), one.rejected, one.reject_reason));
-    let gone = (proxy.disconnected_seconds > 0).then(|| format!("disconnected for {} s", proxy.disconnected_seconds));
+    let rejections =
+        types.map(|one| format!("rejected {} of revision {}: {}", type_name(one), one.rejected, one.reject_reason));
+    let disconnected = (proxy.disconnected_seconds > 0).then(|| format!("disconnected for {} s", proxy.disconnected_seconds));
     let stopping = proxy.stopping.then(|| "is stopping".to_owned());
-    gone.into_iter().chain(stopping).chain(refused).chain(proxy.problems.iter().cloned()).collect()
+    disconnected.into_iter().chain(stopping).chain(rejections).chain(proxy.problems.iter().cloned()).collect()
 }
 
-/// What resources of this type are, in words.
-fn content(status: &TypeStatus) -> &str {
+/// The plural name of the resource type, for messages.
+fn type_name(status: &TypeStatus) -> &str {
     match status.type_url.rsplit('.').next().unwrap_or_default() {
         "Cluster" => "clusters",
         "ClusterLoadAssignment" => "endpoints",

@@ -1,6 +1,7 @@
 //! A tap of the whole cluster.
 //!
-//! - The member that serves the tap reads the requests of all others, and joins what two proxies say about one request.
+//! - The member that serves the tap reads the requests of all others, and merges the two proxies' log entries of each
+//!   request.
 //! - Members that start later, or become reachable again, are read too.
 
 use std::{collections::HashMap, sync::Arc, time::Instant};
@@ -21,13 +22,13 @@ use types::RateLimiter;
 use super::{pairs::Pairs, reasons::explained, taps::OpenTap};
 use crate::ObserveState;
 
-/// Messages that wait for a slow reader. More requests are left out.
+/// Messages that are buffered for a slow reader. Further requests are dropped.
 const QUEUE_MESSAGES: usize = 64;
 /// How often the list of members is read.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Requests of the whole cluster as they complete, or those of this member's proxies alone. Each is there once,
-/// although two proxies log it. Dropping the result ends the tap.
+/// although two proxies log it. Dropping the result closes the tap.
 pub(crate) fn tap(
     shared: &Arc<ObserveState>,
     request: TapRequest,
@@ -63,7 +64,8 @@ struct TapSession {
 /// Reads the requests of all other members.
 async fn read_others(shared: Arc<ObserveState>, filter: TapFilter, rate: u32, sender: mpsc::Sender<LoggedRequests>) {
     let request = TapRequest { filter: Some(filter), rate_max: rate, this_member: true };
-    let (mut reading, mut tasks) = (HashMap::<String, AbortHandle>::new(), JoinSet::new());
+    let mut reading = HashMap::<String, AbortHandle>::new();
+ let mut tasks = JoinSet::new();
     loop {
         while tasks.try_join_next().is_some() {}
         reading.retain(|_, task| !task.is_finished());
@@ -100,7 +102,7 @@ async fn read_member(
     }
 }
 
-/// Joins what two proxies say about a request, and keeps the limit of the whole cluster.
+/// Merges the two proxies' log entries of each request, and enforces the tap's cluster-wide rate limit.
 async fn join_pairs(mut receiver: mpsc::Receiver<LoggedRequests>, sender: mpsc::Sender<LoggedRequests>, rate: u32) {
     let mut pairs = Pairs::default();
     let mut limiter = RateLimiter::new(rate.into(), Duration::from_secs(1), 1);

@@ -17,7 +17,7 @@ use proto::{
 use tonic::{Request, Response, Status, Streaming};
 use types::{Durations, SpiffeId};
 
-use super::{envoy_entry, log::checked};
+use super::{envoy_entry, log::sanitized};
 use crate::{ObserveState, report::own_peer, series::number};
 
 /// The log that every Envoy of the mesh has.
@@ -72,7 +72,7 @@ impl ObserveState {
             }
             None => return,
         };
-        let mut requests: Vec<_> = requests.into_iter().map(|request| checked(request, account)).collect();
+        let mut requests: Vec<_> = requests.into_iter().map(|request| sanitized(request, account)).collect();
         if log == MESH_LOG {
             self.add_edges(&own_peer(account, own.clone()), requests.iter().map(edge).collect());
         } else {

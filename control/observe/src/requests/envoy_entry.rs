@@ -73,7 +73,7 @@ pub(super) fn http(entry: HttpAccessLogEntry, own: &TrafficPeer) -> LoggedReques
     }
 }
 
-/// A TCP connection. `None` for what Envoy says while it is open.
+/// A TCP connection. `None` for the entries that Envoy logs while it is still open.
 pub(super) fn tcp(entry: TcpAccessLogEntry, own: &TrafficPeer) -> Option<LoggedRequest> {
     let properties = entry.common_properties.unwrap_or_default();
     let kind = AccessLogType::try_from(properties.access_log_type).unwrap_or_default();
@@ -91,7 +91,7 @@ pub(super) fn tcp(entry: TcpAccessLogEntry, own: &TrafficPeer) -> Option<LoggedR
     })
 }
 
-/// What both have.
+/// The fields that HTTP and TCP entries share.
 fn common(properties: AccessLogCommon, own: &TrafficPeer) -> LoggedRequest {
     let tag = |name: &str| properties.custom_tags.get(name).cloned().unwrap_or_default();
     let cluster = ClusterName::parse(&properties.upstream_cluster);

@@ -11,53 +11,53 @@ use types::SpiffeId;
 
 use crate::{
     ObserveState,
-    report::{named, own_peer},
+    report::{truncated, own_peer},
 };
 
-/// Characters of a text of a request. Longer ones are cut.
+/// Maximum length of a string field of a request. Longer ones are truncated.
 const TEXT_LENGTH_MAX: usize = 2048;
 
-/// Receives the requests of a proxy, and tells it which ones are tapped.
+/// Receives the requests of a proxy, and sends it the tap filters.
 pub(crate) fn log_requests(
     shared: &Arc<ObserveState>,
     request: Request<Streaming<LoggedRequests>>,
 ) -> Result<BoxStream<'static, Result<TapConfig, Status>>, Status> {
     let open = shared.requests.log_streams.open(&request)?;
-    let mut orders = shared.requests.taps.orders();
+    let mut tap_configs = shared.requests.taps.tap_configs();
     // The first response comes at once.
-    orders.mark_changed();
-    let state = Stream { shared: Arc::clone(shared), open, requests: request.into_inner(), orders };
+    tap_configs.mark_changed();
+    let state = LogStream { shared: Arc::clone(shared), open, requests: request.into_inner(), tap_configs };
     Ok(Box::pin(stream::unfold(Some(state), |state| async {
         let mut state = state?;
-        match state.next_order().await {
-            Ok(order) => Some((Ok(order?), Some(state))),
+        match state.next_tap_config().await {
+            Ok(config) => Some((Ok(config?), Some(state))),
             Err(status) => Some((Err(status), None)),
         }
     })))
 }
 
-struct Stream {
+struct LogStream {
     shared: Arc<ObserveState>,
     open: OpenStream,
     requests: Streaming<LoggedRequests>,
-    orders: watch::Receiver<TapConfig>,
+    tap_configs: watch::Receiver<TapConfig>,
 }
 
-impl Stream {
+impl LogStream {
     /// Receives requests until there is a new tap configuration. `None` when the proxy ends the stream.
-    async fn next_order(&mut self) -> Result<Option<TapConfig>, Status> {
+    async fn next_tap_config(&mut self) -> Result<Option<TapConfig>, Status> {
         loop {
             tokio::select! {
                 ended = self.open.ended() => return Err(ended),
-                changed = self.orders.changed() => {
+                changed = self.tap_configs.changed() => {
                     let stopping = |_| Status::unavailable("the server is stopping");
                     changed.map_err(stopping)?;
-                    return Ok(Some(self.orders.borrow_and_update().clone()));
+                    return Ok(Some(self.tap_configs.borrow_and_update().clone()));
                 }
                 message = self.requests.message() => {
                     let Some(message) = message? else { return Ok(None) };
                     let account = self.open.account();
-                    let requests = message.requests.into_iter().map(|request| checked(request, account)).collect();
+                    let requests = message.requests.into_iter().map(|request| sanitized(request, account)).collect();
                     self.shared.receive_requests(account, requests);
                 }
             }
@@ -78,12 +78,12 @@ impl ObserveState {
 }
 
 /// The request with the proxy's own side as its certificate has it, and texts of bounded length.
-pub(super) fn checked(mut request: LoggedRequest, account: &SpiffeId) -> LoggedRequest {
+pub(super) fn sanitized(mut request: LoggedRequest, account: &SpiffeId) -> LoggedRequest {
     let source = &mut request.source;
     let destination = &mut request.destination;
     let (own, peer) = if request.inbound { (destination, source) } else { (source, destination) };
-    *peer = Some(named(peer.take().unwrap_or_default()));
-    let claimed = named(own.take().unwrap_or_default());
+    *peer = Some(truncated(peer.take().unwrap_or_default()));
+    let claimed = truncated(own.take().unwrap_or_default());
     *own = Some(TrafficPeer { service: claimed.service.clone(), ..own_peer(account, claimed) });
     for text in [
         &mut request.method,
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proxy_cannot_speak_for_another_workload() {
+    fn a_proxy_cannot_impersonate_another_workload() {
         let account = SpiffeId::parse("spiffe://cluster.local/ns/default/sa/orders").expect("valid");
         let claimed = |app: &str| {
             let namespace = "prod".to_owned();
@@ -125,7 +125,7 @@ mod tests {
         };
         let request = LoggedRequest { source: claimed("shop"), destination: claimed("orders"), ..Default::default() };
         for (inbound, expected) in [(true, ["admin", "orders"]), (false, ["orders", "admin"])] {
-            let found = checked(LoggedRequest { inbound, ..request.clone() }, &account);
+            let found = sanitized(LoggedRequest { inbound, ..request.clone() }, &account);
             let traffic_peers = [found.source, found.destination].map(|traffic_peer| traffic_peer.expect("set"));
             assert_eq!(traffic_peers.each_ref().map(|traffic_peer| traffic_peer.service_account.as_str()), expected);
             assert_eq!(traffic_peers.map(|traffic_peer| traffic_peer.service), ["shop", "orders"]);

@@ -5,8 +5,8 @@
 //! Out:  requests to the open taps; requests and spans to the backends that they name.
 //!
 //! - While no tap is open, proxies send only requests for backends.
-//! - A slow reader loses requests, and learns how many.
-//! - What a proxy says about its own side is replaced by what its certificate says.
+//! - Requests are dropped for a slow reader, which receives their count.
+//! - The identity that a proxy reports for itself is replaced by that of its certificate.
 
 mod cluster;
 mod envoy;
@@ -31,7 +31,7 @@ pub use self::{envoy::AccessLogs, spans::Spans};
 use self::{envoy::EnvoyAccounts, taps::Taps};
 use crate::Limits;
 
-/// Service accounts whose rates are known at the same time.
+/// Service accounts that the rate limiter tracks.
 const ACCOUNTS_MAX: usize = 10_000;
 
 /// What a member needs to receive requests and spans.

@@ -1,4 +1,4 @@
-//! Joins what the proxies of caller and callee say about one request.
+//! Merges the log entries that the caller's and the callee's proxy send for one request.
 //!
 //! - Only the callee's proxy knows why it rejected a request; only the caller's knows the whole duration.
 //! - A request waits for the other proxy for a short time, and then continues alone.
@@ -26,11 +26,11 @@ struct UnpairedRequest {
     since: Instant,
     request: LoggedRequest,
     /// The other side is known too. It stays for further attempts of the caller's proxy.
-    is_whole: bool,
+    is_paired: bool,
 }
 
 impl Pairs {
-    /// Takes what one proxy says.
+    /// Adds one proxy's entry. Returns a request that is ready to be sent.
     pub(super) fn add(&mut self, request: LoggedRequest, now: Instant) -> Option<LoggedRequest> {
         // Without mutual TLS there is no other proxy.
         if !request.mutual_tls || request.request_id.is_empty() {
@@ -41,10 +41,10 @@ impl Pairs {
             if is_full {
                 return Some(request);
             }
-            self.waiting.push_back(UnpairedRequest { since: now, request, is_whole: false });
+            self.waiting.push_back(UnpairedRequest { since: now, request, is_paired: false });
             return None;
         };
-        if std::mem::replace(&mut other.is_whole, true) {
+        if std::mem::replace(&mut other.is_paired, true) {
             return None;
         }
         let other = other.request.clone();
@@ -59,7 +59,7 @@ impl Pairs {
     /// The requests that have waited for long enough.
     pub(super) fn due(&mut self, now: Instant) -> Vec<LoggedRequest> {
         let count = self.waiting.iter().take_while(|waiting| waiting.since + WAIT <= now).count();
-        self.waiting.drain(..count).filter(|waiting| !waiting.is_whole).map(|waiting| waiting.request).collect()
+        self.waiting.drain(..count).filter(|waiting| !waiting.is_paired).map(|waiting| waiting.request).collect()
     }
 }
 
@@ -72,11 +72,11 @@ fn is_same(one: &LoggedRequest, other: &LoggedRequest) -> bool {
 
 /// The request as its caller saw it, completed by the called side.
 fn joined(sent: LoggedRequest, received: LoggedRequest) -> LoggedRequest {
-    let refused = received.response_code >= 400 && !received.details.is_empty();
+    let rejected = received.response_code >= 400 && !received.details.is_empty();
     LoggedRequest {
-        source: known(sent.source, received.source),
-        destination: known(received.destination, sent.destination),
-        details: if refused { received.details } else { sent.details },
+        source: merged_peer(sent.source, received.source),
+        destination: merged_peer(received.destination, sent.destination),
+        details: if rejected { received.details } else { sent.details },
         response_flags: match sent.response_flags.as_str() {
             "" | "-" => received.response_flags,
             _ => sent.response_flags,
@@ -87,7 +87,7 @@ fn joined(sent: LoggedRequest, received: LoggedRequest) -> LoggedRequest {
 }
 
 /// The workload as its own proxy describes it, completed by the other one.
-fn known(own: Option<TrafficPeer>, other: Option<TrafficPeer>) -> Option<TrafficPeer> {
+fn merged_peer(own: Option<TrafficPeer>, other: Option<TrafficPeer>) -> Option<TrafficPeer> {
     let (Some(own), Some(other)) = (own.clone(), other.clone()) else { return own.or(other) };
     let first = |own: String, other: String| if own.is_empty() { other } else { own };
     Some(TrafficPeer {
@@ -122,9 +122,9 @@ mod tests {
         };
         for (first, second) in [(&sent, &received), (&received, &sent)] {
             assert_eq!(pairs.add(first.clone(), now), None);
-            let whole = pairs.add(second.clone(), now).expect("both sides");
+            let paired = pairs.add(second.clone(), now).expect("both sides");
             assert_eq!(
-                (whole.duration_micros, whole.details.as_str(), whole.inbound),
+                (paired.duration_micros, paired.details.as_str(), paired.inbound),
                 (900, "rbac_access_denied", false)
             );
             assert_eq!(pairs.due(now + WAIT), []);
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_with_one_proxy_goes_on_alone() {
+    fn a_request_with_one_proxy_is_sent_unpaired() {
         let mut pairs = Pairs::default();
         let now = Instant::now();
         assert_eq!(pairs.add(request("1", "reviews", false), now), None);

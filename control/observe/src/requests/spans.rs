@@ -1,6 +1,6 @@
 //! OTLP's trace service, for the spans of proxies and Envoys.
 //!
-//! - The metadata `x-meshstore-backend` names the backends. Without it, all that take traces get the spans.
+//! - The metadata `x-meshstore-backend` names the backends. Without it, all that accept traces get the spans.
 //! - The caller's SPIFFE ID is added to the spans' resource, as it is in the certificate.
 
 use std::sync::Arc;

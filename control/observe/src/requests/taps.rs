@@ -11,15 +11,15 @@ use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use types::RateLimiter;
 
-/// Requests in a second, if a reader names no limit.
+/// Requests per second, if a reader sets no limit.
 const RATE_DEFAULT: u32 = 100;
 
-/// All readers, and what proxies are asked to send for them.
+/// All readers, and the tap configuration that proxies get for them.
 pub(crate) struct Taps {
     readers_max: usize,
     rate_max: u32,
     readers: Mutex<Readers>,
-    order: watch::Sender<TapConfig>,
+    tap_config: watch::Sender<TapConfig>,
 }
 
 #[derive(Default)]
@@ -34,23 +34,23 @@ struct Reader {
     rate: u32,
     limiter: RateLimiter<()>,
     sender: mpsc::Sender<LoggedRequests>,
-    /// Requests that were left out since the last message.
+    /// Requests that were dropped since the last message.
     dropped: u64,
 }
 
 impl Taps {
     pub(crate) fn new(readers_max: usize, rate_max: u32) -> Self {
-        Self { readers_max, rate_max, readers: Mutex::default(), order: watch::Sender::default() }
+        Self { readers_max, rate_max, readers: Mutex::default(), tap_config: watch::Sender::default() }
     }
 
-    /// The requests in a second that a reader gets for the requested rate `asked`; 0 means the default.
-    pub(super) fn rate(&self, asked: u32) -> u32 {
-        if asked == 0 { RATE_DEFAULT.min(self.rate_max) } else { asked.min(self.rate_max) }
+    /// The requests per second that a reader gets; a `requested` rate of 0 means the default.
+    pub(super) fn rate(&self, requested: u32) -> u32 {
+        if requested == 0 { RATE_DEFAULT.min(self.rate_max) } else { requested.min(self.rate_max) }
     }
 
-    /// What proxies send now, and its changes.
-    pub(super) fn orders(&self) -> watch::Receiver<TapConfig> {
-        self.order.subscribe()
+    /// Subscribes to the tap configuration for proxies.
+    pub(super) fn tap_configs(&self) -> watch::Receiver<TapConfig> {
+        self.tap_config.subscribe()
     }
 
     /// Sends matching requests of this member's proxies to `sender`, until the result is dropped.
@@ -70,13 +70,13 @@ impl Taps {
         let number = readers.last_number;
         let limiter = RateLimiter::new(rate.into(), Duration::from_secs(1), 1);
         readers.open.push(Reader { number, filter, rate, limiter, sender, dropped: 0 });
-        self.order.send_replace(order(&readers.open));
+        self.tap_config.send_replace(tap_config(&readers.open));
         Ok(OpenTap { taps: Arc::clone(self), number })
     }
 
     /// Passes requests to the matching taps.
     pub(super) fn publish(&self, requests: &[LoggedRequest]) {
-        if self.order.borrow().filters.is_empty() {
+        if self.tap_config.borrow().filters.is_empty() {
             return;
         }
         let now = Instant::now();
@@ -106,7 +106,7 @@ impl Reader {
 }
 
 /// All filters, each once. One without conditions replaces the others.
-fn order(readers: &[Reader]) -> TapConfig {
+fn tap_config(readers: &[Reader]) -> TapConfig {
     let mut filters = Vec::new();
     for reader in readers {
         if !filters.contains(&reader.filter) {
@@ -129,7 +129,7 @@ impl Drop for OpenTap {
     fn drop(&mut self) {
         let mut readers = self.taps.readers.lock();
         readers.open.retain(|reader| reader.number != self.number);
-        self.taps.order.send_replace(order(&readers.open));
+        self.taps.tap_config.send_replace(tap_config(&readers.open));
     }
 }
 
@@ -142,14 +142,14 @@ mod tests {
     }
 
     #[test]
-    fn proxies_send_what_somebody_reads() {
+    fn proxies_get_the_filters_of_the_open_taps() {
         let taps = Arc::new(Taps::new(2, 1000));
         let (sender, _receiver) = mpsc::channel(1);
         let failed = TapFilter { failed: true, ..TapFilter::default() };
-        let filters = |taps: &Taps| taps.orders().borrow().filters.clone();
+        let filters = |taps: &Taps| taps.tap_configs().borrow().filters.clone();
         assert_eq!(filters(&taps), []);
         let first = taps.open(failed.clone(), 7, sender.clone()).expect("the first");
-        assert_eq!((filters(&taps), taps.orders().borrow().rate_max), (vec![failed.clone()], 7));
+        assert_eq!((filters(&taps), taps.tap_configs().borrow().rate_max), (vec![failed.clone()], 7));
         let all = taps.open(TapFilter::default(), 5, sender.clone()).expect("the second");
         assert_eq!(filters(&taps), [TapFilter::default()]);
         assert!(taps.open(failed.clone(), 1, sender).is_err(), "there are two");
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_learns_what_it_lost() {
+    fn a_reader_gets_the_count_of_dropped_requests() {
         let taps = Arc::new(Taps::new(1, 1000));
         let (sender, mut receiver) = mpsc::channel(1);
         let _open = taps.open(TapFilter::default(), 10, sender).expect("open");

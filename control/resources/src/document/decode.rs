@@ -25,11 +25,11 @@ pub(crate) struct Finding {
     pub(crate) field: String,
     pub(crate) message: String,
     pub(crate) suggestion: String,
-    /// The field is right, but has no effect here.
+    /// The field is valid, but has no effect here.
     pub(crate) is_warning: bool,
 }
 
-/// How the fields of a document are judged.
+/// The rules for the field names and values of a document.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Schema {
     /// Whether field names may also be written in `snake_case`.
@@ -64,7 +64,7 @@ impl Schema {
 pub(crate) fn decode<T: DeserializeOwned>(node: &Node, schema: Schema, findings: &mut Vec<Finding>) -> Option<T> {
     let mut wrong = Vec::<Finding>::new();
     loop {
-        let state = State { schema, findings: RefCell::default(), wrong: &wrong };
+        let state = DecoderState { schema, findings: RefCell::default(), wrong: &wrong };
         let result = T::deserialize(Decoder { node, path: &Path::Root, state: &state });
         let found = state.findings.into_inner();
         let (value, is_last) = match result {
@@ -102,14 +102,14 @@ pub(crate) fn camel_case(name: &str) -> Cow<'_, str> {
     Cow::Owned(camel)
 }
 
-struct State<'a> {
+struct DecoderState<'a> {
     schema: Schema,
     findings: RefCell<Vec<Finding>>,
     /// Values of a wrong type, which are omitted.
     wrong: &'a [Finding],
 }
 
-impl State<'_> {
+impl DecoderState<'_> {
     fn is_wrong(&self, path: &Path<'_>) -> bool {
         !self.wrong.is_empty() && {
             let path = path.to_string();
@@ -136,29 +136,29 @@ impl fmt::Display for Path<'_> {
     }
 }
 
-/// Why a value could not be read. serde creates it without a place; the innermost decoder adds the place.
+/// Why a value could not be read. serde creates it without a location; the innermost decoder adds it.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
-struct Failure {
+struct DecodeError {
     message: String,
     suggestion: String,
     at: Option<(u32, String)>,
 }
 
-impl Failure {
+impl DecodeError {
     fn finding(self, root: &Node) -> Finding {
         let (line, field) = self.at.unwrap_or((root.line, String::new()));
         Finding { line, field, message: self.message, suggestion: self.suggestion, is_warning: false }
     }
 }
 
-impl de::Error for Failure {
+impl de::Error for DecodeError {
     fn custom<T: fmt::Display>(message: T) -> Self {
         Self { message: message.to_string(), suggestion: String::new(), at: None }
     }
 
     fn invalid_type(found: de::Unexpected<'_>, expected: &dyn de::Expected) -> Self {
-        Self::custom(format_args!("expected {}, found {}", in_words(expected), value_in_words(found)))
+        Self::custom(format_args!("expected {}, found {}", describe_expected(expected), describe_found(found)))
     }
 
     fn invalid_value(found: de::Unexpected<'_>, expected: &dyn de::Expected) -> Self {
@@ -167,7 +167,7 @@ impl de::Error for Failure {
 }
 
 /// What serde expects, without names of Rust types.
-fn in_words(expected: &dyn de::Expected) -> String {
+fn describe_expected(expected: &dyn de::Expected) -> String {
     match expected.to_string().as_str() {
         "u8" | "u16" | "u32" | "u64" => "an integer from 0 to 4294967295".to_owned(),
         "i8" | "i16" | "i32" | "i64" => "an integer".to_owned(),
@@ -175,7 +175,7 @@ fn in_words(expected: &dyn de::Expected) -> String {
     }
 }
 
-fn value_in_words(found: de::Unexpected<'_>) -> String {
+fn describe_found(found: de::Unexpected<'_>) -> String {
     match found {
         de::Unexpected::Signed(number) => number.to_string(),
         de::Unexpected::Unsigned(number) => number.to_string(),
@@ -193,18 +193,18 @@ fn value_in_words(found: de::Unexpected<'_>) -> String {
 struct Decoder<'a> {
     node: &'a Node,
     path: &'a Path<'a>,
-    state: &'a State<'a>,
+    state: &'a DecoderState<'a>,
 }
 
 impl Decoder<'_> {
-    fn locate(self, failure: Failure) -> Failure {
+    fn locate(self, failure: DecodeError) -> DecodeError {
         let at = failure.at.unwrap_or_else(|| (self.node.line, self.path.to_string()));
-        Failure { at: Some(at), ..failure }
+        DecodeError { at: Some(at), ..failure }
     }
 
-    fn expected(self, what: &str, suggestion: String) -> Failure {
+    fn expected(self, what: &str, suggestion: String) -> DecodeError {
         let message = format!("expected {what}, found {}", self.node.describe());
-        self.locate(Failure { message, suggestion, at: None })
+        self.locate(DecodeError { message, suggestion, at: None })
     }
 
     fn report(self, name: &str, finding: Finding) {
@@ -261,7 +261,7 @@ impl Decoder<'_> {
 
 macro_rules! integers {
     ($($method:ident)*) => {$(
-        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
             let value = self.integer().ok_or_else(|| self.expected("an integer", String::new()))?;
             visitor.visit_i64(value).map_err(|failure| self.locate(failure))
         }
@@ -269,9 +269,9 @@ macro_rules! integers {
 }
 
 impl<'de> Deserializer<'de> for Decoder<'_> {
-    type Error = Failure;
+    type Error = DecodeError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         match &self.node.value {
             Value::Null => visitor.visit_unit(),
             Value::Bool(value) => visitor.visit_bool(*value),
@@ -284,7 +284,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         .map_err(|failure| self.locate(failure))
     }
 
-    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         match self.node.value {
             Value::Bool(value) => visitor.visit_bool(value),
             _ => Err(self.expected("true or false", String::new())),
@@ -294,7 +294,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
     integers!(deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64);
     integers!(deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64);
 
-    fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+    fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         match &self.node.value {
             #[expect(clippy::cast_precision_loss, reason = "a number beyond 2^53 is out of every field's range")]
             Value::Integer(value) => visitor.visit_f64(*value as f64),
@@ -303,11 +303,11 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         }
     }
 
-    fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+    fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         self.deserialize_f64(visitor)
     }
 
-    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         let quoted = match &self.node.value {
             Value::Text(text) => return visitor.visit_str(text).map_err(|failure| self.locate(failure)),
             Value::Integer(value) => format!("quote it: \"{value}\""),
@@ -318,30 +318,30 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         Err(self.expected("a string", quoted))
     }
 
-    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         self.deserialize_str(visitor)
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         if self.node.value == Value::Null { visitor.visit_none() } else { visitor.visit_some(self) }
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Result<V::Value, Failure> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Result<V::Value, DecodeError> {
         if let (DURATION, Value::Integer(seconds)) = (name, &self.node.value) {
             return Err(self.expected("a duration", format!("for seconds, use \"{seconds}s\"")));
         }
         visitor.visit_newtype_struct(self).map_err(|failure| self.locate(failure))
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         let Value::List(items) = &self.node.value else { return Err(self.expected("a list", String::new())) };
         visitor.visit_seq(Items { of: self, items: items.iter().enumerate() }).map_err(|failure| self.locate(failure))
     }
 
-    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         let Value::Map(entries) = &self.node.value else { return Err(self.expected("a map", String::new())) };
-        let right = entries.iter().filter(|entry| !self.state.is_wrong(&Path::Field(self.path, &entry.key)));
-        let fields = right.map(|entry| (Cow::Borrowed(&*entry.key), &entry.node)).collect::<Vec<_>>();
+        let valid = entries.iter().filter(|entry| !self.state.is_wrong(&Path::Field(self.path, &entry.key)));
+        let fields = valid.map(|entry| (Cow::Borrowed(&*entry.key), &entry.node)).collect::<Vec<_>>();
         visitor.visit_map(Fields::of(self, fields)).map_err(|failure| self.locate(failure))
     }
 
@@ -350,7 +350,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         name: &'static str,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Failure> {
+    ) -> Result<V::Value, DecodeError> {
         let Value::Map(_) = &self.node.value else { return Err(self.expected("a map", String::new())) };
         let known = self.known_fields(name, fields);
         visitor.visit_map(Fields::of(self, known)).map_err(|failure| self.locate(failure))
@@ -361,7 +361,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         name: &'static str,
         variants: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Failure> {
+    ) -> Result<V::Value, DecodeError> {
         // An enum without a published default has an empty value, which is not a valid value.
         let named: Vec<_> = variants.iter().copied().filter(|variant| !variant.is_empty()).collect();
         let one_of = format!("one of {}", named.join(", "));
@@ -393,10 +393,10 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
             let meant = closest(text, named);
             (format!("unknown value {text:?}"), meant.map_or(choice, |meant| format!("did you mean {meant}?")))
         };
-        Err(self.locate(Failure { message, suggestion, at: None }))
+        Err(self.locate(DecodeError { message, suggestion, at: None }))
     }
 
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         visitor.visit_unit()
     }
 
@@ -409,9 +409,9 @@ struct Items<'a, I> {
 }
 
 impl<'de, 'a, I: Iterator<Item = (usize, &'a Node)>> SeqAccess<'de> for Items<'_, I> {
-    type Error = Failure;
+    type Error = DecodeError;
 
-    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Failure> {
+    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, DecodeError> {
         let of = self.of;
         let Some((index, node)) = self.items.find(|(index, _)| !of.state.is_wrong(&Path::Item(of.path, *index))) else {
             return Ok(None);
@@ -435,9 +435,9 @@ impl<'a> Fields<'a> {
 }
 
 impl<'de> MapAccess<'de> for Fields<'_> {
-    type Error = Failure;
+    type Error = DecodeError;
 
-    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Failure> {
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, DecodeError> {
         self.current = self.rest.next();
         let Some((key, node)) = &self.current else { return Ok(None) };
         let path = Path::Field(self.of.path, key);
@@ -445,7 +445,7 @@ impl<'de> MapAccess<'de> for Fields<'_> {
         seed.deserialize(Key(key)).map(Some).map_err(|failure| of.locate(failure))
     }
 
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Failure> {
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, DecodeError> {
         let (key, node) = self.current.take().expect("serde asks for a value after its key");
         let path = Path::Field(self.of.path, &key);
         let value = Decoder { node, path: &path, state: self.of.state };
@@ -457,15 +457,15 @@ impl<'de> MapAccess<'de> for Fields<'_> {
 struct Key<'a>(&'a str);
 
 impl<'de> Deserializer<'de> for Key<'_> {
-    type Error = Failure;
+    type Error = DecodeError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         visitor.visit_str(self.0)
     }
 
-    fn deserialize_u32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Failure> {
+    fn deserialize_u32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         let number =
-            self.0.parse().map_err(|_| <Failure as de::Error>::custom(format_args!("{:?} is not a number", self.0)))?;
+            self.0.parse().map_err(|_| <DecodeError as de::Error>::custom(format_args!("{:?} is not a number", self.0)))?;
         visitor.visit_u32(number)
     }
 

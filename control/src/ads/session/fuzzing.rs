@@ -57,9 +57,9 @@ static CONFIGS: LazyLock<Vec<Arc<ProxyConfig>>> = LazyLock::new(|| {
     configs
 });
 
-/// Runs a client that `bytes` control: its protocol, its requests, when it reads and answers responses, when it reconnects,
-/// and when the configuration changes. After it has answered everything, it must have exactly the resources that it
-/// subscribed to.
+/// Runs a client that `bytes` control: its protocol, its requests, when it reads and ACKs or NACKs responses, when it
+/// reconnects, and when the configuration changes. After it has acknowledged everything, it must have exactly the
+/// resources that it subscribed to.
 ///
 /// # Panics
 /// If the client has other resources, or if the session never stops sending.
@@ -99,16 +99,16 @@ impl Client {
         Self { protocol, session: Session::new(protocol, CONFIGS[0].clone()), config: 0, have, inbox: VecDeque::new() }
     }
 
-    fn step(&mut self, what: u8, which: u8) {
-        let resource_type = ResourceType::all().nth(usize::from(what / 8) % 4).expect("there are four types");
-        match what % 8 {
-            0 | 1 => self.subscribe(resource_type, chosen(resource_type, which), what % 8 == 1),
+    fn step(&mut self, action: u8, argument: u8) {
+        let resource_type = ResourceType::all().nth(usize::from(action / 8) % 4).expect("there are four types");
+        match action % 8 {
+            0 | 1 => self.subscribe(resource_type, chosen(resource_type, argument), action % 8 == 1),
             2 => self.inbox.extend(self.session.next()),
             3 => self.read(None),
             4 => self.read(Some("no")),
             5 => self.acknowledge(resource_type, "0", Some("late")),
             6 if self.config + 1 < CONFIGS.len() => {
-                self.config = (self.config + 1 + usize::from(which % 3)).min(CONFIGS.len() - 1);
+                self.config = (self.config + 1 + usize::from(argument % 3)).min(CONFIGS.len() - 1);
                 self.session.set_config(CONFIGS[self.config].clone());
             }
             7 => self.reconnect(),
@@ -117,7 +117,7 @@ impl Client {
     }
 
     /// Changes the subscription.
-    fn subscribe(&mut self, resource_type: ResourceType, names: Vec<String>, is_less: bool) {
+    fn subscribe(&mut self, resource_type: ResourceType, names: Vec<String>, is_unsubscribe: bool) {
         let have = self.have.get_mut(&resource_type).expect("every type");
         let first = !std::mem::replace(&mut have.is_open, true);
         let is_all = names.iter().any(|name| name == WILDCARD);
@@ -130,7 +130,7 @@ impl Client {
                 (have.wildcard, have.names) = (is_all || have.implicit_wildcard, without_wildcard);
                 Names::All(names)
             }
-            Protocol::Delta if is_less => {
+            Protocol::Delta if is_unsubscribe => {
                 have.wildcard &= !is_all;
                 have.names.retain(|name| !without_wildcard.contains(name));
                 have.wildcard |= first && resource_type.is_wildcard() && names.is_empty();
@@ -162,7 +162,8 @@ impl Client {
             .request(resource_type, Request { nonce: nonce.to_owned(), error: error.map(str::to_owned), names });
     }
 
-    /// Reads and answers the first response. The client keeps rejected resources, too, since they are not sent again.
+    /// Reads the first response, and ACKs or NACKs it. The client keeps rejected resources, too, since they are not
+    /// sent again.
     fn read(&mut self, error: Option<&str>) {
         let Some(response) = self.inbox.pop_front() else { return };
         let have = self.have.get_mut(&response.resource_type).expect("every type");
@@ -244,8 +245,8 @@ impl ClientSubscription {
     }
 }
 
-/// Chooses some names of a type. Each bit stands for a name.
-fn chosen(resource_type: ResourceType, which: u8) -> Vec<String> {
+/// Chooses some names of a type. Each bit selects a name.
+fn chosen(resource_type: ResourceType, argument: u8) -> Vec<String> {
     let names = match resource_type {
         ResourceType::Cluster | ResourceType::Endpoints => [
             "outbound|80||a.default.svc.cluster.local",
@@ -257,7 +258,7 @@ fn chosen(resource_type: ResourceType, which: u8) -> Vec<String> {
         ResourceType::Secret => ["kubernetes://a", "a", "nothing", WILDCARD],
         ResourceType::Route => ["http_proxy", "a", "nothing", WILDCARD],
     };
-    let chosen = names.into_iter().enumerate().filter(|(bit, _)| which >> bit & 1 == 1);
+    let chosen = names.into_iter().enumerate().filter(|(bit, _)| argument >> bit & 1 == 1);
     chosen.map(|(_, name)| name.to_owned()).collect()
 }
 

@@ -14,13 +14,13 @@ const B: &str = "outbound|80||b.default.svc.cluster.local";
 const LISTENER: &str = "127.0.0.1_15001";
 
 /// A configuration that changes, and a session that sends it.
-struct Bench {
+struct Fixture {
     snapshot: Snapshot,
     compiled: Compiled,
     session: Session,
 }
 
-impl Bench {
+impl Fixture {
     fn new(protocol: Protocol) -> Self {
         let snapshot = mesh(MESH);
         let compiled = Compiled::new(snapshot.clone(), &trust_domain(), None);
@@ -110,12 +110,12 @@ fn names(names: &[&str]) -> Vec<String> {
 #[test]
 fn every_resource_is_sent_once_and_in_order() {
     for protocol in BOTH {
-        let mut bench = Bench::new(protocol);
-        assert!(bench.session.next().is_none(), "nothing before it is asked for");
+        let mut fixture = Fixture::new(protocol);
+        assert!(fixture.session.next().is_none(), "nothing before it is requested");
         for resource_type in [ResourceType::Route, ResourceType::Listener, ResourceType::Cluster] {
-            bench.subscribe(resource_type, if resource_type == ResourceType::Route { &["http_proxy"] } else { &[] });
+            fixture.subscribe(resource_type, if resource_type == ResourceType::Route { &["http_proxy"] } else { &[] });
         }
-        let sent = bench.accept_all();
+        let sent = fixture.accept_all();
         assert_eq!(
             sent,
             [
@@ -124,20 +124,20 @@ fn every_resource_is_sent_once_and_in_order() {
                 (ResourceType::Route, names(&["http_proxy"]), vec![]),
             ]
         );
-        assert!(bench.accept_all().is_empty());
-        let at = Some(bench.snapshot.revision);
-        assert_eq!(bench.progress(ResourceType::Route), Progress { sent: at, acknowledged: at, rejected: None });
+        assert!(fixture.accept_all().is_empty());
+        let at = Some(fixture.snapshot.revision);
+        assert_eq!(fixture.progress(ResourceType::Route), Progress { sent: at, acknowledged: at, rejected: None });
     }
 }
 
 #[test]
 fn endpoints_are_sent_again_after_a_changed_cluster() {
     for protocol in BOTH {
-        let mut bench = Bench::new(protocol);
-        bench.start();
+        let mut fixture = Fixture::new(protocol);
+        fixture.start();
         // Only the cluster's limits change; its endpoints stay as they are.
-        bench.apply("apiVersion: networking.istio.io/v1\nkind: DestinationRule\nmetadata: {name: a}\nspec: {host: a, trafficPolicy: {connectionPool: {tcp: {maxConnections: 1}}}}\n");
-        let sent = bench.accept_all();
+        fixture.apply("apiVersion: networking.istio.io/v1\nkind: DestinationRule\nmetadata: {name: a}\nspec: {host: a, trafficPolicy: {connectionPool: {tcp: {maxConnections: 1}}}}\n");
+        let sent = fixture.accept_all();
         let clusters = if protocol == Protocol::Delta { names(&[A]) } else { names(&[A, B]) };
         assert_eq!(
             sent,
@@ -149,30 +149,30 @@ fn endpoints_are_sent_again_after_a_changed_cluster() {
 
 #[test]
 fn endpoints_do_not_wait_for_the_acknowledgement_of_their_cluster() {
-    let mut bench = Bench::new(Protocol::Delta);
-    bench.start();
-    bench.apply(WORKLOAD);
-    let cluster = bench.session.next().expect("the identity is new");
+    let mut fixture = Fixture::new(Protocol::Delta);
+    fixture.start();
+    fixture.apply(WORKLOAD);
+    let cluster = fixture.session.next().expect("the identity is new");
     assert_eq!(cluster.resource_type, ResourceType::Cluster);
-    let endpoints = bench.session.next().expect("Envoy answers the cluster only after these");
+    let endpoints = fixture.session.next().expect("Envoy ACKs the cluster only after these");
     assert_eq!((endpoints.resource_type, endpoints.resources[0].name.as_str()), (ResourceType::Endpoints, A));
-    bench.acknowledge(&endpoints, None);
-    bench.acknowledge(&cluster, None);
-    assert!(bench.session.next().is_none());
+    fixture.acknowledge(&endpoints, None);
+    fixture.acknowledge(&cluster, None);
+    assert!(fixture.session.next().is_none());
 }
 
 #[test]
 fn a_changed_route_sends_only_routes() {
     for protocol in BOTH {
-        let mut bench = Bench::new(protocol);
-        bench.start();
-        bench.apply(ROUTE);
-        assert_eq!(bench.accept_all(), [(ResourceType::Route, names(&["http_proxy"]), vec![])]);
-        let at = Some(bench.snapshot.revision);
-        // A sidecar asks for no secrets.
+        let mut fixture = Fixture::new(protocol);
+        fixture.start();
+        fixture.apply(ROUTE);
+        assert_eq!(fixture.accept_all(), [(ResourceType::Route, names(&["http_proxy"]), vec![])]);
+        let at = Some(fixture.snapshot.revision);
+        // A sidecar subscribes to no secrets.
         for resource_type in ResourceType::all().filter(|resource_type| *resource_type != ResourceType::Secret) {
             assert_eq!(
-                bench.progress(resource_type).acknowledged,
+                fixture.progress(resource_type).acknowledged,
                 at,
                 "{resource_type:?}: up to date, though nothing was sent"
             );
@@ -182,66 +182,66 @@ fn a_changed_route_sends_only_routes() {
 
 #[test]
 fn clusters_are_removed_after_the_routes_to_them() {
-    let mut bench = Bench::new(Protocol::Delta);
-    bench.start();
-    bench.delete("b");
-    let route = bench.session.next().expect("the route table lost a host");
+    let mut fixture = Fixture::new(Protocol::Delta);
+    fixture.start();
+    fixture.delete("b");
+    let route = fixture.session.next().expect("the route table lost a host");
     assert_eq!(route.resource_type, ResourceType::Route);
-    assert!(bench.session.next().is_none(), "the cluster stays until the routes are in force");
-    bench.acknowledge(&route, None);
-    let sent = bench.accept_all();
+    assert!(fixture.session.next().is_none(), "the cluster stays until the routes are in force");
+    fixture.acknowledge(&route, None);
+    let sent = fixture.accept_all();
     assert!(sent.contains(&(ResourceType::Cluster, vec![], names(&[B]))), "{sent:?}");
     assert!(sent.contains(&(ResourceType::Endpoints, vec![], names(&[B]))), "{sent:?}");
 }
 
 #[test]
 fn state_of_the_world_responses_contain_old_clusters_until_then() {
-    let mut bench = Bench::new(Protocol::StateOfTheWorld);
-    bench.start();
-    bench.delete("b");
-    bench.apply("apiVersion: networking.istio.io/v1\nkind: DestinationRule\nmetadata: {name: a}\nspec: {host: a, trafficPolicy: {loadBalancer: {simple: RANDOM}}}\n");
+    let mut fixture = Fixture::new(Protocol::StateOfTheWorld);
+    fixture.start();
+    fixture.delete("b");
+    fixture.apply("apiVersion: networking.istio.io/v1\nkind: DestinationRule\nmetadata: {name: a}\nspec: {host: a, trafficPolicy: {loadBalancer: {simple: RANDOM}}}\n");
     let sent: Vec<_> =
-        bench.accept_all().into_iter().filter(|(resource_type, ..)| *resource_type == ResourceType::Cluster).collect();
+        fixture.accept_all().into_iter().filter(|(resource_type, ..)| *resource_type == ResourceType::Cluster).collect();
     assert_eq!(sent, [(ResourceType::Cluster, names(&[A, B]), vec![]), (ResourceType::Cluster, names(&[A]), vec![])]);
 }
 
 #[test]
 fn after_a_rejection_the_client_keeps_the_clusters_of_its_old_routes() {
     for protocol in BOTH {
-        let mut bench = Bench::new(protocol);
-        bench.start();
-        let good = bench.snapshot.revision;
-        bench.apply(ROUTE);
-        let response = bench.session.next().expect("a route");
-        bench.acknowledge(&response, Some("no"));
-        assert!(bench.session.next().is_none());
-        let progress = bench.progress(ResourceType::Route);
+        let mut fixture = Fixture::new(protocol);
+        fixture.start();
+        let good = fixture.snapshot.revision;
+        fixture.apply(ROUTE);
+        let response = fixture.session.next().expect("a route");
+        fixture.acknowledge(&response, Some("no"));
+        assert!(fixture.session.next().is_none());
+        let progress = fixture.progress(ResourceType::Route);
         assert_eq!(
             (progress.acknowledged, progress.rejected),
             (Some(good), Some((response.revision, "no".to_owned())))
         );
-        bench.delete("b");
-        let next = bench.session.next().expect("the next content");
+        fixture.delete("b");
+        let next = fixture.session.next().expect("the next content");
         assert_eq!(next.resource_type, ResourceType::Route);
-        bench.acknowledge(&next, Some("still no"));
-        assert!(bench.session.next().is_none(), "the routes in force may still point at b");
-        bench.apply("apiVersion: v1\nkind: Service\nmetadata: {name: c}\nspec: {ports: [{name: http, port: 80}]}\n");
-        let sent = bench.accept_all();
+        fixture.acknowledge(&next, Some("still no"));
+        assert!(fixture.session.next().is_none(), "the routes in force may still point at b");
+        fixture.apply("apiVersion: v1\nkind: Service\nmetadata: {name: c}\nspec: {ports: [{name: http, port: 80}]}\n");
+        let sent = fixture.accept_all();
         assert!(sent.iter().any(|(resource_type, ..)| *resource_type == ResourceType::Route), "{sent:?}");
-        assert_eq!(bench.progress(ResourceType::Route).rejected, None);
+        assert_eq!(fixture.progress(ResourceType::Route).rejected, None);
     }
 }
 
 #[test]
 fn only_delta_reports_missing_names() {
     for protocol in BOTH {
-        let mut bench = Bench::new(protocol);
-        bench.subscribe(ResourceType::Endpoints, &["nothing"]);
-        let sent = bench.accept_all();
+        let mut fixture = Fixture::new(protocol);
+        fixture.subscribe(ResourceType::Endpoints, &["nothing"]);
+        let sent = fixture.accept_all();
         if protocol == Protocol::Delta {
             assert_eq!(sent, [(ResourceType::Endpoints, vec![], names(&["nothing"]))]);
-            bench.subscribe(ResourceType::Endpoints, &["nothing"]);
-            assert_eq!(bench.accept_all().len(), 1, "asked again, answered again");
+            fixture.subscribe(ResourceType::Endpoints, &["nothing"]);
+            assert_eq!(fixture.accept_all().len(), 1, "a repeated request gets a response again");
         } else {
             assert_eq!(sent, []);
         }
@@ -250,59 +250,59 @@ fn only_delta_reports_missing_names() {
 
 #[test]
 fn a_missing_resource_is_sent_when_it_exists() {
-    let mut bench = Bench::new(Protocol::Delta);
+    let mut fixture = Fixture::new(Protocol::Delta);
     let c = "outbound|80||c.default.svc.cluster.local";
-    bench.subscribe(ResourceType::Endpoints, &[c]);
-    bench.accept_all();
-    bench.apply("apiVersion: v1\nkind: Service\nmetadata: {name: c}\nspec: {ports: [{name: http, port: 80}]}\n");
-    assert_eq!(bench.accept_all(), [(ResourceType::Endpoints, names(&[c]), vec![])]);
-    bench.delete("c");
-    assert_eq!(bench.accept_all(), [(ResourceType::Endpoints, vec![], names(&[c]))]);
+    fixture.subscribe(ResourceType::Endpoints, &[c]);
+    fixture.accept_all();
+    fixture.apply("apiVersion: v1\nkind: Service\nmetadata: {name: c}\nspec: {ports: [{name: http, port: 80}]}\n");
+    assert_eq!(fixture.accept_all(), [(ResourceType::Endpoints, names(&[c]), vec![])]);
+    fixture.delete("c");
+    assert_eq!(fixture.accept_all(), [(ResourceType::Endpoints, vec![], names(&[c]))]);
 }
 
 #[test]
 fn subscribing_again_sends_again() {
     for protocol in BOTH {
-        let mut bench = Bench::new(protocol);
-        bench.start();
+        let mut fixture = Fixture::new(protocol);
+        fixture.start();
         if protocol == Protocol::StateOfTheWorld {
-            bench.subscribe(ResourceType::Endpoints, &[B]);
-            assert!(bench.accept_all().is_empty(), "dropping a name asks for nothing");
+            fixture.subscribe(ResourceType::Endpoints, &[B]);
+            assert!(fixture.accept_all().is_empty(), "dropping a name requests nothing");
         }
-        bench.subscribe(ResourceType::Endpoints, &[A, B][..if protocol == Protocol::Delta { 1 } else { 2 }]);
-        assert_eq!(bench.accept_all(), [(ResourceType::Endpoints, names(&[A]), vec![])]);
+        fixture.subscribe(ResourceType::Endpoints, &[A, B][..if protocol == Protocol::Delta { 1 } else { 2 }]);
+        assert_eq!(fixture.accept_all(), [(ResourceType::Endpoints, names(&[A]), vec![])]);
     }
 }
 
 #[test]
 fn an_old_nonce_is_ignored_but_its_names_count() {
     for protocol in BOTH {
-        let mut bench = Bench::new(protocol);
-        bench.subscribe(ResourceType::Endpoints, &[A]);
-        let first = bench.session.next().expect("A");
-        bench.acknowledge(&first, None);
-        let acknowledged = bench.progress(ResourceType::Endpoints).acknowledged;
-        bench.apply(WORKLOAD);
-        bench.session.next().expect("A again");
+        let mut fixture = Fixture::new(protocol);
+        fixture.subscribe(ResourceType::Endpoints, &[A]);
+        let first = fixture.session.next().expect("A");
+        fixture.acknowledge(&first, None);
+        let acknowledged = fixture.progress(ResourceType::Endpoints).acknowledged;
+        fixture.apply(WORKLOAD);
+        fixture.session.next().expect("A again");
         let names = match protocol {
             Protocol::Delta => Names::Change { subscribe: names(&[B]), unsubscribe: vec![], held: vec![] },
             Protocol::StateOfTheWorld => Names::All(names(&[A, B])),
         };
-        bench
+        fixture
             .session
             .request(ResourceType::Endpoints, Request { nonce: first.nonce, error: Some("late".to_owned()), names });
-        let progress = bench.progress(ResourceType::Endpoints);
+        let progress = fixture.progress(ResourceType::Endpoints);
         assert_eq!((progress.acknowledged, progress.rejected), (acknowledged, None));
-        let next = bench.session.next().expect("B was asked for");
+        let next = fixture.session.next().expect("B was requested");
         assert_eq!(next.resources.iter().map(|one| &*one.name).collect::<Vec<_>>(), [B]);
     }
 }
 
 #[test]
 fn a_reconnected_client_gets_only_changes() {
-    let mut bench = Bench::new(Protocol::Delta);
-    bench.start();
-    let held: Vec<_> = bench
+    let mut fixture = Fixture::new(Protocol::Delta);
+    fixture.start();
+    let held: Vec<_> = fixture
         .session
         .config()
         .resources(ResourceType::Cluster)
@@ -310,30 +310,30 @@ fn a_reconnected_client_gets_only_changes() {
         .map(|resource| (resource.name.clone(), resource.version.to_string()))
         .chain([("gone".to_owned(), "7-0000000000000000".to_owned())])
         .collect();
-    bench.apply(WORKLOAD);
+    fixture.apply(WORKLOAD);
     // Another member, which has compiled everything at another revision.
-    let other = Compiled::new(bench.snapshot.clone(), &trust_domain(), None);
-    bench.session = Session::new(Protocol::Delta, Arc::new(other.for_proxy(&sidecar("x"), None)));
+    let other = Compiled::new(fixture.snapshot.clone(), &trust_domain(), None);
+    fixture.session = Session::new(Protocol::Delta, Arc::new(other.for_proxy(&sidecar("x"), None)));
     let names_ = Names::Change { subscribe: names(&["*"]), unsubscribe: vec![], held };
-    bench.session.request(ResourceType::Cluster, Request { names: names_, ..Request::default() });
-    let sent = bench.accept_all();
+    fixture.session.request(ResourceType::Cluster, Request { names: names_, ..Request::default() });
+    let sent = fixture.accept_all();
     assert_eq!(sent, [(ResourceType::Cluster, names(&[A]), vec![]), (ResourceType::Cluster, vec![], names(&["gone"]))]);
 }
 
 #[test]
 fn a_resource_that_a_reconnected_client_has_is_removed() {
-    let mut bench = Bench::new(Protocol::Delta);
+    let mut fixture = Fixture::new(Protocol::Delta);
     let held = vec![(A.to_owned(), "7-0000000000000000".to_owned())];
     let names_ = Names::Change { subscribe: names(&["*"]), unsubscribe: vec![], held };
-    bench.session.request(ResourceType::Cluster, Request { names: names_, ..Request::default() });
-    bench.delete("a");
-    let sent = bench.accept_all();
+    fixture.session.request(ResourceType::Cluster, Request { names: names_, ..Request::default() });
+    fixture.delete("a");
+    let sent = fixture.accept_all();
     assert_eq!(sent, [(ResourceType::Cluster, names(&[B]), vec![]), (ResourceType::Cluster, vec![], names(&[A]))]);
 }
 
 /// The client unsubscribes and subscribes again before the first response arrives.
 #[test]
-fn a_deleted_resource_on_its_way_to_the_client_is_removed() {
+fn a_deleted_resource_that_is_in_flight_is_removed() {
     let change = |subscribe: &[&str], unsubscribe: &[&str]| Names::Change {
         subscribe: names(subscribe),
         unsubscribe: names(unsubscribe),
@@ -344,16 +344,16 @@ fn a_deleted_resource_on_its_way_to_the_client_is_removed() {
         (Protocol::Delta, [change(&[], &[B]), change(&["*"], &[])], (vec![], names(&[B]))),
     ];
     for (protocol, requests, (resources, removed)) in cases {
-        let mut bench = Bench::new(protocol);
-        bench.subscribe(ResourceType::Cluster, &[B]);
-        let first = bench.session.next().expect("B was asked for");
-        bench.delete("b");
+        let mut fixture = Fixture::new(protocol);
+        fixture.subscribe(ResourceType::Cluster, &[B]);
+        let first = fixture.session.next().expect("B was requested");
+        fixture.delete("b");
         for names in requests {
-            bench.session.request(ResourceType::Cluster, Request { names, ..Request::default() });
+            fixture.session.request(ResourceType::Cluster, Request { names, ..Request::default() });
         }
-        bench.acknowledge(&first, None);
-        assert_eq!(bench.accept_all().pop(), Some((ResourceType::Cluster, resources, removed)), "{protocol:?}");
-        assert!(bench.accept_all().is_empty());
+        fixture.acknowledge(&first, None);
+        assert_eq!(fixture.accept_all().pop(), Some((ResourceType::Cluster, resources, removed)), "{protocol:?}");
+        assert!(fixture.accept_all().is_empty());
     }
 }
 
@@ -367,7 +367,7 @@ fn a_wildcard_without_resources_gets_an_empty_response() {
             Protocol::StateOfTheWorld => Names::All(vec![]),
         };
         session.request(ResourceType::Cluster, Request { names, ..Request::default() });
-        let response = session.next().expect("an empty answer");
+        let response = session.next().expect("an empty response");
         assert!(response.resources.is_empty() && response.removed.is_empty());
         assert!(session.next().is_none());
     }
@@ -375,54 +375,54 @@ fn a_wildcard_without_resources_gets_an_empty_response() {
 
 #[test]
 fn after_a_list_of_names_an_empty_list_means_none() {
-    let mut bench = Bench::new(Protocol::StateOfTheWorld);
-    bench.subscribe(ResourceType::Cluster, &[A]);
-    assert_eq!(bench.accept_all(), [(ResourceType::Cluster, names(&[A]), vec![])]);
-    bench.subscribe(ResourceType::Cluster, &[]);
-    bench.apply(WORKLOAD);
-    assert!(bench.accept_all().is_empty());
+    let mut fixture = Fixture::new(Protocol::StateOfTheWorld);
+    fixture.subscribe(ResourceType::Cluster, &[A]);
+    assert_eq!(fixture.accept_all(), [(ResourceType::Cluster, names(&[A]), vec![])]);
+    fixture.subscribe(ResourceType::Cluster, &[]);
+    fixture.apply(WORKLOAD);
+    assert!(fixture.accept_all().is_empty());
 }
 
 #[test]
 fn a_slow_client_skips_revisions() {
-    let mut bench = Bench::new(Protocol::Delta);
-    bench.start();
+    let mut fixture = Fixture::new(Protocol::Delta);
+    fixture.start();
     let mut sent = 0;
     for weight in 1..200 {
-        bench.apply(&ROUTE.replace("host: b}", &format!("host: b}}, weight: {weight}")));
-        sent += usize::from(bench.session.next().is_some());
+        fixture.apply(&ROUTE.replace("host: b}", &format!("host: b}}, weight: {weight}")));
+        sent += usize::from(fixture.session.next().is_some());
     }
     assert!(sent <= UNACKED_MAX, "{sent}");
-    let last = bench.session.subscriptions[&ResourceType::Route].unacked.back().cloned();
+    let last = fixture.session.subscriptions[&ResourceType::Route].unacked.back().cloned();
     if let Some((nonce, _)) = last {
-        bench.session.request(ResourceType::Route, Request { nonce, ..Request::default() });
+        fixture.session.request(ResourceType::Route, Request { nonce, ..Request::default() });
     }
-    bench.accept_all();
-    assert_eq!(bench.progress(ResourceType::Route).acknowledged, Some(bench.snapshot.revision));
+    fixture.accept_all();
+    assert_eq!(fixture.progress(ResourceType::Route).acknowledged, Some(fixture.snapshot.revision));
 }
 
 #[test]
 fn the_roots_of_the_mesh_have_a_version_of_their_own() {
     for protocol in BOTH {
-        let mut bench = Bench::new(protocol);
-        let publish = |bench: &mut Bench, version, roots: &str| {
+        let mut fixture = Fixture::new(protocol);
+        let publish = |fixture: &mut Fixture, version, roots: &str| {
             let trust = TrustRoots::new(Revision::new(version).expect("positive"), roots, "");
-            let config = bench.session.config().with_shared_secrets(trust.secrets);
-            bench.session.set_config(Arc::new(config));
+            let config = fixture.session.config().with_shared_secrets(trust.secrets);
+            fixture.session.set_config(Arc::new(config));
         };
-        publish(&mut bench, 7, "one");
-        bench.subscribe(ResourceType::Secret, &[ROOTS_SECRET]);
-        assert_eq!(bench.session.roots(), None);
-        assert_eq!(bench.accept_all(), [(ResourceType::Secret, names(&[ROOTS_SECRET]), vec![])]);
-        assert_eq!(bench.session.roots(), Revision::new(7));
-        publish(&mut bench, 9, "two");
-        let response = bench.session.next().expect("the new roots");
-        bench.acknowledge(&response, Some("no PEM"));
-        assert_eq!(bench.session.roots(), Revision::new(7));
-        publish(&mut bench, 12, "three");
-        bench.accept_all();
-        assert_eq!(bench.session.roots(), Revision::new(12));
-        bench.apply(ROUTE);
-        assert_eq!(bench.accept_all(), []);
+        publish(&mut fixture, 7, "one");
+        fixture.subscribe(ResourceType::Secret, &[ROOTS_SECRET]);
+        assert_eq!(fixture.session.roots(), None);
+        assert_eq!(fixture.accept_all(), [(ResourceType::Secret, names(&[ROOTS_SECRET]), vec![])]);
+        assert_eq!(fixture.session.roots(), Revision::new(7));
+        publish(&mut fixture, 9, "two");
+        let response = fixture.session.next().expect("the new roots");
+        fixture.acknowledge(&response, Some("no PEM"));
+        assert_eq!(fixture.session.roots(), Revision::new(7));
+        publish(&mut fixture, 12, "three");
+        fixture.accept_all();
+        assert_eq!(fixture.session.roots(), Revision::new(12));
+        fixture.apply(ROUTE);
+        assert_eq!(fixture.accept_all(), []);
     }
 }

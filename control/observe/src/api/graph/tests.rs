@@ -98,7 +98,7 @@ fn one_service_is_shown_with_its_neighbours() {
 }
 
 #[test]
-fn a_large_mesh_is_joined_until_it_can_be_read() {
+fn a_large_mesh_is_merged_until_it_is_readable() {
     let mut services = Vec::new();
     let mut edges = Vec::new();
     for index in 0..2000 {
@@ -124,7 +124,7 @@ fn a_large_mesh_is_joined_until_it_can_be_read() {
 }
 
 #[test]
-fn what_is_down_has_a_reason() {
+fn a_node_that_is_down_has_a_reason() {
     let (mut services, mut edges) = bookinfo();
     services.push(service("default", "ratings", &[]));
     let failed = Traffic { server_errors: 5, ..Traffic::default() };
@@ -132,15 +132,15 @@ fn what_is_down_has_a_reason() {
         call(traffic_peer("default", "reviews", "v2"), TrafficPeer::default(), &host("default", "ratings"), failed);
     edges.push(Edge { mutual_tls: false, ..unconnected });
     let state = ProxyState { id: "sidecar~127.0.0.1~reviews-v2.default~x".to_owned(), ..ProxyState::default() };
-    let gone = ObservedProxy { state: Some(state), disconnected_seconds: 7, ..ObservedProxy::default() };
-    let (nodes, links) = draw(&Catalog::new(Arc::new(services), &edges, &[gone]), &edges, &Selection::default(), 10.0);
+    let disconnected = ObservedProxy { state: Some(state), disconnected_seconds: 7, ..ObservedProxy::default() };
+    let (nodes, links) = draw(&Catalog::new(Arc::new(services), &edges, &[disconnected]), &edges, &Selection::default(), 10.0);
     let verdict = |id: &str| {
         let node = nodes.iter().find(|node| node.id == id).expect("it is shown");
         (node.health, node.reason.clone().unwrap_or_default())
     };
-    let gone = "the proxy of reviews-v2 has been disconnected for 7 s".to_owned();
-    assert_eq!(verdict("version/default/reviews/v2"), (Health::Down, gone.clone()));
-    assert_eq!(verdict("service/default/reviews"), (Health::Degraded, gone));
+    let disconnected = "the proxy of reviews-v2 has been disconnected for 7 s".to_owned();
+    assert_eq!(verdict("version/default/reviews/v2"), (Health::Down, disconnected.clone()));
+    assert_eq!(verdict("service/default/reviews"), (Health::Degraded, disconnected));
     assert_eq!(verdict("version/default/reviews/v1").0, Health::Healthy);
     assert_eq!(verdict("service/default/ratings").0, Health::Down);
     assert!(links.iter().any(|link| link.to == "service/default/ratings" && link.mutual_tls.is_none()));

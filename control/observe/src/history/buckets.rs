@@ -1,8 +1,8 @@
-//! Steps of time, aligned to Unix time.
+//! The time buckets of the history, aligned to Unix time.
 //!
-//! - Steps of five seconds for a quarter of an hour, and minutes for six hours.
-//! - A minute is read from its short steps as long as they are kept.
-//! - Above the limit of memory, the oldest steps are dropped, and minutes before short steps.
+//! - Five-second buckets are kept for 15 minutes, and one-minute buckets for six hours.
+//! - A minute is read from its short buckets as long as they are kept.
+//! - Above the memory limit, the oldest buckets are dropped, and minutes before short buckets.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -14,61 +14,61 @@ use proto::mesh::Traffic;
 use super::block::{Block, EdgeNumber};
 use crate::counts::merge;
 
-/// Seconds of a short step.
+/// Seconds of a short bucket.
 pub(crate) const SHORT: u64 = 5;
 const MINUTE: u64 = 60;
-/// Seconds for which short steps are kept.
-const SHORT_KEPT: u64 = 15 * MINUTE;
+/// Seconds for which short buckets are kept.
+const SHORT_RETENTION: u64 = 15 * MINUTE;
 /// Seconds for which minutes are kept.
-const MINUTES_KEPT: u64 = 6 * 60 * MINUTE;
+const MINUTES_RETENTION: u64 = 6 * 60 * MINUTE;
 
 /// The traffic of the last hours.
 #[derive(Debug)]
-pub(super) struct Steps {
+pub(super) struct TimeBuckets {
     bytes_max: usize,
     bytes: usize,
-    /// Oldest first, as in `minutes`. Steps without traffic are left out.
+    /// Oldest first, as in `minutes`. Buckets without traffic are left out.
     short: VecDeque<Arc<Block>>,
     minutes: VecDeque<Arc<Block>>,
-    /// The present step.
+    /// The current bucket.
     start: u64,
-    present: BTreeMap<EdgeNumber, Traffic>,
+    current: BTreeMap<EdgeNumber, Traffic>,
 }
 
-impl Steps {
+impl TimeBuckets {
     pub(super) fn new(bytes_max: usize) -> Self {
         let short = VecDeque::new();
         let minutes = VecDeque::new();
-        Self { bytes_max, bytes: 0, short, minutes, start: 0, present: BTreeMap::new() }
+        Self { bytes_max, bytes: 0, short, minutes, start: 0, current: BTreeMap::new() }
     }
 
-    /// Adds traffic to the present step. `now`: Unix time.
+    /// Adds traffic to the current bucket. `now`: Unix time.
     pub(super) fn add(&mut self, edge: EdgeNumber, traffic: &Traffic, now: u64) {
         self.advance(now);
-        merge(self.present.entry(edge).or_default(), traffic);
+        merge(self.current.entry(edge).or_default(), traffic);
     }
 
-    /// Ends the steps before `now`. If the clock jumped backward, the present step continues.
+    /// Closes the buckets before `now`. If the clock jumped backward, the current bucket continues.
     pub(super) fn advance(&mut self, now: u64) {
         let start = now - now % SHORT;
         if start <= self.start {
             return;
         }
-        let ended = std::mem::replace(&mut self.start, start);
-        let present = std::mem::take(&mut self.present);
-        if !present.is_empty() {
-            let block = Block::new(ended, &present);
+        let closed = std::mem::replace(&mut self.start, start);
+        let current = std::mem::take(&mut self.current);
+        if !current.is_empty() {
+            let block = Block::new(closed, &current);
             self.bytes += block.size();
             self.short.push_back(Arc::new(block));
         }
-        if minute(ended) < minute(start) {
-            self.end_minute(minute(ended));
+        if minute(closed) < minute(start) {
+            self.close_minute(minute(closed));
         }
         self.drop_old();
     }
 
-    /// Adds up the short steps of a minute.
-    fn end_minute(&mut self, minute: u64) {
+    /// Adds up the short buckets of a minute.
+    fn close_minute(&mut self, minute: u64) {
         let mut sum = BTreeMap::<_, Traffic>::new();
         for block in self.short.iter().rev().take_while(|block| block.start >= minute) {
             block.edges().for_each(|(edge, counts)| counts.add_to(sum.entry(edge).or_default()));
@@ -81,11 +81,11 @@ impl Steps {
     }
 
     fn drop_old(&mut self) {
-        while self.minutes.front().is_some_and(|block| block.start + MINUTES_KEPT <= self.start) {
+        while self.minutes.front().is_some_and(|block| block.start + MINUTES_RETENTION <= self.start) {
             self.drop_minute();
         }
         // Whole minutes, so that no minute is half there.
-        while self.short.front().is_some_and(|block| minute(block.start) + MINUTE + SHORT_KEPT <= self.start) {
+        while self.short.front().is_some_and(|block| minute(block.start) + MINUTE + SHORT_RETENTION <= self.start) {
             self.drop_short();
         }
         while self.bytes > self.bytes_max && self.drop_minute() {}
@@ -98,7 +98,7 @@ impl Steps {
         dropped.is_some()
     }
 
-    /// Drops the short steps of the oldest minute.
+    /// Drops the short buckets of the oldest minute.
     fn drop_short(&mut self) -> bool {
         let Some(oldest) = self.short.front().map(|block| minute(block.start)) else { return false };
         while let Some(block) = self.short.pop_front_if(|block| minute(block.start) == oldest) {
@@ -112,16 +112,16 @@ impl Steps {
         self.bytes
     }
 
-    /// The steps that begin in this time, oldest first.
+    /// The buckets that begin in this time range, oldest first.
     pub(super) fn between(&self, from: u64, until: u64) -> Vec<Arc<Block>> {
-        let present = Arc::new(Block::new(self.start, &self.present));
+        let current = Arc::new(Block::new(self.start, &self.current));
         let short_since = self.short.front().map_or(self.start, |block| minute(block.start));
         let minutes = self.minutes.iter().take_while(|block| block.start < short_since);
-        let all = minutes.chain(&self.short).chain([&present]);
+        let all = minutes.chain(&self.short).chain([&current]);
         all.filter(|block| (from..until).contains(&block.start)).cloned().collect()
     }
 
-    /// The start of the oldest step that is kept.
+    /// The start of the oldest bucket that is kept.
     pub(super) fn oldest(&self) -> u64 {
         let first = |blocks: &VecDeque<Arc<Block>>| blocks.front().map_or(self.start, |block| block.start);
         first(&self.short).min(first(&self.minutes))
@@ -143,8 +143,8 @@ mod tests {
         Traffic { succeeded: 1, durations: vec![0, 1], ..Traffic::default() }
     }
 
-    fn count(steps: &Steps, from: u64, until: u64) -> (usize, u64) {
-        let blocks = steps.between(from, until);
+    fn count(buckets: &TimeBuckets, from: u64, until: u64) -> (usize, u64) {
+        let blocks = buckets.between(from, until);
         let mut sum = Traffic::default();
         blocks.iter().flat_map(|block| block.edges()).for_each(|(_, counts)| counts.add_to(&mut sum));
         (blocks.len(), sum.succeeded)
@@ -152,37 +152,37 @@ mod tests {
 
     #[test]
     fn hours_are_kept_in_minutes_and_nothing_counts_twice() {
-        let mut steps = Steps::new(usize::MAX);
+        let mut buckets = TimeBuckets::new(usize::MAX);
         for second in 0..7 * 3600 {
-            steps.add(1, &one(), START + second);
+            buckets.add(1, &one(), START + second);
         }
         let now = START + 7 * 3600;
-        assert_eq!(count(&steps, now - 60, now), (12, 60), "a minute in steps of five seconds");
-        assert_eq!(count(&steps, now - 3600, now).1, 3600);
-        assert_eq!(count(&steps, 0, now).1, 6 * 3600, "what is older is gone");
-        assert_eq!(count(&steps, now - 3600, now - 3000), (10, 600), "ten minutes");
+        assert_eq!(count(&buckets, now - 60, now), (12, 60), "a minute in buckets of five seconds");
+        assert_eq!(count(&buckets, now - 3600, now).1, 3600);
+        assert_eq!(count(&buckets, 0, now).1, 6 * 3600, "older buckets are dropped");
+        assert_eq!(count(&buckets, now - 3600, now - 3000), (10, 600), "ten minutes");
     }
 
     #[test]
     fn memory_is_bounded_and_the_oldest_goes_first() {
-        let mut steps = Steps::new(8 << 10);
+        let mut buckets = TimeBuckets::new(8 << 10);
         for second in (0..3600).step_by(5) {
             for edge in 0..20 {
-                steps.add(edge, &one(), START + second);
+                buckets.add(edge, &one(), START + second);
             }
-            assert!(steps.bytes <= 8 << 10);
+            assert!(buckets.bytes <= 8 << 10);
         }
         let now = START + 3600;
-        let (_, minute) = count(&steps, now - 60, now);
+        let (_, minute) = count(&buckets, now - 60, now);
         assert_eq!(minute, 12 * 20);
-        assert!(count(&steps, 0, now).1 < 3600 / 5 * 20);
+        assert!(count(&buckets, 0, now).1 < 3600 / 5 * 20);
     }
 
     #[test]
-    fn a_clock_that_is_set_back_loses_nothing() {
-        let mut steps = Steps::new(usize::MAX);
-        steps.add(1, &one(), START + 100);
-        steps.add(1, &one(), START);
-        assert_eq!(count(&steps, START, START + 200).1, 2);
+    fn a_clock_that_jumps_backward_loses_nothing() {
+        let mut buckets = TimeBuckets::new(usize::MAX);
+        buckets.add(1, &one(), START + 100);
+        buckets.add(1, &one(), START);
+        assert_eq!(count(&buckets, START, START + 200).1, 2);
     }
 }

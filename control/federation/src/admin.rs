@@ -1,4 +1,4 @@
-//! The service for administrators.
+//! The admin API of the federation.
 
 use std::{sync::Arc, time::SystemTime};
 
@@ -12,13 +12,13 @@ use proto::federation::{
 use tonic::{Request, Response, Status};
 
 use crate::{
-    Config, Statuses, confirmation, dial, error::VerifyError, invitation, ledger, status::Record, unavailable,
+    Config, Statuses, confirmation, dial, error::VerifyError, invitation, ledger, status::LinkStatus, unavailable,
 };
 
-pub(crate) struct Service(pub(crate) Arc<Config>);
+pub(crate) struct AdminService(pub(crate) Arc<Config>);
 
 #[tonic::async_trait]
-impl Federation for Service {
+impl Federation for AdminService {
     async fn invite(&self, request: Request<InviteRequest>) -> Result<Response<InviteResponse>, Status> {
         require_admin(&request)?;
         Ok(Response::new(InviteResponse { line: invitation::invite(&self.0, request.into_inner()).await? }))
@@ -60,7 +60,7 @@ async fn verify(config: &Config, request: &VerifyRequest) -> Result<VerifyRespon
     let peer = peer.ok_or_else(|| VerifyError::UnknownPeer(Box::new(id.clone())))?;
     let roots = peer.bundle()?;
     roots.check(&chain, SystemTime::now())?;
-    let known = Record::read(&config.store, &peer).await?.ledger;
+    let known = LinkStatus::read(&config.store, &peer).await?.ledger;
     let serial = proof::serial(&chain[0])?;
     let mut client = ProofsClient::new(dial::peer(config, &peer, peer.learned().servers).await?);
     let proven = dial::response_of(client.prove(ProveRequest { serial, first_tree_size: known.size })).await?;
