@@ -1,6 +1,7 @@
 //! Whether the workloads of a service would accept a request or a connection, without sending it: for `meshstore mesh check`.
 //!
-//! - The filters are those that the compiler makes for the workloads' proxies, and the proxy's own reader runs them.
+//! - The filters are those that the compiler makes for the workloads' proxies, and the proxy's own xDS code evaluates
+//!   them.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -58,7 +59,7 @@ pub enum CheckError {
     NoRequest(u16),
     /// A proxy would reject the request, or its configuration.
     #[error(transparent)]
-    Refused(#[from] VerdictError),
+    Rejected(#[from] VerdictError),
 }
 
 /// The verdict of each workload that serves the port. For a Service without any, the verdict of its future ones.

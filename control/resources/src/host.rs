@@ -9,7 +9,7 @@ pub use subnet::Subnet;
 /// Policies of this namespace apply to the whole mesh.
 pub const ROOT_NAMESPACE: &str = "istio-system";
 
-/// The name that stands for all sidecars in a list of gateways.
+/// The reserved name for all sidecars in a list of gateways.
 pub const MESH: &str = "mesh";
 
 /// Whether `pattern` covers `host`. Both may be a host, `*.suffix` or `*`.
@@ -31,15 +31,15 @@ pub fn more_specific(left: &str, right: &str) -> Ordering {
     rank(left).cmp(&rank(right))
 }
 
-/// Whether the namespace `viewer` sees a resource of the namespace `owner` with this `exportTo` list.
-pub fn visible(export_to: &[String], owner: &str, viewer: &str) -> bool {
-    let shows = |to: &String| match to.as_str() {
+/// Whether a resource of the namespace `owner` with this `exportTo` list is visible in `client_namespace`.
+pub fn visible(export_to: &[String], owner: &str, client_namespace: &str) -> bool {
+    let exports = |to: &String| match to.as_str() {
         "*" => true,
-        "." => owner == viewer,
+        "." => owner == client_namespace,
         "~" => false,
-        namespace => namespace == viewer,
+        namespace => namespace == client_namespace,
     };
-    export_to.is_empty() || export_to.iter().any(shows)
+    export_to.is_empty() || export_to.iter().any(exports)
 }
 
 /// Whether `labels` contains all labels of `selector`.
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn export_lists_show_and_hide() {
-        for (list, viewer, expected) in [
+        for (list, client_namespace, expected) in [
             (vec![], "b", true),
             (vec!["*"], "b", true),
             (vec!["."], "b", false),
@@ -166,7 +166,7 @@ mod tests {
             (vec!["~"], "a", false),
         ] {
             let list: Vec<String> = list.into_iter().map(str::to_owned).collect();
-            assert_eq!(visible(&list, "a", viewer), expected, "{list:?}");
+            assert_eq!(visible(&list, "a", client_namespace), expected, "{list:?}");
         }
     }
 }

@@ -104,7 +104,7 @@ impl Documents {
         for source in sources {
             reader.source(source);
         }
-        reader.refuse_duplicates();
+        reader.reject_duplicates();
         reader.found
     }
 
@@ -112,9 +112,9 @@ impl Documents {
     /// references would only seem broken.
     pub fn all_problems(&self) -> Vec<Problem> {
         // A resource with a problem lacks the fields that could not be read.
-        let damaged: BTreeSet<_> = self.problems.iter().map(|problem| &problem.resource).collect();
-        let whole = self.parsed.iter().filter(|parsed| !damaged.contains(&parsed.resource.id.to_string()));
-        let errors = whole.flat_map(|parsed| {
+        let incomplete: BTreeSet<_> = self.problems.iter().map(|problem| &problem.resource).collect();
+        let complete = self.parsed.iter().filter(|parsed| !incomplete.contains(&parsed.resource.id.to_string()));
+        let errors = complete.flat_map(|parsed| {
             let [errors, _] = parsed.validate();
             errors
         });
@@ -168,7 +168,7 @@ impl Reader<'_> {
         }
         match kind_of(&document) {
             Ok(kind) => self.resource(source, kind, document),
-            Err(finding) => self.refuse(source, "", finding),
+            Err(finding) => self.reject(source, "", finding),
         }
     }
 
@@ -180,7 +180,7 @@ impl Reader<'_> {
         }
         let message = format!("expected a list, found {}", items.node.describe());
         let finding = Finding { line: items.line, field: "items".to_owned(), message, ..Finding::default() };
-        self.refuse(source, "", finding);
+        self.reject(source, "", finding);
     }
 
     fn resource(&mut self, source: &Arc<SourceText>, kind: Kind, mut document: Node) {
@@ -190,7 +190,7 @@ impl Reader<'_> {
         let label = label(kind.name(), &document, self.default_namespace);
         let (warnings, errors): (Vec<_>, Vec<_>) = findings.into_iter().partition(|finding| finding.is_warning);
         for finding in errors {
-            self.refuse(source, &label, finding);
+            self.reject(source, &label, finding);
         }
         if let Some(resource) = resource {
             let origin = Origin { source: source.clone(), document: Some(Arc::new(document)) };
@@ -200,12 +200,12 @@ impl Reader<'_> {
         }
     }
 
-    fn refuse(&mut self, source: &SourceText, resource: &str, finding: Finding) {
+    fn reject(&mut self, source: &SourceText, resource: &str, finding: Finding) {
         self.found.problems.push(problem(source, resource, finding));
     }
 
     /// A call must not contain the same resource twice.
-    fn refuse_duplicates(&mut self) {
+    fn reject_duplicates(&mut self) {
         let mut first = BTreeMap::<&Id, &Origin>::new();
         for Parsed { resource, origin, .. } in self.found.parsed.iter().chain(&self.found.deleted) {
             let Some(earlier) = first.insert(&resource.id, origin) else { continue };

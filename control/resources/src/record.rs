@@ -161,7 +161,7 @@ pub struct Record {
     /// The resource.
     pub content: Result<Resource, UnreadableResource>,
     /// What can be seen of an unreadable resource: its JSON, or null. Never that of a confidential kind.
-    remains: Value,
+    raw_json: Value,
 }
 
 impl Record {
@@ -204,8 +204,8 @@ impl Record {
             other => other,
         });
         let is_shown = content.is_err() && !is_confidential;
-        let remains = if is_shown { serde_json::from_slice(bytes).unwrap_or_default() } else { Value::Null };
-        Self { key, version, status, content, remains }
+        let raw_json = if is_shown { serde_json::from_slice(bytes).unwrap_or_default() } else { Value::Null };
+        Self { key, version, status, content, raw_json }
     }
 
     /// The resource with its revisions, if it can be read.
@@ -228,13 +228,13 @@ impl Record {
     pub fn document(&self) -> Value {
         if let Ok(resource) = &self.content {
             let mut shown = resource.clone();
-            shown.hide_secrets();
+            shown.redact_secrets();
             return serde_json::from_str(&shown.to_json()).unwrap_or_default();
         }
         let Key { group, kind, namespace, name } = &self.key;
         // Without a `spec`, `mesh get | mesh apply` would replace a damaged policy by an empty one, which allows more.
         let lost = || json!({"metadata": {}, "spec": "UNREADABLE"});
-        let mut document = if self.remains["metadata"].is_object() { self.remains.clone() } else { lost() };
+        let mut document = if self.raw_json["metadata"].is_object() { self.raw_json.clone() } else { lost() };
         document["apiVersion"] = self.key.id().map_or_else(|| format!("{group}/v1"), |id| id.kind.api_version()).into();
         document["kind"] = kind.as_str().into();
         document["metadata"]["name"] = name.as_str().into();

@@ -454,7 +454,7 @@ impl Subscription {
     /// longer exist are removed.
     fn resume(&mut self, held: Vec<(String, String)>, resources: &Resources) {
         for (name, version) in held {
-            let same = resources.get(&name).filter(|resource| resource.version.names(&version)).cloned();
+            let same = resources.get(&name).filter(|resource| resource.version.matches(&version)).cloned();
             if same.is_some() {
                 self.resend.remove(&name);
             }

@@ -36,7 +36,7 @@ struct Lints<'a> {
 }
 
 impl Lints<'_> {
-    fn note(&mut self, code: Code, field: &str, message: String, suggestion: &str) {
+    fn report(&mut self, code: Code, field: &str, message: String, suggestion: &str) {
         let problem = self.parsed.origin.problem(self.id, field, message, suggestion.to_owned());
         self.found.push(Problem { code: Some(code), ..problem });
     }
@@ -45,7 +45,7 @@ impl Lints<'_> {
         for (index, port) in service.ports.iter().enumerate() {
             if port.is_tcp() && port.declared_protocol().is_none() {
                 let message = format!("port {} declares no protocol, so proxies have to detect it", port.port);
-                self.note(Code::UndeclaredProtocol, &format!("spec.ports[{index}]"), message, "set appProtocol");
+                self.report(Code::UndeclaredProtocol, &format!("spec.ports[{index}]"), message, "set appProtocol");
             }
         }
     }
@@ -61,7 +61,7 @@ impl Lints<'_> {
                 _ => continue,
             };
             let message = format!("{} selects the same workloads, and only the older one applies", stored.id());
-            return self.note(code, "spec.workloadSelector", message, "merge the two");
+            return self.report(code, "spec.workloadSelector", message, "merge the two");
         }
     }
 
@@ -76,7 +76,7 @@ impl Lints<'_> {
             };
             if !gateway.servers.iter().flat_map(Server::host_names).any(is_routed) {
                 let message = format!("{id} serves none of spec.hosts");
-                self.note(
+                self.report(
                     Code::HostNotInGateway,
                     &format!("spec.gateways[{index}]"),
                     message,
@@ -89,26 +89,26 @@ impl Lints<'_> {
     fn unreachable(&mut self, entries: &[HttpRoute]) {
         const REORDER: &str = "put the more specific route first";
         for (index, entry) in entries.iter().enumerate() {
-            let taken_by = |matched: &HttpMatch| entries[..index].iter().position(|earlier| takes(earlier, matched));
+            let shadowed_by = |matched: &HttpMatch| entries[..index].iter().position(|earlier| shadows(earlier, matched));
             let everything = [HttpMatch::default()];
             let matches = if entry.r#match.is_empty() { &everything[..] } else { &entry.r#match };
-            let taken: Vec<_> =
-                matches.iter().enumerate().filter_map(|(at, matched)| Some((at, taken_by(matched)?))).collect();
-            if taken.len() == matches.len() {
+            let shadowed: Vec<_> =
+                matches.iter().enumerate().filter_map(|(at, matched)| Some((at, shadowed_by(matched)?))).collect();
+            if shadowed.len() == matches.len() {
                 let message = "this route is unreachable: earlier routes match all of its requests".to_owned();
-                self.note(Code::UnreachableRule, &format!("spec.http[{index}]"), message, REORDER);
+                self.report(Code::UnreachableRule, &format!("spec.http[{index}]"), message, REORDER);
                 continue;
             }
-            for (at, earlier) in taken {
+            for (at, earlier) in shadowed {
                 let message = format!("spec.http[{earlier}] already matches all requests of this match");
-                self.note(Code::IneffectiveMatch, &format!("spec.http[{index}].match[{at}]"), message, REORDER);
+                self.report(Code::IneffectiveMatch, &format!("spec.http[{index}].match[{at}]"), message, REORDER);
             }
         }
     }
 }
 
 /// Whether an entry certainly matches all requests that `later` matches. One that delegates handles only some.
-fn takes(entry: &HttpRoute, later: &HttpMatch) -> bool {
+fn shadows(entry: &HttpRoute, later: &HttpMatch) -> bool {
     let rest = |matched: &HttpMatch| HttpMatch { name: String::new(), uri: None, ..matched.clone() };
     let path = later.uri.as_ref().map_or(Some("/"), |uri| uri.prefix.as_deref().or(uri.exact.as_deref()));
     let includes = |earlier: &HttpMatch| {

@@ -35,7 +35,7 @@ pub struct Message {
     pub code: String,
     /// How serious it is.
     pub level: Level,
-    /// The place and the text.
+    /// The location and the text.
     pub problem: mesh::Problem,
 }
 
@@ -51,7 +51,7 @@ pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str) -> Vec<Messa
     let errors = problems.into_iter().map(|problem| (Level::Error, problem));
     let warnings = warnings.into_iter().map(|warning| (warning.code.map_or(Level::Warning, level), warning));
     let mut all: Vec<_> =
-        errors.chain(warnings).chain(documents.skipped.into_iter().map(|note| (Level::Info, note))).collect();
+        errors.chain(warnings).chain(documents.skipped.into_iter().map(|skipped| (Level::Info, skipped))).collect();
     all.sort_by(|(_, left), (_, right)| left.cmp(right));
     all.into_iter().map(|(level, problem)| message(level, problem)).collect()
 }

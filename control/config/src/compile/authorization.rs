@@ -127,7 +127,7 @@ impl Authorization {
             Port { numbers: ports, is_http: true, trust_domains: &self.trust_domains, federated: &self.federated };
         let custom = self
             .providers
-            .custom_rules(&self.policies, |applying| rules_of(applying, port))
+            .custom_rules(&self.policies, |applied| rules_of(applied, port))
             .into_iter()
             .flat_map(custom_filters);
         custom.chain(self.jwt.iter().cloned()).chain(self.rules(port).map(filter)).collect()
@@ -167,7 +167,7 @@ impl Authorization {
             Port { numbers: ports, is_http: false, trust_domains: &self.trust_domains, federated: &self.federated };
         let custom = self
             .providers
-            .custom_rules(&self.policies, |applying| rules_of(applying, port))
+            .custom_rules(&self.policies, |applied| rules_of(applied, port))
             .into_iter()
             .flat_map(custom_filters);
         custom.chain(self.rules(port).map(filter)).collect()
@@ -195,11 +195,11 @@ impl Authorization {
         ];
         actions.into_iter().filter_map(move |(name, action, wire)| {
             let of_action = |is_dry_run| {
-                let policies = self.policies.iter().filter(|applying| applying.policy().action == action);
-                let mut policies = policies.filter(|applying| applying.is_dry_run == is_dry_run).peekable();
+                let policies = self.policies.iter().filter(|applied| applied.policy().action == action);
+                let mut policies = policies.filter(|applied| applied.is_dry_run == is_dry_run).peekable();
                 // Without a policy there is nothing to enforce. With one that matches nothing, there is.
                 policies.peek()?;
-                let policies: HashMap<_, _> = policies.flat_map(|applying| rules_of(applying, port)).collect();
+                let policies: HashMap<_, _> = policies.flat_map(|applied| rules_of(applied, port)).collect();
                 Some(Rbac { action: wire.into(), policies, ..Rbac::default() })
             };
             let enforced = of_action(false);
@@ -221,13 +221,13 @@ fn prefix(name: &str, dry_run: Option<&Rbac>) -> String {
 }
 
 /// The rules of a policy by their names.
-fn rules_of(applying: &AppliedPolicy, port: Port<'_>) -> Vec<(String, Policy)> {
-    let policy = applying.policy();
+fn rules_of(applied: &AppliedPolicy, port: Port<'_>) -> Vec<(String, Policy)> {
+    let policy = applied.policy();
     let rules = policy.rules.iter().enumerate().filter_map(|(index, rule)| {
-        let conditions = rule_conditions(rule, applying.namespace(), port, policy.action == Action::Allow)?;
+        let conditions = rule_conditions(rule, applied.namespace(), port, policy.action == Action::Allow)?;
         let permissions = vec![permission(conditions.request)];
         let principals = vec![principal(conditions.caller)];
-        Some((applying.rule_name(index), Policy { permissions, principals, ..Policy::default() }))
+        Some((applied.rule_name(index), Policy { permissions, principals, ..Policy::default() }))
     });
     rules.collect()
 }

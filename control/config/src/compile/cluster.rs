@@ -93,7 +93,7 @@ pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
     let mut cluster = Cluster {
         outlier_detection: limits::outliers(policy),
         health_checks: policy.health_check.iter().map(|check| health_check(check, &host.name, protocol)).collect(),
-        // Otherwise Envoy keeps a workload that has left, as long as it passes the checks.
+        // Otherwise Envoy keeps a workload that has deregistered, as long as it passes the checks.
         ignore_health_on_host_removal: policy.health_check.is_some(),
         metadata: Some(Metadata {
             typed_filter_metadata: tcp::metadata(policy),
@@ -135,7 +135,7 @@ pub(super) fn by_server_name(destination: &Destination<'_>) -> Cluster {
 /// A cluster with the settings of its connections: those of the policy, else those of the mesh.
 fn with_pool(name: String, version: Version, policy: &Policy, mesh: &MeshConfig) -> Cluster {
     let tcp = policy.pool.tcp.clone().unwrap_or_default();
-    let connect_timeout = tcp.connect_timeout.or(mesh.connect_timeout).map_or(CONNECT_TIMEOUT, |span| span.0);
+    let connect_timeout = tcp.connect_timeout.or(mesh.connect_timeout).map_or(CONNECT_TIMEOUT, |value| value.0);
     Cluster {
         name,
         connect_timeout: Some(duration(connect_timeout)),
@@ -239,7 +239,7 @@ fn set_discovery(cluster: &mut Cluster, destination: &Destination<'_>) {
     cluster.cluster_discovery_type = Some(ClusterDiscoveryType::Type(kind.into()));
     cluster.load_assignment = Some(assignment);
     cluster.dns_lookup_family = DnsLookupFamily::V4Preferred.into();
-    let refresh = snapshot.settings.dns_refresh_rate.map_or(DNS_REFRESH, |span| span.0);
+    let refresh = snapshot.settings.dns_refresh_rate.map_or(DNS_REFRESH, |value| value.0);
     #[expect(deprecated, reason = "its replacement is a cluster extension, which proxies older than Envoy 1.33 lack")]
     {
         cluster.dns_refresh_rate = Some(duration(refresh));

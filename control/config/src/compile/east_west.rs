@@ -30,11 +30,11 @@ use crate::{
     proxy::Proxy,
 };
 
-/// The callers of a gateway try again when it closes their connection. So it gives a silent workload up soon.
+/// Short, because the callers of a gateway retry when it closes their connection to an unresponsive workload.
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 /// The server name, and the missing cluster, of a gateway without exports. Envoy rejects a listener without filter
 /// chains.
-const NOTHING: &str = "nothing.invalid";
+const PLACEHOLDER_NAME: &str = "nothing.invalid";
 
 /// The workloads of a subset behind one port of an exported service.
 struct Target<'a> {
@@ -72,7 +72,7 @@ impl Target<'_> {
     }
 }
 
-/// The end of all server names that the callers of `peer` use.
+/// The suffix of all server names that the callers of `peer` use.
 fn domain(peer: &Peer) -> String {
     format!("{}.peer", peer.name())
 }
@@ -87,16 +87,16 @@ fn exported_hosts(compiled: &Compiled) -> impl Iterator<Item = (&Host, &ServiceE
 fn targets<'a>(compiled: &Compiled, host: &'a Host, port: &'a Port) -> Vec<Target<'a>> {
     let policies = compiled.peer_authentications.of(host.namespace());
     let serving = host.endpoints().into_iter().filter_map(|(_, workload)| Some((workload, port.at(workload)?)));
-    let guarded: Vec<_> = serving
+    let with_mtls: Vec<_> = serving
         .filter(|(workload, number)| workload.has_ip() && endpoint::terminates_mtls(&policies, port, workload, *number))
         .collect();
     let rules = compiled.destination_rules.of(&host.name, host.namespace(), host.namespace());
     let merged = MergedRules(&rules);
     let subsets = merged.subsets().into_iter().map(|subset| {
-        let workloads = guarded.iter().filter(|(workload, _)| selects(&subset.labels, &workload.labels));
+        let workloads = with_mtls.iter().filter(|(workload, _)| selects(&subset.labels, &workload.labels));
         Target { host, port, subset: subset.name.clone(), workloads: workloads.copied().collect() }
     });
-    once(Target { host, port, subset: String::new(), workloads: guarded.clone() }).chain(subsets).collect()
+    once(Target { host, port, subset: String::new(), workloads: with_mtls.clone() }).chain(subsets).collect()
 }
 
 /// The services that are exported to `peer`. They include no workload addresses.
@@ -137,7 +137,7 @@ fn protocol_name(protocol: Protocol) -> &'static str {
     }
 }
 
-/// The gateways that have registered. Only their service account can draw the traffic of peers.
+/// The gateways that have registered. Only their service account can receive the traffic of peers.
 pub fn gateways(snapshot: &Snapshot) -> Vec<Gateway> {
     let workloads =
         snapshot.all_in::<WorkloadEntry>(GATEWAY_NAMESPACE).filter_map(|stored| stored.spec::<WorkloadEntry>());
@@ -173,7 +173,7 @@ pub(super) fn gateway(compiled: &Compiled, proxy: &Proxy) -> Option<(Listener, V
         }
     }
     if chains.is_empty() {
-        chains.push(chain(NOTHING.to_owned(), NOTHING));
+        chains.push(chain(PLACEHOLDER_NAME.to_owned(), PLACEHOLDER_NAME));
     }
     Some((listener::by_server_name(inbound.bind, inbound.port, chains), clusters))
 }

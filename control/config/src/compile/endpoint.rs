@@ -157,7 +157,7 @@ fn workload_name(id: &Id, workload: &WorkloadEntry) -> String {
     format!("{};{};{app};{version};", own_name(id, workload), id.namespace)
 }
 
-/// The name that a workload gave itself. The entry of a registered workload is named `NAME.ACCOUNT`.
+/// The name under which a workload registered. The entry of a registered workload is named `NAME.ACCOUNT`.
 pub(crate) fn own_name<'a>(id: &'a Id, workload: &WorkloadEntry) -> &'a str {
     let name = id.name.strip_suffix(&*workload.service_account).and_then(|name| name.strip_suffix('.'));
     name.unwrap_or(&id.name)

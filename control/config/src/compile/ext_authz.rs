@@ -81,7 +81,7 @@ impl Providers {
             let known = snapshot.settings.extension_providers.iter().find(|provider| provider.name == name)?;
             Provider::new(known.authorizer()?, catalog)
         };
-        let names = policies.iter().filter_map(|applying| applying.policy().provider.as_ref());
+        let names = policies.iter().filter_map(|applied| applied.policy().provider.as_ref());
         Self(names.map(|provider| (provider.name.clone(), find(&provider.name))).collect())
     }
 
@@ -92,23 +92,23 @@ impl Providers {
         rules_of: impl Fn(&AppliedPolicy) -> Vec<(String, Policy)>,
     ) -> Vec<CustomRules<'_>> {
         let mut groups: BTreeMap<(bool, &str), Vec<&AppliedPolicy>> = BTreeMap::new();
-        for applying in policies {
-            if let Some(provider) = &applying.policy().provider {
-                groups.entry((applying.is_dry_run, &provider.name)).or_default().push(applying);
+        for applied in policies {
+            if let Some(provider) = &applied.policy().provider {
+                groups.entry((applied.is_dry_run, &provider.name)).or_default().push(applied);
             }
         }
         let enforced: BTreeSet<_> = groups.keys().filter(|(is_dry_run, _)| !is_dry_run).collect();
-        let is_clear = enforced.len() == 1;
+        let has_one_provider = enforced.len() == 1;
         let custom_rules = groups.iter().filter_map(|((is_dry_run, name), policies)| {
             let prefix = format!("{RULES}{name}-");
-            let provider = self.0.get(*name)?.as_ref().filter(|_| is_clear || *is_dry_run);
+            let provider = self.0.get(*name)?.as_ref().filter(|_| has_one_provider || *is_dry_run);
             if provider.is_none() && *is_dry_run {
                 return None;
             }
-            let end = if provider.is_none() { DENY_SUFFIX } else { "" };
-            let rules = policies.iter().flat_map(|applying| rules_of(applying));
+            let suffix = if provider.is_none() { DENY_SUFFIX } else { "" };
+            let rules = policies.iter().flat_map(|applied| rules_of(applied));
             let policies: HashMap<_, _> =
-                rules.map(|(rule, policy)| (format!("{prefix}{rule}{end}"), policy)).collect();
+                rules.map(|(rule, policy)| (format!("{prefix}{rule}{suffix}"), policy)).collect();
             let shadow_prefix = if *is_dry_run { DRY_RUN_SHADOW_PREFIX } else { EXT_AUTHZ_PREFIX };
             Some(CustomRules {
                 rules: Rbac { action: rbac::Action::Deny.into(), policies, ..Rbac::default() },
@@ -120,11 +120,11 @@ impl Providers {
 }
 
 impl GatedProvider<'_> {
-    /// The filter for requests. `marked_by`: the name of the filter with the rules.
+    /// The filter for requests. `rbac_filter`: the name of the filter with the shadow rules.
     pub(super) fn http(&self, rbac_filter: &str) -> ExtAuthz {
         ExtAuthz {
             filter_enabled_metadata: Some(self.condition(rbac_filter)),
-            shadow_mode: self.shadow_prefix == DRY_RUN_SHADOW_PREFIX,
+            shadow_mode: self.is_dry_run(),
             ..self.provider.http.clone()
         }
     }
@@ -162,14 +162,14 @@ impl Provider {
         let host = provider_host(service.name, catalog)?;
         let port = host.ports.iter().find(|port| u32::from(port.number) == service.port)?;
         let cluster = outbound_cluster(port.number, "", &host.name);
-        let (fail_open, routes_again, body) = match authorizer {
+        let (fail_open, clear_route_cache, body) = match authorizer {
             Authorizer::Http(http) => (http.fail_open, http.clear_route_cache, &http.include_request_body_in_check),
             Authorizer::Grpc(grpc) => (grpc.fail_open, grpc.clear_route_cache, &grpc.include_request_body_in_check),
         };
         let common = ExtAuthz {
             transport_api_version: ApiVersion::V3.into(),
             failure_mode_allow: fail_open,
-            clear_route_cache: routes_again,
+            clear_route_cache,
             status_on_error: Some(HttpStatus { code: service.status_on_error().into() }),
             with_request_body: body.as_ref().map(buffer),
             ..ExtAuthz::default()

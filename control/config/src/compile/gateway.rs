@@ -110,7 +110,7 @@ impl<'a> Gateways<'a> {
         for (bind, listener) in listeners::of(self) {
             let new = GatewayPort { gateways: self, bind, port: listener.port, number: listener.port };
             let (_, servers, declared) = ports.entry((bind, new.port)).or_insert((new, Vec::new(), Vec::new()));
-            if listeners::fits(&listener, servers) {
+            if listeners::can_share_port(&listener, servers) {
                 declared.push(listener);
             }
         }
@@ -118,7 +118,7 @@ impl<'a> Gateways<'a> {
     }
 
     /// The port that a server names, and the one at which the proxy listens for it. As in Istio, a Service in front of the
-    /// proxy leads from the first to the second.
+    /// proxy maps the first to the second.
     fn port_numbers(self, server: &Server) -> Option<(u16, u16)> {
         let valid = |number: u32| u16::try_from(number).ok().filter(|number| *number != 0);
         let port = server.port.as_ref()?;

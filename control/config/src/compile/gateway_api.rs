@@ -1,7 +1,8 @@
 //! Envoy's routes and weighted clusters for a listener, or for a port of a Service.
 //!
 //! - A host belongs to the listener with the most specific hostname. The routes of other listeners never get its requests.
-//! - The routes of the most specific hostname come first. Among them the match decides, then the route's age, then the rule's place.
+//! - The routes of the most specific hostname come first. Among them the match decides, then the route's age, then the
+//!   rule's position.
 
 mod translate;
 
@@ -31,7 +32,7 @@ use crate::mesh::{
     Host, Port,
     gateway_api::{Listener, Resolver},
 };
-use translate::{Arrival, Entry, Translation};
+use translate::{ListenerContext, Entry, Translation};
 
 /// No cluster has this name, so proxies close the connections that are meant for it.
 const INVALID_BACKEND: &str = "InvalidBackend";
@@ -50,10 +51,10 @@ impl<'a> Resolver<'a> {
         port: &[Listener<'a>],
     ) -> BTreeMap<String, Vec<WireRoute>> {
         let scheme = if listener.protocol.has_tls() { Scheme::Https } else { Scheme::Http };
-        let arrival = Arrival { place: AttachmentPoint::Gateway, scheme, port: listener.port };
+        let listener_context = ListenerContext { attachment_point: AttachmentPoint::Gateway, scheme, port: listener.port };
         let by_host = self.by_host(listener, port).into_iter();
         let mut hosts: BTreeMap<_, _> =
-            by_host.map(|(host, routes)| (host.to_owned(), self.compile(&routes, arrival))).collect();
+            by_host.map(|(host, routes)| (host.to_owned(), self.compile(&routes, listener_context))).collect();
         // A proxy searches only one virtual host. So each also gets the routes of the wildcards that cover it, as a
         // fallback.
         let mut wildcards: Vec<_> = hosts
@@ -70,7 +71,7 @@ impl<'a> Resolver<'a> {
         hosts
     }
 
-    /// Where the connections of a listener go, by their server name. The oldest route of a name counts.
+    /// Where the connections of a listener go, by their server name. The oldest route of a name wins.
     pub(crate) fn listener_clusters(
         self,
         listener: &Listener<'a>,
@@ -80,15 +81,15 @@ impl<'a> Resolver<'a> {
         let mut hosts: BTreeMap<_, _> = by_host
             .filter_map(|(host, routes)| Some((host, self.clusters(*routes.first()?, AttachmentPoint::Gateway))))
             .collect();
-        hosts.entry(listener.spec.hostname()).or_insert_with(refusing);
+        hosts.entry(listener.spec.hostname()).or_insert_with(invalid_backend);
         hosts
     }
 
     /// The routes for the requests of callers in the namespace `caller` to a port. `None` if no route is attached.
     pub(crate) fn service_routes(self, host: &Host, port: &Port, caller: &str) -> Option<Vec<WireRoute>> {
         let routes = self.routes_of_port(host, port, caller, Route::is_for_requests);
-        let arrival = Arrival { place: AttachmentPoint::Sidecar, scheme: Scheme::Http, port: port.number };
-        (!routes.is_empty()).then(|| self.compile(&routes, arrival))
+        let listener_context = ListenerContext { attachment_point: AttachmentPoint::Sidecar, scheme: Scheme::Http, port: port.number };
+        (!routes.is_empty()).then(|| self.compile(&routes, listener_context))
     }
 
     /// The weighted clusters for connections to a port. A `TLSRoute` applies if its hostnames cover the host.
@@ -116,18 +117,18 @@ impl<'a> Resolver<'a> {
     }
 
     /// The rules of `routes`, which are ordered by age, in the order of their precedence.
-    fn compile(self, routes: &[Route<'_>], arrival: Arrival) -> Vec<WireRoute> {
+    fn compile(self, routes: &[Route<'_>], listener_context: ListenerContext) -> Vec<WireRoute> {
         let mut entries = Vec::new();
         for route in routes {
             for (index, rule) in route.rules().iter().enumerate() {
                 let own = if rule.name.is_empty() { index.to_string() } else { rule.name.to_owned() };
                 let name = format!("{}.{}.{own}", route.id.namespace, route.id.name);
-                let translation = Translation { resolver: self, route: route.id, rule, name, arrival };
+                let translation = Translation { resolver: self, route: route.id, rule, name, listener_context };
                 entries.extend(translation.entries().into_iter().map(|entry| (route.id, entry)));
             }
         }
         entries.sort_by_key(|(_, entry)| Reverse(entry.rank));
-        entries.into_iter().flat_map(|(route, entry)| self.compile_entry(route, &entry, arrival.port)).collect()
+        entries.into_iter().flat_map(|(route, entry)| self.compile_entry(route, &entry, listener_context.port)).collect()
     }
 
     fn compile_entry(self, route: &Id, entry: &Entry, port: u16) -> Vec<WireRoute> {
@@ -143,7 +144,7 @@ impl<'a> Resolver<'a> {
         };
         let mut routes = http_routes(std::slice::from_ref(&entry.http), context);
         for action in routes.iter_mut().filter_map(|route| route.action.as_mut()) {
-            // A virtual service never names the usual port of a scheme, even where the request's port would stay.
+            // A virtual service never names the default port of a scheme, even where the request's port would stay.
             if let (Action::Redirect(action), Some(redirect)) = (action, &entry.http.redirect) {
                 action.port_redirect = redirect.port;
             }
@@ -157,18 +158,18 @@ impl<'a> Resolver<'a> {
         routes
     }
 
-    fn clusters(self, route: Route<'_>, place: AttachmentPoint) -> WeightedClusters {
+    fn clusters(self, route: Route<'_>, attachment_point: AttachmentPoint) -> WeightedClusters {
         let cluster = |backend: &Backend<'_>| {
-            let destination = self.destination(route.id, backend, place).ok()?;
+            let destination = self.destination(route.id, backend, attachment_point).ok()?;
             Some(outbound_cluster(destination.port?.number.try_into().ok()?, "", &destination.host))
         };
         let backends = route.rules().into_iter().flat_map(|rule| rule.backends).filter(|backend| backend.weight > 0);
         let clusters: Vec<_> =
             backends.map(|to| (cluster(&to).unwrap_or_else(|| INVALID_BACKEND.to_owned()), to.weight)).collect();
-        if clusters.is_empty() { refusing() } else { clusters }
+        if clusters.is_empty() { invalid_backend() } else { clusters }
     }
 }
 
-fn refusing() -> WeightedClusters {
+fn invalid_backend() -> WeightedClusters {
     vec![(INVALID_BACKEND.to_owned(), 1)]
 }

@@ -96,7 +96,7 @@ pub struct ProxyConfig {
     labels: Arc<BTreeMap<String, String>>,
 }
 
-/// How much of the mesh a proxy has. The value keeps what was compiled for other proxies, too.
+/// How much of the mesh a proxy has. The value also keeps the shared results alive for other proxies.
 #[derive(Clone, Debug)]
 enum Coverage {
     Whole(Arc<Tables>, Arc<View>),
@@ -166,11 +166,11 @@ pub struct Compiled {
     trust_domain: TrustDomain,
     peer_authentications: Arc<PeerAuthentications>,
     /// The compiled hosts of all revisions that are in use.
-    pool: Arc<HostCache>,
+    host_cache: Arc<HostCache>,
     /// Clusters and endpoints, by caller.
     views: Mutex<BTreeMap<Caller, Arc<View>>>,
-    table_pool: Arc<WeakMap<(RoutePart, RouteKey), Tables>>,
-    bundle_pool: Arc<WeakMap<(RoutePart, RouteKey, Caller), Bundle>>,
+    table_cache: Arc<WeakMap<(RoutePart, RouteKey), Tables>>,
+    bundle_cache: Arc<WeakMap<(RoutePart, RouteKey, Caller), Bundle>>,
     /// The client labels that some rule matches on. Only these distinguish the route tables of sidecars.
     source_labels: Vec<String>,
 }
@@ -219,9 +219,9 @@ impl Compiled {
             mesh,
             trust_domain: trust_domain.clone(),
             peer_authentications,
-            pool: earlier.map(|earlier| earlier.pool.clone()).unwrap_or_default(),
-            table_pool: earlier.map(|earlier| earlier.table_pool.clone()).unwrap_or_default(),
-            bundle_pool: earlier.map(|earlier| earlier.bundle_pool.clone()).unwrap_or_default(),
+            host_cache: earlier.map(|earlier| earlier.host_cache.clone()).unwrap_or_default(),
+            table_cache: earlier.map(|earlier| earlier.table_cache.clone()).unwrap_or_default(),
+            bundle_cache: earlier.map(|earlier| earlier.bundle_cache.clone()).unwrap_or_default(),
             views: Mutex::default(),
         };
         // A view is updated from its predecessor, which only `earlier` has. So views in use are carried over now: left
@@ -381,7 +381,7 @@ impl Compiled {
         }
         // Compiled without the lock, so that one slow view does not block the others. Two streams may then compile the
         // same view, which is harmless: the results are equal.
-        let view = Arc::new(View::new(caller, self.inputs(), &self.pool, earlier));
+        let view = Arc::new(View::new(caller, self.inputs(), &self.host_cache, earlier));
         let mut views = self.views.lock();
         if earlier.is_none() {
             // Proxies choose their labels, so a new view replaces those that are no longer in use.

@@ -3,13 +3,13 @@
 use resources::Id;
 use types::names::ClusterName;
 
-use crate::mesh::{Port, Read, note};
+use crate::mesh::{Port, Read, record_read};
 
 /// `outbound|9080|v1|reviews.default.svc.cluster.local`
 ///
 /// To name a cluster counts as reading its host. That way, a proxy that uses on-demand xDS gets the cluster.
 pub(crate) fn outbound_cluster(port: u16, subset: &str, host: &str) -> String {
-    note(|| Read::Host(host.to_owned()));
+    record_read(|| Read::Host(host.to_owned()));
     ClusterName::Outbound { port, subset, host }.to_string()
 }
 

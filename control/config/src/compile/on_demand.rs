@@ -43,7 +43,7 @@ pub(super) fn host_table(mesh: &Mesh, proxy: &Proxy, name: &str) -> RouteConfigu
     let candidates = mesh.host_names.candidates(name, &proxy.namespace, &mesh.snapshot.domain);
     let name = format!("{HTTP_PROXY_ROUTES}/{name}");
     let exists = |host: &String| {
-        mesh.catalog.first(host).is_some() || !mesh.virtual_services.naming(host, MESH, &proxy.namespace).is_empty()
+        mesh.catalog.first(host).is_some() || !mesh.virtual_services.for_host(host, MESH, &proxy.namespace).is_empty()
     };
     if !candidates.iter().any(|host| !host.starts_with('*') && exists(host)) {
         return RouteConfiguration { name, ..RouteConfiguration::default() };
@@ -62,7 +62,7 @@ pub(super) struct OnDemandResources {
     bundles: Vec<Arc<Bundle>>,
 }
 
-/// A part of the routes with the hosts that it leads to. Equal proxies share it.
+/// A part of the routes with the hosts that it refers to. Equal proxies share it.
 #[derive(Debug)]
 pub(super) struct Bundle {
     part: RoutePart,
@@ -117,10 +117,10 @@ impl Compiled {
         if let Some(last) = last.filter(|last| is_current(last)) {
             return last.clone();
         }
-        self.bundle_pool.get_or_make((part.clone(), self.route_key(proxy), self.caller(proxy)), is_current, || {
+        self.bundle_cache.get_or_make((part.clone(), self.route_key(proxy), self.caller(proxy)), is_current, || {
             let tables = self.tables(proxy, part, last.map(|last| &last.tables));
             let caller = self.caller(proxy);
-            let host = |name| view::host(&caller, name, self.inputs(), &self.pool).0;
+            let host = |name| view::host(&caller, name, self.inputs(), &self.host_cache).0;
             let (hosts, origin) = self.compile(|| tables.origin.reads.hosts().filter_map(host).collect::<Vec<_>>());
             let earlier = last.map(|last| &last.resources);
             let resources = [

@@ -1,6 +1,6 @@
 //! The route table of a sidecar's HTTP proxy. Its CONNECT routes also decide where captured connections go.
 //!
-//! - A request is routed by its host and port. The virtual service with the most specific host counts.
+//! - A request is routed by its host and port. The virtual service with the most specific host wins.
 //! - Routes of the Gateway API that are attached to the port replace the virtual service.
 //! - A request for a host that the mesh does not know goes to the address that the host names, unless a `Sidecar` with
 //!   `REGISTRY_ONLY` forbids it. It then gets status 502. So does a request for a Service that does not exist.
@@ -123,7 +123,7 @@ impl<'a> Router<'a> {
         Self { mesh, proxy, scope: Scope::of(&mesh.snapshot, &proxy.namespace, &proxy.labels) }
     }
 
-    /// The host that gets the traffic of `host`: itself, unless it is another name of one.
+    /// The host that gets the traffic of `host`: itself, unless it is an alias.
     fn target(&self, host: &'a Host) -> &'a Host {
         self.mesh.catalog.resolve(&host.name, &self.proxy.namespace).map_or(host, |target| target)
     }
@@ -269,13 +269,13 @@ fn is_default(host: &Host, port: &Port) -> bool {
 
 /// The names of a host: `reviews.default.svc.cluster.local`, `reviews.default.svc`, `reviews.default`, and `reviews` for
 /// clients of the same namespace.
-fn names_of(host: &Host, viewer: &str) -> Vec<String> {
+fn names_of(host: &Host, client_namespace: &str) -> Vec<String> {
     let mut names = vec![host.name.clone()];
     if host.is_service() {
         let name = &host.stored.id().name;
         let namespace = host.namespace();
         names.extend([format!("{name}.{namespace}.svc"), format!("{name}.{namespace}")]);
-        names.extend((namespace == viewer).then(|| name.clone()));
+        names.extend((namespace == client_namespace).then(|| name.clone()));
     }
     names
 }

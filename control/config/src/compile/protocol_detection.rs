@@ -70,13 +70,13 @@ pub(super) fn inbound(
         filter_chains.push(chain("own-tls", "tls", Protocol::Tcp, false));
     }
     let http_inspector = || listener_filter("envoy.filters.listener.http_inspector", any(&HttpInspector::default()));
-    let may_greet = accepts != AcceptedTransports::Tls && (is_undeclared || !protocol.is_http());
+    let may_be_server_first = accepts != AcceptedTransports::Tls && (is_undeclared || !protocol.is_http());
     let timeout = snapshot.settings.protocol_detection_timeout();
     Listener {
         filter_chains,
         listener_filters: inspects.then(tls_inspector).into_iter().chain(is_undeclared.then(http_inspector)).collect(),
         listener_filters_timeout: inspects
-            .then(|| duration(timeout.unwrap_or(if may_greet { SERVER_FIRST } else { CLIENT_FIRST }))),
+            .then(|| duration(timeout.unwrap_or(if may_be_server_first { SERVER_FIRST } else { CLIENT_FIRST }))),
         // After the timeout, a silent connection continues as plaintext.
         continue_on_listener_filters_timeout: inspects,
         ..listener(bind, port, TrafficDirection::Inbound, Vec::new())

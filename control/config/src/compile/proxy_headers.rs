@@ -63,7 +63,8 @@ fn mode(chosen: ForwardClientCert) -> Option<Mode> {
 
 fn client_cert_details(side: Side, settings: &MeshConfig) -> SetCurrentClientCertDetails {
     let chosen = settings.proxy_headers().set_current_client_cert_details.unwrap_or_default();
-    // Source: Istio's gateways set subject, cert, DNS and URI. A mesh certificate has only a URI, so sidecars set only that.
+    // Istio's gateways set subject, cert, DNS and URI (`pilot/pkg/networking/core/gateway.go`). A mesh certificate has
+    // only a URI, so sidecars set only that.
     let at_gateway = matches!(side, Side::Gateway { .. });
     SetCurrentClientCertDetails {
         subject: chosen.subject.or(at_gateway.then_some(true)).and_then(boolean),

@@ -93,7 +93,7 @@ pub(super) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
         return;
     }
     let setting = destination.policy.locality(&destination.snapshot.settings);
-    // A proxy knows an endpoint by its address. A peer must not take the place of a workload by naming that one's.
+    // A proxy knows an endpoint by its address. A peer must not displace a local workload by advertising its address.
     let workloads = destination.host.endpoints().into_iter().map(|(_, workload)| workload);
     let mut taken: BTreeSet<_> = workloads
         .filter_map(|one| Some(SocketAddr::new(one.address.parse().ok()?, destination.port.at(one)?)))
@@ -102,8 +102,8 @@ pub(super) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
     for (peer, _, subset) in serving.iter().filter(|(_, _, subset)| subset.endpoints > 0) {
         for gateway in peer.gateways() {
             let Some(address) = gateway.address.parse().ok().filter(|address| taken.insert(*address)) else { continue };
-            let place = WorkloadEntry { locality: gateway.locality.clone(), ..WorkloadEntry::default() };
-            let distance = setting.as_ref().map(|setting| setting.distance(&destination.caller.labels, &place));
+            let as_workload = WorkloadEntry { locality: gateway.locality.clone(), ..WorkloadEntry::default() };
+            let distance = setting.as_ref().map(|setting| setting.distance(&destination.caller.labels, &as_workload));
             let localities = priorities.entry((gateway.unreachable, distance)).or_default();
             localities.entry(Locality::parse(&gateway.locality)).or_default().push(endpoint_of(peer, address, subset));
         }
@@ -116,8 +116,8 @@ pub(super) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
 
 fn endpoint_of(peer: &Peer, address: SocketAddr, subset: &ImportedSubset) -> LbEndpoint {
     let gateways = u32::try_from(peer.gateways().len()).unwrap_or(u32::MAX);
-    // When a peer is removed, its TLS settings go before its endpoints. With `tlsMode`, nothing leaves in plaintext
-    // meanwhile.
+    // When a peer is removed, its TLS settings are removed before its endpoints. With `tlsMode`, nothing leaves in
+    // plaintext meanwhile.
     let labels = fields([(PEER_LABEL, text(peer.name())), ("tlsMode", text(TLS_MODE))]);
     let weight = subset.endpoints.min(WEIGHT_MAX) * WEIGHT_SCALE / gateways;
     let plain = endpoint::plain(ip_socket(address.ip(), address.port()), weight);

@@ -38,7 +38,7 @@ impl Version {
     }
 
     /// Whether `text` is a version with the same content. It may come from another member.
-    pub fn names(self, text: &str) -> bool {
+    pub fn matches(self, text: &str) -> bool {
         let fingerprint = text.split_once('-').and_then(|(_, fingerprint)| u64::from_str_radix(fingerprint, 16).ok());
         fingerprint == Some(self.fingerprint)
     }

@@ -104,7 +104,7 @@ impl ResourceType {
         self.row().short_name
     }
 
-    /// Its place in the make-before-break order of a push.
+    /// Its stage in the make-before-break order of a push.
     pub fn stage(self) -> Stage {
         self.row().stage
     }

@@ -165,7 +165,7 @@ fn http_route(entry: &HttpRoute, matched: Option<&HttpMatch>, context: Context<'
     } else {
         route::Action::Route(route_action(entry, context))
     };
-    let edits = Edits::of(entry.headers.as_ref());
+    let mutations = HeaderMutations::of(entry.headers.as_ref());
     Route {
         name,
         stat_prefix: matched.map(|matched| matched.stat_prefix.clone()).unwrap_or_default(),
@@ -173,10 +173,10 @@ fn http_route(entry: &HttpRoute, matched: Option<&HttpMatch>, context: Context<'
         r#match: Some(matched.map_or_else(every_path, route_match)),
         action: Some(action),
         typed_per_filter_config: filter_config(entry),
-        request_headers_to_add: edits.request_add,
-        request_headers_to_remove: edits.request_remove,
-        response_headers_to_add: edits.response_add,
-        response_headers_to_remove: edits.response_remove,
+        request_headers_to_add: mutations.request_add,
+        request_headers_to_remove: mutations.request_remove,
+        response_headers_to_add: mutations.response_add,
+        response_headers_to_remove: mutations.response_remove,
         ..Default::default()
     }
 }
@@ -264,7 +264,7 @@ fn route_action(entry: &HttpRoute, context: Context<'_>) -> RouteAction {
     });
     // As in Istio, a fault turns off timeout and retries, which would hide it from the caller.
     let no_fault = entry.fault.is_none();
-    let timeout = entry.timeout.filter(|_| no_fault).map(|span| duration(span.0)).unwrap_or_default();
+    let timeout = entry.timeout.filter(|_| no_fault).map(|value| duration(value.0)).unwrap_or_default();
     let authority = rewrite.map(|rewrite| rewrite.authority.clone()).filter(|authority| !authority.is_empty());
     let authority = authority.or_else(|| set_authority(entry.headers.as_ref()));
     RouteAction {
@@ -295,15 +295,15 @@ fn cluster_specifier(destinations: &[HttpDestination], context: Context<'_>) -> 
 }
 
 fn weighted(to: &HttpDestination, weight: u32, context: Context<'_>) -> ClusterWeight {
-    let edits = Edits::of(to.headers.as_ref());
+    let mutations = HeaderMutations::of(to.headers.as_ref());
     let authority = set_authority(to.headers.as_ref());
     ClusterWeight {
         name: destination_cluster(to.destination.as_ref(), context),
         weight: number(weight),
-        request_headers_to_add: edits.request_add,
-        request_headers_to_remove: edits.request_remove,
-        response_headers_to_add: edits.response_add,
-        response_headers_to_remove: edits.response_remove,
+        request_headers_to_add: mutations.request_add,
+        request_headers_to_remove: mutations.request_remove,
+        response_headers_to_add: mutations.response_add,
+        response_headers_to_remove: mutations.response_remove,
         host_rewrite_specifier: authority.map(cluster_weight::HostRewriteSpecifier::HostRewriteLiteral),
         ..Default::default()
     }
@@ -350,7 +350,7 @@ fn redirect_action(redirect: &HttpRedirect, request_port: u16) -> RedirectAction
     }
 }
 
-/// The port that a redirect names. 0 names none, which stands for the default of its scheme.
+/// The port that a redirect names. 0 means the default of its scheme.
 fn redirect_port(redirect: &HttpRedirect, request_port: u16) -> u32 {
     let is_derived = redirect.derive_port == Some(DerivePort::FromRequestPort);
     match (redirect.scheme.as_str(), if is_derived { request_port.into() } else { redirect.port }) {
@@ -362,14 +362,14 @@ fn redirect_port(redirect: &HttpRedirect, request_port: u16) -> u32 {
 
 /// Changes of headers, in Envoy's form.
 #[derive(Default)]
-struct Edits {
+struct HeaderMutations {
     request_add: Vec<HeaderValueOption>,
     request_remove: Vec<String>,
     response_add: Vec<HeaderValueOption>,
     response_remove: Vec<String>,
 }
 
-impl Edits {
+impl HeaderMutations {
     fn of(headers: Option<&Headers>) -> Self {
         let Some(Headers { request, response }) = headers else { return Self::default() };
         let removed = |operations: &Option<HeaderOperations>| {
@@ -411,7 +411,7 @@ pub(crate) fn tcp_clusters(entries: &[TcpRoute], context: Context<'_>) -> Option
     entries.iter().find(fits).map(|entry| weighted_clusters(&entry.route, context))
 }
 
-/// The server names of each entry for passing TLS through, and the weighted clusters that it leads to.
+/// The server names of each entry for passing TLS through, and the weighted clusters that it routes to.
 pub(crate) fn tls_clusters<'a>(entries: &'a [TlsRoute], context: Context<'_>) -> Vec<(Vec<&'a str>, WeightedClusters)> {
     let fits = |matched: &&TlsMatch| tls_match_applies(matched, context);
     let names = |entry: &'a TlsRoute| {

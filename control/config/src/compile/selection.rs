@@ -21,19 +21,19 @@ pub(super) enum Selection {
 }
 
 impl Selection {
-    /// The selected hosts that the namespace `viewer` sees, ordered by name.
-    pub(super) fn hosts<'a>(&self, mesh: &'a Mesh, viewer: &'a str) -> Vec<&'a Arc<Host>> {
+    /// The selected hosts that the namespace `client_namespace` sees, ordered by name.
+    pub(super) fn hosts<'a>(&self, mesh: &'a Mesh, client_namespace: &'a str) -> Vec<&'a Arc<Host>> {
         match self {
-            Self::All => mesh.catalog.seen_by(viewer).collect(),
-            Self::Only(names) => names.iter().filter_map(|name| mesh.catalog.find(name, viewer)).collect(),
+            Self::All => mesh.catalog.seen_by(client_namespace).collect(),
+            Self::Only(names) => names.iter().filter_map(|name| mesh.catalog.find(name, client_namespace)).collect(),
         }
     }
 
-    /// The virtual services that sidecars of the namespace `viewer` follow, each with its selected hosts. The oldest first.
-    pub(super) fn virtual_services<'a>(&self, mesh: &'a Mesh, viewer: &str) -> Vec<Bound<'a>> {
-        let Self::Only(names) = self else { return bound_to(&mesh.snapshot, MESH, viewer) };
+    /// The virtual services that sidecars of the namespace `client_namespace` follow, each with its selected hosts. The oldest first.
+    pub(super) fn virtual_services<'a>(&self, mesh: &'a Mesh, client_namespace: &str) -> Vec<Bound<'a>> {
+        let Self::Only(names) = self else { return bound_to(&mesh.snapshot, MESH, client_namespace) };
         let mut services: Vec<_> =
-            names.iter().flat_map(|name| mesh.virtual_services.naming(name, MESH, viewer)).collect();
+            names.iter().flat_map(|name| mesh.virtual_services.for_host(name, MESH, client_namespace)).collect();
         services.sort_by(|left, right| left.stored.age().cmp(&right.stored.age()));
         services.dedup_by(|left, right| left.stored.id() == right.stored.id());
         for service in &mut services {

@@ -6,7 +6,7 @@ use proto::envoy::config::route::v3::RouteConfiguration;
 
 use super::{Compiled, Named, Provenance, on_demand, outbound, selection::Selection};
 use crate::{
-    mesh::{Read, note},
+    mesh::{Read, record_read},
     proxy::{Proxy, Role},
 };
 
@@ -48,7 +48,7 @@ impl Compiled {
         if let Some(last) = last.filter(|last| is_current(last)) {
             return last.clone();
         }
-        self.table_pool.get_or_make((part.clone(), self.route_key(proxy)), is_current, || {
+        self.table_cache.get_or_make((part.clone(), self.route_key(proxy)), is_current, || {
             let (tables, origin) = self.compile(|| self.route_tables(proxy, part));
             let is_empty = tables.iter().all(|table| table.virtual_hosts.is_empty());
             Tables { named: self.encode(&tables, |table| &table.name, last.map(|last| &last.named)), is_empty, origin }
@@ -59,7 +59,7 @@ impl Compiled {
         match (proxy.role, part) {
             (_, RoutePart::Target(name)) => {
                 // The read is the whole result: a bundle gets the clusters of every host that its tables have read.
-                note(|| Read::Host(name.to_string()));
+                record_read(|| Read::Host(name.to_string()));
                 Vec::new()
             }
             (Role::Gateway, _) => self.gateways(proxy).route_tables(),

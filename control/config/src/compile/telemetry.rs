@@ -2,7 +2,7 @@
 //!
 //! - Traces and logs for backends go to the members, over the cluster that the proxy also gets its configuration from.
 //! - An Envoy also logs everything for the dashboard. Our proxy counts by itself.
-//! - What no Envoy can do, the metrics, is in the metadata of listeners. An Envoy ignores it.
+//! - Metric overrides are in the metadata of listeners. Only our proxy reads them.
 
 mod format;
 
@@ -62,14 +62,14 @@ use super::{
 use crate::{
     mesh::{
         Catalog, Snapshot,
-        telemetry::{AppliedTelemetry, Provider, Signal, Traces, find_provider, taking, telemetry_of},
+        telemetry::{AppliedTelemetry, Provider, Signal, Traces, find_provider, providers_for, telemetry_of},
     },
     proxy::Proxy,
 };
 
 /// The cluster of the members in the bootstrap of an Envoy.
 const MEMBERS: &str = "mesh";
-/// Tells a member which backends get the spans of a call, separated by commas.
+/// The gRPC metadata that names the backends for the spans of a call, separated by commas.
 const BACKENDS: &str = "x-meshstore-backend";
 /// The key of the metadata that only our proxy reads.
 const METADATA: &str = "meshstore";
@@ -84,8 +84,8 @@ pub(super) fn add(
     catalog: &Catalog,
     mesh: &TrustDomain,
 ) {
-    let applying = telemetry_of(snapshot, &proxy.namespace, &proxy.labels);
-    let side = |side| Reports::new(&applying, side, proxy, snapshot, mesh);
+    let applied = telemetry_of(snapshot, &proxy.namespace, &proxy.labels);
+    let side = |side| ListenerTelemetry::new(&applied, side, proxy, snapshot, mesh);
     let [client, server] = [side(Side::Client), side(Side::Server)];
     for listener in listeners {
         let is_inbound = listener.traffic_direction == i32::from(TrafficDirection::Inbound);
@@ -96,11 +96,11 @@ pub(super) fn add(
 }
 
 /// What the listeners of one side report.
-struct Reports {
+struct ListenerTelemetry {
     tracing: Option<Tracing>,
     /// Envoy needs span names in its configuration; our proxy derives them.
     names_spans: bool,
-    /// How an Envoy makes IDs of requests, if not in its usual way.
+    /// Envoy's request ID extension, if it differs from the default.
     request_ids: Option<RequestIdExtension>,
     logs: Vec<Log>,
     /// The changed metrics.
@@ -120,20 +120,20 @@ enum Target {
     File(Box<FileAccessLog>),
 }
 
-impl Reports {
+impl ListenerTelemetry {
     fn new(
-        applying: &AppliedTelemetry<'_>,
+        applied: &AppliedTelemetry<'_>,
         side: Side,
         proxy: &Proxy,
         snapshot: &Snapshot,
         mesh: &TrustDomain,
     ) -> Self {
-        let traces = applying.traces(side);
+        let traces = applied.traces(side);
         let by_request_id = traces.as_ref().is_none_or(|traces| traces.by_request_id);
-        let logs = applying.logs(side, &taking(snapshot, Signal::Logs)).into_iter();
+        let logs = applied.logs(side, &providers_for(snapshot, Signal::Logs)).into_iter();
         let logs = logs.filter_map(|(name, filter)| Log::new(name, filter, snapshot));
         let dashboard = Log { target: Target::Members(DASHBOARD.to_owned()), filter: None };
-        let overrides = applying.overrides(side);
+        let overrides = applied.overrides(side);
         Self {
             tracing: traces.and_then(|traces| tracing(traces, proxy, snapshot, mesh)),
             names_spans: proxy.is_envoy,
@@ -175,10 +175,10 @@ impl Reports {
     }
 }
 
-/// `None` if no backend takes the traces.
+/// `None` if no backend accepts traces.
 fn tracing(traces: Traces, proxy: &Proxy, snapshot: &Snapshot, mesh: &TrustDomain) -> Option<Tracing> {
-    let Traces { mut providers, sampling, custom_tags, istio_tags, passed_on, by_request_id: _ } = traces;
-    let known = taking(snapshot, Signal::Traces);
+    let Traces { mut providers, sampling, custom_tags, istio_tags, propagates_context, by_request_id: _ } = traces;
+    let known = providers_for(snapshot, Signal::Traces);
     providers.retain(|name| known.contains(name));
     let backends = if providers.is_empty() { known } else { providers };
     if backends.is_empty() {
@@ -207,7 +207,7 @@ fn tracing(traces: Traces, proxy: &Proxy, snapshot: &Snapshot, mesh: &TrustDomai
             name: "envoy.tracers.opentelemetry".to_owned(),
             config_type: Some(tracing::http::ConfigType::TypedConfig(any(&config))),
         }),
-        no_context_propagation: !passed_on,
+        no_context_propagation: !propagates_context,
         ..Tracing::default()
     })
 }
@@ -260,7 +260,7 @@ fn custom_tag(tag: resources::kinds::telemetry::CustomTag) -> Option<custom_tag:
 }
 
 impl Log {
-    /// `None` if the provider takes no logs.
+    /// `None` if the provider accepts no logs.
     fn new(name: String, filter: Option<String>, snapshot: &Snapshot) -> Option<Self> {
         let (provider, signals) = find_provider(snapshot, &name)?;
         let target = match provider {

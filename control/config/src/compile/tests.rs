@@ -42,7 +42,7 @@ fn bookinfo() -> Compiled {
     compiled(mesh(BOOKINFO))
 }
 
-fn open<M: Message + Name + Default>(any: &Any) -> M {
+fn unpack<M: Message + Name + Default>(any: &Any) -> M {
     assert_eq!(any.type_url, M::type_url());
     M::decode(&any.value[..]).expect("what was encoded")
 }
@@ -50,7 +50,7 @@ fn open<M: Message + Name + Default>(any: &Any) -> M {
 fn get<M: Message + Name + Default>(config: &ProxyConfig, resource_type: ResourceType, name: &str) -> M {
     let names: Vec<_> = config.resources(resource_type).iter().map(|resource| resource.name.clone()).collect();
     let resource = config.resources(resource_type).get(name).unwrap_or_else(|| panic!("{name} is not among {names:?}"));
-    open(&resource.body)
+    unpack(&resource.body)
 }
 
 fn cluster(config: &ProxyConfig, name: &str) -> Cluster {
@@ -137,7 +137,7 @@ fn clients_use_mutual_tls_with_endpoints_that_support_it() {
     else {
         panic!("{socket:?}")
     };
-    let tls: UpstreamTlsContext = open(any);
+    let tls: UpstreamTlsContext = unpack(any);
     assert_eq!(tls.sni, "outbound_.9080_._.reviews.default.svc.cluster.local");
     let common = tls.common_tls_context.expect("set");
     assert_eq!(common.alpn_protocols, ["http/1.1"]);
@@ -353,7 +353,7 @@ fn rules_for_certain_clients_apply_only_to_them() {
     assert_eq!(others.len(), 1);
     let reviews = routes(&bookinfo.for_proxy(&sidecar("reviews"), None), "http_proxy", "ratings");
     assert_eq!(reviews.len(), 2);
-    let fault: HttpFault = open(&reviews[0].typed_per_filter_config["envoy.filters.http.fault"]);
+    let fault: HttpFault = unpack(&reviews[0].typed_per_filter_config["envoy.filters.http.fault"]);
     assert_eq!(fault.delay.expect("set").percentage.expect("set").numerator, 125_000);
     assert_eq!(fault.abort.expect("set").percentage.expect("set").numerator, 1_000_000);
     let Some(Action::Route(action)) = &reviews[0].action else { panic!() };
@@ -402,7 +402,7 @@ fn a_tcp_listener_forwards_to_its_service() {
     let Some(filter::ConfigType::TypedConfig(any)) = &listener.filter_chains[0].filters[0].config_type else {
         panic!()
     };
-    let proxy: TcpProxy = open(any);
+    let proxy: TcpProxy = unpack(any);
     let expected = "outbound|27017||ratings.default.svc.cluster.local".to_owned();
     assert_eq!(proxy.cluster_specifier, Some(tcp_proxy::ClusterSpecifier::Cluster(expected)));
 }
@@ -414,7 +414,7 @@ fn a_gateway_serves_its_virtual_services() {
     let Some(filter::ConfigType::TypedConfig(any)) = &listener.filter_chains[0].filters[0].config_type else {
         panic!()
     };
-    let manager: HttpConnectionManager = open(any);
+    let manager: HttpConnectionManager = unpack(any);
     assert_eq!(manager.http_filters.last().expect("filters").name, "envoy.filters.http.router");
     let routes = routes(&config, "http.8080", "*");
     let paths: Vec<_> =
@@ -427,8 +427,8 @@ fn a_gateway_serves_its_virtual_services() {
     assert!(routes[3].r#match.as_ref().expect("set").headers[0].invert_match);
     assert!(matches!(&routes[4].action, Some(Action::DirectResponse(response)) if response.status == 418));
     assert_eq!(config.resources(ResourceType::Cluster).get(REVIEWS).map(|found| &*found.name), Some(REVIEWS));
-    let nobody = Proxy { labels: labels(&[("istio", "other")]), ..gateway() };
-    assert_eq!(bookinfo().for_proxy(&nobody, None).resources(ResourceType::Listener).iter().count(), 0);
+    let unselected = Proxy { labels: labels(&[("istio", "other")]), ..gateway() };
+    assert_eq!(bookinfo().for_proxy(&unselected, None).resources(ResourceType::Listener).iter().count(), 0);
 }
 
 /// Two servers of one port with certificates of their own, and one whose certificate is missing.
@@ -474,7 +474,7 @@ fn a_gateway_gets_the_certificates_that_it_names() {
     let secrets: Vec<_> = config.resources(ResourceType::Secret).iter().map(|secret| &*secret.name).collect();
     assert_eq!(secrets, ["kubernetes://common", "kubernetes://shop", "kubernetes://shop-cacert"]);
 
-    // A connection without a client certificate does not lead to the host that needs one.
+    // A connection without a client certificate does not reach the host that needs one.
     let table: RouteConfiguration = get(&config, ResourceType::Route, "https.8443.*");
     let direct_response = |domain: &str| {
         let host = table.virtual_hosts.iter().find(|host| host.domains == [domain]).expect("the host");

@@ -274,7 +274,7 @@ fn edit_common(socket: &mut TransportSocket, set: impl Fn(&mut CommonTlsContext)
     edit(context, |context: &mut DownstreamTlsContext| context.common_tls_context.iter_mut().for_each(&set));
 }
 
-/// The file `FOLDER/NAME.json`.
+/// The file `DIRECTORY/NAME.json`.
 fn file(directory: &str, name: &str) -> ConfigSource {
     let source = PathConfigSource {
         path: format!("{directory}/{name}.json"),

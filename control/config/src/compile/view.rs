@@ -1,6 +1,7 @@
 //! Compiles clusters and endpoints once for each group of equivalent proxies, and updates them incrementally.
 //!
-//! - A host is compiled once for all callers that follow the same destination rules for it, unless those tell them apart.
+//! - A host is compiled once for all callers that follow the same destination rules for it, unless those distinguish
+//!   them.
 //! - It is compiled again only if its resource, its rules, its workloads or something else that it was compiled from changed.
 //! - The next view costs as much as what changed. Without an earlier one, all hosts are compiled.
 
@@ -35,7 +36,7 @@ pub(super) struct View {
     pub(super) clusters: Arc<Named>,
     pub(super) endpoints: Arc<Named>,
     hosts: OrderedMap<String, Arc<CompiledHost>>,
-    /// What hosts were compiled from, besides themselves. If it changes, all are looked at.
+    /// What hosts were compiled from, besides themselves. If it changes, all are checked.
     common: Arc<BTreeSet<Read>>,
     /// The state that the view belongs to.
     changes: Arc<Changes>,
@@ -88,7 +89,7 @@ pub(super) struct HostCache(Mutex<Compilations>);
 #[derive(Debug, Default)]
 struct Compilations {
     hosts: HashMap<String, Vec<Weak<CompiledHost>>>,
-    /// With more names than this, unused ones are forgotten.
+    /// With more names than this, unused ones are evicted.
     names_max: usize,
 }
 
@@ -103,7 +104,7 @@ impl HostCache {
         if let Some(compiled) = known {
             // A cache hit reads nothing, but the enclosing computation still depends on everything that the cached
             // result read.
-            compiled.origin.reads.note();
+            compiled.origin.reads.record_read();
             return compiled;
         }
         let compiled = Arc::new(compile_host(host, rules, caller, inputs));
@@ -111,13 +112,13 @@ impl HostCache {
         let same_name = known.hosts.entry(host.name.clone()).or_default();
         same_name.retain(|compiled| compiled.strong_count() > 0);
         same_name.push(Arc::downgrade(&compiled));
-        known.forget_unused();
+        known.evict_unused();
         compiled
     }
 }
 
 impl Compilations {
-    fn forget_unused(&mut self) {
+    fn evict_unused(&mut self) {
         if self.hosts.len() > self.names_max {
             self.hosts.retain(|_, compiled| compiled.iter().any(|compiled| compiled.strong_count() > 0));
             // Doubling the threshold keeps the cost of sweeping constant for each insertion.
@@ -131,7 +132,7 @@ pub(super) fn host(
     caller: &Caller,
     name: &str,
     inputs: Inputs<'_>,
-    pool: &HostCache,
+    host_cache: &HostCache,
 ) -> (Option<Arc<CompiledHost>>, Reads) {
     recording(|| {
         let Mesh { snapshot, catalog, destination_rules, .. } = inputs.mesh;
@@ -148,21 +149,21 @@ pub(super) fn host(
             relevant.labels.insert(GATEWAY_LABEL.to_owned(), gateway.clone());
         }
         let [now, before] = inputs.peer_authentications.of(host.namespace());
-        Some(pool.get(host, [rules, now, before], relevant, inputs))
+        Some(host_cache.get(host, [rules, now, before], relevant, inputs))
     })
 }
 
 impl View {
     /// Compiles the view of `caller`. What did not change is taken from `earlier`.
-    pub(super) fn new(caller: &Caller, inputs: Inputs<'_>, pool: &HostCache, earlier: Option<&Arc<Self>>) -> Self {
+    pub(super) fn new(caller: &Caller, inputs: Inputs<'_>, host_cache: &HostCache, earlier: Option<&Arc<Self>>) -> Self {
         let changed = earlier.and_then(|earlier| Some((earlier, earlier.changed_hosts(&inputs.mesh.changes)?)));
         if let Some((earlier, changed)) = changed {
-            return earlier.next(caller, &changed, inputs, pool);
+            return earlier.next(caller, &changed, inputs, host_cache);
         }
         let mut hosts = OrderedMap::default();
         let mut common = BTreeSet::new();
         for seen in inputs.mesh.catalog.seen_by(&caller.namespace) {
-            let (compiled, reads) = host(caller, &seen.name, inputs, pool);
+            let (compiled, reads) = host(caller, &seen.name, inputs, host_cache);
             add_common(&mut common, &seen.name, &reads);
             hosts.extend(compiled.map(|compiled| (seen.name.clone(), compiled)));
         }
@@ -195,23 +196,23 @@ impl View {
     }
 
     /// The view after some hosts have changed.
-    fn next(&self, caller: &Caller, changed: &BTreeSet<String>, inputs: Inputs<'_>, pool: &HostCache) -> Self {
+    fn next(&self, caller: &Caller, changed: &BTreeSet<String>, inputs: Inputs<'_>, host_cache: &HostCache) -> Self {
         let mut hosts = self.hosts.clone();
         let mut common = self.common.clone();
         let mut clusters = Vec::new();
         let mut endpoints = Vec::new();
         for name in changed {
-            let (now, reads) = host(caller, name, inputs, pool);
+            let (now, reads) = host(caller, name, inputs, host_cache);
             add_common(Arc::make_mut(&mut common), name, &reads);
             let before = hosts.get(name).cloned();
-            let gone = |all: &[Arc<Encoded>]| all.iter().map(|old| (old.name.clone(), None)).collect::<Vec<_>>();
+            let removed = |all: &[Arc<Encoded>]| all.iter().map(|old| (old.name.clone(), None)).collect::<Vec<_>>();
             let new =
                 |all: &[Arc<Encoded>]| all.iter().map(|new| (new.name.clone(), Some(new.clone()))).collect::<Vec<_>>();
             let replace = |all: fn(&CompiledHost) -> &[Arc<Encoded>]| {
                 let new = now.iter().flat_map(|now| new(all(now))).collect::<Vec<_>>();
-                let mut gone = before.iter().flat_map(|before| gone(all(before))).collect::<Vec<_>>();
-                gone.retain(|(name, _)| new.iter().all(|(other, _)| other != name));
-                gone.into_iter().chain(new)
+                let mut removed = before.iter().flat_map(|before| removed(all(before))).collect::<Vec<_>>();
+                removed.retain(|(name, _)| new.iter().all(|(other, _)| other != name));
+                removed.into_iter().chain(new)
             };
             clusters.extend(replace(|host| &host.clusters));
             endpoints.extend(replace(|host| &host.endpoints));

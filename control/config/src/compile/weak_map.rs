@@ -1,4 +1,4 @@
-//! Finds what another proxy already uses, and keeps nothing alive itself.
+//! A cache of weak references, by which proxies share compiled results.
 
 use std::{
     collections::BTreeMap,
@@ -7,7 +7,8 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// A map whose entries go with the last user of their value. Proxies choose the keys, by their labels and hosts.
+/// A map whose entries are dropped with the last user of their value. Proxies choose the keys, by their labels and
+/// hosts.
 #[derive(Debug)]
 pub(super) struct WeakMap<K, V>(Mutex<Entries<K, V>>);
 

@@ -36,8 +36,8 @@ pub(crate) fn edit<M: Name + Default>(packed: &mut Any, change: impl FnOnce(&mut
 }
 
 #[expect(clippy::cast_possible_wrap, reason = "durations are validated to be at most a day")]
-pub(crate) fn duration(span: Duration) -> pb::Duration {
-    pb::Duration { seconds: span.as_secs() as i64, nanos: span.subsec_nanos() as i32 }
+pub(crate) fn duration(value: Duration) -> pb::Duration {
+    pb::Duration { seconds: value.as_secs() as i64, nanos: value.subsec_nanos() as i32 }
 }
 
 /// The value of an optional field.
@@ -106,7 +106,7 @@ pub(crate) fn starting_with(text: impl Into<String>) -> StringMatcher {
 }
 
 /// Matches the whole text with an RE2 expression.
-#[expect(deprecated, reason = "without it, an Envoy that Istio did not start refuses most expressions as too large")]
+#[expect(deprecated, reason = "without it, an Envoy that Istio did not start rejects most expressions as too large")]
 pub(crate) fn regex(regex: &str) -> RegexMatcher {
     let any_size = regex_matcher::GoogleRe2 { max_program_size: number(u32::MAX) };
     RegexMatcher { engine_type: Some(regex_matcher::EngineType::GoogleRe2(any_size)), ..short_regex(regex) }

@@ -104,7 +104,7 @@ impl<'a> DescribedService<'a> {
         let namespace = &stored.id().namespace;
         let is_host =
             service.hosts.iter().any(|host| self.compiled.snapshot.domain.full_name(host, namespace) == self.host.name);
-        if !is_host && !routes::leads_to(service, stored, &self.host.name) {
+        if !is_host && !routes::routes_to(service, stored, &self.host.name) {
             return None;
         }
         let mut settings = Vec::new();
@@ -129,10 +129,10 @@ impl<'a> DescribedService<'a> {
         if !followed.iter().any(|rule| Arc::ptr_eq(rule, stored)) {
             return None;
         }
-        let mut does = rule.traffic_policy.as_ref().map(policy_settings).unwrap_or_default();
+        let mut effects = rule.traffic_policy.as_ref().map(policy_settings).unwrap_or_default();
         if !rule.subsets.is_empty() {
             let names: Vec<_> = rule.subsets.iter().map(|subset| &*subset.name).collect();
-            does.push(format!("can route to the subsets {}", names.join(", ")));
+            effects.push(format!("can route to the subsets {}", names.join(", ")));
         }
         let callers = if rule.selector().is_some() {
             format!("Selected clients in {namespace}")
@@ -141,27 +141,27 @@ impl<'a> DescribedService<'a> {
         } else {
             format!("Clients in {namespace}")
         };
-        let does = if does.is_empty() { "use the default settings".to_owned() } else { does.join(", ") };
-        Some(format!("{callers} {does}."))
+        let effects = if effects.is_empty() { "use the default settings".to_owned() } else { effects.join(", ") };
+        Some(format!("{callers} {effects}."))
     }
 
     fn health_check(&self, stored: &Arc<Stored>) -> Option<String> {
         let rules = &self.compiled.destination_rules;
-        let made = rules.health_checks(&self.host.name, self.host.namespace(), &stored.id().namespace);
-        let is_made = made.iter().any(|check| Arc::ptr_eq(check, stored));
-        is_made.then(|| "Clients run active health checks, and skip unhealthy endpoints.".to_owned())
+        let checks = rules.health_checks(&self.host.name, self.host.namespace(), &stored.id().namespace);
+        let is_used = checks.iter().any(|check| Arc::ptr_eq(check, stored));
+        is_used.then(|| "Clients run active health checks, and skip unhealthy endpoints.".to_owned())
     }
 
-    /// A gateway matters if one of its virtual services leads here.
+    /// A gateway matters if one of its virtual services routes to this service.
     fn gateway(&self, stored: &Stored, gateway: &Gateway) -> Option<String> {
-        let leads_here = services_at(self.compiled, stored.id())
-            .any(|(service, spec)| routes::leads_to(spec, service, &self.host.name));
+        let routes_here = services_at(self.compiled, stored.id())
+            .any(|(service, spec)| routes::routes_to(spec, service, &self.host.name));
         let port = |server: &Server| {
             let hosts: Vec<_> = server.host_names().map(|host| if host == "*" { "all hosts" } else { host }).collect();
             format!("port {} for {}", server.port.as_ref().map_or(0, |port| port.number), hosts.join(", "))
         };
         let ports: Vec<_> = gateway.servers.iter().map(port).collect();
-        leads_here.then(|| format!("Accepts ingress traffic on {}.", ports.join("; ")))
+        routes_here.then(|| format!("Accepts ingress traffic on {}.", ports.join("; ")))
     }
 
     fn peer_authentication(&self, stored: &Stored, policy: &PeerAuthentication) -> Option<String> {
@@ -182,12 +182,12 @@ impl<'a> DescribedService<'a> {
 
     fn request_authentication(&self, stored: &Stored, policy: &RequestAuthentication) -> Option<String> {
         let issuers: Vec<_> = policy.jwt_rules.iter().map(|rule| &*rule.issuer).collect();
-        let holds = self.holds(stored, policy.scope()) && !issuers.is_empty();
-        holds.then(|| format!("Verifies JWTs from {}, and rejects invalid ones.", issuers.join(", ")))
+        let applies = self.applies(stored, policy.scope()) && !issuers.is_empty();
+        applies.then(|| format!("Verifies JWTs from {}, and rejects invalid ones.", issuers.join(", ")))
     }
 
     fn authorization_policy(&self, stored: &Stored, policy: &AuthorizationPolicy) -> Option<String> {
-        if !self.holds(stored, policy.scope()) {
+        if !self.applies(stored, policy.scope()) {
             return None;
         }
         let rules = match policy.rules.len() {
@@ -209,14 +209,14 @@ impl<'a> DescribedService<'a> {
         let namespace = &stored.id().namespace;
         let selector = sidecar.workload_selector.as_ref().map(|selector| &selector.labels);
         let selects_one = selector.is_none_or(|selector| self.labels.iter().any(|labels| selects(selector, labels)));
-        let holds = (namespace == self.host.namespace() || namespace == ROOT_NAMESPACE) && selects_one;
-        let does = match sidecar.outbound_traffic_policy.as_ref()?.mode {
+        let applies = (namespace == self.host.namespace() || namespace == ROOT_NAMESPACE) && selects_one;
+        let effects = match sidecar.outbound_traffic_policy.as_ref()?.mode {
             OutboundTrafficMode::RegistryOnly => "may call only hosts in the service registry (REGISTRY_ONLY)",
             OutboundTrafficMode::AllowAny | OutboundTrafficMode::DynamicDns => {
                 "may call hosts outside the service registry (ALLOW_ANY)"
             }
         };
-        holds.then(|| format!("Its workloads {does}."))
+        applies.then(|| format!("Its workloads {effects}."))
     }
 
     fn telemetry(&self, stored: &Stored, telemetry: &Telemetry) -> Option<String> {
@@ -235,10 +235,10 @@ impl<'a> DescribedService<'a> {
             None => format!("logs requests{}", names(&entry.providers)),
         });
         let metrics = (!telemetry.metrics.is_empty()).then(|| "changes metrics".to_owned());
-        let does: Vec<_> = traces.chain(logs).chain(metrics).collect();
+        let effects: Vec<_> = traces.chain(logs).chain(metrics).collect();
         let narrower = if telemetry.is_wide() { ", unless a narrower resource says otherwise" } else { "" };
-        let holds = !does.is_empty() && self.holds(stored, telemetry.scope());
-        holds.then(|| format!("Its proxy {}{narrower}.", does.join(", ")))
+        let applies = !effects.is_empty() && self.applies(stored, telemetry.scope());
+        applies.then(|| format!("Its proxy {}{narrower}.", effects.join(", ")))
     }
 
     fn objective(&self, stored: &Stored, objective: &Objective) -> Option<String> {
@@ -250,7 +250,7 @@ impl<'a> DescribedService<'a> {
     }
 
     /// Whether a policy applies to one of the workloads.
-    fn holds(&self, policy: &Stored, scope: Scope<'_>) -> bool {
+    fn applies(&self, policy: &Stored, scope: Scope<'_>) -> bool {
         self.labels
             .iter()
             .any(|labels| applies_to(scope, policy, &self.compiled.snapshot, self.host.namespace(), labels))

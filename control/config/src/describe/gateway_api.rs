@@ -8,7 +8,7 @@ use resources::{
     },
 };
 
-use super::routes::leads_to;
+use super::routes::routes_to;
 use crate::{
     compile::Compiled,
     mesh::{
@@ -22,7 +22,7 @@ pub(super) fn outline(compiled: &Compiled, stored: &Stored) -> Option<VirtualSer
     Resolver::of(compiled).outline(Route::of(stored)?)
 }
 
-/// A listener matters if one of its routes leads to `host`.
+/// A listener matters if one of its routes forwards to `host`.
 pub(super) fn listeners(
     compiled: &Compiled,
     owner: &Stored,
@@ -30,13 +30,13 @@ pub(super) fn listeners(
     host: &Host,
 ) -> Option<String> {
     let resolver = Resolver::of(compiled);
-    let leads_here = |route: Route<'_>| {
+    let routes_here = |route: Route<'_>| {
         let found = compiled.snapshot.get(route.id).zip(resolver.outline(route));
-        found.is_some_and(|(stored, outline)| leads_to(&outline, stored, &host.name))
+        found.is_some_and(|(stored, outline)| routes_to(&outline, stored, &host.name))
     };
     let used = listeners
         .iter()
-        .filter(|listener| resolver.routes_of_listener(owner.id(), listener).into_iter().any(leads_here));
+        .filter(|listener| resolver.routes_of_listener(owner.id(), listener).into_iter().any(routes_here));
     let ports: Vec<_> =
         used.map(|one| format!("port {} for {}", one.port, one.hostname.as_deref().unwrap_or("all hosts"))).collect();
     (!ports.is_empty()).then(|| format!("Accepts ingress traffic on {}.", ports.join("; ")))

@@ -78,7 +78,7 @@ pub struct SplitDescription {
     pub kind: String,
     /// Its namespace and name.
     pub resource: (String, String),
-    /// Which requests it takes, for example `all requests` or `header end-user is jason`.
+    /// Which requests it matches, for example `all requests` or `header end-user is jason`.
     pub matches: String,
     /// The destinations with their percentages.
     pub destinations: Vec<DestinationDescription>,
@@ -165,7 +165,7 @@ impl MeshDescription {
         }
     }
 
-    /// The routes that lead to the service with this host name.
+    /// The routes to the service with this host name.
     pub fn splits(&self, host: &str) -> Vec<SplitDescription> {
         self.compiled().map(|compiled| routes::to(&compiled, host)).unwrap_or_default()
     }
@@ -263,7 +263,7 @@ fn address(host: &str, port: u16) -> String {
 
 fn resource(stored: &Stored, effect: String) -> ResourceDescription {
     let mut shown = stored.resource.clone();
-    shown.hide_secrets();
+    shown.redact_secrets();
     let document: serde_json::Value = serde_json::from_str(&shown.to_json()).unwrap_or_default();
     ResourceDescription {
         kind: shown.id.kind.name().to_owned(),

@@ -12,7 +12,7 @@ use resources::{
 use super::{DestinationDescription, SplitDescription, gateway_api};
 use crate::{compile::Compiled, mesh::destination_rules::MergedRules};
 
-/// The routes that lead to `host`, in the order of their resources and rules.
+/// The routes to `host`, in the order of their resources and rules.
 pub(super) fn to(compiled: &Compiled, host: &str) -> Vec<SplitDescription> {
     let services = compiled.snapshot.all::<VirtualService>();
     let splits = services.flat_map(|(stored, service)| Routes { compiled, stored }.of(service, host));
@@ -21,8 +21,8 @@ pub(super) fn to(compiled: &Compiled, host: &str) -> Vec<SplitDescription> {
     splits.chain(outlines.flat_map(|(stored, outline)| Routes { compiled, stored }.of(&outline, host))).collect()
 }
 
-/// Whether a virtual service leads requests to `host`.
-pub(super) fn leads_to(service: &VirtualService, stored: &Stored, host: &str) -> bool {
+/// Whether a virtual service routes requests to `host`.
+pub(super) fn routes_to(service: &VirtualService, stored: &Stored, host: &str) -> bool {
     let http = service.http.iter().flat_map(|route| &route.route).filter_map(|to| to.destination.as_ref());
     let tcp = service.tcp.iter().flat_map(|route| &route.route);
     let tls = service.tls.iter().flat_map(|route| &route.route);
@@ -38,7 +38,7 @@ struct Routes<'a> {
 
 impl Routes<'_> {
     fn of(&self, service: &VirtualService, host: &str) -> Vec<SplitDescription> {
-        if !leads_to(service, self.stored, host) {
+        if !routes_to(service, self.stored, host) {
             return Vec::new();
         }
         let http = service.http.iter().enumerate().map(|(index, route)| (http_matches(route, index), self.http(route)));

@@ -3,7 +3,6 @@ use crate::testing::{BOOKINFO, mesh, secret, trust_domain};
 
 fn described(text: &str) -> MeshDescription {
     let compiled = Compiled::new(mesh(text), &trust_domain(), None);
-    // The sender may go: a receiver keeps the last value.
     let compiled = Arc::new(compiled);
     MeshDescription::new(move || Some(compiled.clone()))
 }
@@ -24,26 +23,26 @@ fn services_have_their_ports_and_endpoints() {
 }
 
 #[test]
-fn routes_are_told_in_words_with_their_shares() {
+fn routes_are_described_with_their_shares() {
     let mesh = described(BOOKINFO);
-    let told = |host: &str| {
+    let descriptions = |host: &str| {
         let splits = mesh.splits(host).into_iter();
         let to = |to: &DestinationDescription| format!("{} {} %", to.version, to.percent);
-        let told =
+        let descriptions =
             splits.map(|split| (split.matches, split.destinations.iter().map(to).collect::<Vec<_>>().join(", ")));
-        told.collect::<Vec<_>>()
+        descriptions.collect::<Vec<_>>()
     };
     let pair = |matches: &str, to: &str| (matches.to_owned(), to.to_owned());
     assert_eq!(
-        told(REVIEWS),
+        descriptions(REVIEWS),
         [pair("header end-user is jason", "v2 100 %"), pair("all other requests", "v1 90 %, v3 10 %")]
     );
-    let page = told("productpage.default.svc.cluster.local");
+    let page = descriptions("productpage.default.svc.cluster.local");
     assert!(page[0].0.starts_with("path is /productpage, or path starts with /static, or "), "{page:?}");
 }
 
 #[test]
-fn routes_of_the_gateway_api_are_told_alike() {
+fn routes_of_the_gateway_api_are_described_alike() {
     let files = [
         BOOKINFO,
         include_str!("../../../../examples/gateway-api/gateway.yaml"),

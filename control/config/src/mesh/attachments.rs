@@ -46,7 +46,7 @@ fn keys(stored: &Stored) -> impl Iterator<Item = Key> {
 }
 
 /// Records which parents, and which of their hosts, have other attachments now.
-pub(super) fn note_changes(snapshot: &Snapshot, changed: &[ChangedResource], history: &mut Changes) {
+pub(super) fn record_changes(snapshot: &Snapshot, changed: &[ChangedResource], history: &mut Changes) {
     let states = changed.iter().flat_map(|change| change.before.iter().chain(&change.after));
     for parent in states.flat_map(|stored| parents(stored)) {
         for host in snapshot.get(&parent).into_iter().flat_map(declared_hosts) {

@@ -21,7 +21,7 @@ use super::{
     ChangedResource, Changes, OrderedMap, Read, Snapshot,
     endpoints::{self, with_all_labels},
     hosts::{declared_hosts, join_ports},
-    note,
+    record_read,
 };
 
 /// The port of a workload that belongs to a port of a service.
@@ -104,19 +104,19 @@ impl Host {
         of_service.chain(of_entry).filter_map(|address| address.parse().ok()).collect()
     }
 
-    /// The host that it is another name of.
+    /// The host that it is an alias of.
     pub(crate) fn alias_of(&self) -> Option<&str> {
         self.stored.spec::<Service>()?.alias_of()
     }
 
-    /// Whether clients of the namespace `viewer` see it.
-    pub(crate) fn is_visible(&self, viewer: &str) -> bool {
-        visible(&self.export_to, self.namespace(), viewer)
+    /// Whether clients of the namespace `client_namespace` see it.
+    pub(crate) fn is_visible(&self, client_namespace: &str) -> bool {
+        visible(&self.export_to, self.namespace(), client_namespace)
     }
 
     /// Its endpoints. Those that are resources of their own have a name.
     pub(crate) fn endpoints(&self) -> Vec<(Option<&Id>, &WorkloadEntry)> {
-        note(|| Read::Workloads(self.name.clone()));
+        record_read(|| Read::Workloads(self.name.clone()));
         let listed = self.stored.spec::<ServiceEntry>().map(|entry| &entry.endpoints[..]).unwrap_or_default();
         let listed = listed.iter().map(|endpoint| (None, endpoint));
         let workloads = self.workloads.iter();
@@ -180,8 +180,8 @@ impl Catalog {
     pub(super) fn update(&mut self, snapshot: &Snapshot, changed: &[ChangedResource]) {
         let mut added = HashSet::new();
         for change in changed {
-            let gone = change.before.iter().flat_map(declared_hosts);
-            gone.for_each(|host| self.remove(&host));
+            let removed = change.before.iter().flat_map(declared_hosts);
+            removed.for_each(|host| self.remove(&host));
             for host in change.after.iter().flat_map(declared_hosts) {
                 added.extend(Selecting::of(&host));
                 self.add(host);
@@ -206,16 +206,16 @@ impl Catalog {
         }
     }
 
-    fn remove(&mut self, gone: &Host) {
-        if let Some(selecting) = Selecting::of(gone) {
+    fn remove(&mut self, removed: &Host) {
+        if let Some(selecting) = Selecting::of(removed) {
             self.selecting.remove(&selecting);
         }
-        let declared = self.hosts.get(&gone.name).into_iter().flatten();
-        let left: Vec<_> = declared.filter(|host| host.stored.id() != gone.stored.id()).cloned().collect();
+        let declared = self.hosts.get(&removed.name).into_iter().flatten();
+        let left: Vec<_> = declared.filter(|host| host.stored.id() != removed.stored.id()).cloned().collect();
         if left.is_empty() {
-            self.hosts.remove(&gone.name);
+            self.hosts.remove(&removed.name);
         } else {
-            self.hosts.insert(gone.name.clone(), join_ports(left));
+            self.hosts.insert(removed.name.clone(), join_ports(left));
         }
     }
 
@@ -288,13 +288,13 @@ impl Catalog {
     }
 
     /// Removes workloads from the hosts of a name, and adds those of `workloads` that they select.
-    fn replace_workloads(&mut self, name: &str, workloads: &[Arc<Stored>], is_gone: impl Fn(&Stored) -> bool) {
+    fn replace_workloads(&mut self, name: &str, workloads: &[Arc<Stored>], is_removed: impl Fn(&Stored) -> bool) {
         let Some(declared) = self.hosts.get(name) else { return };
         let replaced = declared.iter().map(|host| {
             let selects = |stored: &&Arc<Stored>| {
                 stored.spec::<WorkloadEntry>().is_some_and(|entry| host.selects(&stored.id().namespace, &entry.labels))
             };
-            let kept = host.workloads.iter().filter(|stored| !is_gone(stored));
+            let kept = host.workloads.iter().filter(|stored| !is_removed(stored));
             let mut now: Vec<_> = kept.chain(workloads.iter().filter(selects)).cloned().collect();
             now.sort_by(|left, right| left.id().cmp(right.id()));
             now.dedup_by(|left, right| left.id() == right.id() && left.modified == right.modified);
@@ -305,7 +305,7 @@ impl Catalog {
     }
 
     /// Records what differs from the catalog `before`.
-    pub(super) fn note_changes(&self, before: &Self, changes: &mut Changes) {
+    pub(super) fn record_changes(&self, before: &Self, changes: &mut Changes) {
         let is_same = |left: &Vec<Arc<Host>>, right: &Vec<Arc<Host>>| {
             left.len() == right.len() && left.iter().zip(right).all(|(left, right)| Arc::ptr_eq(left, right))
         };
@@ -333,35 +333,35 @@ impl Catalog {
 
     /// The names of all hosts.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        note(|| Read::Hosts);
+        record_read(|| Read::Hosts);
         self.hosts.keys().map(String::as_str)
     }
 
-    /// The host that the full name `name` means in the namespace `viewer`: the one that the namespace declares itself, else
+    /// The host that the full name `name` means in the namespace `client_namespace`: the one that the namespace declares itself, else
     /// the first one that it sees.
-    pub(crate) fn find(&self, name: &str, viewer: &str) -> Option<&Arc<Host>> {
-        note(|| Read::Host(name.to_owned()));
-        Self::seen(self.hosts.get(name)?, viewer)
+    pub(crate) fn find(&self, name: &str, client_namespace: &str) -> Option<&Arc<Host>> {
+        record_read(|| Read::Host(name.to_owned()));
+        Self::seen(self.hosts.get(name)?, client_namespace)
     }
 
-    /// Like [`Self::find`], but another name of a host of the mesh means that host.
-    pub(crate) fn resolve(&self, name: &str, viewer: &str) -> Option<&Arc<Host>> {
-        /// Aliases may form a circle.
+    /// Like [`Self::find`], but follows aliases.
+    pub(crate) fn resolve(&self, name: &str, client_namespace: &str) -> Option<&Arc<Host>> {
+        /// Aliases may form a cycle.
         const STEPS_MAX: usize = 8;
-        std::iter::successors(self.find(name, viewer), |host| self.find(host.alias_of()?, viewer))
+        std::iter::successors(self.find(name, client_namespace), |host| self.find(host.alias_of()?, client_namespace))
             .take(STEPS_MAX)
             .last()
     }
 
-    fn seen<'a>(declared: &'a [Arc<Host>], viewer: &str) -> Option<&'a Arc<Host>> {
-        let own = declared.iter().find(|host| host.namespace() == viewer && host.is_visible(viewer));
-        own.or_else(|| declared.iter().find(|host| host.is_visible(viewer)))
+    fn seen<'a>(declared: &'a [Arc<Host>], client_namespace: &str) -> Option<&'a Arc<Host>> {
+        let own = declared.iter().find(|host| host.namespace() == client_namespace && host.is_visible(client_namespace));
+        own.or_else(|| declared.iter().find(|host| host.is_visible(client_namespace)))
     }
 
-    /// All hosts that the namespace `viewer` sees, ordered by name.
-    pub(crate) fn seen_by<'a>(&'a self, viewer: &'a str) -> impl Iterator<Item = &'a Arc<Host>> {
-        note(|| Read::Hosts);
-        self.hosts.values().filter_map(move |declared| Self::seen(declared, viewer))
+    /// All hosts that the namespace `client_namespace` sees, ordered by name.
+    pub(crate) fn seen_by<'a>(&'a self, client_namespace: &'a str) -> impl Iterator<Item = &'a Arc<Host>> {
+        record_read(|| Read::Hosts);
+        self.hosts.values().filter_map(move |declared| Self::seen(declared, client_namespace))
     }
 
     /// The host with this full name. Of several, the one used by namespaces that declare none themselves.
@@ -371,26 +371,26 @@ impl Catalog {
 
     /// All hosts with this full name.
     pub(crate) fn named(&self, name: &str) -> &[Arc<Host>] {
-        note(|| Read::Host(name.to_owned()));
+        record_read(|| Read::Host(name.to_owned()));
         self.hosts.get(name).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// The number of names.
     pub(crate) fn len(&self) -> usize {
-        note(|| Read::Hosts);
+        record_read(|| Read::Hosts);
         self.hosts.len()
     }
 
     /// All hosts, also several with the same name.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Host>> {
-        note(|| Read::Hosts);
+        record_read(|| Read::Hosts);
         self.hosts.values().flatten()
     }
 
     /// The hosts that select workloads of `namespace` with these labels, ordered by name.
     pub(crate) fn serving(&self, namespace: &str, labels: &BTreeMap<String, String>) -> Vec<&Arc<Host>> {
         let names = labels.iter().flat_map(|(label, value)| {
-            note(|| Read::Selector { namespace: namespace.to_owned(), label: label.clone(), value: value.clone() });
+            record_read(|| Read::Selector { namespace: namespace.to_owned(), label: label.clone(), value: value.clone() });
             self.selecting_by(namespace, label, value).map(|one| &*one.host)
         });
         let names: std::collections::BTreeSet<_> = names.collect();

@@ -1,7 +1,7 @@
 //! Which destination rules and health checks a client follows.
 //!
-//! - The client's namespace is searched first, then that of the host's Service, then the root namespace. The first one with a
-//!   matching rule counts, and in it the rules with the most specific host.
+//! - The client's namespace is searched first, then that of the host's Service, then the root namespace. The first one
+//!   with a matching rule wins, and in it the rules with the most specific host.
 //! - Of these, the rules whose `workloadSelector` selects the client replace those without one.
 
 mod caller;
@@ -23,7 +23,7 @@ use resources::{
     more_specific, selects, visible,
 };
 
-use super::{ChangedResource, Changes, OrderedMap, Read, note};
+use super::{ChangedResource, Changes, OrderedMap, Read, record_read};
 use crate::proxy::{Proxy, Role};
 
 pub(crate) use caller::Caller;
@@ -48,28 +48,28 @@ impl DestinationRules {
     /// Follows a change of the configuration.
     pub(crate) fn update(&mut self, changed: &[ChangedResource], history: &mut Changes) {
         for change in changed {
-            for (stored, is_now) in
+            for (stored, is_added) in
                 change.before.iter().map(|old| (old, false)).chain(change.after.iter().map(|new| (new, true)))
             {
                 if let Some(check) = stored.spec::<HealthCheck>() {
-                    self.health_checks.update(&check.host, stored, is_now, history);
+                    self.health_checks.update(&check.host, stored, is_added, history);
                 }
                 let Some(rule) = stored.spec::<DestinationRule>() else { continue };
-                self.rules.update(&rule.host, stored, is_now, history);
-                self.count_labels(rule, is_now);
+                self.rules.update(&rule.host, stored, is_added, history);
+                self.count_labels(rule, is_added);
                 if rule.client_certificates().next().is_some() {
                     history.change(Read::ClientCertificates);
                     self.with_certificates.remove(stored.id());
-                    self.with_certificates.extend(is_now.then(|| (stored.id().clone(), stored.clone())));
+                    self.with_certificates.extend(is_added.then(|| (stored.id().clone(), stored.clone())));
                 }
             }
         }
     }
 
-    fn count_labels(&mut self, rule: &DestinationRule, is_now: bool) {
+    fn count_labels(&mut self, rule: &DestinationRule, is_added: bool) {
         let selected = rule.selector().into_iter().flat_map(BTreeMap::keys);
         for label in selected.chain(rule.localities().flat_map(LocalityLbSetting::caller_labels)) {
-            match self.labels.get(label).copied().unwrap_or(0).saturating_add_signed(if is_now { 1 } else { -1 }) {
+            match self.labels.get(label).copied().unwrap_or(0).saturating_add_signed(if is_added { 1 } else { -1 }) {
                 0 => self.labels.remove(label),
                 count => self.labels.insert(label.clone(), count),
             }
@@ -79,14 +79,14 @@ impl DestinationRules {
     /// The properties of a proxy that any rule depends on.
     pub(crate) fn caller(&self, proxy: &Proxy, mesh: &MeshConfig) -> Caller {
         let of_mesh = || mesh.locality_lb_setting.iter().flat_map(LocalityLbSetting::caller_labels);
-        let is_asked = |name: &String| {
-            name == GATEWAY_LABEL || self.labels.contains_key(name) || of_mesh().any(|asked| asked == name)
+        let is_matched_on = |name: &String| {
+            name == GATEWAY_LABEL || self.labels.contains_key(name) || of_mesh().any(|matched_on| matched_on == name)
         };
-        let asked = proxy.labels.iter().filter(|(name, _)| is_asked(name));
-        let asked = asked.map(|(name, value)| (name.clone(), value.clone()));
+        let matched_on = proxy.labels.iter().filter(|(name, _)| is_matched_on(name));
+        let matched_on = matched_on.map(|(name, value)| (name.clone(), value.clone()));
         Caller {
             namespace: proxy.namespace.clone(),
-            labels: asked.chain(Locality::of_labels(&proxy.labels).labels()).collect(),
+            labels: matched_on.chain(Locality::of_labels(&proxy.labels).labels()).collect(),
             is_gateway: proxy.role == Role::Gateway,
             gets_keys: proxy.role == Role::Gateway && self.with_certificates.keys().next().is_some(),
         }
@@ -113,7 +113,7 @@ impl DestinationRules {
     pub(crate) fn merged_with(&self, stored: &Stored) -> Vec<(&Id, &DestinationRule)> {
         let Some(rule) = stored.spec::<DestinationRule>() else { return Vec::new() };
         let key = (stored.id().namespace.clone(), stored.full_name(&rule.host));
-        note(|| Read::Host(key.1.clone()));
+        record_read(|| Read::Host(key.1.clone()));
         let of_host = self.rules.0.get(&key).into_iter().flatten();
         let of_host = of_host.filter_map(|other| Some((other.id(), other.spec::<DestinationRule>()?)));
         let has_same_callers =
@@ -128,7 +128,7 @@ impl DestinationRules {
 
     /// The names of the secrets whose certificates `proxy` may present to endpoints.
     pub(crate) fn client_certificates(&self, proxy: &Proxy) -> BTreeSet<&str> {
-        note(|| Read::ClientCertificates);
+        record_read(|| Read::ClientCertificates);
         let rules = self.with_certificates.values().filter(|stored| {
             is_visible(stored, &proxy.namespace)
                 && selector(stored).map_or(proxy.role == Role::Gateway, |wanted| selects(wanted, &proxy.labels))
@@ -138,34 +138,34 @@ impl DestinationRules {
 }
 
 impl ByHost {
-    fn update(&mut self, host: &str, stored: &Arc<Stored>, is_now: bool, history: &mut Changes) {
+    fn update(&mut self, host: &str, stored: &Arc<Stored>, is_added: bool, history: &mut Changes) {
         let namespace = &stored.id().namespace;
         let key = (namespace.clone(), stored.full_name(host));
         history.change_hosts(&key.1);
         let mut rules = self.0.get(&key).cloned().unwrap_or_default();
         rules.retain(|known| known.id() != stored.id());
-        rules.extend(is_now.then(|| stored.clone()));
+        rules.extend(is_added.then(|| stored.clone()));
         rules.sort_by(|left, right| left.age().cmp(&right.age()));
         if rules.is_empty() { self.0.remove(&key) } else { self.0.insert(key, rules) }
     }
 
-    fn find(&self, host: &str, owner: &str, client: &str, counts: impl Fn(&Stored) -> bool) -> Vec<Arc<Stored>> {
-        note(|| Read::Host(host.to_owned()));
-        let counts = |stored: &Stored| is_visible(stored, client) && counts(stored);
+    fn find(&self, host: &str, owner: &str, client: &str, applies: impl Fn(&Stored) -> bool) -> Vec<Arc<Stored>> {
+        record_read(|| Read::Host(host.to_owned()));
+        let applies = |stored: &Stored| is_visible(stored, client) && applies(stored);
         // What the root namespace exports is a default for the mesh. It comes last for the gateways there, too.
         let is_own = |stored: &Stored| client != ROOT_NAMESPACE || !is_visible(stored, owner);
-        self.within(client, host, |stored| counts(stored) && is_own(stored))
-            .or_else(|| self.within(owner, host, counts))
-            .or_else(|| self.within(ROOT_NAMESPACE, host, counts))
+        self.within(client, host, |stored| applies(stored) && is_own(stored))
+            .or_else(|| self.within(owner, host, applies))
+            .or_else(|| self.within(ROOT_NAMESPACE, host, applies))
             .unwrap_or_default()
     }
 
-    fn within(&self, namespace: &str, host: &str, counts: impl Fn(&Stored) -> bool) -> Option<Vec<Arc<Stored>>> {
-        let counting = |rules: &Vec<Arc<Stored>>| {
-            let counting: Vec<_> = rules.iter().filter(|stored| counts(stored)).cloned().collect();
-            (!counting.is_empty()).then_some(counting)
+    fn within(&self, namespace: &str, host: &str, applies: impl Fn(&Stored) -> bool) -> Option<Vec<Arc<Stored>>> {
+        let applicable = |rules: &Vec<Arc<Stored>>| {
+            let applicable: Vec<_> = rules.iter().filter(|stored| applies(stored)).cloned().collect();
+            (!applicable.is_empty()).then_some(applicable)
         };
-        if let Some(exact) = self.0.get(&(namespace.to_owned(), host.to_owned())).and_then(counting) {
+        if let Some(exact) = self.0.get(&(namespace.to_owned(), host.to_owned())).and_then(applicable) {
             return Some(exact);
         }
         // `*` sorts before all letters.
@@ -173,7 +173,7 @@ impl ByHost {
         let patterns = patterns.take_while(|((of, pattern), _)| of == namespace && pattern.starts_with('*'));
         let covering = patterns
             .filter(|((_, pattern), _)| covers(pattern, host))
-            .filter_map(|((_, pattern), rules)| Some((pattern, counting(rules)?)));
+            .filter_map(|((_, pattern), rules)| Some((pattern, applicable(rules)?)));
         covering.min_by(|(left, _), (right, _)| more_specific(left, right)).map(|(_, rules)| rules)
     }
 }
@@ -183,10 +183,10 @@ fn selector(stored: &Stored) -> Option<&BTreeMap<String, String>> {
 }
 
 /// A rule with a selector never leaves its namespace. A health check always does.
-fn is_visible(stored: &Stored, viewer: &str) -> bool {
+fn is_visible(stored: &Stored, client_namespace: &str) -> bool {
     let namespace = &stored.id().namespace;
     stored.spec::<DestinationRule>().is_none_or(|rule| match rule.selector() {
-        Some(_) => namespace == viewer,
-        None => visible(&rule.export_to, namespace, viewer),
+        Some(_) => namespace == client_namespace,
+        None => visible(&rule.export_to, namespace, client_namespace),
     })
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 use resources::{Stored, covers, kinds::virtual_service::VirtualService};
 use types::ClusterDomain;
 
-use super::{ChangedResource, Changes, Host, OrderedMap, Read, hosts::declared_hosts, note};
+use super::{ChangedResource, Changes, Host, OrderedMap, Read, hosts::declared_hosts, record_read};
 
 /// The hosts of Services, service entries and virtual services, each with the number of times that resources name it.
 #[derive(Clone, Debug, Default)]
@@ -60,13 +60,13 @@ impl HostNames {
     /// Every name with a dot that may mean a host other than a wildcard. `*.shop` stands for one more label, and `10.96.*` for
     /// a range of addresses. So the list does not grow with the number of Services.
     pub(crate) fn domains(&self) -> impl Iterator<Item = &String> {
-        note(|| Read::Domains);
+        record_read(|| Read::Domains);
         self.domains.keys()
     }
 
     /// The hosts that stand for many names, or for a range of addresses.
     pub(crate) fn wildcards(&self) -> impl Iterator<Item = &String> {
-        note(|| Read::Wildcards);
+        record_read(|| Read::Wildcards);
         self.wildcards.keys()
     }
 
@@ -79,7 +79,7 @@ impl HostNames {
             _ => None,
         };
         let wildcards = self.wildcards().filter(|pattern| covers(pattern, name)).cloned();
-        note(|| Read::Host(name.to_owned()));
+        record_read(|| Read::Host(name.to_owned()));
         let addresses = self.addresses.from(&(name.to_owned(), String::new()));
         let by_address = addresses.take_while(|((address, _), _)| address == name).map(|((_, host), _)| host.clone());
         wildcards.chain(service).chain(by_address).chain([name.to_owned()]).collect()

@@ -62,9 +62,9 @@ impl Mesh {
                 history.change(Read::Host(host));
             }
         }
-        attachments::note_changes(&mesh.snapshot, &changed, history);
+        attachments::record_changes(&mesh.snapshot, &changed, history);
         Arc::make_mut(&mut mesh.catalog).update(&mesh.snapshot, &changed);
-        mesh.catalog.note_changes(&before.catalog, history);
+        mesh.catalog.record_changes(&before.catalog, history);
         Arc::make_mut(&mut mesh.host_names).update(&changed, history);
         Arc::make_mut(&mut mesh.destination_rules).update(&changed, history);
         Arc::make_mut(&mut mesh.virtual_services).update(&changed, history);

@@ -8,7 +8,7 @@ use resources::{
     selects,
 };
 
-use super::{Read, Snapshot, note};
+use super::{Read, Snapshot, record_read};
 
 /// The policies of each namespace, the oldest first.
 type Namespaces = BTreeMap<String, Vec<Arc<Stored>>>;
@@ -37,7 +37,7 @@ impl PeerAuthentications {
 
     /// The policies that can apply to workloads of `namespace`: its own, and those of the mesh.
     pub(crate) fn of(&self, namespace: &str) -> Policies {
-        note(|| Read::Kind(Kind::PeerAuthentication));
+        record_read(|| Read::Kind(Kind::PeerAuthentication));
         let mesh = (namespace != ROOT_NAMESPACE).then_some(ROOT_NAMESPACE);
         [&self.now, self.before.as_ref().unwrap_or(&self.now)].map(|all| {
             let found = std::iter::once(namespace).chain(mesh).filter_map(|namespace| all.get(namespace));

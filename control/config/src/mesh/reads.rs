@@ -2,7 +2,7 @@
 //! configuration, and whether that has changed since.
 //!
 //! Owns: the record of the running computation, one for each thread.
-//! In:   [`note`], which all lookups of [`Snapshot`](super::Snapshot), [`Catalog`](super::Catalog) and the other indexes call.
+//! In:   [`record_read`], which all lookups of [`Snapshot`](super::Snapshot), [`Catalog`](super::Catalog) and the other indexes call.
 //! Out:  [`recording`], which returns a result together with its [`Reads`]; [`Changes`], which says whether it is still
 //!       current.
 //!
@@ -58,7 +58,7 @@ thread_local! {
 pub(crate) struct Reads(Arc<BTreeSet<Read>>);
 
 /// Records that the running computation reads something.
-pub(crate) fn note(read: impl FnOnce() -> Read) {
+pub(crate) fn record_read(read: impl FnOnce() -> Read) {
     RECORD.with_borrow_mut(|record| {
         if let Some(record) = record {
             record.insert(read());
@@ -79,13 +79,13 @@ pub(crate) fn recording<T>(compute: impl FnOnce() -> T) -> (T, Reads) {
     let result = compute();
     let reads = Reads(Arc::new(RECORD.take().unwrap_or_default()));
     drop(outer);
-    reads.note();
+    reads.record_read();
     (result, reads)
 }
 
 impl Reads {
     /// Records that the running computation uses a result that was made of this.
-    pub(crate) fn note(&self) {
+    pub(crate) fn record_read(&self) {
         RECORD.with_borrow_mut(|record| {
             if let Some(record) = record {
                 record.extend(self.0.iter().cloned());
@@ -190,12 +190,12 @@ mod tests {
     #[test]
     fn a_result_holds_until_something_that_it_read_changes() {
         let ((), reads) = recording(|| {
-            note(|| host("a"));
-            let ((), inner) = recording(|| note(|| host("b.com")));
+            record_read(|| host("a"));
+            let ((), inner) = recording(|| record_read(|| host("b.com")));
             assert_eq!(inner.iter().count(), 1);
         });
         assert_eq!(reads.iter().count(), 2, "the outer computation has read it, too");
-        note(|| host("c"));
+        record_read(|| host("c"));
         let first = Changes::default().next();
         let change = |pattern: &str| {
             let mut next = first.next();

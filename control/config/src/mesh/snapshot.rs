@@ -15,7 +15,7 @@ use resources::{
 };
 use types::{ClusterDomain, Revision};
 
-use super::{Host, OrderedMap, Read, attachments::Attachments, note, ordered_map::Difference};
+use super::{Host, OrderedMap, Read, attachments::Attachments, record_read, ordered_map::Difference};
 
 /// A stored resource that cannot be read.
 #[derive(Clone, Debug)]
@@ -179,40 +179,40 @@ impl Snapshot {
 
     /// The resource with this name.
     pub fn get(&self, id: &Id) -> Option<&Arc<Stored>> {
-        note(|| Read::Resource(id.clone()));
+        record_read(|| Read::Resource(id.clone()));
         self.kinds.get(&id.kind)?.get(id)
     }
 
     /// An export or an import. It counts as a part of the Service that it may be merged with, so that one changes one host.
     pub(crate) fn get_for_merge(&self, id: &Id) -> Option<&Arc<Stored>> {
         let host = merged_host(id, &self.domain)?;
-        note(|| Read::Host(host));
+        record_read(|| Read::Host(host));
         self.kinds.get(&id.kind)?.get(id)
     }
 
     /// The resources that attach themselves to `parent`, the oldest first.
     pub(crate) fn attached(&self, parent: &Id) -> Vec<&Stored> {
-        note(|| Read::Attached(parent.clone()));
+        record_read(|| Read::Attached(parent.clone()));
         self.attachments.of(parent)
     }
 
     /// The same for the resource that declares a host. They count as a part of the host.
     pub(crate) fn attached_to_host(&self, host: &Host) -> Vec<&Stored> {
-        note(|| Read::Host(host.name.clone()));
+        record_read(|| Read::Host(host.name.clone()));
         self.attachments.of(host.stored.id())
     }
 
     /// All resources, ordered by kind, namespace and name.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Stored>> {
         for kind in Kind::ALL {
-            note(|| Read::Kind(*kind));
+            record_read(|| Read::Kind(*kind));
         }
         self.kinds.values().flat_map(|of_kind| of_kind.values())
     }
 
     /// All resources of one kind, ordered by namespace and name.
     pub fn all<T: Typed + 'static>(&self) -> impl Iterator<Item = (&Arc<Stored>, &T)> {
-        note(|| Read::Kind(T::KIND));
+        record_read(|| Read::Kind(T::KIND));
         let of_kind = self.kinds.get(&T::KIND).into_iter().flat_map(|of_kind| of_kind.values());
         of_kind.filter_map(|stored| Some((stored, stored.spec()?)))
     }
@@ -226,7 +226,7 @@ impl Snapshot {
 
     /// All resources of one kind in one namespace, ordered by name.
     pub fn all_in<'a, T: Typed + 'static>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Arc<Stored>> {
-        note(|| Read::KindIn(T::KIND, namespace.to_owned()));
+        record_read(|| Read::KindIn(T::KIND, namespace.to_owned()));
         let first = Id { kind: T::KIND, namespace: namespace.to_owned(), name: String::new() };
         let of_kind = self.kinds.get(&T::KIND);
         let from_first = of_kind.into_iter().flat_map(move |of_kind| of_kind.from(&first));

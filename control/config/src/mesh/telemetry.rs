@@ -12,7 +12,7 @@ use resources::{
 
 use super::{Snapshot, policies::applies_to};
 
-pub(crate) use provider::{ENVOY, PROMETHEUS, Provider, Signal, find_provider, taking};
+pub(crate) use provider::{ENVOY, PROMETHEUS, Provider, Signal, find_provider, providers_for};
 pub use settings::TelemetrySettings;
 
 /// The share of requests that get a trace, in percent, if neither a resource nor the mesh has one. Istio's default.
@@ -63,7 +63,7 @@ pub(crate) struct Traces {
     /// Whether an Envoy chooses requests by their `x-request-id`.
     pub(crate) by_request_id: bool,
     /// Whether the trace context is propagated upstream.
-    pub(crate) passed_on: bool,
+    pub(crate) propagates_context: bool,
 }
 
 impl AppliedTelemetry<'_> {
@@ -87,7 +87,7 @@ impl AppliedTelemetry<'_> {
             custom_tags: merged.custom_tags,
             istio_tags: merged.enable_istio_tags != Some(false),
             by_request_id: merged.use_request_id_for_trace_sampling != Some(false),
-            passed_on: merged.disable_context_propagation != Some(true),
+            propagates_context: merged.disable_context_propagation != Some(true),
         })
     }
 

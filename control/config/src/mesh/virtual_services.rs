@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use resources::{MESH, Stored, covers, kinds::virtual_service::VirtualService, more_specific};
 
-use super::{ChangedResource, Changes, OrderedMap, Read, note};
+use super::{ChangedResource, Changes, OrderedMap, Read, record_read};
 use bound::bind;
 
 pub(crate) use bound::{Bound, bound_to, gateway_name};
@@ -26,17 +26,17 @@ impl VirtualServices {
     /// Follows a change of the configuration.
     pub(crate) fn update(&mut self, changed: &[ChangedResource], history: &mut Changes) {
         for change in changed {
-            for (stored, is_now) in
+            for (stored, is_added) in
                 change.before.iter().map(|old| (old, false)).chain(change.after.iter().map(|new| (new, true)))
             {
                 let Some(service) = stored.spec::<VirtualService>() else { continue };
-                self.count_labels(service, is_now);
+                self.count_labels(service, is_added);
                 for host in &service.hosts {
                     let host = stored.full_name(host);
                     history.change_hosts(&host);
                     let mut services = self.services.get(&host).cloned().unwrap_or_default();
                     services.retain(|known| known.id() != stored.id());
-                    services.extend(is_now.then(|| stored.clone()));
+                    services.extend(is_added.then(|| stored.clone()));
                     services.sort_by(|left, right| left.age().cmp(&right.age()));
                     if services.is_empty() { self.services.remove(&host) } else { self.services.insert(host, services) }
                 }
@@ -44,10 +44,10 @@ impl VirtualServices {
         }
     }
 
-    fn count_labels(&mut self, service: &VirtualService, is_now: bool) {
+    fn count_labels(&mut self, service: &VirtualService, is_added: bool) {
         for label in service.source_labels() {
             let count = self.source_labels.entry(label.clone()).or_default();
-            *count = if is_now { *count + 1 } else { count.saturating_sub(1) };
+            *count = if is_added { *count + 1 } else { count.saturating_sub(1) };
         }
         self.source_labels.retain(|_, count| *count > 0);
     }
@@ -57,20 +57,20 @@ impl VirtualServices {
         self.source_labels.keys()
     }
 
-    /// The virtual service that sidecars in the namespace `viewer` follow for `host`: the one with the most specific host, and
+    /// The virtual service that sidecars in the namespace `client_namespace` follow for `host`: the one with the most specific host, and
     /// of several the oldest. `is_imported` says whether those of a namespace count.
     pub(crate) fn best_match<'a>(
         &'a self,
         host: &str,
-        viewer: &str,
+        client_namespace: &str,
         is_imported: impl Fn(&str) -> bool,
     ) -> Option<Bound<'a>> {
-        note(|| Read::Host(host.to_owned()));
+        record_read(|| Read::Host(host.to_owned()));
         let oldest = |services: &'a Vec<Arc<Stored>>| {
             services
                 .iter()
                 .filter(|stored| is_imported(&stored.id().namespace))
-                .find_map(|stored| bind(stored, MESH, viewer))
+                .find_map(|stored| bind(stored, MESH, client_namespace))
         };
         let exact = self.services.get(host).and_then(oldest);
         exact.or_else(|| {
@@ -80,15 +80,15 @@ impl VirtualServices {
         })
     }
 
-    /// The virtual services at `gateway` that the namespace `viewer` sees, and that have exactly `host` among their hosts.
+    /// The virtual services at `gateway` that the namespace `client_namespace` sees, and that have exactly `host` among their hosts.
     /// The oldest first.
-    pub(crate) fn naming(&self, host: &str, gateway: &str, viewer: &str) -> Vec<Bound<'_>> {
-        self.of_host(host).iter().filter_map(|stored| bind(stored, gateway, viewer)).collect()
+    pub(crate) fn for_host(&self, host: &str, gateway: &str, client_namespace: &str) -> Vec<Bound<'_>> {
+        self.of_host(host).iter().filter_map(|stored| bind(stored, gateway, client_namespace)).collect()
     }
 
     /// All virtual services that have exactly `host` among their hosts. The oldest first.
     pub(crate) fn of_host(&self, host: &str) -> &[Arc<Stored>] {
-        note(|| Read::Host(host.to_owned()));
+        record_read(|| Read::Host(host.to_owned()));
         self.services.get(host).map(Vec::as_slice).unwrap_or_default()
     }
 

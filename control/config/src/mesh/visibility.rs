@@ -94,7 +94,7 @@ mod tests {
             (labelled.to_owned(), [true, true]),
         ] {
             now = Mesh::new(with(&now.snapshot, &change), Some(&now));
-            assert_eq!(["a", "b"].map(|viewer| now.catalog.find("x.com", viewer).is_some()), expected, "{change}");
+            assert_eq!(["a", "b"].map(|client_namespace| now.catalog.find("x.com", client_namespace).is_some()), expected, "{change}");
         }
     }
 }

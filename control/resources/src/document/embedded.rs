@@ -16,17 +16,17 @@ pub(crate) fn decode_text<T: DeserializeOwned + Default>(
     unsupported: &'static [Unsupported],
 ) -> (Option<T>, Vec<Finding>) {
     let mut findings = Vec::new();
-    let refused = |message| (None, vec![Finding { message, ..Finding::default() }]);
+    let rejected = |message| (None, vec![Finding { message, ..Finding::default() }]);
     let documents = match Node::documents(text) {
         Ok(documents) => documents,
-        Err(error) => return refused(format!("line {} of the embedded YAML {}", error.line, error.message)),
+        Err(error) => return rejected(format!("line {} of the embedded YAML {}", error.line, error.message)),
     };
     let schema = Schema { allows_snake_case: true, unsupported: [unsupported, &[]], ignored: [&[], &[]] };
     match &documents[..] {
         [] => (Some(T::default()), findings),
         [document] if document.value == Value::Null => (Some(T::default()), findings),
         [document] => (decode(document, schema, &mut findings), findings),
-        _ => refused("the value has several YAML documents, but must have one".to_owned()),
+        _ => rejected("the value has several YAML documents, but must have one".to_owned()),
     }
 }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 /// Declares a struct of the published API. All fields are optional. An unset field is not serialized.
 ///
 /// The doc comments are the user reference in `docs/reference/kinds/`. A field's comment starts with "Required." if
-/// validation demands the field, and ends with "Default: …" if leaving it out means something.
+/// validation demands the field, and ends with "Default: …" if omitting it means something.
 macro_rules! message {
     (
         $(#[doc = $doc:expr])*
@@ -141,8 +141,8 @@ mod tests {
     proptest! {
         #[test]
         fn a_duration_reads_back_as_it_was_written(seconds in 0_u64..1_000_000, nanos in 0_u32..1_000_000_000) {
-            let span = GoDuration(Duration::new(seconds, nanos));
-            prop_assert_eq!(types::parse_duration(&span.to_string()), Ok(span.0));
+            let duration = GoDuration(Duration::new(seconds, nanos));
+            prop_assert_eq!(types::parse_duration(&duration.to_string()), Ok(duration.0));
         }
     }
 }

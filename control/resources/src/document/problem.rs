@@ -2,7 +2,7 @@
 
 use super::Code;
 
-/// An error: its place, a message, and a suggestion.
+/// An error: its location, a message, and a suggestion.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
     /// The name of the source; empty for a resource that is already stored.

@@ -9,7 +9,7 @@
 //!
 //! The error or warning shows the reason, and so does the kind's page in `docs/reference/kinds/`.
 
-/// Fields of a struct, or values of an enum, that are omitted of the Rust type for one reason.
+/// Fields of a struct, or values of an enum, that are omitted from the Rust type for one reason.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Unsupported {
     /// The name of the Rust type.

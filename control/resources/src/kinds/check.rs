@@ -19,7 +19,7 @@ const NAME_BYTES_MAX: usize = 253;
 /// The longest name and the longest value of a label, in bytes.
 const LABEL_BYTES_MAX: usize = 63;
 /// The longest duration. No timeout or interval needs more than a day.
-const SPAN_MAX: std::time::Duration = std::time::Duration::from_hours(24);
+const DURATION_MAX: std::time::Duration = std::time::Duration::from_hours(24);
 
 /// Checks one resource and collects its errors.
 pub struct Check {
@@ -43,7 +43,7 @@ impl Check {
         &self.id
     }
 
-    /// Notes an error in `field`. The suggestion says what to do; it may be empty.
+    /// Records an error in `field`. The suggestion says what to do; it may be empty.
     pub(crate) fn issue(&mut self, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) {
         self.issues.push(Issue::new(&self.id, field, message, suggestion));
     }
@@ -133,18 +133,18 @@ impl Check {
     }
 
     /// A duration from a millisecond to a day.
-    pub(crate) fn span(&mut self, field: impl Display, span: Option<GoDuration>) {
-        let Some(GoDuration(span)) = span else { return };
-        if span.as_millis() == 0 {
+    pub(crate) fn duration(&mut self, field: impl Display, duration: Option<GoDuration>) {
+        let Some(GoDuration(duration)) = duration else { return };
+        if duration.as_millis() == 0 {
             self.issue(field, "the duration must be at least 1ms", "");
         } else {
-            self.span_or_zero(field, Some(GoDuration(span)));
+            self.duration_or_zero(field, Some(GoDuration(duration)));
         }
     }
 
     /// A duration of at most a day, or 0 for no limit.
-    pub(crate) fn span_or_zero(&mut self, field: impl Display, span: Option<GoDuration>) {
-        if span.is_some_and(|GoDuration(span)| span > SPAN_MAX) {
+    pub(crate) fn duration_or_zero(&mut self, field: impl Display, duration: Option<GoDuration>) {
+        if duration.is_some_and(|GoDuration(duration)| duration > DURATION_MAX) {
             self.issue(field, "the duration must be at most 24h", "");
         }
     }
@@ -157,7 +157,7 @@ impl Check {
         }
     }
 
-    /// A condition on text has exactly one field. `or_present`: or none, which means that the text has to be present.
+    /// A string match has exactly one field. `or_present`: or none, which is a presence match.
     pub(crate) fn string_match(&mut self, field: impl Display, value: &StringMatch, or_present: bool) {
         let StringMatch { exact, prefix, regex } = value;
         let set = [exact, prefix, regex].into_iter().flatten().count();
@@ -211,12 +211,12 @@ impl Check {
         self.log_format(field, value);
     }
 
-    /// A string in Envoy's format language, such as `%RESPONSE_CODE%`. The proxy's own reader decides.
+    /// A string in Envoy's format language, such as `%RESPONSE_CODE%`. The proxy's own parser checks it.
     pub(crate) fn log_format(&mut self, field: impl Display, text: &str) {
         self.accepted_by_proxy(field, xds::check_log_format(text));
     }
 
-    /// An expression in CEL, such as `response.code >= 400`. The proxy's own reader decides.
+    /// An expression in CEL, such as `response.code >= 400`. The proxy's own parser checks it.
     pub(crate) fn expression(&mut self, field: impl Display, text: &str) {
         self.accepted_by_proxy(field, xds::check_expression(text));
     }

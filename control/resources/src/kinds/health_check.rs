@@ -82,8 +82,8 @@ impl ConfigKind for HealthCheck {
         for (index, port) in self.ports.iter().enumerate() {
             check.port(format_args!("spec.ports[{index}]"), *port);
         }
-        check.span("spec.interval", self.interval);
-        check.span("spec.timeout", self.timeout);
+        check.duration("spec.interval", self.interval);
+        check.duration("spec.timeout", self.timeout);
         if self.interval.is_some_and(|interval| interval.0 < INTERVAL_MIN) {
             check.issue("spec.interval", format!("the interval must be at least {INTERVAL_MIN:?}"), "");
         }

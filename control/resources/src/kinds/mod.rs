@@ -78,7 +78,7 @@ pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
     /// Whether each resource belongs to a namespace. If not, the namespace in its name is empty.
     const IS_NAMESPACED: bool = true;
 
-    /// Whether the store keeps the kind's resources encrypted. The mesh API shows them after [`Self::hide_secrets`].
+    /// Whether the store keeps the kind's resources encrypted. The mesh API shows them after [`Self::redact_secrets`].
     const IS_CONFIDENTIAL: bool = false;
 
     /// Whether resources of this kind refer to others, or others to them. Of a change that takes several transactions,
@@ -89,13 +89,13 @@ pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
     const IS_LEARNED: bool = false;
 
     /// Redacts confidential values.
-    fn hide_secrets(&mut self) {}
+    fn redact_secrets(&mut self) {}
 
     /// Checks one resource by itself.
     fn validate(&self, check: &mut Check);
 }
 
-/// Leads from a spec to its kind and back. The table implements it.
+/// Maps a spec's type to its kind. The table implements it.
 pub trait Typed: Sized {
     /// The kind whose `spec` this is.
     const KIND: Kind;

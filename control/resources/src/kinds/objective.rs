@@ -1,7 +1,7 @@
 //! `Objective`: a service level objective (SLO).
 //!
 //! Members compare it with the traffic that they see. A rollout may be bound to it: if a change of a `VirtualService`
-//! spends the error budget, the members roll it back.
+//! burns the error budget, the members roll it back.
 
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ message! {
     }
 }
 
-/// A time that may have days: `30d`, `36h`.
+/// A duration that may have days: `30d`, `36h`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Window(Duration);
 

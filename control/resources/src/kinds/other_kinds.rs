@@ -11,9 +11,9 @@ const NOT_NEEDED: &str = "the mesh does not need it";
 
 /// By API group.
 pub(super) const OTHER_KINDS: &[Unsupported] = &[
-    Unsupported::ignored("apps", &["DaemonSet", "Deployment", "ReplicaSet", "StatefulSet"], NO_PROGRAMS),
-    Unsupported::ignored("batch", &["CronJob", "Job"], NO_PROGRAMS),
-    Unsupported::ignored("", &["Pod", "PodTemplate", "ReplicationController"], NO_PROGRAMS),
+    Unsupported::ignored("apps", &["DaemonSet", "Deployment", "ReplicaSet", "StatefulSet"], NO_WORKLOADS),
+    Unsupported::ignored("batch", &["CronJob", "Job"], NO_WORKLOADS),
+    Unsupported::ignored("", &["Pod", "PodTemplate", "ReplicationController"], NO_WORKLOADS),
     Unsupported::ignored("", &["ServiceAccount"], "a service account needs no resource, only a join token"),
     Unsupported::ignored(
         "",
@@ -49,7 +49,7 @@ pub(super) const OTHER_KINDS: &[Unsupported] = &[
     Unsupported::rejected("gateway.networking.k8s.io", &["UDPRoute"], "proxies forward TCP only"),
 ];
 
-const NO_PROGRAMS: &str = "the mesh does not deploy workloads: start them with `meshstore run`";
+const NO_WORKLOADS: &str = "the mesh does not deploy workloads: start them with `meshstore run`";
 
 /// The suffixes of the API groups that configure a mesh.
 const MESH_GROUPS: [&str; 4] = ["istio.io", "gateway.networking.k8s.io", "gateway.networking.x-k8s.io", "meshstore.io"];

@@ -1,7 +1,7 @@
 //! The workloads that a policy applies to: those of its `selector`, or those of its `targetRefs`.
 //!
-//! - A Gateway stands for its proxies, a `GatewayClass` for the proxies of all its Gateways.
-//! - A Service stands for the workloads that it selects. Istio enforces such a policy at a waypoint, and here their sidecars do.
+//! - A Gateway selects its proxies, a `GatewayClass` the proxies of all its Gateways.
+//! - A Service selects its workloads. Istio enforces such a policy at a waypoint, and here their sidecars do.
 
 use super::{Kind, check::Check, peer_authentication::MatchLabels, resource::Id};
 use crate::{document::field::message, host::ROOT_NAMESPACE};

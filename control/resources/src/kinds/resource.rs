@@ -261,8 +261,8 @@ impl Resource {
     }
 
     /// Redacts confidential values, for the mesh API.
-    pub fn hide_secrets(&mut self) {
-        self.spec.hide_secrets();
+    pub fn redact_secrets(&mut self) {
+        self.spec.redact_secrets();
         self.annotations.remove(LAST_APPLIED);
     }
 
@@ -283,7 +283,7 @@ impl Resource {
 pub struct Stored {
     /// Its content.
     pub resource: Resource,
-    /// The revision that created it. Updates keep it, so it tells which of two resources is older.
+    /// The revision that created it. Updates keep it, so it shows which of two resources is older.
     pub created: Revision,
     /// The revision that last changed it.
     pub modified: Revision,

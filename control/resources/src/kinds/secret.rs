@@ -60,13 +60,13 @@ impl Confidential {
     }
 
     /// Replaces the text, for the mesh API.
-    pub(crate) fn hide(&mut self) {
-        HIDDEN.clone_into(&mut self.0);
+    pub(crate) fn redact(&mut self) {
+        REDACTED.clone_into(&mut self.0);
     }
 
     /// Whether this is what the mesh API showed instead of the text.
-    pub(crate) fn is_hidden(&self) -> bool {
-        self.0 == HIDDEN
+    pub(crate) fn is_redacted(&self) -> bool {
+        self.0 == REDACTED
     }
 }
 
@@ -79,7 +79,7 @@ const REVOCATIONS: [&str; 2] = ["crl", "ca.crl"];
 /// The names of an OCSP response.
 const STAPLES: [&str; 2] = ["ocsp", "tls.ocsp-staple"];
 /// What the mesh API shows instead of a confidential value. It is not valid base64.
-const HIDDEN: &str = "(not shown)";
+const REDACTED: &str = "(not shown)";
 
 impl ConfigKind for Secret {
     const NAMES: Names = Names::core("Secret", "secrets", &[]);
@@ -91,18 +91,18 @@ impl ConfigKind for Secret {
 
     const IS_CONFIDENTIAL: bool = true;
 
-    fn hide_secrets(&mut self) {
+    fn redact_secrets(&mut self) {
         let is_public =
             |name: &str| CA_CERTIFICATES.contains(&name) || CERTIFICATES.iter().any(|(cert, _)| *cert == name);
         for (name, value) in self.data.iter_mut().chain(&mut self.string_data) {
             if !is_public(name) {
-                value.hide();
+                value.redact();
             }
         }
     }
 
     fn validate(&self, check: &mut Check) {
-        if let Some((name, _)) = self.data.iter().chain(&self.string_data).find(|(_, value)| value.is_hidden()) {
+        if let Some((name, _)) = self.data.iter().chain(&self.string_data).find(|(_, value)| value.is_redacted()) {
             let message = "'meshstore mesh get' does not show this value, so its output cannot be applied";
             return check.issue(format_args!("data.{name}"), message, "apply the original secret");
         }
@@ -197,13 +197,14 @@ mod tests {
 
     use crate::parse::{SourceText, parse};
 
-    /// The fields with problems of a secret.
+    /// A self-signed certificate and its key, PEM.
     fn certificate(host: &str) -> (String, String) {
         let made = rcgen::generate_simple_self_signed([host.to_owned()]).expect("a certificate");
         (made.cert.pem(), made.signing_key.serialize_pem())
     }
 
-    fn refused(data: &Value) -> Vec<String> {
+    /// The fields with problems of a secret.
+    fn invalid_fields(data: &Value) -> Vec<String> {
         let text = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": "shop" }, "stringData": data });
         problems(&text.to_string()).into_iter().map(|problem| problem.field).collect()
     }
@@ -224,7 +225,7 @@ mod tests {
             (json!({ "ca.crt": "x" }), vec!["data"]),
             (json!({ "password": "x" }), vec![]),
         ] {
-            assert_eq!(refused(&data), fields, "{data}");
+            assert_eq!(invalid_fields(&data), fields, "{data}");
         }
     }
 

@@ -161,7 +161,7 @@ impl Service {
         all.filter(|address| !matches!(address.as_str(), "" | HEADLESS))
     }
 
-    /// The host that it is another name of.
+    /// The host that it is an alias of.
     pub fn alias_of(&self) -> Option<&str> {
         (self.r#type == ServiceType::ExternalName).then(|| self.external_name.trim_end_matches('.'))
     }

@@ -94,9 +94,9 @@ macro_rules! kinds {
                 match self { $(Self::$kind(spec) => spec.validate(check),)* }
             }
 
-            /// See [`ConfigKind::hide_secrets`].
-            pub(crate) fn hide_secrets(&mut self) {
-                match self { $(Self::$kind(spec) => spec.hide_secrets(),)* }
+            /// See [`ConfigKind::redact_secrets`].
+            pub(crate) fn redact_secrets(&mut self) {
+                match self { $(Self::$kind(spec) => spec.redact_secrets(),)* }
             }
 
             /// The canonical JSON of a resource with this spec.

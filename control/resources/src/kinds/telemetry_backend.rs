@@ -115,10 +115,10 @@ impl ConfigKind for TelemetryBackend {
 
     const IS_CONFIDENTIAL: bool = true;
 
-    fn hide_secrets(&mut self) {
+    fn redact_secrets(&mut self) {
         let otlp = self.otlp.as_mut().map(|otlp| &mut otlp.headers);
         let write = self.prometheus_remote_write.as_mut().map(|write| &mut write.headers);
-        otlp.into_iter().chain(write).flat_map(BTreeMap::values_mut).for_each(Confidential::hide);
+        otlp.into_iter().chain(write).flat_map(BTreeMap::values_mut).for_each(Confidential::redact);
     }
 
     fn validate(&self, check: &mut Check) {
@@ -151,8 +151,8 @@ impl ConfigKind for TelemetryBackend {
         if let Some(FileTarget { path }) = file {
             self::file("spec.file.path", path, check);
         }
-        check.span("spec.metricsInterval", self.metrics_interval);
-        check.span("spec.timeout", self.timeout);
+        check.duration("spec.metricsInterval", self.metrics_interval);
+        check.duration("spec.timeout", self.timeout);
         if let Some(Queue { max_bytes }) = self.queue
             && !(QUEUE_BYTES_MIN..=QUEUE_BYTES_MAX).contains(&max_bytes)
         {
@@ -163,7 +163,7 @@ impl ConfigKind for TelemetryBackend {
 }
 
 impl TelemetryBackend {
-    /// What it gets.
+    /// The signals that it receives.
     pub fn signals(&self) -> Vec<Signal> {
         if !self.signals.is_empty() {
             self.signals.clone()
@@ -176,15 +176,15 @@ impl TelemetryBackend {
 
     /// The settings for members.
     pub fn settings(&self) -> Option<BackendSettings> {
-        let open = |headers: &BTreeMap<String, Confidential>| {
+        let plaintext = |headers: &BTreeMap<String, Confidential>| {
             headers.iter().map(|(name, value)| (name.clone(), value.text().to_owned())).collect()
         };
         let target = match self {
             Self { otlp: Some(Otlp { endpoint, headers }), .. } => {
-                BackendTarget::Otlp { endpoint: endpoint.clone(), headers: open(headers) }
+                BackendTarget::Otlp { endpoint: endpoint.clone(), headers: plaintext(headers) }
             }
             Self { prometheus_remote_write: Some(RemoteWrite { url, headers }), .. } => {
-                BackendTarget::PrometheusRemoteWrite { url: url.clone(), headers: open(headers) }
+                BackendTarget::PrometheusRemoteWrite { url: url.clone(), headers: plaintext(headers) }
             }
             Self { file: Some(FileTarget { path }), .. } => BackendTarget::File { path: PathBuf::from(path) },
             _ => return None,
@@ -199,7 +199,7 @@ impl TelemetryBackend {
     }
 }
 
-/// The usual settings for a target.
+/// The default settings for a target.
 pub fn settings_for(target: BackendTarget, signals: &[Signal]) -> BackendSettings {
     BackendSettings {
         target,
@@ -229,7 +229,7 @@ fn url(field: &str, text: &str, example: &str, check: &mut Check) {
 fn headers(field: &str, headers: &BTreeMap<String, Confidential>, check: &mut Check) {
     for (name, value) in headers {
         let field = format!("{field}.{name}");
-        if value.is_hidden() {
+        if value.is_redacted() {
             let message = "'meshstore mesh get' does not show this value, so its output cannot be applied";
             check.issue(&field, message, "apply the original file");
         }
@@ -258,11 +258,11 @@ pub struct BackendSettings {
     pub metrics: bool,
     /// Receives the access logs that `Telemetry` resources send to it.
     pub logs: bool,
-    /// Bytes that wait for it in each member. More are dropped, the oldest first.
+    /// The capacity of its queue in each member. More are dropped, the oldest first.
     pub queue_bytes_max: usize,
-    /// Time for one request to it.
+    /// The timeout of one export request.
     pub timeout: Duration,
-    /// Time between two sets of metrics.
+    /// The interval between exports of metrics.
     pub metrics_interval: Duration,
 }
 
@@ -276,7 +276,7 @@ pub enum BackendTarget {
         /// Sent with each request.
         headers: BTreeMap<String, String>,
     },
-    /// Prometheus' remote write protocol, version 1. Takes only metrics.
+    /// Prometheus' remote write protocol, version 1. Carries only metrics.
     PrometheusRemoteWrite {
         /// For example `http://prometheus:9090/api/v1/write`.
         url: String,

@@ -4,7 +4,7 @@
 //!   would become plaintext. So a substitute denies all traffic that the resource may have applied to.
 //! - The substitute keeps the fields that say where the resource applies, if they can be read by themselves. If not, a policy
 //!   denies all requests of its namespace.
-//! - Other kinds only make something available, such as a Gateway or a Secret. Their absence is closed already.
+//! - Other kinds only make something available, such as a Gateway or a Secret. Their absence already fails closed.
 
 use serde_json::{Value, json};
 
@@ -16,10 +16,10 @@ pub(super) const SECURITY: &str = "security.istio.io";
 /// The fields by which a policy selects workloads.
 const SCOPE: &[&str] = &["selector", "targetRef", "targetRefs"];
 /// A name that no resource can have, since it is not in lower case. References to it fail.
-const NOWHERE: &str = "UNREADABLE";
+const UNRESOLVABLE: &str = "UNREADABLE";
 
 impl Record {
-    /// The resource that is enforced in place of this one, which is unreadable. `None` if its absence opens nothing.
+    /// The resource that is enforced in place of this one, which is unreadable. `None` if its absence fails closed.
     pub fn substitute(&self) -> Option<Resource> {
         let known = self.key.id();
         let is_policy = self.key.group == SECURITY;
@@ -27,8 +27,8 @@ impl Record {
         if !is_policy && matches!(self.content, Err(UnreadableResource::NeverValid(_))) {
             return None;
         }
-        let backend = json!([{"name": NOWHERE, "port": 1}]);
-        let nowhere = json!([{"route": [{"destination": {"host": NOWHERE}}]}]);
+        let backend = json!([{"name": UNRESOLVABLE, "port": 1}]);
+        let unresolvable_route = json!([{"route": [{"destination": {"host": UNRESOLVABLE}}]}]);
         let (kind, scope, spec): (_, &[&str], _) = match known.as_ref().map(|id| id.kind) {
             Some(kind @ Kind::PeerAuthentication) => (kind, &["selector"], json!({"mtls": {"mode": "STRICT"}})),
             _ if is_policy => (Kind::AuthorizationPolicy, SCOPE, deny_all()),
@@ -37,7 +37,7 @@ impl Record {
             // Policies select workloads by the labels that their group gives them.
             Some(Kind::WorkloadGroup) => return self.deny_namespace(),
             // A policy that targets a Service applies to the workloads that it selects.
-            Some(Kind::Service) if !self.remains["spec"].is_object() => return self.deny_namespace(),
+            Some(Kind::Service) if !self.raw_json["spec"].is_object() => return self.deny_namespace(),
             Some(kind @ Kind::Service) => (kind, &["selector"], json!({})),
             // Requests to an unknown host pass through, without the TLS of its DestinationRule.
             Some(kind @ Kind::ServiceEntry) => {
@@ -48,31 +48,31 @@ impl Record {
                 (kind, &["workloadSelector"], spec)
             }
             Some(kind @ Kind::VirtualService) => {
-                (kind, &["hosts", "gateways", "exportTo"], json!({"http": nowhere, "tcp": nowhere}))
+                (kind, &["hosts", "gateways", "exportTo"], json!({"http": unresolvable_route, "tcp": unresolvable_route}))
             }
             Some(kind @ Kind::DestinationRule) => {
-                let spec = json!({"trafficPolicy": {"tls": {"mode": "MUTUAL", "credentialName": NOWHERE}}});
+                let spec = json!({"trafficPolicy": {"tls": {"mode": "MUTUAL", "credentialName": UNRESOLVABLE}}});
                 (kind, &["host", "exportTo", "workloadSelector"], spec)
             }
             Some(kind @ (Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute)) => {
                 (kind, &["parentRefs", "hostnames"], json!({"rules": [{"backendRefs": backend}]}))
             }
             Some(kind @ Kind::BackendTlsPolicy) => {
-                let authority = json!({"group": "", "kind": "ConfigMap", "name": NOWHERE});
+                let ca_certificate = json!({"group": "", "kind": "ConfigMap", "name": UNRESOLVABLE});
                 (
                     kind,
                     &["targetRefs"],
-                    json!({"validation": {"hostname": "invalid", "caCertificateRefs": [authority]}}),
+                    json!({"validation": {"hostname": "invalid", "caCertificateRefs": [ca_certificate]}}),
                 )
             }
             _ => return None,
         };
         // Nothing says which hosts it was for.
-        if !is_policy && kind != Kind::Sidecar && !self.remains["spec"].is_object() {
+        if !is_policy && kind != Kind::Sidecar && !self.raw_json["spec"].is_object() {
             return None;
         }
         let mut scoped = spec.clone();
-        for (field, value) in scope.iter().filter_map(|field| Some((field, self.remains["spec"].get(field)?))) {
+        for (field, value) in scope.iter().filter_map(|field| Some((field, self.raw_json["spec"].get(field)?))) {
             scoped[field] = value.clone();
         }
         // A later release may have added fields to ports and to matches. Of each, the part that selects traffic is kept.
@@ -83,7 +83,7 @@ impl Record {
         }
         if matches!(kind, Kind::HttpRoute | Kind::GrpcRoute) {
             // Of several routes for a host, the most specific match wins.
-            let rules = self.remains["spec"]["rules"].as_array().into_iter().flatten();
+            let rules = self.raw_json["spec"]["rules"].as_array().into_iter().flatten();
             let readable = |stored: &Value| {
                 let rule = |one: &Value| json!({"matches": [one], "backendRefs": backend});
                 let candidates = [rule(stored), rule(&json!({"path": stored["path"]}))];
@@ -110,7 +110,7 @@ impl Record {
     /// A substitute. One of another kind must not take the name of a real resource.
     fn with_spec(&self, kind: Kind, spec: &Value) -> Option<Resource> {
         let other_kind =
-            || Id::new(kind, &self.key.namespace, &format!("{NOWHERE}-{}-{}", self.key.kind, self.key.name));
+            || Id::new(kind, &self.key.namespace, &format!("{UNRESOLVABLE}-{}-{}", self.key.kind, self.key.name));
         let id = self.key.id().filter(|id| id.kind == kind).unwrap_or_else(other_kind);
         let document = json!({"metadata": {"name": id.name, "namespace": id.namespace}, "spec": spec});
         Resource::from_json(&id, document.to_string().as_bytes()).ok()
@@ -159,7 +159,7 @@ mod tests {
         let admin = json!([{"path": {"type": "PathPrefix", "value": "/admin"}, "later": 1}]);
         let route = substitute(Kind::HttpRoute, &json!({"rules": [{"matches": admin, "later": 1}]})).unwrap();
         assert_eq!(route["rules"][1]["matches"][0]["path"]["value"], "/admin", "{route}");
-        assert_eq!(route["rules"][1]["backendRefs"][0]["name"], NOWHERE);
+        assert_eq!(route["rules"][1]["backendRefs"][0]["name"], UNRESOLVABLE);
         let entry = json!({"hosts": ["a.example"], "ports": [{"number": 80, "later": 1}]});
         assert_eq!(substitute(Kind::ServiceEntry, &entry).unwrap()["hosts"][0], "a.example");
     }

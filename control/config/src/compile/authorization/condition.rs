@@ -21,7 +21,7 @@ pub(crate) enum Condition<T> {
 pub(crate) enum PrincipalTest {
     /// The SPIFFE ID.
     Identity(StringMatcher),
-    /// The address of the connection's other end.
+    /// The address of the direct downstream peer.
     PeerIp(CidrRange),
     /// The address of the client, which proxies may have forwarded.
     ClientIp(CidrRange),

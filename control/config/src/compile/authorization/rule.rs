@@ -31,7 +31,7 @@ pub(crate) struct Port<'a> {
 
 /// What the names in a rule depend on.
 #[derive(Clone, Copy)]
-struct Names<'a> {
+struct RuleContext<'a> {
     /// The policy's.
     namespace: &'a str,
     port: Port<'a>,
@@ -42,23 +42,23 @@ struct Names<'a> {
 /// As in Istio, on a TCP port an `ALLOW` rule with HTTP conditions matches no connection, and any other rule matches
 /// more. So a misplaced rule fails closed.
 pub(crate) fn rule_conditions(rule: &Rule, namespace: &str, port: Port<'_>, allows: bool) -> Option<RuleConditions> {
-    let names = Names { namespace, port };
+    let context = RuleContext { namespace, port };
     let sources = rule.from.iter().flatten().filter_map(|from| from.source.as_ref());
     let operations = rule.to.iter().flatten().filter_map(|to| to.operation.as_ref());
     let mut callers = vec![
         sources
             .clone()
-            .map(|source| names.confine(of_source(source, names), &[source], rule, allows))
+            .map(|source| context.confine(of_source(source, context), &[source], rule, allows))
             .collect::<Vec<_>>(),
     ];
     let sources: Vec<_> = sources.collect();
     if sources.is_empty() && allows {
-        callers[0].extend(names.intended(&[], rule).map(|intended| vec![intended]));
+        callers[0].extend(context.intended(&[], rule).map(|intended| vec![intended]));
     }
-    let mut requests = vec![operations.map(|operation| of_operation(operation, names)).collect::<Vec<_>>()];
+    let mut requests = vec![operations.map(|operation| of_operation(operation, context)).collect::<Vec<_>>()];
     for when in &rule.when {
-        match names.condition(when) {
-            Some(Either::Left(caller)) => callers.push(vec![names.confine(caller, &sources, rule, allows)]),
+        match context.condition(when) {
+            Some(Either::Left(caller)) => callers.push(vec![context.confine(caller, &sources, rule, allows)]),
             Some(Either::Right(request)) => requests.push(vec![request]),
             // Validation rejects such a key.
             None => return None,
@@ -89,12 +89,12 @@ fn one_of_each<T>(lists: Vec<Vec<Vec<Condition<T>>>>) -> Condition<T> {
     Condition::all(given.map(|all| Condition::any(all.into_iter().map(Condition::all).collect())).collect())
 }
 
-fn of_source(source: &Source, names: Names<'_>) -> Vec<Condition<PrincipalTest>> {
+fn of_source(source: &Source, context: RuleContext<'_>) -> Vec<Condition<PrincipalTest>> {
     let fields = [
-        Condition::values(&source.principals, &source.not_principals, |id| names.principal(id)),
+        Condition::values(&source.principals, &source.not_principals, |id| context.principal(id)),
         Condition::values(&source.namespaces, &source.not_namespaces, in_namespace),
-        Condition::values(&source.trust_domains, &source.not_trust_domains, |name| names.trust_domain(name)),
-        Condition::values(&source.service_accounts, &source.not_service_accounts, |name| names.service_account(name)),
+        Condition::values(&source.trust_domains, &source.not_trust_domains, |name| context.trust_domain(name)),
+        Condition::values(&source.service_accounts, &source.not_service_accounts, |name| context.service_account(name)),
         Condition::values(&source.ip_blocks, &source.not_ip_blocks, |block| network(block, PrincipalTest::PeerIp)),
         Condition::values(&source.remote_ip_blocks, &source.not_remote_ip_blocks, |block| {
             network(block, PrincipalTest::ClientIp)
@@ -104,10 +104,10 @@ fn of_source(source: &Source, names: Names<'_>) -> Vec<Condition<PrincipalTest>>
     fields.into_iter().flatten().collect()
 }
 
-fn of_operation(operation: &Operation, names: Names<'_>) -> Vec<Condition<PermissionTest>> {
+fn of_operation(operation: &Operation, context: RuleContext<'_>) -> Vec<Condition<PermissionTest>> {
     let fields = [
         Condition::values(&operation.hosts, &operation.not_hosts, |host| header(":authority", host)),
-        Condition::values(&operation.ports, &operation.not_ports, |port| names.port(port)),
+        Condition::values(&operation.ports, &operation.not_ports, |port| context.port(port)),
         Condition::values(&operation.methods, &operation.not_methods, |method| header(":method", method)),
         Condition::values(&operation.paths, &operation.not_paths, |path| {
             Condition::Test(PermissionTest::Path(path_matcher(path)))
@@ -119,7 +119,7 @@ fn of_operation(operation: &Operation, names: Names<'_>) -> Vec<Condition<Permis
 /// The condition of a `when`: on the caller, or on the request.
 type OfWhen = Either<Vec<Condition<PrincipalTest>>, Vec<Condition<PermissionTest>>>;
 
-impl Names<'_> {
+impl RuleContext<'_> {
     /// `None` for an unknown key.
     fn condition(self, when: &When) -> Option<OfWhen> {
         let When { key, values, not_values } = when;
@@ -206,7 +206,7 @@ impl Names<'_> {
         }
     }
 
-    /// `*` may stand at one end. Here, `cluster.local` means only itself, as in Istio.
+    /// `*` may appear at one end. Here, `cluster.local` means only itself, as in Istio.
     fn trust_domain(self, name: &str) -> Condition<PrincipalTest> {
         let own = self.port.trust_domains;
         if own.iter().any(|own| own == name) {
@@ -226,7 +226,7 @@ impl Names<'_> {
     }
 }
 
-/// `*` may stand anywhere in the name.
+/// `*` may appear anywhere in the name.
 fn in_namespace(name: &str) -> Condition<PrincipalTest> {
     let name = name.split('*').map(regex::escape).collect::<Vec<_>>().join("[^/]*");
     identity(whole_text(&format!("spiffe://[^/]+/ns/{name}/.+")))
@@ -236,11 +236,11 @@ fn identity(matcher: StringMatcher) -> Condition<PrincipalTest> {
     Condition::Test(PrincipalTest::Identity(matcher))
 }
 
-/// Matches the issuer and subject of a JWT, written as `ISSUER/SUBJECT`. `*` may stand at one end, and for either of
+/// Matches the issuer and subject of a JWT, written as `ISSUER/SUBJECT`. `*` may appear at one end, and for either of
 /// them.
 fn request_principal(value: &str) -> Condition<PrincipalTest> {
     let (issuer, subject) = match value.rsplit_once('/') {
-        // At the other end, `*` is a plain letter.
+        // At the other end, `*` is a literal character.
         Some((issuer, subject)) if issuer.starts_with('*') => (text(issuer), exact(subject)),
         Some((issuer, subject)) => {
             (exact(issuer), if subject.len() > 1 && subject.starts_with('*') { exact(subject) } else { text(subject) })
@@ -304,12 +304,12 @@ mod tests {
     use super::*;
 
     /// Whether a client with this identity matches. Its address and its JWT pass every test.
-    fn fits(condition: &Condition<PrincipalTest>, id: &str) -> bool {
+    fn matches(condition: &Condition<PrincipalTest>, id: &str) -> bool {
         match condition {
             Condition::Always(always) => *always,
-            Condition::All(inner) => inner.iter().all(|one| fits(one, id)),
-            Condition::Any(inner) => inner.iter().any(|one| fits(one, id)),
-            Condition::Not(inner) => !fits(inner, id),
+            Condition::All(inner) => inner.iter().all(|one| matches(one, id)),
+            Condition::Any(inner) => inner.iter().any(|one| matches(one, id)),
+            Condition::Not(inner) => !matches(inner, id),
             Condition::Test(PrincipalTest::Identity(matcher)) => match matcher.match_pattern.as_ref().unwrap() {
                 MatchPattern::Exact(text) => id == text,
                 MatchPattern::Prefix(text) => id.starts_with(text),
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peers_caller_gains_only_by_rules_that_name_its_trust_domain() {
+    fn a_federated_caller_benefits_only_from_rules_that_name_its_trust_domain() {
         let domains = ["own", "west", "north"].map(str::to_owned);
         let port = Port { numbers: &[80], is_http: true, trust_domains: &domains[..1], federated: &domains[1..] };
         let from = |source: &str| format!("{{from: [{{source: {{{source}}}}}]}}");
@@ -356,7 +356,7 @@ mod tests {
             (denies, "{when: [{key: source.namespace, notValues: [shop]}]}".to_owned(), "west north"),
         ] {
             let caller = rule_conditions(&serde_saphyr::from_str(&rule).unwrap(), "shop", port, action).unwrap().caller;
-            let matched = domains.iter().filter(|domain| fits(&caller, &format!("spiffe://{domain}/ns/shop/sa/cart")));
+            let matched = domains.iter().filter(|domain| matches(&caller, &format!("spiffe://{domain}/ns/shop/sa/cart")));
             assert_eq!(matched.cloned().collect::<Vec<_>>().join(" "), expected, "allows: {action}, {rule}");
         }
     }

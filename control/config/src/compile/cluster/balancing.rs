@@ -23,7 +23,7 @@ use proto::{
 };
 use resources::kinds::destination_rule::{ConsistentHash, LoadBalancer, SimpleLb, Warmup};
 
-use super::{Destination, limits::span};
+use super::{Destination, limits::optional_duration};
 
 pub(super) fn set(cluster: &mut Cluster, destination: &Destination<'_>) {
     let Destination { policy, caller, snapshot, .. } = destination;
@@ -63,7 +63,7 @@ fn slow_start(warmup: &Warmup) -> SlowStartConfig {
     // Older Envoys demand a key.
     let fixed = |default_value| RuntimeDouble { default_value, runtime_key: "meshstore.aggression".to_owned() };
     SlowStartConfig {
-        slow_start_window: span(warmup.duration),
+        slow_start_window: optional_duration(warmup.duration),
         aggression: warmup.aggression.map(fixed),
         min_weight_percent: warmup.minimum_percent.map(|value| Percent { value }),
     }
@@ -85,7 +85,7 @@ pub(super) fn hash_policy(hash: &ConsistentHash) -> Option<HashPolicy> {
         let attributes = cookie.attributes.into_iter().map(|one| CookieAttribute { name: one.name, value: one.value });
         PolicySpecifier::Cookie(Cookie {
             name: cookie.name,
-            ttl: span(cookie.ttl),
+            ttl: optional_duration(cookie.ttl),
             path: cookie.path,
             attributes: attributes.collect(),
         })

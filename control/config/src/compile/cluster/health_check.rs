@@ -28,10 +28,10 @@ pub(crate) fn health_check(check: &HealthCheck, host: &str, protocol: Protocol) 
         }),
         (None, None) => HealthChecker::TcpHealthCheck(check.tcp.as_ref().map(tcp_check).unwrap_or_default()),
     };
-    let interval = Some(duration(check.interval.map_or(INTERVAL, |span| span.0)));
+    let interval = Some(duration(check.interval.map_or(INTERVAL, |value| value.0)));
     let failures = if check.unhealthy_threshold == 0 { UNHEALTHY_THRESHOLD } else { check.unhealthy_threshold };
     WireCheck {
-        timeout: Some(duration(check.timeout.map_or(TIMEOUT, |span| span.0))),
+        timeout: Some(duration(check.timeout.map_or(TIMEOUT, |value| value.0))),
         interval,
         // Otherwise Envoy's first request to a host may rely on a check that is a minute old.
         no_traffic_interval: interval,
@@ -77,7 +77,7 @@ pub(super) fn tcp_check(check: &TcpCheck) -> TcpHealthCheck {
     }
 }
 
-/// Each wait is up to this much longer, so that the callers of an endpoint do not keep in step.
+/// Each interval is up to this much longer, so that the callers of an endpoint do not synchronize.
 const JITTER_PERCENT: u32 = 10;
 
 const UNHEALTHY_THRESHOLD: u32 = 3;

@@ -34,7 +34,7 @@ use resources::{
 use super::{
     Destination,
     balancing::hash_policy,
-    limits::{span, unless_zero},
+    limits::{optional_duration, unless_zero},
 };
 use crate::{
     compile::wire::{any, edit, whole_text},
@@ -89,8 +89,8 @@ pub(super) fn options(version: Version, policy: &Policy) -> HashMap<String, Any>
     let tcp = policy.pool.tcp.clone().unwrap_or_default();
     let http = policy.pool.http.clone().unwrap_or_default();
     let common = CommonOptions {
-        idle_timeout: span(http.idle_timeout.or(tcp.idle_timeout)),
-        max_connection_duration: span(tcp.max_connection_duration),
+        idle_timeout: optional_duration(http.idle_timeout.or(tcp.idle_timeout)),
+        max_connection_duration: optional_duration(tcp.max_connection_duration),
         max_requests_per_connection: unless_zero(http.max_requests_per_connection),
         ..Default::default()
     };
@@ -127,8 +127,8 @@ fn protocol_options(version: Version, pool: &HttpPool) -> UpstreamProtocolOption
         allow_connect: true,
         max_concurrent_streams: unless_zero(pool.max_concurrent_streams),
         connection_keepalive: pool.http2_keep_alive.as_ref().map(|pings| KeepaliveSettings {
-            interval: span(pings.interval),
-            timeout: span(pings.timeout),
+            interval: optional_duration(pings.interval),
+            timeout: optional_duration(pings.timeout),
             ..Default::default()
         }),
         ..Default::default()

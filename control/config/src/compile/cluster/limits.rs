@@ -25,8 +25,8 @@ pub(super) fn unless_zero(value: u32) -> Option<UInt32Value> {
     number(value).filter(|_| value != 0)
 }
 
-pub(super) fn span(span: Option<GoDuration>) -> Option<Duration> {
-    span.map(|span| duration(span.0))
+pub(super) fn optional_duration(value: Option<GoDuration>) -> Option<Duration> {
+    value.map(|value| duration(value.0))
 }
 
 /// Limits that are not set get the largest value, because Envoy's defaults are low.
@@ -40,7 +40,7 @@ pub(super) fn circuit_breakers(policy: &Policy) -> CircuitBreakers {
         max_retries: limit(http.max_retries),
         retry_budget: policy.retry_budget.as_ref().map(|budget| RetryBudget {
             budget_percent: budget.percent.map(|value| Percent { value }),
-            budget_interval: span(budget.budget_interval),
+            budget_interval: optional_duration(budget.budget_interval),
             min_retry_concurrency: unless_zero(budget.min_retry_concurrency),
         }),
         track_remaining: true,
@@ -61,8 +61,8 @@ pub(super) fn outliers(policy: &Policy) -> Option<OutlierDetection> {
         consecutive_gateway_failure: gateway.and_then(number),
         enforcing_consecutive_gateway_failure: enforcing(gateway.unwrap_or(0) != 0),
         enforcing_success_rate: enforcing(false),
-        interval: span(outliers.interval),
-        base_ejection_time: span(outliers.base_ejection_time),
+        interval: optional_duration(outliers.interval),
+        base_ejection_time: optional_duration(outliers.base_ejection_time),
         max_ejection_percent: unless_zero(outliers.max_ejection_percent),
         // The usual 10 % of a few endpoints would be none.
         always_eject_one_host: boolean(true),
@@ -87,7 +87,7 @@ pub(super) fn keepalive(
 ) -> Option<UpstreamConnectionOptions> {
     own.or(mesh)?;
     let both = || own.into_iter().chain(mesh);
-    let seconds = |span: Option<GoDuration>| number(span?.0.as_secs().try_into().ok()?);
+    let seconds = |value: Option<GoDuration>| number(value?.0.as_secs().try_into().ok()?);
     let tcp_keepalive = TcpKeepalive {
         keepalive_probes: both().find_map(|settings| unless_zero(settings.probes)),
         keepalive_time: both().find_map(|settings| seconds(settings.time)),

@@ -20,7 +20,7 @@ use proto::{
     google::protobuf::Any,
 };
 
-use super::limits::span;
+use super::limits::optional_duration;
 use crate::{
     compile::wire::{any, edit},
     mesh::{
@@ -69,8 +69,8 @@ fn policy_of(tcp: &TcpProxy, mesh: &Mesh, proxy: &Proxy) -> Option<Policy> {
 
 fn apply(policy: &Policy, tcp: &mut TcpProxy) {
     if let Some(pool) = &policy.pool.tcp {
-        tcp.idle_timeout = span(pool.idle_timeout);
-        tcp.max_downstream_connection_duration = span(pool.max_connection_duration);
+        tcp.idle_timeout = optional_duration(pool.idle_timeout);
+        tcp.max_downstream_connection_duration = optional_duration(pool.max_connection_duration);
     }
     if policy.load_balancer.consistent_hash.as_ref().is_some_and(|hash| hash.use_source_ip) {
         tcp.hash_policy = vec![HashPolicy { policy_specifier: Some(PolicySpecifier::SourceIp(SourceIp {})) }];

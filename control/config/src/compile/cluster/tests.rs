@@ -1,4 +1,5 @@
-//! What requests cannot show of clusters. The tables in `tests/end_to_end/beside_envoy/cases/` have the rest.
+//! The properties of clusters that end-to-end requests cannot show. The tables in
+//! `tests/end_to_end/beside_envoy/cases/` have the rest.
 
 use std::sync::Arc;
 
@@ -92,7 +93,7 @@ fn localities_get_priorities_and_weights_by_caller() {
 }
 
 #[test]
-fn callers_share_the_hosts_that_do_not_tell_them_apart() {
+fn callers_share_a_host_whose_rules_do_not_distinguish_them() {
     for (more, is_shared) in [(String::new(), true), (policy("outlierDetection: {}"), false)] {
         let compiled = compiled(&more);
         let [one, other] = ["eu", "us"].map(|region| resource(&compiled, &at(region), ResourceType::Endpoints));

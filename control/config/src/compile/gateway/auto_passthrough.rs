@@ -1,7 +1,7 @@
 //! `AUTO_PASSTHROUGH`: the server name of a sidecar's TLS names host, port and subset, so the gateway needs no routes.
 //!
 //! - Each destination gets a cluster of its own without TLS, since the caller's TLS passes through.
-//! - The gateway cannot verify the caller. So it leads only to endpoints that do so themselves, by mutual TLS.
+//! - The gateway cannot verify the caller. So it forwards only to endpoints that do so themselves, by mutual TLS.
 
 use proto::envoy::config::cluster::v3::Cluster;
 use resources::{Resolution, covers, kinds::gateway::TlsMode};
@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// The clusters of the hosts that servers of this mode expose. The name of each is the server name that leads to it.
+/// The clusters of the hosts that servers of this mode expose. The name of each is the SNI that selects it.
 pub(super) fn clusters(gateways: Gateways<'_>, servers: &PortServers<'_>) -> Vec<Cluster> {
     let servers =
         servers.iter().filter(|(_, server)| server.tls().is_some_and(|tls| tls.mode == TlsMode::AutoPassthrough));

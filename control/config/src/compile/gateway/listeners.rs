@@ -39,7 +39,7 @@ pub(super) fn of(gateways: Gateways<'_>) -> Vec<(&str, Listener<'_>)> {
 }
 
 /// Whether a listener can share a port with these servers.
-pub(super) fn fits(listener: &Listener<'_>, servers: &PortServers<'_>) -> bool {
+pub(super) fn can_share_port(listener: &Listener<'_>, servers: &PortServers<'_>) -> bool {
     servers.iter().all(|(_, server)| match listener.protocol {
         ListenerProtocol::Http => server.tls().is_none() && !server.protocol().is_tcp(),
         ListenerProtocol::Https | ListenerProtocol::Tls => server.tls().is_some(),
@@ -92,10 +92,10 @@ pub(super) fn route_tables(port: GatewayPort<'_>, listeners: &[Listener<'_>]) ->
     let table = |listener: &Listener<'_>| {
         let mut hosts = port.gateways.resolver().listener_routes(listener, listeners);
         // A TLS listener matters only where its hostname overrides part of this one's.
-        let counts = |other: &&Listener<'_>| {
+        let is_relevant = |other: &&Listener<'_>| {
             other.protocol == listener.protocol || covers(listener.spec.hostname(), other.spec.hostname())
         };
-        for other in listeners.iter().filter(counts) {
+        for other in listeners.iter().filter(is_relevant) {
             hosts.entry(other.spec.hostname().to_owned()).or_insert_with(|| vec![misdirected()]);
         }
         port.table(table_name(port, listener), hosts, |_| false)

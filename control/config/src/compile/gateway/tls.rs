@@ -150,8 +150,8 @@ fn passthrough(port: GatewayPort<'_>, group: &Group<'_>) -> Vec<(Vec<String>, We
             let owner = &service.stored.id().namespace;
             let servers = group.servers.iter().filter(|(id, _)| *id == gateway).flat_map(|(_, server)| &server.hosts);
             let served: Vec<_> = servers.filter_map(|host| admitted(host, &gateway.namespace, owner)).collect();
-            for (asked, clusters) in tls_clusters(&service.spec.tls, port.context(&name, &service)) {
-                let names = asked.iter().flat_map(|asked| served.iter().filter_map(|host| narrower(asked, host)));
+            for (sni_hosts, clusters) in tls_clusters(&service.spec.tls, port.context(&name, &service)) {
+                let names = sni_hosts.iter().flat_map(|sni_hosts| served.iter().filter_map(|host| narrower(sni_hosts, host)));
                 found.push((names.map(str::to_owned).collect(), clusters));
             }
         }
@@ -164,20 +164,20 @@ pub(super) fn route_tables(port: GatewayPort<'_>, servers: &PortServers<'_>) -> 
     let groups = groups(servers).into_iter();
     let table = |group: Group<'_>| {
         let mut hosts = port.hosts(&group.servers);
-        refuse_guarded(&mut hosts, &group, servers);
+        reject_hosts_with_client_auth(&mut hosts, &group, servers);
         port.table(group.table(port), hosts, |_| false)
     };
     groups.filter(|group| group.terminates_tls() && group.protocol == GatewayProtocol::Https).map(table).collect()
 }
 
 /// Rejects requests to hosts for which another server requires a client certificate, since this connection has none.
-fn refuse_guarded(hosts: &mut Hosts, group: &Group<'_>, servers: &PortServers<'_>) {
-    let is_guarded = |server: &Server| server.needs_client_certificate() && server.tls() != Some(group.settings);
-    for host in servers.iter().filter(|(_, server)| is_guarded(server)).flat_map(|(_, server)| server.host_names()) {
+fn reject_hosts_with_client_auth(hosts: &mut Hosts, group: &Group<'_>, servers: &PortServers<'_>) {
+    let has_client_auth = |server: &Server| server.needs_client_certificate() && server.tls() != Some(group.settings);
+    for host in servers.iter().filter(|(_, server)| has_client_auth(server)).flat_map(|(_, server)| server.host_names()) {
         hosts.entry(host.to_owned()).or_default();
     }
     for (host, routes) in hosts.iter_mut() {
-        if server_of(servers, host).is_some_and(is_guarded) {
+        if server_of(servers, host).is_some_and(has_client_auth) {
             *routes = vec![misdirected()];
         }
     }

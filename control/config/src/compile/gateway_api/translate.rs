@@ -32,10 +32,10 @@ pub(super) struct Entry {
     pub(super) below: Option<u32>,
 }
 
-/// Where requests arrive.
+/// The listener or Service port at which requests arrive.
 #[derive(Clone, Copy)]
-pub(super) struct Arrival {
-    pub(super) place: AttachmentPoint,
+pub(super) struct ListenerContext {
+    pub(super) attachment_point: AttachmentPoint,
     pub(super) scheme: Scheme,
     pub(super) port: u16,
 }
@@ -47,13 +47,13 @@ pub(super) struct Translation<'a> {
     pub(super) rule: &'a Rule<'a>,
     /// The name in metrics and logs.
     pub(super) name: String,
-    pub(super) arrival: Arrival,
+    pub(super) listener_context: ListenerContext,
 }
 
 /// What happens to some of the requests of a rule.
 struct Share<'a> {
     below: Option<u32>,
-    /// Empty if there is not a valid backend.
+    /// Empty if there is no valid backend.
     destinations: Vec<HttpDestination>,
     /// The backend's own filters.
     filters: &'a [Filter],
@@ -95,7 +95,7 @@ impl<'a> Translation<'a> {
     }
 
     fn destination(&self, backend: &Backend<'_>) -> Option<HttpDestination> {
-        let destination = self.resolver.destination(self.route, backend, self.arrival.place).ok()?;
+        let destination = self.resolver.destination(self.route, backend, self.listener_context.attachment_point).ok()?;
         Some(HttpDestination { destination: Some(destination), weight: backend.weight, headers: None })
     }
 
@@ -124,7 +124,7 @@ impl<'a> Translation<'a> {
         let Rule { timeouts, retry, .. } = self.rule;
         let Some(retry) = retry.filter(|retry| retry.attempts != Some(0)) else {
             // At most one attempt reaches a backend, so its timeout is that of the request.
-            let timeout = timeouts.backend_request.filter(|span| !span.0.is_zero()).or(timeouts.request);
+            let timeout = timeouts.backend_request.filter(|value| !value.0.is_zero()).or(timeouts.request);
             return HttpEntry { timeout, retries: retry.map(|_| HttpRetry::default()), ..HttpEntry::default() };
         };
         let conditions =
@@ -169,7 +169,7 @@ impl<'a> Translation<'a> {
         HttpRedirect {
             scheme: redirect.scheme.map(Scheme::name).unwrap_or_default().to_owned(),
             authority: redirect.hostname.clone().unwrap_or_default(),
-            port: redirect.port.or(redirect.scheme.map(Scheme::port)).unwrap_or(self.arrival.port.into()),
+            port: redirect.port.or(redirect.scheme.map(Scheme::port)).unwrap_or(self.listener_context.port.into()),
             uri: path.and_then(new_path).unwrap_or_default(),
             prefix_rewrite: path.and_then(|path| new_prefix(path, matched)).unwrap_or_default(),
             redirect_code: redirect.status_code.unwrap_or(302),
@@ -177,14 +177,14 @@ impl<'a> Translation<'a> {
         }
     }
 
-    /// Leaves the scheme's usual port out of a redirect. Envoy can replace the port of the request's host but not remove it,
-    /// so requests with a port keep an entry that names the new one.
+    /// Omits the scheme's default port from a redirect. Envoy can replace the port of the request's host but not remove
+    /// it, so requests with a port keep an entry that names the new one.
     fn with_redirect_port(&self, mut entry: HttpEntry) -> Vec<HttpEntry> {
-        let is_usual = |redirect: &&HttpRedirect| {
+        let has_default_port = |redirect: &&HttpRedirect| {
             let named = [Scheme::Http, Scheme::Https].into_iter().find(|scheme| scheme.name() == redirect.scheme);
-            redirect.port == named.unwrap_or(self.arrival.scheme).port()
+            redirect.port == named.unwrap_or(self.listener_context.scheme).port()
         };
-        let Some(redirect) = entry.redirect.as_ref().filter(is_usual) else { return vec![entry] };
+        let Some(redirect) = entry.redirect.as_ref().filter(has_default_port) else { return vec![entry] };
         let without_port = HttpEntry { redirect: Some(HttpRedirect { port: 0, ..redirect.clone() }), ..entry.clone() };
         if !redirect.authority.is_empty() {
             return vec![without_port];
@@ -212,7 +212,7 @@ fn modify(operations: &mut HeaderOperations, modifier: &HeaderModifier) {
     }
 }
 
-/// The first value of each name. Values are plaintext, but in a virtual service `%` starts a variable.
+/// The first value of each name. Values are literal, but in a virtual service `%` starts a variable.
 fn by_name(headers: &[Header]) -> BTreeMap<String, String> {
     headers.iter().rev().map(|Header { name, value }| (name.to_ascii_lowercase(), value.replace('%', "%%"))).collect()
 }
@@ -253,11 +253,11 @@ fn cors_policy(cors: &Cors) -> CorsPolicy {
     }
 }
 
-/// Browsers write an origin in lower case, and without the usual port of its scheme.
+/// Browsers write an origin in lower case, and without the default port of its scheme.
 fn origin_match(origin: &str) -> StringMatch {
     let origin = origin.to_ascii_lowercase();
-    let usual_port = if origin.starts_with("https:") { ":443" } else { ":80" };
-    match origin.strip_suffix(usual_port).unwrap_or(&origin) {
+    let default_port = if origin.starts_with("https:") { ":443" } else { ":80" };
+    match origin.strip_suffix(default_port).unwrap_or(&origin) {
         "*" => MatchType::Regex.of(".*"),
         origin if origin.contains('*') => MatchType::Regex.of(&origin.replace('.', r"\.").replace('*', "[^/:]+")),
         origin => MatchType::Exact.of(origin),

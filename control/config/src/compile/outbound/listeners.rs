@@ -36,17 +36,17 @@ impl Router<'_> {
         if egress.is_http() {
             return Some(self.http_listener(address));
         }
-        // A connection does not name its host, so the port leads to the first one that has it.
+        // A connection does not name its host, so the port forwards to the first one that has it.
         let catalog = &self.mesh.catalog;
-        let viewer = &self.proxy.namespace;
+        let client_namespace = &self.proxy.namespace;
         let names = egress.hosts.iter().filter_map(|entry| Some(entry.split_once('/')?.1));
         let hosts: Vec<_> = if names.clone().any(|name| name.starts_with('*')) {
             // Another cluster chooses its names, so it could always be the first.
-            catalog.seen_by(viewer).filter(|host| !host.is_of_peer()).collect()
+            catalog.seen_by(client_namespace).filter(|host| !host.is_of_peer()).collect()
         } else {
-            names.filter_map(|name| catalog.find(name, viewer)).collect()
+            names.filter_map(|name| catalog.find(name, client_namespace)).collect()
         };
-        let mut imported = hosts.into_iter().filter(|host| egress.imports(host.namespace(), &host.name, viewer));
+        let mut imported = hosts.into_iter().filter(|host| egress.imports(host.namespace(), &host.name, client_namespace));
         let host = imported.find(|host| host.ports.iter().any(|port| port.number == address.port()))?;
         Some(self.tcp_listener(address, &host.name, address.port()))
     }

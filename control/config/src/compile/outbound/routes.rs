@@ -64,7 +64,8 @@ pub(super) fn block() -> Vec<Route> {
     std::iter::once(requests).chain(connect).collect()
 }
 
-/// The route of CONNECT requests. The proxy opens a connection to one of the clusters, and the client uses it as it likes.
+/// The route of CONNECT requests. The proxy opens a connection to one of the clusters, and tunnels the client's bytes
+/// through it.
 pub(super) fn tunnel(clusters: WeightedClusters) -> Route {
     let specifier = match <[_; 1]>::try_from(clusters) {
         Ok([(cluster, _)]) => ClusterSpecifier::Cluster(cluster),

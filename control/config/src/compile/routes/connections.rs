@@ -70,13 +70,13 @@ pub(super) fn tcp_match_applies(matched: &L4Match, context: Context<'_>) -> bool
         && selects(&matched.source_labels, context.labels)
 }
 
-/// See [`L4Match::applies`].
+/// As [`tcp_match_applies`], for a TLS match.
 pub(super) fn tls_match_applies(matched: &TlsMatch, context: Context<'_>) -> bool {
     let TlsMatch { destination_subnets, port, source_labels, source_namespace, gateways, .. } = matched.clone();
     tcp_match_applies(&L4Match { destination_subnets, port, source_labels, source_namespace, gateways }, context)
 }
 
-/// The name that a client calls stands for its TLS server name.
+/// The host that a client calls is taken as its SNI.
 pub(super) fn called_by_name(
     matched: &TlsMatch,
     host: &str,

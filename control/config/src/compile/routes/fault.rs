@@ -20,7 +20,7 @@ fn delay(delay: &resources::kinds::virtual_service::FaultDelay) -> FaultDelay {
     let percent = delay.percentage.as_ref().map_or(f64::from(delay.percent), |percentage| percentage.value);
     FaultDelay {
         percentage: Some(share(percent)),
-        fault_delay_secifier: delay.fixed_delay.map(|span| FaultDelaySecifier::FixedDelay(duration(span.0))),
+        fault_delay_secifier: delay.fixed_delay.map(|value| FaultDelaySecifier::FixedDelay(duration(value.0))),
     }
 }
 

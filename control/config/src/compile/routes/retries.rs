@@ -19,7 +19,7 @@ pub(crate) const RETRY_ON: &str = "connect-failure,refused-stream,reset-before-r
 const ATTEMPTS: u32 = 2;
 /// How often Envoy looks for an endpoint that it has not tried yet, before it takes one again.
 const HOST_ATTEMPTS: i64 = 5;
-/// With `retryRemoteLocalities`, so many attempts go to each priority. Source: Istio.
+/// With `retryRemoteLocalities`, this many attempts go to each priority. Source: Istio.
 const ATTEMPTS_PER_PRIORITY: i32 = 2;
 
 /// The retry policy of a route, or that of the mesh, or the default.
@@ -32,9 +32,9 @@ pub(super) fn retry_policy(retry: Option<&HttpRetry>, mesh: &MeshConfig) -> Opti
     }
     let (retry_on, codes) = conditions(&retry.retry_on);
     let mut policy = policy(retry.attempts, retry_on, codes);
-    policy.per_try_timeout = retry.per_try_timeout.filter(|span| !span.0.is_zero()).map(|span| duration(span.0));
+    policy.per_try_timeout = retry.per_try_timeout.filter(|value| !value.0.is_zero()).map(|value| duration(value.0));
     policy.retry_back_off =
-        retry.backoff.map(|span| RetryBackOff { base_interval: Some(duration(span.0)), max_interval: None });
+        retry.backoff.map(|value| RetryBackOff { base_interval: Some(duration(value.0)), max_interval: None });
     if retry.retry_ignore_previous_hosts == Some(false) {
         policy.retry_host_predicate.clear();
         policy.host_selection_retry_max_attempts = 0;

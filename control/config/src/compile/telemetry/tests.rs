@@ -58,7 +58,7 @@ fn listeners(text: &str, proxy: &Proxy) -> Vec<Listener> {
 }
 
 /// The packed message, if it is of this type.
-fn open<M: prost::Name + Default>(packed: &Any) -> Option<M> {
+fn unpack<M: prost::Name + Default>(packed: &Any) -> Option<M> {
     (packed.type_url == M::type_url()).then(|| M::decode(&packed.value[..]).expect("what was encoded"))
 }
 
@@ -66,29 +66,29 @@ fn open<M: prost::Name + Default>(packed: &Any) -> Option<M> {
 fn reported(listener: &Listener) -> (Option<Tracing>, Vec<String>) {
     let log = |log: &AccessLog| {
         let Some(access_log::ConfigType::TypedConfig(config)) = &log.config_type else { panic!("{log:?}") };
-        let common = if let Some(http) = open::<HttpGrpcAccessLogConfig>(config) {
+        let common = if let Some(http) = unpack::<HttpGrpcAccessLogConfig>(config) {
             http.common_config
-        } else if let Some(tcp) = open::<TcpGrpcAccessLogConfig>(config) {
+        } else if let Some(tcp) = unpack::<TcpGrpcAccessLogConfig>(config) {
             tcp.common_config
         } else {
-            return open::<FileAccessLog>(config).expect("a file").path;
+            return unpack::<FileAccessLog>(config).expect("a file").path;
         };
         common.expect("set").log_name
     };
     let filters = listener.filter_chains.iter().flat_map(|chain| &chain.filters);
     let mut found = filters.filter_map(|filter| {
         let Some(filter::ConfigType::TypedConfig(config)) = &filter.config_type else { return None };
-        if let Some(manager) = open::<HttpConnectionManager>(config) {
+        if let Some(manager) = unpack::<HttpConnectionManager>(config) {
             return Some((manager.tracing, manager.access_log));
         }
-        open::<TcpProxy>(config).map(|proxy| (None, proxy.access_log))
+        unpack::<TcpProxy>(config).map(|proxy| (None, proxy.access_log))
     });
     let (tracing, logs) = found.next_back().expect("a filter");
     (tracing, logs.iter().map(log).collect())
 }
 
 #[test]
-fn our_proxy_reports_by_itself_until_a_resource_asks_for_more() {
+fn our_proxy_has_access_logs_only_if_a_resource_configures_them() {
     let logs = |text: &str, proxy: &Proxy| {
         listeners(text, proxy).iter().map(|listener| reported(listener).1.join(",")).collect::<Vec<_>>()
     };
@@ -112,10 +112,10 @@ fn spans_go_to_the_members_with_the_name_of_their_backend() {
     let Some(tracing::http::ConfigType::TypedConfig(config)) = tracing.provider.expect("a tracer").config_type else {
         panic!()
     };
-    let tracer: OpenTelemetryConfig = open(&config).expect("OpenTelemetry");
+    let tracer: OpenTelemetryConfig = unpack(&config).expect("OpenTelemetry");
     let service = tracer.grpc_service.expect("members");
     assert_eq!((&*service.initial_metadata[0].key, &*service.initial_metadata[0].value), (BACKENDS, "otel"));
-    // Without a backend, spans would have no place to go.
+    // Without a backend, spans would have no destination.
     let without = TELEMETRY
         .replace("{otlp: {endpoint: 'http://otel:4317'}}", "{otlp: {endpoint: 'http://otel:4317'}, signals: [logs]}");
     assert_eq!(reported(&self::listeners(&format!("{BOOKINFO}{without}"), &gateway())[0]).0, None);

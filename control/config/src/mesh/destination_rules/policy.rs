@@ -94,7 +94,7 @@ impl<'a> MergedRules<'a> {
 }
 
 impl Policy {
-    /// Which endpoints callers prefer. Failover needs something that notices when the near ones fail.
+    /// Which endpoints callers prefer. Failover needs outlier detection or a health check.
     pub(crate) fn locality(&self, mesh: &MeshConfig) -> Option<LocalityLbSetting> {
         let own = self.load_balancer.locality_lb_setting.as_ref();
         let notices_failures = self.outliers.is_some() || self.health_check.is_some();

@@ -21,7 +21,7 @@ impl<'a> Resolver<'a> {
     /// The routes of a listener of `owner`, the oldest first.
     pub(crate) fn routes_of_listener(self, owner: &Id, listener: &ListenerSpec) -> Vec<Route<'a>> {
         let routes = self.snapshot.attached(owner).into_iter().filter_map(Route::of);
-        let asking = routes.filter(|route| route.asks_for(owner, &listener.name, listener.port));
+        let asking = routes.filter(|route| route.has_parent(owner, &listener.name, listener.port));
         asking.filter(|route| self.allows(owner, listener, *route) && !route.hosts_at(listener).is_empty()).collect()
     }
 
@@ -36,7 +36,7 @@ impl<'a> Resolver<'a> {
     ) -> Vec<Route<'a>> {
         let routes = self.snapshot.attached_to_host(host).into_iter().filter_map(Route::of);
         let mut routes: Vec<_> = routes
-            .filter(|route| fits(*route) && route.asks_for(host.stored.id(), &port.name, port.number.into()))
+            .filter(|route| fits(*route) && route.has_parent(host.stored.id(), &port.name, port.number.into()))
             .collect();
         let namespace = if routes.iter().any(|route| route.id.namespace == caller) { caller } else { host.namespace() };
         routes.retain(|route| route.id.namespace == namespace);
@@ -53,7 +53,7 @@ impl<'a> Resolver<'a> {
     pub(super) fn attach(self, route: Route<'_>, parent: &ParentRef) -> Result<(), ConditionError> {
         let kinds = [Kind::KubernetesGateway, Kind::ListenerSet, Kind::Service, Kind::ServiceEntry];
         let id = parent.target(&route.id.namespace).of_kinds(&kinds, NO_PARENT)?;
-        match parent.place() {
+        match parent.attachment_point() {
             AttachmentPoint::Gateway => self.attach_to_listeners(route, parent, &id),
             AttachmentPoint::Sidecar => self.attach_to_ports(route, parent, &id),
         }

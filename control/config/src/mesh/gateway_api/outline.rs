@@ -15,7 +15,7 @@ impl Resolver<'_> {
     /// and has no destination. `None` if no parent accepts the route.
     pub(crate) fn outline(self, route: Route<'_>) -> Option<VirtualService> {
         let parent = route.parent_refs.iter().find(|parent| self.attach(route, parent).is_ok())?;
-        let hosts = match parent.place() {
+        let hosts = match parent.attachment_point() {
             AttachmentPoint::Sidecar => {
                 self.hosts(&parent.target(&route.id.namespace).id()?).into_iter().map(|host| host.name).collect()
             }
@@ -27,7 +27,7 @@ impl Resolver<'_> {
         rules.sort_by_key(|rule| std::cmp::Reverse(rule.matches.iter().map(|matched| matched.rank).max()));
         for rule in &rules {
             let backends =
-                rule.backends.iter().map(|to| (self.destination(route.id, to, parent.place()).ok(), to.weight));
+                rule.backends.iter().map(|to| (self.destination(route.id, to, parent.attachment_point()).ok(), to.weight));
             if route.is_for_requests() {
                 let route = backends
                     .map(|(destination, weight)| HttpDestination { destination, weight, headers: None })

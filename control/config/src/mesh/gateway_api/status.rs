@@ -57,10 +57,10 @@ impl<'a> Report<'a> {
         let parents = route.parent_refs.iter().enumerate().map(|(index, parent)| {
             let refusal = self.resolver.attach(route, parent).err();
             let accepted = self.check(ACCEPTED, &format!("spec.parentRefs[{index}]"), refusal);
-            let unresolved = self.resolver.unresolved(route, parent.place());
+            let unresolved = self.resolver.unresolved(route, parent.attachment_point());
             let resolved = self.unless(RESOLVED_REFS, unresolved.first().map(|(_, fault)| fault));
             for (field, fault) in unresolved {
-                self.note(&field, fault);
+                self.record_read(&field, fault);
             }
             json!({ "parentRef": parent, "controllerName": CONTROLLER, "conditions": [accepted, resolved] })
         });
@@ -132,7 +132,7 @@ impl<'a> Report<'a> {
             let kind = "InsecureFrontendValidationMode";
             let message = "AllowInsecureFallback admits clients without a valid certificate";
             conditions.push(self.condition(kind, "True", "ConfigurationChanged", message));
-            self.note("spec.tls.frontend", ConditionError::new(kind, message));
+            self.record_read("spec.tls.frontend", ConditionError::new(kind, message));
         }
         conditions
     }
@@ -182,13 +182,13 @@ impl<'a> Report<'a> {
     fn check(&mut self, kind: &str, field: &str, fault: Option<ConditionError>) -> Value {
         let condition = self.unless(kind, fault.as_ref());
         if let Some(fault) = fault {
-            self.note(field, fault);
+            self.record_read(field, fault);
         }
         condition
     }
 
     /// One cause often fails several conditions. It gets one warning.
-    fn note(&mut self, field: &str, fault: ConditionError) {
+    fn record_read(&mut self, field: &str, fault: ConditionError) {
         if !self.faults.iter().any(|(at, known)| at == field && known.message == fault.message) {
             self.faults.push((field.to_owned(), fault));
         }

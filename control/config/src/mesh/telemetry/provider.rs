@@ -56,7 +56,7 @@ pub(crate) fn find_provider<'a>(snapshot: &'a Snapshot, name: &str) -> Option<(P
 }
 
 /// The names of all backends that accept a signal.
-pub(crate) fn taking(snapshot: &Snapshot, signal: Signal) -> Vec<String> {
+pub(crate) fn providers_for(snapshot: &Snapshot, signal: Signal) -> Vec<String> {
     let backends = snapshot.all::<TelemetryBackend>().filter(|(_, backend)| backend.signals().contains(&signal));
     let own = backends.map(|(stored, _)| stored.id().name.clone());
     let providers = snapshot.settings.extension_providers.iter();

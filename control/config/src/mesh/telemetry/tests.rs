@@ -121,9 +121,9 @@ fn metrics_are_changed_one_by_one() {
     let spec = "metrics: [{overrides: [{disabled: true}, {match: {metric: REQUEST_COUNT}, disabled: false, \
         tagOverrides: {path: {value: request.url_path}, version: {operation: REMOVE}}}, {match: {mode: SERVER}, disabled: false}]}]";
     let snapshot = mesh(&telemetry("mesh", "istio-system", spec));
-    let applying = telemetry_of(&snapshot, "a", &labels(&[]));
-    let client = applying.overrides(Side::Client);
-    let server = applying.overrides(Side::Server);
+    let applied = telemetry_of(&snapshot, "a", &labels(&[]));
+    let client = applied.overrides(Side::Client);
+    let server = applied.overrides(Side::Server);
     assert_eq!((client.len(), server.len()), (10, 1));
     let count = &client[&Metric::RequestCount];
     assert!(!count.disabled && client[&Metric::TcpSentBytes].disabled);

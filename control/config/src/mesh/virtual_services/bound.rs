@@ -16,26 +16,26 @@ pub(crate) struct Bound<'a> {
     pub(crate) hosts: Vec<String>,
 }
 
-/// The virtual services that are bound to `gateway` (`NAMESPACE/NAME` or `mesh`) and visible in the namespace `viewer`.
+/// The virtual services that are bound to `gateway` (`NAMESPACE/NAME` or `mesh`) and visible in the namespace `client_namespace`.
 /// The oldest first.
-pub(crate) fn bound_to<'a>(snapshot: &'a Snapshot, gateway: &str, viewer: &str) -> Vec<Bound<'a>> {
+pub(crate) fn bound_to<'a>(snapshot: &'a Snapshot, gateway: &str, client_namespace: &str) -> Vec<Bound<'a>> {
     let candidates: Vec<&Stored> = if gateway == MESH {
         snapshot.all::<VirtualService>().map(|(stored, _)| &**stored).collect()
     } else {
-        snapshot.attached(&gateway_id(gateway, viewer))
+        snapshot.attached(&gateway_id(gateway, client_namespace))
     };
-    let mut bound: Vec<_> = candidates.into_iter().filter_map(|stored| bind(stored, gateway, viewer)).collect();
+    let mut bound: Vec<_> = candidates.into_iter().filter_map(|stored| bind(stored, gateway, client_namespace)).collect();
     bound.retain(|Bound { stored, spec, .. }| {
         snapshot
             .export_by_settings(stored, &spec.export_to)
-            .is_none_or(|to| visible(&to, &stored.id().namespace, viewer))
+            .is_none_or(|to| visible(&to, &stored.id().namespace, client_namespace))
     });
     bound.sort_by(|left, right| left.stored.age().cmp(&right.stored.age()));
     bound
 }
 
-/// The virtual service, if it is bound to `gateway` and visible in the namespace `viewer`.
-pub(super) fn bind<'a>(stored: &'a Stored, gateway: &str, viewer: &str) -> Option<Bound<'a>> {
+/// The virtual service, if it is bound to `gateway` and visible in the namespace `client_namespace`.
+pub(super) fn bind<'a>(stored: &'a Stored, gateway: &str, client_namespace: &str) -> Option<Bound<'a>> {
     let spec = stored.spec::<VirtualService>()?;
     let owner = &stored.id().namespace;
     let is_bound = if spec.gateways.is_empty() {
@@ -44,7 +44,7 @@ pub(super) fn bind<'a>(stored: &'a Stored, gateway: &str, viewer: &str) -> Optio
         spec.gateways.iter().any(|name| gateway_name(name, owner) == gateway)
     };
     let hosts = || spec.hosts.iter().map(|host| stored.full_name(host)).collect();
-    (is_bound && visible(&spec.export_to, owner, viewer)).then(|| Bound { stored, spec, hosts: hosts() })
+    (is_bound && visible(&spec.export_to, owner, client_namespace)).then(|| Bound { stored, spec, hosts: hosts() })
 }
 
 /// A gateway as `NAMESPACE/NAME`, or `mesh`.

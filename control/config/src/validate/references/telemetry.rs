@@ -15,7 +15,7 @@ use resources::{
 use super::{MeshIndex, References, policies::check_targets};
 use crate::mesh::{
     Snapshot,
-    telemetry::{ENVOY, PROMETHEUS, Provider, Signal, find_provider, taking},
+    telemetry::{ENVOY, PROMETHEUS, Provider, Signal, find_provider, providers_for},
 };
 
 pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
@@ -37,7 +37,7 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
         for (index, entry) in telemetry.access_logging.iter().enumerate() {
             providers(&format!("spec.accessLogging[{index}]"), &entry.providers, Signal::Logs);
         }
-        let others = taking(mesh.snapshot, Signal::Metrics);
+        let others = providers_for(mesh.snapshot, Signal::Metrics);
         for (index, entry) in telemetry.metrics.iter().enumerate() {
             let is_named = |other: &String| entry.providers.iter().any(|provider| provider.name == *other);
             if !entry.providers.is_empty() && !entry.overrides.is_empty() && !others.iter().all(is_named) {
@@ -46,7 +46,7 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
             }
         }
         let traces = telemetry.tracing.iter().any(|entry| entry.disable_span_reporting != Some(true));
-        if traces && taking(mesh.snapshot, Signal::Traces).is_empty() {
+        if traces && providers_for(mesh.snapshot, Signal::Traces).is_empty() {
             let message = "no backend accepts traces yet, so none are recorded";
             references.warn(id, "spec.tracing", message, "add a TelemetryBackend");
         }
@@ -234,7 +234,7 @@ mod backend_tests {
         assert_eq!(headers["authorization"], "Bearer x");
         assert!(stored.id().kind.is_confidential());
         let mut shown = stored.resource.clone();
-        shown.hide_secrets();
+        shown.redact_secrets();
         let json = shown.to_json();
         assert!(!json.contains("Bearer") && json.contains("(not shown)"), "{json}");
     }

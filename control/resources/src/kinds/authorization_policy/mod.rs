@@ -22,7 +22,7 @@ use crate::document::field::{choice, message};
 
 pub use validate::{cidr, claim_path, header_name};
 
-/// On a policy with this annotation, the verdict is counted and not enforced.
+/// On a policy with this annotation, the decision is counted and not enforced.
 const DRY_RUN: &str = "istio.io/dry-run";
 
 message! {
@@ -201,7 +201,7 @@ impl ConfigKind for AuthorizationPolicy {
     }
 }
 
-/// Reads the annotation as Go reads a truth value. A policy with any other text is enforced.
+/// Reads the annotation as Go's `strconv.ParseBool` does. A policy with any other text is enforced.
 pub fn is_dry_run(stored: &Stored) -> bool {
     let value = stored.resource.annotations.get(DRY_RUN).map(String::as_str);
     matches!(value, Some("1" | "t" | "T" | "true" | "TRUE" | "True"))

@@ -18,18 +18,18 @@ pub(super) fn validate(policy: &AuthorizationPolicy, check: &mut Check) {
         check.issue("spec.rules", "a CUSTOM policy without rules never calls its provider", suggestion);
     }
     for (rule, field) in policy.rules.iter().enumerate().map(|(index, rule)| (rule, format!("spec.rules[{index}]"))) {
-        let mut refuse = |field: String| {
+        let mut reject = |field: String| {
             let suggestion = "the provider receives the client's identity: check it there";
             check.issue(field, "not supported with the action CUSTOM", suggestion);
         };
         for (index, From { source }) in rule.from.iter().flatten().enumerate() {
             for name in source.iter().flat_map(identity_fields) {
-                refuse(format!("{field}.from[{index}].source.{name}"));
+                reject(format!("{field}.from[{index}].source.{name}"));
             }
         }
         for (index, When { key, .. }) in rule.when.iter().enumerate() {
             if IDENTITY_KEYS.contains(&key.as_str()) || key.starts_with("request.auth.") {
-                refuse(format!("{field}.when[{index}].key"));
+                reject(format!("{field}.when[{index}].key"));
             }
         }
     }

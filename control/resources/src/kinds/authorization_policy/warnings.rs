@@ -1,4 +1,4 @@
-//! Warns of rules that are valid, but decide something else than they seem to.
+//! Warns of rules that are valid, but do not match what they appear to.
 
 use super::{Action, AuthorizationPolicy};
 use crate::kinds::check::Check;
@@ -17,8 +17,8 @@ pub(super) fn check(policy: &AuthorizationPolicy, check: &mut Check) {
         for (at, source) in sources.filter_map(|(at, from)| Some((at, from.source.as_ref()?))) {
             for (name, ids) in [("principals", &source.principals), ("notPrincipals", &source.not_principals)] {
                 let may_exist = |id: &str| id.contains('*') || id.contains("/ns/") && id.contains("/sa/");
-                for (place, id) in ids.iter().enumerate().filter(|(_, id)| !may_exist(id)) {
-                    let field = format!("spec.rules[{index}].from[{at}].source.{name}[{place}]");
+                for (position, id) in ids.iter().enumerate().filter(|(_, id)| !may_exist(id)) {
+                    let field = format!("spec.rules[{index}].from[{at}].source.{name}[{position}]");
                     let message = format!("no workload has the identity {id:?}");
                     check.warn(field, message, "write cluster.local/ns/NAMESPACE/sa/ACCOUNT, or use serviceAccounts");
                 }
@@ -26,14 +26,14 @@ pub(super) fn check(policy: &AuthorizationPolicy, check: &mut Check) {
         }
         let operations = rule.to.iter().flatten().enumerate();
         for (at, operation) in operations.filter_map(|(at, to)| Some((at, to.operation.as_ref()?))) {
-            // A host that is missing in these lists opens something.
+            // A host that these lists fail to match is allowed.
             let (name, hosts) = match policy.action {
                 Action::Deny => ("hosts", &operation.hosts),
                 _ => ("notHosts", &operation.not_hosts),
             };
-            let is_alone = |host: &str| !host.contains(['*', ':']) && !hosts.contains(&format!("{host}:*"));
-            for (place, host) in hosts.iter().enumerate().filter(|(_, host)| is_alone(host)) {
-                let field = format!("spec.rules[{index}].to[{at}].operation.{name}[{place}]");
+            let lacks_port_wildcard = |host: &str| !host.contains(['*', ':']) && !hosts.contains(&format!("{host}:*"));
+            for (position, host) in hosts.iter().enumerate().filter(|(_, host)| lacks_port_wildcard(host)) {
+                let field = format!("spec.rules[{index}].to[{at}].operation.{name}[{position}]");
                 let message = format!("{host:?} does not match requests that name a port, such as {host}:8080");
                 check.warn(field, message, format!("add \"{host}:*\""));
             }

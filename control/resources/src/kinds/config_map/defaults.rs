@@ -1,6 +1,7 @@
-//! The mesh-wide settings that apply to services and rules which say nothing themselves.
+//! The mesh-wide settings that are defaults for services and rules.
 //!
-//! `DestinationRule`, `VirtualService` and `Sidecar` have precedence over them. Where they count is in the code of those kinds.
+//! `DestinationRule`, `VirtualService` and `Sidecar` have precedence over them. The code that compiles those kinds
+//! applies them.
 
 use super::{MESH, MeshConfig};
 use crate::{
@@ -64,8 +65,8 @@ choice! {
 
 pub(super) fn validate(settings: &MeshConfig, check: &mut Check) {
     let field = |name: &str| format!("data.{MESH}.{name}");
-    check.span(field("connectTimeout"), settings.connect_timeout);
-    check.span(field("dnsRefreshRate"), settings.dns_refresh_rate);
+    check.duration(field("connectTimeout"), settings.connect_timeout);
+    check.duration(field("dnsRefreshRate"), settings.dns_refresh_rate);
     if settings.dns_refresh_rate.is_some_and(|rate| rate.0.as_millis() == 1) {
         check.issue(field("dnsRefreshRate"), "the duration must be at least 2ms", "");
     }
@@ -75,7 +76,7 @@ pub(super) fn validate(settings: &MeshConfig, check: &mut Check) {
     if let Some(setting) = &settings.locality_lb_setting {
         setting.validate(check, &field("localityLbSetting"));
     }
-    check.span_or_zero(field("protocolDetectionTimeout"), settings.protocol_detection_timeout);
+    check.duration_or_zero(field("protocolDetectionTimeout"), settings.protocol_detection_timeout);
     if settings.inbound_traffic_policy.as_ref().is_some_and(|policy| policy.mode == InboundTrafficMode::Passthrough) {
         let message = "PASSTHROUGH has no effect here: clients connect to the sidecar's own address";
         check.warn(field("inboundTrafficPolicy.mode"), message, "let workloads listen on 127.0.0.1 or 0.0.0.0");

@@ -191,14 +191,14 @@ impl MeshConfig {
         }
     }
 
-    /// How paths are changed.
+    /// How paths are normalized.
     pub fn normalization(&self) -> Normalization {
         self.path_normalization.as_ref().map(|paths| paths.normalization).unwrap_or_default()
     }
 
     /// How long a sidecar waits for a caller's first bytes, if the mesh says so.
     pub fn protocol_detection_timeout(&self) -> Option<std::time::Duration> {
-        self.protocol_detection_timeout.map(|span| span.0).filter(|span| !span.is_zero())
+        self.protocol_detection_timeout.map(|timeout| timeout.0).filter(|duration| !duration.is_zero())
     }
 
     /// What is in front of the gateways.
@@ -216,7 +216,7 @@ impl MeshConfig {
         self.topology().map_or(0, |topology| topology.num_trusted_proxies)
     }
 
-    /// The share of requests that get a trace, in percent. 0 stands for no value, as in Istio.
+    /// The share of requests that get a trace, in percent. 0 means unset, as in Istio.
     pub fn sampling(&self) -> Option<f64> {
         let tracing = self.default_config.as_ref()?.tracing.as_ref()?;
         Some(tracing.sampling).filter(|sampling| *sampling > 0.0)

@@ -1,8 +1,8 @@
-//! Kubernetes' `ConfigMap`. The text `mesh` of the one named `istio` in the root namespace has the mesh-wide settings,
+//! Kubernetes' `ConfigMap`. The key `mesh` of the one named `istio` in the root namespace has the mesh-wide settings,
 //! as in Istio.
 //!
-//! - Texts are stored as they were written, with comments. The `config` crate's snapshot has the settings.
-//! - One with the text `ca.crt` holds CA certificates, which resources of the Gateway API refer to.
+//! - Values are stored as they were written, with comments. The `config` crate's snapshot has the settings.
+//! - One with the key `ca.crt` holds CA certificates, which resources of the Gateway API refer to.
 //! - All others are accepted with a warning, since they are often in one file with a program's Service.
 
 mod defaults;
@@ -46,9 +46,9 @@ message! {
 pub const DEFAULT_TRUST_DOMAIN: &str = "cluster.local";
 /// The `ConfigMap` with the settings.
 pub const NAME: &str = "istio";
-/// The name of the text with CA certificates.
+/// The key with CA certificates.
 pub const CA_CERTIFICATES: &str = "ca.crt";
-/// The name of the text with the settings.
+/// The key with the settings.
 pub const MESH: &str = "mesh";
 
 impl ConfigKind for ConfigMap {

@@ -109,7 +109,7 @@ message! {
     }
 }
 
-/// A provider that decides on requests.
+/// An external authorization provider.
 #[derive(Clone, Copy, Debug)]
 pub enum Authorizer<'a> {
     /// `envoyExtAuthzHttp`.
@@ -131,7 +131,7 @@ pub struct Service<'a> {
 }
 
 impl ExtensionProvider {
-    /// How it decides on requests. `None` if it does something else.
+    /// Its external authorization settings. `None` for a telemetry provider.
     pub fn authorizer(&self) -> Option<Authorizer<'_>> {
         let http = self.envoy_ext_authz_http.as_ref().map(Authorizer::Http);
         http.or_else(|| self.envoy_ext_authz_grpc.as_ref().map(Authorizer::Grpc))
@@ -192,7 +192,7 @@ impl Service<'_> {
 
     fn validate(&self, field: &str, check: &mut Check) {
         validate_address(self.name, self.port, field, check);
-        check.span(format_args!("{field}.timeout"), self.timeout);
+        check.duration(format_args!("{field}.timeout"), self.timeout);
         let status = self.status_on_error.parse::<i32>().ok().and_then(|status| StatusCode::try_from(status).ok());
         if !self.status_on_error.is_empty() && status.is_none_or(|status| status == StatusCode::Empty) {
             let message = format!("{:?} is not an HTTP status", self.status_on_error);

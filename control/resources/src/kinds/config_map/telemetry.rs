@@ -1,4 +1,4 @@
-//! Istio's older way to say where traces and access logs go: providers, and settings of the mesh.
+//! The telemetry settings of the `MeshConfig`: providers for traces and access logs, and their defaults.
 
 use std::{
     collections::BTreeMap,
@@ -91,7 +91,8 @@ choice! {
     }
 }
 
-/// Where proxies may write below. Otherwise the settings could make them write to any file of their hosts.
+/// The directory below which proxies may write logs. Otherwise the settings could make them write to any file of their
+/// hosts.
 const LOG_DIRECTORY: &str = "/var/log";
 const STREAMS: [&str; 2] = ["/dev/stdout", "/dev/stderr"];
 

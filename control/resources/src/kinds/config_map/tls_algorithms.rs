@@ -30,8 +30,8 @@ pub const CURVES: Algorithms =
 impl Algorithms {
     /// Those of `chosen` that exist, each once and in the chosen order.
     pub fn among(&self, chosen: &[String]) -> Vec<String> {
-        let place = |name: &&str| Some((chosen.iter().position(|one| one == name)?, (*name).to_owned()));
-        let mut known: Vec<_> = self.names.iter().filter_map(place).collect();
+        let position = |name: &&str| Some((chosen.iter().position(|one| one == name)?, (*name).to_owned()));
+        let mut known: Vec<_> = self.names.iter().filter_map(position).collect();
         known.sort();
         known.into_iter().map(|(_, name)| name).collect()
     }

@@ -125,7 +125,7 @@ message! {
 impl LoadBalancer {
     /// Slow start, in whichever form it is written.
     pub fn slow_start(&self) -> Option<Warmup> {
-        let older = self.warmup_duration_secs.map(|span| Warmup { duration: Some(span), ..Warmup::default() });
+        let older = self.warmup_duration_secs.map(|duration| Warmup { duration: Some(duration), ..Warmup::default() });
         self.warmup.clone().or(older)
     }
 
@@ -140,7 +140,7 @@ impl LoadBalancer {
         if let Some(setting) = &self.locality_lb_setting {
             setting.validate(check, &format!("{field}.localityLbSetting"));
         }
-        check.span_or_zero(format_args!("{field}.warmupDurationSecs"), self.warmup_duration_secs);
+        check.duration_or_zero(format_args!("{field}.warmupDurationSecs"), self.warmup_duration_secs);
         if let Some(warmup) = &self.warmup {
             if self.warmup_duration_secs.is_some() {
                 check.issue(field, "warmup and warmupDurationSecs exclude each other", "keep warmup");
@@ -219,7 +219,7 @@ impl Warmup {
         if self.duration.is_none() {
             check.issue(field, "warmup needs a duration", "");
         }
-        check.span_or_zero(format_args!("{field}.duration"), self.duration);
+        check.duration_or_zero(format_args!("{field}.duration"), self.duration);
         check_percent(check, &format!("{field}.minimumPercent"), self.minimum_percent);
         if self.aggression.is_some_and(|aggression| !aggression.is_finite() || aggression <= 0.0) {
             check.issue(format_args!("{field}.aggression"), "the aggression must be above 0", "1 is linear");

@@ -101,7 +101,7 @@ impl<'a> Locality<'a> {
 }
 
 impl LocalityLbSetting {
-    /// The setting that counts: that of the rule, else that of the mesh. `None` if it is turned off.
+    /// The effective setting: that of the rule, else that of the mesh. `None` if it is turned off.
     pub fn effective(rule: Option<&Self>, mesh: Option<&Self>) -> Option<Self> {
         let is_enabled = [rule, mesh].into_iter().flatten().find_map(|setting| setting.enabled).unwrap_or(true);
         is_enabled.then(|| rule.or(mesh).cloned().unwrap_or_default())

@@ -155,7 +155,7 @@ message! {
 message! {
     /// TCP keepalive. Durations are whole seconds.
     TcpKeepalive {
-        /// Unanswered probes before the connection is dropped, up to 127. Default: the operating system's.
+        /// Unacknowledged probes before the connection is dropped, up to 127. Default: the operating system's.
         probes: u32,
         /// The idle time before the first probe. Default: the operating system's.
         time: Option<GoDuration>,

@@ -71,7 +71,7 @@ fn check_policy(check: &mut Check, field: &str, policy: Option<&TrafficPolicy>) 
     }
     if let Some(budget) = &policy.retry_budget {
         check_percent(check, &format!("{field}.retryBudget.percent"), budget.percent);
-        check.span_or_zero(format_args!("{field}.retryBudget.budgetInterval"), budget.budget_interval);
+        check.duration_or_zero(format_args!("{field}.retryBudget.budgetInterval"), budget.budget_interval);
     }
     for (index, port) in policy.port_level_settings.iter().enumerate() {
         let field = format!("{field}.portLevelSettings[{index}]");
@@ -96,23 +96,23 @@ fn check_balancer(check: &mut Check, field: &str, balancer: Option<&LoadBalancer
 pub(crate) fn check_pool(check: &mut Check, field: &str, pool: Option<&ConnectionPool>) {
     let Some(ConnectionPool { tcp, http }) = pool else { return };
     if let Some(tcp) = tcp {
-        check.span(format_args!("{field}.tcp.connectTimeout"), tcp.connect_timeout);
-        check.span(format_args!("{field}.tcp.maxConnectionDuration"), tcp.max_connection_duration);
-        check.span_or_zero(format_args!("{field}.tcp.idleTimeout"), tcp.idle_timeout);
+        check.duration(format_args!("{field}.tcp.connectTimeout"), tcp.connect_timeout);
+        check.duration(format_args!("{field}.tcp.maxConnectionDuration"), tcp.max_connection_duration);
+        check.duration_or_zero(format_args!("{field}.tcp.idleTimeout"), tcp.idle_timeout);
         if let Some(keepalive) = &tcp.tcp_keepalive {
             keepalive.validate(check, &format!("{field}.tcp.tcpKeepalive"));
         }
     }
     let Some(http) = http else { return };
-    check.span_or_zero(format_args!("{field}.http.idleTimeout"), http.idle_timeout);
+    check.duration_or_zero(format_args!("{field}.http.idleTimeout"), http.idle_timeout);
     if i32::try_from(http.max_concurrent_streams).is_err() {
         let message = format!("HTTP/2 allows at most {} streams", i32::MAX);
         check.issue(format_args!("{field}.http.maxConcurrentStreams"), message, "");
     }
     if let Some(pings) = &http.http2_keep_alive {
         let field = format!("{field}.http.http2KeepAlive");
-        check.span(format_args!("{field}.interval"), pings.interval);
-        check.span(format_args!("{field}.timeout"), pings.timeout);
+        check.duration(format_args!("{field}.interval"), pings.interval);
+        check.duration(format_args!("{field}.timeout"), pings.timeout);
         if pings.interval.is_none() || pings.timeout.is_none() {
             check.issue(field, "http2KeepAlive needs an interval and a timeout", "");
         }
@@ -132,11 +132,11 @@ impl TcpKeepalive {
 }
 
 /// The kernel counts keep-alive times in seconds.
-fn check_whole_seconds(check: &mut Check, field: &str, span: Option<GoDuration>) {
-    check.span(field, span);
-    if span.is_some_and(|span| span.0.subsec_nanos() != 0) {
+fn check_whole_seconds(check: &mut Check, field: &str, duration: Option<GoDuration>) {
+    check.duration(field, duration);
+    if duration.is_some_and(|duration| duration.0.subsec_nanos() != 0) {
         check.issue(field, "the duration must be whole seconds", "");
-    } else if span.is_some_and(|span| span.0 > KEEPALIVE_MAX) {
+    } else if duration.is_some_and(|duration| duration.0 > KEEPALIVE_MAX) {
         check.issue(field, format!("the duration must be at most {}s", KEEPALIVE_MAX.as_secs()), "");
     }
 }
@@ -144,8 +144,8 @@ fn check_whole_seconds(check: &mut Check, field: &str, span: Option<GoDuration>)
 fn check_outliers(check: &mut Check, field: &str, outliers: Option<&OutlierDetection>) {
     let Some(outliers) = outliers else { return };
     let field = format!("{field}.outlierDetection");
-    check.span(format_args!("{field}.interval"), outliers.interval);
-    check.span(format_args!("{field}.baseEjectionTime"), outliers.base_ejection_time);
+    check.duration(format_args!("{field}.interval"), outliers.interval);
+    check.duration(format_args!("{field}.baseEjectionTime"), outliers.base_ejection_time);
     check_percent(check, &format!("{field}.maxEjectionPercent"), Some(outliers.max_ejection_percent.into()));
     check_percent(check, &format!("{field}.minHealthPercent"), Some(outliers.min_health_percent.into()));
     if outliers.consecutive_local_origin_failures.unwrap_or(0) > 0 && !outliers.split_external_local_origin_errors {
@@ -162,10 +162,10 @@ fn check_outliers(check: &mut Check, field: &str, outliers: Option<&OutlierDetec
 fn check_tls(check: &mut Check, field: &str, tls: Option<&ClientTls>) {
     let Some(tls) = tls else { return };
     let field = format!("{field}.tls");
-    let is_web = matches!(tls.mode, ClientTlsMode::Simple | ClientTlsMode::Mutual);
+    let originates_tls = matches!(tls.mode, ClientTlsMode::Simple | ClientTlsMode::Mutual);
     for (index, name) in tls.subject_alt_names.iter().enumerate() {
         let field = format!("{field}.subjectAltNames[{index}]");
-        if !is_web {
+        if !originates_tls {
             check.spiffe_id(field, name);
         } else if !is_dns_name(name) {
             check.issue(field, format!("{name:?} is not a DNS name"), "with SIMPLE and MUTUAL, use DNS names");
@@ -175,18 +175,18 @@ fn check_tls(check: &mut Check, field: &str, tls: Option<&ClientTls>) {
         let message = "sni and subjectAltNames have no effect with mode DISABLE";
         check.issue(&field, message, "remove them, or use another mode");
     }
-    if !is_web && (!tls.ca_certificates.is_empty() || tls.insecure_skip_verify) {
+    if !originates_tls && (!tls.ca_certificates.is_empty() || tls.insecure_skip_verify) {
         let message = "caCertificates and insecureSkipVerify need the mode SIMPLE or MUTUAL";
         check.issue(&field, message, "remove them, or set the mode");
     }
     if tls.credential_name.is_empty() {
         check_files(check, &field, tls);
-    } else if !is_web {
+    } else if !originates_tls {
         check.issue(&field, "credentialName needs the mode SIMPLE or MUTUAL", "remove it, or set the mode");
     } else if files(tls).next().is_some() {
         check.issue(&field, "credentialName and files exclude each other", "put all certificates into the secret");
     }
-    if is_web && !tls.sni.is_empty() && !is_dns_name(&tls.sni) {
+    if originates_tls && !tls.sni.is_empty() && !is_dns_name(&tls.sni) {
         check.issue(format_args!("{field}.sni"), format!("{:?} is not a DNS name", tls.sni), "");
     }
 }

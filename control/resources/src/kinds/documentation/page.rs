@@ -82,24 +82,24 @@ impl Page {
         let mut parts =
             vec![format!("# {}\n\n{}\n\n{}", self.title, required(&self.root.doc, self.root.name), self.facts)];
         if !self.root.fields.is_empty() {
-            let place = match self.root_path {
+            let location = match self.root_path {
                 "" => "At the top level, next to `metadata`.".to_owned(),
                 path => format!("In `{path}`."),
             };
-            parts.push(format!("## Fields\n\n{place}\n\n{}", field_table(&self.root)));
+            parts.push(format!("## Fields\n\n{location}\n\n{}", field_table(&self.root)));
         }
         let mut sections = Vec::new();
         collect_sections(&self.root, self.root_path, &mut sections);
         parts.extend(sections.iter().map(Section::render));
         if !self.unsupported.is_empty() {
-            let place = |name: &str| {
+            let location = |name: &str| {
                 if name == self.root.name {
                     return format!("[{}](#fields)", self.title);
                 }
                 assert!(sections.iter().any(|section| section.name == name), "{} has no type {name}", self.title);
                 link(name)
             };
-            let table = unsupported_table(["In", "Field or value"], self.unsupported, place);
+            let table = unsupported_table(["In", "Field or value"], self.unsupported, location);
             parts.push(format!("## Unsupported fields\n\n{table}"));
         }
         parts.join("\n")
@@ -169,18 +169,18 @@ fn implicit_default(of: &Type) -> String {
 }
 
 fn value_table(choice: &Enum) -> String {
-    // The empty value stands for a missing one, which users cannot write.
+    // The empty value represents a missing one, which users cannot write.
     let values = choice.values.iter().filter(|(value, _)| !value.is_empty());
     let rows =
         values.map(|(value, doc)| row(&[&format!("`{value}`"), required(doc, &format!("{}.{value}", choice.name))]));
     table(&["Value", "Description"], rows)
 }
 
-/// `place` renders the type or API group that a row belongs to.
-pub(super) fn unsupported_table(headings: [&str; 2], rows: &[Unsupported], place: impl Fn(&str) -> String) -> String {
+/// `location` renders the type or API group that a row belongs to.
+pub(super) fn unsupported_table(headings: [&str; 2], rows: &[Unsupported], location: impl Fn(&str) -> String) -> String {
     let rows = rows.iter().map(|Unsupported { of, names, reason, is_ignored }| {
         let outcome = if *is_ignored { "ignored with a warning" } else { "rejected" };
-        row(&[&place(of), &code_list(names), outcome, reason])
+        row(&[&location(of), &code_list(names), outcome, reason])
     });
     table(&[headings[0], headings[1], "Outcome", "Reason"], rows)
 }

@@ -101,10 +101,10 @@ impl BackendValidation {
         if self.ca_certificate_refs.is_empty() == self.well_known_ca_certificates.is_none() {
             check.issue(field, "exactly one of caCertificateRefs and wellKnownCACertificates is required", "");
         }
-        for (field, authority) in
+        for (field, ca_certificate) in
             items(check, format_args!("{field}.caCertificateRefs"), &self.ca_certificate_refs, 0..=8)
         {
-            check_local(check, &field, &authority.name, authority.namespace.as_ref());
+            check_local(check, &field, &ca_certificate.name, ca_certificate.namespace.as_ref());
         }
         for (field, name) in items(check, format_args!("{field}.subjectAltNames"), &self.subject_alt_names, 0..=5) {
             match (name.r#type, &name.hostname, &name.uri) {

@@ -357,7 +357,7 @@ impl Mirror {
         Backend::new(self.backend_ref.target(namespace), self.backend_ref.port, None)
     }
 
-    /// The share of the requests that is copied, in percent.
+    /// The share of the requests that is mirrored, in percent.
     pub fn share(&self) -> f64 {
         match &self.fraction {
             Some(Fraction { numerator, denominator }) => {

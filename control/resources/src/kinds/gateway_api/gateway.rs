@@ -169,7 +169,7 @@ impl ConfigKind for KubernetesGateway {
 }
 
 impl KubernetesGateway {
-    /// The addresses to listen on. An empty text stands for all, as in the `bind` of Istio's servers.
+    /// The addresses to listen on. An empty string means all, as in the `bind` of Istio's servers.
     pub fn binds(&self) -> BTreeSet<&str> {
         let binds: BTreeSet<_> = self.addresses.iter().filter_map(GatewayAddress::ip).collect();
         if binds.is_empty() { [""].into() } else { binds }
@@ -204,13 +204,13 @@ impl ConfigKind for ListenerSet {
 
 fn validate_listeners(check: &mut Check, listeners: &[ListenerSpec]) {
     let mut names = BTreeSet::new();
-    let mut places = BTreeMap::new();
+    let mut endpoints = BTreeMap::new();
     for (field, listener) in items(check, "spec.listeners", listeners, 1..=64) {
         listener.validate(check, &field);
         if !names.insert(&listener.name) {
             check.issue(format_args!("{field}.name"), format!("two listeners have the name {:?}", listener.name), "");
         }
-        if let Some(other) = places.insert((listener.port, &listener.protocol, &listener.hostname), &listener.name) {
+        if let Some(other) = endpoints.insert((listener.port, &listener.protocol, &listener.hostname), &listener.name) {
             check.issue(field, format!("listener {other:?} has the same port, protocol and hostname"), "keep one");
         }
     }

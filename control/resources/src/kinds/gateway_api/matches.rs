@@ -122,8 +122,8 @@ pub struct Rank {
     query_params: usize,
 }
 
-/// The specification leaves the place of regular expressions open. They follow prefixes as in Istio, except the prefix `/`,
-/// which would hide them all.
+/// The specification leaves the precedence of regular expressions open. They follow prefixes as in Istio, except the
+/// prefix `/`, which would hide them all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum PathRank {
     Any,

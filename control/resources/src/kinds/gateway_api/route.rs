@@ -170,7 +170,7 @@ impl<'a> Rule<'a> {
         }
         self.timeouts.validate(check, &format!("{field}.timeouts"));
         if let Some(retry) = self.retry {
-            check.span(format_args!("{field}.retry.backoff"), retry.backoff);
+            check.duration(format_args!("{field}.retry.backoff"), retry.backoff);
             for code in retry.codes.iter().filter(|code| !(400..600).contains(*code)) {
                 check.issue(format_args!("{field}.retry.codes"), format!("{code} is not an error"), "use 400 to 599");
             }
@@ -180,8 +180,8 @@ impl<'a> Rule<'a> {
 
 impl Timeouts {
     fn validate(&self, check: &mut Check, field: &str) {
-        check.span_or_zero(format_args!("{field}.request"), self.request);
-        check.span_or_zero(format_args!("{field}.backendRequest"), self.backend_request);
+        check.duration_or_zero(format_args!("{field}.request"), self.request);
+        check.duration_or_zero(format_args!("{field}.backendRequest"), self.backend_request);
         if self.request.is_some_and(|request| !request.0.is_zero()) && self.backend_request > self.request {
             let message = "the timeout backendRequest cannot be longer than request, which includes it";
             check.issue(format_args!("{field}.backendRequest"), message, "");
@@ -231,7 +231,7 @@ impl TcpRoute {
     }
 }
 
-/// The proxies that follow a route.
+/// The proxies that enforce a route.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum AttachmentPoint {
     /// At the listeners of a Gateway.
@@ -242,7 +242,7 @@ pub enum AttachmentPoint {
 
 impl ParentRef {
     /// Where a route with this parent is enforced.
-    pub fn place(&self) -> AttachmentPoint {
+    pub fn attachment_point(&self) -> AttachmentPoint {
         if self.target("").id().is_some_and(|id| SERVICES.contains(&id.kind)) {
             AttachmentPoint::Sidecar
         } else {
@@ -266,7 +266,7 @@ impl<'a> Route<'a> {
     }
 
     /// Whether one of its `parentRefs` selects the listener or port of `parent` with this name and number.
-    pub fn asks_for(self, parent: &Id, name: &str, port: u32) -> bool {
+    pub fn has_parent(self, parent: &Id, name: &str, port: u32) -> bool {
         let is_parent = |own: &ParentRef| own.target(&self.id.namespace).id().as_ref() == Some(parent);
         self.parent_refs.iter().any(|own| own.selects(name, port) && is_parent(own))
     }

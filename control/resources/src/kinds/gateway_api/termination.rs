@@ -153,7 +153,7 @@ impl GatewayTls {
         }
     }
 
-    /// Whether some port lets clients in whose certificates are missing or invalid.
+    /// Whether some port accepts clients whose certificates are missing or invalid.
     pub fn has_insecure_fallback(&self) -> bool {
         let all = self.frontend.per_port.iter().map(|port| &port.tls).chain([&self.frontend.default]);
         all.flat_map(|tls| &tls.validation).any(|validation| validation.mode == FrontendMode::AllowInsecureFallback)
@@ -170,8 +170,8 @@ impl FrontendTls {
     fn validate(&self, check: &mut Check, field: &str) {
         let Some(validation) = &self.validation else { return };
         let field = format!("{field}.validation.caCertificateRefs");
-        for (field, authority) in items(check, field, &validation.ca_certificate_refs, 1..=16) {
-            check_required(check, format_args!("{field}.name"), &authority.name);
+        for (field, ca_certificate) in items(check, field, &validation.ca_certificate_refs, 1..=16) {
+            check_required(check, format_args!("{field}.name"), &ca_certificate.name);
         }
     }
 }

@@ -212,10 +212,10 @@ impl EgressListener {
 
 impl EgressListener {
     /// Whether an entry of `hosts` includes the host, and none excludes it.
-    pub fn imports(&self, owner: &str, host: &str, viewer: &str) -> bool {
+    pub fn imports(&self, owner: &str, host: &str, client_namespace: &str) -> bool {
         let is_owner = |namespace: &str| match namespace {
             "" | "*" => true,
-            "." => owner == viewer,
+            "." => owner == client_namespace,
             name => name == owner,
         };
         let entries = self.hosts.iter().filter_map(|entry| entry.split_once('/'));

@@ -45,7 +45,7 @@ pub struct MetricOverride {
 pub type Overrides = BTreeMap<Metric, MetricOverride>;
 
 impl Tracing {
-    /// Takes the fields that `over` sets.
+    /// Overrides the fields that `over` sets.
     pub fn replace(&mut self, over: &Self) {
         if !over.providers.is_empty() {
             self.providers.clone_from(&over.providers);
@@ -82,7 +82,7 @@ impl AccessLogging {
 }
 
 impl Metrics {
-    /// Lays its overrides for `side` over those of wider scopes.
+    /// Applies its overrides for `side` on top of those of wider scopes.
     pub fn apply(&self, side: Side, overrides: &mut Overrides) {
         for given in &self.overrides {
             let MetricMatch { metric, mode } = given.r#match.clone().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Checks one resource, and its references to providers.
+//! Validates one `Telemetry` resource.
 
 use super::{CustomTag, FormattedTag, MetricsOverride, TagOperation, TagOverride, Telemetry, Tracing};
 use crate::{document::Percent, kinds::check::Check};

@@ -32,7 +32,7 @@ pub(super) fn validate(check: &mut Check, field: &str, header: &str) {
     }
 }
 
-/// Only gateways know claims.
+/// Only gateways can match on claims.
 pub(super) fn validate_gateways(check: &mut Check, service: &VirtualService) {
     if service.is_delegate() || service.gateways.iter().any(|gateway| gateway != MESH) {
         return;

@@ -393,12 +393,12 @@ impl ConfigKind for VirtualService {
         Unsupported::rejected(
             "FaultDelay",
             &["exponentialDelay"],
-            "Envoy has only fixed delays, so Istio refuses it too",
+            "Envoy has only fixed delays, so Istio rejects it too",
         ),
         Unsupported::rejected(
             "FaultAbort",
             &["http2Error"],
-            "Envoy aborts only with a status, so Istio refuses it too",
+            "Envoy aborts only with a status, so Istio rejects it too",
         ),
     ];
 

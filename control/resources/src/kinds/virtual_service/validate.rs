@@ -113,7 +113,7 @@ fn http_route(check: &mut Check, field: &str, route: &HttpRoute) {
         headers(check, &format!("{field}.route[{index}].headers"), to.headers.as_ref());
     }
     headers(check, &format!("{field}.headers"), route.headers.as_ref());
-    check.span_or_zero(format_args!("{field}.timeout"), route.timeout);
+    check.duration_or_zero(format_args!("{field}.timeout"), route.timeout);
     retries(check, &format!("{field}.retries"), route.retries.as_ref());
     fault(check, &format!("{field}.fault"), route.fault.as_ref());
     rewrite(check, field, route);
@@ -326,8 +326,8 @@ pub(crate) fn retries(check: &mut Check, field: &str, retries: Option<&HttpRetry
     if retries.attempts > ATTEMPTS_MAX {
         check.issue(format_args!("{field}.attempts"), format!("at most {ATTEMPTS_MAX} attempts are allowed"), "");
     }
-    check.span_or_zero(format_args!("{field}.perTryTimeout"), retries.per_try_timeout);
-    check.span(format_args!("{field}.backoff"), retries.backoff);
+    check.duration_or_zero(format_args!("{field}.perTryTimeout"), retries.per_try_timeout);
+    check.duration(format_args!("{field}.backoff"), retries.backoff);
     for condition in retries.retry_on.split(',').map(str::trim).filter(|condition| !condition.is_empty()) {
         let status = condition.parse().is_ok_and(|status: u32| (100..=599).contains(&status));
         if !status && !RETRY_CONDITIONS.contains(&condition) {
@@ -350,7 +350,7 @@ fn fault(check: &mut Check, field: &str, fault: Option<&HttpFault>) {
             check.issue(format_args!("{field}.percent"), message, "");
         }
         match delay.fixed_delay {
-            Some(span) => check.span(format_args!("{field}.fixedDelay"), Some(span)),
+            Some(duration) => check.duration(format_args!("{field}.fixedDelay"), Some(duration)),
             None => check.issue(&field, "a delay needs a fixedDelay", ""),
         }
     }

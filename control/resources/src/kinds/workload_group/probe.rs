@@ -11,7 +11,7 @@ use crate::{
 
 message! {
     /// A readiness probe, as in Kubernetes. Set exactly one of `httpGet`, `tcpSocket` and `grpc`. A Service's port
-    /// stands for the application port behind it.
+    /// means the application port behind it.
     ReadinessProbe {
         /// Seconds before the first probe. Default: 0.
         initial_delay_seconds: u32,
