@@ -2,7 +2,7 @@
 //
 //   node dev.mjs                                    sample data: Bookinfo
 //   node dev.mjs --large                            sample data: 3,000 services
-//   node dev.mjs --member http://127.0.0.1:2379     a real member answers /v1/
+//   node dev.mjs --member http://127.0.0.1:2379     a real member serves /v1/
 //   --port PORT                                     instead of 8090
 import { mkdtemp, readFile } from "node:fs/promises";
 import { createServer, request } from "node:http";
@@ -11,7 +11,7 @@ import { join } from "node:path";
 import { parseArgs } from "node:util";
 import { context } from "esbuild";
 import { options } from "./bundle.mjs";
-import { answer, tapped } from "./sample/api.mjs";
+import { respond, tapped } from "./sample/api.mjs";
 import { bookinfo, large } from "./sample/mesh.mjs";
 
 const { values: flags } = parseArgs({
@@ -28,7 +28,7 @@ const server = createServer(async (incoming, response) => {
   const url = new URL(incoming.url, "http://localhost");
   if (url.pathname.startsWith("/v1/") && flags.member) return forward(incoming, response);
   if (url.pathname === "/v1/mesh/tap") return tap(url, response);
-  if (url.pathname.startsWith("/v1/")) return sendJson(response, answer(mesh, url));
+  if (url.pathname.startsWith("/v1/")) return sendJson(response, respond(mesh, url));
   if (!url.pathname.startsWith("/dashboard/")) return response.writeHead(302, { location: "/dashboard/" }).end();
   await sendFile(response, url.pathname.slice("/dashboard/".length) || "index.html");
 });
@@ -67,11 +67,11 @@ function tap(url, response) {
 function forward(incoming, response) {
   const target = new URL(incoming.url, flags.member);
   const headers = { ...incoming.headers, host: target.host };
-  // A member refuses requests from pages of other origins.
+  // A member rejects requests from pages of other origins.
   if (headers.origin) headers.origin = target.origin;
-  const outgoing = request(target, { method: incoming.method, headers }, (answered) => {
-    response.writeHead(answered.statusCode, answered.headers);
-    answered.pipe(response);
+  const outgoing = request(target, { method: incoming.method, headers }, (upstream) => {
+    response.writeHead(upstream.statusCode, upstream.headers);
+    upstream.pipe(response);
   });
   outgoing.on("error", () => response.writeHead(502).end());
   response.on("close", () => outgoing.destroy());

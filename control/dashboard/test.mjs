@@ -5,18 +5,18 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { build } from "esbuild";
 
-const folder = mkdtempSync(join(tmpdir(), "meshstore-dashboard-test-"));
+const directory = mkdtempSync(join(tmpdir(), "meshstore-dashboard-test-"));
 const absWorkingDir = new URL(".", import.meta.url).pathname;
 await build({
   absWorkingDir,
   entryPoints: ["app/**/*.test.mjs"],
-  outdir: folder,
+  outdir: directory,
   outExtension: { ".js": ".test.mjs" },
   bundle: true,
   format: "esm",
   platform: "node",
   logLevel: "warning",
 });
-const { status } = spawnSync(process.execPath, ["--test", folder], { stdio: "inherit" });
-rmSync(folder, { recursive: true });
+const { status } = spawnSync(process.execPath, ["--test", directory], { stdio: "inherit" });
+rmSync(directory, { recursive: true });
 process.exitCode = status ?? 1;

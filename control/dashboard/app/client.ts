@@ -6,14 +6,14 @@ import type { Session } from "./api.generated";
 /** Undefined until the member has responded; null when the user is not signed in. */
 export const session = signal<Session | null | undefined>(undefined);
 
-/** When the member stopped answering, in milliseconds of Unix time; null while it answers. */
-export const silentSince = signal<number | null>(null);
+/** When the member stopped responding, in milliseconds of Unix time; null while it responds. */
+export const unreachableSince = signal<number | null>(null);
 
-/** Why the member answered the last poll with a 5xx; null if it did not. */
+/** The message of the last poll's 5xx response; null if there was none. */
 export const memberFailure = signal<string | null>(null);
 
-/** A request that the member answered with an error. */
-export class Refused extends Error {
+/** An error response of the member. */
+export class ApiError extends Error {
   constructor(
     readonly status: number,
     message: string,
@@ -22,16 +22,16 @@ export class Refused extends Error {
   }
 }
 
-export async function ask<T>(path: string, options: RequestInit = {}): Promise<T> {
+export async function fetchJson<T>(path: string, options: RequestInit = {}): Promise<T> {
   const response = await send(path, options);
   if (response.status === 401) session.value = null;
-  if (!response.ok) throw new Refused(response.status, await reason(response));
+  if (!response.ok) throw new ApiError(response.status, await reason(response));
   return (response.status === 204 ? undefined : await response.json()) as T;
 }
 
 async function send(path: string, options: RequestInit): Promise<Response> {
   try {
-    // The member answers DELETE and the like only with a header that other sites cannot send.
+    // The member accepts DELETE and the like only with a header that other sites cannot send.
     const response = await fetch(path, {
       ...options,
       headers: { ...options.headers, "x-requested-with": "dashboard" },
@@ -39,27 +39,27 @@ async function send(path: string, options: RequestInit): Promise<Response> {
     // A member explains its errors in JSON. Any other 5xx is from a proxy in front of a member that has stopped.
     const isExplained = response.headers.get("content-type")?.startsWith("application/json");
     if (response.status >= 500 && !isExplained) throw new Error(response.statusText);
-    silentSince.value = null;
+    unreachableSince.value = null;
     return response;
   } catch (error) {
-    if (!options.signal?.aborted) silentSince.value ??= Date.now();
+    if (!options.signal?.aborted) unreachableSince.value ??= Date.now();
     throw error;
   }
 }
 
 async function reason(response: Response): Promise<string> {
   const body = await response.json().catch(() => undefined);
-  return body?.error ?? `the member answered ${response.status}`;
+  return body?.error ?? `the member returned ${response.status}`;
 }
 
 export interface Polled<T> {
-  /** The newest answer. */
+  /** The latest response. */
   value?: T;
-  /** Why the member refused the last request. */
-  refused?: Refused;
+  /** Why the last request failed. */
+  error?: ApiError;
 }
 
-/** Asks again and again while the page is visible. After a change of the path, the last answer stays until the next one. */
+/** Polls while the page is visible. After a change of the path, the last response stays until the next one. */
 export function usePolled<T>(path: string, everyMs = 2000): Polled<T> {
   const [state, setState] = useState<Polled<T>>({});
   useEffect(
@@ -69,7 +69,7 @@ export function usePolled<T>(path: string, everyMs = 2000): Polled<T> {
   return state;
 }
 
-function poll<T>(path: string, everyMs: number, onAnswer: (answer: Polled<T>) => void): () => void {
+function poll<T>(path: string, everyMs: number, onResult: (result: Polled<T>) => void): () => void {
   const stop = new AbortController();
   let timer: ReturnType<typeof setTimeout> | undefined;
   const next = async () => {
@@ -77,7 +77,7 @@ function poll<T>(path: string, everyMs: number, onAnswer: (answer: Polled<T>) =>
     if (!document.hidden) await once();
     if (!stop.signal.aborted) timer = setTimeout(next, everyMs);
   };
-  // Several polls run at once. Each takes back only its own failure.
+  // Several polls run at once. Each clears only its own failure.
   let failure: string | null = null;
   const setFailure = (message: string | null) => {
     if (message !== null || memberFailure.value === failure) memberFailure.value = message;
@@ -85,11 +85,11 @@ function poll<T>(path: string, everyMs: number, onAnswer: (answer: Polled<T>) =>
   };
   const once = async () => {
     try {
-      onAnswer({ value: await ask<T>(path, { signal: stop.signal }), refused: undefined });
+      onResult({ value: await fetchJson<T>(path, { signal: stop.signal }), error: undefined });
       setFailure(null);
     } catch (error) {
-      if (!(error instanceof Refused)) return;
-      onAnswer({ refused: error });
+      if (!(error instanceof ApiError)) return;
+      onResult({ error });
       setFailure(error.status >= 500 ? error.message : null);
     }
   };

@@ -10,8 +10,8 @@ import { Peers } from "./peers";
 import { Objectives } from "./service/objectives";
 
 export function MeshPage() {
-  const { value: status, refused } = usePolled<MeshStatus>("/v1/mesh/status");
-  if (!status) return <Waiting refused={refused} />;
+  const { value: status, error } = usePolled<MeshStatus>("/v1/mesh/status");
+  if (!status) return <Waiting error={error} />;
   return (
     <div class="page">
       <header class="title">
@@ -69,7 +69,7 @@ const tones: Record<string, string> = {
 };
 const hasProblem = (proxy: ProxyStatus) => proxy.problems.length > 0 || tones[proxy.state] === "failing";
 /** Certificates are renewed long before they expire; one that expires this soon was not. */
-const ENDS_SOON = 3600;
+const EXPIRES_SOON = 3600;
 const secondsLeft = (proxy: ProxyStatus) => (proxy.certificateEnds ?? Infinity) - Date.now() / 1000;
 
 const proxyColumns: Column<ProxyStatus>[] = [
@@ -105,7 +105,7 @@ function Certificate({ proxy }: { proxy: ProxyStatus }) {
   if (proxy.certificateEnds === null) return <span class="soft">not reported</span>;
   const left = secondsLeft(proxy);
   if (left <= 0) return <span class="bad">expired</span>;
-  return <span class={left < ENDS_SOON ? "warn" : undefined}>{duration(left)} left</span>;
+  return <span class={left < EXPIRES_SOON ? "warn" : undefined}>{duration(left)} left</span>;
 }
 
 function Proxies({ proxies }: { proxies: ProxyStatus[] }) {

@@ -22,10 +22,10 @@ test("a link that signs in leads to the map", () => {
 });
 
 test("a service's link leads to its page, whatever its name", () => {
-  const place = { namespace: "default", name: "a/b c" };
-  assert.deepEqual(parse(serviceLink(place.namespace, place.name)), {
+  const service = { namespace: "default", name: "a/b c" };
+  assert.deepEqual(parse(serviceLink(service.namespace, service.name)), {
     page: "service",
-    ...place,
+    ...service,
     showsFailures: false,
   });
   assert.deepEqual(parse("#/nowhere"), { page: "unknown" });

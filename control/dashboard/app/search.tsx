@@ -1,7 +1,7 @@
 // The search box: "/" goes there, arrows choose, Enter opens.
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { SearchResults } from "./api.generated";
-import { ask } from "./client";
+import { fetchJson } from "./client";
 import { Icon } from "./parts/icons";
 
 type Result = SearchResults["results"][number];
@@ -97,7 +97,7 @@ function useResults(text: string): Result[] | undefined {
     if (!text) return setResults(undefined);
     const stop = new AbortController();
     const find = () =>
-      ask<SearchResults>(`/v1/mesh/search?q=${encodeURIComponent(text)}`, { signal: stop.signal }).then(
+      fetchJson<SearchResults>(`/v1/mesh/search?q=${encodeURIComponent(text)}`, { signal: stop.signal }).then(
         (found) => setResults(found.results),
         () => setResults(undefined),
       );

@@ -50,13 +50,13 @@ const columns: Column<ServiceSummary>[] = [
 const HEALTH_COLUMN = 2;
 
 export function ServicesPage() {
-  const { value, refused } = usePolled<Services>("/v1/mesh/services?seconds=60", 3000);
+  const { value, error } = usePolled<Services>("/v1/mesh/services?seconds=60", 3000);
   const [filter, setFilter] = useState("");
   const rows = useMemo(
     () => (value?.services ?? []).filter((one) => `${one.namespace}/${one.name}`.includes(filter.trim())),
     [value, filter],
   );
-  if (!value) return <Waiting refused={refused} />;
+  if (!value) return <Waiting error={error} />;
   const empty = filter
     ? `No service matches “${filter}”.`
     : "There is no service yet. “meshstore mesh apply -f FILE” adds some.";

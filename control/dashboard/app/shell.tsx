@@ -1,6 +1,6 @@
 // What surrounds each page: navigation, search, the banner of an unreachable member.
 import { useEffect, useErrorBoundary, useState } from "preact/hooks";
-import { ask, memberFailure, session, silentSince } from "./client";
+import { fetchJson, memberFailure, session, unreachableSince } from "./client";
 import { time } from "./format";
 import { MapPage } from "./map/page";
 import { MeshPage } from "./mesh";
@@ -17,12 +17,12 @@ export function App() {
     void signInByLink();
     addEventListener("hashchange", signInByLink);
   }, []);
-  if (session.value === undefined) return <Silence />;
+  if (session.value === undefined) return <ConnectionBanner />;
   if (session.value === null) return <SignIn />;
   return (
     <>
       <Header />
-      <Silence />
+      <ConnectionBanner />
       <main id="content" tabIndex={-1}>
         <PageOrError />
       </main>
@@ -111,7 +111,7 @@ function skipToContent(event: Event) {
 }
 
 async function signOut() {
-  await ask("/v1/session", { method: "DELETE" });
+  await fetchJson("/v1/session", { method: "DELETE" });
   session.value = null;
 }
 
@@ -131,9 +131,9 @@ function ThemeSwitch() {
 }
 
 /** Shown while the member does not respond, or fails. Each page retries by itself. */
-function Silence() {
+function ConnectionBanner() {
   const [isLong, setLong] = useState(false);
-  const since = silentSince.value;
+  const since = unreachableSince.value;
   useEffect(() => {
     if (since === null) return setLong(false);
     const timer = setTimeout(() => setLong(true), 800);

@@ -1,13 +1,13 @@
 // Signing in by the link that the command line prints.
 import { signal } from "@preact/signals";
 import type { Session } from "./api.generated";
-import { ask, Refused, session } from "./client";
+import { ApiError, fetchJson, session } from "./client";
 import { Command } from "./parts/command";
 
 const RETRY_MS = 2000;
 const problem = signal("");
 
-/** Uses the token in the page's address, if it has one, and finds out whether somebody is signed in. */
+/** Uses the token in the page's address, if it has one, and finds out whether the user is signed in. */
 export async function signInByLink(): Promise<void> {
   const token = new URLSearchParams(location.hash.slice(1)).get("token");
   if (!token && session.value) return;
@@ -16,23 +16,23 @@ export async function signInByLink(): Promise<void> {
   if (token) history.replaceState(null, "", "#/");
   try {
     if (token)
-      await ask("/v1/session", {
+      await fetchJson("/v1/session", {
         method: "POST",
         headers: { "content-type": "application/json" },
         body: JSON.stringify({ token }),
       });
   } catch (error) {
-    if (error instanceof Refused) problem.value = error.message;
+    if (error instanceof ApiError) problem.value = error.message;
   }
   await findSession();
 }
 
 async function findSession(): Promise<void> {
   try {
-    session.value = await ask<Session>("/v1/session");
+    session.value = await fetchJson<Session>("/v1/session");
   } catch (error) {
-    // A 401 means that the user is not signed in, which `ask` has noted.
-    if (!(error instanceof Refused) || error.status >= 500) setTimeout(findSession, RETRY_MS);
+    // A 401 means that the user is not signed in, which `fetchJson` has recorded.
+    if (!(error instanceof ApiError) || error.status >= 500) setTimeout(findSession, RETRY_MS);
   }
 }
 

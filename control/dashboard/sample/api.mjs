@@ -1,11 +1,12 @@
-// Answers the API of app/api.generated.ts from a sample mesh. The numbers change with time, and are the same for each time.
+// Serves the API of app/api.generated.ts from a sample mesh. The numbers change with time, and are the same for each
+// time.
 import { appliedResources, certificates, splits, tappedRequest } from "./details.mjs";
 
 const NODES_MAX = 100;
 const now = () => Math.floor(Date.now() / 1000);
 
 /** The JSON for a path below /v1/, or undefined. */
-export function answer(mesh, url) {
+export function respond(mesh, url) {
   const path = url.pathname.replace("/v1/", "").split("/").map(decodeURIComponent);
   const until = Number(url.searchParams.get("until") ?? now());
   if (path[0] === "session") return { member: "sample", release: "0.2.0" };
@@ -21,7 +22,7 @@ export function answer(mesh, url) {
 /** An endless list of requests, for the tap. */
 export function tapped(mesh, name, onlyFailed) {
   const calls = mesh.calls.filter(
-    (one) => one.rate > 0 && [one.from, one.to].some((party) => party.startsWith(`${name}@`)),
+    (one) => one.rate > 0 && [one.from, one.to].some((node) => node.startsWith(`${name}@`)),
   );
   const failing = calls.filter((one) => one.errors > 0);
   const from = onlyFailed ? failing : calls;
@@ -77,10 +78,10 @@ function summary(mesh, one, time) {
 function graph(mesh, until, expanded) {
   const isLarge = mesh.services.length > NODES_MAX;
   const isShown = (namespace) => !isLarge || expanded.has(namespace);
-  const nodeId = (party) => {
-    const [service, version] = party.split("@");
+  const nodeId = (node) => {
+    const [service, version] = node.split("@");
     const namespace = service.split("/")[0];
-    return isShown(namespace) ? (version && !isLarge ? party : service) : namespace;
+    return isShown(namespace) ? (version && !isLarge ? node : service) : namespace;
   };
   const groups = (key) => {
     const found = new Map();
@@ -154,11 +155,11 @@ function servicePage(mesh, namespace, name, until) {
   const received = mesh.calls.filter((call) => call.to.startsWith(`${id(one)}@`));
   const neighbours = (calls, side) => {
     const names = [...new Set(calls.map((call) => call[side].split("@")[0]))];
-    return names.map((party) => {
-      const between = calls.filter((call) => call[side].startsWith(`${party}@`));
+    return names.map((node) => {
+      const between = calls.filter((call) => call[side].startsWith(`${node}@`));
       const seen = numbers(between, until);
-      const [namespace, name] = party.split("/");
-      const isPage = mesh.services.some((service) => id(service) === party && isService(service));
+      const [namespace, name] = node.split("/");
+      const isPage = mesh.services.some((service) => id(service) === node && isService(service));
       return {
         namespace,
         name,

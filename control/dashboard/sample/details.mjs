@@ -67,25 +67,25 @@ export function appliedResources({ namespace, name }) {
   ];
 }
 
-/** One certificate ends soon. */
+/** One certificate expires soon. */
 export function certificates(name, until) {
   return name === "details-v1" ? until + 1500 : until + 82000 - name.length * 1300;
 }
 
 export function tappedRequest(call, hasFailed) {
-  const party = (text) => text.split("@").join(" ").split("/")[1].trim();
+  const node = (text) => text.split("@").join(" ").split("/")[1].trim();
   const details = call.clientErrors
     ? "no ALLOW rule matches, of default/deny-all, default/ratings"
     : "upstream connect error: connection refused";
   const hex = (length) => Array.from({ length }, () => Math.floor(Math.random() * 16).toString(16)).join("");
   return {
     time: Date.now() / 1000,
-    source: party(call.from),
-    destination: party(call.to),
+    source: node(call.from),
+    destination: node(call.to),
     mutualTls: call.mutualTls === true,
     method: "GET",
-    authority: `${party(call.to).split(" ")[0]}:9080`,
-    path: `/${party(call.to).split(" ")[0]}/${Math.floor(Math.random() * 9)}`,
+    authority: `${node(call.to).split(" ")[0]}:9080`,
+    path: `/${node(call.to).split(" ")[0]}/${Math.floor(Math.random() * 9)}`,
     responseCode: hasFailed ? (call.clientErrors ? 403 : 503) : 200,
     responseFlags: hasFailed ? (call.clientErrors ? "UAEX" : "UF") : "",
     details: hasFailed ? details : undefined,

@@ -1,6 +1,7 @@
 // Two meshes with made-up traffic, for work on the dashboard without a running mesh.
 //
-// A mesh is { services, calls }. A call's parties are `NAMESPACE/NAME@VERSION`; its numbers are those of a quiet moment.
+// A mesh is { services, calls }. A call's source and destination are `NAMESPACE/NAME@VERSION`; its numbers are those of
+// a quiet moment.
 
 const service = (namespace, name, versions, more) => ({ namespace, name, versions, kind: "service", ...more });
 const call = (from, to, rate, p50, more) => ({
@@ -69,8 +70,8 @@ export function large() {
   const tiers = new Map(namespaces.flat().map((namespace) => [namespace, servicesOf(namespace)]));
   const made = (from, to) => {
     const errors = random() < 0.004 ? 40 : random() < 0.01 ? 4 : 0;
-    const party = (one) => `${one.namespace}/${one.name}@v1`;
-    return call(party(from), party(to), Math.round(random() ** 4 * 400) / 10, 2 + random() * 60, { errors });
+    const node = (one) => `${one.namespace}/${one.name}@v1`;
+    return call(node(from), node(to), Math.round(random() ** 4 * 400) / 10, 2 + random() * 60, { errors });
   };
   const inside = [...tiers.values()].flatMap(([front, middle, back]) => [
     ...middle.map((one) => made(any(front), one)),

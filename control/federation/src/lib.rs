@@ -131,7 +131,8 @@ impl Federation {
 
     /// The service for invited clusters. They have no certificate that this cluster could check.
     pub fn invitations(&self) -> InvitationsServer<impl Invitations + use<>> {
-        InvitationsServer::new(invitation::InvitationService(self.0.clone())).max_decoding_message_size(invitation::BYTES_MAX)
+        InvitationsServer::new(invitation::InvitationService(self.0.clone()))
+            .max_decoding_message_size(invitation::BYTES_MAX)
     }
 
     /// Lets a new CA wait for the proxies of the peers, beside the `own` ones.

@@ -28,8 +28,11 @@ use crate::{
 const RATE_LIMITED_PEERS_MAX: usize = 1024;
 
 pub(crate) fn routes(config: &Arc<Config>) -> Routes {
-    let calls =
-        Arc::new(Mutex::new(RateLimiter::new(config.limits.peer_calls_max, Duration::from_mins(1), RATE_LIMITED_PEERS_MAX)));
+    let calls = Arc::new(Mutex::new(RateLimiter::new(
+        config.limits.peer_calls_max,
+        Duration::from_mins(1),
+        RATE_LIMITED_PEERS_MAX,
+    )));
     let admit = move |request: Request<()>| {
         let caller = control::caller(&request)?;
         if caller != SpiffeId::server(caller.trust_domain().clone()) {

@@ -71,7 +71,8 @@ async fn run_links(config: &Arc<Config>, fence: Comparison) -> Result<(), Client
         };
         links = view.peers().into_iter().map(keep_or_start).collect();
         for Leftover { peer, is_removed, deletions } in view.leftovers() {
-            let delete_status = Txn::new().when(fence.clone()).when(is_removed.clone()).then(Op::delete(LinkStatus::key(&peer)));
+            let delete_status =
+                Txn::new().when(fence.clone()).when(is_removed.clone()).then(Op::delete(LinkStatus::key(&peer)));
             config.store.txn(delete_status).await?;
             config
                 .editor

@@ -37,8 +37,11 @@ impl ObserveState {
     /// The proxies of this member.
     pub(crate) fn own_proxies(&self) -> ProxiesResponse {
         let connected = self.connected.list();
-        let proxies =
-            self.reports.lock().observed_proxies(connected, &self.own_server.server.name, self.limits.disconnected_proxy_retention);
+        let proxies = self.reports.lock().observed_proxies(
+            connected,
+            &self.own_server.server.name,
+            self.limits.disconnected_proxy_retention,
+        );
         let revisions = self.connected.revisions().into_iter().map(Revision::get).collect();
         ProxiesResponse { revisions, members: vec![self.this_member()], proxies, backends: self.backends.states() }
     }
@@ -48,7 +51,8 @@ impl ObserveState {
         let mut all = self.own_proxies();
         let send = |mut client: ObserveClient<Channel>, request| async move { client.proxies(request).await };
         let mut revisions: BTreeSet<_> = all.revisions.drain(..).collect();
-        for (mut member, response) in self.others.fan_out(self.other_members(), &ObserveRequest::default(), send).await {
+        for (mut member, response) in self.others.fan_out(self.other_members(), &ObserveRequest::default(), send).await
+        {
             if let Some(response) = response {
                 if let Some(responder) = response.members.into_iter().next() {
                     (member.problem, member.urls) = (responder.problem, responder.urls);

@@ -202,8 +202,9 @@ impl Proxy {
 async fn a_proxy_that_subscribes_to_too_many_missing_resources_is_rejected() {
     let limits = Limits { account_names_bytes_max: 100_000, ..Limits::default() };
     let fixture = Fixture::with_limits(RATINGS, limits).await;
-    let mut proxy =
-        Proxy::open(&fixture, delta(ResourceType::Route, &["http_proxy"], Some(node("bookinfo-ratings")))).await.unwrap();
+    let mut proxy = Proxy::open(&fixture, delta(ResourceType::Route, &["http_proxy"], Some(node("bookinfo-ratings"))))
+        .await
+        .unwrap();
     proxy.next().await.expect("configured");
     let mut sent = 0;
     let rejected = loop {

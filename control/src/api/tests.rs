@@ -118,7 +118,8 @@ async fn two_kinds_have_the_name_gateway() {
     fixture.apply(include_str!("../../../examples/gateway-api/gateway.yaml"), false).await;
     assert_eq!(fixture.get("gateways").await, ["Gateway edge", "Gateway edge"]);
     let names = vec![ResourceName { kind: "gateway".to_owned(), name: "edge".to_owned(), ..Default::default() }];
-    let ambiguous = fixture.api.delete(by(ADMIN, DeleteRequest { names, ..Default::default() })).await.expect_err("two");
+    let ambiguous =
+        fixture.api.delete(by(ADMIN, DeleteRequest { names, ..Default::default() })).await.expect_err("two");
     assert!(ambiguous.message().contains("gateways.gateway.networking.k8s.io"), "{ambiguous}");
     for kind in ["gw", "gateway"] {
         assert_eq!(actions(&fixture.delete(kind, "edge").await.changes), [Action::Deleted], "{kind}");
@@ -155,7 +156,10 @@ async fn a_call_stores_its_changes_at_one_revision() {
     let resource = changed[0].resource.as_ref().expect("named");
     assert_eq!((changed.len(), edited.revision, &*resource.name), (1, 3, "reviews"));
     assert_eq!((resource.create_revision, resource.mod_revision), (2, 3));
-    assert_eq!(fixture.get("vs").await, ["VirtualService bookinfo", "VirtualService ratings", "VirtualService reviews"]);
+    assert_eq!(
+        fixture.get("vs").await,
+        ["VirtualService bookinfo", "VirtualService ratings", "VirtualService reviews"]
+    );
     assert_eq!(fixture.get("all").await.len(), 15);
     let (json, _) = fixture.store.get("/mesh/config/core/Service/default/details").expect("stored");
     assert!(
@@ -241,7 +245,10 @@ async fn a_deletion_warns_of_the_references_that_it_breaks() {
 
     let names = vec![ResourceName { kind: "svc".to_owned(), name: "reviews".to_owned(), ..Default::default() }];
     let request = DeleteRequest { names, ignore_not_found: true, ..Default::default() };
-    assert_eq!(fixture.api.delete(by(ADMIN, request)).await.expect("a response").into_inner(), DeleteResponse::default());
+    assert_eq!(
+        fixture.api.delete(by(ADMIN, request)).await.expect("a response").into_inner(),
+        DeleteResponse::default()
+    );
 }
 
 #[tokio::test]
@@ -362,8 +369,11 @@ async fn what_policies_depend_on_denies_too_if_it_is_unreadable() {
         fixture.apply(BOOKINFO, false).await;
         fixture.put_raw(&format!("/mesh/config/{key}"), value).await;
         assert!(!fixture.allows("details", "/").await, "{key}");
-        let mut found =
-            fixture.api.get(by(ADMIN, GetRequest { kind: kind.to_owned(), ..Default::default() })).await.expect("known");
+        let mut found = fixture
+            .api
+            .get(by(ADMIN, GetRequest { kind: kind.to_owned(), ..Default::default() }))
+            .await
+            .expect("known");
         assert_eq!(found.get_ref().unreadable.len(), 1, "{key}");
         assert_eq!(fixture.get("all").await.len(), 16, "{key}");
         let proto::mesh::Resource { kind, namespace, name, .. } = found.get_mut().resources.remove(0);

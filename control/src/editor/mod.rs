@@ -208,7 +208,8 @@ impl Editor {
     ) -> Result<Plan, ClientError> {
         let keys: Vec<_> = planner.changes.iter().map(|change| change.key.path()).collect();
         let read = |key| async move { self.client.get(Get::key(key)).await.map(|mut found| found.kvs.pop()) };
-        let values: Vec<Option<KeyValue>> = stream::iter(keys).map(read).buffered(CONCURRENT_READS).try_collect().await?;
+        let values: Vec<Option<KeyValue>> =
+            stream::iter(keys).map(read).buffered(CONCURRENT_READS).try_collect().await?;
         let planner = planner.clone();
         blocking(move || {
             let current: Vec<_> = values.iter().map(|value| planner.cipher.read(value.as_ref()?)).collect();

@@ -44,7 +44,8 @@ async fn serve_with(store: &Store, caller: &str, stop: &CancellationToken, limit
             .insert(PeerInfo { spiffe_id: spiffe_id.clone(), ..PeerInfo::without_certificate(addr) });
         Ok(request)
     };
-    let serving = tonic::transport::Server::builder().add_service(WorkloadsServer::with_interceptor(workloads, authenticate));
+    let serving =
+        tonic::transport::Server::builder().add_service(WorkloadsServer::with_interceptor(workloads, authenticate));
     tokio::spawn(serving.serve_with_incoming(TcpListenerStream::new(listener)));
     format!("http://{addr}")
 }

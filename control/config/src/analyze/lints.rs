@@ -89,7 +89,8 @@ impl Lints<'_> {
     fn unreachable(&mut self, entries: &[HttpRoute]) {
         const REORDER: &str = "put the more specific route first";
         for (index, entry) in entries.iter().enumerate() {
-            let shadowed_by = |matched: &HttpMatch| entries[..index].iter().position(|earlier| shadows(earlier, matched));
+            let shadowed_by =
+                |matched: &HttpMatch| entries[..index].iter().position(|earlier| shadows(earlier, matched));
             let everything = [HttpMatch::default()];
             let matches = if entry.r#match.is_empty() { &everything[..] } else { &entry.r#match };
             let shadowed: Vec<_> =

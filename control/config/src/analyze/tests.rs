@@ -19,9 +19,9 @@ fn each_error_has_istios_code_and_level() {
     };
     for (text, expected) in [
         (routes("a", "http: [{TO}]"), ""),
-        (routes("a", "http: [{route: [{destination: {host: gone}}]}]"), "Error IST0101"),
+        (routes("a", "http: [{route: [{destination: {host: missing}}]}]"), "Error IST0101"),
         (routes("a", "http: [{route: [{destination: {host: web, subset: v1}}]}]"), "Error IST0101"),
-        (routes("a", "gateways: [gone], http: [{TO}]"), "Error IST0101"),
+        (routes("a", "gateways: [missing], http: [{TO}]"), "Error IST0101"),
         (routes("a", "htpp: []"), "Error IST0106"),
         (routes("a", "http: [{TO}]") + &routes("b", "http: [{TO}]"), "Error IST0109"),
         (sidecars("workloadSelector: {labels: {app: a}}"), "Error IST0110"),
@@ -41,7 +41,7 @@ fn each_error_has_istios_code_and_level() {
         (gateway("g", "HTTP", "a.com") + &routes("a", "gateways: [g], http: [{TO}]"), "Warning IST0132"),
         ("---\n{apiVersion: apps/v1, kind: Deployment}".to_owned(), "Info IST0133"),
         (gateway("g", "HTTP", "*") + &gateway("h", "TCP", "*"), "Error IST0145"),
-        (istio("DestinationRule", "a", "host: gone"), "Warning IST0174"),
+        (istio("DestinationRule", "a", "host: missing"), "Warning IST0174"),
     ] {
         let messages =
             analyze(vec![mesh::Source { name: "a.yaml".to_owned(), text: format!("{WEB}{text}") }], "default");

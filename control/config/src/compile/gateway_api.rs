@@ -32,7 +32,7 @@ use crate::mesh::{
     Host, Port,
     gateway_api::{Listener, Resolver},
 };
-use translate::{ListenerContext, Entry, Translation};
+use translate::{Entry, ListenerContext, Translation};
 
 /// No cluster has this name, so proxies close the connections that are meant for it.
 const INVALID_BACKEND: &str = "InvalidBackend";
@@ -51,7 +51,8 @@ impl<'a> Resolver<'a> {
         port: &[Listener<'a>],
     ) -> BTreeMap<String, Vec<WireRoute>> {
         let scheme = if listener.protocol.has_tls() { Scheme::Https } else { Scheme::Http };
-        let listener_context = ListenerContext { attachment_point: AttachmentPoint::Gateway, scheme, port: listener.port };
+        let listener_context =
+            ListenerContext { attachment_point: AttachmentPoint::Gateway, scheme, port: listener.port };
         let by_host = self.by_host(listener, port).into_iter();
         let mut hosts: BTreeMap<_, _> =
             by_host.map(|(host, routes)| (host.to_owned(), self.compile(&routes, listener_context))).collect();
@@ -88,7 +89,8 @@ impl<'a> Resolver<'a> {
     /// The routes for the requests of callers in the namespace `caller` to a port. `None` if no route is attached.
     pub(crate) fn service_routes(self, host: &Host, port: &Port, caller: &str) -> Option<Vec<WireRoute>> {
         let routes = self.routes_of_port(host, port, caller, Route::is_for_requests);
-        let listener_context = ListenerContext { attachment_point: AttachmentPoint::Sidecar, scheme: Scheme::Http, port: port.number };
+        let listener_context =
+            ListenerContext { attachment_point: AttachmentPoint::Sidecar, scheme: Scheme::Http, port: port.number };
         (!routes.is_empty()).then(|| self.compile(&routes, listener_context))
     }
 
@@ -128,7 +130,10 @@ impl<'a> Resolver<'a> {
             }
         }
         entries.sort_by_key(|(_, entry)| Reverse(entry.rank));
-        entries.into_iter().flat_map(|(route, entry)| self.compile_entry(route, &entry, listener_context.port)).collect()
+        entries
+            .into_iter()
+            .flat_map(|(route, entry)| self.compile_entry(route, &entry, listener_context.port))
+            .collect()
     }
 
     fn compile_entry(self, route: &Id, entry: &Entry, port: u16) -> Vec<WireRoute> {

@@ -121,13 +121,7 @@ enum Target {
 }
 
 impl ListenerTelemetry {
-    fn new(
-        applied: &AppliedTelemetry<'_>,
-        side: Side,
-        proxy: &Proxy,
-        snapshot: &Snapshot,
-        mesh: &TrustDomain,
-    ) -> Self {
+    fn new(applied: &AppliedTelemetry<'_>, side: Side, proxy: &Proxy, snapshot: &Snapshot, mesh: &TrustDomain) -> Self {
         let traces = applied.traces(side);
         let by_request_id = traces.as_ref().is_none_or(|traces| traces.by_request_id);
         let logs = applied.logs(side, &providers_for(snapshot, Signal::Logs)).into_iter();

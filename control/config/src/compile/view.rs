@@ -155,7 +155,12 @@ pub(super) fn host(
 
 impl View {
     /// Compiles the view of `caller`. What did not change is taken from `earlier`.
-    pub(super) fn new(caller: &Caller, inputs: Inputs<'_>, host_cache: &HostCache, earlier: Option<&Arc<Self>>) -> Self {
+    pub(super) fn new(
+        caller: &Caller,
+        inputs: Inputs<'_>,
+        host_cache: &HostCache,
+        earlier: Option<&Arc<Self>>,
+    ) -> Self {
         let changed = earlier.and_then(|earlier| Some((earlier, earlier.changed_hosts(&inputs.mesh.changes)?)));
         if let Some((earlier, changed)) = changed {
             return earlier.next(caller, &changed, inputs, host_cache);

@@ -354,7 +354,8 @@ impl Catalog {
     }
 
     fn seen<'a>(declared: &'a [Arc<Host>], client_namespace: &str) -> Option<&'a Arc<Host>> {
-        let own = declared.iter().find(|host| host.namespace() == client_namespace && host.is_visible(client_namespace));
+        let own =
+            declared.iter().find(|host| host.namespace() == client_namespace && host.is_visible(client_namespace));
         own.or_else(|| declared.iter().find(|host| host.is_visible(client_namespace)))
     }
 
@@ -390,7 +391,11 @@ impl Catalog {
     /// The hosts that select workloads of `namespace` with these labels, ordered by name.
     pub(crate) fn serving(&self, namespace: &str, labels: &BTreeMap<String, String>) -> Vec<&Arc<Host>> {
         let names = labels.iter().flat_map(|(label, value)| {
-            record_read(|| Read::Selector { namespace: namespace.to_owned(), label: label.clone(), value: value.clone() });
+            record_read(|| Read::Selector {
+                namespace: namespace.to_owned(),
+                label: label.clone(),
+                value: value.clone(),
+            });
             self.selecting_by(namespace, label, value).map(|one| &*one.host)
         });
         let names: std::collections::BTreeSet<_> = names.collect();

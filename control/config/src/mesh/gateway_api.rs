@@ -23,7 +23,7 @@ use super::{Catalog, Mesh, Snapshot, visibility};
 pub(crate) use attachment::NO_BACKEND;
 pub(crate) use backend_tls::{BackendTls, backend_tls, client_certificate};
 pub(crate) use listeners::Listener;
-pub(crate) use status::Report;
+pub(crate) use status::StatusBuilder;
 
 /// Follows the references between resources.
 #[derive(Clone, Copy)]
@@ -77,7 +77,7 @@ fn existing<'a>(snapshot: &'a Snapshot, id: &Id, reason: &'static str) -> Result
     snapshot.get(id).ok_or_else(|| ConditionError::new(reason, format!("there is no {id}")))
 }
 
-/// Whether a resource of the namespace `own` admits the namespace `other`. `default` stands for an unset `from`.
+/// Whether a resource of the namespace `own` admits the namespace `other`. `default` applies if `from` is unset.
 pub(super) fn admits(
     namespaces: &Namespaces,
     default: FromNamespaces,

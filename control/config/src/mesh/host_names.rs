@@ -20,22 +20,22 @@ pub(crate) struct HostNames {
 impl HostNames {
     /// Follows a change of the configuration.
     pub(super) fn update(&mut self, changed: &[ChangedResource], history: &mut Changes) {
-        // New names count first, so that a name which stays is never seen as gone.
+        // Additions come first, so that the reference count of a name that stays never drops to zero.
         let new = changed.iter().flat_map(|change| &change.after).map(|stored| (stored, 1));
         let old = changed.iter().flat_map(|change| &change.before).map(|stored| (stored, -1));
-        for (stored, step) in new.chain(old) {
+        for (stored, delta) in new.chain(old) {
             for host in declared_hosts(stored) {
-                self.count_addresses(&host, step, history);
+                self.count_addresses(&host, delta, history);
             }
             for host in hosts_of(stored) {
                 if host.starts_with('*') {
-                    if count(&mut self.wildcards, host, step) {
+                    if count(&mut self.wildcards, host, delta) {
                         history.change(Read::Wildcards);
                     }
                     continue;
                 }
                 for domain in domains_of(host, &stored.domain) {
-                    if count(&mut self.domains, domain, step) {
+                    if count(&mut self.domains, domain, delta) {
                         history.change(Read::Domains);
                     }
                 }
@@ -43,28 +43,28 @@ impl HostNames {
         }
     }
 
-    fn count_addresses(&mut self, host: &Host, step: isize, history: &mut Changes) {
+    fn count_addresses(&mut self, host: &Host, delta: isize, history: &mut Changes) {
         for subnet in host.addresses() {
             if let Some(address) = subnet.host() {
                 history.change_hosts(&address);
-                count(&mut self.addresses, (address.clone(), host.name.clone()), step);
-                if count(&mut self.domains, domain_of_address(address, host), step) {
+                count(&mut self.addresses, (address.clone(), host.name.clone()), delta);
+                if count(&mut self.domains, domain_of_address(address, host), delta) {
                     history.change(Read::Domains);
                 }
-            } else if count(&mut self.wildcards, host.name.clone(), step) {
+            } else if count(&mut self.wildcards, host.name.clone(), delta) {
                 history.change(Read::Wildcards);
             }
         }
     }
 
-    /// Every name with a dot that may mean a host other than a wildcard. `*.shop` stands for one more label, and `10.96.*` for
+    /// Every name with a dot that may mean a host other than a wildcard. `*.shop` matches one more label, and `10.96.*`
     /// a range of addresses. So the list does not grow with the number of Services.
     pub(crate) fn domains(&self) -> impl Iterator<Item = &String> {
         record_read(|| Read::Domains);
         self.domains.keys()
     }
 
-    /// The hosts that stand for many names, or for a range of addresses.
+    /// The hosts that match many names, or a range of addresses.
     pub(crate) fn wildcards(&self) -> impl Iterator<Item = &String> {
         record_read(|| Read::Wildcards);
         self.wildcards.keys()
@@ -114,10 +114,10 @@ fn domain_of_address(address: String, host: &Host) -> String {
     }
 }
 
-/// Adds `step` to the count of `key`. Returns whether the key is new or gone.
-fn count<K: Ord + Clone>(counts: &mut OrderedMap<K, usize>, key: K, step: isize) -> bool {
+/// Adds `delta` to the count of `key`. Returns whether the key was added or removed.
+fn count<K: Ord + Clone>(counts: &mut OrderedMap<K, usize>, key: K, delta: isize) -> bool {
     let before = counts.get(&key).copied().unwrap_or_default();
-    let now = before.saturating_add_signed(step);
+    let now = before.saturating_add_signed(delta);
     if now == 0 {
         counts.remove(&key);
     } else {

@@ -89,7 +89,7 @@ mod entry_tests {
     }
 
     #[test]
-    fn an_entry_says_who_gets_what_from_whom() {
+    fn an_entry_needs_a_valid_service_account_selectors_and_proxies() {
         let cases = [
             ("serviceAccount: db, selectors: ['unix:uid:70'], proxies: [default/host]", vec![]),
             ("serviceAccount: db, selectors: ['unix:user:db', 'unix:path:/bin/db'], proxies: [a/b.c]", vec![]),

@@ -17,7 +17,7 @@ type Namespaces = BTreeMap<String, Vec<Arc<Stored>>>;
 #[derive(Debug, Default)]
 pub(crate) struct PeerAuthentications {
     now: Arc<Namespaces>,
-    /// Those that held until a moment ago. Some proxies may still follow them.
+    /// The policies that were just replaced. Some proxies may still follow them.
     before: Option<Arc<Namespaces>>,
 }
 
@@ -46,7 +46,7 @@ impl PeerAuthentications {
     }
 }
 
-/// The policies that can apply to workloads of one namespace: the current ones, and those that held until a moment ago.
+/// The policies that can apply to workloads of one namespace: the current ones, and those that were just replaced.
 pub(crate) type Policies = [Vec<Arc<Stored>>; 2];
 
 /// The mode of one port of a workload, which has these labels. `ports` are the numbers by which a policy may name the port.

@@ -134,15 +134,15 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
         let mut old = entries(before, self).into_iter().peekable();
         let mut found = Vec::new();
         for (key, value) in entries(self, before) {
-            while let Some((key, gone)) = old.next_if(|(known, _)| *known < key) {
-                found.push(Difference { key, before: Some(gone), after: None });
+            while let Some((key, removed)) = old.next_if(|(known, _)| *known < key) {
+                found.push(Difference { key, before: Some(removed), after: None });
             }
             let before = old.next_if(|(known, _)| *known == key).map(|(_, value)| value);
             if !before.as_ref().is_some_and(|before| is_same(before, &value)) {
                 found.push(Difference { key, before, after: Some(value) });
             }
         }
-        found.extend(old.map(|(key, gone)| Difference { key, before: Some(gone), after: None }));
+        found.extend(old.map(|(key, removed)| Difference { key, before: Some(removed), after: None }));
         found
     }
 }

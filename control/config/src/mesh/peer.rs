@@ -52,7 +52,7 @@ impl Peer {
         Some(Self { declared, state: snapshot.get(&peer_id(Kind::PeerState, name)).cloned(), trust_domain })
     }
 
-    /// What this cluster calls it.
+    /// The peer's name in this cluster.
     pub fn name(&self) -> &str {
         &self.declared.id().name
     }
@@ -77,7 +77,7 @@ impl Peer {
         self.state.iter().map(|state| state.modified).fold(self.declared_at(), Revision::max)
     }
 
-    /// Its present roots and revocations.
+    /// Its current roots and revocations.
     pub fn bundle(&self) -> Result<TrustBundle, CredentialsError> {
         let (roots, revocations) = self.trust();
         TrustBundle::federated(&self.trust_domain, roots.as_bytes(), revocations.as_bytes())

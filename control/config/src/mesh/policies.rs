@@ -91,10 +91,10 @@ pub(crate) fn authorization_policies(
     namespace: &str,
     labels: &BTreeMap<String, String>,
 ) -> Vec<AppliedPolicy> {
-    let holds = |(stored, policy): &(&Arc<Stored>, &AuthorizationPolicy)| {
+    let is_applicable = |(stored, policy): &(&Arc<Stored>, &AuthorizationPolicy)| {
         applies_to(policy.scope(), stored, snapshot, namespace, labels)
     };
-    let found = snapshot.policies::<AuthorizationPolicy>(namespace).filter(holds);
+    let found = snapshot.policies::<AuthorizationPolicy>(namespace).filter(is_applicable);
     found.map(|(stored, _)| AppliedPolicy { stored: stored.clone(), is_dry_run: is_dry_run(stored) }).collect()
 }
 

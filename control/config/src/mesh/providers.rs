@@ -9,7 +9,7 @@ use resources::{
 
 use super::{Catalog, Host};
 
-/// The host that `HOST` or `NAMESPACE/HOST` means. The namespace may be left out, if only one declares the host.
+/// The host that `HOST` or `NAMESPACE/HOST` means. The namespace may be omitted if only one declares the host.
 pub(crate) fn provider_host(service: &str, catalog: &Catalog) -> Option<Arc<Host>> {
     let (namespace, name) = parts(service);
     let fits = |host: &&Arc<Host>| namespace.is_none_or(|wanted| host.namespace() == wanted);

@@ -19,7 +19,7 @@ use resources::{Id, Kind, covers};
 
 use super::OrderedMap;
 
-/// Names that are remembered after their last change. More are forgotten, and everything is computed again.
+/// How many changed names are tracked. Beyond that, everything is recomputed.
 const NAMES_MAX: usize = 200_000;
 
 /// A part of the configuration that a computation can read.
@@ -84,7 +84,7 @@ pub(crate) fn recording<T>(compute: impl FnOnce() -> T) -> (T, Reads) {
 }
 
 impl Reads {
-    /// Records that the running computation uses a result that was made of this.
+    /// Adds these reads to those of the running computation, which uses their result.
     pub(crate) fn record_read(&self) {
         RECORD.with_borrow_mut(|record| {
             if let Some(record) = record {
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_result_holds_until_something_that_it_read_changes() {
+    fn a_result_is_valid_until_a_dependency_changes() {
         let ((), reads) = recording(|| {
             record_read(|| host("a"));
             let ((), inner) = recording(|| record_read(|| host("b.com")));

@@ -20,12 +20,12 @@ pub(crate) struct Scope<'a> {
     namespace: &'a str,
     egress: &'a [EgressListener],
     pub(crate) mode: OutboundTrafficMode,
-    /// Where traffic for unknown hosts goes, and the resource that says so.
+    /// Where traffic for unknown hosts goes, and the resource that sets it.
     pub(crate) egress_proxy: Option<(&'a Id, &'a Destination)>,
 }
 
 impl<'a> Scope<'a> {
-    /// The scope of a sidecar with these labels. Without an `outboundTrafficPolicy`, that of the mesh counts.
+    /// The scope of a sidecar with these labels. Without an `outboundTrafficPolicy`, that of the mesh applies.
     pub(crate) fn of(snapshot: &'a Snapshot, namespace: &'a str, labels: &BTreeMap<String, String>) -> Self {
         let found = sidecar_of(snapshot, namespace, labels);
         let own = found.and_then(|(_, sidecar)| sidecar.outbound_traffic_policy.as_ref());

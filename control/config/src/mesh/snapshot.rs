@@ -15,7 +15,7 @@ use resources::{
 };
 use types::{ClusterDomain, Revision};
 
-use super::{Host, OrderedMap, Read, attachments::Attachments, record_read, ordered_map::Difference};
+use super::{Host, OrderedMap, Read, attachments::Attachments, ordered_map::Difference, record_read};
 
 /// A stored resource that cannot be read.
 #[derive(Clone, Debug)]

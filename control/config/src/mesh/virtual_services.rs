@@ -58,7 +58,7 @@ impl VirtualServices {
     }
 
     /// The virtual service that sidecars in the namespace `client_namespace` follow for `host`: the one with the most specific host, and
-    /// of several the oldest. `is_imported` says whether those of a namespace count.
+    /// of several the oldest. `is_imported` says whether those of a namespace are visible.
     pub(crate) fn best_match<'a>(
         &'a self,
         host: &str,

@@ -2,7 +2,7 @@
 //! destination rules.
 //!
 //! - The indexes hold resources as these settings make them, so no lookup has to know the settings.
-//! - Security policies hold in every namespace. An error in `discoverySelectors` never opens a workload.
+//! - Security policies apply in every namespace. An error in `discoverySelectors` never leaves a workload unprotected.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,7 +11,7 @@ use resources::{Id, Kind, ROOT_NAMESPACE, Spec, Stored, kinds::service::EXPORT_T
 use super::{ChangedResource, Snapshot};
 
 impl Snapshot {
-    /// The `exportTo` that the settings give to a resource with the list `own`. `None` if its own counts.
+    /// The `exportTo` that the settings give to a resource with the list `own`. `None` if its own applies.
     pub(crate) fn export_by_settings(&self, stored: &Stored, own: &[String]) -> Option<Vec<String>> {
         if !self.is_discovered(&stored.id().namespace) {
             return Some(vec!["~".to_owned()]);
@@ -94,7 +94,11 @@ mod tests {
             (labelled.to_owned(), [true, true]),
         ] {
             now = Mesh::new(with(&now.snapshot, &change), Some(&now));
-            assert_eq!(["a", "b"].map(|client_namespace| now.catalog.find("x.com", client_namespace).is_some()), expected, "{change}");
+            assert_eq!(
+                ["a", "b"].map(|client_namespace| now.catalog.find("x.com", client_namespace).is_some()),
+                expected,
+                "{change}"
+            );
         }
     }
 }

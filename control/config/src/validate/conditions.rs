@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::references::{CheckTarget, References};
 use crate::{compile::Compiled, mesh::gateway_api::Resolver};
 
-/// Says the status of some resources of one configuration.
+/// Computes the status of some resources of one configuration.
 pub struct Conditions<'a> {
     compiled: &'a Compiled,
     conflicts: HashMap<Id, Vec<String>>,

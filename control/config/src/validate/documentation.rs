@@ -1,4 +1,4 @@
-//! The examples in `docs/` are valid, and those that are refused show the real message.
+//! The examples in `docs/` are valid, and those that are rejected show the real message.
 
 use std::{
     fs,
@@ -93,19 +93,19 @@ fn the_book_shows_the_example_files_as_they_are() {
 
 /// A block `yaml refused` is followed by the output of `meshstore mesh apply`.
 #[test]
-fn refused_examples_show_the_real_message() {
+fn rejected_examples_show_the_real_message() {
     let document = read(&in_repository("docs/concepts/configuration.md"));
     let blocks = blocks(&document);
-    let refused = blocks.windows(2).filter(|pair| pair[0].0 == "yaml refused");
+    let rejected = blocks.windows(2).filter(|pair| pair[0].0 == "yaml refused");
     let mut count = 0;
-    for pair in refused {
+    for pair in rejected {
         let source = SourceText { name: "routes.yaml".to_owned(), text: pair[0].1.clone() };
         let (_, problems) = parse(&[source], "default");
         let lines: String = problems.iter().map(line).collect();
         assert!(!lines.is_empty() && pair[1].1.contains(&lines), "{}is shown, but the output is\n{lines}", pair[1].1);
         count += 1;
     }
-    assert!(count > 0, "the page shows how a field is refused");
+    assert!(count > 0, "the page shows how a field is rejected");
 }
 
 /// A problem as the command line prints it.

@@ -1,4 +1,4 @@
-//! Validates a change of the configuration before it is stored, and says the conditions of stored resources.
+//! Validates a change of the configuration before it is stored, and computes the conditions of stored resources.
 //!
 //! - Each changed resource is checked by itself. Then all references are checked that the change can affect.
 //! - A change is rejected only for the errors and conflicts that it causes. A missing reference is reported, and
@@ -55,8 +55,8 @@ fn verdict(
     trust_domain: &TrustDomain,
 ) -> Verdict {
     let origins: BTreeMap<&Id, &Origin> = changed.iter().map(|parsed| (&parsed.resource.id, &parsed.origin)).collect();
-    // The checks run on both configurations, because a mesh may already be broken: a change is blamed only for what it
-    // adds. Suggestions search the whole mesh, so only the run that users see computes them.
+    // The checks run on both configurations, because a mesh may already be broken: a change is rejected only for the
+    // errors that it adds. Suggestions search the whole mesh, so only the run that users see computes them.
     let earlier = References::default().check(before, trust_domain, targets);
     let now = References::with_suggestions().check(after, trust_domain, targets);
     // A field that was broken before stays the old problem, even if its message now names another resource.

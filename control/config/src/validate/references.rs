@@ -106,7 +106,7 @@ pub(crate) struct References {
     /// Resources without effect while an older one has their host or port. A renamed resource is in this state until the tool
     /// that has applied it deletes the old one, so they count as unresolved.
     pub(super) shadowed: Vec<Issue>,
-    /// References to something that is missing. It may still come, since tools apply and delete in any order.
+    /// References to something that is missing. It may be applied later, since tools apply and delete in any order.
     pub(super) unresolved: Vec<Issue>,
     pub(super) warnings: Vec<Issue>,
     suggestions_left: usize,
@@ -118,7 +118,7 @@ impl References {
         Self { suggestions_left: SUGGESTIONS_MAX, ..Self::default() }
     }
 
-    /// Checks those of `subjects` that `mesh` has.
+    /// Checks those of `targets` that `mesh` has.
     pub(super) fn check<'a>(
         mut self,
         mesh: &Mesh,

@@ -253,14 +253,14 @@ fn one_call_may_contain_resources_in_any_order() {
 fn a_deletion_reports_the_references_that_it_breaks() {
     let bookinfo = mesh(BOOKINFO);
     let id = |kind, name: &str| Id { kind, namespace: "default".to_owned(), name: name.to_owned() };
-    for gone in [
+    for deleted in [
         id(Kind::Service, "reviews"),
         id(Kind::DestinationRule, "reviews"),
         id(Kind::Gateway, "bookinfo"),
         id(Kind::Service, "productpage"),
     ] {
-        let Verdict { problems, unresolved, .. } = without(&bookinfo, std::slice::from_ref(&gone));
-        assert!(problems.is_empty() && !unresolved.is_empty(), "{gone}");
+        let Verdict { problems, unresolved, .. } = without(&bookinfo, std::slice::from_ref(&deleted));
+        assert!(problems.is_empty() && !unresolved.is_empty(), "{deleted}");
         assert!(unresolved.iter().any(|problem| problem.resource.starts_with("VirtualService")), "{unresolved:?}");
     }
     assert_eq!(without(&bookinfo, &[id(Kind::Service, "details")]).unresolved, []);
@@ -274,7 +274,7 @@ fn a_deletion_reports_the_references_that_it_breaks() {
 }
 
 #[test]
-fn a_renamed_route_may_come_before_the_old_one_goes() {
+fn a_renamed_route_may_be_applied_before_the_old_one_is_deleted() {
     let text = format!("{}  http: [{{route: [{{destination: {{host: details}}}}]}}]\n", VS.replace("[a]", "[reviews]"));
     let found = warnings(&mesh(BOOKINFO), &text);
     assert_eq!((found.len(), &*found[0].field, found[0].line), (1, "spec.hosts[0]", 5), "{found:?}");
@@ -283,7 +283,7 @@ fn a_renamed_route_may_come_before_the_old_one_goes() {
 
 #[test]
 fn references_that_were_broken_before_do_not_block_a_change() {
-    let broken = mesh(&format!("{VS}  http: [{{route: [{{destination: {{host: gone}}}}]}}]\n"));
+    let broken = mesh(&format!("{VS}  http: [{{route: [{{destination: {{host: missing}}}}]}}]\n"));
     let service = SERVICE.trim_start_matches("---\n");
     assert_eq!(problems(&broken, service), []);
 }
@@ -309,14 +309,14 @@ fn each_kind_of_missing_reference_is_unresolved() {
         .concat(),
     );
     let to_b = "route: [{destination: {host: b}}]";
-    let https = "port: {number: 443, protocol: HTTPS}, hosts: ['*'], tls: {mode: MUTUAL, credentialName: gone}";
+    let https = "port: {number: 443, protocol: HTTPS}, hosts: ['*'], tls: {mode: MUTUAL, credentialName: missing}";
     for (kind, spec, expected) in [
         ("VirtualService", format!("hosts: [a], http: [{{{to_b}}}]"), "spec.http[0].route[0].destination"),
         ("VirtualService", format!("hosts: [a], http: [{{match: [{{port: 80}}], {to_b}}}]"), ""),
         ("VirtualService", format!("hosts: [b], http: [{{{to_b}}}]"), ""),
         ("Gateway", format!("servers: [{{{https}}}]"), "spec.servers[0].tls"),
         ("Gateway", "servers: [{port: {number: 9, protocol: TCP}, hosts: ['*']}]".into(), "spec.servers[0].port"),
-        ("DestinationRule", "host: gone".into(), "spec.host"),
+        ("DestinationRule", "host: missing".into(), "spec.host"),
         ("DestinationRule", "host: '*.local'".into(), ""),
         (
             "DestinationRule",
@@ -325,7 +325,7 @@ fn each_kind_of_missing_reference_is_unresolved() {
         ),
         (
             "Sidecar",
-            "outboundTrafficPolicy: {mode: ALLOW_ANY, egressProxy: {host: gone, port: {number: 80}}}".into(),
+            "outboundTrafficPolicy: {mode: ALLOW_ANY, egressProxy: {host: missing, port: {number: 80}}}".into(),
             "spec.outboundTrafficPolicy.egressProxy.host",
         ),
     ] {

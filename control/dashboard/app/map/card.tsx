@@ -1,4 +1,4 @@
-// A card of the map: a service with its versions, or another party.
+// A card of the map: a service with its versions, or another node.
 import type { GraphNode } from "../api.generated";
 import { plural } from "../format";
 import { failures, HealthMark, p99, traffic } from "../parts/health";

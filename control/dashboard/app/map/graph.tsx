@@ -22,8 +22,8 @@ export function GraphView({ graph }: { graph: Graph }) {
   const layout = useLayout(drawing, box);
   useEffect(() => layout && view.show(layout), [layout]);
   useEffect(() => {
-    const place = layout && placeOf(selected.value, graph, drawing, layout);
-    if (place) view.reveal(place);
+    const box = layout && boxOf(selected.value, graph, drawing, layout);
+    if (box) view.reveal(box);
   }, [selected.value, layout === undefined]);
   const deselect = (event: MouseEvent) => {
     if (event.target === event.currentTarget) selected.value = null;
@@ -144,7 +144,7 @@ function Sheet({ drawing, layout, view }: SheetProperties) {
 }
 
 /** The card of a node, or the numbers of a link. */
-function placeOf(id: string | null, { nodes }: Graph, { cards }: Drawing, layout: Layout): Box | undefined {
+function boxOf(id: string | null, { nodes }: Graph, { cards }: Drawing, layout: Layout): Box | undefined {
   if (id === null) return undefined;
   const cardId = nodes.find((node) => node.id === id)?.parent ?? id;
   const size = cards.get(cardId) ?? LABEL;

@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { answer } from "../../sample/api.mjs";
+import { respond } from "../../sample/api.mjs";
 import { bookinfo, large } from "../../sample/mesh.mjs";
 import { draw, focus } from "./cards.ts";
 import { place } from "./layout.ts";
 
-const graphOf = (mesh, query = "") => answer(mesh, new URL(`http://sample/v1/mesh/graph?${query}`));
+const graphOf = (mesh, query = "") => respond(mesh, new URL(`http://sample/v1/mesh/graph?${query}`));
 const window = { width: 1400, height: 700 };
 const label = { width: 92, height: 36 };
 

@@ -13,8 +13,8 @@ import { collapse, expanded, minutesAgo, selected } from "./state";
 import { Timeline } from "./timeline";
 
 export function MapPage() {
-  const { value: graph, refused } = usePolled<Graph>(usePath());
-  if (!graph) return <Waiting refused={refused} />;
+  const { value: graph, error } = usePolled<Graph>(usePath());
+  if (!graph) return <Waiting error={error} />;
   const deselect = (event: KeyboardEvent) => {
     if (event.key === "Escape") selected.value = null;
   };

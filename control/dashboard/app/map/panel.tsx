@@ -36,8 +36,8 @@ function title(node: GraphNode | undefined, nodes: Nodes): string {
 
 /** The service whose page has more about this node. Gateways, clients and hosts outside the mesh have no page. */
 function serviceOf(node: GraphNode, nodes: Nodes): GraphNode | undefined {
-  const whole = node.parent ? nodes.get(node.parent) : node;
-  return whole?.kind === "service" ? whole : undefined;
+  const service = node.parent ? nodes.get(node.parent) : node;
+  return service?.kind === "service" ? service : undefined;
 }
 
 const kinds: Record<GraphNode["kind"], string> = {
@@ -143,8 +143,8 @@ function Calls({ title: heading, edges, other, nodes }: CallsProperties) {
   if (edges.length === 0) return null;
   // Of a service with several versions, each has its own calls.
   const own = other === "from" ? "to" : "from";
-  const isOneParty = new Set(edges.map((edge) => edge[own])).size === 1;
-  const ownVersion = (edge: GraphEdge) => !isOneParty && `${own} ${nodes.get(edge[own])?.name}`;
+  const isOneVersion = new Set(edges.map((edge) => edge[own])).size === 1;
+  const ownVersion = (edge: GraphEdge) => !isOneVersion && `${own} ${nodes.get(edge[own])?.name}`;
   return (
     <>
       <h3>{heading}</h3>

@@ -48,7 +48,7 @@ export function traffic(numbers: Numbers): string {
 /** What went wrong, in a few words; undefined if nothing did. */
 export function failures(numbers: Numbers): string | undefined {
   if (numbers.errorPercent > 0) return `${percent(numbers.errorPercent)} fail`;
-  if (numbers.clientErrorPercent > 0) return `${percent(numbers.clientErrorPercent)} refused`;
+  if (numbers.clientErrorPercent > 0) return `${percent(numbers.clientErrorPercent)} rejected`;
   return undefined;
 }
 

@@ -1,4 +1,4 @@
-// The few pictures of the dashboard, on a grid of 16 by 16.
+// The icons of the dashboard, on a grid of 16 by 16.
 
 const paths = {
   healthy: "M3.5 8.5l3 3 6-7",
@@ -28,7 +28,7 @@ const paths = {
 
 export type IconName = keyof typeof paths;
 
-/** A picture without a meaning of its own: the text beside it says the same. */
+/** A decorative icon: the text beside it says the same. */
 export function Icon({ name }: { name: IconName }) {
   return (
     <svg class={`icon icon-${name}`} viewBox="0 0 16 16" aria-hidden="true">

@@ -1,12 +1,12 @@
-import type { Refused } from "../client";
+import type { ApiError } from "../client";
 
 /** In place of a page that has no data yet. */
-export function Waiting({ refused }: { refused: Refused | undefined }) {
-  if (!refused) return <p class="waiting">Asking the member …</p>;
+export function Waiting({ error }: { error: ApiError | undefined }) {
+  if (!error) return <p class="waiting">Loading …</p>;
   return (
     <div class="page">
-      <h1>The member refused the request</h1>
-      <p class="note failing">{refused.message}</p>
+      <h1>The request failed</h1>
+      <p class="note failing">{error.message}</p>
     </div>
   );
 }

@@ -53,7 +53,7 @@ function outcomeLines(series: Series): Line[] {
   return [
     { label: "no response", color: "second", values: perSecond(series.unanswered) },
     { label: "failed, 5xx", color: "bad", values: perSecond(series.serverErrors) },
-    { label: "refused, 4xx", color: "warn", values: perSecond(series.clientErrors) },
+    { label: "rejected, 4xx", color: "warn", values: perSecond(series.clientErrors) },
     { label: "succeeded", color: "ok", values: perSecond(series.succeeded) },
   ];
 }

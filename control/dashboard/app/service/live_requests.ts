@@ -34,9 +34,9 @@ export function useTap(service: string, onlyFailed: boolean, isRunning: boolean,
       const isHeld = isInUse();
       setWaiting(isHeld ? arrived.length : 0);
       if (isHeld || arrived.length === 0) return;
-      const news = arrived;
+      const batch = arrived;
       arrived = [];
-      setRequests((shown) => [...news, ...shown].slice(0, SHOWN_MAX));
+      setRequests((shown) => [...batch, ...shown].slice(0, SHOWN_MAX));
     };
     const timer = setInterval(show, SHOW_EVERY_MS);
     return () => {
@@ -61,7 +61,7 @@ function listen(
     source.onmessage = (event: MessageEvent<string>) => onRequest(JSON.parse(event.data));
     source.onerror = () => {
       onBroken(true);
-      // The browser tries again by itself after a lost connection, but not after a refusal.
+      // The browser tries again by itself after a lost connection, but not after an error response.
       if (source.readyState === EventSource.CLOSED) timer = setTimeout(open, RETRY_MS);
     };
   };

@@ -7,36 +7,36 @@ import { serviceLink } from "../route";
 export function Neighbours({ service }: { service: Service }) {
   return (
     <div class="pair">
-      <Side title="Inbound" parties={service.callers} empty="No inbound traffic in the last minutes." />
-      <Side title="Outbound" parties={service.callees} empty="No outbound traffic in the last minutes." />
+      <Side title="Inbound" neighbours={service.callers} empty="No inbound traffic in the last minutes." />
+      <Side title="Outbound" neighbours={service.callees} empty="No outbound traffic in the last minutes." />
     </div>
   );
 }
 
-function Side({ title, parties, empty }: { title: string; parties: Neighbour[]; empty: string }) {
+function Side({ title, neighbours, empty }: { title: string; neighbours: Neighbour[]; empty: string }) {
   return (
     <section>
       <h2>{title}</h2>
-      {parties.length === 0 && <p class="empty">{empty}</p>}
-      <ul class="parties">
-        {parties.map((party) => (
-          <Party key={`${party.namespace}/${party.name}`} party={party} />
+      {neighbours.length === 0 && <p class="empty">{empty}</p>}
+      <ul class="neighbours">
+        {neighbours.map((neighbour) => (
+          <NeighbourRow key={`${neighbour.namespace}/${neighbour.name}`} neighbour={neighbour} />
         ))}
       </ul>
     </section>
   );
 }
 
-function Party({ party }: { party: Neighbour }) {
-  const { name, namespace, numbers } = party;
+function NeighbourRow({ neighbour }: { neighbour: Neighbour }) {
+  const { name, namespace, numbers } = neighbour;
   return (
     <li>
-      <HealthMark health={party.health} />
-      <span class="who">
-        {party.isService ? <a href={serviceLink(namespace, name)}>{name}</a> : name}{" "}
+      <HealthMark health={neighbour.health} />
+      <span class="name">
+        {neighbour.isService ? <a href={serviceLink(namespace, name)}>{name}</a> : name}{" "}
         <span class="soft">{namespace}</span>
       </span>
-      <Lock mutualTls={party.mutualTls} />
+      <Lock mutualTls={neighbour.mutualTls} />
       <span class="figures">
         {traffic(numbers)}
         <span class={numbers.errorPercent > 0 ? "bad" : "soft"}>{failures(numbers) ?? "no errors"}</span>

@@ -22,9 +22,9 @@ export function ServicePage({
   showsFailures: boolean;
 }) {
   const path = `/v1/mesh/services/${encodeURIComponent(namespace)}/${encodeURIComponent(name)}?seconds=900`;
-  const { value: service, refused } = usePolled<Service>(path);
-  if (refused?.status === 404) return <Missing namespace={namespace} name={name} />;
-  if (!service) return <Waiting refused={refused} />;
+  const { value: service, error } = usePolled<Service>(path);
+  if (error?.status === 404) return <Missing namespace={namespace} name={name} />;
+  if (!service) return <Waiting error={error} />;
   return (
     <div class="page">
       <header class="title">

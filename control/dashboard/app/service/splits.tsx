@@ -8,7 +8,7 @@ export function Splits({ splits }: { splits: Split[] }) {
       <h2>Traffic split</h2>
       <p class="soft legend">
         <span>
-          <i class="swatch asked" />
+          <i class="swatch configured" />
           configured
         </span>
         <span>
@@ -40,11 +40,11 @@ function SplitView({ split }: { split: Split }) {
           <li key={name}>
             <span>{name}</span>
             <span class="bars" aria-hidden="true">
-              <i class="asked" style={{ width: `${askedPercent}%` }} />
+              <i class="configured" style={{ width: `${askedPercent}%` }} />
               <i class="seen" style={{ width: `${seenPercent ?? 0}%` }} />
             </span>
             <span class="shares">
-              <span class="asked">
+              <span class="configured">
                 {percent(askedPercent)}
                 <span class="hidden"> configured, </span>
               </span>

@@ -261,7 +261,8 @@ impl Catalog {
     /// The health of a service, or one version of it. `received`: the requests that it received.
     pub(crate) fn verdict(&self, service: &Name, version: Option<&str>, received: &Traffic) -> HealthVerdict {
         let by_traffic = HealthVerdict::of(received);
-        let is_empty = self.is_in_mesh(service) && self.description(service).is_some_and(|one| one.endpoints.is_empty());
+        let is_empty =
+            self.is_in_mesh(service) && self.description(service).is_some_and(|one| one.endpoints.is_empty());
         if is_empty && version.is_none() && requests(received) + received.connections > 0 {
             let mut known = self.workloads(service);
             let problem = known.find_map(|(name, workload)| Some(format!("{name}: {}", workload.problem.as_ref()?)));
@@ -270,7 +271,8 @@ impl Catalog {
         }
         let of_version = |workload: &KnownWorkload| version.is_none_or(|version| workload.version == version);
         let all: Vec<_> = self.workloads(service).filter(|(_, workload)| of_version(workload)).collect();
-        let disconnected: Vec<_> = all.iter().filter_map(|(name, workload)| Some((name, workload.disconnected?))).collect();
+        let disconnected: Vec<_> =
+            all.iter().filter_map(|(name, workload)| Some((name, workload.disconnected?))).collect();
         let Some((name, seconds)) = disconnected.first() else { return by_traffic };
         let reason = format!("the proxy of {name} has been disconnected for {seconds} s");
         let health = if disconnected.len() == all.len() { Health::Down } else { Health::Degraded };

@@ -174,12 +174,14 @@ impl<'a> Drawing<'a> {
     ) -> (Vec<GraphNode>, Vec<GraphEdge>) {
         let mut drawn = Links::new();
         let mut received = BTreeMap::<_, Traffic>::new();
- let mut senders = BTreeSet::new();
+        let mut senders = BTreeSet::new();
         for ((from, to), link) in links {
             // A service counts what its versions receive.
             let from = &self.drawn[from];
             let at = &self.drawn[to];
-            for node in BTreeSet::from([to.clone(), to.clone().without_version(), at.clone(), at.clone().without_version()]) {
+            for node in
+                BTreeSet::from([to.clone(), to.clone().without_version(), at.clone(), at.clone().without_version()])
+            {
                 merge(received.entry(node).or_default(), &link.traffic);
             }
             senders.extend([from.clone(), from.clone().without_version()]);

@@ -47,7 +47,9 @@ pub(super) async fn file(
     }
     let content = [(header::CONTENT_TYPE, file.content_type)];
     if api_query.accepts_gzip {
-        return Ok((SECURITY_HEADERS, caching, content, [(header::CONTENT_ENCODING, "gzip")], file.gzip).into_response());
+        return Ok(
+            (SECURITY_HEADERS, caching, content, [(header::CONTENT_ENCODING, "gzip")], file.gzip).into_response()
+        );
     }
     let mut plain = Vec::new();
     let unpacked = GzDecoder::new(file.gzip).read_to_end(&mut plain);

@@ -85,7 +85,8 @@ impl ObserveState {
         let links = links(&view.catalog, &view.traffic.edges);
         let received = received(&links, name);
         let (series, history) = self.history_of(&host, (until, seconds)).await?;
-        let is_known = described.is_some() || links.keys().any(|(from, to)| [from, to].iter().any(|at| is_service(at, name)));
+        let is_known =
+            described.is_some() || links.keys().any(|(from, to)| [from, to].iter().any(|at| is_service(at, name)));
         if !is_known && history.edges.is_empty() {
             return Ok(None);
         }
@@ -151,7 +152,10 @@ fn is_service(location: &GraphLocation, service: &Name) -> bool {
 
 fn received(links: &Links, service: &Name) -> Traffic {
     let mut received = Traffic::default();
-    links.iter().filter(|((_, to), _)| is_service(to, service)).for_each(|(_, link)| merge(&mut received, &link.traffic));
+    links
+        .iter()
+        .filter(|((_, to), _)| is_service(to, service))
+        .for_each(|(_, link)| merge(&mut received, &link.traffic));
     received
 }
 

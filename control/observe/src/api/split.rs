@@ -124,7 +124,8 @@ mod tests {
 
     #[test]
     fn a_changed_route_shows_within_seconds() {
-        let edges = vec![observed("v1", &[(100, 500), (105, 500), (110, 20)]), observed("v3", &[(110, 80), (115, 100)])];
+        let edges =
+            vec![observed("v1", &[(100, 500), (105, 500), (110, 20)]), observed("v3", &[(110, 80), (115, 100)])];
         let found = shares(&[route(vec![to("v1", 0.0), to("v3", 100.0)])], edges);
         assert_eq!(found, [[Some(10.0), Some(90.0)]]);
     }

@@ -164,7 +164,13 @@ impl Backends {
         now
     }
 
-    fn start(&self, name: &str, settings: &BackendSettings, queue: Arc<Queue>, metrics: &MetricsSource) -> RunningBackend {
+    fn start(
+        &self,
+        name: &str,
+        settings: &BackendSettings,
+        queue: Arc<Queue>,
+        metrics: &MetricsSource,
+    ) -> RunningBackend {
         queue.resize(settings.queue_bytes_max);
         let secrets = Secrets::of(&settings.target);
         let health = DeliveryStatus::default();
@@ -179,7 +185,11 @@ impl Backends {
         let delivery = tokio::spawn(delivery::run(Arc::clone(&backend), self.settings.backoff_max));
         let metrics =
             backend.settings.metrics.then(|| tokio::spawn(metrics::run(Arc::clone(&backend), metrics.clone())));
-        RunningBackend { backend, delivery: AbortOnDropHandle::new(delivery), metrics: metrics.map(AbortOnDropHandle::new) }
+        RunningBackend {
+            backend,
+            delivery: AbortOnDropHandle::new(delivery),
+            metrics: metrics.map(AbortOnDropHandle::new),
+        }
     }
 
     /// Waits until all queues are empty, or for `limit`.

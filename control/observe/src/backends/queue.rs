@@ -115,8 +115,7 @@ impl Queue {
         let queued = state.parts(signal);
         let mut parts = Vec::new();
         let mut bytes = 0;
-        while let Some(part) = queued.pop_front_if(|part| parts.is_empty() || bytes + part.bytes.len() <= batch_bytes)
-        {
+        while let Some(part) = queued.pop_front_if(|part| parts.is_empty() || bytes + part.bytes.len() <= batch_bytes) {
             bytes += part.bytes.len();
             parts.push(part);
         }

@@ -78,8 +78,11 @@ impl TestBackends {
     fn start() -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let backoff_max = Duration::from_millis(300);
-        let backends =
-            Arc::new(Backends::new(ExportSettings { member: "a".into(), directory: directory.path().into(), backoff_max }));
+        let backends = Arc::new(Backends::new(ExportSettings {
+            member: "a".into(),
+            directory: directory.path().into(),
+            backoff_max,
+        }));
         let (settings, receiver) = watch::channel(Arc::default());
         let metrics = MetricsSource { member: "a".into(), read: Arc::new(Vec::new) };
         let running = Arc::clone(&backends);

@@ -203,7 +203,12 @@ impl History {
     }
 
     /// The edges that `is_wanted`, and the buckets of a time range, to be added up without a lock on the history.
-    pub(crate) fn extract(&mut self, range: QueryRange, now: Duration, is_wanted: impl Fn(&EdgeKey) -> bool) -> Extract {
+    pub(crate) fn extract(
+        &mut self,
+        range: QueryRange,
+        now: Duration,
+        is_wanted: impl Fn(&EdgeKey) -> bool,
+    ) -> Extract {
         self.buckets.advance(now.as_secs());
         // The current bucket has only begun.
         let until = if range.until < now { range.until.as_secs() } else { u64::MAX };

@@ -114,8 +114,9 @@ impl Reports {
         member: &str,
         disconnected_proxy_retention: Duration,
     ) -> Vec<ObservedProxy> {
-        self.proxies
-            .retain(|_, reported| reported.disconnected.is_none_or(|disconnected| disconnected.elapsed() < disconnected_proxy_retention));
+        self.proxies.retain(|_, reported| {
+            reported.disconnected.is_none_or(|disconnected| disconnected.elapsed() < disconnected_proxy_retention)
+        });
         let mut reports: HashMap<_, _> = self
             .proxies
             .iter()
@@ -190,7 +191,10 @@ mod tests {
         let stops = reports.new_stream();
         reports.put(&key("dies"), dies, &ProxyReport::default());
         reports.put(&key("stops"), stops, &ProxyReport { stopping: true, ..ProxyReport::default() });
-        assert_eq!(listed(&mut reports, &["dies", "stops", "envoy"]).iter().filter(|(_, disconnected)| *disconnected).count(), 0);
+        assert_eq!(
+            listed(&mut reports, &["dies", "stops", "envoy"]).iter().filter(|(_, disconnected)| *disconnected).count(),
+            0
+        );
         reports.end(&key("dies"), dies);
         reports.end(&key("stops"), stops);
         assert_eq!(listed(&mut reports, &["envoy"]), [("dies".to_owned(), true), ("envoy".to_owned(), false)]);
@@ -218,7 +222,10 @@ mod tests {
         assert_eq!(reports.proxies.len(), 2, "those of one account");
         reports.end(&key("b"), 1);
         reports.put(&key("c"), 1, &ProxyReport::default());
-        assert!(reports.proxies.contains_key(&key("c")) && !reports.proxies.contains_key(&key("b")), "it was disconnected");
+        assert!(
+            reports.proxies.contains_key(&key("c")) && !reports.proxies.contains_key(&key("b")),
+            "it was disconnected"
+        );
         let other = |node: &str| ProxyKey { account: SpiffeId::parse("spiffe://a/b").expect("valid"), ..key(node) };
         for node in ["a", "b"] {
             reports.put(&other(node), 1, &ProxyReport::default());

@@ -87,7 +87,8 @@ pub fn proxy_problems(proxy: &ObservedProxy) -> Vec<String> {
     let types = proxy.state.iter().flat_map(|state| &state.types).filter(|one| one.rejected > 0);
     let rejections =
         types.map(|one| format!("rejected {} of revision {}: {}", type_name(one), one.rejected, one.reject_reason));
-    let disconnected = (proxy.disconnected_seconds > 0).then(|| format!("disconnected for {} s", proxy.disconnected_seconds));
+    let disconnected =
+        (proxy.disconnected_seconds > 0).then(|| format!("disconnected for {} s", proxy.disconnected_seconds));
     let stopping = proxy.stopping.then(|| "is stopping".to_owned());
     disconnected.into_iter().chain(stopping).chain(rejections).chain(proxy.problems.iter().cloned()).collect()
 }

@@ -65,7 +65,7 @@ struct TapSession {
 async fn read_others(shared: Arc<ObserveState>, filter: TapFilter, rate: u32, sender: mpsc::Sender<LoggedRequests>) {
     let request = TapRequest { filter: Some(filter), rate_max: rate, this_member: true };
     let mut reading = HashMap::<String, AbortHandle>::new();
- let mut tasks = JoinSet::new();
+    let mut tasks = JoinSet::new();
     loop {
         while tasks.try_join_next().is_some() {}
         reading.retain(|_, task| !task.is_finished());

@@ -11,7 +11,7 @@ use types::SpiffeId;
 
 use crate::{
     ObserveState,
-    report::{truncated, own_peer},
+    report::{own_peer, truncated},
 };
 
 /// Maximum length of a string field of a request. Longer ones are truncated.

@@ -326,7 +326,11 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         if self.node.value == Value::Null { visitor.visit_none() } else { visitor.visit_some(self) }
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Result<V::Value, DecodeError> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, DecodeError> {
         if let (DURATION, Value::Integer(seconds)) = (name, &self.node.value) {
             return Err(self.expected("a duration", format!("for seconds, use \"{seconds}s\"")));
         }
@@ -464,8 +468,10 @@ impl<'de> Deserializer<'de> for Key<'_> {
     }
 
     fn deserialize_u32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
-        let number =
-            self.0.parse().map_err(|_| <DecodeError as de::Error>::custom(format_args!("{:?} is not a number", self.0)))?;
+        let number = self
+            .0
+            .parse()
+            .map_err(|_| <DecodeError as de::Error>::custom(format_args!("{:?} is not a number", self.0)))?;
         visitor.visit_u32(number)
     }
 

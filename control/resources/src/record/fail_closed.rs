@@ -47,9 +47,11 @@ impl Record {
                 let spec = json!({"egress": [{"hosts": ["~/*"]}], "outboundTrafficPolicy": {"mode": "REGISTRY_ONLY"}});
                 (kind, &["workloadSelector"], spec)
             }
-            Some(kind @ Kind::VirtualService) => {
-                (kind, &["hosts", "gateways", "exportTo"], json!({"http": unresolvable_route, "tcp": unresolvable_route}))
-            }
+            Some(kind @ Kind::VirtualService) => (
+                kind,
+                &["hosts", "gateways", "exportTo"],
+                json!({"http": unresolvable_route, "tcp": unresolvable_route}),
+            ),
             Some(kind @ Kind::DestinationRule) => {
                 let spec = json!({"trafficPolicy": {"tls": {"mode": "MUTUAL", "credentialName": UNRESOLVABLE}}});
                 (kind, &["host", "exportTo", "workloadSelector"], spec)

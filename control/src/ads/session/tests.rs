@@ -200,8 +200,11 @@ fn state_of_the_world_responses_contain_old_clusters_until_then() {
     fixture.start();
     fixture.delete("b");
     fixture.apply("apiVersion: networking.istio.io/v1\nkind: DestinationRule\nmetadata: {name: a}\nspec: {host: a, trafficPolicy: {loadBalancer: {simple: RANDOM}}}\n");
-    let sent: Vec<_> =
-        fixture.accept_all().into_iter().filter(|(resource_type, ..)| *resource_type == ResourceType::Cluster).collect();
+    let sent: Vec<_> = fixture
+        .accept_all()
+        .into_iter()
+        .filter(|(resource_type, ..)| *resource_type == ResourceType::Cluster)
+        .collect();
     assert_eq!(sent, [(ResourceType::Cluster, names(&[A, B]), vec![]), (ResourceType::Cluster, names(&[A]), vec![])]);
 }
 

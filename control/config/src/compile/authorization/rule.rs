@@ -356,7 +356,8 @@ mod tests {
             (denies, "{when: [{key: source.namespace, notValues: [shop]}]}".to_owned(), "west north"),
         ] {
             let caller = rule_conditions(&serde_saphyr::from_str(&rule).unwrap(), "shop", port, action).unwrap().caller;
-            let matched = domains.iter().filter(|domain| matches(&caller, &format!("spiffe://{domain}/ns/shop/sa/cart")));
+            let matched =
+                domains.iter().filter(|domain| matches(&caller, &format!("spiffe://{domain}/ns/shop/sa/cart")));
             assert_eq!(matched.cloned().collect::<Vec<_>>().join(" "), expected, "allows: {action}, {rule}");
         }
     }

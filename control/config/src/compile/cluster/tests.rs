@@ -186,9 +186,9 @@ fn settings_without_effect_get_a_warning() {
             policy("retryBudget: {}") + &policy("outlierDetection: {}").replace("name: shop", "name: younger"),
             Some("the older"),
         ),
-        (policy("tls: {mode: SIMPLE, credentialName: gone}"), Some("no Secret")),
+        (policy("tls: {mode: SIMPLE, credentialName: missing}"), Some("no Secret")),
         (check("host: shop.test, grpc: {}"), Some("no port")),
-        (check("host: gone.test, tcp: {}"), Some("no Service")),
+        (check("host: missing.test, tcp: {}"), Some("no Service")),
     ] {
         let found = warnings(&mesh(SHOP), &text);
         assert_eq!(found.len(), usize::from(part.is_some()), "{text}: {found:?}");

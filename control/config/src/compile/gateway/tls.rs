@@ -151,7 +151,8 @@ fn passthrough(port: GatewayPort<'_>, group: &Group<'_>) -> Vec<(Vec<String>, We
             let servers = group.servers.iter().filter(|(id, _)| *id == gateway).flat_map(|(_, server)| &server.hosts);
             let served: Vec<_> = servers.filter_map(|host| admitted(host, &gateway.namespace, owner)).collect();
             for (sni_hosts, clusters) in tls_clusters(&service.spec.tls, port.context(&name, &service)) {
-                let names = sni_hosts.iter().flat_map(|sni_hosts| served.iter().filter_map(|host| narrower(sni_hosts, host)));
+                let names =
+                    sni_hosts.iter().flat_map(|sni_hosts| served.iter().filter_map(|host| narrower(sni_hosts, host)));
                 found.push((names.map(str::to_owned).collect(), clusters));
             }
         }
@@ -173,7 +174,8 @@ pub(super) fn route_tables(port: GatewayPort<'_>, servers: &PortServers<'_>) -> 
 /// Rejects requests to hosts for which another server requires a client certificate, since this connection has none.
 fn reject_hosts_with_client_auth(hosts: &mut Hosts, group: &Group<'_>, servers: &PortServers<'_>) {
     let has_client_auth = |server: &Server| server.needs_client_certificate() && server.tls() != Some(group.settings);
-    for host in servers.iter().filter(|(_, server)| has_client_auth(server)).flat_map(|(_, server)| server.host_names()) {
+    for host in servers.iter().filter(|(_, server)| has_client_auth(server)).flat_map(|(_, server)| server.host_names())
+    {
         hosts.entry(host.to_owned()).or_default();
     }
     for (host, routes) in hosts.iter_mut() {

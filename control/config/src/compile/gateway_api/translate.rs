@@ -95,7 +95,8 @@ impl<'a> Translation<'a> {
     }
 
     fn destination(&self, backend: &Backend<'_>) -> Option<HttpDestination> {
-        let destination = self.resolver.destination(self.route, backend, self.listener_context.attachment_point).ok()?;
+        let destination =
+            self.resolver.destination(self.route, backend, self.listener_context.attachment_point).ok()?;
         Some(HttpDestination { destination: Some(destination), weight: backend.weight, headers: None })
     }
 

@@ -52,7 +52,7 @@ pub(super) fn assert_like_whole(compiled: &Compiled, proxy: &Proxy, part: &Proxy
     }
     let (Some(base), Some(whole)) = (table(part, HTTP_PROXY_ROUTES), table(&whole, HTTP_PROXY_ROUTES)) else { return };
     for name in &demand.hosts {
-        let own = table(part, &format!("{HTTP_PROXY_ROUTES}/{name}")).filter(|_| has_parent(&base, name));
+        let own = table(part, &format!("{HTTP_PROXY_ROUTES}/{name}")).filter(|_| subscribes_to(&base, name));
         for authority in ["", ":80", ":81", ":443", ":8080"].map(|port| format!("{name}{port}")) {
             let found = own.iter().chain([&base]).find_map(|table| routes(table, &authority));
             assert_eq!(found, routes(&whole, &authority), "{authority}");
@@ -66,7 +66,7 @@ fn table(config: &ProxyConfig, name: &str) -> Option<RouteConfiguration> {
 }
 
 /// Whether a sidecar subscribes to the routes of a name.
-fn has_parent(base: &RouteConfiguration, name: &str) -> bool {
+fn subscribes_to(base: &RouteConfiguration, name: &str) -> bool {
     let Some((_, parent)) = name.split_once('.') else { return true };
     let range = name.rsplitn(3, '.').last().unwrap_or_default();
     let settings = base.metadata.iter().flat_map(|metadata| metadata.filter_metadata.values());

@@ -46,7 +46,8 @@ impl Router<'_> {
         } else {
             names.filter_map(|name| catalog.find(name, client_namespace)).collect()
         };
-        let mut imported = hosts.into_iter().filter(|host| egress.imports(host.namespace(), &host.name, client_namespace));
+        let mut imported =
+            hosts.into_iter().filter(|host| egress.imports(host.namespace(), &host.name, client_namespace));
         let host = imported.find(|host| host.ports.iter().any(|port| port.number == address.port()))?;
         Some(self.tcp_listener(address, &host.name, address.port()))
     }

@@ -17,7 +17,7 @@ use crate::compile::wire::text;
 
 const STDOUT: &str = "/dev/stdout";
 
-/// The fields of a log in JSON without a format: those of Istio's default.
+/// The fields of a log in JSON without a format: those of Istio's default, except `upstream_local_address`.
 const FIELDS: [(&str, &str); 23] = [
     ("start_time", "%START_TIME%"),
     ("method", "%REQ(:METHOD)%"),

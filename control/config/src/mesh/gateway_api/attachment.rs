@@ -21,8 +21,10 @@ impl<'a> Resolver<'a> {
     /// The routes of a listener of `owner`, the oldest first.
     pub(crate) fn routes_of_listener(self, owner: &Id, listener: &ListenerSpec) -> Vec<Route<'a>> {
         let routes = self.snapshot.attached(owner).into_iter().filter_map(Route::of);
-        let asking = routes.filter(|route| route.has_parent(owner, &listener.name, listener.port));
-        asking.filter(|route| self.allows(owner, listener, *route) && !route.hosts_at(listener).is_empty()).collect()
+        let candidates = routes.filter(|route| route.has_parent(owner, &listener.name, listener.port));
+        candidates
+            .filter(|route| self.allows(owner, listener, *route) && !route.hosts_at(listener).is_empty())
+            .collect()
     }
 
     /// The routes that callers in the namespace `caller` follow for a port, the oldest first: those of their own namespace, else
@@ -62,7 +64,7 @@ impl<'a> Resolver<'a> {
     fn attach_to_listeners(self, route: Route<'_>, parent: &ParentRef, id: &Id) -> Result<(), ConditionError> {
         let owner = self
             .parent(existing(self.snapshot, id, NO_PARENT)?)
-            .map_err(|fault| ConditionError { reason: NO_PARENT, ..fault })?;
+            .map_err(|error| ConditionError { reason: NO_PARENT, ..error })?;
         let mut listeners: Vec<_> = owner.listeners.iter().filter(|one| parent.selects(&one.name, one.port)).collect();
         if listeners.is_empty() {
             let known: Vec<_> =
@@ -115,7 +117,7 @@ impl<'a> Resolver<'a> {
         self,
         route: &Id,
         backend: &Backend<'_>,
-        place: AttachmentPoint,
+        attachment_point: AttachmentPoint,
     ) -> Result<Destination, ConditionError> {
         let Backend { target, port, .. } = *backend;
         // Istio's way to name the host of a `ServiceEntry`.
@@ -127,8 +129,8 @@ impl<'a> Resolver<'a> {
             format!("{}.{}.svc.{}", target.name, target.namespace, self.snapshot.domain)
         };
         let host = self.catalog.resolve(&name, &route.namespace);
-        if place == AttachmentPoint::Gateway {
-            // A Service also needs its grant if a hostname or an `ExternalName` leads to it.
+        if attachment_point == AttachmentPoint::Gateway {
+            // A Service also needs its grant if a hostname or an `ExternalName` resolves to it.
             let reached = host.filter(|host| host.is_service()).map(|host| host.stored.id());
             target.id().iter().chain(reached).try_for_each(|service| permit(self.snapshot, route, service))?;
         }
@@ -142,18 +144,22 @@ impl<'a> Resolver<'a> {
     }
 
     /// The broken references of a route, with their fields.
-    pub(super) fn unresolved(self, route: Route<'_>, place: AttachmentPoint) -> Vec<(String, ConditionError)> {
-        let mut faults = Vec::new();
+    pub(super) fn unresolved(
+        self,
+        route: Route<'_>,
+        attachment_point: AttachmentPoint,
+    ) -> Vec<(String, ConditionError)> {
+        let mut errors = Vec::new();
         for (index, rule) in route.rules().iter().enumerate() {
             let field = format!("spec.rules[{index}]");
-            faults.extend(self.unresolved_filters(route.id, &field, rule.filters, place));
+            errors.extend(self.unresolved_filters(route.id, &field, rule.filters, attachment_point));
             for (index, backend) in rule.backends.iter().enumerate() {
                 let field = format!("{field}.backendRefs[{index}]");
-                faults.extend(self.unresolved_filters(route.id, &field, backend.filters, place));
-                faults.extend(self.destination(route.id, backend, place).err().map(|fault| (field, fault)));
+                errors.extend(self.unresolved_filters(route.id, &field, backend.filters, attachment_point));
+                errors.extend(self.destination(route.id, backend, attachment_point).err().map(|error| (field, error)));
             }
         }
-        faults
+        errors
     }
 
     fn unresolved_filters(
@@ -161,9 +167,9 @@ impl<'a> Resolver<'a> {
         route: &Id,
         field: &str,
         filters: &[Filter],
-        place: AttachmentPoint,
+        attachment_point: AttachmentPoint,
     ) -> Vec<(String, ConditionError)> {
-        let fault = |filter: &Filter| match &filter.extension_ref {
+        let error = |filter: &Filter| match &filter.extension_ref {
             Some(extension) => {
                 let kind = extension.target(&route.namespace).kind;
                 Some(ConditionError::new(
@@ -171,9 +177,11 @@ impl<'a> Resolver<'a> {
                     format!("there are no filters of kind {kind}, so these requests fail"),
                 ))
             }
-            None => self.destination(route, &filter.request_mirror.as_ref()?.backend(&route.namespace), place).err(),
+            None => self
+                .destination(route, &filter.request_mirror.as_ref()?.backend(&route.namespace), attachment_point)
+                .err(),
         };
-        let with_field = |(index, filter)| Some((format!("{field}.filters[{index}]"), fault(filter)?));
+        let with_field = |(index, filter)| Some((format!("{field}.filters[{index}]"), error(filter)?));
         filters.iter().enumerate().filter_map(with_field).collect()
     }
 }

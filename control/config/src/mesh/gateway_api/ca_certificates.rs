@@ -20,38 +20,38 @@ pub(super) struct CaCertificates {
     /// The certificates of the valid references, PEM.
     pub(super) pem: Vec<u8>,
     /// The error of the first invalid reference.
-    pub(super) fault: Option<ConditionError>,
+    pub(super) error: Option<ConditionError>,
 }
 
 impl CaCertificates {
     /// The error if all references are invalid.
     pub(super) fn none_valid(&self) -> Option<ConditionError> {
-        let fault = self.fault.as_ref().filter(|_| self.pem.is_empty())?;
-        Some(ConditionError::new("NoValidCACertificate", &fault.message))
+        let error = self.error.as_ref().filter(|_| self.pem.is_empty())?;
+        Some(ConditionError::new("NoValidCACertificate", &error.message))
     }
 
-    /// Collects the CA certificates that `user` refers to. `invalid_kind` is the reason for a reference of another
+    /// Collects the CA certificates that `referrer` refers to. `invalid_kind` is the reason for a reference of another
     /// kind.
-    pub(super) fn of(snapshot: &Snapshot, user: &Id, references: &[ObjectRef], invalid_kind: &'static str) -> Self {
+    pub(super) fn of(snapshot: &Snapshot, referrer: &Id, references: &[ObjectRef], invalid_kind: &'static str) -> Self {
         let mut all = Self::default();
         for reference in references {
-            match authority(snapshot, user, reference, invalid_kind) {
+            match ca_certificate(snapshot, referrer, reference, invalid_kind) {
                 Ok(pem) => all.pem.extend(pem.into_iter().chain([b'\n'])),
-                Err(fault) => all.fault = all.fault.or(Some(fault)),
+                Err(error) => all.error = all.error.or(Some(error)),
             }
         }
         all
     }
 }
 
-fn authority(
+fn ca_certificate(
     snapshot: &Snapshot,
-    user: &Id,
+    referrer: &Id,
     reference: &ObjectRef,
     invalid_kind: &'static str,
 ) -> Result<Vec<u8>, ConditionError> {
-    let id = reference.target(&user.namespace).of_kinds(&[Kind::ConfigMap, Kind::Secret], invalid_kind)?;
-    permit(snapshot, user, &id)?;
+    let id = reference.target(&referrer.namespace).of_kinds(&[Kind::ConfigMap, Kind::Secret], invalid_kind)?;
+    permit(snapshot, referrer, &id)?;
     let stored = existing(snapshot, &id, INVALID_CA)?;
     let pem =
         stored.spec().and_then(ConfigMap::ca_certificates).or_else(|| stored.spec().and_then(Secret::ca_certificates));

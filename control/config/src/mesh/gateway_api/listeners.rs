@@ -1,6 +1,6 @@
 //! The listeners of a Gateway and of its listener sets, and which of them serve.
 //!
-//! - Two listeners of one resource in conflict are both left out. Otherwise the Gateway wins, then the oldest set.
+//! - Two listeners of one resource in conflict are both omitted. Otherwise the Gateway wins, then the oldest set.
 
 use std::collections::BTreeMap;
 
@@ -71,7 +71,7 @@ impl<'a> Resolver<'a> {
         let gateway = set.parent_ref.target(&id.namespace).of_kinds(&[Kind::KubernetesGateway], "Invalid")?;
         let parent = self
             .parent(existing(self.snapshot, &gateway, reason)?)
-            .map_err(|fault| ConditionError { reason, ..fault })?;
+            .map_err(|error| ConditionError { reason, ..error })?;
         let allowed = &parent.gateway.allowed_listeners.namespaces;
         if !admits(allowed, FromNamespaces::None, &gateway.namespace, &id.namespace, self.snapshot) {
             let message = format!("allowedListeners of {gateway} does not admit the namespace {}", id.namespace);
@@ -89,12 +89,12 @@ impl<'a> Resolver<'a> {
         let mut taken = BTreeMap::new();
         for parent in std::iter::once(gateway).chain(sets) {
             for spec in parent.listeners {
-                // The listeners that have a port agree on its protocol, so the first one stands for all.
-                let first_of_port = taken.range((spec.port, "")..).next().map(|(_, rival)| rival);
+                // The listeners that have a port agree on its protocol, so checking the first is enough.
+                let first_of_port = taken.range((spec.port, "")..).next().map(|(_, other)| other);
                 let earlier = first_of_port.into_iter().chain(taken.get(&(spec.port, spec.hostname()))).copied();
                 let own =
                     parent.listeners.iter().filter(|other| other.name != spec.name).map(|other| (parent.id, other));
-                let conflict = earlier.chain(own).find_map(|(owner, rival)| conflict(spec, owner, rival));
+                let conflict = earlier.chain(own).find_map(|(owner, other)| conflict(spec, owner, other));
                 if conflict.is_none() && spec.protocol().is_some() {
                     taken.insert((spec.port, spec.hostname()), (parent.id, spec));
                 }
@@ -107,8 +107,8 @@ impl<'a> Resolver<'a> {
     /// Checks that a listener is valid, apart from its certificates.
     pub(super) fn accepted(self, listener: &Declared<'a>) -> Result<ListenerProtocol, ConditionError> {
         let Declared { parent, spec, conflict } = listener;
-        if let Some(fault) = conflict.clone().or_else(|| self.client_ca_certificates(*parent, spec).none_valid()) {
-            return Err(fault);
+        if let Some(error) = conflict.clone().or_else(|| self.client_ca_certificates(*parent, spec).none_valid()) {
+            return Err(error);
         }
         let message = || format!("proxies serve HTTP, HTTPS, TLS and TCP, but not {}", spec.protocol);
         spec.protocol().ok_or_else(|| ConditionError::new("UnsupportedProtocol", message()))
@@ -117,7 +117,7 @@ impl<'a> Resolver<'a> {
     /// The listener as proxies serve it.
     pub(super) fn programmed(self, listener: &Declared<'a>) -> Result<Listener<'a>, ConditionError> {
         let Declared { parent, spec, .. } = *listener;
-        let invalid = |fault| listener.conflict.clone().unwrap_or(ConditionError { reason: "Invalid", ..fault });
+        let invalid = |error| listener.conflict.clone().unwrap_or(ConditionError { reason: "Invalid", ..error });
         Ok(Listener {
             owner: parent.id,
             spec,
@@ -128,20 +128,21 @@ impl<'a> Resolver<'a> {
     }
 }
 
-/// Why a proxy could not tell the traffic of two listeners apart.
-fn conflict(listener: &ListenerSpec, owner: &Id, rival: &ListenerSpec) -> Option<ConditionError> {
+/// Why a proxy could not distinguish the traffic of two listeners.
+fn conflict(listener: &ListenerSpec, owner: &Id, other: &ListenerSpec) -> Option<ConditionError> {
     let own = listener.protocol()?;
-    let other = rival.protocol().filter(|_| rival.port == listener.port)?;
-    let (reason, purpose) = if own != other && !(own.has_tls() && other.has_tls()) || own == ListenerProtocol::Tcp {
-        ("ProtocolConflict", rival.protocol.as_str())
-    } else if listener.hostname() == rival.hostname() {
-        ("HostnameConflict", "the same hostname")
-    } else {
-        return None;
-    };
+    let other_protocol = other.protocol().filter(|_| other.port == listener.port)?;
+    let (reason, purpose) =
+        if own != other_protocol && !(own.has_tls() && other_protocol.has_tls()) || own == ListenerProtocol::Tcp {
+            ("ProtocolConflict", other.protocol.as_str())
+        } else if listener.hostname() == other.hostname() {
+            ("HostnameConflict", "the same hostname")
+        } else {
+            return None;
+        };
     Some(ConditionError::new(
         reason,
-        format!("listener {} of {owner} has port {} for {purpose}", rival.name, rival.port),
+        format!("listener {} of {owner} has port {} for {purpose}", other.name, other.port),
     ))
 }
 
@@ -153,7 +154,9 @@ impl Resolver<'_> {
         let message = match class.map(|class| class.controller_name.as_str()) {
             Some(CONTROLLER | ISTIO_CONTROLLER) => return Ok(()),
             None if BUILT_IN.contains(&name) => return Ok(()),
-            Some(other) => format!("{id} belongs to the controller {other}, and this mesh is {CONTROLLER}"),
+            Some(other) => {
+                format!("{id} belongs to the controller {other}, and this mesh is {CONTROLLER}")
+            }
             None => {
                 format!("there is no {id}: use {}, or add it with controllerName {CONTROLLER}", BUILT_IN.join(" or "))
             }

@@ -26,8 +26,10 @@ impl Resolver<'_> {
         let mut rules = route.rules();
         rules.sort_by_key(|rule| std::cmp::Reverse(rule.matches.iter().map(|matched| matched.rank).max()));
         for rule in &rules {
-            let backends =
-                rule.backends.iter().map(|to| (self.destination(route.id, to, parent.attachment_point()).ok(), to.weight));
+            let backends = rule
+                .backends
+                .iter()
+                .map(|to| (self.destination(route.id, to, parent.attachment_point()).ok(), to.weight));
             if route.is_for_requests() {
                 let route = backends
                     .map(|(destination, weight)| HttpDestination { destination, weight, headers: None })

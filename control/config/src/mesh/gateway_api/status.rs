@@ -27,24 +27,24 @@ const LISTENERS_NOT_VALID: &str = "ListenersNotValid";
 impl Resolver<'_> {
     /// The status of a resource of this `generation`. `None` if its kind has none.
     pub(crate) fn status(self, stored: &Stored, generation: i64) -> Option<Value> {
-        Report { resolver: self, stored, generation, faults: Vec::new() }.status()
+        StatusBuilder { resolver: self, stored, generation, errors: Vec::new() }.status()
     }
 }
 
-/// Writes the status of one resource, and collects its faults with their fields.
-pub(crate) struct Report<'a> {
+/// Builds the status of one resource, and collects its errors with their fields.
+pub(crate) struct StatusBuilder<'a> {
     pub(crate) resolver: Resolver<'a>,
     pub(crate) stored: &'a Stored,
     pub(crate) generation: i64,
-    pub(crate) faults: Vec<(String, ConditionError)>,
+    pub(crate) errors: Vec<(String, ConditionError)>,
 }
 
-impl<'a> Report<'a> {
+impl<'a> StatusBuilder<'a> {
     pub(crate) fn status(&mut self) -> Option<Value> {
         match &self.stored.resource.spec {
             Spec::GatewayClass(_) => {
-                let fault = self.resolver.own_class(&self.stored.id().name).err();
-                Some(json!({ "conditions": [self.check(ACCEPTED, "spec.controllerName", fault)] }))
+                let error = self.resolver.own_class(&self.stored.id().name).err();
+                Some(json!({ "conditions": [self.check(ACCEPTED, "spec.controllerName", error)] }))
             }
             Spec::KubernetesGateway(_) => Some(self.parent("spec.gatewayClassName")),
             Spec::ListenerSet(_) => Some(self.parent("spec.parentRef")),
@@ -55,12 +55,12 @@ impl<'a> Report<'a> {
 
     fn route(&mut self, route: Route<'_>) -> Value {
         let parents = route.parent_refs.iter().enumerate().map(|(index, parent)| {
-            let refusal = self.resolver.attach(route, parent).err();
-            let accepted = self.check(ACCEPTED, &format!("spec.parentRefs[{index}]"), refusal);
+            let rejection = self.resolver.attach(route, parent).err();
+            let accepted = self.check(ACCEPTED, &format!("spec.parentRefs[{index}]"), rejection);
             let unresolved = self.resolver.unresolved(route, parent.attachment_point());
-            let resolved = self.unless(RESOLVED_REFS, unresolved.first().map(|(_, fault)| fault));
-            for (field, fault) in unresolved {
-                self.record_read(&field, fault);
+            let resolved = self.unless(RESOLVED_REFS, unresolved.first().map(|(_, error)| error));
+            for (field, error) in unresolved {
+                self.record_error(&field, error);
             }
             json!({ "parentRef": parent, "controllerName": CONTROLLER, "conditions": [accepted, resolved] })
         });
@@ -70,11 +70,11 @@ impl<'a> Report<'a> {
     /// A policy applies to all callers of a Service, so the Service is its ancestor.
     fn policy(&mut self, policy: &BackendTlsPolicy) -> Value {
         let ca_certificates = policy_ca_certificates(policy, self.stored.id(), self.resolver.snapshot);
-        let resolved = self.check(RESOLVED_REFS, "spec.validation.caCertificateRefs", ca_certificates.fault.clone());
+        let resolved = self.check(RESOLVED_REFS, "spec.validation.caCertificateRefs", ca_certificates.error.clone());
         let ancestors = policy.target_refs.iter().enumerate().map(|(index, target)| {
             let accepted = match self.resolver.attach_policy(self.stored.id(), target) {
                 Ok(()) => self.unless(ACCEPTED, ca_certificates.none_valid().as_ref()),
-                Err(fault) => self.check(ACCEPTED, &format!("spec.targetRefs[{index}]"), Some(fault)),
+                Err(error) => self.check(ACCEPTED, &format!("spec.targetRefs[{index}]"), Some(error)),
             };
             json!({ "ancestorRef": target, "controllerName": CONTROLLER, "conditions": [accepted, resolved] })
         });
@@ -85,8 +85,8 @@ impl<'a> Report<'a> {
     fn parent(&mut self, field: &str) -> Value {
         let all = match self.resolver.parent(self.stored) {
             Ok(parent) => self.resolver.declared(parent),
-            Err(fault) => {
-                let conditions = [ACCEPTED, PROGRAMMED].map(|kind| self.check(kind, field, Some(fault.clone())));
+            Err(error) => {
+                let conditions = [ACCEPTED, PROGRAMMED].map(|kind| self.check(kind, field, Some(error.clone())));
                 return json!({ "conditions": conditions });
             }
         };
@@ -104,7 +104,7 @@ impl<'a> Report<'a> {
         json!({ "addresses": addresses, "conditions": conditions, "listeners": listeners, "attachedListenerSets": sets.len() })
     }
 
-    /// `Accepted` and `Programmed`, which hold if one listener serves. `not_programmed` is the reason if none does.
+    /// `Accepted` and `Programmed`, which are true if one listener serves. `not_programmed` is the reason if none does.
     fn summary(&self, listeners: &[&Declared<'a>], not_programmed: &'static str) -> Vec<Value> {
         let invalid = listeners.iter().filter(|listener| self.resolver.programmed(listener).is_err());
         let invalid: Vec<_> = invalid.map(|listener| listener.spec.name.as_str()).collect();
@@ -123,16 +123,16 @@ impl<'a> Report<'a> {
 
     fn gateway_conditions(&mut self, gateway: &KubernetesGateway, listeners: &[&Declared<'a>]) -> Vec<Value> {
         let unresolved = listeners.iter().find_map(|listener| self.unresolved(listener));
-        let unresolved = unresolved.map(|fault| ConditionError { reason: "ListenersNotResolved", ..fault });
+        let unresolved = unresolved.map(|error| ConditionError { reason: "ListenersNotResolved", ..error });
         let mut conditions = vec![match gateway_certificate(gateway, self.stored.id(), self.resolver.snapshot) {
-            Some(Err(fault)) => self.check(RESOLVED_REFS, "spec.tls.backend.clientCertificateRef", Some(fault)),
+            Some(Err(error)) => self.check(RESOLVED_REFS, "spec.tls.backend.clientCertificateRef", Some(error)),
             _ => self.unless(RESOLVED_REFS, unresolved.as_ref()),
         }];
         if gateway.tls.has_insecure_fallback() {
             let kind = "InsecureFrontendValidationMode";
             let message = "AllowInsecureFallback admits clients without a valid certificate";
             conditions.push(self.condition(kind, "True", "ConfigurationChanged", message));
-            self.record_read("spec.tls.frontend", ConditionError::new(kind, message));
+            self.record_error("spec.tls.frontend", ConditionError::new(kind, message));
         }
         conditions
     }
@@ -174,36 +174,35 @@ impl<'a> Report<'a> {
         self.resolver
             .termination(parent, spec)
             .err()
-            .or(self.resolver.client_ca_certificates(parent, spec).fault)
+            .or(self.resolver.client_ca_certificates(parent, spec).error)
             .or(kinds)
     }
 
     /// As [`Self::unless`], and records the error for a warning about `field`.
-    fn check(&mut self, kind: &str, field: &str, fault: Option<ConditionError>) -> Value {
-        let condition = self.unless(kind, fault.as_ref());
-        if let Some(fault) = fault {
-            self.record_read(field, fault);
+    fn check(&mut self, kind: &str, field: &str, error: Option<ConditionError>) -> Value {
+        let condition = self.unless(kind, error.as_ref());
+        if let Some(error) = error {
+            self.record_error(field, error);
         }
         condition
     }
 
     /// One cause often fails several conditions. It gets one warning.
-    fn record_read(&mut self, field: &str, fault: ConditionError) {
-        if !self.faults.iter().any(|(at, known)| at == field && known.message == fault.message) {
-            self.faults.push((field.to_owned(), fault));
+    fn record_error(&mut self, field: &str, error: ConditionError) {
+        if !self.errors.iter().any(|(at, known)| at == field && known.message == error.message) {
+            self.errors.push((field.to_owned(), error));
         }
     }
 
     /// A condition that is true unless there is an error.
-    fn unless(&self, kind: &str, fault: Option<&ConditionError>) -> Value {
-        match fault {
+    fn unless(&self, kind: &str, error: Option<&ConditionError>) -> Value {
+        match error {
             None => self.condition(kind, "True", kind, ""),
             Some(ConditionError { reason: PENDING, message }) => self.condition(kind, "Unknown", PENDING, message),
             Some(ConditionError { reason, message }) => self.condition(kind, "False", reason, message),
         }
     }
 
-    /// The revision of a resource's last change is its generation.
     fn condition(&self, kind: &str, status: &str, reason: &str, message: &str) -> Value {
         json!({ "type": kind, "status": status, "reason": reason, "message": message, "observedGeneration": self.generation })
     }

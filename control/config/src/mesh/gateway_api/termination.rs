@@ -25,7 +25,7 @@ pub(crate) struct Termination<'a> {
     pub(crate) ca_certificates: Option<Vec<u8>>,
     /// Their revocation lists, PEM.
     pub(crate) revocations: Option<Vec<u8>>,
-    /// Whether a client gets in with a certificate of another CA.
+    /// Whether a client is accepted with a certificate of another CA.
     pub(crate) accepts_invalid: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What is refused, and what statuses say. The tables in `tests/end_to_end/beside_envoy/` test the traffic.
+//! Validation and status conditions. The tables in `tests/end_to_end/beside_envoy/` test the traffic.
 
 use resources::kinds::gateway_api::GROUP;
 use serde_json::{Value, json};
@@ -32,8 +32,8 @@ spec:
 ";
 
 fn base() -> Snapshot {
-    let authority = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "ca"}, "data": {"ca.crt": certificate("ca.test").0}});
-    mesh(&[BASE, &secret("shop", "shop.test"), &authority.to_string()].join("\n---\n"))
+    let ca_certificate = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "ca"}, "data": {"ca.crt": certificate("ca.test").0}});
+    mesh(&[BASE, &secret("shop", "shop.test"), &ca_certificate.to_string()].join("\n---\n"))
 }
 
 /// `name` is `NAME` or `NAMESPACE/NAME`.
@@ -52,7 +52,7 @@ fn status(before: &Snapshot, text: &str) -> Value {
     resolver.status(snapshot.get(&id).expect("applied"), 1).expect("a status")
 }
 
-/// The conditions that tell of something unusual, as `TYPE:REASON`.
+/// The abnormal conditions, as `TYPE:REASON`.
 fn unusual(part: &Value) -> String {
     let conditions = part["conditions"].as_array().expect("conditions").iter();
     let unusual = conditions.filter(|one| one["type"] != one["reason"] && one["reason"] != "NoConflicts");
@@ -60,12 +60,12 @@ fn unusual(part: &Value) -> String {
 }
 
 #[test]
-fn a_route_says_why_it_is_not_attached() {
+fn a_route_reports_why_it_is_not_attached() {
     let base = base();
     for (name, parent, hostname, expected) in [
         ("r", "name: edge", "a.own.test", ""),
         ("r", "name: edge", "own.test", "Accepted:NoMatchingListenerHostname"),
-        ("r", "name: nobody", "", "Accepted:NoMatchingParent"),
+        ("r", "name: missing", "", "Accepted:NoMatchingParent"),
         ("r", "name: edge, sectionName: own, port: 81", "", "Accepted:NoMatchingParent"),
         ("r", "name: edge, sectionName: teams", "", "Accepted:NotAllowedByListeners"),
         ("blue/r", "name: edge, namespace: default", "", ""),
@@ -81,15 +81,15 @@ fn a_route_says_why_it_is_not_attached() {
 }
 
 #[test]
-fn a_route_says_which_backend_is_invalid() {
+fn a_route_reports_which_backend_is_invalid() {
     let base = base();
     let by_hostname = "group: networking.istio.io, kind: Hostname, name: web.default.svc.cluster.local, port: 80";
     for (name, backend, expected) in [
-        ("r", "name: nobody, port: 80", "BackendNotFound"),
+        ("r", "name: missing, port: 80", "BackendNotFound"),
         ("r", "name: web, port: 82", "BackendNotFound"),
         ("r", "kind: Bucket, name: web", "InvalidKind"),
         ("blue/r", "name: web, namespace: default, port: 80", "RefNotPermitted"),
-        ("blue/r", "name: nobody, namespace: default, port: 80", "RefNotPermitted"),
+        ("blue/r", "name: missing, namespace: default, port: 80", "RefNotPermitted"),
         ("blue/r", by_hostname, "RefNotPermitted"),
     ] {
         let spec =
@@ -101,7 +101,7 @@ fn a_route_says_which_backend_is_invalid() {
 }
 
 #[test]
-fn a_listener_says_why_it_does_not_serve() {
+fn a_listener_reports_why_it_is_not_programmed() {
     let base = base();
     for (listener, expected) in [
         ("port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: shop}]}", ""),
@@ -144,7 +144,7 @@ fn only_gateways_of_our_classes_are_served() {
 }
 
 #[test]
-fn a_listener_set_takes_only_what_is_free() {
+fn a_listener_set_loses_conflicts_with_earlier_listeners() {
     let invalid = "Accepted:ListenersNotValid Programmed:ListenersNotValid";
     let mut snapshot = base();
     for (name, listener, expected) in [
@@ -165,9 +165,9 @@ fn a_listener_set_takes_only_what_is_free() {
 }
 
 #[test]
-fn one_policy_counts_for_a_port() {
+fn one_policy_applies_to_a_port() {
     let mut snapshot = base();
-    for (name, target, authority, expected) in [
+    for (name, target, ca_certificate, expected) in [
         ("older", "name: web", "ca", ""),
         ("newer", "name: web", "ca", "Accepted:Conflicted"),
         (
@@ -179,7 +179,7 @@ fn one_policy_counts_for_a_port() {
         ("lost", "name: web, sectionName: x", "ca", "Accepted:TargetNotFound"),
     ] {
         let validation =
-            format!("{{hostname: {name}.test, caCertificateRefs: [{{kind: ConfigMap, name: {authority}}}]}}");
+            format!("{{hostname: {name}.test, caCertificateRefs: [{{kind: ConfigMap, name: {ca_certificate}}}]}}");
         let policy =
             resource("BackendTLSPolicy", name, &format!("targetRefs: [{{{target}}}], validation: {validation}"));
         assert_eq!(unusual(&status(&snapshot, &policy)["ancestors"][0]), expected, "{name}");

@@ -60,7 +60,7 @@ pub(crate) fn providers_for(snapshot: &Snapshot, signal: Signal) -> Vec<String> 
     let backends = snapshot.all::<TelemetryBackend>().filter(|(_, backend)| backend.signals().contains(&signal));
     let own = backends.map(|(stored, _)| stored.id().name.clone());
     let providers = snapshot.settings.extension_providers.iter();
-    let others = providers.filter(|provider| provider.collector().is_some_and(|(_, takes)| takes == signal));
+    let others = providers.filter(|provider| provider.collector().is_some_and(|(_, accepted)| accepted == signal));
     let mut names: Vec<_> = own.chain(others.map(|provider| provider.name.clone())).collect();
     names.sort();
     names.dedup();

@@ -92,7 +92,7 @@ fn narrower_resources_replace_what_they_set() {
 }
 
 #[test]
-fn the_narrowest_resource_with_providers_says_where_logs_go() {
+fn the_narrowest_resource_with_providers_selects_the_log_providers() {
     let text = [
         telemetry(
             "mesh",

@@ -24,7 +24,8 @@ pub(crate) fn bound_to<'a>(snapshot: &'a Snapshot, gateway: &str, client_namespa
     } else {
         snapshot.attached(&gateway_id(gateway, client_namespace))
     };
-    let mut bound: Vec<_> = candidates.into_iter().filter_map(|stored| bind(stored, gateway, client_namespace)).collect();
+    let mut bound: Vec<_> =
+        candidates.into_iter().filter_map(|stored| bind(stored, gateway, client_namespace)).collect();
     bound.retain(|Bound { stored, spec, .. }| {
         snapshot
             .export_by_settings(stored, &spec.export_to)

@@ -11,7 +11,7 @@ use resources::{
 use super::bound::gateway_name;
 use crate::mesh::Snapshot;
 
-/// The entries that take the place of the root's `entry`.
+/// The entries that replace the root's `entry`.
 pub(crate) fn delegated_entries(
     delegate: &Delegate,
     snapshot: &Snapshot,
@@ -21,7 +21,7 @@ pub(crate) fn delegated_entries(
     merged_entries(delegate, snapshot, root, entry).unwrap_or_default().into_iter().flatten().collect()
 }
 
-/// Each entry of the delegate, merged with the root's. `None` stands for one that is omitted.
+/// Each entry of the delegate, merged with the root's. `None` marks an omitted one.
 pub(crate) fn merged_entries(
     delegate: &Delegate,
     snapshot: &Snapshot,

@@ -1,4 +1,4 @@
-//! Who belongs to a group, and what members get.
+//! Group membership, and what members inherit.
 
 use resources::{Spec, kinds::destination_rule::Locality};
 

@@ -24,8 +24,8 @@ use crate::{
 pub(super) fn check_providers(mesh: &MeshIndex<'_>, references: &mut References) {
     let providers = &mesh.snapshot.settings.extension_providers;
     let policies = mesh.snapshot.all::<AuthorizationPolicy>();
-    let asking = policies.filter_map(|(stored, policy)| Some((stored, policy, &policy.provider.as_ref()?.name)));
-    let enforced: Vec<_> = asking.filter(|(stored, ..)| !is_dry_run(stored)).collect();
+    let with_provider = policies.filter_map(|(stored, policy)| Some((stored, policy, &policy.provider.as_ref()?.name)));
+    let enforced: Vec<_> = with_provider.filter(|(stored, ..)| !is_dry_run(stored)).collect();
     for (stored, policy, name) in &enforced {
         let field = "spec.provider.name";
         if !providers.iter().any(|provider| provider.name == **name && provider.authorizer().is_some()) {
@@ -54,7 +54,8 @@ fn covers(wide: &Arc<Stored>, policy: &AuthorizationPolicy, narrow: &Arc<Stored>
     let labels = |policy: &AuthorizationPolicy| {
         policy.selector.as_ref().map_or_else(BTreeMap::new, |selector| selector.match_labels.clone())
     };
-    let (labels, others) = (labels(policy), labels(other));
+    let others = labels(other);
+    let labels = labels(policy);
     let namespace = &wide.id().namespace;
     (namespace == ROOT_NAMESPACE || *namespace == narrow.id().namespace)
         && labels.iter().all(|(name, value)| others.get(name) == Some(value))
@@ -71,7 +72,7 @@ pub(super) fn check_deny_rules(
     for (index, rule) in rules {
         let hosts = mesh.catalog.all().filter(|host| reaches(stored, policy, host, mesh.snapshot));
         let mut ports = hosts.flat_map(|host| host.ports.iter().map(move |port| (host, port)));
-        let closed = ports.find(|(_, port)| !port.protocol.is_http() && refuses_all(rule, stored.id(), port.number));
+        let closed = ports.find(|(_, port)| !port.protocol.is_http() && denies_all(rule, stored.id(), port.number));
         if let Some((host, port)) = closed {
             let message =
                 format!("this denies every connection to port {} of {}: it is not HTTP", port.number, host.name);
@@ -87,16 +88,16 @@ fn reaches(policy: &Stored, spec: &AuthorizationPolicy, host: &Host, snapshot: &
     applies_to(spec.scope(), policy, snapshot, host.namespace(), labels)
 }
 
-fn refuses_all(rule: &Rule, policy: &Id, port: u16) -> bool {
-    let refuses_all = |is_http| {
+fn denies_all(rule: &Rule, policy: &Id, port: u16) -> bool {
+    let denies_all = |is_http| {
         let port = Port { numbers: &[port], is_http, trust_domains: &[], federated: &[] };
         let conditions = rule_conditions(rule, &policy.namespace, port, false);
         conditions.is_some_and(|both| both.caller.is_always() && both.request.is_always())
     };
-    refuses_all(false) && !refuses_all(true)
+    denies_all(false) && !denies_all(true)
 }
 
-/// Warns of targets that stand for no workload.
+/// Warns of targets that select no workload.
 pub(super) fn check_targets(scope: Scope<'_>, policy: &Id, snapshot: &Snapshot, references: &mut References) {
     for (field, target) in scope.fields().filter_map(|(field, target)| Some((field, target.id(policy)?))) {
         let message = match target.kind {

@@ -62,7 +62,7 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
     }
 }
 
-/// Notes an error if there is no provider `name` for the signal.
+/// Records an error if there is no provider `name` for the signal.
 pub(super) fn check_provider(
     snapshot: &Snapshot,
     (id, field): (&Id, &dyn Display),
@@ -84,8 +84,9 @@ pub(super) fn check_provider(
     };
     if !signals.contains(&signal) {
         let message = format!("{name:?} does not accept {}", signal.name());
-        let takes: Vec<_> = signals.iter().map(|signal| signal.name()).collect();
-        let suggestion = if takes.is_empty() { String::new() } else { format!("it accepts {}", takes.join(", ")) };
+        let accepted: Vec<_> = signals.iter().map(|signal| signal.name()).collect();
+        let suggestion =
+            if accepted.is_empty() { String::new() } else { format!("it accepts {}", accepted.join(", ")) };
         references.unresolved(Some(Code::Invalid), id, field, message, suggestion);
     } else if matches!(provider, Provider::Unusable) {
         let message = format!("the mesh cannot use the provider {name:?}, so this has no effect");
@@ -195,11 +196,11 @@ mod backend_tests {
     }
 
     fn resource(mesh: &Snapshot) -> Arc<Stored> {
-        mesh.iter().next().expect("a back end").clone()
+        mesh.iter().next().expect("a backend").clone()
     }
 
     #[test]
-    fn a_backend_has_one_target_in_a_safe_place() {
+    fn a_backend_has_exactly_one_safe_target() {
         for (spec, fields) in [
             ("otlp: {endpoint: 'http://otel:4317', headers: {authorization: Bearer x}}", vec![]),
             ("file: {path: day/traces.json}, signals: [traces], queue: {maxBytes: 1000000}", vec![]),

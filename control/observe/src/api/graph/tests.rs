@@ -133,7 +133,8 @@ fn a_node_that_is_down_has_a_reason() {
     edges.push(Edge { mutual_tls: false, ..unconnected });
     let state = ProxyState { id: "sidecar~127.0.0.1~reviews-v2.default~x".to_owned(), ..ProxyState::default() };
     let disconnected = ObservedProxy { state: Some(state), disconnected_seconds: 7, ..ObservedProxy::default() };
-    let (nodes, links) = draw(&Catalog::new(Arc::new(services), &edges, &[disconnected]), &edges, &Selection::default(), 10.0);
+    let (nodes, links) =
+        draw(&Catalog::new(Arc::new(services), &edges, &[disconnected]), &edges, &Selection::default(), 10.0);
     let verdict = |id: &str| {
         let node = nodes.iter().find(|node| node.id == id).expect("it is shown");
         (node.health, node.reason.clone().unwrap_or_default())

@@ -177,7 +177,11 @@ fn value_table(choice: &Enum) -> String {
 }
 
 /// `location` renders the type or API group that a row belongs to.
-pub(super) fn unsupported_table(headings: [&str; 2], rows: &[Unsupported], location: impl Fn(&str) -> String) -> String {
+pub(super) fn unsupported_table(
+    headings: [&str; 2],
+    rows: &[Unsupported],
+    location: impl Fn(&str) -> String,
+) -> String {
     let rows = rows.iter().map(|Unsupported { of, names, reason, is_ignored }| {
         let outcome = if *is_ignored { "ignored with a warning" } else { "rejected" };
         row(&[&location(of), &code_list(names), outcome, reason])

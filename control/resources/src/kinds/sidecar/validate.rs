@@ -58,11 +58,19 @@ fn ingress(check: &mut Check, field: &str, listener: &IngressListener) {
     if endpoint.starts_with("unix:") {
         check.issue(endpoint_field, NO_UNIX, "use 127.0.0.1:PORT");
     } else if is_needed && listener.endpoint().is_none() {
-        check.issue(endpoint_field, format!("{endpoint:?} is not a port of the workload's own host"), "use 127.0.0.1:PORT");
+        check.issue(
+            endpoint_field,
+            format!("{endpoint:?} is not a port of the workload's own host"),
+            "use 127.0.0.1:PORT",
+        );
     } else if let (Some(own), Some(endpoint)) = (listener.own_address(), listener.endpoint())
         && (own == endpoint || own.ip().is_unspecified() && own.port() == endpoint.port())
     {
-        check.issue(endpoint_field, "the listener would forward to itself", "use another port, or bind another address");
+        check.issue(
+            endpoint_field,
+            "the listener would forward to itself",
+            "use another port, or bind another address",
+        );
     }
     check_pool(check, &format!("{field}.connectionPool"), listener.connection_pool.as_ref());
 }

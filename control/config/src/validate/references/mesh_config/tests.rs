@@ -17,7 +17,7 @@ fn istio(settings: &str) -> String {
 }
 
 /// The lines and fields of the problems.
-fn refused(settings: &str) -> Vec<(u32, String)> {
+fn rejected(settings: &str) -> Vec<(u32, String)> {
     let found = problems(&mesh(""), &istio(settings));
     found.into_iter().map(|problem| (problem.line, problem.field)).collect()
 }
@@ -48,7 +48,7 @@ fn errors_have_the_lines_of_the_file() {
         ("# nothing", vec![]),
     ] {
         let expected: Vec<_> = expected.into_iter().map(|(line, field)| (line, field.to_owned())).collect();
-        assert_eq!(refused(settings), expected, "{settings}");
+        assert_eq!(rejected(settings), expected, "{settings}");
     }
     let quoted = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"istio","namespace":"istio-system"},
         "data":{"mesh":"a: 1\nb: 2\n"}}"#;
@@ -65,7 +65,7 @@ fn settings_that_the_mesh_cannot_have_are_rejected() {
         ("rootNamespace: config", Some("data.mesh.rootNamespace")),
         ("pathNormalization: {normalization: MOST}", Some("data.mesh.pathNormalization.normalization")),
     ] {
-        let fields: Vec<_> = refused(settings).into_iter().map(|(_, field)| field).collect();
+        let fields: Vec<_> = rejected(settings).into_iter().map(|(_, field)| field).collect();
         assert_eq!(fields.iter().map(String::as_str).collect::<Vec<_>>(), Vec::from_iter(expected), "{settings}");
     }
 }
@@ -91,14 +91,14 @@ fn providers_are_checked() {
         (http("port: 0").replace("port: 80, ", ""), "port"),
         (http("").replace("a/login.example.com", "a/b/c"), "service"),
     ] {
-        let fields: Vec<_> = refused(&settings).into_iter().map(|(_, field)| field).collect();
+        let fields: Vec<_> = rejected(&settings).into_iter().map(|(_, field)| field).collect();
         let expected = format!("data.mesh.extensionProviders[0].envoyExtAuthzHttp.{wrong}");
         let expected: Vec<_> = Some(expected).filter(|_| !wrong.is_empty()).into_iter().collect();
         assert_eq!(fields, expected, "{settings}");
     }
     let twice =
         "extensionProviders:\n- {name: x, zipkin: {}}\n- name: x\n  envoyExtAuthzGrpc: {service: opa, port: 80}";
-    assert_eq!(refused(twice), [(8, "data.mesh.extensionProviders[1].name".to_owned())]);
+    assert_eq!(rejected(twice), [(8, "data.mesh.extensionProviders[1].name".to_owned())]);
 }
 
 #[test]

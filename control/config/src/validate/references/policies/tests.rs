@@ -1,4 +1,4 @@
-//! Which policies are refused, and how the others name their rules. `tests/end_to_end/envoy/authorization.rs` has the
+//! Which policies are rejected, and how the others name their rules. `tests/end_to_end/envoy/authorization.rs` has the
 //! verdicts.
 
 use std::collections::BTreeMap;
