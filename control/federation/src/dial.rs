@@ -45,7 +45,6 @@ pub(crate) async fn response_of<T>(
     with_timeout(call).await.map_err(|status| PeerCallError::Status(reason(&status)))
 }
 
-/// The response to a call.
 pub(crate) async fn with_timeout<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
     timeout(CALL_TIMEOUT, call).await.map_err(|_| Status::deadline_exceeded(""))?.map(Response::into_inner)
 }

@@ -72,7 +72,6 @@ impl MemberClients {
         .await
     }
 
-    /// A client for one member.
     pub(crate) fn client(&self, address: &str) -> Result<ObserveClient<Channel>, MemberQueryError> {
         Ok(ObserveClient::new(self.channel(address)?).max_decoding_message_size(RESPONSE_BYTES_MAX))
     }

@@ -457,11 +457,10 @@ pub(super) fn claim_matchers(matched: &HttpMatch) -> Vec<MetadataMatcher> {
 
 /// A route that responds to every request with a status.
 pub(super) fn direct_response(name: &str, status: u32) -> Route {
-    let everything = RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() };
     let response = DirectResponseAction { status, ..Default::default() };
     Route {
         name: name.to_owned(),
-        r#match: Some(everything),
+        r#match: Some(every_path()),
         action: Some(route::Action::DirectResponse(response)),
         ..Default::default()
     }

@@ -61,7 +61,6 @@ impl Snapshot {
     }
 }
 
-/// The labels of the namespace `name`.
 pub(super) fn namespace_labels(snapshot: &Snapshot, name: &str) -> BTreeMap<String, String> {
     let stored = snapshot.get(&Id::new(Kind::Namespace, "", name));
     let mut labels = stored.map(|stored| stored.resource.labels.clone()).unwrap_or_default();

@@ -193,7 +193,6 @@ impl Catalog {
         self.services.get(*self.described.get(service)?)
     }
 
-    /// The service of a workload.
     pub(crate) fn service_of(&self, workload: &Name) -> Option<&Name> {
         self.workloads.get(workload)
     }

@@ -253,7 +253,6 @@ fn is_same_kind(one: &BackendTarget, other: &BackendTarget) -> bool {
     std::mem::discriminant(one) == std::mem::discriminant(other)
 }
 
-/// The exporter of a target.
 fn exporter(target: &BackendTarget, directory: &Path) -> Result<Box<dyn Exporter>, SettingsError> {
     Ok(match target {
         BackendTarget::Otlp { endpoint, headers } => Box::new(Otlp::new(endpoint, headers)?),

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::GoDuration;
+use super::{GoDuration, decode::camel_case};
 
 /// A type that can appear in a resource.
 pub(crate) trait Reflect {
@@ -69,16 +69,11 @@ impl Type {
 impl Field {
     /// `rename` holds the name from `#[serde(rename)]`, if the field has that attribute.
     pub(crate) fn new<T: Reflect>(identifier: &str, rename: &[&str], doc: &[&str]) -> Self {
-        let name = rename.first().map_or_else(|| camel_case(identifier), |name| (*name).to_owned());
+        let name = rename
+            .first()
+            .map_or_else(|| camel_case(identifier.trim_start_matches("r#")).into_owned(), |name| (*name).to_owned());
         Self { name, doc: unwrap_lines(doc), of: T::reflect() }
     }
-}
-
-/// Source: serde's `rename_all = "camelCase"`.
-fn camel_case(identifier: &str) -> String {
-    let mut words = identifier.trim_start_matches("r#").split('_');
-    let first = words.next().unwrap_or_default().to_owned();
-    words.fold(first, |name, word| name + &word[..1].to_uppercase() + &word[1..])
 }
 
 /// Joins the lines of a doc comment, so that each paragraph is one line.

@@ -14,7 +14,7 @@ use resources::kinds::{
 };
 
 use super::condition::{Condition, IsHttp, PermissionTest, PrincipalTest, RuleConditions};
-use crate::compile::wire::whole_text;
+use crate::compile::wire::{exactly, whole_text};
 
 /// The port for which a rule is compiled.
 #[derive(Clone, Copy, Debug)]
@@ -241,13 +241,14 @@ fn identity(matcher: StringMatcher) -> Condition<PrincipalTest> {
 fn request_principal(value: &str) -> Condition<PrincipalTest> {
     let (issuer, subject) = match value.rsplit_once('/') {
         // At the other end, `*` is a literal character.
-        Some((issuer, subject)) if issuer.starts_with('*') => (text(issuer), exact(subject)),
-        Some((issuer, subject)) => {
-            (exact(issuer), if subject.len() > 1 && subject.starts_with('*') { exact(subject) } else { text(subject) })
-        }
+        Some((issuer, subject)) if issuer.starts_with('*') => (text(issuer), exactly(subject)),
+        Some((issuer, subject)) => (
+            exactly(issuer),
+            if subject.len() > 1 && subject.starts_with('*') { exactly(subject) } else { text(subject) },
+        ),
         None if value.starts_with('*') => (text("*"), text(value)),
         None if value.ends_with('*') => (text(value), text("*")),
-        None => (exact(value), exact("")),
+        None => (exactly(value), exactly("")),
     };
     Condition::All(vec![claim(&["iss"], issuer), claim(&["sub"], subject)])
 }
@@ -265,10 +266,6 @@ fn text(value: &str) -> StringMatcher {
         (None, None) => MatchPattern::Exact(value.to_owned()),
     };
     StringMatcher { match_pattern: Some(pattern), ignore_case: false }
-}
-
-fn exact(value: &str) -> StringMatcher {
-    StringMatcher { match_pattern: Some(MatchPattern::Exact(value.to_owned())), ignore_case: false }
 }
 
 fn header(name: &str, value: &str) -> Condition<PermissionTest> {

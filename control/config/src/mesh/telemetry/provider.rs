@@ -1,9 +1,7 @@
 //! The providers that `Telemetry` resources and the mesh-wide settings name.
 
-use resources::kinds::{
-    config_map::FileLog,
-    telemetry_backend::{Signal as BackendSignal, TelemetryBackend},
-};
+pub(crate) use resources::kinds::telemetry_backend::Signal;
+use resources::kinds::{config_map::FileLog, telemetry_backend::TelemetryBackend};
 
 use crate::mesh::Snapshot;
 
@@ -11,9 +9,6 @@ use crate::mesh::Snapshot;
 pub(crate) const ENVOY: &str = "envoy";
 /// The provider for metrics that every mesh has in Istio.
 pub(crate) const PROMETHEUS: &str = "prometheus";
-
-/// What a provider is used for.
-pub(crate) type Signal = BackendSignal;
 
 /// Where a signal goes.
 #[derive(Clone, Copy, Debug)]
