@@ -233,17 +233,17 @@ impl Backend {
     }
 
     fn state(&self, member: &str) -> BackendState {
-        let stats = self.queue.stats();
+        let queue = self.queue.stats();
         let (state, error) = self.health.summary();
         BackendState {
             name: self.name.clone(),
             member: member.to_owned(),
             state: state.to_owned(),
             error,
-            queued: stats.bytes as u64,
-            queue_max: stats.bytes_max as u64,
-            sent: stats.sent,
-            dropped: stats.dropped,
+            queued: queue.bytes as u64,
+            queue_max: queue.bytes_max as u64,
+            sent: queue.sent,
+            dropped: queue.dropped,
         }
     }
 }

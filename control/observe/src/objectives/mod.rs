@@ -67,7 +67,7 @@ impl ObserveState {
         let ask = |mut client: ObserveClient<_>, _| async move {
             client.objectives(ObjectivesRequest { this_member: true }).await
         };
-        let responses = self.others.ask(self.other_members(), &ObserveRequest::default(), ask).await;
+        let responses = self.others.fan_out(self.other_members(), &ObserveRequest::default(), ask).await;
         let states = responses.into_iter().filter_map(|(_, response)| response).map(|response| response.objectives);
         states.max_by_key(Vec::len).unwrap_or_default()
     }
