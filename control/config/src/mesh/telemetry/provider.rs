@@ -1,9 +1,7 @@
 //! The providers that `Telemetry` resources and the mesh-wide settings name.
 
-use resources::kinds::{
-    config_map::FileLog,
-    telemetry_backend::{Signal as BackendSignal, TelemetryBackend},
-};
+pub(crate) use resources::kinds::telemetry_backend::Signal;
+use resources::kinds::{config_map::FileLog, telemetry_backend::TelemetryBackend};
 
 use crate::mesh::Snapshot;
 
@@ -11,9 +9,6 @@ use crate::mesh::Snapshot;
 pub(crate) const ENVOY: &str = "envoy";
 /// The provider for metrics that every mesh has in Istio.
 pub(crate) const PROMETHEUS: &str = "prometheus";
-
-/// What a provider is used for.
-pub(crate) type Signal = BackendSignal;
 
 /// Where a signal goes.
 #[derive(Clone, Copy, Debug)]
@@ -56,11 +51,11 @@ pub(crate) fn find_provider<'a>(snapshot: &'a Snapshot, name: &str) -> Option<(P
 }
 
 /// The names of all backends that accept a signal.
-pub(crate) fn taking(snapshot: &Snapshot, signal: Signal) -> Vec<String> {
+pub(crate) fn providers_for(snapshot: &Snapshot, signal: Signal) -> Vec<String> {
     let backends = snapshot.all::<TelemetryBackend>().filter(|(_, backend)| backend.signals().contains(&signal));
     let own = backends.map(|(stored, _)| stored.id().name.clone());
     let providers = snapshot.settings.extension_providers.iter();
-    let others = providers.filter(|provider| provider.collector().is_some_and(|(_, takes)| takes == signal));
+    let others = providers.filter(|provider| provider.collector().is_some_and(|(_, accepted)| accepted == signal));
     let mut names: Vec<_> = own.chain(others.map(|provider| provider.name.clone())).collect();
     names.sort();
     names.dedup();

@@ -15,7 +15,7 @@ use resources::{
 use super::{MeshIndex, References, policies::check_targets};
 use crate::mesh::{
     Snapshot,
-    telemetry::{ENVOY, PROMETHEUS, Provider, Signal, find_provider, taking},
+    telemetry::{ENVOY, PROMETHEUS, Provider, Signal, find_provider, providers_for},
 };
 
 pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
@@ -37,7 +37,7 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
         for (index, entry) in telemetry.access_logging.iter().enumerate() {
             providers(&format!("spec.accessLogging[{index}]"), &entry.providers, Signal::Logs);
         }
-        let others = taking(mesh.snapshot, Signal::Metrics);
+        let others = providers_for(mesh.snapshot, Signal::Metrics);
         for (index, entry) in telemetry.metrics.iter().enumerate() {
             let is_named = |other: &String| entry.providers.iter().any(|provider| provider.name == *other);
             if !entry.providers.is_empty() && !entry.overrides.is_empty() && !others.iter().all(is_named) {
@@ -46,7 +46,7 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
             }
         }
         let traces = telemetry.tracing.iter().any(|entry| entry.disable_span_reporting != Some(true));
-        if traces && taking(mesh.snapshot, Signal::Traces).is_empty() {
+        if traces && providers_for(mesh.snapshot, Signal::Traces).is_empty() {
             let message = "no backend accepts traces yet, so none are recorded";
             references.warn(id, "spec.tracing", message, "add a TelemetryBackend");
         }
@@ -62,7 +62,7 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
     }
 }
 
-/// Notes an error if there is no provider `name` for the signal.
+/// Records an error if there is no provider `name` for the signal.
 pub(super) fn check_provider(
     snapshot: &Snapshot,
     (id, field): (&Id, &dyn Display),
@@ -84,8 +84,9 @@ pub(super) fn check_provider(
     };
     if !signals.contains(&signal) {
         let message = format!("{name:?} does not accept {}", signal.name());
-        let takes: Vec<_> = signals.iter().map(|signal| signal.name()).collect();
-        let suggestion = if takes.is_empty() { String::new() } else { format!("it accepts {}", takes.join(", ")) };
+        let accepted: Vec<_> = signals.iter().map(|signal| signal.name()).collect();
+        let suggestion =
+            if accepted.is_empty() { String::new() } else { format!("it accepts {}", accepted.join(", ")) };
         references.unresolved(Some(Code::Invalid), id, field, message, suggestion);
     } else if matches!(provider, Provider::Unusable) {
         let message = format!("the mesh cannot use the provider {name:?}, so this has no effect");
@@ -195,11 +196,11 @@ mod backend_tests {
     }
 
     fn resource(mesh: &Snapshot) -> Arc<Stored> {
-        mesh.iter().next().expect("a back end").clone()
+        mesh.iter().next().expect("a backend").clone()
     }
 
     #[test]
-    fn a_backend_has_one_target_in_a_safe_place() {
+    fn a_backend_has_exactly_one_safe_target() {
         for (spec, fields) in [
             ("otlp: {endpoint: 'http://otel:4317', headers: {authorization: Bearer x}}", vec![]),
             ("file: {path: day/traces.json}, signals: [traces], queue: {maxBytes: 1000000}", vec![]),
@@ -234,7 +235,7 @@ mod backend_tests {
         assert_eq!(headers["authorization"], "Bearer x");
         assert!(stored.id().kind.is_confidential());
         let mut shown = stored.resource.clone();
-        shown.hide_secrets();
+        shown.redact_secrets();
         let json = shown.to_json();
         assert!(!json.contains("Bearer") && json.contains("(not shown)"), "{json}");
     }
