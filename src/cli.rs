@@ -46,8 +46,9 @@ use clap::{
 use connection::Flags;
 use failure::{Exit, Failure};
 use std::{
-    ffi::OsString,
+    ffi::{OsStr, OsString},
     io::{self, Write},
+    os::unix::ffi::OsStrExt,
     process::ExitCode,
 };
 
@@ -166,17 +167,25 @@ fn with_suggestion(mut error: clap::Error, name: &str) -> clap::Error {
     error
 }
 
-/// Adds a hint to the error for `get services -n shop`, or for `del service web api`.
+/// Adds a hint to the error for `get services -n shop`, `get services -o name` or `del service web api`.
 fn with_kubectl_hint(mut error: clap::Error, words: &[OsString]) -> clap::Error {
     let words: Vec<_> = words.iter().map(|word| word.as_encoded_bytes()).collect();
     // Flags may come before the command, but not another command such as `mesh`.
     let is_value = |at: usize| at > 1 && words[at - 1].starts_with(b"-") && !words[at - 1].contains(&b'=');
     let command = (1..words.len()).find(|at| !words[*at].starts_with(b"-") && !is_value(*at)).unwrap_or(words.len());
     if let [verb @ (b"get" | b"del"), kind, ..] = words[command..]
-        && error.kind() == ErrorKind::UnknownArgument
+        && matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidValue)
         && kubectl::names_kind(kind)
     {
-        let hint = kubectl::hint(if verb == b"get" { "get" } else { "delete" }, words[command + 1..].iter().copied());
+        let verb = if verb == b"get" { "get" } else { "delete" };
+        let arguments = &words[command + 1..];
+        let line = ["meshstore", "mesh", verb].map(OsStr::new).into_iter();
+        let line = line.chain(arguments.iter().map(|word| OsStr::from_bytes(word)));
+        let hint = if self::command().try_get_matches_from(line).is_ok() {
+            kubectl::hint(verb, arguments.iter().copied())
+        } else {
+            format!("for resources of the mesh, see 'meshstore mesh {verb} --help'")
+        };
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint.into()]));
     }
     error
@@ -233,7 +242,6 @@ fn print_version() -> Result<(), Failure> {
 mod tests {
     use super::*;
     use output::Format;
-    use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
     #[test]
     fn clap_accepts_the_definition() {
@@ -391,6 +399,8 @@ mod tests {
     fn flags_of_kubectl_get_a_hint() {
         let error = parse("meshstore get services -n shop".split(' ')).unwrap_err().to_string();
         assert!(error.contains("'meshstore mesh get services -n shop'"), "{error}");
+        let error = parse("meshstore get vs -o name".split(' ')).unwrap_err().to_string();
+        assert!(error.contains("'meshstore mesh get --help'"), "{error}");
     }
 
     #[test]

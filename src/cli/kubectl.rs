@@ -25,7 +25,7 @@ pub(crate) fn names_kind(word: &[u8]) -> bool {
         && (KindFilter::parse(kind).is_ok() || OTHER_KINDS.split(' ').any(|other| other == kind))
 }
 
-/// Whether two arguments read as a noun and a name, such as `host web`. The ends of a real range mostly begin alike.
+/// Whether two arguments read as a noun and a name, such as `host web`. The bounds of a real range mostly share a prefix.
 pub(crate) fn is_noun_and_name(first: &[u8], second: &[u8]) -> bool {
     first.len() >= NOUN_LETTERS_MIN
         && first.iter().all(u8::is_ascii_alphabetic)
@@ -36,7 +36,22 @@ pub(crate) fn is_noun_and_name(first: &[u8], second: &[u8]) -> bool {
 /// What to run instead. `verb`: that of `meshstore mesh`. `words`: the arguments that were read as keys.
 pub(crate) fn hint<'a>(verb: &str, words: impl IntoIterator<Item = &'a [u8]>) -> String {
     let words: Vec<_> = words.into_iter().map(String::from_utf8_lossy).collect();
-    format!("for resources of the mesh, run 'meshstore mesh {verb} {}'", types::printable(&words.join(" ")))
+    let line = types::printable(&words.join(" ")).into_owned();
+    let first = line.split(' ').next().unwrap_or_default();
+    // Each further word may have a kind of its own: `delete svc/a vs/b`.
+    let pairs = line.split(' ').take_while(|word| !word.starts_with('-')).filter_map(|word| word.split_once('/'));
+    let mut kinds = first.split('/').take(1).flat_map(|list| list.split(',')).chain(pairs.map(|(kind, _)| kind));
+    if let Some(unknown) = kinds.find(|kind| KindFilter::parse(kind).is_err()) {
+        let delete = if verb == "get" { "" } else { ", and 'meshstore mesh delete KIND NAME' deletes one" };
+        return format!("the mesh has no kind {unknown}: 'meshstore mesh get all -A' lists its resources{delete}");
+    }
+    let line = match verb {
+        // Only `mesh delete` reads KIND/NAME.
+        "get" if first.contains('/') => line.replacen('/', " ", 1),
+        "delete" if line == first && !first.contains('/') => format!("{line} NAME"),
+        _ => line,
+    };
+    format!("for resources of the mesh, run 'meshstore mesh {verb} {line}'")
 }
 
 #[cfg(test)]
@@ -44,7 +59,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_are_told_from_keys() {
+    fn a_hint_names_a_command_that_works() {
+        for (verb, words, expected) in [
+            ("get", "vs -n shop", "'meshstore mesh get vs -n shop'"),
+            ("get", "vs/reviews", "'meshstore mesh get vs reviews'"),
+            ("get", "pods", "no kind pods: 'meshstore mesh get all -A'"),
+            ("get", "svc,pods", "no kind pods"),
+            ("delete", "svc/a vs/b", "'meshstore mesh delete svc/a vs/b'"),
+            ("delete", "services", "'meshstore mesh delete services NAME'"),
+            ("delete", "pod x", "'meshstore mesh delete KIND NAME'"),
+            ("delete", "svc/a deploy/b", "no kind deploy"),
+        ] {
+            let hint = hint(verb, words.split(' ').map(str::as_bytes));
+            assert!(hint.contains(expected), "{words}: {hint}");
+        }
+    }
+
+    #[test]
+    fn kinds_are_distinguished_from_keys() {
         for word in ["service", "svc", "VirtualService", "vs/reviews", "services,vs", "deploy.apps", "pods", "all"] {
             assert!(names_kind(word.as_bytes()), "{word}");
         }

@@ -28,6 +28,8 @@ async fn a_kind_and_a_name_are_not_a_range_of_keys() {
     }
     let (succeeded, out, error) = run("get services");
     assert!(succeeded && out.is_empty() && error.contains("'meshstore mesh get services'"), "{error}");
+    let (succeeded, _, error) = run("get vs -o yaml --endpoints 127.0.0.1:1");
+    assert!(!succeeded && error.contains("'meshstore mesh get vs'"), "{error}");
     for words in ["del service web --range", "store del service web"] {
         assert!(run("put session/42 deleted").0);
         assert_eq!(run(words), (true, "1\n".to_owned(), String::new()), "{words}");

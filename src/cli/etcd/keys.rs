@@ -154,11 +154,14 @@ impl GetArgs {
 
     pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let (request, shown) = (self.request.read()?, self.shown(context.format())?);
-        let response = context.client()?.get(request).await?;
-        context.print(&Response::Get(&response, shown))?;
         let keys = &self.request.keys;
-        let is_surprise = response.count == 0 || keys.range_end.is_some();
-        print_hint(keys.kubectl_hint("get").filter(|_| context.is_top_level && is_surprise).as_deref())
+        let hint = keys.kubectl_hint("get").filter(|_| context.is_top_level);
+        let response = context.client()?.get(request).await;
+        // An administrator of the mesh may have no access to the client port at all.
+        if response.as_ref().map_or(true, |response| response.count == 0 || keys.range_end.is_some()) {
+            print_hint(hint.as_deref())?;
+        }
+        context.print(&Response::Get(&response?, shown))
     }
 }
 
@@ -289,9 +292,8 @@ impl DelArgs {
 }
 
 fn print_hint(hint: Option<&str>) -> Result<(), Failure> {
-    Ok(hint
-        .into_iter()
-        .try_for_each(|hint| writeln!(std::io::stderr(), "This command is for keys of the store; {hint}"))?)
+    let Some(hint) = hint else { return Ok(()) };
+    Ok(writeln!(std::io::stderr(), "This command is for keys of the store; {hint}")?)
 }
 
 /// Compacts the history before a revision
