@@ -229,15 +229,16 @@ pub(crate) struct ApplyArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
-    /// Only validate, and store nothing
-    #[arg(long)]
+    /// Only validate, and store nothing; kubectl's client and server both validate on the server
+    #[arg(long, value_name = "MODE", num_args = 0..=1, require_equals = true, action = clap::ArgAction::Set,
+        default_value = "none", default_missing_value = "server", hide_default_value = true, value_parser = dry_run)]
     dry_run: bool,
     /// Fail instead of warning if a reference cannot be resolved, or an older resource shadows a new one
     #[arg(long)]
     strict: bool,
-    /// Namespace of resources without one
-    #[arg(short, long, default_value = "default")]
-    namespace: String,
+    /// Namespace; files must not name another one [default: default]
+    #[arg(short, long)]
+    namespace: Option<String>,
     #[command(flatten)]
     administration: Administration,
 }
@@ -279,8 +280,9 @@ pub(crate) struct DeleteArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
-    /// Only validate, and delete nothing
-    #[arg(long)]
+    /// Only validate, and delete nothing; kubectl's client and server both validate on the server
+    #[arg(long, value_name = "MODE", num_args = 0..=1, require_equals = true, action = clap::ArgAction::Set,
+        default_value = "none", default_missing_value = "server", hide_default_value = true, value_parser = dry_run)]
     dry_run: bool,
     /// Refuse to delete what other resources refer to, instead of warning
     #[arg(long)]
@@ -293,6 +295,15 @@ pub(crate) struct DeleteArgs {
     namespace: Option<String>,
     #[command(flatten)]
     administration: Administration,
+}
+
+/// Parses kubectl's values of `--dry-run`, or a bool.
+fn dry_run(text: &str) -> Result<bool, &'static str> {
+    match text {
+        "client" | "server" => Ok(true),
+        "none" => Ok(false),
+        _ => super::bool_flags::parse(text).map_err(|_| "use client, server or none"),
+    }
 }
 
 impl Mesh {
@@ -338,12 +349,12 @@ pub(crate) fn failed(error: ClientError) -> Failure {
 impl ApplyArgs {
     async fn run(self) -> Result<(), Failure> {
         let mut sources = files::collect(&self.filenames, self.recursive)?;
+        let default_namespace = default_namespace(self.namespace, &sources)?;
         let client = self.administration.client().await?;
-        let deletions = self.prune.deletions(&client, &sources, &self.namespace).await?;
+        let deletions = self.prune.deletions(&client, &sources, &default_namespace).await?;
         sources.extend(deletions);
         let client = self.administration.sending(&sources).client().await?;
-        let request =
-            ApplyRequest { sources, dry_run: self.dry_run, default_namespace: self.namespace, strict: self.strict };
+        let request = ApplyRequest { sources, dry_run: self.dry_run, default_namespace, strict: self.strict };
         let response = client.mesh_apply(request).await.map_err(failed)?;
         let ApplyResponse { changes, problems, warnings, revision } = response;
         let verb = ["apply", "applied"];
@@ -356,10 +367,7 @@ impl ApplyArgs {
 impl DeleteArgs {
     async fn run(self) -> Result<(), Failure> {
         let sources = files::collect(&self.filenames, self.recursive)?;
-        if let Some(namespace) = &self.namespace {
-            require_namespace(&sources, namespace)?;
-        }
-        let default_namespace = self.namespace.unwrap_or_else(|| "default".to_owned());
+        let default_namespace = default_namespace(self.namespace, &sources)?;
         let names = named_resources(&self.names, &default_namespace)?;
         let dry_run = self.dry_run;
         let client = self.administration.sending(&sources).client().await?;
@@ -380,13 +388,15 @@ impl DeleteArgs {
     }
 }
 
-/// As kubectl does. Else `delete -f policy.yaml -n staging` could delete the policy of the whole mesh.
-fn require_namespace(sources: &[Source], namespace: &str) -> Result<(), Failure> {
-    let declared = config::declared_resources(sources.to_vec(), namespace);
+/// The namespace of resources without one. As in kubectl, a file must not contradict `-n`: otherwise
+/// `delete -f policy.yaml -n staging` could delete the policy of the whole mesh.
+fn default_namespace(flag: Option<String>, sources: &[Source]) -> Result<String, Failure> {
+    let Some(namespace) = flag else { return Ok("default".to_owned()) };
+    let declared = config::declared_resources(sources.to_vec(), &namespace);
     let other = declared.iter().find(|resource| is_namespaced(resource) && resource.namespace != namespace);
-    let Some(Resource { kind, namespace: own, name, .. }) = other else { return Ok(()) };
-    let text = format!("-n {namespace}: the files put {kind} {name} into the namespace {own}; nothing was deleted");
-    Err(Failure::bad_args(text).hint("leave out -n to delete the resources where the files put them"))
+    let Some(Resource { kind, namespace: own, name, .. }) = other else { return Ok(namespace) };
+    let text = format!("-n {namespace}: the files put {kind} {name} into the namespace {own}; nothing was changed");
+    Err(Failure::bad_args(text).hint("leave out -n to use the namespaces of the files"))
 }
 
 fn is_namespaced(resource: &Resource) -> bool {
@@ -497,4 +507,39 @@ fn named_resources(words: &[String], namespace: &str) -> Result<Vec<ResourceName
 /// A path for messages.
 fn shown(path: &Path) -> String {
     path.display().to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_must_not_contradict_the_namespace_flag() {
+        let resolved = |flag: Option<&str>, metadata: &str| {
+            let text =
+                format!("{{apiVersion: v1, kind: Service, metadata: {metadata}, spec: {{ports: [{{port: 80}}]}}}}");
+            default_namespace(flag.map(str::to_owned), &[Source { name: "a.yaml".to_owned(), text }]).ok()
+        };
+        assert_eq!(resolved(None, "{name: a, namespace: shop}").as_deref(), Some("default"));
+        assert_eq!(resolved(Some("shop"), "{name: a, namespace: shop}").as_deref(), Some("shop"));
+        assert_eq!(resolved(Some("shop"), "{name: a}").as_deref(), Some("shop"));
+        assert_eq!(resolved(Some("staging"), "{name: a, namespace: shop}"), None);
+    }
+
+    #[test]
+    fn dry_run_takes_the_values_of_kubectl() {
+        for verb in ["apply", "delete"] {
+            let is_dry_run = |flag: &str| {
+                let cli = crate::cli::parse(format!("meshstore mesh {verb} {flag} -f a.yaml").split_whitespace());
+                cli.ok().map(|cli| format!("{cli:?}").contains("dry_run: true"))
+            };
+            for flag in ["--dry-run", "--dry-run=client", "--dry-run=server", "--dry-run=true"] {
+                assert_eq!(is_dry_run(flag), Some(true), "{verb} {flag}");
+            }
+            for flag in ["", "--dry-run=none", "--dry-run=false"] {
+                assert_eq!(is_dry_run(flag), Some(false), "{verb} {flag}");
+            }
+            assert_eq!(is_dry_run("--dry-run=maybe"), None);
+        }
+    }
 }
