@@ -75,6 +75,7 @@ fn every_shell_completes_every_command_and_flag() {
         for word in words(&command) {
             assert!(script.contains(&word), "{shell} does not complete {word}");
         }
+        assert_eq!(script.matches("destinationrules").count(), 2, "{shell} completes kinds for mesh get and delete");
         assert!(!script.contains("mesh-endpoint"), "{shell} offers a hidden flag");
     }
 }
