@@ -62,6 +62,12 @@ fn the_reference_has_every_command() {
     assert_is_current("commands.md", &(intro + &section(&super::command(), "meshstore")));
 }
 
+/// clap gives the heading of flattened flags also to the arguments that follow them.
+#[test]
+fn a_shared_heading_hides_no_positional_argument() {
+    assert!(section(&super::command(), "meshstore").contains("The program and its arguments"));
+}
+
 #[test]
 fn every_shell_completes_every_command_and_flag() {
     fn words(command: &Command) -> Vec<String> {

@@ -103,7 +103,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     logging: Logging,
     /// The program and its arguments
-    #[arg(last = true, required = true, value_name = "PROGRAM")]
+    #[arg(last = true, required = true, value_name = "PROGRAM", help_heading = None::<&str>)]
     command: Vec<OsString>,
 }
 

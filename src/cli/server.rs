@@ -89,6 +89,7 @@ pub(crate) struct Args {
     feature_gates: FeatureGateFlags,
     /// Changes a limit, repeatable; docs/reference/limits.md lists them
     #[arg(long = "limit", value_name = "NAME=VALUE,…", value_delimiter = ',', env = variable("limit"))]
+    #[arg(help_heading = "Limits")]
     limits: Vec<String>,
     #[command(flatten)]
     unsupported: UnsupportedFlags,
