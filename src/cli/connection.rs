@@ -145,7 +145,9 @@ impl Flags {
         let mesh_ports = self.mesh_ports.or_else(|| (env.0)(server_flag::VARIABLE)).filter(|list| !list.is_empty());
         let endpoints: Vec<String> = match (self.endpoints.or(of_flag).or(listed), mesh_ports) {
             (Some(endpoints), _) => endpoints,
-            (None, Some(list)) => list.split(',').map(server_flag::store_beside).collect::<Result<_, _>>()?,
+            (None, Some(list)) => {
+                list.split_terminator(',').map(server_flag::store_beside).collect::<Result<_, _>>()?
+            }
             (None, None) => default.endpoints,
         };
         let endpoints: Vec<_> = endpoints.iter().map(|endpoint| endpoint.trim().to_owned()).collect();

@@ -6,7 +6,7 @@ use proxy::ServerAddress;
 
 use super::{failure::Failure, mesh::default_mesh_address};
 
-/// The variable that stands in for the flag. A port in it is a mesh port.
+/// The flag's environment variable. A port in it is a mesh port, except 2379 or that of a URL.
 pub(crate) const VARIABLE: &str = "MESHSTORE_SERVER";
 /// etcd's default port for clients.
 const CLIENT_PORT: u16 = 2379;
@@ -50,8 +50,9 @@ pub(crate) fn store_endpoint(server: &str) -> String {
 /// The same for an address that also commands of the mesh read. Any other port is ambiguous, and a guess could reach the store of
 /// another server on that host.
 pub(crate) fn store_beside(server: &str) -> Result<String, Failure> {
-    let url = server.contains("://").then(|| server.to_owned());
-    url.or_else(|| default_client_port(server)).ok_or_else(|| {
+    let is_client_port = server.contains("://") || server.trim().ends_with(&format!(":{CLIENT_PORT}"));
+    let unchanged = is_client_port.then(|| server.to_owned());
+    default_client_port(server).or(unchanged).ok_or_else(|| {
         let text = format!("{server} is taken for a mesh port, and the client port of that server is unknown");
         Failure::bad_args(text).hint("give the client port by --endpoints or ETCDCTL_ENDPOINTS")
     })
@@ -73,6 +74,7 @@ mod tests {
             ("10.0.0.1", "10.0.0.1:2379"),
             ("mesh.example:15012", "mesh.example:2379"),
             ("::1", "[::1]:2379"),
+            ("a:2379", "a:2379"),
             ("https://a:1", "https://a:1"),
         ] {
             assert_eq!([store_endpoint(server), store_beside(server).unwrap()], [expected; 2]);
