@@ -86,7 +86,8 @@ async fn each_member_answers_for_the_whole_cluster() {
     let names = |answer: &Value, list: &str, with_problem: bool| {
         let all = answer[list].as_array().unwrap().iter();
         let is_wanted = |one: &&Value| {
-            let has_problem = one["problem"].as_str().is_some_and(|text| !text.is_empty()) || one["config"] == "gone";
+            let has_problem =
+                one["problem"].as_str().is_some_and(|text| !text.is_empty()) || one["config"] == "disconnected";
             has_problem == with_problem
         };
         all.filter(is_wanted).map(|one| one["name"].as_str().unwrap().to_owned()).collect::<Vec<_>>()

@@ -19,7 +19,7 @@ const OVERVIEW_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
   meshstore mesh status
   meshstore mesh status -o wide
 
-CONFIG is 'synced', how many revisions the proxy is behind, or 'refused' if it runs an older configuration.")]
+CONFIG is 'synced', how many revisions the proxy is behind, 'rejected' after a NACK, or 'disconnected'.")]
 pub(crate) struct StatusArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
@@ -196,21 +196,23 @@ mod tests {
             ..proxy("router~10.0.0.1~ingress.default~x", vec![one("Cluster", 42, 0), one("Listener", 42, 0)])
         };
         let behind = proxy("sidecar~10.0.0.1~v1.web.prod~x", vec![one("Cluster", 42, 0), one("Listener", 40, 0)]);
-        let refused = proxy("sidecar~1~b.default~x", vec![one("Cluster", 42, 0), one("RouteConfiguration", 40, 42)]);
-        let gone = ObservedProxy { disconnected_seconds: 12, ..proxy("sidecar~1~c.default~x", vec![]) };
+        let rejecting = proxy("sidecar~1~b.default~x", vec![one("Cluster", 42, 0), one("RouteConfiguration", 40, 42)]);
+        let disconnected = ObservedProxy { disconnected_seconds: 12, ..proxy("sidecar~1~c.default~x", vec![]) };
         let lost =
             ObservedMember { name: "b".into(), problem: "does not respond within 1s".into(), ..Default::default() };
         let members = vec![ObservedMember { name: "a".into(), ..Default::default() }, lost];
-        let proxies = vec![gateway, behind, refused, gone];
+        let proxies = vec![gateway, behind, rejecting, disconnected];
         ProxiesResponse { revisions: vec![39, 40, 41, 42], members, proxies, ..Default::default() }
     }
 
     #[test]
     fn text_from_proxies_cannot_forge_a_row() {
-        let mut refused = one("Cluster", 1, 2);
-        refused.reject_reason = "no\ndefault/b   sidecar   a   synced\u{1b}[2J".into();
-        let proxy =
-            ObservedProxy { problems: vec!["x\r\u{9b}2J".into()], ..proxy("sidecar~1~a\nb.default~x", vec![refused]) };
+        let mut rejecting = one("Cluster", 1, 2);
+        rejecting.reject_reason = "no\ndefault/b   sidecar   a   synced\u{1b}[2J".into();
+        let proxy = ObservedProxy {
+            problems: vec!["x\r\u{9b}2J".into()],
+            ..proxy("sidecar~1~a\nb.default~x", vec![rejecting])
+        };
         let printed = printed(&ProxiesResponse { proxies: vec![proxy], ..ProxiesResponse::default() }, Output::Wide);
         assert_eq!(printed.lines().count(), 3, "{printed}");
         assert!(!printed.contains(|one: char| one.is_control() && one != '\n'), "{printed:?}");
@@ -219,11 +221,11 @@ mod tests {
     #[test]
     fn proxies_are_printed_with_their_problems() {
         let expected = "\
-NAME              KIND      MEMBER   CONFIG     CERTIFICATE   PROBLEM
-default/ingress   gateway   a        synced     23 h left     cannot listen on 0.0.0.0:80: in use by another process
-prod/v1.web       sidecar   a        2 behind   -             -
-default/b         sidecar   a        refused    -             rejected routes of revision 42: VirtualService default/a: no
-default/c         sidecar   a        gone       -             disconnected for 12 s
+NAME              KIND      MEMBER   CONFIG         CERTIFICATE   PROBLEM
+default/ingress   gateway   a        synced         23 h left     cannot listen on 0.0.0.0:80: in use by another process
+prod/v1.web       sidecar   a        2 behind       -             -
+default/b         sidecar   a        rejected       -             rejected routes of revision 42: VirtualService default/a: no
+default/c         sidecar   a        disconnected   -             disconnected for 12 s
 Member b does not respond within 1s
 ";
         assert_eq!(printed(&status(), Output::Table), expected);

@@ -42,8 +42,8 @@ impl ConfigState {
             Self::Starting => "starting".to_owned(),
             Self::Synced => "synced".to_owned(),
             Self::Behind(count) => format!("{count} behind"),
-            Self::Refused => "refused".to_owned(),
-            Self::Gone => "gone".to_owned(),
+            Self::Refused => "rejected".to_owned(),
+            Self::Gone => "disconnected".to_owned(),
         }
     }
 }
