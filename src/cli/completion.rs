@@ -11,10 +11,8 @@ const FISH_DEPTH: usize = 2;
 
 /// The script for `shell`. It offers no hidden flags or commands.
 pub(crate) fn script(shell: Shell, command: &Command) -> Vec<u8> {
-    let mut command = visible(command).mut_subcommand("mesh", |mesh| {
-        mesh.mut_subcommand("get", |get| get.mut_arg("kind", with_kinds))
-            .mut_subcommand("delete", |delete| delete.mut_arg("names", with_kinds))
-    });
+    let mut command =
+        visible(command).mut_subcommand("mesh", |mesh| mesh.mut_subcommands(|verb| verb.mut_args(with_kinds)));
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command, "meshstore", &mut script);
     if shell == Shell::Fish {
@@ -42,8 +40,11 @@ fn without_optional_value(flag: &Arg) -> Arg {
     switch.help(flag.get_help().cloned().unwrap_or_default()).global(flag.is_global_set())
 }
 
-/// Only completion has this list: the command itself also takes short names, groups and lists.
+/// Offers the kinds for `mesh get` and `mesh delete`. The real commands cannot have this list: they also take short names and groups.
 fn with_kinds(argument: Arg) -> Arg {
+    if !["kind", "names"].contains(&argument.get_id().as_str()) {
+        return argument;
+    }
     let plurals: BTreeSet<_> = Kind::ALL.iter().map(|kind| kind.names().plural).collect();
     argument.value_parser(PossibleValuesParser::new(plurals))
 }
