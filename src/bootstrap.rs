@@ -1,7 +1,6 @@
 //! Creates a cluster and its mesh in a data directory: the CA, the administrator's certificate, join tokens.
 //!
-//! - Each mesh gets a trust domain with a random name, unless the operator names one. So no two meshes can be taken for
-//!   each other.
+//! - Each mesh gets a trust domain with a random name, unless the operator names one. So no two meshes can be confused.
 //! - Everything is recorded in the replicated log, as later: the CA's certificates, the join tokens, the
 //!   administrator's certificate.
 //! - Keys under `/mesh/` that are older than the mesh were never validated. Bootstrap refuses them, since they would become
@@ -54,7 +53,7 @@ pub(crate) struct Bootstrapped {
     /// One file for each token.
     pub(crate) tokens: Vec<PathBuf>,
     /// The hash of the issuing certificate, by which invited members check this one.
-    pub(crate) authority: CaCertHash,
+    pub(crate) ca_cert_hash: CaCertHash,
     /// Names of invited members, and the secret with which each joins.
     pub(crate) invitations: Vec<(String, JoinToken)>,
 }
@@ -67,20 +66,20 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<Bootstrapped> {
     // Others may read `ca.crt`, which every sidecar needs.
     make_dir(&settings.credentials_dir, 0o755)?;
     let member = Member::start(settings.member.clone()).await?;
-    let outcome = found(&member, settings).await;
+    let outcome = create_mesh(&member, settings).await;
     member.shutdown().await?;
     outcome
 }
 
-async fn found(member: &Member, settings: &Settings) -> anyhow::Result<Bootstrapped> {
-    let custody = workload_ca_keys(&settings.member.data_dir);
+async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Bootstrapped> {
+    let key_store = workload_ca_keys(&settings.member.data_dir);
     let log = member.ledger_log();
     let own = member.ledger().genesis()?.map(|genesis| genesis.trust_domain);
-    check_credentials(&settings.credentials_dir, own.or(custody.trust_domain()?).as_ref())?;
+    check_credentials(&settings.credentials_dir, own.or(key_store.trust_domain()?).as_ref())?;
     let trust_domain = if let Some(genesis) = member.ledger().genesis()? {
-        let (existing, asked) = (genesis.trust_domain, &settings.trust_domain);
+        let existing = genesis.trust_domain;
         ensure!(
-            asked.as_ref().is_none_or(|asked| *asked == existing),
+            settings.trust_domain.as_ref().is_none_or(|requested| *requested == existing),
             "this data directory belongs to the trust domain {existing} already: leave --trust-domain out to keep it, or name another --data-dir"
         );
         existing
@@ -89,17 +88,17 @@ async fn found(member: &Member, settings: &Settings) -> anyhow::Result<Bootstrap
         let trust_domain = match &settings.trust_domain {
             Some(named) => named.clone(),
             // An interrupted run may have made the keys already.
-            None => custody.trust_domain()?.unwrap_or_else(random_trust_domain),
+            None => key_store.trust_domain()?.unwrap_or_else(random_trust_domain),
         };
-        let genesis = custody.create(&trust_domain, Time::now())?;
+        let genesis = key_store.create(&trust_domain, Time::now())?;
         log.propose(LedgerCommand::Genesis(genesis)).await??;
         trust_domain
     };
     member.found_member_authority()?;
-    let authority = Arc::new(CaSigner::open(&custody, member.ledger())?);
+    let signer = Arc::new(CaSigner::open(&key_store, member.ledger())?);
     let limits = ca::Limits::default();
     let admin_ttl = limits.admin_ttl;
-    let issuer = Issuer::new(log, member.ledger(), authority, limits);
+    let issuer = Issuer::new(log, member.ledger(), signer, limits);
     let credentials = write_admin(&issuer, &trust_domain, admin_ttl, settings).await?;
     let tokens = write_tokens(&issuer, settings).await?;
     let genesis = member.ledger().genesis()?.context("the CA was created above")?;
@@ -108,14 +107,14 @@ async fn found(member: &Member, settings: &Settings) -> anyhow::Result<Bootstrap
         let (token, _) = issuer.invite(name.clone(), false, Some(TOKEN_TTL)).await?;
         invitations.push((name.clone(), token));
     }
-    let authority = CaCertHash::of(&genesis.issuing);
-    Ok(Bootstrapped { trust_domain, credentials, tokens, authority, invitations })
+    let ca_cert_hash = CaCertHash::of(&genesis.issuing);
+    Ok(Bootstrapped { trust_domain, credentials, tokens, ca_cert_hash, invitations })
 }
 
 /// Refuses a directory with the credentials of another mesh, which could not be administered without them. `own`: this mesh, if it
 /// exists already.
-fn check_credentials(folder: &Path, own: Option<&TrustDomain>) -> anyhow::Result<()> {
-    let path = folder.join("ca.crt");
+fn check_credentials(directory: &Path, own: Option<&TrustDomain>) -> anyhow::Result<()> {
+    let path = directory.join("ca.crt");
     if !path.exists() {
         return Ok(());
     }
@@ -123,8 +122,8 @@ fn check_credentials(folder: &Path, own: Option<&TrustDomain>) -> anyhow::Result
     ensure!(
         own == Some(&found),
         "{} has the administrator's credentials of another mesh, {found}: name another directory by --credentials-dir, or delete \
-         this one if that mesh is gone",
-        folder.display()
+         this one if that mesh no longer exists",
+        directory.display()
     );
     Ok(())
 }
@@ -170,12 +169,12 @@ async fn write_admin(
 
 /// Writes each token to a file `NAMESPACE.ACCOUNT.NUMBER`, and keeps the files that exist.
 async fn write_tokens(issuer: &Issuer, settings: &Settings) -> anyhow::Result<Vec<PathBuf>> {
-    let folder = settings.credentials_dir.join("tokens");
-    make_dir(&folder, 0o700)?;
+    let directory = settings.credentials_dir.join("tokens");
+    make_dir(&directory, 0o700)?;
     let mut written = Vec::new();
     for (namespace, account, count) in &settings.join {
         let mut free =
-            (1..).map(|n: usize| folder.join(format!("{namespace}.{account}.{n}"))).filter(|path| !path.exists());
+            (1..).map(|n: usize| directory.join(format!("{namespace}.{account}.{n}"))).filter(|path| !path.exists());
         for path in free.by_ref().take(*count) {
             let (token, ..) =
                 issuer.create_token(namespace.clone(), account.clone(), ca::Labels::new(), Some(TOKEN_TTL)).await?;

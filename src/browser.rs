@@ -5,7 +5,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// Opens a page, if there is a desktop. Otherwise the printed address has to do.
+/// Opens a page, if there is a desktop. Otherwise the user opens the printed URL.
 pub(crate) fn open(url: &str) {
     let desktop =
         ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| env::var_os(name).is_some_and(|value| !value.is_empty()));

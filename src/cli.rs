@@ -43,7 +43,7 @@ use clap::{
     CommandFactory, FromArgMatches, Parser,
     error::{ContextKind, ContextValue, ErrorKind},
 };
-use connection::Flags;
+use connection::ConnectionFlags;
 use failure::{Exit, Failure};
 use std::{
     ffi::{OsStr, OsString},
@@ -59,7 +59,7 @@ use std::{
 #[command(infer_subcommands = true)]
 struct Cli {
     #[command(flatten)]
-    flags: Flags,
+    flags: ConnectionFlags,
     #[command(subcommand)]
     command: Command,
 }
@@ -140,7 +140,7 @@ fn parse<T: Into<OsString> + Clone>(line: impl IntoIterator<Item = T>) -> Result
 }
 
 /// Commands that other programs have, and what they are called here.
-const KNOWN_ELSEWHERE: [(&str, &str); 14] = [
+const FOREIGN_COMMANDS: [(&str, &str); 14] = [
     ("analyze", "mesh analyze"),
     ("apply", "mesh apply"),
     ("create", "mesh apply"),
@@ -161,7 +161,7 @@ const KNOWN_ELSEWHERE: [(&str, &str); 14] = [
 fn with_suggestion(mut error: clap::Error, name: &str) -> clap::Error {
     let is_unknown = error.kind() == ErrorKind::InvalidSubcommand
         && error.get(ContextKind::InvalidSubcommand) == Some(&ContextValue::String(name.to_owned()));
-    if let Some((_, here)) = KNOWN_ELSEWHERE.iter().find(|(known, _)| is_unknown && *known == name) {
+    if let Some((_, here)) = FOREIGN_COMMANDS.iter().find(|(known, _)| is_unknown && *known == name) {
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![(*here).to_owned()]));
     }
     error
@@ -218,7 +218,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Server(arguments) => Box::pin(arguments.run()).await,
         Command::Run(arguments) => Box::pin(arguments.run()).await,
         Command::Host(host) | Command::FormerHost(host) => host.run().await,
-        Command::Internal(part) => part.run().map_err(run::part_failed),
+        Command::Internal(part) => part.run().map_err(run::helper_failed),
         Command::Proxy(proxy) => Box::pin(proxy.run()).await,
         Command::Cluster(cluster) => Box::pin(cluster.run(&cli.flags)).await,
         Command::Mesh(mesh) => mesh.run().await,
@@ -278,7 +278,7 @@ mod tests {
 
     #[test]
     fn commands_of_other_programs_are_translated() {
-        for (name, here) in KNOWN_ELSEWHERE {
+        for (name, here) in FOREIGN_COMMANDS {
             let error = parse(["meshstore", name]).unwrap_err().to_string();
             assert!(error.contains(&format!("'{here}'")), "{name}: {error}");
         }

@@ -68,9 +68,9 @@ pub(crate) struct Settings {
     pub(crate) listen_mesh: SocketAddr,
     /// `HOST:PORT` at which proxies and other members reach the mesh port.
     pub(crate) advertise_mesh: String,
-    /// Everybody on this host may use the dashboard without signing in.
+    /// Every user of this host may use the dashboard without signing in.
     pub(crate) open_dashboard: bool,
-    /// What callers may cost.
+    /// Resource limits for clients.
     pub(crate) limits: ServerLimits,
 }
 
@@ -200,7 +200,7 @@ fn open_peer_ports(settings: &Settings) -> anyhow::Result<Vec<TcpListener>> {
     Ok(Vec::new())
 }
 
-/// Serves other members on the Raft thread, until that thread ends.
+/// Serves other members on the Raft thread, until that thread exits.
 fn serve_peers(member: &Member, ports: Vec<TcpListener>, raft_thread: &RaftThread) -> anyhow::Result<()> {
     let Some(PeerPort { tls, routes, proves_members }) = member.peer_port()? else { return Ok(()) };
     let tasks = member.supervisor().group(CancellationToken::new());

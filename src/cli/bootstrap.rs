@@ -70,8 +70,9 @@ impl Args {
              --listen-mesh-addr {endpoint} --initial-cluster-state existing\nThen run this on the next host (each invitation works once, within a day):"
         )?;
         for (name, token) in &done.invitations {
-            let authority = done.authority.to_string();
-            let line = cluster::JoinLine { endpoint: &endpoint, name, token: token.reveal(), authority: &authority };
+            let ca_cert_hash = done.ca_cert_hash.to_string();
+            let line =
+                cluster::JoinLine { endpoint: &endpoint, name, token: token.reveal(), ca_cert_hash: &ca_cert_hash };
             writeln!(stdout, "{line}")?;
         }
         Ok(())
@@ -118,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn the_member_is_founded_with_the_flags_that_its_server_has() {
+    fn the_member_is_bootstrapped_with_the_flags_of_its_server() {
         let flags = ["bootstrap", "--name", "a", "--initial-advertise-peer-urls", "http://10.0.0.1:2380"];
         let token = ["--initial-cluster-token", "mesh", "--data-dir", "/d"];
         let member = Line::try_parse_from(flags.iter().chain(&token)).unwrap().args.resolve().unwrap().member;
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_quiet_unless_told_otherwise() {
+    fn the_default_log_level_is_warn() {
         let level = |line: &[&str]| Line::try_parse_from(line).unwrap().args.logging.level().to_owned();
         assert_eq!(level(&["bootstrap"]), "warn");
         assert_eq!(level(&["bootstrap", "--log-level", "debug"]), "debug");

@@ -16,7 +16,7 @@ use client::{Client, MemberInfo, Probed};
 
 use super::{
     bootstrap,
-    connection::Flags,
+    connection::ConnectionFlags,
     etcd::Context,
     failure::{Exit, Failure},
     token,
@@ -32,25 +32,25 @@ pub(crate) enum Cluster {
     Bootstrap(Box<bootstrap::Args>),
     Join(Box<join::JoinArgs>),
     /// Prints the members with their role, health and lag
-    #[command(visible_alias = "status", args = Flags::global())]
+    #[command(visible_alias = "status", args = ConnectionFlags::global())]
     #[command(after_help = "Example:
   meshstore cluster members --server 10.0.0.1,10.0.0.2
   meshstore cluster status -o yaml")]
     Members,
     /// Checks that the cluster can commit an entry, and measures how long that takes
-    #[command(args = Flags::global(), after_help = "Example:\n  meshstore cluster probe")]
+    #[command(args = ConnectionFlags::global(), after_help = "Example:\n  meshstore cluster probe")]
     Probe,
     Add(Box<invite::AddArgs>),
     /// Promotes a learner to a voting member
-    #[command(args = Flags::global(), after_help = "Example:\n  meshstore cluster promote c")]
+    #[command(args = ConnectionFlags::global(), after_help = "Example:\n  meshstore cluster promote c")]
     Promote(OneArgs),
     /// Removes a member from the cluster permanently; it may be the leader
-    #[command(args = Flags::global(), after_help = "Example:\n  meshstore cluster remove c")]
+    #[command(args = ConnectionFlags::global(), after_help = "Example:\n  meshstore cluster remove c")]
     Remove(OneArgs),
-    #[command(args = Flags::beside_mesh_port())]
+    #[command(args = ConnectionFlags::without_server())]
     Replace(Box<invite::ReplaceArgs>),
     /// Transfers leadership to another member
-    #[command(args = Flags::global(), after_help = "Example:\n  meshstore cluster transfer b")]
+    #[command(args = ConnectionFlags::global(), after_help = "Example:\n  meshstore cluster transfer b")]
     Transfer(OneArgs),
     #[command(subcommand)]
     Token(token::Token),
@@ -59,7 +59,7 @@ pub(crate) enum Cluster {
 }
 
 impl Cluster {
-    pub(crate) async fn run(self, flags: &Flags) -> Result<(), Failure> {
+    pub(crate) async fn run(self, flags: &ConnectionFlags) -> Result<(), Failure> {
         let context = Context::new(flags);
         match self {
             Self::Bootstrap(command) => command.run().await,
@@ -95,9 +95,9 @@ async fn probe(context: &Context) -> Result<(), Failure> {
     let client = context.client()?;
     // Connects first, so that the time is that of the entry alone.
     client.versions().await?;
-    let begun = Instant::now();
+    let started = Instant::now();
     let Probed { index, cluster_version } = client.probe().await?;
-    let took = begun.elapsed().as_secs_f64() * 1000.0;
+    let took = started.elapsed().as_secs_f64() * 1000.0;
     Ok(writeln!(io::stdout(), "committed entry {index} in {took:.1} ms (cluster version {cluster_version})")?)
 }
 

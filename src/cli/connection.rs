@@ -18,7 +18,7 @@ const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(5);
 /// Flags of all commands of etcdctl, which may come before the command's name too. A flag overrides its variable.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection and output")]
-pub(crate) struct Flags {
+pub(crate) struct ConnectionFlags {
     /// Address or client URL of one or more servers [env: `MESHSTORE_SERVER`] [default: 127.0.0.1:2379]
     #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
     pub(crate) server: Option<Vec<String>>,
@@ -67,7 +67,7 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_parser = bool_flags::parse)]
     pub(crate) hex: Option<bool>,
-    /// Takes the place of `MESHSTORE_SERVER`.
+    /// Overrides `MESHSTORE_SERVER`.
     #[arg(skip)]
     pub(crate) mesh_ports: Option<String>,
 }
@@ -111,7 +111,7 @@ impl Default for Connection {
     }
 }
 
-impl Flags {
+impl ConnectionFlags {
     /// The flags for a subcommand. They are global, so clap passes their values up to the top-level flags, where commands
     /// read them. A value after the subcommand's name overrides one before it.
     pub(crate) fn global() -> Vec<clap::Arg> {
@@ -120,7 +120,7 @@ impl Flags {
     }
 
     /// The same for a command that also connects to a mesh port, which its own `--server` names.
-    pub(crate) fn beside_mesh_port() -> Vec<clap::Arg> {
+    pub(crate) fn without_server() -> Vec<clap::Arg> {
         Self::global().into_iter().filter(|flag| flag.get_id() != "server").collect()
     }
 
@@ -146,7 +146,7 @@ impl Flags {
         let endpoints: Vec<String> = match (self.endpoints.or(of_flag).or(listed), mesh_ports) {
             (Some(endpoints), _) => endpoints,
             (None, Some(list)) => {
-                list.split_terminator(',').map(server_flag::store_beside).collect::<Result<_, _>>()?
+                list.split_terminator(',').map(server_flag::store_endpoint_of_mesh_address).collect::<Result<_, _>>()?
             }
             (None, None) => default.endpoints,
         };
@@ -192,7 +192,7 @@ pub(crate) async fn user(
     let (name, password) = match (password, name.split_once(':')) {
         (Some(Secret(password)), _) => (name, Password::new(password)),
         (None, Some((name, password))) => (name.to_owned(), Password::new(password.to_owned())),
-        (None, None) => (name, password::ask(prompt).await?),
+        (None, None) => (name, password::prompt_for(prompt).await?),
     };
     Ok(Some(User { name, password }))
 }

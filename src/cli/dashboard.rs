@@ -6,7 +6,7 @@ use client::mesh::{SignInRequest, SignInResponse};
 
 use super::{
     failure::{Exit, Failure},
-    mesh::{Administration, failed},
+    mesh::{AdminFlags, failed},
 };
 use crate::browser;
 
@@ -26,17 +26,17 @@ pub(crate) struct DashboardArgs {
     #[arg(long)]
     token: bool,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl DashboardArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.administration.client().await?;
-        let answer = client.dashboard_sign_in(SignInRequest { session: self.token }).await.map_err(failed)?;
+        let client = self.admin.client().await?;
+        let response = client.dashboard_sign_in(SignInRequest { session: self.token }).await.map_err(failed)?;
         if self.token {
-            return Ok(writeln!(io::stdout(), "{}", answer.token)?);
+            return Ok(writeln!(io::stdout(), "{}", response.token)?);
         }
-        let link = link(&answer).ok_or_else(|| {
+        let link = link(&response).ok_or_else(|| {
             let failure = Failure::new(Exit::Error, "the server does not say where its client port is");
             failure.hint("start it with --advertise-client-urls")
         })?;
@@ -49,7 +49,7 @@ impl DashboardArgs {
 }
 
 /// Browsers do not send what follows `#`, so that no log has the token.
-fn link(answer: &SignInResponse) -> Option<String> {
-    let url = answer.urls.first()?;
-    Some(format!("{}/dashboard/#token={}", url.trim_end_matches('/'), answer.token))
+fn link(response: &SignInResponse) -> Option<String> {
+    let url = response.urls.first()?;
+    Some(format!("{}/dashboard/#token={}", url.trim_end_matches('/'), response.token))
 }

@@ -33,7 +33,7 @@ use client::Client;
 use types::LeaseId;
 
 use crate::cli::{
-    connection::{Connection, Flags},
+    connection::{Connection, ConnectionFlags},
     failure::Failure,
     output::{Format, Response},
 };
@@ -92,7 +92,7 @@ pub(crate) struct Context {
 
 impl Context {
     /// Resolves the flags and etcdctl's environment variables. Prompts for a missing password.
-    pub(crate) async fn new(flags: &Flags) -> Result<Self, Failure> {
+    pub(crate) async fn new(flags: &ConnectionFlags) -> Result<Self, Failure> {
         Ok(Self { connection: flags.clone().resolve(|name| std::env::var(name).ok()).await?, is_top_level: false })
     }
 
@@ -126,19 +126,19 @@ pub(crate) fn hide_below_store(command: clap::Command) -> clap::Command {
 
 /// Gives `command` the connection flags, if it is one of etcdctl's.
 pub(crate) fn with_connection_flags(command: clap::Command) -> clap::Command {
-    let local = || Flags::global().into_iter().map(|flag| flag.global(false));
+    let local = || ConnectionFlags::global().into_iter().map(|flag| flag.global(false));
     match command.get_name() {
         "store" => command.args(local()).mut_subcommands(with_connection_flags),
         // Only some of its commands connect to a server. They have the flags themselves.
         "snapshot" => command.args(local()),
-        name if <Command as clap::Subcommand>::has_subcommand(name) => command.args(Flags::global()),
+        name if <Command as clap::Subcommand>::has_subcommand(name) => command.args(ConnectionFlags::global()),
         _ => command,
     }
 }
 
 impl Command {
     /// `is_top_level`: whether it was typed without `store`.
-    pub(crate) async fn run(self, flags: &Flags, is_top_level: bool) -> Result<(), Failure> {
+    pub(crate) async fn run(self, flags: &ConnectionFlags, is_top_level: bool) -> Result<(), Failure> {
         let context = async { Ok::<_, Failure>(Context { is_top_level, ..Context::new(flags).await? }) };
         match self {
             Self::Get(command) => command.run(context.await?).await,

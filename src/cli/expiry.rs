@@ -10,7 +10,7 @@ pub(crate) fn display(expires_at: i64) -> String {
 
 fn display_at(expires_at: i64, now: Time) -> String {
     match u64::try_from(expires_at).ok().and_then(Time::new) {
-        Some(end) => format!("{}, in {}", end.rfc3339(), rounded_duration(end.since(now))),
+        Some(expiry) => format!("{}, in {}", expiry.rfc3339(), rounded_duration(expiry.since(now))),
         None => "never".to_owned(),
     }
 }

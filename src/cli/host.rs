@@ -18,7 +18,7 @@ use super::{
     cluster::credential::unwritable,
     duration, expiry,
     failure::{Exit, Failure},
-    mesh::{Administration, apply_one, failed},
+    mesh::{AdminFlags, apply_one, failed},
     proxy::unreadable,
 };
 
@@ -26,7 +26,7 @@ use super::{
 const PREFIX: &str = "meshstore-host-";
 /// The file in the host's directory that says which mesh it has joined.
 const FILE: &str = "host.json";
-/// How often a running program looks whether the host's certificate has to be renewed.
+/// How often a running program checks whether the host's certificate has to be renewed.
 const RENEWAL_INTERVAL: Duration = Duration::from_hours(1);
 const INVITE_AGAIN: &str = "run 'meshstore host invite' where the administrator's credentials are, and its output here";
 
@@ -59,7 +59,7 @@ pub(crate) struct InviteArgs {
     #[arg(long, value_name = "TIME", value_parser = duration::parse_ttl)]
     ttl: Option<Duration>,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 /// Joins this host to a mesh, so that 'meshstore run' works here
@@ -115,8 +115,8 @@ impl Host {
 
 impl InviteArgs {
     pub(crate) async fn run(mut self) -> Result<(), Failure> {
-        let advertised = self.administration.advertised(self.advertise)?;
-        let client = self.administration.client().await?;
+        let advertised = self.admin.advertised(self.advertise)?;
+        let client = self.admin.client().await?;
         let grant = json!({
             "apiVersion": "meshstore.io/v1",
             "kind": "HostGrant",
@@ -125,11 +125,11 @@ impl InviteArgs {
         });
         apply_one(&client, &format!("HostGrant {}", self.host), &grant).await?;
         let token = client.create_join_token(&hosts(), &self.host, &[].into(), self.ttl).await.map_err(failed)?;
-        let servers = if advertised.is_empty() { self.administration.outward_servers().await? } else { advertised };
+        let servers = if advertised.is_empty() { self.admin.external_servers().await? } else { advertised };
         let membership = Membership {
             host: self.host.to_string(),
             servers: servers.iter().map(ToString::to_string).collect(),
-            roots: fs::read_to_string(self.administration.roots()?)?,
+            roots: fs::read_to_string(self.admin.roots()?)?,
         };
         if servers.iter().all(ServerAddress::is_loopback) {
             writeln!(
@@ -160,7 +160,7 @@ impl JoinArgs {
         let dir = self.dir.path();
         let config =
             Config { token: Some(JoinToken::new(&token)), ..membership.config(dir.clone()).ok_or_else(malformed)? };
-        let mesh = proxy::host_credentials(&config).await.map_err(refused)?.trust_domain();
+        let mesh = proxy::host_credentials(&config).await.map_err(identity_failure)?.trust_domain();
         let file = dir.join(FILE);
         tls::write_private(&file, json!(membership).to_string().as_bytes())
             .map_err(|error| unwritable(&file, &error))?;
@@ -187,7 +187,7 @@ impl HostDir {
         let config = serde_json::from_slice::<Membership>(&saved).ok().and_then(|saved| saved.config(self.path()));
         let config =
             config.ok_or_else(|| Failure::bad_args(format!("{} is damaged", file.display())).hint(INVITE_AGAIN))?;
-        let credentials = proxy::host_credentials(&config).await.map_err(refused)?;
+        let credentials = proxy::host_credentials(&config).await.map_err(identity_failure)?;
         Ok(Some(JoinedHost { config, credentials }))
     }
 }
@@ -206,8 +206,8 @@ impl Membership {
 }
 
 impl JoinedHost {
-    /// The settings by which a proxy of this host enters the mesh.
-    pub(super) fn admission(&self) -> Config {
+    /// The servers, trust bundle and credentials with which a proxy of this host joins the mesh.
+    pub(super) fn join_config(&self) -> Config {
         Config {
             servers: self.config.servers.clone(),
             trust_bundle: self.credentials.bundle().to_pem().into_bytes(),
@@ -238,7 +238,7 @@ fn hosts() -> Namespace {
     Namespace::parse(HOSTS_NAMESPACE).expect("a DNS label")
 }
 
-fn refused(error: IdentityError) -> Failure {
+fn identity_failure(error: IdentityError) -> Failure {
     match error {
         IdentityError::OtherMesh(dir) | IdentityError::OtherWorkload { dir, .. } => {
             let text = format!("{} belongs to another mesh, or to a host of another name", dir.display());

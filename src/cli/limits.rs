@@ -40,10 +40,10 @@ pub(crate) fn change_limits(changes: &[String], sets: &mut [&mut dyn Limits]) ->
     changes.iter().try_for_each(|change| {
         let (name, value) = change.split_once('=').unwrap_or((change, ""));
         let name = RENAMED.iter().find(|(former, _)| *former == name).map_or(name, |(_, now)| now);
-        let refused = |reason: String| Failure::bad_args(format!("--limit {change}: {reason}"));
+        let invalid = |reason: String| Failure::bad_args(format!("--limit {change}: {reason}"));
         match sets.iter_mut().find_map(|limits| limits.set(name, value)) {
-            Some(set) => set.map_err(|error| refused(error.to_string())),
-            None => Err(refused(format!("there is no limit {name:?} here")).hint(hint(name, sets))),
+            Some(set) => set.map_err(|error| invalid(error.to_string())),
+            None => Err(invalid(format!("there is no limit {name:?} here")).hint(hint(name, sets))),
         }
     })
 }

@@ -48,7 +48,7 @@ const FORMER_VARIABLE: &str = "MESHSTORE_MESH_ENDPOINT";
 /// Connects to a mesh port as an administrator.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Connection")]
-pub(crate) struct Administration {
+pub(crate) struct AdminFlags {
     #[command(flatten)]
     server: ServerFlag,
     /// The former name of --server
@@ -67,7 +67,7 @@ pub(crate) fn default_mesh_address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 15012))
 }
 
-impl Administration {
+impl AdminFlags {
     /// The mesh ports of the servers: at least one.
     pub(crate) fn servers(&self) -> Result<Vec<ServerAddress>, Failure> {
         let sources = [self.mesh_endpoint.clone(), self.server.addresses()?, of_variable(FORMER_VARIABLE)?];
@@ -99,7 +99,7 @@ impl Administration {
     }
 
     /// The mesh ports as other hosts reach them. A server on loopback may also listen on this host's own address.
-    pub(crate) async fn outward_servers(&self) -> Result<Vec<ServerAddress>, Failure> {
+    pub(crate) async fn external_servers(&self) -> Result<Vec<ServerAddress>, Failure> {
         let servers = self.servers()?;
         if let [only] = &servers[..]
             && let Ok(local) = only.to_string().parse::<SocketAddr>()
@@ -130,26 +130,26 @@ impl Administration {
     /// A client with the administrator's certificate, which is renewed if half of its lifetime is over. It verifies the
     /// server's SPIFFE ID.
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
-        let folder = self.folder()?;
-        let credentials = read_credentials(&folder)?;
-        credential::check_end(&credentials, &folder)?;
+        let directory = self.directory()?;
+        let credentials = read_credentials(&directory)?;
+        credential::check_expiry(&credentials, &directory)?;
         let client = self.client_with(&credentials)?;
-        let is_renewed = credential::renew_if_due(&client, &credentials, &folder).await;
-        if is_renewed { self.client_with(&read_credentials(&folder)?) } else { Ok(client) }
+        let is_renewed = credential::renew_if_due(&client, &credentials, &directory).await;
+        if is_renewed { self.client_with(&read_credentials(&directory)?) } else { Ok(client) }
     }
 
     /// Replaces the administrator's certificate and roots by those of the active CA. Returns a client with them.
     pub(crate) async fn renewed_client(&self, client: &Client) -> Result<Client, Failure> {
-        let folder = self.folder()?;
-        if let Some(svid) = read_credentials(&folder)?.svid() {
-            credential::renew(client, &svid, &folder).await?;
+        let directory = self.directory()?;
+        if let Some(svid) = read_credentials(&directory)?.svid() {
+            credential::renew(client, &svid, &directory).await?;
         }
-        self.client_with(&read_credentials(&folder)?)
+        self.client_with(&read_credentials(&directory)?)
     }
 
     /// The trust domain of the mesh.
     pub(crate) fn trust_domain(&self) -> Result<TrustDomain, Failure> {
-        Ok(read_credentials(&self.folder()?)?.trust_domain())
+        Ok(read_credentials(&self.directory()?)?.trust_domain())
     }
 
     /// A client with these credentials.
@@ -164,11 +164,11 @@ impl Administration {
 
     /// The file with the mesh's root certificates.
     pub(crate) fn roots(&self) -> Result<PathBuf, Failure> {
-        Ok(self.folder()?.join("ca.crt"))
+        Ok(self.directory()?.join("ca.crt"))
     }
 
-    fn folder(&self) -> Result<PathBuf, Failure> {
-        let default = || Some(PathBuf::from(CREDENTIALS)).filter(|folder| folder.join("admin.crt").exists());
+    fn directory(&self) -> Result<PathBuf, Failure> {
+        let default = || Some(PathBuf::from(CREDENTIALS)).filter(|directory| directory.join("admin.crt").exists());
         self.credentials.clone().or_else(default).ok_or_else(|| {
             let failure = Failure::bad_args("this command needs the administrator's certificate");
             failure.hint(
@@ -178,8 +178,8 @@ impl Administration {
     }
 }
 
-fn read_credentials(folder: &Path) -> Result<Credentials, Failure> {
-    let file = |name| folder.join(name);
+fn read_credentials(directory: &Path) -> Result<Credentials, Failure> {
+    let file = |name| directory.join(name);
     let credentials = Credentials::from_files(&file("admin.crt"), &file("admin.key"), &file("ca.crt"));
     credentials.map_err(|error| Failure::bad_args(format!("--credentials: {error}")))
 }
@@ -240,7 +240,7 @@ pub(crate) struct ApplyArgs {
     #[arg(short, long)]
     namespace: Option<String>,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 #[derive(Debug, clap::Args)]
@@ -262,7 +262,7 @@ pub(crate) struct GetArgs {
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 #[derive(Debug, clap::Args)]
@@ -284,7 +284,7 @@ pub(crate) struct DeleteArgs {
     #[arg(long, value_name = "MODE", num_args = 0..=1, require_equals = true, action = clap::ArgAction::Set,
         default_value = "none", default_missing_value = "server", hide_default_value = true, value_parser = dry_run)]
     dry_run: bool,
-    /// Refuse to delete what other resources refer to, instead of warning
+    /// Fail instead of warning if other resources refer to a deleted one
     #[arg(long)]
     strict: bool,
     /// Succeed also if a resource does not exist
@@ -294,7 +294,7 @@ pub(crate) struct DeleteArgs {
     #[arg(short, long)]
     namespace: Option<String>,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 /// Parses kubectl's values of `--dry-run`, or a bool.
@@ -337,8 +337,8 @@ pub(crate) fn failed(error: ClientError) -> Failure {
         ClientError::Unavailable { .. } => "is the server running? use --server for another address",
         ClientError::Uncertain { .. } => "run the same command again: it is safe to repeat",
         ClientError::Refused { code: Code::OutOfRange, text } if text.contains("message length too large") => {
-            let refused = Failure::new(Exit::Error, "the files are larger than the server accepts in one call");
-            return refused.hint("send them in several calls, or raise the server's --limit apply-bytes-max");
+            let failure = Failure::new(Exit::Error, "the files are larger than the server accepts in one call");
+            return failure.hint("send them in several calls, or raise the server's --limit apply-bytes-max");
         }
         ClientError::Denied { .. } => "are the files in --credentials those of this cluster's administrator?",
         _ => return error.into(),
@@ -350,10 +350,10 @@ impl ApplyArgs {
     async fn run(self) -> Result<(), Failure> {
         let mut sources = files::collect(&self.filenames, self.recursive)?;
         let default_namespace = default_namespace(self.namespace, &sources)?;
-        let client = self.administration.client().await?;
+        let client = self.admin.client().await?;
         let deletions = self.prune.deletions(&client, &sources, &default_namespace).await?;
         sources.extend(deletions);
-        let client = self.administration.sending(&sources).client().await?;
+        let client = self.admin.sending(&sources).client().await?;
         let request = ApplyRequest { sources, dry_run: self.dry_run, default_namespace, strict: self.strict };
         let response = client.mesh_apply(request).await.map_err(failed)?;
         let ApplyResponse { changes, problems, warnings, revision } = response;
@@ -370,7 +370,7 @@ impl DeleteArgs {
         let default_namespace = default_namespace(self.namespace, &sources)?;
         let names = named_resources(&self.names, &default_namespace)?;
         let dry_run = self.dry_run;
-        let client = self.administration.sending(&sources).client().await?;
+        let client = self.admin.sending(&sources).client().await?;
         let request = DeleteRequest {
             names,
             sources,
@@ -416,15 +416,15 @@ impl GetArgs {
             revision: self.rev,
         };
         let name = request.name.clone();
-        let place = if self.all_namespaces { String::new() } else { format!(" in namespace {}", request.namespace) };
-        let mut response = self.administration.client().await?.mesh_get(request).await.map_err(failed)?;
+        let scope = if self.all_namespaces { String::new() } else { format!(" in namespace {}", request.namespace) };
+        let mut response = self.admin.client().await?.mesh_get(request).await.map_err(failed)?;
         warn_of(&response.unreadable)?;
         if response.resources.is_empty() {
             if one {
-                let failure = Failure::new(Exit::Error, format!("{name} not found{place}"));
+                let failure = Failure::new(Exit::Error, format!("{name} not found{scope}"));
                 return Err(failure.hint("run 'meshstore mesh get all -A' for all resources"));
             }
-            writeln!(io::stderr(), "No resources found{place}")?;
+            writeln!(io::stderr(), "No resources found{scope}")?;
         }
         // An earlier version is printed to be applied again, which its `resourceVersion` would forbid.
         if self.rev == 0 {
@@ -456,12 +456,7 @@ pub(super) async fn apply_and_print(client: &Client, resource: &serde_json::Valu
 }
 
 /// Deletes a resource for another command, and prints the result.
-pub(super) async fn delete_one(
-    administration: Administration,
-    kind: &str,
-    namespace: &str,
-    name: &str,
-) -> Result<(), Failure> {
+pub(super) async fn delete_one(admin: AdminFlags, kind: &str, namespace: &str, name: &str) -> Result<(), Failure> {
     let (names, namespace) = (vec![kind.to_owned(), name.to_owned()], Some(namespace.to_owned()));
     DeleteArgs {
         names,
@@ -472,7 +467,7 @@ pub(super) async fn delete_one(
         strict: false,
         ignore_not_found: false,
         namespace,
-        administration,
+        admin,
     }
     .run()
     .await

@@ -30,7 +30,7 @@ impl fmt::Debug for Secret {
 }
 
 /// Prompts for a password. Restores the terminal, also after Ctrl-C.
-pub(crate) async fn ask(prompt: &str) -> Result<Password, Failure> {
+pub(crate) async fn prompt_for(prompt: &str) -> Result<Password, Failure> {
     let no_echo = NoEcho::start()?;
     write!(io::stderr(), "{prompt}")?;
     let line = line().await;
@@ -41,9 +41,9 @@ pub(crate) async fn ask(prompt: &str) -> Result<Password, Failure> {
 }
 
 /// Prompts for a new password twice.
-pub(crate) async fn ask_new(user: &str) -> Result<Password, Failure> {
-    let password = ask(&format!("Password of {user}: ")).await?;
-    let again = ask(&format!("Type password of {user} again for confirmation: ")).await?;
+pub(crate) async fn prompt_new(user: &str) -> Result<Password, Failure> {
+    let password = prompt_for(&format!("Password of {user}: ")).await?;
+    let again = prompt_for(&format!("Type password of {user} again for confirmation: ")).await?;
     if password == again { Ok(password) } else { Err(Failure::bad_args("given passwords are different")) }
 }
 
@@ -52,7 +52,7 @@ pub(crate) async fn piped() -> Result<Password, Failure> {
     line().await
 }
 
-/// Reads a line, or fails at Ctrl-C. The reading thread ends with its line or with the process.
+/// Reads a line, or fails at Ctrl-C. The reading thread exits with its line or with the process.
 async fn line() -> Result<Password, Failure> {
     let (sender, read) = oneshot::channel();
     std::thread::spawn(move || {
@@ -61,7 +61,7 @@ async fn line() -> Result<Password, Failure> {
             .lock()
             .read_line(&mut line)
             .map(|_| Password::new(line.trim_end_matches(['\r', '\n']).to_owned()));
-        // The receiver is gone after Ctrl-C.
+        // The receiver is dropped after Ctrl-C.
         let _ = sender.send(outcome);
     });
     tokio::select! {
@@ -92,7 +92,7 @@ impl NoEcho {
 
 impl Drop for NoEcho {
     fn drop(&mut self) {
-        // The terminal may be gone.
+        // The terminal may be closed.
         let _ = termios::tcsetattr(io::stdin(), OptionalActions::Flush, &self.before);
     }
 }

@@ -88,7 +88,7 @@ pub(crate) struct GatewayArgs {
 }
 
 impl GatewayArgs {
-    fn resolve(self, admission: Config) -> Result<Config, Failure> {
+    fn resolve(self, join_config: Config) -> Result<Config, Failure> {
         let Self { mut proxy, trusted_proxies, east_west } = self;
         if east_west.is_some() {
             proxy.namespace = Namespace::parse(GATEWAY_NAMESPACE).ok();
@@ -107,7 +107,7 @@ impl GatewayArgs {
             trusted_proxies,
             inbound,
             health: HealthCheck::None,
-            ..proxy.resolve(admission)?
+            ..proxy.resolve(join_config)?
         })
     }
 }
@@ -178,10 +178,10 @@ impl Proxy {
         let (Self::Gateway(GatewayArgs { proxy, .. }) | Self::Sidecar(SidecarArgs { proxy, .. })) = &self;
         proxy.logging.start()?;
         let host = if proxy.trust_bundle.is_none() { proxy.host.joined().await? } else { None };
-        let admission = Config { handover: upgrades.handover.clone(), ..proxy.admission(host.as_ref())? };
+        let join_config = Config { handover: upgrades.handover.clone(), ..proxy.join_config(host.as_ref())? };
         let (config, rules) = match self {
-            Self::Gateway(gateway) => (gateway.resolve(admission)?, None),
-            Self::Sidecar(sidecar) => sidecar.resolve(admission)?,
+            Self::Gateway(gateway) => (gateway.resolve(join_config)?, None),
+            Self::Sidecar(sidecar) => sidecar.resolve(join_config)?,
         };
         let served = signals::until_stopped(|stop| Box::pin(serve(config, rules, upgrades, stop)));
         host::renewing(host, served).await
@@ -209,38 +209,38 @@ async fn serve(
         }
     });
     tokio::select! {
-        ended = proxy::run(config, stop.clone()) => ended.map_err(failed),
+        result = proxy::run(config, stop.clone()) => result.map_err(failed),
         Some(Err(error)) = when_ready => Err(Failure::new(Exit::Error, format!("cannot capture connections: {error}"))),
     }
 }
 
 impl SidecarArgs {
-    fn resolve(self, admission: Config) -> Result<(Config, Option<Rules>), Failure> {
+    fn resolve(self, join_config: Config) -> Result<(Config, Option<Rules>), Failure> {
         let Self { proxy, capture, capture_user, inbound, health, http_outbound, tcp_outbound } = self;
-        let config = proxy.resolve(admission)?;
+        let config = proxy.resolve(join_config)?;
         let health = health.unwrap_or_else(|| config.health.clone());
         let mut config = Config { inbound, health, http_outbound, tcp_outbound, ..config };
         if capture.is_empty() && capture_user.is_none() {
             return Ok((config, None));
         }
-        ask_for_service(&mut config.labels);
+        request_service(&mut config.labels);
         let rules = Rules::prepare(&mut config, &capture, capture_user.as_deref())?;
         Ok((config, Some(rules)))
     }
 }
 
 /// Lets the server create the workload's Service, if there is none.
-pub(super) fn ask_for_service(labels: &mut BTreeMap<String, String>) {
+pub(super) fn request_service(labels: &mut BTreeMap<String, String>) {
     labels.insert(types::names::CREATE_SERVICE_LABEL.to_owned(), "true".to_owned());
 }
 
-/// The settings by which a proxy enters the mesh with these files.
-pub(super) fn by_token(roots: &Path, token: Option<&Path>) -> Result<Config, Failure> {
+/// The trust bundle and the join token of a proxy, from their files.
+pub(super) fn token_config(roots: &Path, token: Option<&Path>) -> Result<Config, Failure> {
     let trust_bundle = fs::read(roots).map_err(|error| unreadable("--trust-bundle", roots, &error))?;
     if let Err(error) = tls::TrustBundle::from_pem(&trust_bundle) {
-        let (file, cure) = (roots.display(), "use credentials/ca.crt of 'meshstore cluster bootstrap'");
+        let (file, hint) = (roots.display(), "use credentials/ca.crt of 'meshstore cluster bootstrap'");
         return Err(Failure::bad_args(format!("--trust-bundle: {file} has no root certificate of a mesh"))
-            .hint(format!("{cure} ({error})")));
+            .hint(format!("{hint} ({error})")));
     }
     let token = token.map(|path| JoinToken::from_file(path).map_err(|error| unreadable("--token-file", path, &error)));
     Ok(Config { trust_bundle, token: token.transpose()?, ..Config::default() })
@@ -255,18 +255,18 @@ fn failed(error: proxy::ProxyError) -> Failure {
 }
 
 impl ProxyArgs {
-    /// The settings by which the proxy enters the mesh.
-    fn admission(&self, host: Option<&JoinedHost>) -> Result<Config, Failure> {
+    /// The trust bundle and the credentials with which the proxy joins the mesh.
+    fn join_config(&self, host: Option<&JoinedHost>) -> Result<Config, Failure> {
         match (&self.trust_bundle, host) {
-            (Some(roots), _) => by_token(roots, self.token_file.as_deref()),
-            (None, Some(host)) => Ok(host.admission()),
+            (Some(roots), _) => token_config(roots, self.token_file.as_deref()),
+            (None, Some(host)) => Ok(host.join_config()),
             (None, None) => Err(Failure::bad_args("this host has joined no mesh").hint(
                 "give --trust-bundle and --token-file, or run 'meshstore host invite' beside the server and its output here",
             )),
         }
     }
 
-    /// Lays the flags over these settings.
+    /// Overrides these settings with the flags.
     fn resolve(self, default: Config) -> Result<Config, Failure> {
         let mut limits = default.limits;
         change_limits(&self.limits, &mut [&mut limits])?;

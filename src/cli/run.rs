@@ -8,8 +8,8 @@ use super::{
     host::{self, HostDir, JoinedHost},
     limits::change_limits,
     logging::Logging,
-    mesh::Administration,
-    proxy::{ask_for_service, by_token},
+    mesh::AdminFlags,
+    proxy::{request_service, token_config},
     token::label,
 };
 use crate::allocator;
@@ -99,7 +99,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     host: HostDir,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
     #[command(flatten)]
     logging: Logging,
     /// The program and its arguments
@@ -124,25 +124,26 @@ impl Args {
         allocator::disable_huge_pages();
         let mut limits = Limits::default();
         change_limits(&self.limits, &mut [&mut limits])?;
-        let needs_host = self.trust_bundle.is_none() && !self.administration.has_credentials();
+        let needs_host = self.trust_bundle.is_none() && !self.admin.has_credentials();
         let host = if needs_host { self.host.joined().await? } else { None };
-        let (admission, ports) = self.admission(host.as_ref()).await?;
+        let (join_config, ports) = self.join_config(host.as_ref()).await?;
         let network = self.network(limits.worker_count()).await?;
         // Without a network namespace, the program itself takes its port.
-        let is_apart = network.is_some();
-        let temporary = if is_apart || self.state_dir.is_some() { None } else { Some(tempfile::tempdir()?) };
+        let has_namespace = network.is_some();
+        let temporary = if has_namespace || self.state_dir.is_some() { None } else { Some(tempfile::tempdir()?) };
         let in_memory = network.as_ref().map(Network::directory);
-        let folder = self.state_dir.clone().or(in_memory).or(temporary.as_ref().map(|folder| folder.path().to_owned()));
-        let named = self.administration.server_flag().addresses()?;
-        let servers = if named.is_empty() { admission.servers.clone() } else { named };
+        let directory =
+            self.state_dir.clone().or(in_memory).or(temporary.as_ref().map(|directory| directory.path().to_owned()));
+        let named = self.admin.server_flag().addresses()?;
+        let servers = if named.is_empty() { join_config.servers.clone() } else { named };
         let bind = if self.address.is_none() && servers.iter().all(ServerAddress::is_loopback) {
             Ipv4Addr::LOCALHOST
         } else {
             Ipv4Addr::UNSPECIFIED
         };
-        let outbound = if is_apart { None } else { Some(OwnPort::find(Ipv4Addr::LOCALHOST, None)?) };
+        let outbound = if has_namespace { None } else { Some(OwnPort::find(Ipv4Addr::LOCALHOST, None)?) };
         let http_outbound = outbound.as_ref().map_or(Network::PORT, |port| port.number);
-        let wanted = ports.iter().map(|port| Some(port.number).filter(|_| is_apart));
+        let wanted = ports.iter().map(|port| Some(port.number).filter(|_| has_namespace));
         let own_ports: Vec<_> = wanted.map(|wanted| OwnPort::find(bind, wanted)).collect::<io::Result<_>>()?;
         let inbound = ports.into_iter().zip(&own_ports).map(|(port, own)| inbound(port, own, bind)).collect();
         let config = Config {
@@ -156,12 +157,12 @@ impl Args {
             health: self.health.clone().unwrap_or(HealthCheck::Tcp { port: None }),
             http_outbound: Some(http_outbound),
             capture: network.as_ref().map(Network::capture),
-            state_dir: folder.unwrap_or_default(),
+            state_dir: directory.unwrap_or_default(),
             admin: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
             limits,
-            ..admission
+            ..join_config
         };
-        let variables = if is_apart { Vec::new() } else { proxy_variables(http_outbound) };
+        let variables = if has_namespace { Vec::new() } else { proxy_variables(http_outbound) };
         let status = Box::pin(host::renewing(host, capture::run(config, &self.command, network, &variables))).await;
         match status.map_err(|error| Failure::new(Exit::Error, chain(error.as_ref())))? {
             Some(status) if status.success() => Ok(()),
@@ -186,34 +187,34 @@ impl Args {
         named.map_err(|error| Failure::bad_args(format!("--service: {error}")))
     }
 
-    /// The settings that let the program into the mesh, and its ports as its Service names them.
-    async fn admission(&self, host: Option<&JoinedHost>) -> Result<(Config, Vec<Port>), Failure> {
-        let admission = match (&self.trust_bundle, host) {
+    /// The trust bundle and the credentials with which the program joins the mesh, and its ports as its Service names them.
+    async fn join_config(&self, host: Option<&JoinedHost>) -> Result<(Config, Vec<Port>), Failure> {
+        let join_config = match (&self.trust_bundle, host) {
             (Some(roots), _) => {
-                Config { servers: self.administration.servers()?, ..by_token(roots, self.token_file.as_deref())? }
+                Config { servers: self.admin.servers()?, ..token_config(roots, self.token_file.as_deref())? }
             }
-            (None, Some(host)) => host.admission(),
-            (None, None) => return self.by_administrator().await,
+            (None, Some(host)) => host.join_config(),
+            (None, None) => return self.admin_config().await,
         };
         // Only the server can create the Service now.
         let mut labels = self.labels();
-        ask_for_service(&mut labels);
-        Ok((Config { labels, ..admission }, default_ports(&self.ports, &self.protocol)))
+        request_service(&mut labels);
+        Ok((Config { labels, ..join_config }, default_ports(&self.ports, &self.protocol)))
     }
 
     /// Creates a token, and the Service if there is none.
-    async fn by_administrator(&self) -> Result<(Config, Vec<Port>), Failure> {
+    async fn admin_config(&self) -> Result<(Config, Vec<Port>), Failure> {
         let labels = self.labels();
-        self.until_started(&self.administration.first_server()?).await;
-        if !self.administration.has_credentials() {
+        self.wait_for_server(&self.admin.first_server()?).await;
+        if !self.admin.has_credentials() {
             let failure =
                 Failure::bad_args("there are no administrator's credentials here, and this host has joined no mesh");
             return Err(failure.hint(
                 "run 'meshstore server' in this directory first, or 'meshstore host invite' beside the server and its output here",
             ));
         }
-        let administration = &self.administration;
-        let client = administration.client().await?;
+        let admin = &self.admin;
+        let client = admin.client().await?;
         let ports = if self.ports.is_empty() {
             Vec::new()
         } else {
@@ -223,14 +224,14 @@ impl Args {
         let created = client.create_join_token(&self.namespace, &self.account()?, &labels, Some(TOKEN_TTL)).await;
         let token = JoinToken::new(&created.map_err(super::mesh::failed)?.token);
         // The program registers the address by which it reaches the server. Other hosts cannot use loopback.
-        let servers = administration.outward_servers().await?;
-        Ok((Config { servers, labels, token: Some(token), ..by_token(&administration.roots()?, None)? }, ports))
+        let servers = admin.external_servers().await?;
+        Ok((Config { servers, labels, token: Some(token), ..token_config(&admin.roots()?, None)? }, ports))
     }
 
     /// Waits for a server that was started a moment ago.
-    async fn until_started(&self, server: &str) {
+    async fn wait_for_server(&self, server: &str) {
         let started = async {
-            while !self.administration.has_credentials() || TcpStream::connect(server).await.is_err() {
+            while !self.admin.has_credentials() || TcpStream::connect(server).await.is_err() {
                 sleep(START_INTERVAL).await;
             }
         };
@@ -238,7 +239,7 @@ impl Args {
         let _started = timeout(START_DEADLINE, started).await;
     }
 
-    /// The program's network namespace, unless it has to do without.
+    /// The program's network namespace, unless it uses proxy variables.
     async fn network(&self, workers: usize) -> Result<Option<Network>, Failure> {
         if self.capture == CaptureMode::ProxyVariables {
             return Ok(None);
@@ -273,7 +274,7 @@ impl Args {
 }
 
 /// The failure of a process that this command has started. If the program cannot be run, the exit code is a shell's.
-pub(super) fn part_failed(error: anyhow::Error) -> Failure {
+pub(super) fn helper_failed(error: anyhow::Error) -> Failure {
     let code = match error.downcast_ref().map(io::Error::kind) {
         Some(io::ErrorKind::NotFound) => 127,
         Some(io::ErrorKind::PermissionDenied) => 126,
@@ -282,13 +283,13 @@ pub(super) fn part_failed(error: anyhow::Error) -> Failure {
     Failure { exit: Exit::Command(code), ..error.into() }
 }
 
-/// Where the proxy takes requests for a port of the program.
+/// Where the proxy accepts requests for a port of the program.
 fn inbound(port: Port, own: &OwnPort, bind: Ipv4Addr) -> InboundPort {
     let bind = (bind, own.number).into();
     InboundPort { name: port.name, protocol: port.protocol, bind, app_port: port.number }
 }
 
-/// The variables that programs follow which know HTTP proxies.
+/// The standard environment variables for an HTTP proxy.
 fn proxy_variables(port: u16) -> Vec<(&'static str, String)> {
     let proxy = format!("http://127.0.0.1:{port}");
     let own = "localhost,127.0.0.1,::1";

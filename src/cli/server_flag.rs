@@ -49,7 +49,7 @@ pub(crate) fn store_endpoint(server: &str) -> String {
 
 /// The same for an address that also commands of the mesh read. Any other port is ambiguous, and a guess could reach the store of
 /// another server on that host.
-pub(crate) fn store_beside(server: &str) -> Result<String, Failure> {
+pub(crate) fn store_endpoint_of_mesh_address(server: &str) -> Result<String, Failure> {
     let is_client_port = server.contains("://") || server.trim().ends_with(&format!(":{CLIENT_PORT}"));
     let unchanged = is_client_port.then(|| server.to_owned());
     default_client_port(server).or(unchanged).ok_or_else(|| {
@@ -77,9 +77,9 @@ mod tests {
             ("a:2379", "a:2379"),
             ("https://a:1", "https://a:1"),
         ] {
-            assert_eq!([store_endpoint(server), store_beside(server).unwrap()], [expected; 2]);
+            assert_eq!([store_endpoint(server), store_endpoint_of_mesh_address(server).unwrap()], [expected; 2]);
         }
         assert_eq!(store_endpoint("a:22379"), "a:22379");
-        assert!(store_beside("a:22379").is_err());
+        assert!(store_endpoint_of_mesh_address("a:22379").is_err());
     }
 }

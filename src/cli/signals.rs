@@ -1,4 +1,4 @@
-//! Ctrl-C and SIGTERM: the first stops a long-running command in order, the second at once.
+//! Ctrl-C and SIGTERM: the first stops a long-running command gracefully, the second at once.
 
 use super::failure::{Exit, Failure};
 use std::{future::Future, pin::pin};

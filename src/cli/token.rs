@@ -1,6 +1,6 @@
 //! `cluster token create`.
 
-use super::{duration, expiry, failure::Failure, mesh::Administration};
+use super::{duration, expiry, failure::Failure, mesh::AdminFlags};
 use std::{
     io::{self, Write},
     time::Duration,
@@ -31,14 +31,14 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',', value_parser = label)]
     labels: Vec<(String, String)>,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl Token {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let Self::Create(CreateArgs { identity: (namespace, account), ttl, labels, administration }) = self;
+        let Self::Create(CreateArgs { identity: (namespace, account), ttl, labels, admin }) = self;
         let labels = labels.into_iter().collect();
-        let client = administration.client().await?;
+        let client = admin.client().await?;
         let token = client.create_join_token(&namespace, &account, &labels, ttl).await?;
         writeln!(
             io::stderr(),

@@ -1,7 +1,7 @@
 //! Dispatches the requests of a connection to gRPC or HTTP services.
 //!
 //! - A request is gRPC if it comes by HTTP/2 with gRPC's content type. All other requests go to the HTTP service, and so
-//!   do gRPC requests of web pages that may not use this port: it refuses them.
+//!   do gRPC requests of web pages that may not use this port: it rejects them.
 //! - Services find the identity and address of the peer as a [`PeerInfo`] in the request's extensions.
 //! - A connection counts as idle when all its responses have ended.
 
@@ -41,8 +41,7 @@ const JSON_STREAMS: [&str; 2] = ["/v3/lease/keepalive", "/v3/watch"];
 pub(super) struct Services {
     pub(super) grpc: Option<GrpcService>,
     pub(super) http: Option<HttpService>,
-    /// For clients of other trust domains, instead of the two above. Those compare service accounts only, and would take a peer's
-    /// server for one of our own.
+    /// For clients of other trust domains, instead of the two above. Those compare service accounts only, and would mistake a peer's server for one of our own.
     pub(super) federated: Option<GrpcService>,
 }
 
@@ -104,17 +103,17 @@ impl Service<Request<Incoming>> for Dispatcher {
     fn call(&self, mut request: Request<Incoming>) -> DispatchFuture {
         request.extensions_mut().insert(self.peer.clone());
         let request = RequestBody::wrap(request, self.budget.as_ref(), body_kind);
-        let answer = match (&self.services.grpc, &self.services.http) {
+        let response = match (&self.services.grpc, &self.services.http) {
             (Some(grpc), _) if is_grpc(&request) && !self.refuses_origin(&request) => {
-                Answer::Grpc(grpc.answer(request))
+                ServiceFuture::Grpc(grpc.answer(request))
             }
             (_, Some(http)) => {
                 let (http, request, secure) = (http.clone(), request.map(Body::new), self.secure);
-                Answer::Http(Box::pin(async move { http.answer(request, secure).await }))
+                ServiceFuture::Http(Box::pin(async move { http.answer(request, secure).await }))
             }
-            (_, None) => Answer::NotFound,
+            (_, None) => ServiceFuture::NotFound,
         };
-        DispatchFuture { answer, open: Some(self.activity.begin()) }
+        DispatchFuture { response, open: Some(self.activity.begin()) }
     }
 }
 
@@ -135,14 +134,14 @@ fn is_grpc<B>(request: &Request<B>) -> bool {
 
 /// The response, once it is ready.
 pub(super) struct DispatchFuture {
-    answer: Answer,
+    response: ServiceFuture,
     /// `None` once the response has it.
     open: Option<Active>,
 }
 
 /// The response of either service.
 #[expect(clippy::large_enum_variant, reason = "nearly every request is gRPC, and a box would cost it an allocation")]
-enum Answer {
+enum ServiceFuture {
     Grpc(ResponseFuture),
     Http(Pin<Box<dyn Future<Output = Response<Body>> + Send>>),
     /// The listener has no service for the request: 404.
@@ -153,14 +152,14 @@ impl Future for DispatchFuture {
     type Output = Result<Response<DispatchBody>, Infallible>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let response = match &mut self.answer {
-            Answer::Grpc(answer) => {
-                let Ok(response) = ready!(Pin::new(answer).poll(cx));
-                response.map(AnswerBody::Grpc)
+        let response = match &mut self.response {
+            ServiceFuture::Grpc(future) => {
+                let Ok(response) = ready!(Pin::new(future).poll(cx));
+                response.map(ServiceBody::Grpc)
             }
-            Answer::Http(answer) => ready!(answer.as_mut().poll(cx)).map(AnswerBody::Http),
-            Answer::NotFound => {
-                let mut response = Response::new(AnswerBody::Http(Body::empty()));
+            ServiceFuture::Http(future) => ready!(future.as_mut().poll(cx)).map(ServiceBody::Http),
+            ServiceFuture::NotFound => {
+                let mut response = Response::new(ServiceBody::Http(Body::empty()));
                 *response.status_mut() = StatusCode::NOT_FOUND;
                 response
             }
@@ -172,11 +171,11 @@ impl Future for DispatchFuture {
 
 /// The body of a response.
 pub(super) struct DispatchBody {
-    body: AnswerBody,
+    body: ServiceBody,
     _open: Option<Active>,
 }
 
-enum AnswerBody {
+enum ServiceBody {
     Grpc(ResponseBody),
     Http(Body),
 }
@@ -187,22 +186,22 @@ impl HttpBody for DispatchBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         match &mut self.body {
-            AnswerBody::Grpc(body) => Pin::new(body).poll_frame(cx),
-            AnswerBody::Http(body) => Pin::new(body).poll_frame(cx),
+            ServiceBody::Grpc(body) => Pin::new(body).poll_frame(cx),
+            ServiceBody::Http(body) => Pin::new(body).poll_frame(cx),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match &self.body {
-            AnswerBody::Grpc(body) => body.is_end_stream(),
-            AnswerBody::Http(body) => body.is_end_stream(),
+            ServiceBody::Grpc(body) => body.is_end_stream(),
+            ServiceBody::Http(body) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.body {
-            AnswerBody::Grpc(body) => body.size_hint(),
-            AnswerBody::Http(body) => body.size_hint(),
+            ServiceBody::Grpc(body) => body.size_hint(),
+            ServiceBody::Http(body) => body.size_hint(),
         }
     }
 }

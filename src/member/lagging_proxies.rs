@@ -10,7 +10,7 @@ use proto::mesh::ProxiesResponse;
 pub(super) fn lagging_proxies(observe: ObserveService) -> LaggingProxies {
     Arc::new(move |entries| {
         let observe = observe.clone();
-        Box::pin(async move { without(observe.all_proxies().await, entries) })
+        Box::pin(async move { with_older_roots(observe.all_proxies().await, entries) })
     })
 }
 
@@ -23,7 +23,7 @@ pub(super) fn all_proxies(observe: ObserveService) -> federation::AllProxies {
 }
 
 /// The names of the connected proxies with older roots than those of a ledger with so many entries.
-fn without(all: ProxiesResponse, entries: u64) -> Result<Vec<String>, LaggingUnknown> {
+fn with_older_roots(all: ProxiesResponse, entries: u64) -> Result<Vec<String>, LaggingUnknown> {
     if let Some(member) = all.members.iter().find(|member| !member.problem.is_empty()) {
         return Err(LaggingUnknown::Member { name: member.name.clone(), problem: member.problem.clone() });
     }
@@ -51,16 +51,21 @@ mod tests {
             disconnected_seconds,
             ..Default::default()
         };
-        let proxies =
-            vec![proxy("a.b", 7, 0), proxy("c.d", 8, 0), proxy("gone.b", 7, 1), proxy("e.f", 0, 0), proxy("e.f", 9, 0)];
+        let proxies = vec![
+            proxy("a.b", 7, 0),
+            proxy("c.d", 8, 0),
+            proxy("disconnected.b", 7, 1),
+            proxy("e.f", 0, 0),
+            proxy("e.f", 9, 0),
+        ];
         let all = ProxiesResponse { proxies, ..Default::default() };
-        let entry = |all: &ProxiesResponse| without(all.clone(), 8);
+        let entry = |all: &ProxiesResponse| with_older_roots(all.clone(), 8);
         assert_eq!(entry(&all), Ok(vec!["a.b".to_owned()]));
         let silent =
-            ObservedMember { name: "two".to_owned(), problem: "does not answer".to_owned(), ..Default::default() };
+            ObservedMember { name: "two".to_owned(), problem: "does not respond".to_owned(), ..Default::default() };
         assert_eq!(
             entry(&ProxiesResponse { members: vec![silent], ..all }).map_err(|error| error.to_string()),
-            Err("member two does not answer".to_owned())
+            Err("member two does not respond".to_owned())
         );
     }
 }

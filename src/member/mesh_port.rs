@@ -31,7 +31,7 @@ use super::{
     lagging_proxies::{all_proxies, lagging_proxies},
 };
 
-/// How long a stopping member waits until back ends have taken the last telemetry.
+/// How long a stopping member waits until backends have received the last telemetry.
 const FLUSH_MAX: Duration = Duration::from_secs(2);
 /// The directory of the data directory for files with telemetry.
 const TELEMETRY: &str = "telemetry";
@@ -51,7 +51,7 @@ pub(super) struct MeshPort {
     /// The tasks of the mesh. They stop after the xDS streams, so that the last telemetry is exported.
     tasks: TaskGroup,
     /// The keys of the CA on disk.
-    custody: KeyStore,
+    key_store: KeyStore,
     /// The sessions of the dashboard.
     dashboard: DashboardAccess,
     /// What the control plane counts.
@@ -64,14 +64,14 @@ pub(super) struct MeshPort {
 impl MeshPort {
     /// `None` if the cluster has no trust domain.
     pub(super) fn open(member: &Member, settings: &Settings) -> anyhow::Result<Option<Self>> {
-        let custody = workload_ca_keys(&settings.member.data_dir);
-        if member.ledger().genesis()?.is_none() && !custody.exists() {
+        let key_store = workload_ca_keys(&settings.member.data_dir);
+        if member.ledger().genesis()?.is_none() && !key_store.exists() {
             return Ok(None);
         }
-        let authority = CaSigner::open(&custody, member.ledger())?;
-        let authority = Arc::new(authority);
+        let signer = CaSigner::open(&key_store, member.ledger())?;
+        let signer = Arc::new(signer);
         let issuer =
-            Issuer::new(member.ledger_log(), member.ledger(), Arc::clone(&authority), settings.limits.issuing.clone());
+            Issuer::new(member.ledger_log(), member.ledger(), Arc::clone(&signer), settings.limits.issuing.clone());
         let server = ServerEntry { name: settings.member.name.clone(), address: settings.advertise_mesh.clone() };
         let identity = ServerIdentity { issuer: Arc::new(issuer), address: settings.listen_mesh.ip() };
         let tasks = member.supervisor().group(CancellationToken::new());
@@ -81,11 +81,11 @@ impl MeshPort {
             own_server: OwnServer { member: member.id().to_string(), server },
             listener: bind(settings.listen_mesh, "--listen-mesh-addr")?,
             client: Client::in_process(member.control_plane_routes()),
-            cipher: cipher(authority),
+            cipher: cipher(signer),
             membership: Routes::new(member.membership(Arc::clone(&identity.issuer))),
             supervisor: member.supervisor().clone(),
             tasks,
-            custody,
+            key_store,
             identity,
             dashboard: DashboardAccess {
                 urls: settings.member.advertise_client_urls.clone(),
@@ -111,9 +111,9 @@ impl MeshPort {
     /// Serves until `stop`, then finishes the open connections. `site` opens with the port.
     pub(super) async fn serve(self, site: DashboardSite, stop: CancellationToken) -> anyhow::Result<()> {
         let Self { identity, own_server, listener, client, cipher, membership, supervisor, tasks, .. } = self;
-        let Self { custody, dashboard, metrics, telemetry, limits, .. } = self;
+        let Self { key_store, dashboard, metrics, telemetry, limits, .. } = self;
         let _stop_on_return = tasks.stop_token().clone().drop_guard();
-        let Some(credentials) = stop.run_until_cancelled(identity.first_certificate(&custody)).await else {
+        let Some(credentials) = stop.run_until_cancelled(identity.first_certificate(&key_store)).await else {
             return Ok(());
         };
         let credentials = credentials?;
@@ -167,14 +167,14 @@ impl MeshPort {
         });
         let tokens = ca::token_service(Arc::clone(&identity.issuer), policy.clone());
         let certificates = ca::certificate_service(Arc::clone(&identity.issuer), policy);
-        let administration = ca::ca_admin_service(Arc::clone(&identity.issuer), Arc::clone(&lagging_proxies));
+        let ca_admin = ca::ca_admin_service(Arc::clone(&identity.issuer), Arc::clone(&lagging_proxies));
         // Any client with an invitation can join. `membership` finds it in the body, which is short for unauthenticated clients.
         let routes = membership
             .add_service(federation.invitations())
             .add_service(for_callers(are_administrators, federation.administration()))
-            .add_service(for_callers(can_prove_themselves, certificates))
+            .add_service(for_callers(have_credentials, certificates))
             .add_service(for_callers(have_certificates, tokens))
-            .add_service(for_callers(are_administrators, administration))
+            .add_service(for_callers(are_administrators, ca_admin))
             .add_service(for_callers(have_certificates, control.ads()))
             .add_service(for_callers(are_administrators, control.mesh()))
             .add_service(for_callers(have_certificates, control.workloads()))
@@ -186,7 +186,7 @@ impl MeshPort {
         observe.start(&tasks);
         let issuer = Arc::clone(&identity.issuer);
         tasks.spawn_restarting("ca-rotation", move || {
-            ca::run_rotation(Arc::clone(&issuer), custody.clone(), Arc::clone(&lagging_proxies))
+            ca::run_rotation(Arc::clone(&issuer), key_store.clone(), Arc::clone(&lagging_proxies))
         });
         let known = Some(credentials.clone());
         tasks.spawn("server-certificate", identity.renew(credentials));
@@ -206,18 +206,18 @@ impl MeshPort {
     }
 }
 
-fn cipher(authority: Arc<CaSigner>) -> Cipher {
-    let again = Arc::clone(&authority);
+fn cipher(signer: Arc<CaSigner>) -> Cipher {
+    let again = Arc::clone(&signer);
     let failed = |error: ca::CaError| CipherError(error.to_string());
     Cipher::new(
-        move |key, value| authority.encrypt(key, value).map_err(failed),
+        move |key, value| signer.encrypt(key, value).map_err(failed),
         move |key, value| again.decrypt(key, value).map(|plain| plain.to_vec()).map_err(failed),
     )
 }
 
 type Callers = fn(Request<()>) -> Result<Request<()>, Status>;
 
-/// The service, for these callers only. Others are refused before anything of a request's body is read. The service itself
+/// The service, for these callers only. Others are rejected before anything of a request's body is read. The service itself
 /// decides further.
 fn for_callers<S>(callers: Callers, service: S) -> InterceptedService<S, Callers> {
     InterceptedService::new(service, callers)
@@ -232,7 +232,7 @@ fn are_administrators(request: Request<()>) -> Result<Request<()>, Status> {
 }
 
 /// By a certificate or a join token.
-fn can_prove_themselves(request: Request<()>) -> Result<Request<()>, Status> {
+fn have_credentials(request: Request<()>) -> Result<Request<()>, Status> {
     if request.metadata().contains_key("authorization") { Ok(request) } else { have_certificates(request) }
 }
 

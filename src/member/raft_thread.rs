@@ -11,7 +11,7 @@ use tokio::{
     sync::oneshot,
 };
 
-/// Runs the tasks that are spawned on `runtime`. Dropping it cancels them, and waits for the thread to end.
+/// Runs the tasks that are spawned on `runtime`. Dropping it cancels them, and waits for the thread to exit.
 pub(super) struct RaftThread {
     pub(super) runtime: Handle,
     stop: Option<oneshot::Sender<()>>,
@@ -23,7 +23,7 @@ impl RaftThread {
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel();
-        // Nothing is ever sent: the thread ends when `stop` is dropped.
+        // Nothing is ever sent: the thread exits when `stop` is dropped.
         let body = move || drop(runtime.block_on(stopped));
         let thread = thread::Builder::new().name("raft".to_owned()).spawn(body)?;
         Ok(Self { runtime: handle, stop: Some(stop), thread: Some(thread) })

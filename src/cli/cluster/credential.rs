@@ -19,11 +19,11 @@ use tls::{Credentials, Svid};
 
 use crate::cli::{
     failure::{Exit, Failure},
-    mesh::Administration,
+    mesh::AdminFlags,
 };
 
 /// From this long before the certificate expires, a failed renewal is reported.
-const WARNING: Duration = Duration::from_hours(30 * 24);
+const EXPIRY_WARNING: Duration = Duration::from_hours(30 * 24);
 
 /// Creates credentials of administrators
 #[derive(Debug, clap::Subcommand)]
@@ -51,33 +51,33 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "DIR", conflicts_with = "credentials")]
     data_dir: Option<PathBuf>,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl Credential {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let Self::Create(CreateArgs { name, credentials_dir, data_dir, administration }) = self;
-        let folder = credentials_dir.unwrap_or_else(|| PathBuf::from(format!("credentials-{name}")));
-        let [certificate, key_file, roots] = ["admin.crt", "admin.key", "ca.crt"].map(|name| folder.join(name));
+        let Self::Create(CreateArgs { name, credentials_dir, data_dir, admin }) = self;
+        let directory = credentials_dir.unwrap_or_else(|| PathBuf::from(format!("credentials-{name}")));
+        let [certificate, key_file, roots] = ["admin.crt", "admin.key", "ca.crt"].map(|name| directory.join(name));
         if key_file.exists() {
-            let failure = Failure::bad_args(format!("{} has credentials already", folder.display()));
+            let failure = Failure::bad_args(format!("{} has credentials already", directory.display()));
             return Err(failure.hint("give another --credentials-dir"));
         }
         let key = KeyPair::generate().map_err(unusable_key)?;
         let client = match data_dir {
-            Some(data_dir) => administration.client_with(&recovery(&data_dir)?)?,
-            None => administration.client().await?,
+            Some(data_dir) => admin.client_with(&recovery(&data_dir)?)?,
+            None => admin.client().await?,
         };
         let chain = client.create_credential(&name, &request(&key)?).await?;
-        let (shown, root) = split(&chain)?;
+        let (chain_pem, root) = split(&chain)?;
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o755)
-            .create(&folder)
-            .map_err(|error| unwritable(&folder, &error))?;
+            .create(&directory)
+            .map_err(|error| unwritable(&directory, &error))?;
         let written = |path: &PathBuf, result: io::Result<()>| result.map_err(|error| unwritable(path, &error));
         written(&key_file, tls::write_private(&key_file, key.serialize_pem().as_bytes()))?;
-        written(&certificate, tls::write_private(&certificate, shown.as_bytes()))?;
+        written(&certificate, tls::write_private(&certificate, chain_pem.as_bytes()))?;
         written(&roots, tls::write_public(&roots, root.as_bytes()))?;
         let mut stdout = io::stdout().lock();
         for path in [certificate, key_file, roots] {
@@ -95,34 +95,35 @@ fn recovery(data_dir: &Path) -> Result<Credentials, Failure> {
 }
 
 /// Refuses an expired certificate, with which no server accepts a connection.
-pub(crate) fn check_end(credentials: &Credentials, folder: &Path) -> Result<(), Failure> {
-    let end = credentials.svid().map(|svid| svid.validity().not_after);
-    let Some(end) = end.filter(|end| *end <= SystemTime::now()) else { return Ok(()) };
-    let (file, end) = (folder.join("admin.crt"), types::rfc3339(end));
-    let failure = Failure::bad_args(format!("the administrator's certificate in {} expired at {end}", file.display()));
+pub(crate) fn check_expiry(credentials: &Credentials, directory: &Path) -> Result<(), Failure> {
+    let expires_at = credentials.svid().map(|svid| svid.validity().not_after);
+    let Some(expires_at) = expires_at.filter(|expires_at| *expires_at <= SystemTime::now()) else { return Ok(()) };
+    let (file, expires_at) = (directory.join("admin.crt"), types::rfc3339(expires_at));
+    let failure =
+        Failure::bad_args(format!("the administrator's certificate in {} expired at {expires_at}", file.display()));
     Err(failure.hint(
         "create another on the host of a running member: meshstore cluster credential create NAME --data-dir DIR",
     ))
 }
 
-/// Renews the certificate in `folder` after half of its lifetime, and returns whether it did. A failure is reported only if the
+/// Renews the certificate in `directory` after half of its lifetime, and returns whether it did. A failure is reported only if the
 /// certificate expires soon.
-pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, folder: &Path) -> bool {
+pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, directory: &Path) -> bool {
     let Some(svid) = credentials.svid() else { return false };
     let now = SystemTime::now();
-    let end = svid.validity().not_after;
-    if now < svid.validity().half_life() || now >= end {
+    let expires_at = svid.validity().not_after;
+    if now < svid.validity().half_life() || now >= expires_at {
         return false;
     }
-    match renew(client, &svid, folder).await {
+    match renew(client, &svid, directory).await {
         Ok(()) => true,
         Err(failure) => {
-            if end.duration_since(now).is_ok_and(|left| left < WARNING) {
-                let end = types::rfc3339(end);
+            if expires_at.duration_since(now).is_ok_and(|left| left < EXPIRY_WARNING) {
+                let expires_at = types::rfc3339(expires_at);
                 // Standard error may be closed.
                 drop(writeln!(
                     io::stderr(),
-                    "The administrator's certificate expires at {end}. Renewing it failed: {}",
+                    "The administrator's certificate expires at {expires_at}. Renewing it failed: {}",
                     failure.text
                 ));
             }
@@ -131,22 +132,22 @@ pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, fol
     }
 }
 
-/// Replaces the certificate in `folder`, and the roots beside it. The key stays.
-pub(crate) async fn renew(client: &Client, current: &Svid, folder: &Path) -> Result<(), Failure> {
-    let [certificate, key_file, roots_file] = ["admin.crt", "admin.key", "ca.crt"].map(|name| folder.join(name));
+/// Replaces the certificate in `directory`, and the roots beside it. The key stays.
+pub(crate) async fn renew(client: &Client, current: &Svid, directory: &Path) -> Result<(), Failure> {
+    let [certificate, key_file, roots_file] = ["admin.crt", "admin.key", "ca.crt"].map(|name| directory.join(name));
     let key = fs::read_to_string(&key_file)?;
     let pair = KeyPair::from_pem(&key).map_err(unusable_key)?;
     let chain = client.renew_credential(&request(&pair)?).await?;
-    let (shown, roots) = split(&chain)?;
+    let (chain_pem, roots) = split(&chain)?;
     let renewed =
-        Svid::from_pem(shown.as_bytes(), key.as_bytes()).map_err(|error| Failure::bad_args(error.to_string()))?;
+        Svid::from_pem(chain_pem.as_bytes(), key.as_bytes()).map_err(|error| Failure::bad_args(error.to_string()))?;
     // A server of the previous release issues certificates for a day only.
     if renewed.validity().not_after < current.validity().not_after {
         return Err(Failure::new(Exit::Error, "this server cannot renew it: all members must run this release"));
     }
     // The roots first: they include the earlier ones.
     tls::write_public(&roots_file, roots.as_bytes()).map_err(|error| unwritable(&roots_file, &error))?;
-    tls::write_private(&certificate, shown.as_bytes()).map_err(|error| unwritable(&certificate, &error))
+    tls::write_private(&certificate, chain_pem.as_bytes()).map_err(|error| unwritable(&certificate, &error))
 }
 
 /// A certificate signing request without names, PEM.
@@ -155,10 +156,10 @@ pub(crate) fn request(key: &KeyPair) -> Result<String, Failure> {
     request.map_err(unusable_key)
 }
 
-/// The certificates that are shown to servers as one text, and the root.
+/// Splits a chain into the PEM that is presented to peers, and the root.
 pub(crate) fn split(chain: &[String]) -> Result<(String, &str), Failure> {
     match chain {
-        [shown @ .., root] if !shown.is_empty() => Ok((shown.concat(), root)),
+        [presented @ .., root] if !presented.is_empty() => Ok((presented.concat(), root)),
         _ => Err(Failure::new(Exit::Error, "the server sent no certificate")),
     }
 }

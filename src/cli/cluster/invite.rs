@@ -14,7 +14,7 @@ use crate::cli::{
     etcd::Context,
     expiry,
     failure::Failure,
-    mesh::{Administration, failed},
+    mesh::{AdminFlags, failed},
 };
 
 /// Invites a new member, and prints the command to run on its host
@@ -43,7 +43,7 @@ struct InvitationFlags {
     #[arg(long, value_name = "HOST:PORT", alias = "join-endpoint")]
     advertise: Option<String>,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 /// Removes a lost member and invites a new one in its place
@@ -76,14 +76,19 @@ impl ReplaceArgs {
 
 impl InvitationFlags {
     async fn invite(self, name: String, learner: bool, replaces: Option<u64>) -> Result<(), Failure> {
-        let client = self.administration.client().await?;
+        let client = self.admin.client().await?;
         let invite = Invite { name: name.clone(), ttl: self.ttl, learner, replaces };
         let invitation = client.invite_member(invite).await.map_err(failed)?;
-        let endpoint = self.advertise.map_or_else(|| self.administration.first_server(), Ok)?;
+        let endpoint = self.advertise.map_or_else(|| self.admin.first_server(), Ok)?;
         let until = expiry::display(invitation.expires_at);
         writeln!(io::stderr(), "Run this on the new member's host. It works once, until {until}:")?;
-        let (token, authority) = (&invitation.token, &invitation.ca_cert_hash);
-        Ok(writeln!(io::stdout(), "{}", JoinLine { endpoint: &endpoint, name: &name, token, authority })?)
+        let line = JoinLine {
+            endpoint: &endpoint,
+            name: &name,
+            token: &invitation.token,
+            ca_cert_hash: &invitation.ca_cert_hash,
+        };
+        Ok(writeln!(io::stdout(), "{line}")?)
     }
 }
 
@@ -92,12 +97,12 @@ pub(crate) struct JoinLine<'a> {
     pub(crate) endpoint: &'a str,
     pub(crate) name: &'a str,
     pub(crate) token: &'a str,
-    pub(crate) authority: &'a str,
+    pub(crate) ca_cert_hash: &'a str,
 }
 
 impl fmt::Display for JoinLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { endpoint, name, token, authority } = self;
-        write!(f, "meshstore cluster join {endpoint} --name {name} --token {token} --ca-cert-hash {authority}")
+        let Self { endpoint, name, token, ca_cert_hash } = self;
+        write!(f, "meshstore cluster join {endpoint} --name {name} --token {token} --ca-cert-hash {ca_cert_hash}")
     }
 }

@@ -38,8 +38,8 @@ pub(crate) struct JoinArgs {
     #[arg(long, env = "MESHSTORE_JOIN_TOKEN", hide_env_values = true)]
     token: Secret,
     /// Hash of the cluster's CA certificate
-    #[arg(long = "ca-cert-hash", alias = "authority", value_name = "HASH", value_parser = authority)]
-    authority: CaCertHash,
+    #[arg(long, alias = "authority", value_name = "HASH", value_parser = ca_cert_hash)]
+    ca_cert_hash: CaCertHash,
     /// Data directory; it must not exist yet, or be empty
     #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", default_value = "default.meshstore")]
     data_dir: PathBuf,
@@ -50,7 +50,7 @@ pub(crate) struct JoinArgs {
     logging: Logging,
 }
 
-fn authority(text: &str) -> Result<CaCertHash, String> {
+fn ca_cert_hash(text: &str) -> Result<CaCertHash, String> {
     CaCertHash::parse(text).ok_or_else(|| "it must have 64 hexadecimal digits".to_owned())
 }
 
@@ -76,11 +76,11 @@ impl JoinArgs {
             name: self.name.clone(),
             peer_urls: peer_urls.clone(),
         };
-        let answer = client.join_cluster(request).await.map_err(join_failed)?;
-        let joined = server::create_joined_member(&self.data_dir, &self.name, &peer_urls, &answer);
+        let response = client.join_cluster(request).await.map_err(join_failed)?;
+        let joined = server::create_joined_member(&self.data_dir, &self.name, &peer_urls, &response);
         let joined = joined.map_err(anyhow::Error::from)?;
         let (data_dir, name) = (self.data_dir.display(), &self.name);
-        let vote = if answer.learner {
+        let vote = if response.learner {
             "stays a learner until 'meshstore cluster promote'"
         } else {
             "gets its vote when it has caught up"
@@ -92,7 +92,7 @@ impl JoinArgs {
     }
 
     fn client(&self) -> Result<Client, Failure> {
-        let tls = tls::pinned_client_config(self.authority, Namespace::system(), ServiceAccount::server(), tls::H2);
+        let tls = tls::pinned_client_config(self.ca_cert_hash, Namespace::system(), ServiceAccount::server(), tls::H2);
         let config = Config { endpoints: vec![self.endpoint.clone()], tls: Some(tls), ..Config::default() };
         Client::connect(&config).map_err(|error| Failure::bad_args(error.to_string()))
     }
@@ -140,10 +140,10 @@ mod tests {
     fn the_printed_command_can_be_parsed() {
         let (hash, token) = (CaCertHash::of(b"x").to_string(), "meshstore-join-secret");
         let line =
-            super::super::JoinLine { endpoint: "127.0.0.1:15012", name: "b", token, authority: &hash }.to_string();
+            super::super::JoinLine { endpoint: "127.0.0.1:15012", name: "b", token, ca_cert_hash: &hash }.to_string();
         let words: Vec<_> = line.strip_prefix("meshstore cluster ").unwrap().split(' ').collect();
         let args = Line::try_parse_from(words).unwrap().args;
-        assert_eq!((args.name.as_str(), args.authority.to_string()), ("b", hash));
+        assert_eq!((args.name.as_str(), args.ca_cert_hash.to_string()), ("b", hash));
         assert_eq!(args.own_url().unwrap(), "https://127.0.0.1:2380");
         assert!(!format!("{args:?}").contains("secret"));
     }

@@ -21,14 +21,14 @@ use crate::cli::{
 };
 
 /// Timeout for a list that a quorum confirms. It is long enough for several elections.
-const QUORUM_MAX: Duration = Duration::from_secs(3);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A member and its status.
 #[derive(Debug)]
-pub(super) struct Report {
+pub(super) struct MemberReport {
     pub(super) member: MemberInfo,
     /// Its response, or why there is none.
-    pub(super) answer: Result<Answer, Unreachable>,
+    pub(super) response: Result<MemberStatus, Unreachable>,
 }
 
 /// Why a member has no status.
@@ -45,7 +45,7 @@ pub(super) enum Unreachable {
 
 /// A member's own status.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct MemberStatus {
     pub(super) status: StatusResponse,
     /// The round trip time.
     pub(super) took: Duration,
@@ -55,28 +55,29 @@ pub(super) struct Answer {
 
 /// All members and their status.
 #[derive(Debug)]
-pub(super) struct Cluster {
+pub(super) struct ClusterStatus {
     pub(super) id: u64,
     /// The member list comes from a single member, because there is no quorum.
     pub(super) unconfirmed: bool,
-    pub(super) members: Vec<Report>,
+    pub(super) members: Vec<MemberReport>,
 }
 
-impl Cluster {
+impl ClusterStatus {
     /// The leader, by the member with the latest term.
     pub(super) fn leader(&self) -> Option<u64> {
-        let latest = self.members.iter().filter_map(Report::status).max_by_key(|status| status.raft_term)?;
+        let latest = self.members.iter().filter_map(MemberReport::status).max_by_key(|status| status.raft_term)?;
         Some(latest.leader).filter(|leader| *leader != 0)
     }
 
     /// The last log entry that any member knows.
     pub(super) fn last_index(&self) -> u64 {
-        self.members.iter().filter_map(Report::status).map(|status| status.raft_index).max().unwrap_or(0)
+        self.members.iter().filter_map(MemberReport::status).map(|status| status.raft_index).max().unwrap_or(0)
     }
 
     /// The highest cluster version that a member reports.
     pub(super) fn version(&self) -> Option<&str> {
-        let at = self.members.iter().filter_map(Report::versions).map(|versions| versions.cluster_version.as_str());
+        let at =
+            self.members.iter().filter_map(MemberReport::versions).map(|versions| versions.cluster_version.as_str());
         at.max_by_key(|version| version.split('.').map(|number| number.parse::<u64>().ok()).collect::<Vec<_>>())
     }
 
@@ -84,7 +85,7 @@ impl Cluster {
     pub(super) fn release_of(&self, member: u64) -> Option<&str> {
         self.members
             .iter()
-            .filter_map(Report::versions)
+            .filter_map(MemberReport::versions)
             .find_map(|versions| versions.members.get(&member))
             .map(String::as_str)
     }
@@ -92,34 +93,34 @@ impl Cluster {
     /// The number of voters, and how many of them respond and follow the leader.
     pub(super) fn voters(&self) -> (usize, usize) {
         let voters = || self.members.iter().filter(|report| !report.member.is_learner);
-        (voters().count(), voters().filter(|report| report.answer.is_ok() && !self.is_diverged(report)).count())
+        (voters().count(), voters().filter(|report| report.response.is_ok() && !self.is_diverged(report)).count())
     }
 
     /// Whether a member follows another leader than the others, or none.
-    pub(super) fn is_diverged(&self, report: &Report) -> bool {
+    pub(super) fn is_diverged(&self, report: &MemberReport) -> bool {
         let followed = report.status().map(|status| status.leader);
         self.leader().is_some_and(|leader| followed.is_some_and(|followed| followed != leader))
     }
 
     pub(super) fn has_quorum(&self) -> bool {
-        let (voters, well) = self.voters();
-        well > voters / 2
+        let (voters, healthy) = self.voters();
+        healthy > voters / 2
     }
 }
 
-impl Report {
+impl MemberReport {
     pub(super) fn status(&self) -> Option<&StatusResponse> {
-        self.answer.as_ref().ok().map(|answer| &answer.status)
+        self.response.as_ref().ok().map(|response| &response.status)
     }
 
     pub(super) fn versions(&self) -> Option<&Versions> {
-        self.answer.as_ref().ok()?.versions.as_ref()
+        self.response.as_ref().ok()?.versions.as_ref()
     }
 }
 
 /// Prints the members. Fails if the cluster has no quorum.
 pub(super) async fn run(context: &Context) -> Result<(), Failure> {
-    let cluster = ask(context).await?;
+    let cluster = query(context).await?;
     let output = match context.format() {
         Format::Json => Output::Json,
         Format::Yaml => Output::Yaml,
@@ -136,35 +137,35 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
     ))
 }
 
-async fn ask(context: &Context) -> Result<Cluster, Failure> {
+async fn query(context: &Context) -> Result<ClusterStatus, Failure> {
     let client = context.client()?;
-    let (list, unconfirmed) = match timeout(QUORUM_MAX, client.member_list()).await {
+    let (list, unconfirmed) = match timeout(QUORUM_TIMEOUT, client.member_list()).await {
         Ok(Ok(list)) => (list, false),
         _ => (client.member_list_unconfirmed().await?, true),
     };
-    let ask = async |member: MemberInfo| {
-        let answer = match context.connection.client_of(member.client_urls.clone()) {
+    let query = async |member: MemberInfo| {
+        let response = match context.connection.client_of(member.client_urls.clone()) {
             _ if member.client_urls.is_empty() => Err(Unreachable::NotStarted),
-            Ok(client) => ask_one(&client, member.id).await,
+            Ok(client) => query_member(&client, member.id).await,
             Err(failure) => Err(Unreachable::Failed(failure.to_string())),
         };
-        Report { member, answer }
+        MemberReport { member, response }
     };
     let mut members = list.members;
     members.sort_by_cached_key(display_name);
-    let members = join_all(members.into_iter().map(ask)).await;
-    Ok(Cluster { id: list.header.cluster_id, unconfirmed, members })
+    let members = join_all(members.into_iter().map(query)).await;
+    Ok(ClusterStatus { id: list.header.cluster_id, unconfirmed, members })
 }
 
 /// The first request opens the connection, the second measures the round trip.
-async fn ask_one(client: &Client, member: u64) -> Result<Answer, Unreachable> {
+async fn query_member(client: &Client, member: u64) -> Result<MemberStatus, Unreachable> {
     let failed = |error: ClientError| Unreachable::Failed(error.to_string());
     let versions = client.versions().await.map_err(failed)?;
-    let begun = Instant::now();
+    let started = Instant::now();
     let status = client.status().await.map_err(failed)?;
     // Several members may have published the same address by mistake, such as localhost.
     if status.header.member_id != member {
         return Err(Unreachable::WrongMember);
     }
-    Ok(Answer { status, took: begun.elapsed(), versions })
+    Ok(MemberStatus { status, took: started.elapsed(), versions })
 }

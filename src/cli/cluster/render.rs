@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{
     display_name,
-    members::{Answer, Cluster, Report, Unreachable},
+    members::{ClusterStatus, MemberReport, MemberStatus, Unreachable},
 };
 use crate::cli::{
     document::Output,
@@ -18,7 +18,7 @@ use crate::cli::{
 /// A member with a larger lag is reported as far behind.
 const FAR_BEHIND: u64 = 10_000;
 
-pub(super) fn print(cluster: &Cluster, output: Output, out: &mut dyn Write) -> Result<(), Failure> {
+pub(super) fn print(cluster: &ClusterStatus, output: Output, out: &mut dyn Write) -> Result<(), Failure> {
     output.print(&document(cluster), out, |out| {
         writeln!(out, "{}", summary(cluster))?;
         let mut header = vec!["NAME", "ROLE", "HEALTH", "LAG", "VERSION", "DISK", "ROUND TRIP"];
@@ -31,25 +31,25 @@ pub(super) fn print(cluster: &Cluster, output: Output, out: &mut dyn Write) -> R
 }
 
 /// One line: the healthy voters, and how many failures the cluster can still tolerate.
-fn summary(cluster: &Cluster) -> String {
-    let (voters, well) = cluster.voters();
+fn summary(cluster: &ClusterStatus) -> String {
+    let (voters, healthy) = cluster.voters();
     let quorum = voters / 2 + 1;
-    let spare = match well.checked_sub(quorum) {
+    let spare = match healthy.checked_sub(quorum) {
         None => format!("NO QUORUM: {quorum} must be healthy"),
         Some(0) if voters == 1 => "no fault tolerance with a single member".to_owned(),
         Some(0) => "no more may fail".to_owned(),
         Some(spare) => format!("{spare} more may fail"),
     };
-    let doubt = if cluster.unconfirmed { " (member list not confirmed by a quorum)" } else { "" };
+    let caveat = if cluster.unconfirmed { " (member list not confirmed by a quorum)" } else { "" };
     let of = if voters == 1 { "voter is healthy" } else { "voters are healthy" };
     let version = cluster.version().map_or_else(String::new, |version| format!(" (version {version})"));
-    format!("cluster {:x}{version}{doubt}: {well} of {voters} {of}, {spare}", cluster.id)
+    format!("cluster {:x}{version}{caveat}: {healthy} of {voters} {of}, {spare}", cluster.id)
 }
 
-fn row(cluster: &Cluster, report: &Report, columns: usize) -> Vec<String> {
+fn row(cluster: &ClusterStatus, report: &MemberReport, columns: usize) -> Vec<String> {
     let status = report.status();
     let known = |value: fn(&StatusResponse) -> String| status.map_or_else(dash, value);
-    let took = report.answer.as_ref().ok().map(|answer| answer.took);
+    let took = report.response.as_ref().ok().map(|response| response.took);
     let cells = [
         display_name(&report.member),
         role(cluster, report).to_owned(),
@@ -68,17 +68,18 @@ fn row(cluster: &Cluster, report: &Report, columns: usize) -> Vec<String> {
 }
 
 /// The member's version: its own report, else what other members know, else etcd's.
-fn version(cluster: &Cluster, report: &Report) -> Option<String> {
+fn version(cluster: &ClusterStatus, report: &MemberReport) -> Option<String> {
     let own = report.versions().map(|versions| versions.version.clone());
-    let told = || cluster.release_of(report.member.id).filter(|_| report.answer.is_ok()).map(str::to_owned);
-    own.or_else(told).or_else(|| report.status().map(|status| format!("etcd {}", status.version)))
+    let known_to_others =
+        || cluster.release_of(report.member.id).filter(|_| report.response.is_ok()).map(str::to_owned);
+    own.or_else(known_to_others).or_else(|| report.status().map(|status| format!("etcd {}", status.version)))
 }
 
 fn dash() -> String {
     "-".to_owned()
 }
 
-fn role(cluster: &Cluster, report: &Report) -> &'static str {
+fn role(cluster: &ClusterStatus, report: &MemberReport) -> &'static str {
     match () {
         () if report.member.is_learner => "learner",
         () if cluster.leader() == Some(report.member.id) => "leader",
@@ -87,15 +88,15 @@ fn role(cluster: &Cluster, report: &Report) -> &'static str {
 }
 
 /// Log entries that the member has not applied yet.
-fn lag(cluster: &Cluster, report: &Report) -> Option<u64> {
+fn lag(cluster: &ClusterStatus, report: &MemberReport) -> Option<u64> {
     report.status().map(|status| cluster.last_index().saturating_sub(status.raft_applied_index))
 }
 
-fn health(cluster: &Cluster, report: &Report) -> String {
-    match &report.answer {
+fn health(cluster: &ClusterStatus, report: &MemberReport) -> String {
+    match &report.response {
         Err(Unreachable::Failed(_)) => "unreachable".to_owned(),
         Err(reason) => reason.to_string(),
-        Ok(Answer { status, .. }) if !status.errors.is_empty() => {
+        Ok(MemberStatus { status, .. }) if !status.errors.is_empty() => {
             status.errors.iter().map(|error| member_error(cluster, error)).collect::<Vec<_>>().join(", ")
         }
         Ok(_) if cluster.is_diverged(report) => "does not follow the leader".to_owned(),
@@ -105,7 +106,7 @@ fn health(cluster: &Cluster, report: &Report) -> String {
 }
 
 /// An error that a member reports. An alarm gets the name of its member.
-fn member_error(cluster: &Cluster, error: &str) -> String {
+fn member_error(cluster: &ClusterStatus, error: &str) -> String {
     let error = error.trim().trim_start_matches("etcdserver: ");
     let named = || {
         let (id, kind) = error.strip_prefix("memberID:")?.split_once(" alarm:")?;
@@ -116,22 +117,22 @@ fn member_error(cluster: &Cluster, error: &str) -> String {
     named().unwrap_or_else(|| error.to_owned())
 }
 
-fn document(cluster: &Cluster) -> Value {
+fn document(cluster: &ClusterStatus) -> Value {
     let members: Vec<_> = cluster.members.iter().map(|report| member(cluster, report)).collect();
-    let (voters, well) = cluster.voters();
+    let (voters, healthy) = cluster.voters();
     json!({
         "cluster": format!("{:x}", cluster.id),
         "version": cluster.version(),
         "leader": cluster.leader().map(|leader| format!("{leader:x}")),
         "voters": voters,
-        "votersAnswering": well,
+        "votersAnswering": healthy,
         "quorum": cluster.has_quorum(),
         "confirmed": !cluster.unconfirmed,
         "members": members,
     })
 }
 
-fn member(cluster: &Cluster, report: &Report) -> Value {
+fn member(cluster: &ClusterStatus, report: &MemberReport) -> Value {
     let mut value = json!({
         "id": format!("{:x}", report.member.id),
         "name": report.member.name,
@@ -140,8 +141,8 @@ fn member(cluster: &Cluster, report: &Report) -> Value {
         "peerURLs": report.member.peer_urls,
         "clientURLs": report.member.client_urls,
     });
-    match &report.answer {
-        Ok(Answer { status, took, .. }) => {
+    match &report.response {
+        Ok(MemberStatus { status, took, .. }) => {
             value["lag"] = json!(lag(cluster, report));
             value["version"] = json!(version(cluster, report));
             value["etcdVersion"] = json!(status.version);
@@ -173,7 +174,7 @@ mod tests {
         Versions { version: version.to_owned(), cluster_version: cluster_version.to_owned(), members }
     }
 
-    fn report(id: u64, name: &str, applied: Option<u64>) -> Report {
+    fn report(id: u64, name: &str, applied: Option<u64>) -> MemberReport {
         let status = |raft_applied_index| StatusResponse {
             header: Header { cluster_id: 0xc, member_id: id, raft_term: 3 },
             revision: Revision::new(5).unwrap(),
@@ -188,12 +189,12 @@ mod tests {
             is_learner: false,
         };
         let versions = versions("0.2.0", "0.2");
-        let answer = applied.map(|applied| Answer {
+        let response = applied.map(|applied| MemberStatus {
             status: status(applied),
             took: Duration::from_micros(1_250),
             versions: Some(versions),
         });
-        Report {
+        MemberReport {
             member: MemberInfo {
                 id,
                 name: name.to_owned(),
@@ -201,11 +202,11 @@ mod tests {
                 client_urls: vec![format!("http://{name}:2379")],
                 is_learner: false,
             },
-            answer: answer.ok_or_else(|| Unreachable::Failed("connection refused".to_owned())),
+            response: response.ok_or_else(|| Unreachable::Failed("connection refused".to_owned())),
         }
     }
 
-    fn printed(cluster: &Cluster, output: Output) -> String {
+    fn printed(cluster: &ClusterStatus, output: Output) -> String {
         let mut out = Vec::new();
         print(cluster, output, &mut out).unwrap();
         String::from_utf8(out).unwrap()
@@ -214,7 +215,7 @@ mod tests {
     #[test]
     fn members_are_printed_with_a_summary() {
         let members = vec![report(1, "a", Some(50)), report(2, "b", Some(47)), report(3, "c", None)];
-        let cluster = Cluster { id: 0xc, unconfirmed: false, members };
+        let cluster = ClusterStatus { id: 0xc, unconfirmed: false, members };
         assert_eq!(
             printed(&cluster, Output::Table),
             "cluster c (version 0.2): 2 of 3 voters are healthy, no more may fail\n\
@@ -232,9 +233,9 @@ mod tests {
     #[test]
     fn a_member_that_does_not_follow_the_leader_is_not_healthy() {
         let mut members: Vec<_> = [(1, "a"), (2, "b"), (3, "c")].map(|(id, name)| report(id, name, Some(50))).into();
-        let astray = &mut members[2].answer.as_mut().unwrap().status;
-        (astray.leader, astray.raft_term) = (3, 2);
-        let text = printed(&Cluster { id: 0xc, unconfirmed: false, members }, Output::Table);
+        let diverged = &mut members[2].response.as_mut().unwrap().status;
+        (diverged.leader, diverged.raft_term) = (3, 2);
+        let text = printed(&ClusterStatus { id: 0xc, unconfirmed: false, members }, Output::Table);
         assert!(text.contains("2 of 3 voters are healthy, no more may fail"), "{text}");
         assert!(text.contains("c      follower   does not follow the leader"), "{text}");
     }
@@ -243,9 +244,9 @@ mod tests {
     fn an_alarm_is_printed_with_the_name_of_its_member() {
         let mut members = vec![report(1, "a", Some(50)), report(77, "b", Some(50)), report(3, "c", None)];
         let errors = ["memberID:77 alarm:CORRUPT ", "memberID:8 alarm:NOSPACE ", "etcdserver: no leader"];
-        members[0].answer.as_mut().unwrap().status.errors = errors.map(str::to_owned).into();
-        members[2].answer = Err(Unreachable::WrongMember);
-        let cluster = Cluster { id: 0xc, unconfirmed: false, members };
+        members[0].response.as_mut().unwrap().status.errors = errors.map(str::to_owned).into();
+        members[2].response = Err(Unreachable::WrongMember);
+        let cluster = ClusterStatus { id: 0xc, unconfirmed: false, members };
         let expected = "alarm CORRUPT at b, memberID:8 alarm:NOSPACE, no leader";
         assert_eq!(health(&cluster, &cluster.members[0]), expected);
         assert_eq!(health(&cluster, &cluster.members[2]), "another member responds at its client URLs");
@@ -254,10 +255,10 @@ mod tests {
     #[test]
     fn each_member_shows_its_own_version() {
         let mut members = vec![report(1, "a", Some(50)), report(2, "b", Some(50))];
-        let answer = members[0].answer.as_mut().unwrap();
-        answer.versions = Some(versions("0.10.1", "0.9"));
-        members[1].answer.as_mut().unwrap().versions = None;
-        let mut cluster = Cluster { id: 0xc, unconfirmed: false, members };
+        let response = members[0].response.as_mut().unwrap();
+        response.versions = Some(versions("0.10.1", "0.9"));
+        members[1].response.as_mut().unwrap().versions = None;
+        let mut cluster = ClusterStatus { id: 0xc, unconfirmed: false, members };
         let text = printed(&cluster, Output::Table);
         assert!(
             text.contains("cluster c (version 0.9): ") && text.contains(" 0.10.1 ") && text.contains(" etcd 3.6.0 "),
@@ -265,17 +266,17 @@ mod tests {
         );
         cluster.members.push(report(3, "c", Some(50)));
         cluster.members.push(report(4, "d", Some(50)));
-        cluster.members[3].answer.as_mut().unwrap().versions = None;
+        cluster.members[3].response.as_mut().unwrap().versions = None;
         assert_eq!(version(&cluster, &cluster.members[3]).as_deref(), Some("0.1"), "other members know it");
-        cluster.members[2].answer.as_mut().unwrap().versions.as_mut().unwrap().cluster_version = "0.10".to_owned();
+        cluster.members[2].response.as_mut().unwrap().versions.as_mut().unwrap().cluster_version = "0.10".to_owned();
         assert_eq!(cluster.version(), Some("0.10"), "a member may report an older one");
     }
 
     #[test]
-    fn the_summary_tells_the_fault_tolerance() {
-        let summary = |well: usize, all: usize| {
-            let members = (0..all).map(|at| report(at as u64 + 1, "x", (at < well).then_some(50))).collect();
-            summary_of(&Cluster { id: 0xc, unconfirmed: false, members })
+    fn the_summary_shows_the_fault_tolerance() {
+        let summary = |healthy: usize, all: usize| {
+            let members = (0..all).map(|at| report(at as u64 + 1, "x", (at < healthy).then_some(50))).collect();
+            summary_of(&ClusterStatus { id: 0xc, unconfirmed: false, members })
         };
         assert!(summary(1, 1).ends_with("no fault tolerance with a single member"));
         assert!(summary(3, 3).ends_with("1 more may fail"));

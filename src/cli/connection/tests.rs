@@ -17,7 +17,7 @@ fn environment(name: &str) -> Option<String> {
 
 #[tokio::test]
 async fn without_flags_the_defaults_apply() {
-    let connection = Flags::default().resolve(|_| None).await.unwrap();
+    let connection = ConnectionFlags::default().resolve(|_| None).await.unwrap();
     assert_eq!(connection, Connection::default());
     assert_eq!(connection.endpoints, ["127.0.0.1:2379"]);
     assert_eq!((connection.dial_timeout.as_secs(), connection.command_timeout.as_secs()), (2, 5));
@@ -26,18 +26,18 @@ async fn without_flags_the_defaults_apply() {
 
 #[tokio::test]
 async fn flags_override_the_environment() {
-    let flags = Flags {
+    let flags = ConnectionFlags {
         endpoints: Some(vec!["flag:1".into()]),
         command_timeout: Some(Duration::from_secs(7)),
         hex: Some(false),
-        ..Flags::default()
+        ..ConnectionFlags::default()
     };
     let connection = flags.resolve(environment).await.unwrap();
     assert_eq!(connection.endpoints, ["flag:1"]);
     assert_eq!(connection.command_timeout, Duration::from_secs(7));
     assert_eq!(connection.trust, Some(ServerVerification::File("/ca".into())));
     assert_eq!(connection.printer, Printer { format: Format::Json, hex: false });
-    let connection = Flags::default().resolve(environment).await.unwrap();
+    let connection = ConnectionFlags::default().resolve(environment).await.unwrap();
     assert_eq!(connection.endpoints, ["a:1", "b:2"]);
     assert_eq!(connection.command_timeout, Duration::from_secs(9));
     assert_eq!(connection.keepalive_time, KEEPALIVE_TIME_MIN);
@@ -47,21 +47,27 @@ async fn flags_override_the_environment() {
 
 #[tokio::test]
 async fn some_flags_enable_tls() {
-    let endpoint = |url: &str| Flags { endpoints: Some(vec![url.into()]), ..Flags::default() };
-    let identity = Flags { cert: Some("c".into()), key: Some("k".into()), ..Flags::default() };
+    let endpoint = |url: &str| ConnectionFlags { endpoints: Some(vec![url.into()]), ..ConnectionFlags::default() };
+    let identity = ConnectionFlags { cert: Some("c".into()), key: Some("k".into()), ..ConnectionFlags::default() };
     let cases = [
         (endpoint("127.0.0.1:1"), None),
         (endpoint("http://127.0.0.1:1"), None),
         (endpoint("https://127.0.0.1:1"), Some(ServerVerification::System)),
         (identity, Some(ServerVerification::System)),
-        (Flags { insecure_transport: Some(false), ..Flags::default() }, Some(ServerVerification::System)),
-        (Flags { insecure_transport: Some(true), ..Flags::default() }, None),
-        (Flags { insecure_skip_tls_verify: Some(true), ..Flags::default() }, None),
         (
-            Flags { insecure_skip_tls_verify: Some(true), ..endpoint("https://127.0.0.1:1") },
+            ConnectionFlags { insecure_transport: Some(false), ..ConnectionFlags::default() },
+            Some(ServerVerification::System),
+        ),
+        (ConnectionFlags { insecure_transport: Some(true), ..ConnectionFlags::default() }, None),
+        (ConnectionFlags { insecure_skip_tls_verify: Some(true), ..ConnectionFlags::default() }, None),
+        (
+            ConnectionFlags { insecure_skip_tls_verify: Some(true), ..endpoint("https://127.0.0.1:1") },
             Some(ServerVerification::Unchecked),
         ),
-        (Flags { cacert: Some("/ca".into()), ..Flags::default() }, Some(ServerVerification::File("/ca".into()))),
+        (
+            ConnectionFlags { cacert: Some("/ca".into()), ..ConnectionFlags::default() },
+            Some(ServerVerification::File("/ca".into())),
+        ),
     ];
     for (flags, expected) in cases {
         let shown = format!("{flags:?}");
@@ -71,7 +77,7 @@ async fn some_flags_enable_tls() {
 
 #[tokio::test]
 async fn a_certificate_needs_its_key() {
-    let half = Flags { cert: Some("c".into()), ..Flags::default() };
+    let half = ConnectionFlags { cert: Some("c".into()), ..ConnectionFlags::default() };
     assert!(half.resolve(|_| None).await.is_err());
 }
 

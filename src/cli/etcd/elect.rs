@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 use std::{io::Write, pin::pin, time::Duration};
 use tokio_util::sync::CancellationToken;
 
-/// Time until a leader that is gone is replaced.
+/// Time until a dead leader is replaced.
 const TTL: Duration = Duration::from_mins(1);
 
 /// Campaigns in an election and leads until Ctrl-C; with --listen, prints each leader's proposal

@@ -87,15 +87,15 @@ pub(crate) async fn leader(context: &Context) -> Result<(u64, Client), Failure> 
 }
 
 /// Sends a request to all endpoints at once. Prints errors, and returns the other responses and whether there were errors.
-async fn ask<T>(
+async fn query_all<T>(
     context: &Context,
     endpoints: Vec<String>,
     what: &str,
-    question: impl AsyncFn(Client) -> Result<T, ClientError>,
+    request: impl AsyncFn(Client) -> Result<T, ClientError>,
 ) -> Result<(Vec<(String, T)>, bool), Failure> {
     let one = async |endpoint: String| {
         let response = match context.connection.client_of(vec![endpoint.clone()]) {
-            Ok(client) => question(client).await.map_err(Failure::from),
+            Ok(client) => request(client).await.map_err(Failure::from),
             Err(failure) => Err(failure),
         };
         (endpoint, response)
@@ -114,26 +114,27 @@ async fn ask<T>(
 }
 
 async fn status(context: &Context, endpoints: Vec<String>) -> Result<(), Failure> {
-    let (responses, failed) = ask(context, endpoints, "status", async |client| client.status().await).await?;
+    let (responses, failed) = query_all(context, endpoints, "status", async |client| client.status().await).await?;
     let all: Vec<_> = responses.into_iter().map(|(endpoint, status)| EndpointStatus { endpoint, status }).collect();
     context.print(&Response::Status(&all))?;
     if failed { Err(Failure::already_printed(Exit::Error)) } else { Ok(()) }
 }
 
 async fn hash(context: &Context, endpoints: Vec<String>, revision: Option<Revision>) -> Result<(), Failure> {
-    let (responses, failed) = ask(context, endpoints, "hash", async |client| client.hash_kv(revision).await).await?;
+    let (responses, failed) =
+        query_all(context, endpoints, "hash", async |client| client.hash_kv(revision).await).await?;
     let all: Vec<_> = responses.into_iter().map(|(endpoint, hash)| EndpointHash { endpoint, hash }).collect();
     context.print(&Response::Hash(&all))?;
     if failed { Err(Failure::already_printed(Exit::Error)) } else { Ok(()) }
 }
 
 async fn health(context: &Context, endpoints: Vec<String>) -> Result<(), Failure> {
-    let ask = |endpoint: String| async move {
+    let check = |endpoint: String| async move {
         let started = Instant::now();
         let error = unhealthy(context, &endpoint).await;
         EndpointHealth { endpoint, took: started.elapsed(), error }
     };
-    let all = join_all(endpoints.into_iter().map(ask)).await;
+    let all = join_all(endpoints.into_iter().map(check)).await;
     context.print(&Response::Health(&all))?;
     if all.iter().any(|health| health.error.is_some()) {
         return Err(Failure::new(Exit::Error, "unhealthy cluster"));

@@ -8,7 +8,7 @@ use std::{
 };
 use tokio::process::Command;
 
-/// Go's names of signals that end a process.
+/// Go's names of signals that terminate a process.
 const SIGNALS: [(i32, &str); 11] = [
     (1, "hangup"),
     (2, "interrupt"),

@@ -102,7 +102,7 @@ pub(crate) fn revision(value: i64) -> Result<Option<Revision>, Failure> {
 
 impl GetRequest {
     pub(crate) fn read(&self) -> Result<Get, Failure> {
-        let by = self.sort_by.map(|target| match target {
+        let header = self.sort_by.map(|target| match target {
             SortTarget::Create => SortBy::CreateRevision,
             SortTarget::Key => SortBy::Key,
             SortTarget::Modify => SortBy::ModRevision,
@@ -113,9 +113,9 @@ impl GetRequest {
             Order::Ascend => SortOrder::Ascending,
             Order::Descend => SortOrder::Descending,
         });
-        let sort = match (by, order) {
+        let sort = match (header, order) {
             (None, None) => None,
-            (by, order) => Some((by.unwrap_or(SortBy::Key), order.unwrap_or(SortOrder::Ascending))),
+            (header, order) => Some((header.unwrap_or(SortBy::Key), order.unwrap_or(SortOrder::Ascending))),
         };
         let range = self.keys.range()?;
         Ok(Get {
@@ -314,7 +314,7 @@ impl CompactionArgs {
         let malformed = || Failure::bad_args(format!("{} is not a revision", self.revision));
         let revision = Revision::new(self.revision).ok_or_else(malformed)?;
         let response = context.client()?.compact(revision, self.physical).await?;
-        let by = (response.header, response.revision);
-        context.print(&Response::Done(Some(by), format!("compacted revision {revision}")))
+        let header = (response.header, response.revision);
+        context.print(&Response::Done(Some(header), format!("compacted revision {revision}")))
     }
 }

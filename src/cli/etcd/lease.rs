@@ -78,15 +78,15 @@ impl Lease {
 
 async fn keep_alive(context: &Context, id: LeaseId) -> Result<(), Failure> {
     let failed = |error: client::ClientError| Failure::new(Exit::BadConnection, error.to_string());
-    let gone = || Ok(writeln!(std::io::stdout(), "lease {id} expired or revoked.")?);
+    let print_expired = || Ok(writeln!(std::io::stdout(), "lease {id} expired or revoked.")?);
     let mut keep_alive = match context.client()?.lease_keep_alive(id).await {
-        Err(error) if error.code() == Some(Code::NotFound) => return gone(),
+        Err(error) if error.code() == Some(Code::NotFound) => return print_expired(),
         keep_alive => keep_alive.map_err(failed)?,
     };
     loop {
         match keep_alive.renewed().await {
             Ok(kept) => context.print(&Response::KeepAlive(&kept))?,
-            Err(LeaseLost::Gone) => return gone(),
+            Err(LeaseLost::Gone) => return print_expired(),
             Err(lost) => return Err(Failure::new(Exit::BadConnection, lost.to_string())),
         }
     }

@@ -29,7 +29,7 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_s
 /// Mirrors keys to another cluster until Ctrl-C
 ///
 /// It first copies the existing keys, then all changes. Every 30 seconds it prints the number of written and deleted keys.
-/// When it ends, it prints the --rev to continue from.
+/// When it exits, it prints the --rev to continue from.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore store make-mirror backup.example:2379

@@ -62,7 +62,7 @@ pub(crate) enum Kind {
 impl Role {
     pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let client = context.client()?;
-        let (by, line) = match self {
+        let (header, line) = match self {
             Self::Get { name } => return context.print(&Response::Role(&client.role_get(&name).await?, &name)),
             Self::List => return context.print(&Response::Roles(&client.role_list().await?)),
             Self::Add { name } => (client.role_add(&name).await?, format!("Role {name} created")),
@@ -73,11 +73,11 @@ impl Role {
             }
             Self::RevokePermission { role, keys } => {
                 let range = keys.range()?;
-                let by = client.role_revoke_permission(&role, &range).await?;
-                (by, format!("Permission of {} is revoked from role {role}", describe(&range)))
+                let header = client.role_revoke_permission(&role, &range).await?;
+                (header, format!("Permission of {} is revoked from role {role}", describe(&range)))
             }
         };
-        context.print(&Response::Done(Some(by), line))
+        context.print(&Response::Done(Some(header), line))
     }
 }
 

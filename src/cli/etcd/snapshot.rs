@@ -10,22 +10,22 @@ use std::path::Path;
 use ::server::SnapshotError;
 
 use super::Context;
-use crate::cli::{connection::Flags, failure::Failure};
+use crate::cli::{connection::ConnectionFlags, failure::Failure};
 
 /// The commands of `snapshot`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Snapshot {
-    #[command(args = Flags::global())]
+    #[command(args = ConnectionFlags::global())]
     Save(save::SaveArgs),
     Status(status::Args),
     #[command(visible_alias = "import")]
     Restore(restore::Args),
-    #[command(args = Flags::global())]
+    #[command(args = ConnectionFlags::global())]
     Export(export::Args),
 }
 
 impl Snapshot {
-    pub(crate) async fn run(self, flags: &Flags) -> Result<(), Failure> {
+    pub(crate) async fn run(self, flags: &ConnectionFlags) -> Result<(), Failure> {
         match self {
             Self::Save(arguments) => arguments.run(Context::new(flags).await?).await,
             Self::Status(arguments) => arguments.run().await,

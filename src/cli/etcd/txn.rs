@@ -43,24 +43,24 @@ pub(crate) struct TxnArgs {
 impl TxnArgs {
     pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let mut prompts = std::io::stdout();
-        let ask = |block: &str| if self.interactive { writeln!(prompts, "{block}") } else { Ok(()) };
-        let txn = read(&mut std::io::stdin().lock(), ask)?;
+        let prompt = |block: &str| if self.interactive { writeln!(prompts, "{block}") } else { Ok(()) };
+        let txn = read(&mut std::io::stdin().lock(), prompt)?;
         context.print(&Response::Txn(&context.client()?.txn(txn).await?))
     }
 }
 
 /// Parses a transaction.
-fn read(input: &mut dyn BufRead, mut ask: impl FnMut(&str) -> std::io::Result<()>) -> Result<Txn, Failure> {
+fn read(input: &mut dyn BufRead, mut prompt: impl FnMut(&str) -> std::io::Result<()>) -> Result<Txn, Failure> {
     let mut txn = Txn::new();
-    ask("compares:")?;
+    prompt("compares:")?;
     for line in block(input)? {
         txn = txn.when(comparison(&line)?);
     }
-    ask("success requests (get, put, del):")?;
+    prompt("success requests (get, put, del):")?;
     for line in block(input)? {
         txn = txn.then(request(&line)?);
     }
-    ask("failure requests (get, put, del):")?;
+    prompt("failure requests (get, put, del):")?;
     for line in block(input)? {
         txn = txn.otherwise(request(&line)?);
     }

@@ -51,7 +51,7 @@ pub(crate) enum User {
     #[command(after_help = "Example:\n  meshstore store user grant-role ann readers")]
     GrantRole {
         /// Name of the user
-        #[arg(id = "whose", value_name = "USER")]
+        #[arg(id = "user_name", value_name = "USER")]
         user: String,
         /// Name of the role
         role: String,
@@ -60,7 +60,7 @@ pub(crate) enum User {
     #[command(after_help = "Example:\n  meshstore store user revoke-role ann readers")]
     RevokeRole {
         /// Name of the user
-        #[arg(id = "whose", value_name = "USER")]
+        #[arg(id = "user_name", value_name = "USER")]
         user: String,
         /// Name of the role
         role: String,
@@ -93,14 +93,14 @@ pub(crate) struct PasswordPrompt {
 
 impl PasswordPrompt {
     async fn password(&self, user: &str) -> Result<Password, Failure> {
-        if self.interactive { password::ask_new(user).await } else { password::piped().await }
+        if self.interactive { password::prompt_new(user).await } else { password::piped().await }
     }
 }
 
 impl User {
     pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let client = context.client()?;
-        let (by, line) = match self {
+        let (header, line) = match self {
             Self::Add(arguments) => return arguments.run(&context).await,
             Self::Get { name, detail: true } => return detail(&context, &name).await,
             Self::Get { name, .. } => return context.print(&Response::User(&client.user_get(&name).await?, &name)),
@@ -117,7 +117,7 @@ impl User {
                 (client.user_revoke_role(&user, &role).await?, format!("Role {role} is revoked from user {user}"))
             }
         };
-        context.print(&Response::Done(Some(by), line))
+        context.print(&Response::Done(Some(header), line))
     }
 }
 
@@ -133,8 +133,8 @@ impl AddArgs {
         if name.is_empty() {
             return Err(Failure::bad_args("empty user name is not allowed"));
         }
-        let by = context.client()?.user_add(name, password.as_ref()).await?;
-        context.print(&Response::Done(Some(by), format!("User {name} created")))
+        let header = context.client()?.user_add(name, password.as_ref()).await?;
+        context.print(&Response::Done(Some(header), format!("User {name} created")))
     }
 }
 

@@ -155,7 +155,7 @@ impl WatchArgs {
 
 /// Prints the end of a watch like etcdctl. The hint has the revision to continue from.
 fn canceled(error: &ClientError) -> Failure {
-    // Standard error may be closed. The exit code tells the same.
+    // Standard error may be closed. The exit code reports the same.
     let _ = writeln!(io::stderr(), "watch was canceled ({error})");
     let failure = Failure::new(Exit::Interrupted, "watch is canceled by the server");
     match error {

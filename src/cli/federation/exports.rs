@@ -7,7 +7,7 @@ use serde_json::json;
 use super::status::NO_GATEWAY;
 use crate::cli::{
     failure::Failure,
-    mesh::{Administration, apply_and_print, delete_one, failed},
+    mesh::{AdminFlags, apply_and_print, delete_one, failed},
 };
 
 const KIND: &str = "ServiceExport";
@@ -16,7 +16,7 @@ const KIND: &str = "ServiceExport";
 ///
 /// If an ALLOW policy selects the service's workloads, it has to name the peer's trust domain, too.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Examples: for one peer; in each of several clusters that stand in for each other
+#[command(after_help = "Examples: for one peer; in each of several clusters that fail over to each other
   meshstore federation export default/reviews --to west
   meshstore federation export reviews --merge")]
 pub(crate) struct ExportArgs {
@@ -30,7 +30,7 @@ pub(crate) struct ExportArgs {
     #[arg(long)]
     merge: bool,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl ExportArgs {
@@ -42,7 +42,7 @@ impl ExportArgs {
             "metadata": { "name": name, "namespace": namespace },
             "spec": { "to": self.to, "merge": self.merge },
         });
-        let client = self.administration.client().await?;
+        let client = self.admin.client().await?;
         apply_and_print(&client, &export).await?;
         if client.federation_peers().await.map_err(failed)?.gateways.is_empty() {
             writeln!(io::stderr(), "warning: {NO_GATEWAY}")?;
@@ -59,13 +59,13 @@ pub(crate) struct UnexportArgs {
     #[arg(value_name = "[NAMESPACE/]SERVICE")]
     service: String,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl UnexportArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let (namespace, name) = namespace_and_name(&self.service);
-        delete_one(self.administration, KIND, namespace, name).await
+        delete_one(self.admin, KIND, namespace, name).await
     }
 }
 

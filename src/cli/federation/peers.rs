@@ -17,11 +17,11 @@ use tokio::time::sleep;
 use crate::cli::{
     duration,
     failure::{Exit, Failure},
-    mesh::{Administration, delete_one, failed},
+    mesh::{AdminFlags, delete_one, failed},
 };
 
 /// How long a command waits for other clusters, and how often it polls meanwhile.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 const INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
@@ -35,8 +35,8 @@ struct OwnAddresses {
 }
 
 impl OwnAddresses {
-    fn resolve(self, administration: &mut Administration) -> Result<Addresses, Failure> {
-        let servers = administration.advertised(self.advertise)?.iter().map(ToString::to_string).collect();
+    fn resolve(self, admin: &mut AdminFlags) -> Result<Addresses, Failure> {
+        let servers = admin.advertised(self.advertise)?.iter().map(ToString::to_string).collect();
         Ok(Addresses { servers, gateways: self.gateways })
     }
 }
@@ -53,15 +53,15 @@ pub(crate) struct InviteArgs {
     #[command(flatten)]
     own: OwnAddresses,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl InviteArgs {
     pub(super) async fn run(mut self) -> Result<(), Failure> {
-        let own = Some(self.own.resolve(&mut self.administration)?);
+        let own = Some(self.own.resolve(&mut self.admin)?);
         let ttl_seconds = u32::try_from(self.ttl.as_secs()).unwrap_or(u32::MAX);
         let request = InviteRequest { name: self.name.clone(), ttl_seconds, own };
-        let line = self.administration.client().await?.federation_invite(request).await.map_err(failed)?;
+        let line = self.admin.client().await?.federation_invite(request).await.map_err(failed)?;
         writeln!(io::stderr(), "In the cluster {}, run 'meshstore federation join' with this secret line:", self.name)?;
         Ok(writeln!(io::stdout(), "{line}")?)
     }
@@ -79,21 +79,21 @@ pub(crate) struct JoinArgs {
     #[command(flatten)]
     own: OwnAddresses,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl JoinArgs {
     pub(super) async fn run(mut self) -> Result<(), Failure> {
-        let own = Some(self.own.resolve(&mut self.administration)?);
+        let own = Some(self.own.resolve(&mut self.admin)?);
         let line = if self.line == "-" { io::read_to_string(io::stdin())? } else { self.line };
         let request = JoinRequest { line, name: self.name.unwrap_or_default(), own };
-        let client = self.administration.client().await?;
+        let client = self.admin.client().await?;
         let JoinResponse { name, trust_domain } = client.federation_join(request).await.map_err(failed)?;
         writeln!(io::stdout(), "Joined {name}, whose trust domain is {trust_domain}.")?;
         // The other side confirms our roots only if it reaches our servers, too.
         if let Some(lagging) = await_confirmations(&client, Some(&name)).await?.first() {
-            let cure = "Does it reach this cluster's mesh port? 'meshstore federation status' says so there.";
-            writeln!(io::stderr(), "warning: no confirmation from {lagging}. {cure}")?;
+            let hint = "Does it reach this cluster's mesh port? 'meshstore federation status' says so there.";
+            writeln!(io::stderr(), "warning: no confirmation from {lagging}. {hint}")?;
         }
         writeln!(io::stdout(), "What it exports is SERVICE.NAMESPACE.{name}.mesh here.")?;
         let peers = client.federation_peers().await.map_err(failed)?.peers;
@@ -115,7 +115,7 @@ pub(crate) async fn has_peers(client: &Client) -> Result<bool, Failure> {
 /// Waits until all peers, or `only` one, have this cluster's roots and revocations. Returns those that have not confirmed it in
 /// time, each with the reason.
 pub(crate) async fn await_confirmations(client: &Client, only: Option<&str>) -> Result<Vec<String>, Failure> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CONFIRMATION_TIMEOUT;
     loop {
         let mut lagging = client.federation_lagging().await.map_err(failed)?.lagging;
         lagging.retain(|peer| only.is_none_or(|name| peer.name == name));
@@ -133,12 +133,12 @@ pub(crate) struct RemoveArgs {
     /// Name of the peer
     name: String,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl RemoveArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        delete_one(self.administration, "ClusterPeer", PEERS_NAMESPACE, &self.name).await
+        delete_one(self.admin, "ClusterPeer", PEERS_NAMESPACE, &self.name).await
     }
 }
 
@@ -149,7 +149,7 @@ pub(crate) struct VerifyArgs {
     /// The certificate, followed by its issuing certificate, PEM
     certificate: PathBuf,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl VerifyArgs {
@@ -157,7 +157,7 @@ impl VerifyArgs {
         let chain =
             tls::certificates_in_file(&self.certificate).map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
         let request = VerifyRequest { chain: chain.iter().map(|der| der.to_vec().into()).collect() };
-        let verified = self.administration.client().await?.federation_verify(request).await.map_err(failed)?;
+        let verified = self.admin.client().await?.federation_verify(request).await.map_err(failed)?;
         let VerifyResponse { peer, spiffe_id, entry_number, ledger_size } = verified;
         writeln!(io::stdout(), "valid      {spiffe_id}")?;
         Ok(writeln!(io::stdout(), "recorded   entry {entry_number} of the ledger of {peer}, which has {ledger_size}")?)

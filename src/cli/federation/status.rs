@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::cli::{
     document::Output,
     failure::Failure,
-    mesh::{Administration, failed},
+    mesh::{AdminFlags, failed},
     output::table::columns,
 };
 
@@ -22,7 +22,7 @@ pub(crate) struct ListArgs {
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl ListArgs {
@@ -31,7 +31,7 @@ impl ListArgs {
         self,
         table: fn(&ListPeersResponse, &mut dyn Write) -> io::Result<()>,
     ) -> Result<(), Failure> {
-        let all = self.administration.client().await?.federation_peers().await.map_err(failed)?;
+        let all = self.admin.client().await?.federation_peers().await.map_err(failed)?;
         let peers: Vec<_> = all.peers.iter().cloned().map(PeerDescription::from).collect();
         let gateways: Vec<_> = all.gateways.iter().map(|gateway| &gateway.address).collect();
         self.output.print(&json!({ "peers": peers, "gateways": gateways }), &mut io::stdout().lock(), |out| {

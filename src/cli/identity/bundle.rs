@@ -10,7 +10,7 @@ use tls::TrustBundle;
 use crate::cli::{
     document::Output,
     failure::{Exit, Failure},
-    mesh::{Administration, failed},
+    mesh::{AdminFlags, failed},
 };
 
 const FORMATS: [(&str, Output); 3] = [("pem", Output::Table), ("yaml", Output::Yaml), ("json", Output::Json)];
@@ -26,12 +26,12 @@ pub(crate) struct BundleArgs {
     #[arg(short, long, default_value = "pem", value_parser = Output::one_of(&FORMATS))]
     output: Output,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl BundleArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let keys = fetch_keys(&self.administration.client().await?).await?;
+        let keys = fetch_keys(&self.admin.client().await?).await?;
         let pem = roots(&keys)?.to_pem();
         self.output.print(&keys, &mut io::stdout().lock(), |out| write!(out, "{pem}"))
     }

@@ -21,7 +21,7 @@ use crate::cli::{
     duration, expiry,
     failure::Failure,
     identity::{show, text},
-    mesh::{Administration, failed},
+    mesh::{AdminFlags, failed},
     token,
 };
 
@@ -43,7 +43,7 @@ pub(crate) struct IssueArgs {
     #[arg(long, value_name = "TIME", value_parser = duration::parse_ttl)]
     ttl: Option<Duration>,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl IssueArgs {
@@ -55,7 +55,7 @@ impl IssueArgs {
             return Err(failure.hint("'meshstore cluster credential create NAME' makes an administrator"));
         }
         let [certificate, key_file, roots] = ["tls.crt", "tls.key", "ca.crt"].map(|name| self.out.join(name));
-        let client = self.administration.client().await?;
+        let client = self.admin.client().await?;
         if certificate.exists() {
             check_renewable(&client, &certificate, &format!("{namespace}/{service_account}")).await?;
         }
@@ -63,16 +63,16 @@ impl IssueArgs {
         let csr = request(&key)?;
         let ttl_seconds = self.ttl.map_or(0, |ttl| i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX));
         let (namespace, service_account) = (namespace.to_string(), service_account.to_string());
-        let order = IssueCertificateRequest { namespace, service_account, csr, ttl_seconds };
-        let issued = client.issue_certificate(order).await.map_err(failed)?;
-        let (shown, root) = split(&issued.cert_chain)?;
+        let request = IssueCertificateRequest { namespace, service_account, csr, ttl_seconds };
+        let issued = client.issue_certificate(request).await.map_err(failed)?;
+        let (chain_pem, root) = split(&issued.cert_chain)?;
         let created = DirBuilder::new().recursive(true).mode(0o755).create(&self.out);
         created.map_err(|error| unwritable(&self.out, &error))?;
         if !key_file.exists() {
             tls::write_private(&key_file, key_text.as_bytes()).map_err(|error| unwritable(&key_file, &error))?;
         }
         tls::write_public(&roots, root.as_bytes()).map_err(|error| unwritable(&roots, &error))?;
-        tls::write_public(&certificate, shown.as_bytes()).map_err(|error| unwritable(&certificate, &error))?;
+        tls::write_public(&certificate, chain_pem.as_bytes()).map_err(|error| unwritable(&certificate, &error))?;
         writeln!(io::stderr(), "{}, valid until {}:", issued.spiffe_id, expiry::display(issued.expires_at))?;
         [certificate, key_file, roots].iter().try_for_each(|path| Ok(writeln!(io::stdout(), "{}", path.display())?))
     }

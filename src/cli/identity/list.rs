@@ -17,12 +17,12 @@ use types::{Namespace, ServiceAccount};
 
 use super::{
     proof_file::ProofFile,
-    text::{self, Users},
+    text::{self, CertificateUsers},
 };
 use crate::cli::{
     document::{Output, pretty},
     failure::Failure,
-    mesh::{Administration, failed},
+    mesh::{AdminFlags, failed},
     output::table,
 };
 
@@ -39,7 +39,7 @@ ATTESTATION is how the certificate's holder proved its identity. USED BY names t
 pub(crate) struct ListArgs {
     /// Only this namespace, or this service account
     #[arg(value_name = "NAMESPACE[/SERVICE_ACCOUNT]", value_parser = filter)]
-    filter: Option<Filter>,
+    filter: Option<IdentityFilter>,
     /// All certificates that have not expired, not only the newest of each identity
     #[arg(short, long)]
     all: bool,
@@ -50,27 +50,27 @@ pub(crate) struct ListArgs {
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 /// The names that identities must have; empty for any.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Filter {
+pub(super) struct IdentityFilter {
     pub(super) namespace: String,
     pub(super) service_account: String,
 }
 
 /// Parses `NAMESPACE` or `NAMESPACE/SERVICE_ACCOUNT`.
-pub(super) fn filter(text: &str) -> Result<Filter, String> {
+pub(super) fn filter(text: &str) -> Result<IdentityFilter, String> {
     let (namespace, account) = text.split_once('/').map_or((text, None), |(first, rest)| (first, Some(rest)));
     let namespace = Namespace::parse(namespace).map_err(|error| error.to_string())?.to_string();
     let account = account.map(ServiceAccount::parse).transpose().map_err(|error| error.to_string())?;
-    Ok(Filter { namespace, service_account: account.map(|account| account.to_string()).unwrap_or_default() })
+    Ok(IdentityFilter { namespace, service_account: account.map(|account| account.to_string()).unwrap_or_default() })
 }
 
 impl ListArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.administration.client().await?;
+        let client = self.admin.client().await?;
         if self.tree_head {
             let proven = client.prove(ProveRequest::default()).await.map_err(failed)?;
             return pretty(
@@ -79,14 +79,18 @@ impl ListArgs {
             );
         }
         let certificates = fetch(&client, self.filter.unwrap_or_default(), self.all).await?;
-        let users = Users::fetch(&client).await?;
+        let users = CertificateUsers::fetch(&client).await?;
         print(&certificates, &users, self.output, Time::now(), &mut io::stdout().lock())
     }
 }
 
 /// All matching certificates, newest first. `all`: not only the newest of each identity.
-pub(super) async fn fetch(client: &Client, filter: Filter, all: bool) -> Result<Vec<IssuedCertificate>, Failure> {
-    let Filter { namespace, service_account } = filter;
+pub(super) async fn fetch(
+    client: &Client,
+    filter: IdentityFilter,
+    all: bool,
+) -> Result<Vec<IssuedCertificate>, Failure> {
+    let IdentityFilter { namespace, service_account } = filter;
     let mut request = ListIssuedRequest { limit: PAGE, namespace, service_account, ..ListIssuedRequest::default() };
     let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
     loop {
@@ -101,7 +105,7 @@ pub(super) async fn fetch(client: &Client, filter: Filter, all: bool) -> Result<
 
 fn print(
     certificates: &[IssuedCertificate],
-    users: &Users,
+    users: &CertificateUsers,
     output: Output,
     now: Time,
     out: &mut dyn Write,
@@ -120,7 +124,7 @@ fn print(
             let mut row = vec![
                 text::account(&one.spiffe_id),
                 one.serial.clone(),
-                text::moment(one.not_before),
+                text::timestamp(one.not_before),
                 if one.revoked.is_empty() {
                     text::until(one.not_after, now)
                 } else {
@@ -165,7 +169,7 @@ mod tests {
             certificate("reviews", "4a", Kind::JoinToken("ab".into())),
             certificate("ratings", "4b", Kind::Administrator(alice)),
         ];
-        let mut users = Users::default();
+        let mut users = CertificateUsers::default();
         users.add(all[0].spiffe_id.clone(), 1_086_400, "default/v1.reviews".into());
         let mut out = Vec::new();
         print(&all, &users, output, Time::new(1_000_000 + 3600).unwrap(), &mut out).unwrap();
@@ -190,7 +194,7 @@ default/ratings   4b       1970-01-12T13:46:40Z   1970-01-13T13:46:40Z (23 h)   
     #[test]
     fn a_filter_names_a_namespace_or_an_account() {
         let is = |namespace: &str, service_account: &str| {
-            Ok(Filter { namespace: namespace.into(), service_account: service_account.into() })
+            Ok(IdentityFilter { namespace: namespace.into(), service_account: service_account.into() })
         };
         assert_eq!(filter("default"), is("default", ""));
         assert_eq!(filter("default/reviews"), is("default", "reviews"));

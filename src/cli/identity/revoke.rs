@@ -12,10 +12,10 @@ use client::ca::RevocationTarget;
 use crate::cli::{
     failure::{Exit, Failure},
     federation::{await_confirmations, has_peers},
-    mesh::{Administration, failed},
+    mesh::{AdminFlags, failed},
 };
 
-/// Revokes certificates: all proxies and servers refuse them, and close connections with them
+/// Revokes certificates: all proxies and servers reject them, and close connections with them
 ///
 /// This takes less than a second. Other workloads do not notice it. In a federation, the command waits for all peers.
 #[derive(Debug, clap::Args)]
@@ -47,18 +47,18 @@ pub(crate) struct RevokeArgs {
     #[arg(long, value_name = "TEXT")]
     reason: String,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl RevokeArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let Self { identity, serial, key, token, reason, administration } = self;
+        let Self { identity, serial, key, token, reason, admin } = self;
         let by_bytes = serial.map(|serial| RevocationTarget::Serial(serial.to_vec().into()));
         let by_bytes = by_bytes.or(key.map(|hash| RevocationTarget::Key(hash.to_vec().into())));
         let by_bytes = by_bytes.or(token.map(|id| RevocationTarget::Token(id.to_string())));
         let target = identity.clone().map(RevocationTarget::Identity).or(by_bytes);
         let target = target.ok_or_else(|| Failure::bad_args("say what to revoke".to_owned()))?;
-        let client = administration.client().await?;
+        let client = admin.client().await?;
         // Queried first, since the administrator may be revoking the certificate of this connection.
         let is_federated = has_peers(&client).await?;
         let revoked = client.revoke(target, &reason).await.map_err(failed)?;
@@ -67,10 +67,10 @@ impl RevokeArgs {
         writeln!(out, "Revoked: {}", count(revoked.certificates, revoked.tokens))?;
         if let lagging @ [_, ..] = &lagging?[..] {
             let text = format!("the revocation holds here, but not yet in these clusters: {}", lagging.join(", "));
-            let cure = "they get it as soon as their link is back; 'meshstore federation remove' there removes the trust at once";
-            return Err(Failure::new(Exit::Error, text).hint(cure));
+            let hint = "they get it as soon as their link is back; 'meshstore federation remove' there removes the trust at once";
+            return Err(Failure::new(Exit::Error, text).hint(hint));
         }
-        writeln!(out, "All proxies and servers refuse them now, and close connections with them.")?;
+        writeln!(out, "All proxies and servers reject them now, and close connections with them.")?;
         let account = identity.filter(|text| !text.starts_with("spiffe://"));
         let account = account.as_deref().unwrap_or("NAMESPACE/SERVICE_ACCOUNT");
         Ok(writeln!(

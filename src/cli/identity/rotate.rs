@@ -13,17 +13,17 @@ use client::{
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::text::moment;
+use super::text::timestamp;
 use crate::cli::{
     document::Output,
     failure::Failure,
-    mesh::{Administration, failed},
+    mesh::{AdminFlags, failed},
     output::table::columns,
 };
 
 /// How often the progress is read.
-const PERIOD: Duration = Duration::from_millis(500);
-/// Characters of a key that tell CAs apart.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Characters of a key that identify a CA.
 const KEY_SHOWN: usize = 12;
 /// Names that are printed of those that are waited for.
 const NAMES_SHOWN: usize = 5;
@@ -57,12 +57,12 @@ pub(crate) struct RotateArgs {
     #[arg(short, long, value_enum, default_value_t = Output::Table, requires = "status")]
     output: Output,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl RotateArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.administration.client().await?;
+        let client = self.admin.client().await?;
         if self.status {
             return print(&client.trusted_cas().await.map_err(failed)?, self.output, &mut io::stdout().lock());
         }
@@ -72,19 +72,19 @@ impl RotateArgs {
             _ => RotationStep::Publish,
         };
         client.rotate_authority(step).await.map_err(failed)?;
-        follow(client, &self.administration, Duration::from_secs(self.follow)).await
+        follow(client, &self.admin, Duration::from_secs(self.follow)).await
     }
 }
 
 /// Prints each step, until there is a single CA.
-async fn follow(mut client: Client, administration: &Administration, longest: Duration) -> Result<(), Failure> {
-    let end = Instant::now() + longest;
+async fn follow(mut client: Client, admin: &AdminFlags, timeout: Duration) -> Result<(), Failure> {
+    let deadline = Instant::now() + timeout;
     let (mut known, mut waited) = (BTreeMap::new(), BTreeMap::new());
     let mut out = io::stdout();
     loop {
         let all = client.trusted_cas().await.map_err(failed)?;
-        let gone: Vec<String> = known.keys().filter(|key| all.iter().all(|one| one.key != **key)).cloned().collect();
-        for key in gone {
+        let removed: Vec<String> = known.keys().filter(|key| all.iter().all(|one| one.key != **key)).cloned().collect();
+        for key in removed {
             known.remove(&key);
             writeln!(out, "{} is removed: it is no longer trusted", short(&key))?;
         }
@@ -93,7 +93,7 @@ async fn follow(mut client: Client, administration: &Administration, longest: Du
             if before != Some(one.phase()) {
                 writeln!(out, "{} {}", short(&one.key), meaning(one.phase()))?;
                 if before == Some(CaPhase::Active) {
-                    client = administration.renewed_client(&client).await?;
+                    client = admin.renewed_client(&client).await?;
                     writeln!(out, "your own certificate and ca.crt are renewed")?;
                 }
             }
@@ -106,11 +106,11 @@ async fn follow(mut client: Client, administration: &Administration, longest: Du
                 writeln!(out, "{} waits for {}", short(&one.key), names(one, NAMES_SHOWN))?;
             }
         }
-        if Instant::now() >= end {
+        if Instant::now() >= deadline {
             writeln!(out, "This goes on by itself. See it with 'meshstore identity rotate --status'")?;
             return Ok(());
         }
-        sleep(PERIOD).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -122,8 +122,8 @@ fn print(all: &[TrustedCa], output: Output, out: &mut dyn Write) -> Result<(), F
             vec![
                 short(&one.key).to_owned(),
                 phase(one.phase()).to_owned(),
-                moment(one.since),
-                moment(one.not_after),
+                timestamp(one.since),
+                timestamp(one.not_after),
                 waits,
             ]
         });
@@ -136,8 +136,8 @@ fn document(one: &TrustedCa) -> Value {
     json!({
         "key": one.key,
         "phase": phase(one.phase()),
-        "since": moment(one.since),
-        "notAfter": moment(one.not_after),
+        "since": timestamp(one.since),
+        "notAfter": timestamp(one.not_after),
         "waitsFor": one.waits_for,
         "waitsForTotal": one.waits_for_total,
     })

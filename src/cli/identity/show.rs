@@ -13,14 +13,14 @@ use types::SpiffeId;
 
 use super::{
     bundle,
-    list::{self, Filter},
+    list::{self, IdentityFilter},
     proof_file::ProofFile,
-    text::{self, Users},
+    text::{self, CertificateUsers},
 };
 use crate::cli::{
     document::Output,
     failure::{Exit, Failure},
-    mesh::{Administration, failed},
+    mesh::{AdminFlags, failed},
 };
 
 /// Most earlier certificates that are looked up.
@@ -41,13 +41,13 @@ pub(crate) struct ShowArgs {
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 /// What the user named.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Subject {
-    Identity(Filter),
+    Identity(IdentityFilter),
     Serial(String),
 }
 
@@ -79,7 +79,7 @@ struct Details {
 
 impl ShowArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.administration.client().await?;
+        let client = self.admin.client().await?;
         let missing =
             || Failure::new(Exit::Error, "the ledger has no such certificate").hint("run 'meshstore identity list'");
         let certificate = match self.subject {
@@ -96,7 +96,7 @@ impl ShowArgs {
         if let Ok(proof) = &proof {
             check(proof, &bundle::fetch(&client).await?)?;
         }
-        let users = Users::fetch(&client).await?;
+        let users = CertificateUsers::fetch(&client).await?;
         print(&Details { certificate, renewed, proof }, &users, self.output, Time::now(), &mut io::stdout().lock())
     }
 }
@@ -137,7 +137,13 @@ fn check(proof: &ProofFile, roots: &TrustBundle) -> Result<(), Failure> {
     verified.map_err(|error| Failure::new(Exit::Error, format!("the server's proof is wrong: {error}")))
 }
 
-fn print(details: &Details, users: &Users, output: Output, now: Time, out: &mut dyn Write) -> Result<(), Failure> {
+fn print(
+    details: &Details,
+    users: &CertificateUsers,
+    output: Output,
+    now: Time,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
     output.print(&document(details, users)?, out, |out| {
         for (name, value) in lines(details, users, now) {
             writeln!(out, "{name:<14}{}", types::printable(&value))?;
@@ -146,7 +152,7 @@ fn print(details: &Details, users: &Users, output: Output, now: Time, out: &mut 
     })
 }
 
-fn document(details: &Details, users: &Users) -> Result<Value, Failure> {
+fn document(details: &Details, users: &CertificateUsers) -> Result<Value, Failure> {
     let mut document = text::document(&details.certificate, users);
     let renewed: Vec<_> = details.renewed.iter().map(|one| text::document(one, users)).collect();
     document["renewed"] = json!(renewed);
@@ -157,7 +163,7 @@ fn document(details: &Details, users: &Users) -> Result<Value, Failure> {
     Ok(document)
 }
 
-fn lines(details: &Details, users: &Users, now: Time) -> Vec<(&'static str, String)> {
+fn lines(details: &Details, users: &CertificateUsers, now: Time) -> Vec<(&'static str, String)> {
     let one = &details.certificate;
     let evidence = match one.evidence.as_ref().and_then(|evidence| evidence.kind.as_ref()) {
         Some(Kind::JoinToken(id)) => format!("join token {id}"),
@@ -172,7 +178,7 @@ fn lines(details: &Details, users: &Users, now: Time) -> Vec<(&'static str, Stri
     let mut lines = vec![
         ("Identity", one.spiffe_id.clone()),
         ("Serial", one.serial.clone()),
-        ("Since", text::moment(one.not_before)),
+        ("Since", text::timestamp(one.not_before)),
         (
             "Until",
             if one.revoked.is_empty() { text::until(one.not_after, now) } else { format!("revoked {}", one.revoked) },
@@ -187,7 +193,7 @@ fn lines(details: &Details, users: &Users, now: Time) -> Vec<(&'static str, Stri
     ];
     let renewed = |one: &IssuedCertificate| {
         let evidence = text::evidence(one.evidence.as_ref());
-        ("Replaced", format!("{} of {} ({evidence})", one.serial, text::moment(one.not_before)))
+        ("Replaced", format!("{} of {} ({evidence})", one.serial, text::timestamp(one.not_before)))
     };
     lines.extend(details.renewed.iter().map(renewed));
     lines
@@ -199,7 +205,7 @@ mod tests {
 
     #[test]
     fn a_certificate_is_named_in_three_ways() {
-        let reviews = Filter { namespace: "default".into(), service_account: "reviews".into() };
+        let reviews = IdentityFilter { namespace: "default".into(), service_account: "reviews".into() };
         let serial = "4147455A5cef4b2ddd22f056637244d8";
         assert_eq!(subject(serial), Ok(Subject::Serial(serial.to_lowercase())));
         for text in ["default/reviews", "spiffe://cluster.local/ns/default/sa/reviews"] {
@@ -224,7 +230,7 @@ mod tests {
             proof: Err("no hashes".into()),
         };
         let mut out = Vec::new();
-        print(&details, &Users::default(), Output::Table, Time::new(5).unwrap(), &mut out).unwrap();
+        print(&details, &CertificateUsers::default(), Output::Table, Time::new(5).unwrap(), &mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
         assert!(text.contains("Attestation   renewal of 4a\n"), "{text}");
         assert!(text.contains("Replaced      4a of 1970-01-12T13:46:40Z (join token)\n"), "{text}");

@@ -17,9 +17,9 @@ use crate::cli::{
 
 /// The connected proxies, by the certificates that they run with: an identity, and an expiry in Unix seconds.
 #[derive(Debug, Default)]
-pub(super) struct Users(BTreeMap<(String, i64), Vec<String>>);
+pub(super) struct CertificateUsers(BTreeMap<(String, i64), Vec<String>>);
 
-impl Users {
+impl CertificateUsers {
     pub(super) async fn fetch(client: &Client) -> Result<Self, Failure> {
         let mut users = Self::default();
         for proxy in client.mesh_proxies().await.map_err(failed)?.proxies {
@@ -50,15 +50,17 @@ fn time(seconds: i64) -> Option<Time> {
     u64::try_from(seconds).ok().and_then(Time::new)
 }
 
-pub(super) fn moment(seconds: i64) -> String {
+pub(super) fn timestamp(seconds: i64) -> String {
     time(seconds).map_or_else(|| "-".to_owned(), Time::rfc3339)
 }
 
 /// Formats `2026-11-24T14:12:00Z (23 h)`.
 pub(super) fn until(seconds: i64, now: Time) -> String {
     match time(seconds) {
-        Some(end) if end > now => format!("{} ({})", end.rfc3339(), types::rounded_duration(end.since(now))),
-        _ => format!("{} (EXPIRED)", moment(seconds)),
+        Some(expiry) if expiry > now => {
+            format!("{} ({})", expiry.rfc3339(), types::rounded_duration(expiry.since(now)))
+        }
+        _ => format!("{} (EXPIRED)", timestamp(seconds)),
     }
 }
 
@@ -93,7 +95,7 @@ fn name(administrator: &str) -> String {
     account.rsplit_once('/').map_or(account.clone(), |(_, name)| name.to_owned())
 }
 
-pub(super) fn document(one: &IssuedCertificate, users: &Users) -> Value {
+pub(super) fn document(one: &IssuedCertificate, users: &CertificateUsers) -> Value {
     let evidence = one.evidence.as_ref().and_then(|evidence| evidence.kind.as_ref()).map(|kind| match kind {
         Kind::JoinToken(id) => json!({"joinToken": id}),
         Kind::Certificate(serial) => json!({"certificate": serial}),
@@ -104,8 +106,8 @@ pub(super) fn document(one: &IssuedCertificate, users: &Users) -> Value {
     json!({
         "spiffeId": one.spiffe_id,
         "serial": one.serial,
-        "notBefore": moment(one.not_before),
-        "notAfter": moment(one.not_after),
+        "notBefore": timestamp(one.not_before),
+        "notAfter": timestamp(one.not_after),
         "evidence": evidence,
         "labels": one.labels.iter().collect::<BTreeMap<_, _>>(),
         "keyHash": one.key_hash,

@@ -10,7 +10,7 @@ use super::text;
 use crate::cli::{
     document::Output,
     failure::Failure,
-    mesh::{Administration, failed},
+    mesh::{AdminFlags, failed},
     output::table,
 };
 
@@ -27,12 +27,12 @@ pub(crate) struct TokensArgs {
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl TokensArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.administration.client().await?;
+        let client = self.admin.client().await?;
         if self.delete.is_empty() {
             return print(&fetch(&client).await?, self.output, Time::now(), &mut io::stdout().lock());
         }
@@ -60,7 +60,7 @@ async fn fetch(client: &Client) -> Result<Vec<JoinTokenInfo>, Failure> {
 fn print(tokens: &[JoinTokenInfo], output: Output, now: Time, out: &mut dyn Write) -> Result<(), Failure> {
     let document = |one: &JoinTokenInfo| -> Value {
         let labels = one.labels.iter().collect::<std::collections::BTreeMap<_, _>>();
-        json!({"id": one.id, "spiffeId": one.spiffe_id, "labels": labels, "expires": text::moment(one.expires_at)})
+        json!({"id": one.id, "spiffeId": one.spiffe_id, "labels": labels, "expires": text::timestamp(one.expires_at)})
     };
     let documents = json!({"tokens": tokens.iter().map(document).collect::<Vec<_>>()});
     output.print(&documents, out, |out| {

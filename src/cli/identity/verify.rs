@@ -25,7 +25,7 @@ use super::{
 use crate::cli::{
     cluster::credential::unwritable,
     failure::{Exit, Failure},
-    mesh::{Administration, failed},
+    mesh::{AdminFlags, failed},
 };
 
 /// Verifies that a certificate is valid, and that the ledger of issued certificates contains it
@@ -52,11 +52,11 @@ pub(crate) struct VerifyArgs {
     #[arg(long, value_name = "FILE", conflicts_with = "proof")]
     save_proof: Option<PathBuf>,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 /// What the certificate is checked by.
-struct Proven {
+struct Proofs {
     roots: TrustBundle,
     proof: ProofFile,
     /// The proof that the tree begins with the earlier one.
@@ -69,11 +69,11 @@ impl VerifyArgs {
         // The signature of the earlier tree head need not be checked: a forged one has another hash than the ledger.
         let earlier = self.tree_head.as_deref().map(|path| ProofFile::read(path, "--tree-head")?.tree_head());
         let earlier = earlier.transpose()?;
-        let Proven { roots, proof, consistency } = match &self.proof {
+        let Proofs { roots, proof, consistency } = match &self.proof {
             Some(path) => self.read_proof(path)?,
-            None => self.ask_server(&chain, earlier.as_ref()).await?,
+            None => self.fetch_proof(&chain, earlier.as_ref()).await?,
         };
-        let id = roots.check(&chain, SystemTime::now()).map_err(refused)?;
+        let id = roots.check(&chain, SystemTime::now()).map_err(verification_failed)?;
         writeln!(io::stdout(), "valid      {id}")?;
         let head = verify_proof(&proof, &chain[0], &roots)?;
         if let Some(path) = &self.save_proof {
@@ -84,36 +84,39 @@ impl VerifyArgs {
             let failure = Failure::bad_args("--proof and --tree-head are of different times");
             return Err(failure.hint("leave --proof out: the server can prove that one follows the other"));
         }
-        verify_consistency(&earlier.head, &head.head, &consistency).map_err(refused)?;
-        let (size, time) = (earlier.head.size, moment(&earlier));
+        verify_consistency(&earlier.head, &head.head, &consistency).map_err(verification_failed)?;
+        let (size, time) = (earlier.head.size, timestamp(&earlier));
         Ok(writeln!(io::stdout(), "unchanged  the first {size} entries, since {time}")?)
     }
 
-    fn read_proof(&self, proof: &Path) -> Result<Proven, Failure> {
-        let roots = self.trust_bundle.clone().map_or_else(|| self.administration.roots(), Ok)?;
+    fn read_proof(&self, proof: &Path) -> Result<Proofs, Failure> {
+        let roots = self.trust_bundle.clone().map_or_else(|| self.admin.roots(), Ok)?;
         let roots = TrustBundle::from_file(&roots).map_err(unusable)?;
-        Ok(Proven { roots, proof: ProofFile::read(proof, "--proof")?, consistency: Vec::new() })
+        Ok(Proofs { roots, proof: ProofFile::read(proof, "--proof")?, consistency: Vec::new() })
     }
 
-    async fn ask_server(
+    async fn fetch_proof(
         &self,
         chain: &[CertificateDer<'_>],
         earlier: Option<&SignedTreeHead>,
-    ) -> Result<Proven, Failure> {
-        let client = self.administration.client().await?;
+    ) -> Result<Proofs, Failure> {
+        let client = self.admin.client().await?;
         let roots = match &self.trust_bundle {
             Some(file) => TrustBundle::from_file(file).map_err(unusable)?,
             None => bundle::fetch(&client).await?,
         };
-        let serial = ca::proof::serial(&chain[0]).map_err(refused)?;
+        let serial = ca::proof::serial(&chain[0]).map_err(verification_failed)?;
         if let Some(one) = show::with_serial(&client, serial.clone()).await?.filter(|one| !one.revoked.is_empty()) {
-            return Err(refused(format!("the certificate of {} was revoked {}", one.spiffe_id, one.revoked)));
+            return Err(verification_failed(format!(
+                "the certificate of {} was revoked {}",
+                one.spiffe_id, one.revoked
+            )));
         }
-        roots.check(chain, SystemTime::now()).map_err(refused)?;
+        roots.check(chain, SystemTime::now()).map_err(verification_failed)?;
         let first_tree_size = earlier.map_or(0, |earlier| earlier.head.size);
         let proven = client.prove(ProveRequest { serial, first_tree_size }).await.map_err(failed)?;
         let consistency = proven.consistency.iter().map(|one| hash(one)).collect::<Result<_, _>>()?;
-        Ok(Proven { roots, proof: proven.into(), consistency })
+        Ok(Proofs { roots, proof: proven.into(), consistency })
     }
 }
 
@@ -124,12 +127,13 @@ pub(super) fn verify_proof(
     roots: &TrustBundle,
 ) -> Result<SignedTreeHead, Failure> {
     let head = proof.tree_head()?;
-    head.verify(roots.roots()).map_err(refused)?;
+    head.verify(roots.roots()).map_err(verification_failed)?;
     let inclusion = proof.inclusion.as_ref().ok_or_else(|| {
         Failure::bad_args("the proof is a tree head only").hint("--save-proof writes the proof of a certificate")
     })?;
-    verify_entry(&inclusion.leaf_input.0, certificate).map_err(refused)?;
-    verify_inclusion(&head.head, inclusion.leaf_index, &inclusion.leaf_input.0, &inclusion.path()?).map_err(refused)?;
+    verify_entry(&inclusion.leaf_input.0, certificate).map_err(verification_failed)?;
+    verify_inclusion(&head.head, inclusion.leaf_index, &inclusion.leaf_input.0, &inclusion.path()?)
+        .map_err(verification_failed)?;
     writeln!(io::stdout(), "recorded   {}", proof.summary())?;
     Ok(head)
 }
@@ -139,7 +143,7 @@ fn save(proof: &ProofFile, path: &Path) -> Result<(), Failure> {
     fs::write(path, text).map_err(|error| unwritable(path, &error))
 }
 
-fn moment(head: &SignedTreeHead) -> String {
+fn timestamp(head: &SignedTreeHead) -> String {
     Time::new(head.timestamp / 1000).map_or_else(String::new, Time::rfc3339)
 }
 
@@ -148,6 +152,6 @@ fn unusable(error: CredentialsError) -> Failure {
     Failure::bad_args(error.to_string())
 }
 
-fn refused(error: impl std::fmt::Display) -> Failure {
+fn verification_failed(error: impl std::fmt::Display) -> Failure {
     Failure::new(Exit::Error, error.to_string())
 }

@@ -28,7 +28,7 @@ Examples:
   meshstore mesh analyze routes.yaml -S 'IST0101=VirtualService default/*'"
 )]
 pub(crate) struct AnalyzeArgs {
-    /// YAML or JSON files, folders of such files, or - for standard input
+    /// YAML or JSON files, directories of such files, or - for standard input
     #[arg(value_name = "FILE|DIR|-", required = true)]
     filenames: Vec<PathBuf>,
     /// Also read the subdirectories of directories

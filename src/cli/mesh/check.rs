@@ -11,7 +11,7 @@ use client::mesh::{CheckRequest, CheckVerdict as Verdict};
 use serde_json::json;
 use types::{Namespace, ServiceAccount, SpiffeId, TrustDomain};
 
-use super::{Administration, failed, overview, warn_of};
+use super::{AdminFlags, failed, overview, warn_of};
 use crate::cli::{
     document::Output,
     failure::{Exit, Failure},
@@ -50,7 +50,7 @@ pub(crate) struct CheckArgs {
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 const DEFAULT_NAMESPACE: &str = "default";
@@ -65,7 +65,7 @@ impl CheckArgs {
             headers.push(format!("authorization: Bearer {}", token.trim()));
         }
         let (method, path) = self.request.unwrap_or_default();
-        let trust_domain = self.administration.trust_domain()?;
+        let trust_domain = self.admin.trust_domain()?;
         let caller = self.from.as_deref().map(|account| identity(account, &trust_domain)).transpose()?;
         let request = CheckRequest {
             namespace: namespace.to_owned(),
@@ -77,14 +77,14 @@ impl CheckArgs {
             headers,
             port: self.port.unwrap_or_default().into(),
         };
-        let client = self.administration.client().await?;
+        let client = self.admin.client().await?;
         let mut verdicts = client.mesh_check(request).await.map_err(failed)?.verdicts;
         // A rule may be the substitute of an unreadable resource, which no file has.
         warn_of(&overview(&client).await?.unreadable)?;
         for verdict in verdicts.iter_mut().filter(|verdict| verdict.workload.is_empty()) {
             "(none yet)".clone_into(&mut verdict.workload);
         }
-        let all_allowed = verdicts.iter().all(|verdict| word(verdict) == ALLOWED);
+        let all_allowed = verdicts.iter().all(|verdict| verdict_name(verdict) == ALLOWED);
         print(&verdicts, self.output, &mut io::stdout().lock())?;
         if all_allowed { Ok(()) } else { Err(Failure::already_printed(Exit::Error)) }
     }
@@ -117,7 +117,7 @@ fn identity(account: &str, trust_domain: &TrustDomain) -> Result<SpiffeId, Failu
 const ALLOWED: &str = "allowed";
 
 /// `undecided` if an external authorizer decides.
-fn word(verdict: &Verdict) -> &'static str {
+fn verdict_name(verdict: &Verdict) -> &'static str {
     match verdict {
         Verdict { is_allowed: false, .. } => "denied",
         Verdict { asking, .. } if !asking.is_empty() => "undecided",
@@ -125,21 +125,21 @@ fn word(verdict: &Verdict) -> &'static str {
     }
 }
 
-/// What decided, for people.
+/// The deciding rules, as text.
 fn reasons(verdict: &Verdict) -> Vec<String> {
-    let asking = verdict.asking.iter().map(|rule| match provider(rule) {
-        Some((provider, rule)) => format!("the provider {provider} is asked because of {rule}"),
-        None => format!("{rule} is asked"),
+    let external = verdict.asking.iter().map(|rule| match provider(rule) {
+        Some((provider, rule)) => format!("the provider {provider} is consulted because of {rule}"),
+        None => format!("{rule} is consulted"),
     });
     let auditing = verdict.auditing.iter().map(|rule| format!("audited by {rule}"));
-    asking.chain(verdict.rules.iter().map(|rule| rule_name(rule))).chain(auditing).collect()
+    external.chain(verdict.rules.iter().map(|rule| rule_name(rule))).chain(auditing).collect()
 }
 
 /// A rule, from the text in access logs.
 fn rule_name(text: &str) -> String {
     let rule = text.strip_prefix("rbac_access_denied_matched_policy[").and_then(|rest| rest.strip_suffix(']'));
     match (rule, rule.and_then(provider)) {
-        (_, Some((provider, rule))) => format!("the provider {provider} of {rule} cannot be asked"),
+        (_, Some((provider, rule))) => format!("the provider {provider} of {rule} cannot be consulted"),
         (rule, None) => rule.unwrap_or(text).to_owned(),
     }
 }
@@ -152,14 +152,14 @@ fn provider(rule: &str) -> Option<(&str, &str)> {
 }
 
 fn print(verdicts: &[Verdict], output: Output, out: &mut dyn Write) -> Result<(), Failure> {
-    let list = verdicts
-        .iter()
-        .map(|verdict| json!({"workload": verdict.workload, "verdict": word(verdict), "rules": reasons(verdict)}));
+    let list = verdicts.iter().map(
+        |verdict| json!({"workload": verdict.workload, "verdict": verdict_name(verdict), "rules": reasons(verdict)}),
+    );
     output.print(&list.collect(), out, |out| {
         let rows = verdicts.iter().map(|verdict| {
             let reasons = reasons(verdict);
             let reasons = if reasons.is_empty() { "no policy denies it".to_owned() } else { reasons.join(", ") };
-            vec![verdict.workload.clone(), word(verdict).to_owned(), reasons]
+            vec![verdict.workload.clone(), verdict_name(verdict).to_owned(), reasons]
         });
         table::columns(&["WORKLOAD", "VERDICT", "DECIDED BY"], &rows.collect::<Vec<_>>(), out)
     })
@@ -183,17 +183,17 @@ mod tests {
 
     #[test]
     fn a_rule_names_its_provider() {
-        let asked = "istio-ext-authz-my-ns-opa-ns[default]-policy[a]-rule[0]";
+        let custom = "istio-ext-authz-my-ns-opa-ns[default]-policy[a]-rule[0]";
         let allowed = Verdict { is_allowed: true, ..Verdict::default() };
-        let verdict = Verdict { asking: vec![asked.to_owned()], ..allowed.clone() };
-        let expected = "the provider my-ns-opa is asked because of ns[default]-policy[a]-rule[0]";
+        let verdict = Verdict { asking: vec![custom.to_owned()], ..allowed.clone() };
+        let expected = "the provider my-ns-opa is consulted because of ns[default]-policy[a]-rule[0]";
         assert_eq!(
-            (word(&allowed), word(&verdict), reasons(&verdict)),
+            (verdict_name(&allowed), verdict_name(&verdict), reasons(&verdict)),
             ("allowed", "undecided", vec![expected.to_owned()])
         );
-        let refused = format!("rbac_access_denied_matched_policy[{asked}-deny-due-to-bad-CUSTOM-action]");
-        let verdict = Verdict { rules: vec![refused], ..Verdict::default() };
-        let expected = "the provider my-ns-opa of ns[default]-policy[a]-rule[0] cannot be asked";
-        assert_eq!((word(&verdict), reasons(&verdict)), ("denied", vec![expected.to_owned()]));
+        let denied = format!("rbac_access_denied_matched_policy[{custom}-deny-due-to-bad-CUSTOM-action]");
+        let verdict = Verdict { rules: vec![denied], ..Verdict::default() };
+        let expected = "the provider my-ns-opa of ns[default]-policy[a]-rule[0] cannot be consulted";
+        assert_eq!((verdict_name(&verdict), reasons(&verdict)), ("denied", vec![expected.to_owned()]));
     }
 }

@@ -21,7 +21,7 @@ pub(super) fn collect(names: &[PathBuf], recursive: bool) -> Result<Vec<Source>,
             io::stdin().lock().read_to_string(&mut text).map_err(|error| unreadable(Path::new("stdin"), &error))?;
             sources.push(Source { name: "stdin".to_owned(), text });
         } else if name.is_dir() {
-            for file in folder(name, recursive)? {
+            for file in documents_in(name, recursive)? {
                 sources.push(read(&file)?);
             }
         } else {
@@ -31,11 +31,11 @@ pub(super) fn collect(names: &[PathBuf], recursive: bool) -> Result<Vec<Source>,
     Ok(sources)
 }
 
-fn folder(path: &Path, recursive: bool) -> Result<Vec<PathBuf>, Failure> {
+fn documents_in(path: &Path, recursive: bool) -> Result<Vec<PathBuf>, Failure> {
     let (mut files, mut directories) = (Vec::new(), vec![path.to_owned()]);
-    while let Some(folder) = directories.pop() {
-        let entries = fs::read_dir(&folder).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-        for entry in entries.map_err(|error| unreadable(&folder, &error))? {
+    while let Some(directory) = directories.pop() {
+        let entries = fs::read_dir(&directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        for entry in entries.map_err(|error| unreadable(&directory, &error))? {
             let (path, is_hidden) = (entry.path(), entry.file_name().as_encoded_bytes().starts_with(b"."));
             if is_document(&path) && path.is_file() {
                 files.push(path);
@@ -70,37 +70,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_read_in_order() {
-        let folder = tempfile::tempdir().unwrap();
+    fn a_directory_is_read_in_order() {
+        let directory = tempfile::tempdir().unwrap();
         for name in ["b.yaml", "a.yml", "c.json", "notes.md", "d.yaml.bak"] {
-            fs::write(folder.path().join(name), name).unwrap();
+            fs::write(directory.path().join(name), name).unwrap();
         }
-        fs::create_dir(folder.path().join("inner.yaml")).unwrap();
-        let one = folder.path().join("notes.md");
-        let sources = collect(&[folder.path().to_owned(), one], false).unwrap();
+        fs::create_dir(directory.path().join("inner.yaml")).unwrap();
+        let one = directory.path().join("notes.md");
+        let sources = collect(&[directory.path().to_owned(), one], false).unwrap();
         let texts: Vec<_> = sources.iter().map(|source| source.text.as_str()).collect();
         assert_eq!(texts, ["a.yml", "b.yaml", "c.json", "notes.md"]);
         assert!(sources[0].name.ends_with("/a.yml"), "{}", sources[0].name);
     }
 
     #[test]
-    fn subfolders_are_read_on_request() {
-        let folder = tempfile::tempdir().unwrap();
+    fn subdirectories_are_read_on_request() {
+        let directory = tempfile::tempdir().unwrap();
         for name in ["a.yaml", "b/c/d.yaml", ".github/ci.yaml"] {
-            let path = folder.path().join(name);
+            let path = directory.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, name).unwrap();
         }
-        std::os::unix::fs::symlink(folder.path(), folder.path().join("loop")).unwrap();
-        let count = |recursive| collect(&[folder.path().to_owned()], recursive).unwrap().len();
+        std::os::unix::fs::symlink(directory.path(), directory.path().join("loop")).unwrap();
+        let count = |recursive| collect(&[directory.path().to_owned()], recursive).unwrap().len();
         assert_eq!((count(false), count(true)), (1, 2));
     }
 
     #[test]
     fn a_missing_file_is_an_error() {
-        let folder = tempfile::tempdir().unwrap();
-        let missing = folder.path().join("missing.yaml");
-        for path in [[missing], [folder.path().to_owned()]] {
+        let directory = tempfile::tempdir().unwrap();
+        let missing = directory.path().join("missing.yaml");
+        for path in [[missing], [directory.path().to_owned()]] {
             let failure = collect(&path, true).unwrap_err();
             assert!(failure.text.contains(&shown(&path[0])), "{failure}");
         }

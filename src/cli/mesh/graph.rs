@@ -13,7 +13,7 @@ use types::{
     rounded_duration,
 };
 
-use super::{Administration, failed, status::member_problem, watch::Watch};
+use super::{AdminFlags, failed, status::member_problem, watch::Watch};
 use crate::cli::{document::Output, failure::Failure, output::table};
 
 const FORMATS: [(&str, Output); 5] = [
@@ -38,12 +38,12 @@ pub(crate) struct GraphArgs {
     #[arg(short, long, default_value = "table", value_parser = Output::one_of(&FORMATS))]
     output: Output,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl GraphArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.administration.client().await?;
+        let client = self.admin.client().await?;
         let show = async |request, out: &mut Vec<u8>| {
             let response = client.mesh_traffic(request).await.map_err(failed)?;
             print(&response, self.output, out)
@@ -69,7 +69,7 @@ impl Row {
         if self.seconds > 0.0 { count as f64 / self.seconds } else { 0.0 }
     }
 
-    /// The share of requests without a response or with one from 500, in percent.
+    /// The share of requests without a response or with a 5xx status, in percent.
     fn errors(&self) -> f64 {
         observe::error_percent(&self.traffic).unwrap_or_default()
     }
@@ -79,15 +79,15 @@ impl Row {
     }
 }
 
-/// Caller, callee, and how they talk: `mutual`, `none`, or `-` if no connection was made.
-type Ends = (String, String, &'static str);
+/// Source, destination, and the TLS mode: `mutual`, `none`, or `-` if no connection was made.
+type EdgeKey = (String, String, &'static str);
 
-fn rows(response: &TrafficResponse) -> BTreeMap<Ends, Row> {
-    let mut rows = BTreeMap::<Ends, Row>::new();
+fn rows(response: &TrafficResponse) -> BTreeMap<EdgeKey, Row> {
+    let mut rows = BTreeMap::<EdgeKey, Row>::new();
     for edge in &response.edges {
         let Some(traffic) = &edge.traffic else { continue };
-        let party = |party: &Option<TrafficPeer>| party.clone().unwrap_or_default();
-        let (source, destination) = (party(&edge.source), party(&edge.destination));
+        let peer = |peer: &Option<TrafficPeer>| peer.clone().unwrap_or_default();
+        let (source, destination) = (peer(&edge.source), peer(&edge.destination));
         let tls = match edge.mutual_tls {
             true => "mutual",
             false if observe::was_connected(traffic) => "none",
@@ -101,23 +101,23 @@ fn rows(response: &TrafficResponse) -> BTreeMap<Ends, Row> {
 }
 
 /// The app, or the account of a caller without a report.
-fn caller(party: &TrafficPeer) -> String {
-    match [&party.app, &party.service_account].into_iter().find(|name| !name.is_empty()) {
-        Some(name) => in_namespace(name, &party.namespace),
+fn caller(peer: &TrafficPeer) -> String {
+    match [&peer.app, &peer.service_account].into_iter().find(|name| !name.is_empty()) {
+        Some(name) => in_namespace(name, &peer.namespace),
         None => "(no proxy)".to_owned(),
     }
 }
 
 /// The service, and the version of the workload.
-fn callee(party: &TrafficPeer) -> String {
-    let name = match service_of_host(&party.service) {
+fn callee(peer: &TrafficPeer) -> String {
+    let name = match service_of_host(&peer.service) {
         Some((name, namespace)) => in_namespace(name, namespace),
-        None if party.service == PASSTHROUGH_CLUSTER => "(outside the mesh)".to_owned(),
-        None if !party.service.is_empty() => party.service.clone(),
-        None if !party.app.is_empty() => in_namespace(&party.app, &party.namespace),
+        None if peer.service == PASSTHROUGH_CLUSTER => "(outside the mesh)".to_owned(),
+        None if !peer.service.is_empty() => peer.service.clone(),
+        None if !peer.app.is_empty() => in_namespace(&peer.app, &peer.namespace),
         None => "(no service)".to_owned(),
     };
-    if party.version.is_empty() { name } else { format!("{name} {}", party.version) }
+    if peer.version.is_empty() { name } else { format!("{name} {}", peer.version) }
 }
 
 /// The namespace `default` is left out.
@@ -134,7 +134,7 @@ fn print(response: &TrafficResponse, output: Output, out: &mut dyn Write) -> Res
 }
 
 fn print_table(
-    rows: &BTreeMap<Ends, Row>,
+    rows: &BTreeMap<EdgeKey, Row>,
     response: &TrafficResponse,
     wide: bool,
     out: &mut dyn Write,
@@ -151,7 +151,7 @@ fn print_table(
         if wide {
             header.extend(["REQUESTS", "4XX", "5XX", "NO RESPONSE", "RECEIVED/S", "SENT/S"]);
         }
-        let cells: Vec<_> = rows.iter().map(|(ends, row)| cells(ends, row, header.len())).collect();
+        let cells: Vec<_> = rows.iter().map(|(key, row)| cells(key, row, header.len())).collect();
         table::columns(&header, &cells, out)?;
     }
     for member in response.members.iter().filter(|member| !member.problem.is_empty()) {
@@ -163,7 +163,7 @@ fn print_table(
     Ok(())
 }
 
-fn cells((from, to, tls): &Ends, row: &Row, columns: usize) -> Vec<String> {
+fn cells((from, to, tls): &EdgeKey, row: &Row, columns: usize) -> Vec<String> {
     let quantile = |share| row.quantile(share).map_or_else(|| "-".to_owned(), rounded_duration);
     let traffic = &row.traffic;
     let (rate, errors) = match row.requests() {
@@ -190,9 +190,9 @@ fn cells((from, to, tls): &Ends, row: &Row, columns: usize) -> Vec<String> {
     cells.into_iter().take(columns).collect()
 }
 
-fn document(rows: &BTreeMap<Ends, Row>, response: &TrafficResponse) -> Value {
-    let edge = |((from, to, tls), row): (&Ends, &Row)| {
-        let milliseconds = |share| row.quantile(share).map(|span| span.as_secs_f64() * 1000.0);
+fn document(rows: &BTreeMap<EdgeKey, Row>, response: &TrafficResponse) -> Value {
+    let edge = |((from, to, tls), row): (&EdgeKey, &Row)| {
+        let milliseconds = |share| row.quantile(share).map(|duration| duration.as_secs_f64() * 1000.0);
         json!({
             "from": from,
             "to": to,
@@ -219,7 +219,7 @@ fn document(rows: &BTreeMap<Ends, Row>, response: &TrafficResponse) -> Value {
     })
 }
 
-fn dot(rows: &BTreeMap<Ends, Row>, out: &mut dyn Write) -> io::Result<()> {
+fn dot(rows: &BTreeMap<EdgeKey, Row>, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out, "digraph mesh {{\n  rankdir=LR;")?;
     for ((from, to, tls), row) in rows {
         let label = format!("{:.1}/s, {:.1} % errors, TLS {tls}", row.rate(row.requests()), row.errors());
@@ -269,19 +269,19 @@ mod tests {
     }
 
     #[test]
-    fn parties_are_named_by_what_is_known() {
-        let party = |namespace: &str, account: &str, app: &str, service: &str| TrafficPeer {
+    fn peers_are_named_by_what_is_known() {
+        let peer = |namespace: &str, account: &str, app: &str, service: &str| TrafficPeer {
             namespace: namespace.into(),
             service_account: account.into(),
             app: app.into(),
             service: service.into(),
             ..TrafficPeer::default()
         };
-        assert_eq!(caller(&party("default", "shop", "", "")), "shop");
-        assert_eq!(caller(&party("prod", "shop", "web", "")), "web.prod");
+        assert_eq!(caller(&peer("default", "shop", "", "")), "shop");
+        assert_eq!(caller(&peer("prod", "shop", "web", "")), "web.prod");
         assert_eq!(caller(&TrafficPeer::default()), "(no proxy)");
-        assert_eq!(callee(&party("", "", "", "orders.prod.svc.cluster.local")), "orders.prod");
-        assert_eq!(callee(&party("", "", "", "api.example.com")), "api.example.com");
+        assert_eq!(callee(&peer("", "", "", "orders.prod.svc.cluster.local")), "orders.prod");
+        assert_eq!(callee(&peer("", "", "", "api.example.com")), "api.example.com");
     }
 
     #[test]

@@ -49,17 +49,17 @@ impl PruneArgs {
         let declared = config::declared_resources(sources.to_vec(), namespace);
         let kept: BTreeSet<_> = declared.iter().map(name).collect();
         let mut documents = Vec::new();
-        // The other resources without a namespace belong to other people.
+        // The other resources without a namespace have other owners.
         let namespaced = declared.iter().filter(|resource| is_namespaced(resource));
         for namespace in namespaced.map(|resource| &resource.namespace).collect::<BTreeSet<_>>() {
             let request = GetRequest { namespace: namespace.clone(), ..GetRequest::default() };
             let stored = client.mesh_get(request).await.map_err(failed)?.resources;
-            let gone =
+            let stale =
                 stored.iter().filter(|resource| resource.namespace == *namespace && !kept.contains(&name(resource)));
-            let gone = gone.filter(|resource| {
+            let stale = stale.filter(|resource| {
                 !MADE_BY_COMMANDS.contains(&&*resource.kind) || declared.iter().any(|other| other.kind == resource.kind)
             });
-            documents.extend(gone.filter_map(|resource| self.deletion(resource)));
+            documents.extend(stale.filter_map(|resource| self.deletion(resource)));
         }
         Ok(Some(Source { name: "--prune".to_owned(), text: documents.join("\n---\n") }))
     }

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use client::mesh::ObjectiveState;
 use serde_json::{Value, json};
 
-use super::{Administration, failed};
+use super::{AdminFlags, failed};
 use crate::cli::{document::Output, failure::Failure, output::table};
 
 /// Shows the SLOs of services, and what is left of their error budgets
@@ -20,12 +20,12 @@ pub(crate) struct SloArgs {
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl SloArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let objectives = self.administration.client().await?.mesh_objectives().await.map_err(failed)?;
+        let objectives = self.admin.client().await?.mesh_objectives().await.map_err(failed)?;
         print(&objectives, self.output, &mut io::stdout().lock())
     }
 }
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objectives_are_printed_with_their_budget() {
+    fn slos_are_printed_with_their_budget() {
         let objective = ObjectiveState {
             namespace: "default".into(),
             name: "reviews".into(),

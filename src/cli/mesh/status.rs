@@ -7,7 +7,7 @@ use client::mesh::{ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, T
 use observe::{ConfigState, ProxyNode, proxy_problems as problems};
 use serde_json::{Value, json};
 
-use super::{Administration, failed};
+use super::{AdminFlags, failed};
 use crate::cli::{document::Output, failure::Failure, output::table};
 
 /// How long the list of unreadable resources is awaited.
@@ -25,12 +25,12 @@ pub(crate) struct StatusArgs {
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl StatusArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.administration.client().await?;
+        let client = self.admin.client().await?;
         let response = client.mesh_proxies().await.map_err(failed)?;
         print(&response, self.output, Time::now(), &mut io::stdout().lock())?;
         // The proxies are shown also without a quorum, when the store cannot be read.
@@ -114,7 +114,7 @@ fn row(proxy: &ObservedProxy, status: &ProxiesResponse, wide: bool, now: Time) -
 fn certificate(not_after: i64, now: Time) -> String {
     match u64::try_from(not_after).ok().and_then(Time::new) {
         _ if not_after == 0 => "-".to_owned(),
-        Some(end) if end > now => format!("{} left", types::rounded_duration(end.since(now))),
+        Some(expiry) if expiry > now => format!("{} left", types::rounded_duration(expiry.since(now))),
         _ => "EXPIRED".to_owned(),
     }
 }
@@ -136,7 +136,7 @@ fn proxy_document(proxy: &ObservedProxy, revisions: &[i64]) -> Value {
     let state = proxy.state.clone().unwrap_or_default();
     let (node, sync) = (ProxyNode::parse(&state.id), ConfigState::of(proxy, revisions));
     let behind = if let ConfigState::Behind(count) = sync { count } else { 0 };
-    let end = u64::try_from(proxy.certificate_not_after).ok().filter(|end| *end > 0).and_then(Time::new);
+    let expiry = u64::try_from(proxy.certificate_not_after).ok().filter(|expiry| *expiry > 0).and_then(Time::new);
     let one = |one: &TypeStatus| {
         json!({
             "typeUrl": one.type_url,
@@ -154,7 +154,7 @@ fn proxy_document(proxy: &ObservedProxy, revisions: &[i64]) -> Value {
         "member": proxy.member,
         "config": if behind > 0 { "behind".to_owned() } else { sync.text() },
         "revisionsBehind": behind,
-        "certificateNotAfter": end.map(Time::rfc3339),
+        "certificateNotAfter": expiry.map(Time::rfc3339),
         "problems": problems(proxy),
         "goneSeconds": proxy.disconnected_seconds,
         "spiffeId": state.spiffe_id,

@@ -6,7 +6,7 @@ use chrono::DateTime;
 use client::mesh::{LoggedRequest, TapFilter, TapRequest, TrafficPeer};
 use serde_json::{Value, json};
 
-use super::{Administration, failed};
+use super::{AdminFlags, failed};
 use crate::cli::{
     document::{Output, yaml},
     failure::{Exit, Failure},
@@ -41,12 +41,12 @@ pub(crate) struct TapArgs {
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl TapArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.administration.client().await?;
+        let client = self.admin.client().await?;
         let service = match &self.service {
             Some(service) => host(service, &super::overview(&client).await?.cluster_domain),
             None => String::new(),
@@ -110,8 +110,8 @@ fn line(request: &LoggedRequest) -> String {
     let text = format!(
         "{} {} → {} {what} {outcome} {milliseconds:.1} ms{reason}",
         clock(request.time),
-        party(request.source.as_ref()),
-        party(request.destination.as_ref()),
+        peer(request.source.as_ref()),
+        peer(request.destination.as_ref()),
     );
     types::printable(&text).into_owned()
 }
@@ -126,8 +126,8 @@ fn millis(micros: u64) -> f64 {
     micros as f64 / 1000.0
 }
 
-fn party(party: Option<&TrafficPeer>) -> String {
-    let TrafficPeer { app, version, service, workload, service_account, .. } = party.cloned().unwrap_or_default();
+fn peer(peer: Option<&TrafficPeer>) -> String {
+    let TrafficPeer { app, version, service, workload, service_account, .. } = peer.cloned().unwrap_or_default();
     let service = service.split('.').next().unwrap_or_default().to_owned();
     let name = [app, service, workload, service_account].into_iter().find(|name| !name.is_empty());
     let name = name.unwrap_or_else(|| "(outside)".to_owned());
@@ -135,9 +135,9 @@ fn party(party: Option<&TrafficPeer>) -> String {
 }
 
 fn document(request: &LoggedRequest) -> Value {
-    let side = |party: Option<&TrafficPeer>| {
+    let side = |peer: Option<&TrafficPeer>| {
         let TrafficPeer { namespace, service_account, app, version, service, workload } =
-            party.cloned().unwrap_or_default();
+            peer.cloned().unwrap_or_default();
         json!({
             "namespace": namespace,
             "serviceAccount": service_account,
@@ -176,14 +176,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_request_is_a_line_with_its_reason() {
-        let party = |app: &str, version: &str| {
+    fn a_denied_request_is_a_line_with_its_reason() {
+        let peer = |app: &str, version: &str| {
             Some(TrafficPeer { app: app.into(), version: version.into(), ..TrafficPeer::default() })
         };
         let request = LoggedRequest {
             time: 1_800_000_062_120_000,
-            source: party("reviews", "v3"),
-            destination: party("ratings", ""),
+            source: peer("reviews", "v3"),
+            destination: peer("ratings", ""),
             method: "GET".into(),
             path: "/ratings/1\n".into(),
             response_code: 403,

@@ -8,7 +8,7 @@ use std::{
 use client::mesh::{ServiceState, ServicesResponse, Traffic};
 use serde_json::{Value, json};
 
-use super::{Administration, failed, status::member_problem, watch::Watch};
+use super::{AdminFlags, failed, status::member_problem, watch::Watch};
 use crate::cli::{document::Output, failure::Failure, output::table};
 
 /// Shows the services of the mesh, busiest first: rate, success, latency and endpoints
@@ -24,12 +24,12 @@ pub(crate) struct TopArgs {
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl TopArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.administration.client().await?;
+        let client = self.admin.client().await?;
         let show = async |request, out: &mut Vec<u8>| {
             let mut response = client.mesh_services(request).await.map_err(failed)?;
             response.services.sort_by_key(|service| std::cmp::Reverse(observe::requests(&counts(service))));
@@ -62,21 +62,21 @@ fn print_table(response: &ServicesResponse, out: &mut dyn Write) -> io::Result<(
 }
 
 fn row(service: &ServiceState, seconds: f64) -> Vec<String> {
-    let numbers = Numbers::of(service, seconds);
+    let metrics = ServiceMetrics::of(service, seconds);
     let or_none = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     vec![
         format!("{}/{}", service.namespace, service.name),
         service.health.clone(),
-        format!("{:.1}", numbers.rate),
-        or_none(numbers.success.map(|percent| format!("{percent:.1} %"))),
-        or_none(numbers.p50.map(types::rounded_duration)),
-        or_none(numbers.p99.map(types::rounded_duration)),
+        format!("{:.1}", metrics.rate),
+        or_none(metrics.success.map(|percent| format!("{percent:.1} %"))),
+        or_none(metrics.p50.map(types::rounded_duration)),
+        or_none(metrics.p99.map(types::rounded_duration)),
         service.endpoints.to_string(),
         if service.reason.is_empty() { "-".to_owned() } else { types::printable(&service.reason).into_owned() },
     ]
 }
 
-struct Numbers {
+struct ServiceMetrics {
     rate: f64,
     /// In percent; `None` without requests.
     success: Option<f64>,
@@ -84,7 +84,7 @@ struct Numbers {
     p99: Option<Duration>,
 }
 
-impl Numbers {
+impl ServiceMetrics {
     #[expect(clippy::cast_precision_loss, reason = "rates and shares to print")]
     fn of(service: &ServiceState, seconds: f64) -> Self {
         let traffic = counts(service);
@@ -100,17 +100,17 @@ impl Numbers {
 
 fn document(response: &ServicesResponse) -> Value {
     let service = |service: &ServiceState| {
-        let numbers = Numbers::of(service, response.seconds);
-        let milliseconds = |span: Option<Duration>| span.map(|span| span.as_secs_f64() * 1000.0);
+        let metrics = ServiceMetrics::of(service, response.seconds);
+        let milliseconds = |duration: Option<Duration>| duration.map(|duration| duration.as_secs_f64() * 1000.0);
         json!({
             "namespace": service.namespace,
             "name": service.name,
             "health": service.health,
             "reason": service.reason,
-            "requestsPerSecond": numbers.rate,
-            "successPercent": numbers.success,
-            "p50Ms": milliseconds(numbers.p50),
-            "p99Ms": milliseconds(numbers.p99),
+            "requestsPerSecond": metrics.rate,
+            "successPercent": metrics.success,
+            "p50Ms": milliseconds(metrics.p50),
+            "p99Ms": milliseconds(metrics.p99),
             "endpoints": service.endpoints,
         })
     };

@@ -25,7 +25,7 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// Prints what `show` writes, once or again and again.
+    /// Prints what `show` writes, once or repeatedly.
     pub(super) async fn show(
         self,
         show: impl AsyncFn(ObserveRequest, &mut Vec<u8>) -> Result<(), Failure>,

@@ -75,7 +75,9 @@ impl Fields<'_> {
                 self.field("Enabled", status.enabled)?;
                 self.field("AuthRevision", status.auth_revision)
             }
-            Response::Done(by, _) => by.map_or(Ok(()), |(header, revision)| self.header(header, Some(revision))),
+            Response::Done(header, _) => {
+                header.map_or(Ok(()), |(header, revision)| self.header(header, Some(revision)))
+            }
         }
     }
 

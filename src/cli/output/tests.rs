@@ -115,7 +115,7 @@ fn leases_are_printed_as_etcdctl_prints_them() {
         granted: ttl,
         keys: vec!["k".into(), "l".into()],
     };
-    let gone = TimeToLiveResponse { remaining: None, granted: Duration::ZERO, keys: Vec::new(), ..alive.clone() };
+    let expired = TimeToLiveResponse { remaining: None, granted: Duration::ZERO, keys: Vec::new(), ..alive.clone() };
     let all = LeasesResponse { header: HEADER, revision: revision(9), leases: vec![id] };
     let cases = [
         (Response::Grant(&grant), "lease 390da2053f7f671e granted with TTL(100s)\n"),
@@ -125,7 +125,7 @@ fn leases_are_printed_as_etcdctl_prints_them() {
             Response::TimeToLive(&alive, true),
             "lease 390da2053f7f671e granted with TTL(100s), remaining(99s), attached keys([k l])\n",
         ),
-        (Response::TimeToLive(&gone, true), "lease 390da2053f7f671e already expired\n"),
+        (Response::TimeToLive(&expired, true), "lease 390da2053f7f671e already expired\n"),
         (Response::Leases(&all), "found 1 leases\n390da2053f7f671e\n"),
     ];
     for (response, expected) in &cases {

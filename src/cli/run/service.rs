@@ -104,7 +104,7 @@ impl Spec {
         }
         let named = |number: &u16| {
             let port =
-                self.ports.iter().find(|port| port.leads_to(*number)).ok_or_else(|| self.no_port(service, *number))?;
+                self.ports.iter().find(|port| port.targets(*number)).ok_or_else(|| self.no_port(service, *number))?;
             Ok(port.as_port(*number, protocol))
         };
         numbers.iter().map(named).collect()
@@ -122,7 +122,7 @@ impl Spec {
 
 impl ServicePort {
     /// Whether its requests go to this port of a program. A named target port matches any port.
-    fn leads_to(&self, number: u16) -> bool {
+    fn targets(&self, number: u16) -> bool {
         match &self.target_port {
             None => self.port == number,
             Some(Target::Number(target)) => *target == number,
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_for_others_is_refused() {
+    fn a_service_for_other_workloads_is_rejected() {
         let other_port = json!({"selector": {"app": "reviews"}, "ports": [{"name": "http", "port": 80}]});
         let failure = ports(other_port, 9080).unwrap_err().to_string();
         assert!(failure.contains("has port 80, not 9080") && failure.contains("--port 80"), "{failure}");

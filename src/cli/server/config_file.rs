@@ -69,10 +69,10 @@ impl Problem {
     fn display(&self, path: &Path) -> String {
         let Self { line, field, message, suggestion } = self;
         let path = path.display();
-        let place = if *line == 0 { path.to_string() } else { format!("{path}:{line}") };
+        let location = if *line == 0 { path.to_string() } else { format!("{path}:{line}") };
         let field = if field.is_empty() { String::new() } else { format!("{field}: ") };
         let suggestion = if suggestion.is_empty() { String::new() } else { format!(" ({suggestion})") };
-        format!("{place}: {field}{message}{suggestion}")
+        format!("{location}: {field}{message}{suggestion}")
     }
 }
 
@@ -191,14 +191,14 @@ fn to_flags(text: &str) -> Result<Vec<KeyFlag>, Problem> {
             Entry::Value(value) => words.extend(to_flag((line, key.clone()), None, &key, &value)?),
             Entry::Section(prefix, section) => {
                 for (line, inner, entry) in section.0 {
-                    let place = (line, format!("{key}.{inner}"));
+                    let location = (line, format!("{key}.{inner}"));
                     let Entry::Value(value) = entry else {
-                        return Err(problem_at(place, "a section cannot be inside another"));
+                        return Err(problem_at(location, "a section cannot be inside another"));
                     };
                     let flag = format!("{prefix}{inner}");
                     let renamed = RENAMED.iter().find(|(name, _)| *name == flag);
                     let flag = renamed.map_or(flag.as_str(), |(_, name)| *name);
-                    words.extend(to_flag(place, Some(prefix), flag, &value)?);
+                    words.extend(to_flag(location, Some(prefix), flag, &value)?);
                 }
             }
         }
@@ -213,7 +213,7 @@ fn problem_at((line, field): (u64, String), message: &str) -> Problem {
 
 /// Translates a key to a flag. `None` if its value is empty.
 fn to_flag(
-    place: (u64, String),
+    location: (u64, String),
     section: Option<&'static str>,
     flag: &str,
     value: &Value,
@@ -228,8 +228,8 @@ fn to_flag(
         Value::Array(list) => list.iter().map(scalar).collect::<Option<Vec<_>>>().map(|list| list.join(",")),
         one => scalar(one),
     };
-    let Some(value) = value else { return Err(problem_at(place, "it must be a single value")) };
-    let (line, field) = place;
+    let Some(value) = value else { return Err(problem_at(location, "it must be a single value")) };
+    let (line, field) = location;
     Ok(Some(KeyFlag { line, field, section, text: format!("--{flag}={value}") }))
 }
 

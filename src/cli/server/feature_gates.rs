@@ -25,10 +25,10 @@ enum Enabled {
     /// A warning says what meshstore does instead.
     Warning(&'static str),
     /// It is an error, with this advice.
-    Refused(&'static str),
+    Rejected(&'static str),
 }
 
-use Enabled::{Accepted, Refused, Warning};
+use Enabled::{Accepted, Rejected, Warning};
 
 const fn gate(name: &'static str, old_flag: &'static str, enabled: Enabled) -> Gate {
     Gate { name, old_flag, enabled }
@@ -39,23 +39,23 @@ const CHECKED_OTHERWISE: &str = "InitialCorruptCheck: members are not compared a
 
 const GATES: &[Gate] = &[
     gate("InitialCorruptCheck", "experimental-initial-corrupt-check", Warning(CHECKED_OTHERWISE)),
-    gate("CompactHashCheck", "experimental-compact-hash-check-enabled", Refused(NO_COMPARISON)),
+    gate("CompactHashCheck", "experimental-compact-hash-check-enabled", Rejected(NO_COMPARISON)),
     gate("LeaseCheckpoint", "experimental-enable-lease-checkpoint", Accepted),
     gate("LeaseCheckpointPersist", "experimental-enable-lease-checkpoint-persist", Accepted),
     gate("StopGRPCServiceOnDefrag", "experimental-stop-grpc-service-on-defrag", Accepted),
     gate("TxnModeWriteWithSharedBuffer", "experimental-txn-mode-write-with-shared-buffer", Accepted),
     gate("FastLeaseKeepAlive", "", Accepted),
-    gate("PriorityRequest", "", Refused("requests have no priorities")),
-    gate("SetMemberLocalAddr", "", Refused("members connect from the address that the kernel chooses")),
+    gate("PriorityRequest", "", Rejected("requests have no priorities")),
+    gate("SetMemberLocalAddr", "", Rejected("members connect from the address that the kernel chooses")),
     gate("AllBeta", "", Accepted),
-    gate("AllAlpha", "", Refused("enable feature gates one by one")),
+    gate("AllAlpha", "", Rejected("enable feature gates one by one")),
 ];
 
 /// The gates that cannot be enabled, with the advice for each.
 #[cfg(test)]
-pub(super) fn refused() -> impl Iterator<Item = (&'static str, &'static str)> {
+pub(super) fn rejected() -> impl Iterator<Item = (&'static str, &'static str)> {
     GATES.iter().filter_map(|gate| match gate.enabled {
-        Refused(advice) => Some((gate.name, advice)),
+        Rejected(advice) => Some((gate.name, advice)),
         Accepted | Warning(_) => None,
     })
 }
@@ -132,9 +132,9 @@ impl Gate {
     fn set(&self, value: &str) -> Result<Setting, String> {
         let enable = bool_flags::parse(value)?;
         match self.enabled {
-            Refused(advice) if enable => Err(advice.to_owned()),
+            Rejected(advice) if enable => Err(advice.to_owned()),
             Warning(text) if enable => Ok(Setting { warning: Some(text) }),
-            Accepted | Warning(_) | Refused(_) => Ok(Setting { warning: None }),
+            Accepted | Warning(_) | Rejected(_) => Ok(Setting { warning: None }),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The first start of a server that stands alone with default ports: it creates a mesh.
+//! The first start of a standalone server with default ports: it creates a mesh.
 //!
 //! - Every other server stays as it is: one with data, one that clients reach at another address, or one of a cluster.
 //! - Without a mesh, the server is a store. It says why.
@@ -18,7 +18,7 @@ use crate::{
     member::Settings,
 };
 
-/// Creates a mesh in a new data directory, unless something is in the way.
+/// Creates a mesh in a new data directory, unless `obstacle` finds a reason not to.
 pub(super) async fn create_mesh(settings: &Settings) -> Result<(), Failure> {
     if !is_new(&settings.member.data_dir) || !is_alone(&settings.member) {
         return Ok(());
@@ -70,7 +70,7 @@ fn obstacle(settings: &Settings, credentials: &Path) -> Option<String> {
         return Some(format!("cannot listen on {address}: {}", net::listen_error(&error)));
     }
     // A service manager starts programs there.
-    if std::env::current_dir().is_ok_and(|folder| folder == Path::new("/")) {
+    if std::env::current_dir().is_ok_and(|directory| directory == Path::new("/")) {
         return Some("it was started in the directory /, where no credentials belong".to_owned());
     }
     fs::create_dir(credentials)

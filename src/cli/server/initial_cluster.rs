@@ -18,7 +18,7 @@ pub(super) struct InitialClusterFlags {
     /// new: create the cluster; existing: join it, after 'member add'. Has no effect on an existing member, but with existing
     /// and without --initial-cluster, the server only starts if the data directory has one [default: new]
     #[arg(long, value_enum, env = variable("initial-cluster-state"))]
-    initial_cluster_state: Option<State>,
+    initial_cluster_state: Option<ClusterState>,
     /// Domain with SRV records _etcd-server-ssl._tcp of the members, instead of --initial-cluster
     #[arg(long, value_name = "DOMAIN", env = variable("discovery-srv"))]
     discovery_srv: Option<String>,
@@ -38,7 +38,7 @@ pub(super) struct InitialClusterFlags {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-enum State {
+enum ClusterState {
     #[default]
     New,
     Existing,
@@ -55,7 +55,7 @@ impl InitialClusterFlags {
 
     fn initial_members(&self, member: &server::Config) -> Result<InitialCluster, Failure> {
         let named = members(self.initial_cluster.iter().flatten().filter(|one| !one.is_empty()))?;
-        let is_existing = self.initial_cluster_state == Some(State::Existing);
+        let is_existing = self.initial_cluster_state == Some(ClusterState::Existing);
         let domain = self.discovery_srv.as_ref().filter(|domain| !domain.is_empty());
         if let Some(domain) = domain {
             return self.discovery(domain, &named, is_existing);

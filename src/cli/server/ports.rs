@@ -53,7 +53,7 @@ pub(super) struct PortFlags {
     /// those in --advertise-client-urls]
     #[arg(long, value_name = "HOST,…", value_delimiter = ',', env = variable("host-whitelist"))]
     host_whitelist: Option<Vec<String>>,
-    /// Let everybody on this host use the dashboard without signing in, for demonstrations
+    /// Let every user of this host use the dashboard without signing in, for demonstrations
     #[arg(long, value_name = "BOOL", env = variable("open-dashboard"), value_parser = BoolishValueParser::new(),
         num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     open_dashboard: Option<bool>,

@@ -18,7 +18,7 @@ fn parsed(flags: &[&str]) -> Result<Args, Failure> {
     Ok(line.args)
 }
 
-fn refusal(flags: &[&str]) -> String {
+fn error_of(flags: &[&str]) -> String {
     resolved(flags).map(|_| ()).unwrap_err().to_string()
 }
 
@@ -103,14 +103,14 @@ fn flags_become_the_configuration() {
     assert_eq!(store.quota_backend_bytes, -1);
     assert_eq!(store.auto_compaction, Some(store::AutoCompaction::Periodic(Duration::from_mins(5))));
     assert_eq!(resolved(&["--as-release", "0.1"]).unwrap().member.release, types::Release::FIRST);
-    assert!(refusal(&["--as-release", "9.9"]).contains("releases up to this one"));
+    assert!(error_of(&["--as-release", "9.9"]).contains("releases up to this one"));
     assert!(resolved(&["--metrics", "extensive"]).unwrap().member.extensive_metrics);
     let http2 = resolved(&["--grpc-keepalive-interval", "0s", "--max-concurrent-streams", "7"]).unwrap().http2;
     assert_eq!((http2.keepalive_interval, http2.streams_max), (None, 7));
 }
 
 #[test]
-fn invalid_combinations_are_refused_as_in_etcd() {
+fn invalid_combinations_are_rejected_as_in_etcd() {
     for (flags, expected) in [
         (&["--election-timeout", "60000"][..], "at most 50000"),
         (&["--heartbeat-interval", "300"], "5 times --heartbeat-interval 300"),
@@ -118,14 +118,14 @@ fn invalid_combinations_are_refused_as_in_etcd() {
         (&["--tls-min-version", "TLS1.3", "--tls-max-version", "TLS1.2"], "--tls-min-version is newer"),
         (&["--cipher-suites", "TLS_RSA_WITH_RC4_128_SHA"], "unknown cipher suite TLS_RSA_WITH_RC4_128_SHA"),
     ] {
-        assert!(refusal(flags).contains(expected), "{flags:?}: {}", refusal(flags));
+        assert!(error_of(flags).contains(expected), "{flags:?}: {}", error_of(flags));
     }
     assert!(resolved(&["--heartbeat-interval", "10", "--election-timeout", "50"]).is_ok());
     let zeros = resolved(&["--snapshot-count", "0", "--max-concurrent-streams", "0"]).unwrap();
     assert_eq!((zeros.member.snapshot_count, zeros.http2.streams_max), (10_000, 10_000));
-    for (asked, taken) in [("1ms", 100), ("0s", 600_000), ("100ms", 100), ("1s", 1000)] {
-        let member = resolved(&["--watch-progress-notify-interval", asked]).unwrap().member;
-        assert_eq!(member.watch_progress_interval, Duration::from_millis(taken), "{asked}");
+    for (given, taken) in [("1ms", 100), ("0s", 600_000), ("100ms", 100), ("1s", 1000)] {
+        let member = resolved(&["--watch-progress-notify-interval", given]).unwrap().member;
+        assert_eq!(member.watch_progress_interval, Duration::from_millis(taken), "{given}");
     }
 }
 
@@ -177,9 +177,9 @@ fn clusters_are_created_and_joined_as_in_etcd() {
     assert_eq!((found.domain.as_str(), found.name.as_deref()), ("example.com", Some("blue")));
     assert_eq!(found.server, Some("10.0.0.9:53".parse().unwrap()));
     let twice = ["--discovery-srv", "example.com", "--initial-cluster", two];
-    assert!(refusal(&with(&twice)).contains("remove one of them"));
+    assert!(error_of(&with(&twice)).contains("remove one of them"));
     let late = ["--discovery-srv", "example.com", "--initial-cluster-state", "existing"];
-    assert!(refusal(&with(&late)).contains("meshstore cluster join"));
+    assert!(error_of(&with(&late)).contains("meshstore cluster join"));
     for (cluster, expected) in [
         ("b=https://10.0.0.2:2380", "does not have this member"),
         ("a=https://10.0.0.9:2380", "initial-advertise-peer-urls has"),
@@ -198,24 +198,24 @@ fn the_peer_port_listens_on_the_advertised_urls() {
     let listens = |flags: &[&str]| resolved(flags).map(|settings| settings.listen_peers).ok();
     let by_name = ["--initial-advertise-peer-urls", "https://a.example:2380"];
     assert_eq!(listens(&by_name), Some(vec!["0.0.0.0:2380".parse().unwrap()]));
-    let said = [&by_name[..], &["--listen-peer-urls", "https://10.0.0.1:1,https://127.0.0.1:2"]].concat();
-    assert_eq!(listens(&said).map(|all| all.len()), Some(2));
+    let explicit = [&by_name[..], &["--listen-peer-urls", "https://10.0.0.1:1,https://127.0.0.1:2"]].concat();
+    assert_eq!(listens(&explicit).map(|all| all.len()), Some(2));
     assert_eq!(listens(&["--listen-peer-urls", "http://localhost:2380"]), Some(vec![]));
     assert_eq!(listens(&["--listen-peer-urls", "localhost"]), None);
     let files = ["--peer-cert-file", "c", "--peer-key-file", "k"];
-    assert!(refusal(&files).contains("--peer-trusted-ca-file"));
+    assert!(error_of(&files).contains("--peer-trusted-ca-file"));
     let files = [&files[..], &["--peer-trusted-ca-file", "ca", "--peer-client-cert-auth"]].concat();
     assert!(resolved(&files).unwrap().member.peer_files.is_some());
     let guarded = [&files[..], &["--peer-cert-allowed-cn", "a,b", "--peer-crl-file", "crl"]].concat();
     let guarded = resolved(&guarded).unwrap().member.peer_files.unwrap();
     assert_eq!((guarded.allowed_names.as_slice(), guarded.crl), (&["a".into(), "b".into()][..], Some("crl".into())));
     let both = ["--peer-cert-allowed-cn", "a", "--peer-cert-allowed-hostname", "b"];
-    assert!(refusal(&[&files[..], &both].concat()).contains("cannot be used with"));
+    assert!(error_of(&[&files[..], &both].concat()).contains("cannot be used with"));
 }
 
 #[test]
 fn unsupported_flags_are_errors() {
-    assert!(refusal(&["--discovery", "http://example.com"]).contains("is not supported"));
+    assert!(error_of(&["--discovery", "http://example.com"]).contains("is not supported"));
     assert!(resolved(&["--logger=zap", "--log-outputs", "stderr", "--pre-vote=true"]).is_ok());
 }
 
@@ -231,7 +231,7 @@ fn all_flags_of_etcd_are_accepted_with_their_defaults() {
         assert_eq!(taken, Ok(()), "{word}");
     }
     let all: Vec<_> = etcds_flags().collect();
-    assert!(all.len() > 100 && resolved(&all).is_ok(), "{}", refusal(&all));
+    assert!(all.len() > 100 && resolved(&all).is_ok(), "{}", error_of(&all));
 }
 
 #[test]
@@ -267,8 +267,8 @@ fn the_flags_of_kubeadm_are_accepted() {
     ];
     let of_35 = ["--experimental-initial-corrupt-check=true", "--experimental-watch-progress-notify-interval=5s"];
     let of_36 = ["--feature-gates=InitialCorruptCheck=true", "--watch-progress-notify-interval=5s"];
-    for asked in [of_35, of_36] {
-        let args = parsed(&[&common[..], &asked].concat()).unwrap();
+    for given in [of_35, of_36] {
+        let args = parsed(&[&common[..], &given].concat()).unwrap();
         assert_eq!(args.feature_gates.warnings().len(), 1);
         assert_eq!(args.resolve().unwrap().member.watch_progress_interval, Duration::from_secs(5));
     }
@@ -293,18 +293,18 @@ fn unsupported_flags_are_documented() {
     let rows = rows.flat_map(|(names, why)| names.split("`, `").map(move |name| (name.to_owned(), why)));
     let mut documented: Vec<_> = rows.collect();
     let flags = unsupported_flags::FLAGS.iter().map(|flag| (format!("--{}", flag.name), flag.advice));
-    let gates = feature_gates::refused().map(|(name, advice)| (name.to_owned(), advice));
-    let refused = flags.chain(gates);
-    let mut refused: Vec<_> = refused.collect();
+    let gates = feature_gates::rejected().map(|(name, advice)| (name.to_owned(), advice));
+    let rejected = flags.chain(gates);
+    let mut rejected: Vec<_> = rejected.collect();
     documented.sort_unstable();
-    refused.sort_unstable();
-    assert_eq!(documented, refused);
+    rejected.sort_unstable();
+    assert_eq!(documented, rejected);
 }
 
 #[test]
 fn the_sample_configuration_of_etcd_is_accepted() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("etcd.conf.yml");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("etcd.conf.yml");
     std::fs::write(&path, include_str!("sample.conf.yml")).unwrap();
     let settings = config_file::read(&path).map_err(|failure| failure.to_string()).unwrap().resolve().unwrap();
     assert_eq!((settings.member.name.as_str(), settings.member.snapshot_count), ("infra", 20_000));
@@ -318,8 +318,8 @@ fn the_sample_configuration_of_etcd_is_accepted() {
 
 #[test]
 fn unsupported_keys_of_a_file_are_errors() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("etcd.conf.yml");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("etcd.conf.yml");
     for (text, expected) in
         [("discovery: http://x", "is not supported"), ("colour: red", ":1: colour"), ("name: [", "etcd.conf.yml:1")]
     {

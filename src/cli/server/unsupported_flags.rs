@@ -198,14 +198,14 @@ mod tests {
         for words in accepted {
             assert_eq!(outcome(words), Ok(()), "{words:?}");
         }
-        let refused: [(&[&str], &str); 5] = [
+        let rejected: [(&[&str], &str); 5] = [
             (&["--experimental-compact-hash-check-time", "1h"], "--corrupt-check-time"),
             (&["--discovery-token", "x"], "use --discovery-srv"),
             (&["--pre-vote=false"], "pre-vote"),
             (&["--peer-auto-tls"], "cluster bootstrap"),
             (&["--max-wals", "9"], "frees its space"),
         ];
-        for (words, advice) in refused {
+        for (words, advice) in rejected {
             let text = outcome(words).unwrap_err();
             assert!(text.contains(advice), "{words:?}: {text}");
         }

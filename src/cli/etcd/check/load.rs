@@ -79,7 +79,7 @@ impl Shape {
     }
 }
 
-/// Tells the clients how many writes to make.
+/// Limits the rate of the clients' writes.
 #[derive(Clone, Debug)]
 pub(super) struct Pacer {
     permits: Arc<Semaphore>,
@@ -110,7 +110,7 @@ impl Pacer {
     }
 }
 
-/// Lets the clients write until `pacing` ends.
+/// Lets the clients write until `pacing` completes.
 pub(super) async fn run(clients: &[Client], shape: &Shape, pacer: &Pacer, pacing: impl Future<Output = ()>) -> Outcome {
     let started = Instant::now();
     let mut writers = JoinSet::new();

@@ -83,18 +83,22 @@ fn report(outcome: &Outcome, wanted: u32) -> Result<(), Failure> {
             writeln!(stdout, "FAIL: ERROR({error}) -> {times}")?;
         }
     }
-    let mut tell = |good: bool, verdict: String, failed: String| {
+    let mut print_verdict = |good: bool, verdict: String, failed: String| {
         passed &= good;
         if good { writeln!(stdout, "PASS: {verdict}") } else { writeln!(stdout, "{failed}") }
     };
     let (rate, slowest, deviation) = (outcome.rate(), outcome.slowest(), outcome.standard_deviation());
     let good = rate > RATE_SHARE_MIN * f64::from(wanted);
     let whole = rate.floor() + 1.0;
-    tell(good, format!("Throughput is {whole} writes/s"), format!("FAIL: Throughput too low: {whole} writes/s"))?;
+    print_verdict(
+        good,
+        format!("Throughput is {whole} writes/s"),
+        format!("FAIL: Throughput too low: {whole} writes/s"),
+    )?;
     let failed = format!("Slowest request took too long: {slowest:.6}s");
-    tell(slowest <= SLOWEST_MAX, format!("Slowest request took {slowest:.6}s"), failed)?;
+    print_verdict(slowest <= SLOWEST_MAX, format!("Slowest request took {slowest:.6}s"), failed)?;
     let failed = format!("Stddev too high: {deviation:.6}s");
-    tell(deviation <= DEVIATION_MAX, format!("Stddev is {deviation:.6}s"), failed)?;
+    print_verdict(deviation <= DEVIATION_MAX, format!("Stddev is {deviation:.6}s"), failed)?;
     writeln!(stdout, "{}", if passed { "PASS" } else { "FAIL" })?;
     if passed { Ok(()) } else { Err(Failure::already_printed(Exit::Error)) }
 }

@@ -1,7 +1,7 @@
 //! `snapshot export`: writes a snapshot of a server or a data directory for etcd.
 
 use super::{save::SaveArgs, snapshot_failure};
-use crate::cli::{connection::Flags, etcd::Context, failure::Failure};
+use crate::cli::{connection::ConnectionFlags, etcd::Context, failure::Failure};
 use std::{
     io::{self, Write},
     path::PathBuf,
@@ -20,7 +20,7 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    pub(super) async fn run(self, flags: &Flags) -> Result<(), Failure> {
+    pub(super) async fn run(self, flags: &ConnectionFlags) -> Result<(), Failure> {
         let Some(data_dir) = self.data_dir else {
             return SaveArgs { file: self.file }.run(Context::new(flags).await?).await;
         };

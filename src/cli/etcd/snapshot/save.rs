@@ -36,7 +36,7 @@ impl SaveArgs {
             return Err(failure);
         }
         fs::rename(&part, &self.file)?;
-        sync_folder(&self.file)?;
+        sync_directory(&self.file)?;
         Ok(writeln!(io::stdout(), "Snapshot saved at {}", self.file.display())?)
     }
 }
@@ -47,7 +47,7 @@ async fn receive(context: &Context, file: &mut File) -> Result<(), Failure> {
     while let Some(bytes) = snapshot.next().await? {
         file.write_all(&bytes)?;
         done += bytes.len() as u64;
-        // The first chunk tells the size of the snapshot.
+        // The first chunk has the size of the snapshot.
         bar.get_or_insert_with(|| ProgressBar::new(done + snapshot.remaining_bytes())).show("saving", done);
     }
     Ok(file.sync_all()?)
@@ -60,7 +60,7 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 /// A new file is durable once its directory is synced.
-fn sync_folder(path: &Path) -> io::Result<()> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(folder)?.sync_all()
+fn sync_directory(path: &Path) -> io::Result<()> {
+    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    File::open(directory)?.sync_all()
 }

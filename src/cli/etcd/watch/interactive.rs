@@ -81,7 +81,7 @@ fn invalid<T>(line: &str, reason: &str) -> Result<Option<T>, Failure> {
     Ok(None)
 }
 
-/// The lines of standard input. The reading thread ends with the input or with the process.
+/// The lines of standard input. The reading thread exits with the input or with the process.
 fn read_lines() -> mpsc::Receiver<String> {
     let (sender, lines) = mpsc::channel(LINES_MAX);
     std::thread::spawn(move || {
