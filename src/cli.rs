@@ -38,7 +38,7 @@ mod signals;
 mod token;
 
 use crate::browser;
-use capture::Part;
+use capture::HelperProcess;
 use clap::{
     CommandFactory, FromArgMatches, Parser,
     error::{ContextKind, ContextValue, ErrorKind},
@@ -92,7 +92,7 @@ enum Command {
     Etcd(Box<etcd::Command>),
     /// Processes that 'meshstore run' starts
     #[command(subcommand, hide = true)]
-    Internal(Part),
+    Internal(HelperProcess),
     /// Prints the version
     Version,
     /// Prints a completion script for a shell
@@ -218,7 +218,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Server(arguments) => Box::pin(arguments.run()).await,
         Command::Run(arguments) => Box::pin(arguments.run()).await,
         Command::Host(host) | Command::FormerHost(host) => host.run().await,
-        Command::Internal(part) => part.run().map_err(run::helper_failed),
+        Command::Internal(helper) => helper.run().map_err(run::helper_failed),
         Command::Proxy(proxy) => Box::pin(proxy.run()).await,
         Command::Cluster(cluster) => Box::pin(cluster.run(&cli.flags)).await,
         Command::Mesh(mesh) => mesh.run().await,

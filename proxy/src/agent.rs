@@ -24,7 +24,7 @@ use crate::{
     settings::Config,
     state_dir::StateDir,
     telemetry::{Gauges, Problems},
-    workload_api::Programs,
+    workload_api::WorkloadApiTasks,
 };
 
 /// The agent of one workload.
@@ -37,7 +37,7 @@ pub(crate) struct Agent {
     serving: TaskGroup,
     /// Yields the revision since when the workload has no entry, or 0.
     registration: Option<JoinHandle<Option<i64>>>,
-    /// Why a task has given up. It is set before the supervisor learns that the task has ended.
+    /// Why a task has given up. It is set before the supervisor learns that the task has exited.
     cause: Arc<Mutex<Option<ProxyError>>>,
 }
 
@@ -55,7 +55,8 @@ impl Agent {
         let credentials = identity.credentials();
         let servers =
             Servers::load(&config.servers, &credentials, dir.clone()).map_err(cannot("read the known servers"))?;
-        let programs = Programs::open(config, &credentials, &servers, dir, gauges.tokens_issued.clone(), tasks)?;
+        let workload_api =
+            WorkloadApiTasks::open(config, &credentials, &servers, dir, gauges.tokens_issued.clone(), tasks)?;
         tokio::select! {
             biased;
             ensured = identity.ensure(&servers, &gauges) => ensured?,
@@ -63,8 +64,8 @@ impl Agent {
             failure = config.supervisor.fatal() => return Err(failure.into()),
         }
         let links = keep_connected(servers.clone(), tasks);
-        if let Some(programs) = programs {
-            programs.follow(links.clone(), tasks);
+        if let Some(workload_api) = workload_api {
+            workload_api.follow(links.clone(), tasks);
         }
         let cause = Arc::<Mutex<Option<ProxyError>>>::default();
         if credentials.svid().is_some() {
@@ -99,8 +100,8 @@ impl Agent {
         let registered = registration.run(self.serving.stop_token().clone());
         let cause = self.cause.clone();
         self.registration = Some(self.serving.spawn_graceful("registration", async move {
-            registered.await.unwrap_or_else(|refusal| {
-                cause.lock().get_or_insert(ProxyError::Registration(Box::new(refusal)));
+            registered.await.unwrap_or_else(|rejection| {
+                cause.lock().get_or_insert(ProxyError::Registration(Box::new(rejection)));
                 0
             })
         }));
@@ -113,7 +114,7 @@ impl Agent {
         self.cause.lock().take().unwrap_or_else(|| failure.into())
     }
 
-    /// Ends the registration and keeps the workload's entry, for a successor or until it expires.
+    /// Stops the registration and keeps the workload's entry, for a successor or until it expires.
     pub(crate) fn abandon(&mut self) {
         self.registration.take().inspect(JoinHandle::abort);
         self.serving.stop_token().cancel();

@@ -21,11 +21,11 @@ impl AppNetwork {
     /// Connects to a port of the workload.
     pub(crate) async fn connect(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let Some(sockets) = &self.0 else { return TcpStream::connect(address).await };
-        let gone = || io::Error::new(io::ErrorKind::NotConnected, "the program's network namespace is gone");
+        let closed = || io::Error::new(io::ErrorKind::NotConnected, "the program's network namespace no longer exists");
         let (response, socket) = oneshot::channel();
-        sockets.send(response).await.map_err(|_| gone())?;
+        sockets.send(response).await.map_err(|_| closed())?;
         // A socket belongs to the network namespace in which it was created.
-        let socket = socket.await.map_err(|_| gone())?;
+        let socket = socket.await.map_err(|_| closed())?;
         TcpSocket::from_std_stream(socket.into()).connect(address).await
     }
 }

@@ -12,7 +12,7 @@ use crate::telemetry::{PeerLabelsId, Telemetry};
 #[derive(Clone, Debug)]
 pub(crate) struct Downstream {
     pub(crate) info: ConnectionInfo,
-    /// The `x-forwarded-client-cert` header that tells endpoints the client's identity.
+    /// The `x-forwarded-client-cert` header, which passes the client's identity to endpoints.
     pub(crate) client_cert: Option<HeaderValue>,
     pub(crate) labels: PeerLabelsId,
     /// The workload that the client's sidecar announced last, and its labels.

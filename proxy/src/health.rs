@@ -25,7 +25,7 @@ use crate::{
     app_network::AppNetwork,
     probe,
     settings::{Config, HealthCheck, InboundPort, Limits},
-    telemetry::{Part, Problems},
+    telemetry::{ProblemSource, Problems},
 };
 
 /// Least time between two checks.
@@ -94,7 +94,7 @@ impl HealthChecker {
                     (failures, is_reported, starts_until) = (0, false, None);
                     if !self.healthy.send_replace(true) {
                         tracing::info!("the application is healthy");
-                        self.problems.set(Part::Application, None);
+                        self.problems.set(ProblemSource::Application, None);
                     }
                 }
                 Err(_) if starts_until.is_some_and(|end| Instant::now() < end) => {
@@ -108,8 +108,10 @@ impl HealthChecker {
                     if is_unhealthy && !std::mem::replace(&mut is_reported, true) {
                         self.healthy.send_replace(false);
                         tracing::warn!(%reason, "the application fails its health check: it gets no requests until it passes");
-                        self.problems
-                            .set(Part::Application, Some(format!("the application fails its health check: {reason}")));
+                        self.problems.set(
+                            ProblemSource::Application,
+                            Some(format!("the application fails its health check: {reason}")),
+                        );
                     }
                 }
             }
@@ -172,7 +174,7 @@ mod tests {
 
     use super::*;
 
-    /// An application that answers each request with the status in `status`.
+    /// An application that responds to each request with the status in `status`.
     async fn application(listener: TcpListener, status: watch::Receiver<u16>) {
         while let Ok((mut stream, _)) = listener.accept().await {
             let mut head = [0; 1024];

@@ -58,7 +58,7 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let uri = Uri::builder().scheme(scheme);
     match method {
-        CheckMethod::Tcp { send, expect } => converse(io, send, expect).await,
+        CheckMethod::Tcp { send, expect } => send_and_expect(io, send, expect).await,
         CheckMethod::Http(check) => {
             let status = exchange(io, get(check, uri)?, |response| std::future::ready(response.status())).await?;
             if check.passes(status) { Ok(()) } else { Err(Failure::Status(status)) }
@@ -76,7 +76,11 @@ pub(crate) async fn run(
     }
 }
 
-async fn converse(mut io: impl AsyncRead + AsyncWrite + Unpin, send: &[u8], expect: &[u8]) -> Result<(), Failure> {
+async fn send_and_expect(
+    mut io: impl AsyncRead + AsyncWrite + Unpin,
+    send: &[u8],
+    expect: &[u8],
+) -> Result<(), Failure> {
     io.write_all(send).await?;
     io.flush().await?;
     let mut io = io.take(RESPONSE_BYTES_MAX.into());
@@ -128,8 +132,8 @@ async fn while_connected<T>(connection: impl Future, response: impl Future<Outpu
 
 async fn is_serving(response: Response<Incoming>) -> bool {
     let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX.into()).collect().await;
-    let answer = body.ok().and_then(|body| grpc::message::<HealthCheckResponse>(&body.to_bytes()));
-    answer.is_some_and(|answer| answer.status() == ServingStatus::Serving)
+    let message = body.ok().and_then(|body| grpc::message::<HealthCheckResponse>(&body.to_bytes()));
+    message.is_some_and(|message| message.status() == ServingStatus::Serving)
 }
 
 #[cfg(test)]
@@ -144,7 +148,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_may_come_in_parts_but_not_for_ever() {
+    async fn a_response_may_come_in_parts_but_is_bounded() {
         let check = CheckMethod::Tcp { send: b"PING".into(), expect: b"PONG".into() };
         let parts = tokio::io::join(b"+PO".chain(&b"NG\r\n"[..]), tokio::io::sink());
         assert!(run(&check, parts, Scheme::HTTP).await.is_ok());

@@ -24,7 +24,7 @@ use crate::{
     health::authority,
     probe::{self, Failure, ResultStreak},
     servers::{Link, Links},
-    telemetry::{Part, Problems},
+    telemetry::{ProblemSource, Problems},
 };
 
 /// The wait before the same member is tried again.
@@ -87,7 +87,7 @@ impl Readiness {
     async fn repeat(&self, probe: Option<Probe>, start: Instant) -> Infallible {
         let Some(probe) = probe else {
             self.ready.send_replace(true);
-            self.problems.set(Part::Readiness, None);
+            self.problems.set(ProblemSource::Readiness, None);
             return std::future::pending().await;
         };
         let seconds = |seconds: u32| Duration::from_secs(seconds.into());
@@ -106,7 +106,7 @@ impl Readiness {
                 tracing::info!(ready = passes, problem, "the workload's readiness has changed");
                 self.ready.send_replace(passes);
             }
-            self.problems.set(Part::Readiness, problem.filter(|_| !*self.ready.borrow()));
+            self.problems.set(ProblemSource::Readiness, problem.filter(|_| !*self.ready.borrow()));
         }
     }
 

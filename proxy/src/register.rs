@@ -34,12 +34,12 @@ use crate::{
     readiness::Readiness,
     servers::{Link, Links},
     settings::{Config, Role},
-    telemetry::{Part, Problems},
+    telemetry::{ProblemSource, Problems},
 };
 
 /// First and longest wait after a rejected registration.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
-/// A new workload waits this long for the name of one that is gone. Then the name is in use, and the proxy exits.
+/// A new workload waits this long for the name of one that has stopped. Then the name is in use, and the proxy exits.
 const NAME_WAIT: Duration = Duration::from_secs(30);
 /// Keep-alive messages within the registration's time to live.
 const KEEP_ALIVES: u32 = 3;
@@ -47,7 +47,7 @@ const KEEP_ALIVES: u32 = 3;
 /// The registration of one workload.
 pub(crate) struct Registration {
     pub(crate) config: Config,
-    /// Tells this workload from others with the same name.
+    /// Distinguishes this workload from others with the same name.
     pub(crate) instance: String,
     pub(crate) links: Links,
     /// The addresses of the proxy's open listeners.
@@ -57,7 +57,7 @@ pub(crate) struct Registration {
 }
 
 /// What a stream has changed when it ends without an error.
-enum End {
+enum StreamOutcome {
     /// The workload has no entry any more, since this revision of the store; 0 if unknown.
     Left(i64),
     /// Another member continues the registration.
@@ -69,7 +69,7 @@ impl Registration {
     /// revision of the store since when it has no entry, or 0.
     ///
     /// # Errors
-    /// The server's refusal, if the workload was never registered and its settings or its token have to change.
+    /// The server's rejection, if the workload was never registered and its settings or its token have to change.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<i64, Status> {
         let (ready, is_ready) = watch::channel(false);
         let app = AppNetwork::new(self.config.capture.as_ref());
@@ -79,8 +79,8 @@ impl Registration {
             never = Box::pin(readiness.run(self.links.clone())) => match never {},
             end = self.register(&is_ready, stop.clone()) => end,
         };
-        if let (Err(refusal), Role::Gateway) = (&end, role) {
-            tracing::warn!(error = refusal.message(), "the gateway is not registered, so no Service can select it");
+        if let (Err(rejection), Role::Gateway) = (&end, role) {
+            tracing::warn!(error = rejection.message(), "the gateway is not registered, so no Service can select it");
             stop.cancelled().await;
             return Ok(0);
         }
@@ -101,8 +101,8 @@ impl Registration {
             // A request without a response may have arrived.
             is_listed = true;
             match self.keep(&link, ready, &mut was_registered, &stop).await {
-                Ok(End::Left(revision)) => (is_listed, left_revision) = (false, revision),
-                Ok(End::Moved) => backoff.reset(),
+                Ok(StreamOutcome::Left(revision)) => (is_listed, left_revision) = (false, revision),
+                Ok(StreamOutcome::Moved) => backoff.reset(),
                 Err(_) if link.lost.is_cancelled() => {}
                 Err(status)
                     if !was_registered && matches!(status.code(), Code::PermissionDenied | Code::InvalidArgument) =>
@@ -118,7 +118,8 @@ impl Registration {
                 }
                 Err(status) => {
                     is_listed = status.code() == Code::Unavailable;
-                    self.problems.set(Part::Registration, Some(format!("not registered: {}", status.message())));
+                    self.problems
+                        .set(ProblemSource::Registration, Some(format!("not registered: {}", status.message())));
                     tracing::warn!(error = net::call_error(&status), "the workload is not registered, trying again");
                     stop.run_until_cancelled(backoff.sleep()).await;
                 }
@@ -158,7 +159,7 @@ impl Registration {
         ready: &watch::Receiver<bool>,
         was_registered: &mut bool,
         stop: &CancellationToken,
-    ) -> Result<End, Status> {
+    ) -> Result<StreamOutcome, Status> {
         let (requests, mut queue) = mpsc::channel::<RegisterRequest>(1);
         let send = async |request: Request| {
             let sent = requests.send(RegisterRequest { request: Some(request) }).await;
@@ -172,13 +173,13 @@ impl Registration {
         let ttl = next(&mut responses).await?.ttl_seconds;
         let ttl = Duration::from_secs(u64::try_from(ttl).unwrap_or(0).max(1));
         *was_registered = true;
-        self.problems.set(Part::Registration, None);
+        self.problems.set(ProblemSource::Registration, None);
         tracing::info!(ttl_seconds = ttl.as_secs(), "workload registered");
         loop {
             tokio::select! {
                 response = next(&mut responses) => drop(response?),
                 () = sleep(ttl / KEEP_ALIVES) => send(Request::KeepAlive(KeepAlive {})).await?,
-                () = link.lost.cancelled() => return Ok(End::Moved),
+                () = link.lost.cancelled() => return Ok(StreamOutcome::Moved),
                 () = self.until_serving(ready, false) => break,
                 () = stop.cancelled() => break,
             }
@@ -192,7 +193,7 @@ impl Registration {
             }
         };
         tracing::info!("workload deregistered");
-        Ok(End::Left(revision))
+        Ok(StreamOutcome::Left(revision))
     }
 }
 
@@ -203,7 +204,7 @@ fn labels(config: &Config) -> HashMap<String, String> {
     config.labels.clone().into_iter().chain(app_ports(config)).chain(tls_mode).collect()
 }
 
-/// The labels that tell clients the workload's own ports. A `PeerAuthentication` may name them.
+/// The labels by which clients know the workload's own ports. A `PeerAuthentication` may name them.
 fn app_ports(config: &Config) -> impl Iterator<Item = (String, String)> {
     let ports = config.inbound.iter();
     ports.map(|port| (format!("app-port.meshstore.io/{}", port.name), port.app_port.to_string()))

@@ -103,12 +103,12 @@ fn reports(
     own: ReportHeader,
     stop: CancellationToken,
 ) -> impl Stream<Item = ProxyReport> + Send {
-    struct State {
+    struct ReportStreamState {
         waiting: VecDeque<ProxyReport>,
         is_first: bool,
-        told_stop: bool,
+        reported_stop: bool,
     }
-    let start = State { waiting: VecDeque::new(), is_first: true, told_stop: false };
+    let start = ReportStreamState { waiting: VecDeque::new(), is_first: true, reported_stop: false };
     stream::unfold(start, move |mut state| {
         let shared = shared.clone();
         let own = own.clone();
@@ -118,11 +118,11 @@ fn reports(
                 if !std::mem::take(&mut state.is_first) {
                     tokio::select! {
                         () = tokio::time::sleep(INTERVAL) => {}
-                        () = stop.cancelled(), if !state.told_stop => {}
+                        () = stop.cancelled(), if !state.reported_stop => {}
                     }
                 }
-                state.told_stop = stop.is_cancelled();
-                state.waiting = shared.report(&own, state.told_stop);
+                state.reported_stop = stop.is_cancelled();
+                state.waiting = shared.report(&own, state.reported_stop);
             }
             let report = state.waiting.pop_front()?;
             Some((report, state))

@@ -25,7 +25,7 @@ use crate::{
     identity::Identity,
     listener::Listeners,
     reports::Reporter,
-    resolve::{Names, RequestedHosts, Resolver},
+    resolve::{DnsClusters, RequestedHosts, Resolver},
     settings::Config,
     snapshot::{AwaitedHosts, Snapshot, SnapshotBuilder},
     state_dir::StateDir,
@@ -71,7 +71,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
         "configuration-cache",
         ads::keep_on_disk(dir, client.resources.clone(), tasks.stop_token().clone()),
     );
-    // The ADS client owns the listeners. After its end, no connection is accepted.
+    // The ADS client owns the listeners. After it stops, no connection is accepted.
     let accepting = config.supervisor.group(CancellationToken::new());
     accepting.spawn_graceful("ads", client.run(agent.links.clone(), accepting.stop_token().clone()));
 
@@ -87,7 +87,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
         tasks.stop_token().cancel();
     } else {
         ready.set(false);
-        announce_end(failure.as_ref(), &mut agent, &config).await;
+        announce_shutdown(failure.as_ref(), &mut agent, &config).await;
     }
     accepting.shutdown().await;
     let cut = drain(workers, &config).await;
@@ -114,7 +114,7 @@ impl DataPlane {
         let telemetry = Arc::new(Telemetry::new(own, config).map_err(cannot("open the access log"))?);
         let resolver = Resolver::new(config.dns_resolver).map_err(io::Error::other).map_err(cannot("set up DNS"))?;
         let clusters = ClusterBuilder::new(credentials.clone(), telemetry.clone(), limits.clone());
-        let names = Names::new(resolver.clone(), telemetry.clone(), limits.dns_endpoints_max);
+        let names = DnsClusters::new(resolver.clone(), telemetry.clone(), limits.dns_endpoints_max);
         let shared = Arc::new(ProxyShared {
             snapshot: ArcSwap::from_pointee(Snapshot::default()),
             awaited_hosts: AwaitedHosts::default(),
@@ -162,7 +162,7 @@ impl DataPlane {
 }
 
 /// Deregisters the workload, and continues serving until the callers know.
-async fn announce_end(failure: Option<&ProxyError>, agent: &mut Agent, config: &Config) {
+async fn announce_shutdown(failure: Option<&ProxyError>, agent: &mut Agent, config: &Config) {
     if let Some(error) = failure {
         tracing::error!(%error, "stopping");
     }
@@ -195,8 +195,8 @@ async fn drain(workers: Arc<Workers>, config: &Config) -> usize {
     let Some(workers) = Arc::into_inner(workers) else { return 0 };
     let cut = workers.finish(config.limits.drain_timeout).await;
     if let Some(program) = &config.program {
-        program.should_end.cancel();
-        program.ended.cancelled().await;
+        program.should_exit.cancel();
+        program.exited.cancelled().await;
     }
     workers.stop().await;
     cut

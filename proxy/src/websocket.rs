@@ -25,7 +25,7 @@ pub(crate) struct ExtendedConnect {
 }
 
 impl ExtendedConnect {
-    /// Gives the request the form of HTTP/2; `None` if it asks for no upgrade.
+    /// Gives the request the form of HTTP/2; `None` if it requests no upgrade.
     pub(crate) fn begin<B>(request: &mut Request<B>) -> Option<Self> {
         request.headers_mut().remove(UPGRADE)?;
         request.headers_mut().remove(CONNECTION);
@@ -42,7 +42,7 @@ impl ExtendedConnect {
         }
     }
 
-    /// Gives the endpoint's consent the form of HTTP/1.1.
+    /// Gives the endpoint's successful response the form of HTTP/1.1.
     pub(crate) fn accepted(self, head: &mut response::Parts) {
         head.status = StatusCode::SWITCHING_PROTOCOLS;
         mark_upgrade(&mut head.headers, HeaderValue::from_static(WEBSOCKET));

@@ -1,7 +1,7 @@
 //! The worker threads, which carry all traffic. Each has a runtime of its own.
 //!
 //! - A connection stays on the worker that accepted it, and so do the connections to endpoints that it uses.
-//! - A worker owns every task that its connections start. Dropping its runtime ends them.
+//! - A worker owns every task that its connections start. Dropping its runtime cancels them.
 
 use std::{io, sync::Arc, thread, time::Duration};
 
@@ -100,7 +100,7 @@ impl Workers {
         }
     }
 
-    /// Closes all connections and ends the threads.
+    /// Closes all connections and stops the threads.
     pub(crate) async fn stop(mut self) {
         self.stop.cancel();
         let threads: Vec<_> = self.all.iter_mut().filter_map(|worker| worker.thread.take()).collect();

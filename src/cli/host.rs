@@ -244,7 +244,7 @@ fn identity_failure(error: IdentityError) -> Failure {
             let text = format!("{} belongs to another mesh, or to a host of another name", dir.display());
             Failure::bad_args(text).hint("delete it, or give another --host-dir")
         }
-        IdentityError::Refused(status) if status.code() == tonic::Code::Unauthenticated => {
+        IdentityError::Rejected(status) if status.code() == tonic::Code::Unauthenticated => {
             Failure::new(Exit::Error, "the invitation was used, has expired or was revoked").hint(INVITE_AGAIN)
         }
         IdentityError::HostExpired => Failure::new(Exit::Error, error.to_string()).hint(INVITE_AGAIN),

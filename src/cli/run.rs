@@ -13,7 +13,7 @@ use super::{
     token::label,
 };
 use crate::allocator;
-use capture::{Network, OwnPort};
+use capture::{Network, ReservedPort};
 use proxy::{Config, HealthCheck, InboundPort, JoinToken, Limits, ServerAddress};
 use rand::RngExt;
 use std::{
@@ -141,11 +141,12 @@ impl Args {
         } else {
             Ipv4Addr::UNSPECIFIED
         };
-        let outbound = if has_namespace { None } else { Some(OwnPort::find(Ipv4Addr::LOCALHOST, None)?) };
+        let outbound = if has_namespace { None } else { Some(ReservedPort::find(Ipv4Addr::LOCALHOST, None)?) };
         let http_outbound = outbound.as_ref().map_or(Network::PORT, |port| port.number);
         let wanted = ports.iter().map(|port| Some(port.number).filter(|_| has_namespace));
-        let own_ports: Vec<_> = wanted.map(|wanted| OwnPort::find(bind, wanted)).collect::<io::Result<_>>()?;
-        let inbound = ports.into_iter().zip(&own_ports).map(|(port, own)| inbound(port, own, bind)).collect();
+        let reserved_ports: Vec<_> =
+            wanted.map(|wanted| ReservedPort::find(bind, wanted)).collect::<io::Result<_>>()?;
+        let inbound = ports.into_iter().zip(&reserved_ports).map(|(port, own)| inbound(port, own, bind)).collect();
         let config = Config {
             servers,
             name: self.workload_name(),
@@ -284,7 +285,7 @@ pub(super) fn helper_failed(error: anyhow::Error) -> Failure {
 }
 
 /// Where the proxy accepts requests for a port of the program.
-fn inbound(port: Port, own: &OwnPort, bind: Ipv4Addr) -> InboundPort {
+fn inbound(port: Port, own: &ReservedPort, bind: Ipv4Addr) -> InboundPort {
     let bind = (bind, own.number).into();
     InboundPort { name: port.name, protocol: port.protocol, bind, app_port: port.number }
 }

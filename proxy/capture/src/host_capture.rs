@@ -17,14 +17,14 @@ use anyhow::{Context, bail};
 use proxy::{Capture, Config, Handover, InboundPort};
 use tokio::{io::Interest, net::unix::pipe};
 
-use crate::run::{PROGRAMS, feed};
+use crate::run::{SYSTEM_PATH, run_with_input};
 
 /// The proxy listens at this offset from a captured port, unless `--inbound` names another port.
 const PORT_OFFSET: u16 = 10_000;
 /// The port for the service's own connections, unless `--http-outbound` names another.
 const OUTBOUND_PORT: u16 = 15_001;
 
-/// The connections of a user, and the ports of the proxy that take them.
+/// The connections of a user, and the ports of the proxy that accept them.
 struct Outbound {
     uid: u32,
     port: u16,
@@ -50,7 +50,7 @@ impl Rules {
         let chains = chains(&inbound, outbound.as_ref());
         let table = format!("inet meshstore-{}", std::process::id());
         let command = format!("table {table} {{ flags owner; {chains} }}\n");
-        feed("nft", &["--check", "-f", "-"], &command)
+        run_with_input("nft", &["--check", "-f", "-"], &command)
             .context("cannot capture connections, which needs Linux 5.12 and root or CAP_NET_ADMIN")?;
         Ok(Self { table, command })
     }
@@ -71,7 +71,7 @@ impl Rules {
         // In a process group of its own, Ctrl-C does not reach it.
         let mut nft = Command::new("nft")
             .arg("--interactive")
-            .env("PATH", PROGRAMS)
+            .env("PATH", SYSTEM_PATH)
             .process_group(0)
             .stdin(Stdio::piped())
             .stdout(output.try_clone()?)
@@ -96,7 +96,7 @@ async fn reader_exited(commands: pipe::Sender) -> io::Error {
     failure.unwrap_or_else(|| io::Error::other("nft has exited, and the kernel has removed its rules"))
 }
 
-/// The port where the proxy takes the connections to a port of the service.
+/// The port where the proxy accepts the connections to a port of the service.
 fn inbound_port(config: &mut Config, app_port: u16) -> u16 {
     if let Some(given) = config.inbound.iter().find(|port| port.app_port == app_port) {
         return given.bind.port();

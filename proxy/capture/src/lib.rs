@@ -7,16 +7,16 @@
 //! - [`run()`] starts a program in a network namespace. [`Rules`] captures a service in the host's network namespace.
 //! - [`Upgrades`] hands the sockets of a running proxy over to its successor.
 //! - Namespaces and rules are removed by the kernel when their processes exit, even after SIGKILL.
-//! - Helper processes are the calling binary again. It has to run [`Part`] as its subcommand `internal`.
+//! - Helper processes are the calling binary again. It has to run [`HelperProcess`] as its subcommand `internal`.
 
 mod fd_passing;
 mod host_capture;
 pub mod open_files;
-mod own_port;
+mod reserved_port;
 mod run;
 mod upgrade;
 
 pub use host_capture::Rules;
-pub use own_port::OwnPort;
-pub use run::{Network, Part, run};
+pub use reserved_port::ReservedPort;
+pub use run::{HelperProcess, Network, run};
 pub use upgrade::Upgrades;

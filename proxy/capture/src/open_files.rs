@@ -8,7 +8,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 static INITIAL: OnceLock<Option<u64>> = OnceLock::new();
 
 /// Raises the soft limit to the hard limit. Many systems start a program with 1024, for the sake of programs that use
-/// `select`, and let it ask for more.
+/// `select`, and let it raise the limit.
 pub fn allow_as_many_as_possible() {
     let limit = getrlimit(Resource::Nofile);
     INITIAL.get_or_init(|| limit.current);

@@ -27,7 +27,7 @@ use tokio::{
 
 use crate::fd_passing::{FILES_MAX, receive, send};
 
-/// With this variable, standard input leads to a predecessor.
+/// With this variable, standard input is a socket to the predecessor.
 const VARIABLE: &str = "MESHSTORE_UPGRADE";
 /// The predecessor's last message, and the successor's only one.
 const END: &str = "end";
@@ -40,7 +40,7 @@ pub struct Upgrades {
     /// The open files of the proxy, by name.
     pub handover: Handover,
     has_predecessor: bool,
-    /// Found at the start: once the file is replaced, the system no longer tells its path.
+    /// Found at the start: once the file is replaced, the kernel no longer reports its path.
     binary: PathBuf,
     requests: Signal,
 }
@@ -50,7 +50,7 @@ impl Upgrades {
     pub fn open() -> anyhow::Result<Self> {
         let has_predecessor = env::var_os(VARIABLE).is_some();
         let inherited = if has_predecessor { inherit()? } else { NamedFiles::new() };
-        // The command's own path may be a link that leads to the next release later.
+        // The command's own path may be a symlink that points to the next release later.
         let called = env::args_os().next().map(PathBuf::from).filter(|path| path.is_absolute());
         let binary = called.map_or_else(env::current_exe, Ok).context("cannot find the path of this binary")?;
         let requests = signal(SignalKind::user_defined2())?;
@@ -103,7 +103,7 @@ struct KillOnDrop(Option<Child>);
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
         // An error means that it has exited.
-        let _ended = self.0.as_mut().map(Child::start_kill);
+        let _exited = self.0.as_mut().map(Child::start_kill);
     }
 }
 

@@ -70,16 +70,16 @@ impl Admin {
                     continue;
                 }
             };
-            let Some((place, lost)) = open.enter(peer.ip()) else { continue };
+            let Some((slot, evicted)) = open.enter(peer.ip()) else { continue };
             let state = state.clone();
             let stop = stop.clone();
             tasks.spawn(async move {
                 tokio::select! {
                     () = serve(&state, stream) => {}
-                    _ = lost => {}
+                    _ = evicted => {}
                     () = stop.cancelled() => {}
                 }
-                drop(place);
+                drop(slot);
             });
         }
         tasks.close();
@@ -131,7 +131,7 @@ impl AdminState {
         text(StatusCode::SERVICE_UNAVAILABLE, "text/plain", reason)
     }
 
-    /// Prometheus asks for `OpenMetrics`. Programs that do not say what they accept get it, too.
+    /// Prometheus requests `OpenMetrics`. Programs that do not say what they accept get it, too.
     fn metrics(&self, headers: &HeaderMap) -> Reply {
         let is_open = |accepted: &HeaderValue| {
             memchr::memmem::find(accepted.as_bytes(), b"application/openmetrics-text").is_some()

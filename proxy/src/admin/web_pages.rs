@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn web_pages_are_told_from_programs() {
+    fn web_pages_are_distinguished_from_programs() {
         let loopback = "127.0.0.1";
         let reachable = "10.0.0.7";
         for (own, lines, expected) in [

@@ -27,9 +27,9 @@ use crate::{
     listener::Listeners,
     servers::Links,
     settings::Config,
-    snapshot::{Refused, ResourceType, SnapshotBuilder},
+    snapshot::{Rejected, ResourceType, SnapshotBuilder},
     state_dir::StateDir,
-    telemetry::{Part, SharedFlag},
+    telemetry::{ProblemSource, SharedFlag},
     worker::{ProxyShared, Workers},
 };
 
@@ -135,26 +135,26 @@ impl Client {
         }
     }
 
-    fn accept(&mut self, mut resource: NamedResource) -> Result<(), Refused> {
+    fn accept(&mut self, mut resource: NamedResource) -> Result<(), Rejected> {
         if resource.is_roots() {
             accept_roots(&self.trust, &resource.any)?;
             self.resources.insert(resource);
             return Ok(());
         }
         let NamedResource { resource_type, name, any, .. } = &resource;
-        let mut refused = None;
+        let mut rejected = None;
         if !self.resources.contains(resource_type, name, any) {
             match self.builder.accept(resource_type, name, any, Instant::now()) {
-                Err(Refused::Whole(reason)) => return Err(reason.into()),
-                outcome => refused = outcome.err(),
+                Err(Rejected::Whole(reason)) => return Err(reason.into()),
+                outcome => rejected = outcome.err(),
             }
         }
-        if refused.is_some() {
+        if rejected.is_some() {
             // Without a version, the next session gets the resource again, and rejects its parts again.
             resource.version.clear();
         }
         self.resources.insert(resource);
-        refused.map_or(Ok(()), Err)
+        rejected.map_or(Ok(()), Err)
     }
 
     fn remove(&mut self, resource_type: &ResourceType, name: &str) {
@@ -172,14 +172,14 @@ impl Client {
         let unused = |port| format!("no Service uses inbound port {port}: check its selector, --labels and --inbound");
         let unserved: Vec<_> = self.builder.unserved_ports().map(|port| port.to_string()).collect();
         // A Service that the server creates comes with the registration.
-        if !unserved.is_empty() && !self.config.asks_for_service() && !std::mem::replace(&mut self.was_unserved, true) {
+        if !unserved.is_empty() && !self.config.requests_service() && !std::mem::replace(&mut self.was_unserved, true) {
             tracing::warn!(
                 port = unserved.join(", "),
                 "no Service sends requests to this port of the workload: a Service needs the workload's labels as its \
                  selector, and the name or number of an --inbound port as a targetPort"
             );
         }
-        self.shared.telemetry.problems.set(Part::Service, unserved.into_iter().map(unused));
+        self.shared.telemetry.problems.set(ProblemSource::Service, unserved.into_iter().map(unused));
         let bind_again = self.listeners.apply(&self.workers, &built.listeners);
         self.apply_again = built.build_again.into_iter().chain(bind_again).min();
         let has_listeners = !built.listeners.is_empty() || !self.config.has_ports();

@@ -99,7 +99,7 @@ impl Session {
     /// Sends the first requests, which say what the proxy has already.
     fn open(&mut self, client: &mut Client) -> Result<(), SessionEnd> {
         // The server has to know the loaded hosts first, or it would remove their clusters. New hosts come last, or their routes
-        // would arrive before their clusters: the calls that wait for them ask again.
+        // would arrive before their clusters: the calls that wait for them request them again.
         client.builder.forget_unresolved_hosts();
         client.shared.awaited_hosts.snapshot_replaced.notify_waiters();
         if let Some(routes) = ResourceType::find(&RouteConfiguration::type_url())
@@ -119,7 +119,7 @@ impl Session {
         let routes =
             self.subscribed.iter().filter(|(url, names)| **url == RouteConfiguration::type_url() && !names.is_empty());
         let wildcards = RESOURCE_TYPES.iter().filter(|known| known.names.is_none()).map(|known| known.type_url);
-        client.builder.unanswered = wildcards.chain(routes.map(|(url, _)| *url)).collect();
+        client.builder.awaited_types = wildcards.chain(routes.map(|(url, _)| *url)).collect();
         Ok(())
     }
 
@@ -141,15 +141,15 @@ impl Session {
         let type_url = response.type_url.clone();
         let nonce = response.nonce.clone();
         self.awaits_hosts &= type_url != RouteConfiguration::type_url();
-        client.builder.unanswered.remove(type_url.as_str());
-        let refused = match ResourceType::find(&type_url) {
+        client.builder.awaited_types.remove(type_url.as_str());
+        let rejected = match ResourceType::find(&type_url) {
             Some(resource_type) => accept(client, resource_type, response),
             None => vec![format!("the proxy did not subscribe to type {type_url:?}")],
         };
         client.apply();
         self.subscribe(client, true)?;
-        let error_detail = (!refused.is_empty()).then(|| {
-            let mut message = refused.join("; ");
+        let error_detail = (!rejected.is_empty()).then(|| {
+            let mut message = rejected.join("; ");
             message.truncate(message.floor_char_boundary(REASON_BYTES_MAX));
             tracing::warn!(type_url, error = message, "xDS resources rejected (NACK)");
             WireStatus { code: INVALID_ARGUMENT, message, ..WireStatus::default() }
@@ -206,7 +206,7 @@ impl Session {
 
 /// Accepts the resources of a response one by one. Returns the rejected ones with the reason.
 fn accept(client: &mut Client, resource_type: &'static ResourceType, response: DeltaDiscoveryResponse) -> Vec<String> {
-    let mut refused = Vec::new();
+    let mut rejected = Vec::new();
     let gauges = &client.shared.telemetry.clone().gauges;
     for wire in response.resources {
         // A resource without content is a heartbeat.
@@ -220,12 +220,12 @@ fn accept(client: &mut Client, resource_type: &'static ResourceType, response: D
             Ok(()) => gauges.xds_accepted.add(),
             Err(error) => {
                 gauges.xds_rejected.add();
-                refused.push(format!("{name}: {error}"));
+                rejected.push(format!("{name}: {error}"));
             }
         }
     }
     for name in response.removed_resources {
         client.remove(resource_type, &name);
     }
-    refused
+    rejected
 }

@@ -17,9 +17,9 @@ use crate::http1::{BodyLength, Decoded, Decoder, Wire};
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
 /// The part of a connection that its task shares with the body of the current request.
-pub(crate) struct SharedWire(pub(crate) Mutex<State>);
+pub(crate) struct SharedWire(pub(crate) Mutex<SharedWireState>);
 
-pub(crate) struct State {
+pub(crate) struct SharedWireState {
     /// `None` after the connection has ended.
     pub(crate) wire: Option<Wire>,
     /// The rest of the current request's body.
@@ -32,12 +32,12 @@ pub(crate) struct State {
     watcher: Option<Waker>,
 }
 
-impl State {
+impl SharedWireState {
     pub(crate) fn wire(&mut self) -> io::Result<&mut Wire> {
         self.wire.as_mut().ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 
-    /// Tells a waiting client to send the body. Without `begin`, only finishes what was begun.
+    /// Sends `100 Continue` to a waiting client. Without `begin`, only finishes what was begun.
     pub(crate) fn poll_interim(&mut self, cx: &mut Context<'_>, begin: bool) -> Poll<io::Result<()>> {
         while !self.interim.is_empty() && (begin || self.interim.len() < CONTINUE.len()) {
             let interim = self.interim;
@@ -54,7 +54,8 @@ impl State {
 
 impl SharedWire {
     pub(crate) fn new(wire: Wire) -> Arc<Self> {
-        let state = State { wire: Some(wire), decoder: Decoder::Exact(0), request: 0, interim: b"", watcher: None };
+        let state =
+            SharedWireState { wire: Some(wire), decoder: Decoder::Exact(0), request: 0, interim: b"", watcher: None };
         Arc::new(Self(Mutex::new(state)))
     }
 
@@ -68,9 +69,8 @@ impl SharedWire {
         ClientBody::H1(ClientStream { shared: self.clone(), request: state.request })
     }
 
-    /// Waits until the client has closed the connection. While the request or the next one still arrives, only a failed
-    /// read or write tells.
-    pub(crate) fn poll_gone(&self, cx: &mut Context<'_>) -> Poll<()> {
+    /// Waits until the client has closed the connection. While the request or the next one still arrives, only a failed read or write detects that.
+    pub(crate) fn poll_disconnected(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = self.0.lock();
         if !state.decoder.is_done() {
             if !state.watcher.as_ref().is_some_and(|watcher| watcher.will_wake(cx.waker())) {
@@ -91,7 +91,7 @@ impl SharedWire {
     /// Discards what has arrived of the request's body. Returns whether that was all.
     pub(crate) fn finish_request(&self) -> bool {
         let mut state = self.0.lock();
-        let State { wire: Some(wire), decoder, .. } = &mut *state else { return false };
+        let SharedWireState { wire: Some(wire), decoder, .. } = &mut *state else { return false };
         while let Ok(Decoded::Data(_) | Decoded::Trailers(_)) = decoder.decode(&mut wire.input) {}
         decoder.is_done()
     }
@@ -123,7 +123,7 @@ impl Body for ClientStream {
             return Poll::Ready(Some(Err(BodyError::Superseded)));
         }
         ready!(state.poll_interim(cx, true))?;
-        let State { wire: Some(wire), decoder, watcher, .. } = &mut *state else {
+        let SharedWireState { wire: Some(wire), decoder, watcher, .. } = &mut *state else {
             return Poll::Ready(Some(Err(BodyError::Superseded)));
         };
         let frame = loop {

@@ -61,18 +61,18 @@ pub(crate) enum BodyError {
     #[error("the body of a gRPC-Web call is not Base64")]
     Base64,
     #[error("the mirror is too slow, or the original request has ended early")]
-    CopyBrokenOff,
+    MirrorAborted,
 }
 
 /// What is wrong with a request's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum BodyFault {
+pub(crate) enum ClientBodyError {
     Malformed = 1,
     Stalled,
 }
 
-impl BodyFault {
+impl ClientBodyError {
     pub(crate) fn status(self) -> StatusCode {
         match self {
             Self::Malformed => StatusCode::BAD_REQUEST,
@@ -90,18 +90,18 @@ impl BodyFault {
 
 /// Measures a request body while it is sent.
 #[derive(Debug, Default)]
-pub(crate) struct Meter {
+pub(crate) struct BodyStats {
     bytes: AtomicU64,
     /// Messages of gRPC.
     messages: AtomicU64,
-    fault: AtomicU8,
-    /// Whether the response has begun. Client and endpoint may then be silent for as long as they like.
+    client_error: AtomicU8,
+    /// Whether the response has begun. From then on, the body has no idle timeout.
     responded: AtomicBool,
     /// Whether the last attempt to read more of the body brought nothing, or an error.
     awaits_client: AtomicBool,
 }
 
-impl Meter {
+impl BodyStats {
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes.load(Relaxed)
     }
@@ -111,8 +111,10 @@ impl Meter {
     }
 
     /// What is wrong with the body, if the client caused its end.
-    pub(crate) fn fault(&self) -> Option<BodyFault> {
-        [BodyFault::Malformed, BodyFault::Stalled].into_iter().find(|fault| *fault as u8 == self.fault.load(Relaxed))
+    pub(crate) fn client_error(&self) -> Option<ClientBodyError> {
+        [ClientBodyError::Malformed, ClientBodyError::Stalled]
+            .into_iter()
+            .find(|client_error| *client_error as u8 == self.client_error.load(Relaxed))
     }
 
     /// Whether the request is held up by its client, and not by the endpoint.
@@ -124,18 +126,18 @@ impl Meter {
         self.responded.store(true, Relaxed);
     }
 
-    fn blame(&self, fault: BodyFault) {
-        self.fault.store(fault as u8, Relaxed);
+    fn set_client_error(&self, client_error: ClientBodyError) {
+        self.client_error.store(client_error as u8, Relaxed);
     }
 
-    fn note(&self, polled: Option<&Result<Frame<Bytes>, BodyError>>) {
+    fn record(&self, polled: Option<&Result<Frame<Bytes>, BodyError>>) {
         match polled {
             Some(Ok(frame)) => {
                 let bytes = frame.data_ref().map_or(0, |data| data.len() as u64);
                 self.bytes.fetch_add(bytes, Relaxed);
             }
-            Some(Err(BodyError::Malformed(_))) => self.blame(BodyFault::Malformed),
-            Some(Err(BodyError::Stalled)) => self.blame(BodyFault::Stalled),
+            Some(Err(BodyError::Malformed(_))) => self.set_client_error(ClientBodyError::Malformed),
+            Some(Err(BodyError::Stalled)) => self.set_client_error(ClientBodyError::Stalled),
             Some(Err(_)) | None => {}
         }
     }
@@ -183,10 +185,10 @@ pub(crate) struct Upload {
     /// What was read before the body is sent, and whether nothing follows.
     ahead: VecDeque<Frame<Bytes>>,
     ended: bool,
-    meter: Arc<Meter>,
-    /// The longest pause. `None` allows any.
-    pause_max: Option<Duration>,
-    pause: Option<Pin<Box<Sleep>>>,
+    body_stats: Arc<BodyStats>,
+    /// `None`: no timeout.
+    idle_timeout: Option<Duration>,
+    idle_timer: Option<Pin<Box<Sleep>>>,
     /// Only of a gRPC request.
     messages: Option<GrpcMessages>,
     /// Only of a gRPC-Web request in the text form.
@@ -196,17 +198,17 @@ pub(crate) struct Upload {
 }
 
 impl Upload {
-    /// `pause_max`: the longest pause; a gRPC client may be silent for as long as it likes.
-    pub(crate) fn new(body: ClientBody, meter: Arc<Meter>, pause_max: Duration, grpc: bool) -> Self {
-        let pause_max = (!grpc).then_some(pause_max);
+    /// `idle_timeout` does not apply to gRPC, whose streams may be idle for any time.
+    pub(crate) fn new(body: ClientBody, body_stats: Arc<BodyStats>, idle_timeout: Duration, grpc: bool) -> Self {
+        let idle_timeout = (!grpc).then_some(idle_timeout);
         let messages = grpc.then(GrpcMessages::default);
         Self {
             body,
             ahead: VecDeque::new(),
             ended: false,
-            meter,
-            pause_max,
-            pause: None,
+            body_stats,
+            idle_timeout,
+            idle_timer: None,
             messages,
             base64: None,
             copies: Vec::new(),
@@ -255,20 +257,20 @@ impl Upload {
 
     /// The number of bytes that the client has sent so far.
     pub(crate) fn received(&self) -> u64 {
-        self.meter.bytes()
+        self.body_stats.bytes()
     }
 
     /// What is wrong with the body, if the client caused its end.
-    pub(crate) fn fault(&self) -> Option<BodyFault> {
-        self.meter.fault()
+    pub(crate) fn client_error(&self) -> Option<ClientBodyError> {
+        self.body_stats.client_error()
     }
 
-    /// Waits until the client has paused for too long.
+    /// Waits for the idle timeout.
     fn poll_stalled(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let Some(limit) = self.pause_max else { return Poll::Pending };
-        let pause = self.pause.get_or_insert_with(|| Box::pin(sleep_until(Instant::now() + limit)));
-        ready!(pause.as_mut().poll(cx));
-        if self.meter.responded.load(Relaxed) { Poll::Pending } else { Poll::Ready(()) }
+        let Some(limit) = self.idle_timeout else { return Poll::Pending };
+        let idle_timer = self.idle_timer.get_or_insert_with(|| Box::pin(sleep_until(Instant::now() + limit)));
+        ready!(idle_timer.as_mut().poll(cx));
+        if self.body_stats.responded.load(Relaxed) { Poll::Pending } else { Poll::Ready(()) }
     }
 
     /// The next part that the client sends.
@@ -280,13 +282,13 @@ impl Upload {
                 Some(Err(BodyError::Stalled))
             }
         };
-        self.pause = None;
-        self.meter.note(polled.as_ref());
+        self.idle_timer = None;
+        self.body_stats.record(polled.as_ref());
         if let (Some(messages), Some(Ok(frame))) = (&mut self.messages, &polled)
             && let Some(data) = frame.data_ref()
         {
             messages.read(data);
-            self.meter.messages.store(messages.count(), Relaxed);
+            self.body_stats.messages.store(messages.count(), Relaxed);
         }
         Poll::Ready(polled)
     }
@@ -298,15 +300,16 @@ impl Body for Upload {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = self.get_mut();
-        this.meter.awaits_client.store(true, Relaxed);
+        this.body_stats.awaits_client.store(true, Relaxed);
         let mut frame = match this.ahead.pop_front() {
             None if !this.ended => ready!(this.poll_client(cx)).transpose().inspect_err(|_| this.copies.clear())?,
             ahead => ahead,
         };
         if let Some(decoder) = &mut this.base64 {
-            frame = decoder.decode(frame).inspect_err(|_| this.meter.blame(BodyFault::Malformed))?;
+            frame =
+                decoder.decode(frame).inspect_err(|_| this.body_stats.set_client_error(ClientBodyError::Malformed))?;
         }
-        this.meter.awaits_client.store(false, Relaxed);
+        this.body_stats.awaits_client.store(false, Relaxed);
         this.copy(frame.as_ref());
         Poll::Ready(frame.map(Ok))
     }

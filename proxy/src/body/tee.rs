@@ -80,12 +80,12 @@ impl Body for CopiedBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         Poll::Ready(match ready!(self.parts.poll_recv(cx)) {
-            Some(MirroredFrame::Frame(frame, _room)) => {
+            Some(MirroredFrame::Frame(frame, _permit)) => {
                 let bytes = frame.data_ref().map_or(0, |data| data.len() as u64);
                 self.bytes_left = self.bytes_left.map(|left| left.saturating_sub(bytes));
                 Some(Ok(frame))
             }
-            None if !self.ended => Some(Err(BodyError::CopyBrokenOff)),
+            None if !self.ended => Some(Err(BodyError::MirrorAborted)),
             Some(MirroredFrame::End) | None => {
                 self.ended = true;
                 None
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_copy_is_whole_or_broken_off_and_releases_its_permits() {
+    async fn a_copy_is_complete_or_aborted_and_releases_its_permits() {
         let budget = Arc::new(Semaphore::new(2 * FRAME_BYTES_MIN));
         for (frames, expected) in [(2, Some(Bytes::from("abab"))), (3, None)] {
             let (tee, body) = tee(budget.clone(), None);

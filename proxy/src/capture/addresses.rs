@@ -35,30 +35,30 @@ impl Addresses {
 
     /// The address of a host.
     pub(super) fn of(&self, host: &str) -> Ipv4Addr {
-        let mut place = first_slot(host);
+        let mut slot = first_slot(host);
         let mut table = self.table.lock();
-        while table.hosts.get(&place).is_some_and(|holder| **holder != *host) {
-            place = (place + 1) % RANGE;
+        while table.hosts.get(&slot).is_some_and(|holder| **holder != *host) {
+            slot = (slot + 1) % RANGE;
         }
-        if table.hosts.insert(place, host.into()).is_none() {
-            table.oldest_first.push_back(place);
+        if table.hosts.insert(slot, host.into()).is_none() {
+            table.oldest_first.push_back(slot);
         }
         if table.hosts.len() > self.hosts_max
             && let Some(oldest) = table.oldest_first.pop_front()
         {
             table.hosts.remove(&oldest);
         }
-        Ipv4Addr::from(FIRST + place)
+        Ipv4Addr::from(FIRST + slot)
     }
 
     /// The host with this address. If the table does not have it, the only one of `known` that would get it.
     pub(super) fn host<'a>(&self, address: IpAddr, known: impl Iterator<Item = &'a str>) -> Option<Arc<str>> {
         let IpAddr::V4(address) = address else { return None };
-        let place = u32::from(address).checked_sub(FIRST)?;
-        if let Some(host) = self.table.lock().hosts.get(&place) {
+        let slot = u32::from(address).checked_sub(FIRST)?;
+        if let Some(host) = self.table.lock().hosts.get(&slot) {
             return Some(host.clone());
         }
-        let mut fitting = known.filter(|host| first_slot(host) == place);
+        let mut fitting = known.filter(|host| first_slot(host) == slot);
         let host = fitting.next()?;
         (fitting.all(|other| other == host) && self.of(host) == address).then(|| host.into())
     }

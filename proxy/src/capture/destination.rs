@@ -47,8 +47,7 @@ pub(crate) fn is_declared_tcp(shared: &ProxyShared, routes: &Routes, destination
     shared.snapshot.load().route_table(routes, &authority).is_some_and(|table| !table.has_requests(&authority))
 }
 
-/// The cluster of a connection that carries no HTTP. It has the route that `CONNECT` would have: to the name that it asks for
-/// by TLS, if the mesh knows that name, or else to its destination.
+/// The cluster of a connection that carries no HTTP. It has the route that `CONNECT` would have: to the name in its SNI, if the mesh knows that name, or else to its destination.
 pub(crate) async fn tcp_cluster(
     shared: &ProxyShared,
     routes: &Routes,

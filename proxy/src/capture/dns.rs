@@ -1,7 +1,7 @@
 //! The DNS proxy in a program's network namespace.
 //!
 //! - It resolves the names of the mesh: those that clusters have, and the short names of Services.
-//! - All other queries are forwarded unchanged to the host's own DNS servers, and so do the responses.
+//! - All other queries are forwarded unchanged to the host's own DNS servers, and their responses are returned unchanged.
 //! - A query that cannot be resolved now is dropped, or gets SERVFAIL: the program retries.
 
 use std::{
@@ -137,8 +137,8 @@ impl DnsServer {
     }
 
     /// The response about a name of the mesh that is loaded; `None` for all other queries.
-    fn respond_to(&self, question: &[u8]) -> Option<Vec<u8>> {
-        let message = Message::from_vec(question).ok()?;
+    fn respond_to(&self, bytes: &[u8]) -> Option<Vec<u8>> {
+        let message = Message::from_vec(bytes).ok()?;
         let query = message.queries.first()?.clone();
         let name = name_of(&query);
         if self.shared.snapshot.load().lacks(&name) {
@@ -175,9 +175,9 @@ impl DnsServer {
     /// The response of the first of the host's DNS servers that gives one.
     async fn forward(&self, query: &[u8], by_tcp: bool) -> Vec<u8> {
         for server in &self.servers {
-            let asked =
+            let querying =
                 async { if by_tcp { query_tcp(*server, query).await } else { query_udp(*server, query).await } };
-            match timeout(SERVER_TIMEOUT, asked).await {
+            match timeout(SERVER_TIMEOUT, querying).await {
                 Ok(Ok(response)) => return response,
                 Ok(Err(error)) => tracing::debug!(%server, %error, "cannot query a DNS server"),
                 Err(_) => tracing::debug!(%server, "a DNS server does not respond"),

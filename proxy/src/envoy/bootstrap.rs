@@ -1,4 +1,4 @@
-//! Envoy's bootstrap file, and the files that tell it where its certificate is.
+//! Envoy's bootstrap file, and the SDS files that name its certificate and roots.
 //!
 //! - Envoy watches the state directory, so it takes a renewed certificate at once.
 

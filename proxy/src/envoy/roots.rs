@@ -34,8 +34,8 @@ const REQUESTS_QUEUE: usize = 4;
 pub(super) async fn follow(node: Node, trust: TrustStore, mut links: Links) {
     loop {
         let link = links.next().await;
-        let Some(ended) = link.lost.run_until_cancelled(receive(&node, &trust, &link)).await else { continue };
-        if let (Err(status), false) = (ended, link.has_expired()) {
+        let Some(result) = link.lost.run_until_cancelled(receive(&node, &trust, &link)).await else { continue };
+        if let (Err(status), false) = (result, link.has_expired()) {
             tracing::warn!(
                 error = net::call_error(&status),
                 "the trust bundle stream ended, Envoy keeps the last bundle"
@@ -62,7 +62,7 @@ async fn receive(node: &Node, trust: &TrustStore, link: &Link) -> Result<(), Sta
         let acknowledgement = DeltaDiscoveryRequest {
             type_url: response.type_url.clone(),
             response_nonce: response.nonce.clone(),
-            error_detail: accept(trust, response).err().map(|error| refusal(error.to_string())),
+            error_detail: accept(trust, response).err().map(|error| nack(error.to_string())),
             ..DeltaDiscoveryRequest::default()
         };
         requests.try_send(acknowledgement).map_err(stuck)?;
@@ -75,7 +75,7 @@ fn accept(trust: &TrustStore, response: DeltaDiscoveryResponse) -> Result<(), In
     roots.into_iter().try_for_each(|any| ads::accept_roots(trust, &any))
 }
 
-fn refusal(message: String) -> rpc::Status {
+fn nack(message: String) -> rpc::Status {
     tracing::warn!(error = message, "trust bundle rejected (NACK)");
     rpc::Status { code: tonic::Code::InvalidArgument.into(), message, ..rpc::Status::default() }
 }

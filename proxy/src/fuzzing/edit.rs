@@ -52,8 +52,8 @@ struct Field {
 /// Changes resources as `edits` say.
 pub(super) fn apply(resources: &mut [Resource], edits: &[u8]) {
     for edit in edits.chunks_exact(EDIT_BYTES) {
-        let place = usize::from(edit[0]) % resources.len().max(1);
-        let Some(any) = resources.get_mut(place).and_then(|resource| resource.resource.as_mut()) else { continue };
+        let index = usize::from(edit[0]) % resources.len().max(1);
+        let Some(any) = resources.get_mut(index).and_then(|resource| resource.resource.as_mut()) else { continue };
         let Some(mut message) = read(&any.value) else { continue };
         let mut field = usize::from(u16::from_be_bytes([edit[1], edit[2]])) % count(&message).max(1);
         change(&mut message, &mut field, (edit[3], edit[4]));
@@ -68,12 +68,12 @@ fn count(message: &[Field]) -> usize {
 
 /// Changes field number `at`, counted depth first.
 fn change(message: &mut Vec<Field>, at: &mut usize, (what, number): (u8, u8)) {
-    for place in 0..message.len() {
+    for index in 0..message.len() {
         if *at == 0 {
-            return changed(message, place, what, number.into());
+            return changed(message, index, what, number.into());
         }
         *at -= 1;
-        if let Value::Message(fields) = &mut message[place].value {
+        if let Value::Message(fields) = &mut message[index].value {
             let inside = count(fields);
             if *at < inside {
                 return change(fields, at, (what, number));
@@ -83,15 +83,15 @@ fn change(message: &mut Vec<Field>, at: &mut usize, (what, number): (u8, u8)) {
     }
 }
 
-fn changed(message: &mut Vec<Field>, place: usize, what: u8, number: usize) {
+fn changed(message: &mut Vec<Field>, index: usize, what: u8, number: usize) {
     let text = || TEXTS[number % TEXTS.len()].as_bytes().to_vec();
     match what % 7 {
-        0 => drop(message.remove(place)),
-        1 => message.insert(place, message[place].clone()),
-        2 => message[place].value = Value::Number(NUMBERS[number % NUMBERS.len()]),
-        3 => message[place].number = u32::try_from(number).unwrap_or_default().max(1),
-        4 => message[place].value = Value::Bytes(text()),
-        5 => message[place].value = message[number % message.len()].value.clone(),
+        0 => drop(message.remove(index)),
+        1 => message.insert(index, message[index].clone()),
+        2 => message[index].value = Value::Number(NUMBERS[number % NUMBERS.len()]),
+        3 => message[index].number = u32::try_from(number).unwrap_or_default().max(1),
+        4 => message[index].value = Value::Bytes(text()),
+        5 => message[index].value = message[number % message.len()].value.clone(),
         _ => message
             .push(Field { number: u32::try_from(number).unwrap_or_default().max(1), value: Value::Bytes(text()) }),
     }

@@ -18,7 +18,7 @@ use tls::{Credentials, TrustBundle};
 use xds::{Action, RequestView, RouteTable};
 
 use crate::{
-    resolve::{Names, Resolver},
+    resolve::{DnsClusters, Resolver},
     settings::{Config, Limits},
     snapshot::{RESOURCE_TYPES, ResourceType, Snapshot, SnapshotBuilder},
     telemetry::{OwnWorkload, Telemetry},
@@ -53,12 +53,12 @@ pub fn configuration(resources: &[Resource], edits: &[u8]) {
     edit::apply(&mut resources, edits);
     let mut builder = builder();
     let start = Instant::now();
-    for (place, resource) in resources.iter().enumerate() {
+    for (index, resource) in resources.iter().enumerate() {
         let Some(any) = &resource.resource else { continue };
         let Some(resource_type) = ResourceType::find(&any.type_url) else { continue };
-        let _refusal = builder.accept(resource_type, &resource.name, any, start);
+        let _rejection = builder.accept(resource_type, &resource.name, any, start);
         // Also build while resources are still missing.
-        if place % 7 == 6 {
+        if index % 7 == 6 {
             builder.build(start);
         }
     }
@@ -93,7 +93,7 @@ fn builder() -> SnapshotBuilder {
     let clusters = cluster_builder();
     let limits = Limits::default();
     let resolver = Resolver::new(Some(([127, 0, 0, 1], 53).into())).expect("a resolver needs only an address");
-    let names = Names::new(resolver, TELEMETRY.clone(), limits.dns_endpoints_max);
+    let names = DnsClusters::new(resolver, TELEMETRY.clone(), limits.dns_endpoints_max);
     SnapshotBuilder::new(clusters, names, limits.warming_timeout)
 }
 

@@ -94,13 +94,13 @@ mod tests {
         }
 
         #[test]
-        fn any_lines_are_accepted_or_refused(lines in vec(line(), 0..6), body in vec(any::<u8>(), 0..20)) {
+        fn any_lines_are_accepted_or_rejected(lines in vec(line(), 0..6), body in vec(any::<u8>(), 0..20)) {
             let head = format!("\0GET / HTTP/1.1\r\n{}\r\n", lines.concat());
             request(&[head.as_bytes(), &body].concat());
         }
 
         #[test]
-        fn any_bytes_are_accepted_or_refused(bytes in vec(any::<u8>(), 0..60)) {
+        fn any_bytes_are_accepted_or_rejected(bytes in vec(any::<u8>(), 0..60)) {
             request(&bytes);
         }
     }

@@ -63,7 +63,7 @@ fn the_samples_are_accepted() {
 
 proptest! {
     #[test]
-    fn changed_resources_are_accepted_or_refused(edits in vec(any::<[u8; edit::EDIT_BYTES]>(), 0..20)) {
+    fn changed_resources_are_accepted_or_rejected(edits in vec(any::<[u8; edit::EDIT_BYTES]>(), 0..20)) {
         configuration(&samples(), &edits.concat());
     }
 }

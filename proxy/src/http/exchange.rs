@@ -11,7 +11,7 @@ use xds::{Flags, RetryPolicy};
 
 use super::{reply::Failure, response_body::ResponseBody};
 use crate::{
-    body::{Meter, Replay, RequestBody},
+    body::{BodyStats, Replay, RequestBody},
     telemetry::{PeerLabelsId, SentSpans},
     upstream::{ClientAddresses, Cluster, Permit},
 };
@@ -23,7 +23,7 @@ pub(crate) type Outcome = Result<Response<ResponseBody>, Failure>;
 pub(crate) struct Exchange {
     /// `None` while an attempt sends it.
     pub(crate) request: Option<Request<RequestBody>>,
-    pub(crate) meter: Option<Arc<Meter>>,
+    pub(crate) body_stats: Option<Arc<BodyStats>>,
     pub(crate) replay: Option<Replay>,
     /// Whether the client wants to switch protocols.
     pub(crate) upgrade: bool,
@@ -67,7 +67,7 @@ impl Exchange {
         Self {
             request: Some(request),
             client: None,
-            meter: None,
+            body_stats: None,
             replay: None,
             upgrade: false,
             worker,
@@ -104,7 +104,7 @@ impl Exchange {
             return true;
         }
         let Some(head) = spare else { return false };
-        let body = match (&self.replay, &self.meter) {
+        let body = match (&self.replay, &self.body_stats) {
             (Some(replay), Some(_)) => match replay.rewind() {
                 Some(body) => RequestBody::Replay(body),
                 None => return false,
@@ -118,11 +118,11 @@ impl Exchange {
 
     /// Tells outlier detection that the last attempt got no response. The endpoint is not charged with a request that
     /// was not sent, nor for a slow or broken upload: otherwise any client could eject endpoints.
-    pub(crate) fn note_no_response(&self, failure: Failure) -> Failure {
+    pub(crate) fn record_no_response(&self, failure: Failure) -> Failure {
         if let (Ok(cluster), Some(address), None) = (&self.cluster, self.stats.upstream, &self.request)
-            && !self.meter.as_ref().is_some_and(|meter| meter.awaits_client())
+            && !self.body_stats.as_ref().is_some_and(|body_stats| body_stats.awaits_client())
         {
-            cluster.note_no_response(address);
+            cluster.record_no_response(address);
         }
         failure
     }

@@ -59,18 +59,18 @@ pub(super) async fn run(
     Ok(route)
 }
 
-/// Makes the changes of the filters and of the listener to a response. `notes`: the request's filter state.
+/// Makes the changes of the filters and of the listener to a response. `filter_state`: the request's filter state.
 pub(super) fn respond(
     connection: &HttpConnection,
     route: Option<&Route>,
-    notes: &Extensions,
+    filter_state: &Extensions,
     response: &mut Response<ResponseBody>,
 ) {
-    change_response(notes, response.headers_mut());
+    change_response(filter_state, response.headers_mut());
     for filter in connection.config.filters.of_route(route.map(|route| &route.filters)).rev() {
-        filter.response(notes, response.headers_mut());
+        filter.response(filter_state, response.headers_mut());
     }
-    if let Some(call) = notes.get::<GrpcWebCall>() {
+    if let Some(call) = filter_state.get::<GrpcWebCall>() {
         grpc_web::translate_response(response, call.response);
     }
     if let Some(server) = &connection.config.headers.server {
@@ -87,10 +87,10 @@ async fn decide(
 ) -> Result<Decision, Failure> {
     let shared = &connection.shared;
     let authorizer = &query.authorizer;
-    let shown = match (authorizer.body, body) {
+    let buffered = match (authorizer.body, body) {
         (Some(rules), RequestBody::Streaming(upload)) => {
             let read = upload.peek(rules.bytes_max, rules.allow_partial).await;
-            let (bytes, is_whole) = read.map_err(|_| upload.fault().map_or(Failure::Reset, Failure::Body))?;
+            let (bytes, is_whole) = read.map_err(|_| upload.client_error().map_or(Failure::Reset, Failure::Body))?;
             if !is_whole && !rules.allow_partial {
                 return Ok(Decision::LocalReply(LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload Too Large")));
             }
@@ -98,7 +98,7 @@ async fn decide(
         }
         _ => None,
     };
-    let reply = match authorizer.check_request(request, &shared.own_id, shown) {
+    let reply = match authorizer.check_request(request, &shared.own_id, buffered) {
         Ok(query) => check_authorization(shared, connection.worker, &authorizer.cluster, query).await,
         Err(failed) => Err(failed),
     };

@@ -26,7 +26,7 @@ use super::{
     rewrite::{Rewrite, rewrite_response},
 };
 use crate::{
-    body::{ClientBody, Meter, RequestBody, Upload},
+    body::{BodyStats, ClientBody, RequestBody, Upload},
     capture,
     snapshot::Snapshot,
     telemetry::peer_metadata,
@@ -41,7 +41,7 @@ struct NormalizedRequest {
     head: Parts,
     body: RequestBody,
     /// Counts the body's bytes; `None` without a body.
-    meter: Option<Arc<Meter>>,
+    body_stats: Option<Arc<BodyStats>>,
     /// The protocol that the client wants to switch to.
     upgrade: Option<HeaderValue>,
 }
@@ -68,7 +68,7 @@ pub(crate) async fn handle(connection: Arc<HttpConnection>, request: Request<Cli
 
 /// Sends a local reply to a request whose head could not be read. `line` is what could be read of its method and
 /// target.
-pub(crate) fn refuse(
+pub(crate) fn reject_malformed(
     connection: &Arc<HttpConnection>,
     line: (String, String),
     status: StatusCode,
@@ -96,7 +96,7 @@ fn reply(failure: &Failure, grpc: bool, report: &mut Report) -> Response<Respons
     failure.reply(grpc)
 }
 
-/// Normalizes a request and sets the headers that tell the endpoint about the client.
+/// Normalizes a request and sets the `x-forwarded-…` headers.
 fn receive(
     connection: &HttpConnection,
     request: Request<ClientBody>,
@@ -118,14 +118,16 @@ fn receive(
     // The client's connection sends `100 Continue` when the body is first read.
     head.headers.remove(header::EXPECT);
     set_forwarded(&mut head.headers, &connection.config, &connection.downstream);
-    let meter = (!body.is_end_stream()).then(|| Arc::new(Meter::default()));
-    report.accepted(&mut head, meter.as_ref());
-    let pause_max = connection.shared.limits.body_timeout;
-    let body = match &meter {
-        Some(meter) => RequestBody::Streaming(Upload::new(body, meter.clone(), pause_max, is_grpc(&head.headers))),
+    let body_stats = (!body.is_end_stream()).then(|| Arc::new(BodyStats::default()));
+    report.accepted(&mut head, body_stats.as_ref());
+    let idle_timeout = connection.shared.limits.body_timeout;
+    let body = match &body_stats {
+        Some(body_stats) => {
+            RequestBody::Streaming(Upload::new(body, body_stats.clone(), idle_timeout, is_grpc(&head.headers)))
+        }
         None => RequestBody::Empty,
     };
-    Ok(NormalizedRequest { head, body, meter, upgrade })
+    Ok(NormalizedRequest { head, body, body_stats, upgrade })
 }
 
 /// Finds the route, runs the filters, and acts on the route unless a filter has sent a local reply.
@@ -136,7 +138,7 @@ async fn serve(
     report: &mut Report,
 ) -> Response<ResponseBody> {
     if received.head.method == Method::CONNECT && !connection.config.upgrades.connect {
-        return reply(&Failure::UpgradeRefused, grpc, report);
+        return reply(&Failure::UpgradeRejected, grpc, report);
     }
     let routes = &connection.config.routes;
     let request = RequestView::new(&received.head, &connection.downstream.info);
@@ -154,22 +156,22 @@ async fn serve(
 
     let message = (&mut received.head, &mut received.body);
     let passed = filters::run(connection, table, route.clone(), message, report).await;
-    let notes = received.head.extensions.clone();
-    report.noted(&notes);
-    let web_call = notes.get::<GrpcWebCall>();
+    let filter_state = received.head.extensions.clone();
+    report.record_filter_state(&filter_state);
+    let web_call = filter_state.get::<GrpcWebCall>();
     if let Some(call) = web_call {
         grpc_web::translate_request(&mut received.body, call.request);
         report.translated_to_grpc();
     }
-    let (last, refusal) = passed.map_or_else(|failure| (route.clone(), Some(failure)), |last| (last, None));
+    let (last, filter_failure) = passed.map_or_else(|failure| (route.clone(), Some(failure)), |last| (last, None));
     if last.as_ref().map(Arc::as_ptr) != route.as_ref().map(Arc::as_ptr) {
         destination = last.as_deref().and_then(|last| choose(last, &received.head, &snapshot, report));
     }
     let target = destination.as_ref().map(|destination| destination.target);
-    if (refusal.is_some() || target.is_none()) && received.head.version == Version::HTTP_2 {
+    if (filter_failure.is_some() || target.is_none()) && received.head.version == Version::HTTP_2 {
         Box::pin(http2::discard_short_body(&mut received.body)).await;
     }
-    let outcome = match (refusal, &last) {
+    let outcome = match (filter_failure, &last) {
         (Some(failure), _) => Err(failure),
         (None, None) => Err(Failure::NoRoute),
         (None, Some(last)) => act(connection, last, destination, received, report).await,
@@ -178,7 +180,7 @@ async fn serve(
     if let Some(last) = &last {
         rewrite_response(&mut response, last, target, report);
     }
-    filters::respond(connection, last.as_deref(), &notes, &mut response);
+    filters::respond(connection, last.as_deref(), &filter_state, &mut response);
     response
 }
 
@@ -233,7 +235,7 @@ async fn forward(
     report: &mut Report,
 ) -> Outcome {
     let Destination { forward, target, cluster } = destination;
-    let NormalizedRequest { head, body, meter, upgrade } = received;
+    let NormalizedRequest { head, body, body_stats, upgrade } = received;
     let mut request = Request::from_parts(head, body);
     let envoy_headers = connection.config.filters.envoy_headers;
     Rewrite { route, forward, target, envoy_headers }.apply(&mut request, report)?;
@@ -250,7 +252,7 @@ async fn forward(
     let mut exchange = Exchange {
         client: Some((&connection.downstream.info).into()),
         request: Some(request),
-        meter,
+        body_stats,
         replay: None,
         upgrade: upgrade.is_some(),
         worker: connection.worker,
@@ -268,10 +270,10 @@ async fn forward(
     let outcome = layers::stack().handle(&mut exchange).await;
     let is_sent = exchange.stats.attempts > 0;
     report.attempted(exchange.stats);
-    let fault = exchange.meter.as_ref().and_then(|meter| meter.fault());
-    let mut response = outcome.map_err(|failure| fault.map_or(failure, Failure::Body))?;
-    if let Some(meter) = &exchange.meter {
-        meter.responded();
+    let client_error = exchange.body_stats.as_ref().and_then(|body_stats| body_stats.client_error());
+    let mut response = outcome.map_err(|failure| client_error.map_or(failure, Failure::Body))?;
+    if let Some(body_stats) = &exchange.body_stats {
+        body_stats.responded();
     }
     if let Some(cookie) = cookie.flatten() {
         response.headers_mut().append(header::SET_COOKIE, cookie);
@@ -320,7 +322,7 @@ fn accept_upgrade(
     protocol: &HeaderValue,
 ) -> Result<(), Failure> {
     if !connection.config.upgrades.websocket || !protocol.as_bytes().eq_ignore_ascii_case(b"websocket") {
-        return Err(Failure::UpgradeRefused);
+        return Err(Failure::UpgradeRejected);
     }
     mark_upgrade(request.headers_mut(), protocol.clone());
     Ok(())

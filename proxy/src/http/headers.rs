@@ -45,12 +45,12 @@ const INTERNAL: [&str; 16] = [
 const INTERNAL_AT_EDGE: [&str; 5] =
     ["decorator-operation", "downstream-service-cluster", "downstream-service-node", "original-host", "original-path"];
 
-/// The protocol that a valid upgrade request asks for.
+/// The protocol of a valid upgrade request.
 pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     let value = headers.get(UPGRADE)?;
     let tokens = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
-    let asks = tokens.flat_map(|value| value.split(',')).any(|token| token.trim().eq_ignore_ascii_case("upgrade"));
-    asks.then(|| value.clone())
+    let is_listed = tokens.flat_map(|value| value.split(',')).any(|token| token.trim().eq_ignore_ascii_case("upgrade"));
+    is_listed.then(|| value.clone())
 }
 
 /// Joins the parts into which HTTP/2 may divide the `cookie` header (RFC 9113, section 8.2.3).
@@ -101,7 +101,7 @@ pub(crate) fn strip_internal(headers: &mut HeaderMap, edge: bool) {
     }
 }
 
-/// Sets the headers that tell the endpoint about the client. A gateway appends the peer's address to `x-forwarded-for`.
+/// Sets the `x-forwarded-…` headers. A gateway appends the peer's address to `x-forwarded-for`.
 /// It trusts `x-forwarded-proto` only if a trusted proxy is in front of it.
 pub(crate) fn set_forwarded(headers: &mut HeaderMap, config: &HttpConfig, downstream: &Downstream) {
     if config.edge {
@@ -139,8 +139,8 @@ fn forwarded_for(headers: &HeaderMap) -> String {
 /// The client's address, as the first of `trusted` proxies in front of this one saw it: the entry at that position from
 /// the end. `None` without such a proxy or entry.
 fn trusted_client(forwarded: &str, trusted: u32) -> Option<IpAddr> {
-    let place = usize::try_from(trusted).ok()?.checked_sub(1)?;
-    forwarded.rsplit(',').nth(place)?.trim().parse().ok()
+    let index = usize::try_from(trusted).ok()?.checked_sub(1)?;
+    forwarded.rsplit(',').nth(index)?.trim().parse().ok()
 }
 
 /// The client's address at a gateway, as [`set_forwarded`] has found it.
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn the_client_is_whom_the_first_trusted_proxy_saw() {
+    fn the_client_is_the_peer_of_the_first_trusted_proxy() {
         for (forwarded, trusted, expected) in [
             ("", 0, None),
             ("203.0.113.7", 0, None),

@@ -19,14 +19,14 @@ use tokio_util::sync::WaitForCancellationFuture;
 
 use super::{
     connection::HttpConnection,
-    handler::{handle, refuse},
+    handler::{handle, reject_malformed},
     response_body::ResponseBody,
     tunnel::Tunnel,
 };
 use crate::{
     body::SharedWire,
     http1::{
-        BodyLength, DeadlineTimer, HeadLimits, Malformed, Outgoing, Refused, RequestHead, ResponseContext, Wire,
+        BodyLength, DeadlineTimer, HeadLimits, Malformed, MalformedHead, Outgoing, RequestHead, ResponseContext, Wire,
         first_line, take_request,
     },
 };
@@ -53,7 +53,7 @@ pub(crate) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> io::Re
     loop {
         let next = match server.read_head(drained.as_mut()).await? {
             NextRequest::Request(head) => server.respond_to(head).await?,
-            NextRequest::Refused(refused) => server.refuse(&refused).await?,
+            NextRequest::MalformedHead(malformed) => server.reject_head(&malformed).await?,
             NextRequest::TimedOut => server.time_out().await?,
             NextRequest::Drain => return Ok(server.shared.0.lock().wire.take()),
             NextRequest::Closed => AfterResponse::Close { sending: false },
@@ -77,7 +77,7 @@ pub(crate) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> io::Re
 #[expect(clippy::large_enum_variant, reason = "nearly all are requests")]
 enum NextRequest {
     Request(RequestHead),
-    Refused(Refused),
+    MalformedHead(MalformedHead),
     /// The client began a request, but did not continue.
     TimedOut,
     /// The listener has changed or closed.
@@ -128,7 +128,7 @@ impl Server {
                 match take_request(&mut wire.input, &mut self.searched, self.limits) {
                     Ok(Some(head)) => return Poll::Ready(Ok(NextRequest::Request(head))),
                     Ok(None) => {}
-                    Err(refused) => return Poll::Ready(Ok(NextRequest::Refused(refused))),
+                    Err(malformed) => return Poll::Ready(Ok(NextRequest::MalformedHead(malformed))),
                 }
                 if !begun && !wire.input.is_empty() {
                     begun = true;
@@ -137,7 +137,10 @@ impl Server {
                 match wire.poll_fill(cx)? {
                     Poll::Ready(0) if begun => {
                         let head = wire.input.split().freeze();
-                        return Poll::Ready(Ok(NextRequest::Refused(Refused { why: Malformed::Syntax, head })));
+                        return Poll::Ready(Ok(NextRequest::MalformedHead(MalformedHead {
+                            why: Malformed::Syntax,
+                            head,
+                        })));
                     }
                     Poll::Ready(0) => return Poll::Ready(Ok(NextRequest::Closed)),
                     Poll::Ready(_) => {}
@@ -164,7 +167,7 @@ impl Server {
         let shared = &self.shared;
         let response = poll_fn(|cx| match handled.as_mut().poll(cx) {
             Poll::Ready(response) => Poll::Ready(Some(response)),
-            Poll::Pending => shared.poll_gone(cx).map(|()| None),
+            Poll::Pending => shared.poll_disconnected(cx).map(|()| None),
         });
         match response.await {
             Some(response) => self.respond(response, &to, keep_alive).await,
@@ -173,8 +176,8 @@ impl Server {
     }
 
     /// Sends a local reply to a request whose head cannot be read.
-    async fn refuse(&mut self, refused: &Refused) -> io::Result<AfterResponse> {
-        self.reject(first_line(&refused.head), refused.why.status(), &refused.why.to_string()).await
+    async fn reject_head(&mut self, malformed: &MalformedHead) -> io::Result<AfterResponse> {
+        self.reject(first_line(&malformed.head), malformed.why.status(), &malformed.why.to_string()).await
     }
 
     /// Sends a local reply to a request whose head did not arrive in time.
@@ -185,7 +188,7 @@ impl Server {
 
     async fn reject(&mut self, line: (String, String), status: StatusCode, why: &str) -> io::Result<AfterResponse> {
         let to = ResponseContext { method: Method::GET, version: Version::HTTP_11 };
-        let response = refuse(&self.connection, line, status, why);
+        let response = reject_malformed(&self.connection, line, status, why);
         self.respond(response, &to, false).await?;
         Ok(AfterResponse::Close { sending: true })
     }
@@ -210,7 +213,7 @@ impl Server {
         self.timer.set(self.connection.idle_timeout());
         let sent = poll_fn(|cx| self.poll_send(cx, &mut body)).await;
         if sent.is_err() && self.outgoing.ends_with_connection() {
-            // Otherwise the client could take the part that it has for the whole.
+            // Otherwise the client could mistake a partial body for the whole.
             self.shared.0.lock().wire()?.reset_on_close()?;
         }
         sent?;
@@ -234,7 +237,10 @@ impl Server {
                         }
                     }
                     Poll::Pending if self.outgoing.is_empty() => {
-                        return self.shared.poll_gone(cx).map(|()| Err(io::ErrorKind::ConnectionAborted.into()));
+                        return self
+                            .shared
+                            .poll_disconnected(cx)
+                            .map(|()| Err(io::ErrorKind::ConnectionAborted.into()));
                     }
                     Poll::Pending => {}
                 }

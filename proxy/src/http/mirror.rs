@@ -3,7 +3,7 @@
 //! Owns: the copies that are in flight, and the parts of their bodies that are not sent yet.
 //!
 //! - A request never waits for a copy. If the mirrors are too slow, copies are skipped or aborted.
-//! - A copy's body streams as the request's does. A mirror never takes a part of a body for the whole.
+//! - A copy's body streams as the request's does. A mirror never mistakes a part of a body for the whole.
 //! - A copy is a task of the request's worker. It is sent once, and may outlive the request until its timeout.
 
 use http::{HeaderMap, HeaderValue, Request, header::HOST};

@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use xds::{Flags, LocalReply};
 
 use super::response_body::ResponseBody;
-use crate::{body::BodyFault, resolve::HostFailure, upstream::ConnectFailure};
+use crate::{body::ClientBodyError, resolve::HostFailure, upstream::ConnectFailure};
 
 /// In a response from a sidecar: its workload did not get the request, because its port is closed.
 pub(crate) const WORKLOAD_CLOSED: HeaderName = HeaderName::from_static("x-meshstore-workload-closed");
@@ -31,9 +31,9 @@ pub(crate) enum Failure {
     TryTimeout,
     /// A filter sent a local reply.
     Filter(Box<LocalReply>),
-    UpgradeRefused,
+    UpgradeRejected,
     /// The client did not send the whole body.
-    Body(BodyFault),
+    Body(ClientBodyError),
     /// The endpoint's response cannot be read.
     BadResponse,
     /// The request names a host that the mesh does not know, and cannot be sent there.
@@ -43,7 +43,7 @@ pub(crate) enum Failure {
 impl Failure {
     pub(crate) fn flags(&self) -> Flags {
         match self {
-            Self::Malformed(_) | Self::UpgradeRefused | Self::Body(_) => Flags::PROTOCOL,
+            Self::Malformed(_) | Self::UpgradeRejected | Self::Body(_) => Flags::PROTOCOL,
             Self::BadResponse => Flags::UPSTREAM_PROTOCOL,
             Self::NoRoute => Flags::NO_ROUTE,
             Self::NoCluster(_) | Self::Host(HostFailure::NotLoaded(_)) => Flags::NO_CLUSTER,
@@ -93,8 +93,8 @@ impl Failure {
                 (StatusCode::GATEWAY_TIMEOUT, Bytes::from_static(b"upstream request timeout"))
             }
             Self::Filter(local_reply) => (local_reply.status, local_reply.body.clone()),
-            Self::UpgradeRefused => (StatusCode::FORBIDDEN, Bytes::new()),
-            Self::Body(fault) => (fault.status(), Bytes::from_static(fault.text().as_bytes())),
+            Self::UpgradeRejected => (StatusCode::FORBIDDEN, Bytes::new()),
+            Self::Body(client_error) => (client_error.status(), Bytes::from_static(client_error.text().as_bytes())),
             Self::BadResponse => (StatusCode::BAD_GATEWAY, Bytes::from(format!("{RESET}protocol error"))),
             Self::Host(why) => unavailable(why.to_string()),
         }
@@ -149,7 +149,7 @@ pub(super) fn direct_reply(status: StatusCode, text: Bytes, grpc_client: bool) -
     if grpc_client {
         return grpc_reply(grpc_status(status), &text);
     }
-    // The response to HEAD has no body that would tell its length.
+    // The response to HEAD has no body from which its length follows.
     let length = (!text.is_empty()).then(|| (header::CONTENT_LENGTH, HeaderValue::from(text.len())));
     let mut response = plain(status, text);
     response.headers_mut().extend(length);

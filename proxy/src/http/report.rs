@@ -11,7 +11,7 @@ use super::{
     headers::{X_REQUEST_ID, client_at_edge, client_behind_proxies},
 };
 use crate::{
-    body::{GrpcMessages, Meter},
+    body::{BodyStats, GrpcMessages},
     telemetry::{Measured, PeerLabelsId, RequestKey, RequestProtocol, SentSpans, TagsId, Telemetry, Trace, trace_of},
 };
 
@@ -30,7 +30,7 @@ pub(crate) struct Report {
     messages_sent: GrpcMessages,
     /// Bytes that a tunnel received from the client.
     bytes_tunnelled: u64,
-    meter: Option<Arc<Meter>>,
+    body_stats: Option<Arc<BodyStats>>,
     complete: bool,
     _active: net::Active,
     /// Only if a log, a trace or a tap needs it.
@@ -53,7 +53,7 @@ impl Report {
             bytes_sent: 0,
             messages_sent: GrpcMessages::default(),
             bytes_tunnelled: 0,
-            meter: None,
+            body_stats: None,
             complete: false,
             _active: active,
             record: None,
@@ -99,8 +99,8 @@ impl Report {
     }
 
     /// Records the request after normalization, when it has an ID, and begins or continues its trace.
-    pub(crate) fn accepted(&mut self, head: &mut Parts, meter: Option<&Arc<Meter>>) {
-        self.meter = meter.cloned();
+    pub(crate) fn accepted(&mut self, head: &mut Parts, body_stats: Option<&Arc<BodyStats>>) {
+        self.body_stats = body_stats.cloned();
         self.trace = Trace::begin(&self.connection.config, &mut head.headers).map(Box::new);
         if self.trace.is_some() && self.record.is_none() {
             self.record(&head.method, &head.uri, head.version, &head.headers);
@@ -198,13 +198,13 @@ impl Report {
 
     /// Records what filters found out about the request: that a dry-run policy would have denied it, and which ones
     /// audit it.
-    pub(crate) fn noted(&mut self, notes: &Extensions) {
-        let audited = notes.get::<AuditedRules>();
+    pub(crate) fn record_filter_state(&mut self, filter_state: &Extensions) {
+        let audited = filter_state.get::<AuditedRules>();
         if audited.is_some() {
             self.telemetry().gauges.audited.add();
         }
         if let Some(http) = self.http() {
-            http.dry_run = notes.get().map(|DryRun(details)| details.clone());
+            http.dry_run = filter_state.get().map(|DryRun(details)| details.clone());
             http.audit = audited.map(|AuditedRules(rules)| rules.join(", "));
         }
     }
@@ -295,16 +295,16 @@ impl Report {
     fn measured(&self) -> Measured {
         Measured {
             duration: self.started.elapsed(),
-            received: self.meter.as_ref().map_or(0, |meter| meter.bytes()) + self.bytes_tunnelled,
+            received: self.body_stats.as_ref().map_or(0, |body_stats| body_stats.bytes()) + self.bytes_tunnelled,
             sent: self.bytes_sent,
-            request_messages: self.meter.as_ref().map_or(0, |meter| meter.messages()),
+            request_messages: self.body_stats.as_ref().map_or(0, |body_stats| body_stats.messages()),
             response_messages: self.messages_sent.count(),
         }
     }
 
     fn finish(&self, record: Record, measured: &Measured) -> Record {
         let direction = self.connection.config.direction;
-        let (source, destination) = self.telemetry().ends(direction, self.source, self.destination);
+        let (source, destination) = self.telemetry().source_and_destination(direction, self.source, self.destination);
         let status = self.status;
         let grpc_status = self.grpc_status;
         Record {

@@ -140,7 +140,7 @@ impl ResponseBody {
         }
     }
 
-    fn note(&mut self, frame: &Frame<Bytes>) {
+    fn record_frame(&mut self, frame: &Frame<Bytes>) {
         let Some(report) = &mut self.report else { return };
         if let Some(data) = frame.data_ref() {
             report.sent(data);
@@ -180,7 +180,7 @@ impl Body for ResponseBody {
             this.inner = Inner::Empty;
         }
         if let Some(frame) = &frame {
-            this.note(frame);
+            this.record_frame(frame);
         } else {
             if let Some(mut pooled) = this.pooled.take() {
                 pooled.finish();

@@ -16,14 +16,14 @@ pub(super) struct Rewrite<'a> {
     pub(super) route: &'a Route,
     pub(super) forward: &'a Forward,
     pub(super) target: &'a Target,
-    /// Whether Envoy's headers tell the endpoint the timeout, and what was rewritten.
+    /// Whether the request gets Envoy's headers for the timeout and the original host and path.
     pub(super) envoy_headers: bool,
 }
 
 impl Rewrite<'_> {
     /// Headers are changed first, so that their variables see the host and path which the client sent.
     pub(super) fn apply(&self, request: &mut Request<RequestBody>, report: &mut Report) -> Result<(), Failure> {
-        self.tell_timeout(request.headers_mut());
+        self.set_expected_timeout(request.headers_mut());
         for mutations in [&self.target.request, &self.route.request] {
             mutations.apply_with(request.headers_mut(), |headers| report.with_request(headers));
         }
@@ -31,7 +31,7 @@ impl Rewrite<'_> {
         self.path(request)
     }
 
-    fn tell_timeout(&self, headers: &mut HeaderMap) {
+    fn set_expected_timeout(&self, headers: &mut HeaderMap) {
         let of_attempt = self.forward.retry.as_ref().and_then(|policy| policy.per_try_timeout);
         if let Some(timeout) = of_attempt.into_iter().chain(self.forward.timeout).min().filter(|_| self.envoy_headers) {
             headers.insert(&EXPECTED_TIMEOUT, u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).into());

@@ -32,18 +32,18 @@ impl Tunnel {
     /// Copies bytes between the client and the endpoint, until both have closed.
     pub(crate) async fn join(mut self, connection: &HttpConnection, client: impl ByteStream) {
         let limits = &connection.shared.limits;
-        let meter = tcp::Meter::default();
+        let counters = tcp::ByteCounters::default();
         let timeouts = self.pooled.as_ref().map(PooledConnection::timeouts).unwrap_or_default();
         let drained = async {
             connection.drain.cancelled().await;
             tokio::time::sleep(limits.drain_timeout).await;
         };
         tokio::select! {
-            () = tcp::join(&connection.shared, client, &mut self.endpoint, timeouts, &meter) => {}
+            () = tcp::join(&connection.shared, client, &mut self.endpoint, timeouts, &counters) => {}
             () = drained => {}
         }
         if let Some(report) = &mut self.report {
-            let (received, sent) = meter.bytes();
+            let (received, sent) = counters.bytes();
             report.tunnelled(received, sent);
         }
     }
@@ -66,14 +66,14 @@ pub(super) async fn handle_connect(
         head.status = StatusCode::OK;
         head.headers.remove(CONNECTION);
         head.headers.remove(UPGRADE);
-        // The worker owns the task, and the end of the client's connection ends it.
+        // The worker owns the task, which exits when the client's connection closes.
         tokio::spawn(async move {
             if let Ok(client) = client.await {
                 tunnel.join(&connection, TokioIo::new(client)).await;
             }
         });
     } else if head.status.is_success() {
-        // The endpoint has ignored the upgrade. The client would take its response for an open tunnel.
+        // The endpoint has ignored the upgrade. The client would mistake its response for an open tunnel.
         head.status = StatusCode::BAD_GATEWAY;
     }
     Response::from_parts(head, body)

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_chunks_are_refused() {
+    fn malformed_chunks_are_rejected() {
         for bytes in [
             "\r\nhello\r\n",
             "5\nhello\r\n",

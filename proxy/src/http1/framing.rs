@@ -35,7 +35,7 @@ pub(crate) enum Malformed {
 }
 
 impl Malformed {
-    /// The response to a request with this fault.
+    /// The response to a request with this error.
     pub(crate) fn status(self) -> StatusCode {
         match self {
             Self::TargetTooLong => StatusCode::URI_TOO_LONG,

@@ -34,9 +34,9 @@ pub(crate) struct RequestHead {
     pub(crate) waits: bool,
 }
 
-/// A head that was refused.
+/// A head that was rejected.
 #[derive(Debug)]
-pub(crate) struct Refused {
+pub(crate) struct MalformedHead {
     pub(crate) why: Malformed,
     /// What had arrived of it.
     pub(crate) head: Bytes,
@@ -73,7 +73,7 @@ pub(crate) fn take_request(
     input: &mut BytesMut,
     searched: &mut usize,
     limits: HeadLimits,
-) -> Result<Option<RequestHead>, Refused> {
+) -> Result<Option<RequestHead>, MalformedHead> {
     // Some clients send an empty line after the body of the request before.
     while *searched == 0 && input.starts_with(b"\r\n") {
         input.advance(2);
@@ -84,14 +84,14 @@ pub(crate) fn take_request(
     };
     let head = match length {
         Ok(None) if begins_wrong(input) => {
-            return Err(Refused { why: Malformed::Syntax, head: input.split().freeze() });
+            return Err(MalformedHead { why: Malformed::Syntax, head: input.split().freeze() });
         }
         Ok(None) => return Ok(None),
         Ok(Some(length)) => input.split_to(length).freeze(),
-        Err(why) => return Err(Refused { why, head: input.split().freeze() }),
+        Err(why) => return Err(MalformedHead { why, head: input.split().freeze() }),
     };
     *searched = 0;
-    read_request(&head, limits).map(Some).map_err(|why| Refused { why, head })
+    read_request(&head, limits).map(Some).map_err(|why| MalformedHead { why, head })
 }
 
 /// Whether the first bytes of a head cannot become a request, so that the client need not wait for a response.
@@ -198,10 +198,10 @@ fn read_response(head: &Bytes, method: &Method, limits: HeadLimits) -> Result<Re
     Ok(ResponseHead { parts, length, keep_alive })
 }
 
-/// Reads trailers. Those that would change how a message is read or who sent it are dropped.
+/// Reads trailers. Those that would change a message's framing, routing or authentication are dropped.
 pub(crate) fn read_trailers(block: &Bytes) -> Result<HeaderMap, Malformed> {
     let mut slots = [httparse::EMPTY_HEADER; 64];
-    let Status::Complete((_, read)) = httparse::parse_headers(block, &mut slots).map_err(fault)? else {
+    let Status::Complete((_, read)) = httparse::parse_headers(block, &mut slots).map_err(parse_error)? else {
         return Err(Malformed::Syntax);
     };
     let mut trailers = headers(block, read)?;
@@ -229,13 +229,13 @@ pub(crate) fn read_trailers(block: &Bytes) -> Result<HeaderMap, Malformed> {
 }
 
 fn complete(read: Result<Status<usize>, httparse::Error>) -> Result<(), Malformed> {
-    match read.map_err(fault)? {
+    match read.map_err(parse_error)? {
         Status::Complete(_) => Ok(()),
         Status::Partial => Err(Malformed::Syntax),
     }
 }
 
-fn fault(error: httparse::Error) -> Malformed {
+fn parse_error(error: httparse::Error) -> Malformed {
     if error == httparse::Error::TooManyHeaders { Malformed::TooManyHeaders } else { Malformed::Syntax }
 }
 
@@ -299,7 +299,7 @@ mod tests {
     const LIMITS: HeadLimits = HeadLimits { bytes: 200, headers: 4, target_bytes: 50 };
 
     fn request(text: &str) -> Result<Option<RequestHead>, Malformed> {
-        take_request(&mut BytesMut::from(text.as_bytes()), &mut 0, LIMITS).map_err(|refused| refused.why)
+        take_request(&mut BytesMut::from(text.as_bytes()), &mut 0, LIMITS).map_err(|malformed| malformed.why)
     }
 
     #[test]
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_heads_are_refused() {
+    fn malformed_heads_are_rejected() {
         let lines = |line: &str| format!("GET / HTTP/1.1\r\nhost: h\r\n{line}\r\n\r\n");
         for (text, expected) in [
             ("GET admin.internal HTTP/1.1\r\nhost: h\r\n\r\n".to_owned(), Malformed::Target),

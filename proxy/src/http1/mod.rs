@@ -20,6 +20,6 @@ pub(crate) use decoder::{Decoded, Decoder};
 pub(crate) use framing::{BodyLength, Malformed};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use head::read_any;
-pub(crate) use head::{HeadLimits, Refused, RequestHead, ResponseHead, first_line, take_request, take_response};
+pub(crate) use head::{HeadLimits, MalformedHead, RequestHead, ResponseHead, first_line, take_request, take_response};
 pub(crate) use outgoing::{Outgoing, ResponseContext};
 pub(crate) use wire::Wire;

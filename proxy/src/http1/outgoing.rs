@@ -45,9 +45,9 @@ impl Outgoing {
             self.header(&HOST, host.as_bytes());
         }
         self.headers(&head.headers, &[&HOST]);
-        let told = head.headers.contains_key(CONTENT_LENGTH);
+        let has_length = head.headers.contains_key(CONTENT_LENGTH);
         let usual = matches!(head.method, Method::POST | Method::PUT | Method::PATCH);
-        if length != BodyLength::Exact(0) || told || usual {
+        if length != BodyLength::Exact(0) || has_length || usual {
             self.length(length);
         }
         self.head.put_slice(b"\r\n");

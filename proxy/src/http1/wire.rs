@@ -19,7 +19,7 @@ use tokio_util::io::poll_read_buf;
 
 use crate::io::Io;
 
-/// Bytes that one read asks for: at first, and after reads that filled the buffer.
+/// The size of one read: at first, and after reads that filled the buffer.
 const READ_MIN: usize = 8 << 10;
 const READ_MAX: usize = 32 << 10;
 

@@ -91,7 +91,7 @@ pub enum IdentityError {
     },
     /// The state directory was written in another mesh.
     #[error(
-        "{} belongs to another mesh than --trust-bundle. Delete it if that mesh is gone (this proxy then needs a new join \
+        "{} belongs to another mesh than --trust-bundle. Delete it if that mesh no longer exists (this proxy then needs a new join \
          token), or give another --state-dir", .0.display()
     )]
     OtherMesh(PathBuf),
@@ -101,16 +101,16 @@ pub enum IdentityError {
     /// No server is reachable, or they proved another identity. Another attempt may succeed.
     #[error(transparent)]
     Connect(#[from] ServersUnreachable),
-    /// The server refused; its message says what to do.
+    /// The server rejected the request; its message says what to do.
     #[error("the server refused to issue a certificate: {}", .0.message())]
-    Refused(Box<tonic::Status>),
+    Rejected(Box<tonic::Status>),
     /// The join token was used, has expired or was revoked.
     #[error(
         "the token{} was used, has expired or was revoked; make another: meshstore cluster token create {} > {}",
         .file.as_ref().map(|file| format!(" in {}", file.display())).unwrap_or_default(),
         account(.id), .file.as_ref().map_or("token".into(), |file| file.display().to_string())
     )]
-    TokenRefused {
+    TokenRejected {
         /// The file that it was read from.
         file: Option<PathBuf>,
         /// The proxy's identity.
@@ -140,7 +140,7 @@ pub enum IdentityError {
 
 impl From<tonic::Status> for IdentityError {
     fn from(status: tonic::Status) -> Self {
-        Self::Refused(Box::new(status))
+        Self::Rejected(Box::new(status))
     }
 }
 
@@ -228,7 +228,7 @@ impl Identity {
     /// [`IdentityError`] if the certificate was revoked, and the join token brings no other.
     pub(crate) async fn renew(self, servers: &Servers, gauges: &Gauges) -> Result<Infallible, IdentityError> {
         let mut schedule = Schedule::saved(self.validity()?, SystemTime::now());
-        let mut was_told = false;
+        let mut is_warned = false;
         let mut replaced_for = None;
         loop {
             tokio::select! {
@@ -257,7 +257,7 @@ impl Identity {
                 continue;
             }
             schedule = Schedule::arrived(self.validity()?, SystemTime::now(), Instant::now(), Some(&schedule));
-            if schedule.is_clock_ahead() && !std::mem::replace(&mut was_told, true) {
+            if schedule.is_clock_ahead() && !std::mem::replace(&mut is_warned, true) {
                 tracing::warn!(
                     "this host's clock is hours ahead of the mesh's: check its time zone and its time server"
                 );
@@ -329,12 +329,12 @@ impl Identity {
                 return Ok(());
             };
             gauges.certificate_failures.add();
-            if let IdentityError::Refused(status) = &error {
+            if let IdentityError::Rejected(status) = &error {
                 match (proof, status.code()) {
                     (Proof::Token(token), Code::Unauthenticated) => {
                         let file = token.file().map(ToOwned::to_owned);
                         let id = Box::new(self.id());
-                        return Err(IdentityError::TokenRefused { file, id });
+                        return Err(IdentityError::TokenRejected { file, id });
                     }
                     (Proof::Token(_) | Proof::Program(_), Code::Unauthenticated | Code::PermissionDenied) => {
                         return Err(error);

@@ -64,7 +64,7 @@ pub(crate) async fn request(
     Ok(Issued { svid, pem, root: root.clone() })
 }
 
-/// Asks for the identity of a program, in Istio's field for that.
+/// Requests the identity of a program, in Istio's field for that.
 fn program(id: &SpiffeId, selectors: &[String]) -> Struct {
     let text = |text: String| Value { kind: Some(Kind::StringValue(text)) };
     let selectors = ListValue { values: selectors.iter().cloned().map(text).collect() };

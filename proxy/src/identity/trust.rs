@@ -19,7 +19,7 @@ use crate::state_dir::StateDir;
 pub(crate) const ROOTS_FILE: &str = "roots.pem";
 /// The lists of revoked certificates, PEM. Empty if there are none.
 pub(crate) const REVOCATIONS_FILE: &str = "revocations.pem";
-/// The administrator's bundle when the roots were saved. It tells whether the roots are those of the same mesh.
+/// The administrator's bundle when the roots were saved. It shows whether the roots are those of the same mesh.
 const CONFIGURED_FILE: &str = "trust-bundle.pem";
 
 /// The trusted roots, in memory and on disk. Clones share them.
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn roots_are_replaced_for_good() {
+    fn roots_are_replaced_permanently() {
         let dir = tempfile::tempdir().expect("a directory");
         let [first, second, third] = [(); 3].map(|()| root());
         let trust = start(dir.path(), &first).expect("a new proxy");

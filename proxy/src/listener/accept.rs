@@ -64,25 +64,25 @@ impl Accept {
         let this = Arc::new(self);
         while let Some(accepted) = this.closed.run_until_cancelled(accept(&listener)).await {
             let Some((stream, address)) = accepted else { continue };
-            let Some((place, lost)) = this.shared.connections.enter(address.ip()) else {
+            let Some((slot, evicted)) = this.shared.connections.enter(address.ip()) else {
                 tracing::debug!(peer = %address, "connection refused: the connection limit is reached and none is idle");
                 continue;
             };
             let accept = this.clone();
             this.connections.spawn(async move {
                 // Pinned here, the future is not copied. It is most of an idle connection's memory.
-                let mut served = pin!(accept.serve(stream, address, &place));
+                let mut served = pin!(accept.serve(stream, address, &slot));
                 tokio::select! {
                     served = served.as_mut() => if let Err(error) = served {
                         tracing::debug!(peer = %address, %error, "connection rejected");
                     },
-                    _ = lost => tracing::debug!(peer = %address, "connection evicted for a new one"),
+                    _ = evicted => tracing::debug!(peer = %address, "connection evicted for a new one"),
                 }
             });
         }
     }
 
-    async fn serve(&self, mut stream: TcpStream, mut address: SocketAddr, place: &Slot) -> Result<(), Rejected> {
+    async fn serve(&self, mut stream: TcpStream, mut address: SocketAddr, slot: &Slot) -> Result<(), Rejected> {
         stream.set_nodelay(true)?;
         let local = stream.local_addr()?;
         let generation = self.current.load_full();
@@ -105,7 +105,7 @@ impl Accept {
         // For TLS passthrough, the ClientHello has supplied the SNI.
         let server_name = server_name.or(start.server_name.as_deref().map(Into::into));
         if identity.is_some() {
-            place.proved_identity();
+            slot.proved_identity();
         }
         let downstream =
             Downstream { destination, ..self.downstream((address, local), &io, identity.as_ref(), server_name) };
@@ -120,7 +120,7 @@ impl Accept {
         }
         let chain = chain.clone();
         let drain = generation.drain.clone();
-        let mut admitted = Admitted { listener: self, place, start, downstream, chain, drain };
+        let mut admitted = Admitted { listener: self, slot, start, downstream, chain, drain };
         let forwarded = pin!(admitted.serve(io, attempt));
         let Some(live) = live else {
             forwarded.await;
@@ -135,9 +135,9 @@ impl Accept {
 
     /// Runs the chain's network filters on a connection.
     pub(super) async fn admit(&self, chain: &FilterChain, connection: &ConnectionInfo) -> Result<(), Rejected> {
-        let mut notes = FilterState::default();
+        let mut filter_state = FilterState::default();
         for filter in &chain.filters {
-            let is_admitted = match filter.admits(connection, &mut notes) {
+            let is_admitted = match filter.admits(connection, &mut filter_state) {
                 Admission::Admitted => true,
                 Admission::Refused => false,
                 Admission::ExtAuthz(authorizer) => {
@@ -150,10 +150,10 @@ impl Accept {
                 return Err(Rejected::Denied);
             }
         }
-        if !notes.audited.is_empty() {
+        if !filter_state.audited.is_empty() {
             self.shared.telemetry.gauges.audited.add();
             let peer = connection.peer_address;
-            tracing::info!(%peer, rules = notes.audited.join(", "), "a policy audits this connection");
+            tracing::info!(%peer, rules = filter_state.audited.join(", "), "a policy audits this connection");
         }
         Ok(())
     }
@@ -172,12 +172,12 @@ impl Accept {
         let stream = handshake.map_err(|_| Rejected::TlsTimeout)??;
         // Certificates of other CAs prove no identity in the mesh.
         let is_of_mesh = context.peers().is_some();
-        let shown = stream.get_ref().1.peer_certificates().filter(|_| is_of_mesh);
-        let identity = shown.map(tls::peer_id).transpose()?;
+        let presented = stream.get_ref().1.peer_certificates().filter(|_| is_of_mesh);
+        let identity = presented.map(tls::peer_id).transpose()?;
         if let Some(peer) = identity.as_ref().filter(|peer| !context.peers().is_some_and(|peers| peers.accept(peer))) {
             return Err(tls::PeerError::Unexpected(peer.clone()).into());
         }
-        let live = shown.and_then(|shown| self.shared.credentials.live_peer(shown));
+        let live = presented.and_then(|presented| self.shared.credentials.live_peer(presented));
         let server_name = stream.get_ref().1.server_name().map(Into::into);
         Ok(SecuredConnection {
             io: Io::Tls(Box::new(Revocable::new(stream.into(), None))),

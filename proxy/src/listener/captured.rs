@@ -1,7 +1,7 @@
 //! Protocol detection for a program's outbound connections.
 //!
 //! - The side that speaks first decides. While the client is silent, the proxy connects to the server and listens to both.
-//!   So a slow HTTP client is never taken for the client of a server that speaks first.
+//!   So a slow HTTP client is never mistaken for the client of a server that speaks first.
 //! - On a port that is declared as TCP, the proxy skips detection.
 
 use std::{io, pin::pin};
@@ -46,7 +46,7 @@ pub(super) async fn detect(
     if first.is_none() {
         let server_decides = async {
             // A service may refuse plain connections and still take requests, so its client gets more time.
-            if !early.insert(connect(None).await).is_greeted().await && is_of_mesh {
+            if !early.insert(connect(None).await).server_speaks_first().await && is_of_mesh {
                 tokio::time::sleep(limits.protocol_detection_timeout).await;
             }
         };

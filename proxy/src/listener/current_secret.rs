@@ -142,8 +142,8 @@ mod tests {
             fs::write(&key, of_key.signing_key.serialize_pem()).unwrap();
             now += CHECK_INTERVAL;
             loaded.refresh(&files, now);
-            let Some(SecretContent::Certificate(shown)) = &loaded.content else { panic!("no certificate") };
-            assert_eq!(&shown.cert[0], expected.cert.der());
+            let Some(SecretContent::Certificate(presented)) = &loaded.content else { panic!("no certificate") };
+            assert_eq!(&presented.cert[0], expected.cert.der());
         }
     }
 }

@@ -47,7 +47,7 @@ pub(super) async fn transport_protocol(stream: &TcpStream) -> io::Result<Transpo
     }
 }
 
-/// Reads on after the first byte: a TLS client's hello, which may take `limit`, or a request line.
+/// Reads on after the first byte: a `ClientHello`, which may take `limit`, or a request line.
 pub(super) async fn read_start(
     stream: &TcpStream,
     protocol: TransportProtocol,
@@ -83,7 +83,7 @@ pub(super) async fn peek_until<T>(stream: &TcpStream, read: impl Fn(&[u8]) -> Po
     }
 }
 
-/// What a TLS client asks for. An unreadable hello asks for nothing: its server may still understand it.
+/// The SNI and ALPN of a TLS client. An unreadable `ClientHello` has neither: its server may still understand it.
 fn client_hello(mut start: &[u8]) -> Poll<InspectedConnection> {
     let unreadable = InspectedConnection { protocol: TransportProtocol::Tls, ..InspectedConnection::default() };
     let mut acceptor = Acceptor::default();
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_told_from_other_protocols() {
+    fn requests_are_distinguished_from_other_protocols() {
         let long = format!("GET /{}", "a".repeat(START_BYTES_MAX - 5));
         for (start, expected) in [
             ("GET / HTTP/1.1\r\n", Poll::Ready(Some("http/1.1"))),

@@ -39,7 +39,7 @@ use crate::{
     capture::Captured,
     handover::Handover,
     settings::Config,
-    telemetry::Part,
+    telemetry::ProblemSource,
     worker::{ProxyShared, Workers},
 };
 
@@ -113,18 +113,18 @@ impl Listeners {
     /// Opens, updates and closes sockets until they match the configured listeners. If a port could not be opened,
     /// returns when to call it again.
     pub(crate) fn apply(&mut self, workers: &Workers, configured: &[Arc<ListenerConfig>]) -> Option<Instant> {
-        let gone = |name: &Arc<str>, address: SocketAddr| {
+        let is_removed = |name: &Arc<str>, address: SocketAddr| {
             !configured.iter().any(|config| config.name == *name && config.address == address)
         };
-        self.failed.retain(|name, failed| !gone(name, failed.address));
+        self.failed.retain(|name, failed| !is_removed(name, failed.address));
         self.open.retain(|name, listener| {
-            let gone = gone(name, listener.address);
-            if gone {
+            let removed = is_removed(name, listener.address);
+            if removed {
                 tracing::info!(listener = %name, address = %listener.address, "listener closed");
                 listener.close();
                 self.handover.close(|name| name == handover_name(listener.address));
             }
-            !gone
+            !removed
         });
         let now = Instant::now();
         for config in configured {
@@ -141,7 +141,7 @@ impl Listeners {
                         self.failed.remove(&config.name);
                         self.open.insert(config.name.clone(), listener);
                     }
-                    Err(error) => self.note_failure(config, net::listen_error(&error), now),
+                    Err(error) => self.record_failure(config, net::listen_error(&error), now),
                 },
             }
         }
@@ -151,12 +151,12 @@ impl Listeners {
             .map(|failed| format!("cannot listen on {}: {}", failed.address, failed.reason))
             .collect();
         problems.sort();
-        self.shared.telemetry.problems.set(Part::Listeners, problems);
+        self.shared.telemetry.problems.set(ProblemSource::Listeners, problems);
         self.failed.values().map(|failed| failed.next).min()
     }
 
     /// Logs a new failure, and waits longer after each further one.
-    fn note_failure(&mut self, config: &ListenerConfig, reason: String, now: Instant) {
+    fn record_failure(&mut self, config: &ListenerConfig, reason: String, now: Instant) {
         let address = config.address;
         let before = self.failed.get(&config.name);
         if before.is_none_or(|before| before.reason != reason) {

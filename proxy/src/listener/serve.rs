@@ -2,8 +2,8 @@
 //!
 //! - After a change, the connection is matched and admitted again. It continues if the new configuration would accept
 //!   it.
-//! - An HTTP/1.1 client cannot be told to disconnect between two requests. When its listener closes, it gets a moment
-//!   for one more request, whose response tells it.
+//! - An HTTP/1.1 client cannot be signalled to disconnect between two requests. When its listener closes, it gets a moment
+//!   for one more request, whose response has `Connection: close`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,7 +26,7 @@ const LAST_REQUEST: Duration = Duration::from_secs(1);
 /// A connection that has passed its chain's filters.
 pub(super) struct Admitted<'a> {
     pub(super) listener: &'a Accept,
-    pub(super) place: &'a net::Slot,
+    pub(super) slot: &'a net::Slot,
     pub(super) start: InspectedConnection,
     pub(super) downstream: Downstream,
     pub(super) chain: Arc<FilterChain>,
@@ -57,17 +57,17 @@ impl Admitted<'_> {
         while let TerminalFilter::Http(config) = &self.chain.terminal {
             let Some(idle) = self.http_connection(config).serve(wire, is_http1).await else { return };
             (wire, is_http1) = (idle, true);
-            let goes_on = if self.listener.closed.is_cancelled() {
+            let continues = if self.listener.closed.is_cancelled() {
                 timeout(LAST_REQUEST, wire.has_input()).await.unwrap_or(false)
             } else {
                 self.readmit().await
             };
-            if !goes_on {
+            if !continues {
                 break;
             }
         }
-        // The client may have gone already.
-        let _gone = wire.close(false, self.listener.shared.limits.lingering_close_timeout).await;
+        // The client may have disconnected already.
+        let _closed = wire.close(false, self.listener.shared.limits.lingering_close_timeout).await;
     }
 
     fn http_connection(&self, config: &Arc<HttpConfig>) -> HttpConnection {
@@ -80,13 +80,13 @@ impl Admitted<'_> {
             config: config.clone(),
             downstream: Downstream { client_cert, ..self.downstream.clone() },
             drain: self.drain.clone(),
-            activity: self.place.activity().clone(),
+            activity: self.slot.activity().clone(),
         }
     }
 
     async fn serve_tcp(&mut self, config: &TcpConfig, io: Io, attempt: Attempt) {
         // The proxy cannot tell whether a silent connection is in use.
-        let _active = self.place.activity().begin();
+        let _active = self.slot.activity().begin();
         let listener = self.listener;
         let downstream = self.downstream.clone();
         let must_close = async {
@@ -94,7 +94,7 @@ impl Admitted<'_> {
             while !listener.closed.is_cancelled() && self.readmit().await {
                 self.drain.cancelled().await;
             }
-            // TCP cannot ask a client to finish.
+            // TCP has no way to drain a client gracefully.
             sleep(listener.shared.limits.drain_timeout).await;
         };
         tokio::select! {

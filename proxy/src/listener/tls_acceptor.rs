@@ -41,12 +41,12 @@ fn edge_config(context: &EdgeTls, shared: &Arc<ProxyShared>) -> ServerConfig {
     let builder = match &context.clients {
         None => builder.with_no_client_auth(),
         Some(rules) => {
-            let authorities = CurrentSecret::new(&rules.ca_certificates, shared);
-            builder.with_client_cert_verifier(Arc::new(Clients { authorities, rules: rules.clone() }))
+            let ca_certificates = CurrentSecret::new(&rules.ca_certificates, shared);
+            builder.with_client_cert_verifier(Arc::new(EdgeClientVerifier { ca_certificates, rules: rules.clone() }))
         }
     };
     let certificates = context.certificates.iter().map(|source| CurrentSecret::new(source, shared));
-    let mut config = builder.with_cert_resolver(Arc::new(Certificates(certificates.collect())));
+    let mut config = builder.with_cert_resolver(Arc::new(CertificateResolver(certificates.collect())));
     config.alpn_protocols.clone_from(&context.alpn);
     if context.clients.is_some() {
         // A resumed session would not be checked against the current CAs.
@@ -58,9 +58,9 @@ fn edge_config(context: &EdgeTls, shared: &Arc<ProxyShared>) -> ServerConfig {
 
 /// The certificates of which the proxy presents one.
 #[derive(Debug)]
-struct Certificates(Vec<CurrentSecret>);
+struct CertificateResolver(Vec<CurrentSecret>);
 
-impl ResolvesServerCert for Certificates {
+impl ResolvesServerCert for CertificateResolver {
     /// Prefers one that the client can verify, then one for its SNI, then ECDSA over RSA, which is slower.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let all = self.0.iter().filter_map(|secret| match secret.content()? {
@@ -83,17 +83,17 @@ fn is_valid_for(certificate: &CertifiedKey, name: &str) -> bool {
 
 /// Checks the certificates of clients.
 #[derive(Debug)]
-struct Clients {
-    authorities: CurrentSecret,
+struct EdgeClientVerifier {
+    ca_certificates: CurrentSecret,
     rules: ClientValidation,
 }
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for EdgeClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         self.rules.is_required
     }
 
-    /// Clients are not told the CAs, since these can change.
+    /// The handshake names no CAs, since these can change.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -107,10 +107,12 @@ impl ClientCertVerifier for Clients {
         if self.rules.accepts_untrusted {
             return Ok(ClientCertVerified::assertion());
         }
-        if !ClientCertificate::new(&[end_entity.clone().into_owned()]).is_some_and(|shown| self.rules.lists(&shown)) {
+        if !ClientCertificate::new(&[end_entity.clone().into_owned()])
+            .is_some_and(|presented| self.rules.lists(&presented))
+        {
             return Err(CertificateError::ApplicationVerificationFailure.into());
         }
-        match self.authorities.content() {
+        match self.ca_certificates.content() {
             Some(SecretContent::CaCertificates(verifier)) => {
                 verifier.verify_client_cert(end_entity, intermediates, now)
             }

@@ -14,7 +14,7 @@ use xds::{Dns, DnsType, EndpointConfig};
 use super::{LookupContext, lookup_interval::LookupInterval, resolver::DnsResponse};
 use crate::telemetry::DnsFailure;
 
-/// The lookups of one cluster. Dropping the value ends them.
+/// The lookups of one cluster. Dropping the value stops them.
 pub(super) struct Lookups {
     dns: Arc<Dns>,
     results: Arc<Results>,

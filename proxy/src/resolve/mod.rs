@@ -27,7 +27,7 @@ pub(crate) use self::{
 };
 
 /// The DNS clusters and their lookups.
-pub(crate) struct Names {
+pub(crate) struct DnsClusters {
     shared: Arc<LookupContext>,
     clusters: BTreeMap<Arc<str>, Lookups>,
 }
@@ -41,7 +41,7 @@ struct LookupContext {
     changed: Arc<Notify>,
 }
 
-impl Names {
+impl DnsClusters {
     pub(crate) fn new(resolver: Resolver, telemetry: Arc<Telemetry>, endpoints_max: usize) -> Self {
         let changed = Arc::new(Notify::new());
         Self {
@@ -70,7 +70,7 @@ impl Names {
         self.clusters.get(cluster).filter(|lookups| lookups.is_for(dns))?.endpoints()
     }
 
-    /// Ends the lookups of all other clusters.
+    /// Stops the lookups of all other clusters.
     pub(crate) fn retain(&mut self, keep: impl Fn(&Arc<str>) -> bool) {
         self.clusters.retain(|cluster, _| keep(cluster));
     }

@@ -24,7 +24,7 @@ const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
 /// The shortest and the longest time that a response is used.
 const LIFETIME: (Duration, Duration) = (Duration::from_secs(5), Duration::from_mins(5));
-/// Hosts that telemetry tells apart. More have the name of the xDS cluster.
+/// Hosts that telemetry distinguishes. More have the name of the xDS cluster.
 const NAMED_MAX: usize = 100;
 
 /// Why a request cannot go to the host that it names.

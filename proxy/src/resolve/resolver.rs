@@ -168,7 +168,6 @@ fn both(first: Lookup, second: Lookup) -> Lookup {
     }
 }
 
-/// The absolute names to look up, in order.
 fn dns_error(error: &NetError) -> String {
     match error {
         NetError::NoConnections => "no DNS server responds".to_owned(),
@@ -176,6 +175,7 @@ fn dns_error(error: &NetError) -> String {
     }
 }
 
+/// The absolute names to look up, in order.
 fn candidates(host: &str, search: &[Name], ndots: usize) -> Result<Vec<Name>, ProtoError> {
     let name = Name::from_utf8(host)?;
     if name.is_fqdn() {
@@ -218,12 +218,12 @@ mod tests {
         let v6 = || Ok(DnsResponse::Addresses(vec![ip("::1")], second));
         let nothing = || Ok(DnsResponse::Nothing);
         let failed = || Err(LookupFailure::Timeout);
-        let answer = |asked: Lookup| asked.ok();
-        assert_eq!(answer(both(v4(), v6())), Some(DnsResponse::Addresses(vec![ip("10.0.0.1"), ip("::1")], second)));
-        assert_eq!(answer(both(v4(), failed())), answer(v4()));
-        assert_eq!(answer(both(nothing(), v6())), answer(v6()));
-        assert_eq!(answer(both(nothing(), nothing())), Some(DnsResponse::Nothing));
-        assert_eq!(answer(both(nothing(), failed())), None);
-        assert_eq!(answer(both(failed(), nothing())), None);
+        let response = |lookup: Lookup| lookup.ok();
+        assert_eq!(response(both(v4(), v6())), Some(DnsResponse::Addresses(vec![ip("10.0.0.1"), ip("::1")], second)));
+        assert_eq!(response(both(v4(), failed())), response(v4()));
+        assert_eq!(response(both(nothing(), v6())), response(v6()));
+        assert_eq!(response(both(nothing(), nothing())), Some(DnsResponse::Nothing));
+        assert_eq!(response(both(nothing(), failed())), None);
+        assert_eq!(response(both(failed(), nothing())), None);
     }
 }

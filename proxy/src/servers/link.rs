@@ -1,6 +1,6 @@
 //! The connection that all streams of the proxy share.
 //!
-//! - The member sends the list of all members on this connection. If that stream ends, the member is gone or delivers
+//! - The member sends the list of all members on this connection. If that stream ends, the member is down or delivers
 //!   no changes, and the proxy continues with another one.
 //! - After a connection that lasted, the next member is tried at once. Only repeated failures wait, and not for long: the
 //!   proxy is back soon after an absence of the whole cluster.
@@ -37,7 +37,7 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Whether the connection ended because its certificate did. The proxy has a new one by then.
+    /// Whether the connection closed because its certificate expired. The proxy has a new one by then.
     pub(crate) fn has_expired(&self) -> bool {
         self.expires.is_some_and(|expires| expires <= SystemTime::now())
     }

@@ -38,7 +38,7 @@ const FILE: &str = "servers";
 const SERVERS_MAX: usize = 64;
 /// Time for a DNS lookup, and for each connection with its TLS handshake.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
-/// An idle connection is pinged after this time, and closed if the ping times out after as long again.
+/// An idle connection is pinged after this time, and closed if the ping times out.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -157,13 +157,13 @@ impl Servers {
     /// Waits until the proxies of all members have the endpoints of this revision. Members that do not respond are
     /// skipped.
     pub(crate) async fn await_proxies(&self, revision: i64) {
-        let ask = |server| async move {
+        let await_member = |server| async move {
             let connection = self.try_server(server).await.map_err(|error| error.to_string())?;
             let response =
                 WorkloadsClient::new(connection.channel).await_proxies(AwaitProxiesRequest { revision }).await;
             response.map(drop).map_err(|status| net::call_error(&status))
         };
-        let mut responses: FuturesUnordered<_> = self.in_order().into_iter().map(ask).collect();
+        let mut responses: FuturesUnordered<_> = self.in_order().into_iter().map(await_member).collect();
         while let Some(response) = responses.next().await {
             if let Err(error) = response {
                 tracing::debug!(error, "a member did not confirm that its proxies acknowledged the change");

@@ -25,7 +25,7 @@ pub enum HealthCheck {
     Grpc {
         /// The port to connect to. `None` means the port of the first inbound listener.
         port: Option<u16>,
-        /// The service to ask for; empty means the whole server.
+        /// The service to check; empty means the whole server.
         service: String,
     },
 }

@@ -40,7 +40,7 @@ pub enum Role {
 pub struct InboundPort {
     /// Port name, as a Service's `targetPort` refers to it.
     pub name: String,
-    /// Protocol, named as in Kubernetes' `appProtocol`: `http`, `http2`, `grpc`, `tcp`. With `auto`, the port
+    /// Protocol, named as in Kubernetes' `appProtocol`: `http`, `http2`, `grpc`, `grpc-web`, `tcp`. With `auto`, the port
     /// has the protocol that its Service declares, or else that of each connection.
     pub protocol: String,
     /// The address on which the proxy listens.
@@ -110,16 +110,16 @@ pub enum AccessLogTarget {
     File(PathBuf),
 }
 
-/// A program that the proxy's caller runs. Both tell each other what happens, by tokens that are cancelled then.
+/// A program that the proxy's caller runs. They signal each other by cancellation tokens.
 #[derive(Clone, Debug, Default)]
 pub struct Program {
     /// The program gets no more requests: it should exit. Its own connections still work.
-    pub should_end: CancellationToken,
-    /// The program has exited. The caller tells it.
-    pub ended: CancellationToken,
+    pub should_exit: CancellationToken,
+    /// The program has exited. The caller cancels it.
+    pub exited: CancellationToken,
 }
 
-/// Asks for a TCP socket that was created in the program's network namespace.
+/// A request for a TCP socket that was created in the program's network namespace.
 pub type SocketRequest = oneshot::Sender<OwnedFd>;
 
 /// The sockets by which a proxy serves a captured program. They do not block.
@@ -182,7 +182,7 @@ pub struct Config {
     pub supervisor: Supervisor,
     /// The files of a predecessor, and those for a successor. Default none.
     pub handover: Handover,
-    /// For a gateway: how many proxies, such as a load balancer, are in front of it and tell the client's address in
+    /// For a gateway: how many proxies, such as a load balancer, are in front of it and add the client's address to
     /// `x-forwarded-for`. `None`: as many as the settings of the mesh say. Default none.
     pub trusted_proxies: Option<u32>,
     /// Directory of the certificate, its key and the last configuration. It is created with mode 0700. Default
@@ -239,7 +239,7 @@ impl Default for Config {
 }
 
 impl Config {
-    pub(crate) fn asks_for_service(&self) -> bool {
+    pub(crate) fn requests_service(&self) -> bool {
         self.labels.contains_key(types::names::CREATE_SERVICE_LABEL)
             && self.labels.get("app").is_some_and(|app| app == self.service_account.as_str())
     }
@@ -370,7 +370,6 @@ types::limits! {
         /// Consecutive failed health checks after which the workload is unhealthy. A refused connection is enough.
         pub health_failures: u32 = 3,
         /// On shutdown, how long the proxy waits for the control plane to confirm the workload's deregistration.
-        ///
         pub deregister_timeout: Duration = Duration::from_secs(5),
         /// After deregistration, the proxy still accepts connections for this time, until its callers have the change.
         pub drain_delay: Duration = Duration::from_secs(1),

@@ -27,7 +27,7 @@ use xds::{
 
 use self::on_demand::{LoadedHosts, SubscribedHosts};
 use crate::{
-    resolve::Names,
+    resolve::DnsClusters,
     upstream::{Cluster, ClusterBuilder},
 };
 
@@ -58,7 +58,7 @@ type Accepted<T> = BTreeMap<Arc<str>, (Arc<T>, Instant)>;
 
 /// Why a resource, or a part of it, is rejected.
 #[derive(Debug, PartialEq, thiserror::Error)]
-pub(crate) enum Refused {
+pub(crate) enum Rejected {
     /// The version accepted before stays.
     #[error(transparent)]
     Whole(#[from] Invalid),
@@ -70,7 +70,7 @@ pub(crate) enum Refused {
 /// Keeps the accepted resources, and builds snapshots from them.
 pub(crate) struct SnapshotBuilder {
     cluster_builder: ClusterBuilder,
-    names: Names,
+    names: DnsClusters,
     /// How long one resource waits for another.
     warming: Duration,
     clusters: Accepted<ClusterConfig>,
@@ -80,7 +80,7 @@ pub(crate) struct SnapshotBuilder {
     secrets: HashMap<Arc<str>, SecretContent>,
     pub(crate) hosts: SubscribedHosts,
     /// The type URLs for which a new stream has yet to respond.
-    pub(crate) unanswered: HashSet<&'static str>,
+    pub(crate) awaited_types: HashSet<&'static str>,
     /// The last snapshot and its listeners.
     current: Arc<Snapshot>,
     current_listeners: BTreeMap<Arc<str>, Arc<ListenerConfig>>,
@@ -95,7 +95,7 @@ pub(crate) struct BuiltSnapshot {
 }
 
 impl SnapshotBuilder {
-    pub(crate) fn new(cluster_builder: ClusterBuilder, names: Names, warming: Duration) -> Self {
+    pub(crate) fn new(cluster_builder: ClusterBuilder, names: DnsClusters, warming: Duration) -> Self {
         Self {
             cluster_builder,
             names,
@@ -106,7 +106,7 @@ impl SnapshotBuilder {
             listeners: BTreeMap::new(),
             secrets: HashMap::new(),
             hosts: SubscribedHosts::default(),
-            unanswered: HashSet::new(),
+            awaited_types: HashSet::new(),
             current: Arc::default(),
             current_listeners: BTreeMap::new(),
         }
@@ -119,7 +119,7 @@ impl SnapshotBuilder {
         name: &str,
         any: &Any,
         now: Instant,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), Rejected> {
         (resource_type.accept)(self, name, any, now)
     }
 
@@ -127,7 +127,7 @@ impl SnapshotBuilder {
         (resource_type.remove)(self, name);
     }
 
-    fn accept_cluster(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
+    fn accept_cluster(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Rejected> {
         let config = ClusterConfig::compile(unpack(any)?)?;
         same_name(name, &config.name)?;
         self.clusters.insert(config.name.clone(), (Arc::new(config), now));
@@ -139,34 +139,34 @@ impl SnapshotBuilder {
         self.clusters.values().filter_map(|(config, _)| config.unserved_port())
     }
 
-    fn accept_endpoints(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), Refused> {
+    fn accept_endpoints(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), Rejected> {
         let wire: ClusterLoadAssignment = unpack(any)?;
         same_name(name, &wire.cluster_name)?;
         self.endpoints.insert(name.into(), Arc::new(endpoints(wire)?));
         Ok(())
     }
 
-    fn accept_listener(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
+    fn accept_listener(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Rejected> {
         let config = ListenerConfig::compile(unpack(any)?)?;
         same_name(name, &config.name)?;
         self.listeners.insert(config.name.clone(), (Arc::new(config), now));
         Ok(())
     }
 
-    fn accept_routes(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Refused> {
+    fn accept_routes(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Rejected> {
         let earlier = self.routes.get(name).map(|(table, _)| &**table);
         let mut table = RouteTable::compile(unpack(any)?, earlier)?;
         same_name(name, &table.name)?;
-        let refused = std::mem::take(&mut table.refused);
+        let rejected = std::mem::take(&mut table.refused);
         // By this, the hosts of an earlier run are subscribed to again.
         if let Some(host) = host_of_table(name) {
             self.hosts.add(host);
         }
         self.routes.insert(table.name.clone(), (Arc::new(table), now));
-        if refused.is_empty() { Ok(()) } else { Err(Refused::Parts(refused)) }
+        if rejected.is_empty() { Ok(()) } else { Err(Rejected::Parts(rejected)) }
     }
 
-    fn accept_secret(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), Refused> {
+    fn accept_secret(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), Rejected> {
         let secret = Secret::compile(unpack(any)?)?;
         same_name(name, &secret.name)?;
         self.secrets.insert(secret.name, secret.content);
@@ -187,7 +187,7 @@ impl SnapshotBuilder {
         self.listeners.values().flat_map(|(config, _)| config.route_names()).chain(self.hosts.tables()).collect()
     }
 
-    /// Ends the subscriptions to hosts whose routes have not arrived.
+    /// Unsubscribes from hosts whose routes have not arrived.
     pub(crate) fn forget_unresolved_hosts(&mut self) {
         self.hosts.retain(|table| self.routes.contains_key(table));
     }
@@ -222,7 +222,7 @@ impl SnapshotBuilder {
         self.cluster_builder.certificates.replace(&self.secrets);
         let sources = Sources { builder: &self.cluster_builder, endpoints: &self.endpoints, names: &self.names };
         let mut clusters = build_clusters(&sources, &self.clusters, &self.current, &mut may_wait);
-        let is_resuming = !self.unanswered.is_empty();
+        let is_resuming = !self.awaited_types.is_empty();
         let is_awaited = |name: &Arc<str>| {
             let exists = clusters.contains_key(name) || self.current.clusters.contains_key(name);
             !exists && (is_resuming || self.clusters.contains_key(name))
@@ -272,7 +272,7 @@ fn same_name(envelope: &str, content: &str) -> Result<(), Invalid> {
 struct Sources<'a> {
     builder: &'a ClusterBuilder,
     endpoints: &'a BTreeMap<Arc<str>, Arc<Vec<EndpointConfig>>>,
-    names: &'a Names,
+    names: &'a DnsClusters,
 }
 
 impl Sources<'_> {

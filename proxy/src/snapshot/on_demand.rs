@@ -134,7 +134,7 @@ impl SubscribedHosts {
         self.hosts.retain(|host, _| keep(&table_of(host)));
     }
 
-    /// Evicts the least recently used hosts beyond the limit. `snapshot` tells which names the mesh does not know.
+    /// Evicts the least recently used hosts beyond the limit. `snapshot` shows which names the mesh does not know.
     pub(crate) fn limit(&mut self, hosts_max: usize, snapshot: &Snapshot) {
         let table = |host: &str| snapshot.loaded.as_ref()?.hosts.get(host);
         self.truncate(UNKNOWN_NAMES_MAX, |host| table(host).is_some_and(|(table, _)| table.is_empty()));

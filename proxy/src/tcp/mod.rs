@@ -3,7 +3,7 @@
 //! - After one side has closed its half of the connection, the other side can still send.
 //! - A connection without traffic for the idle timeout is closed.
 
-mod meter;
+mod byte_counters;
 mod report;
 
 use std::{net::SocketAddr, sync::Arc};
@@ -22,7 +22,7 @@ use crate::{
     worker::ProxyShared,
 };
 
-pub(crate) use self::meter::Meter;
+pub(crate) use self::byte_counters::ByteCounters;
 
 /// Why a client was not connected to an endpoint.
 #[derive(Debug, thiserror::Error)]
@@ -98,7 +98,7 @@ impl Attempt {
     }
 
     /// Waits until the server has sent something. Returns false if it never will. Cancel-safe.
-    pub(crate) async fn is_greeted(&mut self) -> bool {
+    pub(crate) async fn server_speaks_first(&mut self) -> bool {
         match &mut self.outcome {
             Ok(upstream) => upstream.wire.has_input().await,
             Err(_) => false,
@@ -124,7 +124,7 @@ pub(crate) async fn serve(
             report.key.destination = upstream.labels;
             report.opened();
             upstream.timeouts.idle = upstream.timeouts.idle.or(config.idle_timeout);
-            join(shared, client, &mut upstream.wire, upstream.timeouts, &report.meter).await;
+            join(shared, client, &mut upstream.wire, upstream.timeouts, &report.counters).await;
         }
         Err(error) => {
             (report.key.destination, report.key.flags) = (service, error.flags());
@@ -142,16 +142,16 @@ pub(crate) async fn join(
     client: impl ByteStream,
     endpoint: impl ByteStream,
     timeouts: TcpTimeouts,
-    meter: &Meter,
+    counters: &ByteCounters,
 ) {
-    let (mut client, mut endpoint) = meter.wrap(client, endpoint);
+    let (mut client, mut endpoint) = counters.wrap(client, endpoint);
     tokio::select! {
         copied = tokio::io::copy_bidirectional(&mut client, &mut endpoint) => {
             if let Err(error) = copied {
                 tracing::debug!(%error, "connection ended");
             }
         }
-        () = meter.idle(timeouts.idle.unwrap_or(shared.limits.tcp_idle_timeout)) => {}
+        () = counters.idle(timeouts.idle.unwrap_or(shared.limits.tcp_idle_timeout)) => {}
         Some(()) = OptionFuture::from(timeouts.lifetime.map(tokio::time::sleep)) => {}
     }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use xds::{Flags, Record, TcpConfig};
 
-use super::meter::Meter;
+use super::counters::ByteCounters;
 use crate::{
     downstream::Downstream,
     telemetry::{PeerLabelsId, TagsId, TcpKey},
@@ -24,7 +24,7 @@ pub(super) struct Report<'a> {
     started: (SystemTime, Instant),
     pub(super) key: TcpKey,
     pub(super) upstream: Option<SocketAddr>,
-    pub(super) meter: Meter,
+    pub(super) counters: ByteCounters,
     is_open: bool,
 }
 
@@ -55,7 +55,7 @@ impl<'a> Report<'a> {
             started,
             key,
             upstream: None,
-            meter: Meter::default(),
+            counters: ByteCounters::default(),
             is_open: false,
         }
     }
@@ -72,8 +72,8 @@ impl<'a> Report<'a> {
 
     fn record(&self) -> Record {
         let TcpKey { direction, source, destination, flags, .. } = self.key;
-        let (source, destination) = self.shared.telemetry.ends(direction, source, destination);
-        let (bytes_received, bytes_sent) = self.meter.bytes();
+        let (source, destination) = self.shared.telemetry.source_and_destination(direction, source, destination);
+        let (bytes_received, bytes_sent) = self.counters.bytes();
         Record {
             started: self.started.0,
             duration: self.started.1.elapsed(),
@@ -94,7 +94,7 @@ impl Drop for Report<'_> {
     fn drop(&mut self) {
         let telemetry = &self.shared.telemetry;
         if self.is_open {
-            let (received, sent) = self.meter.bytes();
+            let (received, sent) = self.counters.bytes();
             telemetry.tcp_closed(self.worker, self.key, received, sent);
         }
         if !self.config.logs.is_empty() || telemetry.records_all() {

@@ -185,9 +185,9 @@ fn append_to(path: &Path) -> io::Result<std::fs::File> {
     OpenOptions::new().create(true).append(true).open(path)
 }
 
-/// The queue to the thread that writes a file. Dropping it ends the thread after the last line.
+/// The queue to the thread that writes a file. Dropping it stops the thread after the last line.
 struct Writer {
-    /// Dropped before the queue, so that the end of the thread is not a failure.
+    /// Dropped before the queue, so that the thread's exit is not a failure.
     _stop: DropGuard,
     lines: SyncSender<Vec<u8>>,
     dropped: Arc<Counter>,

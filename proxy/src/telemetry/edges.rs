@@ -9,14 +9,14 @@ use xds::{Direction, Flags, PeerLabels};
 
 use super::{PeerLabelsId, Telemetry, metrics::RequestProtocol};
 
-/// The two ends of an edge, by the numbers of their labels.
-type EdgeEnds = (Direction, PeerLabelsId, PeerLabelsId);
-/// The properties by which the responses of an edge are told apart.
+/// The direction, source and destination of an edge, by the numbers of their labels.
+type EdgeKey = (Direction, PeerLabelsId, PeerLabelsId);
+/// The properties by which the responses of an edge are distinguished.
 type ResponseKey = (RequestProtocol, u16, Option<u32>, Flags);
 
 /// The counts of each edge when it was last reported.
 #[derive(Default)]
-pub(super) struct LastReported(HashMap<EdgeEnds, Totals>);
+pub(super) struct LastReported(HashMap<EdgeKey, Totals>);
 
 /// The counts of one edge since the proxy has started.
 #[derive(Clone, Default, PartialEq)]
@@ -30,10 +30,10 @@ impl Telemetry {
     pub(crate) fn traffic_since_last(&self) -> Vec<ReportedEdge> {
         let totals = self.edge_totals();
         let mut last = self.last_reported.lock();
-        let changed = totals.iter().filter(|(ends, now)| last.0.get(ends) != Some(now));
-        let edges = changed.map(|(ends, now)| match last.0.get(ends) {
-            Some(before) => self.edge(*ends, now.since(before)),
-            None => self.edge(*ends, now.clone()),
+        let changed = totals.iter().filter(|(edge_key, now)| last.0.get(edge_key) != Some(now));
+        let edges = changed.map(|(edge_key, now)| match last.0.get(edge_key) {
+            Some(before) => self.edge(*edge_key, now.since(before)),
+            None => self.edge(*edge_key, now.clone()),
         });
         let edges = edges.collect();
         last.0 = totals;
@@ -50,8 +50,8 @@ impl Telemetry {
         })
     }
 
-    fn edge_totals(&self) -> HashMap<EdgeEnds, Totals> {
-        let mut totals = HashMap::<EdgeEnds, Totals>::new();
+    fn edge_totals(&self) -> HashMap<EdgeKey, Totals> {
+        let mut totals = HashMap::<EdgeKey, Totals>::new();
         for shard in &self.shards {
             let shard = shard.lock();
             for (key, counts) in shard.requests() {
@@ -78,7 +78,7 @@ impl Telemetry {
         totals
     }
 
-    fn edge(&self, (direction, source, destination): EdgeEnds, totals: Totals) -> ReportedEdge {
+    fn edge(&self, (direction, source, destination): EdgeKey, totals: Totals) -> ReportedEdge {
         let source = self.peer(source);
         let destination = self.peer(destination);
         let inbound = direction == Direction::Inbound;

@@ -18,8 +18,8 @@ impl<T: Eq + Hash> LabelTable<T> {
 
     /// `None` if the table is full.
     pub(super) fn number(&mut self, labels: T) -> Option<u32> {
-        let has_place = self.all.len() < self.max;
-        self.numbers.get(&labels).copied().or_else(|| has_place.then(|| self.number_regardless(labels)))
+        let has_capacity = self.all.len() < self.max;
+        self.numbers.get(&labels).copied().or_else(|| has_capacity.then(|| self.number_regardless(labels)))
     }
 
     /// For the few sets that must have a number.

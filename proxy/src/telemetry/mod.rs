@@ -49,14 +49,14 @@ use crate::settings::Config;
 pub(crate) use dns_failures::DnsFailure;
 pub(crate) use metrics::{Gauges, Measured, RequestKey, RequestProtocol, TcpKey};
 pub(crate) use peer_labels::{OwnWorkload, PeerLabelsId};
-pub(crate) use problems::{Part, Problems};
+pub(crate) use problems::{ProblemSource, Problems};
 pub(crate) use tags::TagsId;
 pub(crate) use trace::{SentSpans, Trace, trace_of};
 
 /// The telemetry of all workers.
 pub(crate) struct Telemetry {
     own: OwnWorkload,
-    /// The header that tells other sidecars about this proxy's workload.
+    /// The metadata exchange header of this proxy's workload.
     own_metadata: Option<HeaderValue>,
     peers: Mutex<LabelTable<PeerLabels>>,
     tags: Mutex<LabelTable<Tags>>,
@@ -104,7 +104,7 @@ impl Telemetry {
         self.shards.len()
     }
 
-    /// The header that tells other sidecars about this proxy's workload.
+    /// The metadata exchange header of this proxy's workload.
     pub(crate) fn own_metadata(&self) -> Option<&HeaderValue> {
         self.own_metadata.as_ref()
     }

@@ -1,4 +1,4 @@
-//! The ends of a connection, as metrics label them.
+//! The source and destination of a connection, as metrics label them.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ impl Telemetry {
     }
 
     /// The source and the destination of a request. One of them is this proxy's workload.
-    pub(crate) fn ends(
+    pub(crate) fn source_and_destination(
         &self,
         direction: Direction,
         source: PeerLabelsId,

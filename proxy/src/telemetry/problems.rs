@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 /// The parts of the proxy that know of problems, in the order in which they are shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Part {
+pub(crate) enum ProblemSource {
     Listeners,
     Application,
     Readiness,
@@ -16,11 +16,11 @@ pub(crate) enum Part {
 
 /// The problems of all parts. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Problems(Arc<Mutex<BTreeMap<Part, Vec<String>>>>);
+pub(crate) struct Problems(Arc<Mutex<BTreeMap<ProblemSource, Vec<String>>>>);
 
 impl Problems {
     /// Replaces the problems of one part.
-    pub(crate) fn set(&self, part: Part, problems: impl IntoIterator<Item = String>) {
+    pub(crate) fn set(&self, part: ProblemSource, problems: impl IntoIterator<Item = String>) {
         self.0.lock().insert(part, problems.into_iter().collect());
     }
 

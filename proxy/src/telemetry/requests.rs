@@ -47,9 +47,9 @@ impl Telemetry {
         if let Ok(node) = MetadataValue::try_from(node) {
             request.metadata_mut().insert("x-meshstore-node", node);
         }
-        let mut orders = ObserveClient::new(link.channel.clone()).log_requests(request).await?.into_inner();
-        while let Some(order) = orders.message().await? {
-            self.taps.set(order);
+        let mut tap_configs = ObserveClient::new(link.channel.clone()).log_requests(request).await?.into_inner();
+        while let Some(config) = tap_configs.message().await? {
+            self.taps.set(config);
         }
         Ok(())
     }

@@ -23,7 +23,7 @@ impl Telemetry {
         let values = record.map_or_else(|| overrides.unknown_values(), |record| overrides.values(record));
         let mut tags = self.tags.lock();
         let number = tags.number(Tags { overrides: overrides.clone(), values });
-        // Beyond the limit, new values are not told apart.
+        // Beyond the limit, new values are not distinguished.
         let unknown = || Tags { overrides: overrides.clone(), values: overrides.unknown_values() };
         TagsId(number.unwrap_or_else(|| tags.number_regardless(unknown())))
     }

@@ -12,7 +12,7 @@ use proto::mesh::{LoggedRequest, TapConfig, TapFilter};
 #[derive(Default)]
 pub(super) struct Taps {
     is_active: AtomicBool,
-    order: Mutex<ActiveTaps>,
+    config: Mutex<ActiveTaps>,
 }
 
 #[derive(Default)]
@@ -29,25 +29,25 @@ impl Taps {
         self.is_active.load(Relaxed)
     }
 
-    pub(super) fn set(&self, order: TapConfig) {
-        let TapConfig { filters, rate_max } = order;
+    pub(super) fn set(&self, config: TapConfig) {
+        let TapConfig { filters, rate_max } = config;
         let is_active = !filters.is_empty() && rate_max > 0;
-        *self.order.lock() = ActiveTaps { filters, rate_max, ..ActiveTaps::default() };
+        *self.config.lock() = ActiveTaps { filters, rate_max, ..ActiveTaps::default() };
         self.is_active.store(is_active, Relaxed);
     }
 
     /// Whether a request is sent: `None` if no filter matches, `Some(false)` if there were too many in this second.
     pub(super) fn takes(&self, request: &LoggedRequest) -> Option<bool> {
-        let mut order = self.order.lock();
-        if !order.filters.iter().any(|filter| filter.matches(request)) {
+        let mut config = self.config.lock();
+        if !config.filters.iter().any(|filter| filter.matches(request)) {
             return None;
         }
         let now = Instant::now();
-        if order.second.is_none_or(|second| now.duration_since(second) >= Duration::from_secs(1)) {
-            (order.second, order.sent) = (Some(now), 0);
+        if config.second.is_none_or(|second| now.duration_since(second) >= Duration::from_secs(1)) {
+            (config.second, config.sent) = (Some(now), 0);
         }
-        order.sent = order.sent.saturating_add(1);
-        Some(order.sent <= order.rate_max)
+        config.sent = config.sent.saturating_add(1);
+        Some(config.sent <= config.rate_max)
     }
 }
 

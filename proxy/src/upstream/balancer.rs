@@ -59,7 +59,7 @@ pub(super) struct HealthChanges {
     announced: Notify,
 }
 
-/// What a request or connection asks of its endpoint.
+/// What a request or connection prefers in its endpoint.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Preference<'a> {
     /// The hash of its key. Without one, consistent hashing chooses at random.

@@ -64,7 +64,7 @@ impl Breakers {
     }
 
     /// Counts a request for the retry budget. Its retries do not count.
-    pub(crate) fn note_request(&self, thresholds: &Thresholds) {
+    pub(crate) fn record_request(&self, thresholds: &Thresholds) {
         if let Some(RetryBudget { interval: Some(interval), .. }) = thresholds.retry_budget {
             let mut recent = self.recent.lock();
             let now = Instant::now();
@@ -108,7 +108,7 @@ mod tests {
             let retry_budget = Some(RetryBudget { percent: 20.0, at_least: 3, interval });
             let thresholds = Thresholds { connections: 1, pending: 1, requests: 1, retries: 1, retry_budget };
             let breakers = Arc::new(Breakers::default());
-            (0..finished).for_each(|_| breakers.note_request(&thresholds));
+            (0..finished).for_each(|_| breakers.record_request(&thresholds));
             let _active: Vec<_> = (0..active).map(|_| breakers.acquire_regardless(Resource::Requests)).collect();
             let retries: Vec<_> = std::iter::from_fn(|| breakers.acquire_retry(&thresholds)).collect();
             assert_eq!(retries.len(), expected, "{interval:?}, {active} active");

@@ -50,9 +50,9 @@ impl fmt::Debug for Cluster {
 
 impl Cluster {
     /// Records a result for outlier detection, and ejects the endpoint if it has failed too often.
-    pub(super) fn note(&self, endpoint: &Endpoint, result: RequestResult) {
+    pub(super) fn record_result(&self, endpoint: &Endpoint, result: RequestResult) {
         let Some(outlier) = &self.config.outlier else { return };
-        if !endpoint.health.note(outlier, result) {
+        if !endpoint.health.record_result(outlier, result) {
             return;
         }
         let (all, ejected) = self.health();
@@ -64,16 +64,16 @@ impl Cluster {
     }
 
     /// Records a response.
-    pub(super) fn note_response(&self, endpoint: &Endpoint, head: &http::response::Parts) {
+    pub(super) fn record_response(&self, endpoint: &Endpoint, head: &http::response::Parts) {
         if self.config.outlier.is_some() {
-            self.note(endpoint, RequestResult::of_response(head, self.config.http.error_statuses.as_deref()));
+            self.record_result(endpoint, RequestResult::of_response(head, self.config.http.error_statuses.as_deref()));
         }
     }
 
     /// Records that the endpoint at `address` did not respond to a request.
-    pub(crate) fn note_no_response(&self, address: SocketAddr) {
+    pub(crate) fn record_no_response(&self, address: SocketAddr) {
         if let Some(endpoint) = self.balancer.endpoints().find(|endpoint| endpoint.address == address) {
-            self.note(endpoint, RequestResult::NoResponse);
+            self.record_result(endpoint, RequestResult::NoResponse);
         }
     }
 
@@ -98,7 +98,7 @@ impl Cluster {
             Ok(connected)
         };
         let opened = open.await;
-        self.note(endpoint, if opened.is_ok() { RequestResult::Success } else { RequestResult::NoResponse });
+        self.record_result(endpoint, if opened.is_ok() { RequestResult::Success } else { RequestResult::NoResponse });
         opened
     }
 

@@ -18,7 +18,7 @@ use crate::io::Io;
 
 /// After this time without a connection, other requests prefer other endpoints.
 const SLOW_CONNECT: Duration = Duration::from_secs(1);
-/// Without settings of the cluster, a connection ends about 11 s after its host is gone, also while a response is awaited.
+/// Without settings of the cluster, a connection closes about 11 s after its host has died, also while a response is awaited.
 const KEEPALIVE: Keepalive =
     Keepalive { probes: Some(3), idle: Some(Duration::from_secs(5)), interval: Some(Duration::from_secs(2)) };
 
@@ -112,9 +112,9 @@ impl Endpoint {
         if let Transport::Web(_) = self.connector.settings.transport {
             return Ok(Connected { io: Io::Tls(Box::new(Revocable::new(tls.into(), None))), peer: None });
         }
-        let shown = tls.get_ref().1.peer_certificates().unwrap_or_default();
-        let peer = tls::peer_id(shown)?;
-        let live = self.connector.credentials.live_peer(shown);
+        let presented = tls.get_ref().1.peer_certificates().unwrap_or_default();
+        let peer = tls::peer_id(presented)?;
+        let live = self.connector.credentials.live_peer(presented);
         if let Transport::Tls(context) = &self.connector.settings.transport
             && !context.peers.accept(&peer)
         {

@@ -3,7 +3,7 @@
 //! - The request's body is sent while the response is awaited and read, by the task that polls the response.
 //! - An endpoint may respond and close before it has read the request. Its response is still read.
 //! - An endpoint may close an idle connection just when a request leaves. The request is returned if nothing of it was
-//!   written, or if its method is idempotent. If the endpoint announces its timeout, the connection ends before.
+//!   written, or if its method is idempotent. If the endpoint announces its timeout, the connection is retired before.
 
 use std::{
     future::poll_fn,
@@ -174,7 +174,7 @@ impl Client {
                 }
             }
             if ready!(self.outgoing.poll_write(&mut self.wire.io, cx)).is_err() {
-                // The endpoint has stopped reading. The response tells why, if there is one.
+                // The endpoint has stopped reading. The response has the reason, if there is one.
                 (self.upload, self.keep_alive) = (None, false);
                 return Poll::Ready(Ok(()));
             }
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_ends_before_its_announced_timeout() {
+    async fn a_connection_is_retired_before_its_announced_timeout() {
         for (header, expected) in [("max=5, timeout=0", false), ("timeout=600", true), ("timeout=soon", true)] {
             let (mut client, _endpoint) = used(&format!("keep-alive: {header}\r\n")).await;
             assert_eq!(client.is_reusable(), expected, "{header}");

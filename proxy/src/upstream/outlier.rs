@@ -120,7 +120,7 @@ impl Health {
     }
 
     /// Records a result. Returns true if the endpoint has failed often enough to be ejected.
-    pub(crate) fn note(&self, outlier: &OutlierDetection, result: RequestResult) -> bool {
+    pub(crate) fn record_result(&self, outlier: &OutlierDetection, result: RequestResult) -> bool {
         // Requests that were in flight at the ejection must not make it longer.
         if result != RequestResult::Success && self.is_ejected(Instant::now()) {
             return false;
@@ -208,14 +208,17 @@ mod tests {
         };
         let results = [(500, false), (200, false), (500, false), (500, false), (500, true)];
         for (code, over) in results {
-            assert_eq!(health.note(&outlier, status(code)), over, "{code}");
+            assert_eq!(health.record_result(&outlier, status(code)), over, "{code}");
         }
         health.eject(&outlier, Instant::now());
         assert_eq!(health.reason(Instant::now()).as_deref(), Some("ejected after 3 errors"));
-        assert!((0..5).all(|_| !health.note(&outlier, status(503))), "failures during an ejection do not count");
+        assert!(
+            (0..5).all(|_| !health.record_result(&outlier, status(503))),
+            "failures during an ejection do not count"
+        );
         health.readmit();
-        assert!(!health.note(&outlier, RequestResult::NoResponse));
-        assert!(health.note(&outlier, status(503)));
+        assert!(!health.record_result(&outlier, RequestResult::NoResponse));
+        assert!(health.record_result(&outlier, status(503)));
     }
 
     #[test]
@@ -223,8 +226,8 @@ mod tests {
         use RequestResult::{NoResponse, ServerError};
         let health = Health::new(Instant::now());
         let outlier = OutlierDetection { splits_local: true, ..outlier() };
-        let over =
-            [ServerError, NoResponse, ServerError, NoResponse, NoResponse].map(|result| health.note(&outlier, result));
+        let over = [ServerError, NoResponse, ServerError, NoResponse, NoResponse]
+            .map(|result| health.record_result(&outlier, result));
         assert_eq!(over, [false, false, false, false, true]);
     }
 
@@ -243,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_is_unreachable_until_it_answers() {
+    fn an_endpoint_is_unreachable_until_it_responds() {
         let health = Health::new(Instant::now());
         health.mark_unreachable(SILENT);
         health.mark_unreachable(CLOSED);

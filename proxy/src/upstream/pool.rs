@@ -36,7 +36,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Idle and shared connections.
 #[derive(Default)]
 pub(crate) struct Pool {
-    state: Mutex<State>,
+    state: Mutex<PoolState>,
     open: AtomicU32,
     /// Notified when a connection returns or closes, or a stream ends.
     freed: Arc<Notify>,
@@ -51,7 +51,7 @@ struct FailedAttempt {
 }
 
 #[derive(Default)]
-struct State {
+struct PoolState {
     #[expect(clippy::vec_box, reason = "a pooled connection takes the box as it is")]
     idle: Vec<Box<H1>>,
     h2: Vec<Arc<H2>>,
@@ -327,7 +327,7 @@ fn h2_builder(settings: &ConnectionSettings) -> http2::Builder<TokioExecutor> {
     if let Some((interval, timeout)) = settings.h2_pings {
         builder.keep_alive_interval(interval).keep_alive_timeout(timeout).keep_alive_while_idle(true);
     } else if let Transport::Tls(_) = settings.transport {
-        // Its streams must not wait for a host that is gone. Applications may reject pings, the mesh's proxies do not.
+        // Its streams must not wait for a dead host. Applications may reject pings, the mesh's proxies do not.
         builder.keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
     }
     builder

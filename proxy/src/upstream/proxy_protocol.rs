@@ -1,4 +1,4 @@
-//! Writes the header of the PROXY protocol, which tells an endpoint the client of a connection.
+//! Writes the header of the PROXY protocol, which passes the client's address to an endpoint.
 
 use std::{
     io,

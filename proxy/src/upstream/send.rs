@@ -30,12 +30,12 @@ pub(crate) struct Sent {
     pub(crate) address: SocketAddr,
 }
 
-/// Why there is no response. A variant that returns the request guarantees that no part of it was sent.
+/// Why there is no response. A variant that returns the request guarantees that it is safe to send again.
 pub(crate) enum SendFailure {
     /// A circuit breaker is open.
     Overflow(Request<RequestBody>),
     Connect(Request<RequestBody>, Arc<ConnectFailure>),
-    /// The connection closed before the request was written.
+    /// The connection closed before the request was written, or an idle one closed under an idempotent request.
     Unsent(Request<RequestBody>),
     /// The endpoint refused the stream, which means that it did not process the request.
     Refused,
@@ -70,7 +70,7 @@ pub(crate) async fn send(
                 Ok(held) => held,
                 Err(CheckoutFailure::Overflow) => return Err(SendFailure::Overflow(request)),
                 Err(CheckoutFailure::Connect(failure)) => {
-                    cluster.note(endpoint, RequestResult::NoResponse);
+                    cluster.record_result(endpoint, RequestResult::NoResponse);
                     return Err(SendFailure::Connect(request, failure));
                 }
             };
@@ -79,7 +79,7 @@ pub(crate) async fn send(
         let address = held.address();
         match held.exchange(request).await {
             Ok((parts, body)) => {
-                cluster.note_response(endpoint, &parts);
+                cluster.record_response(endpoint, &parts);
                 let mut pooled = PooledConnection::new(held, worker, busy, permit);
                 let switched = (parts.status == StatusCode::SWITCHING_PROTOCOLS).then(|| pooled.take_wire()).flatten();
                 let body = switched.map_or(body, |wire| UpstreamBody::Tunnel(Box::new(wire)));
@@ -91,7 +91,7 @@ pub(crate) async fn send(
     }
 }
 
-/// Opens a connection that the client uses as it likes.
+/// Opens the tunnel of a `CONNECT` request.
 async fn connect(
     cluster: &Cluster,
     endpoint: &Arc<Endpoint>,

@@ -1,4 +1,4 @@
-//! Asks an endpoint that is an HTTP proxy for a tunnel.
+//! Opens a `CONNECT` tunnel through an endpoint that is an HTTP proxy.
 
 use http::uri::Authority;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -9,7 +9,7 @@ use super::ConnectFailure;
 const HEAD_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 64;
 
-/// Sends CONNECT and reads the response. After that, `io` leads to `target`.
+/// Sends CONNECT and reads the response. After that, `io` is connected to `target`.
 pub(super) async fn open(
     io: &mut (impl AsyncRead + AsyncWrite + Unpin),
     target: &Authority,

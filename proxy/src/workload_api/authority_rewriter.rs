@@ -100,7 +100,7 @@ enum FieldState {
     /// A further byte of a number.
     Number { value: usize, shift: u32, of: Number },
     /// A byte of a text.
-    StringKind { left: usize, text: StringKind },
+    String { left: usize, text: StringKind },
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -142,7 +142,7 @@ impl FieldState {
                     Self::Number { value, shift: shift.saturating_add(7), of }
                 }
             }
-            Self::StringKind { left, text } => {
+            Self::String { left, text } => {
                 let text = match text {
                     StringKind::Name(read) => {
                         StringKind::Name(read.filter(|at| AUTHORITY.get(*at) == Some(byte)).map(|at| at + 1))
@@ -153,7 +153,7 @@ impl FieldState {
                     }
                     StringKind::Value | StringKind::Authority => text,
                 };
-                if left > 1 { Self::StringKind { left: left - 1, text } } else { Self::after_text(text) }
+                if left > 1 { Self::String { left: left - 1, text } } else { Self::after_text(text) }
             }
         }
     }
@@ -173,7 +173,7 @@ impl FieldState {
             (Number::Name, AUTHORITY_INDEX) => Self::Length(StringKind::Authority),
             (Number::Name, _) => Self::Length(StringKind::Value),
             (Number::Length(text), 0) => Self::after_text(text),
-            (Number::Length(text), left) => Self::StringKind { left, text },
+            (Number::Length(text), left) => Self::String { left, text },
         }
     }
 
@@ -199,9 +199,9 @@ mod tests {
 
     /// The bytes after they arrived in pieces of `size`.
     fn rewritten(bytes: &[u8], size: usize) -> Vec<u8> {
-        let mut authorities = AuthorityRewriter::default();
+        let mut rewriter = AuthorityRewriter::default();
         let mut bytes = bytes.to_vec();
-        bytes.chunks_mut(size).for_each(|piece| authorities.rewrite(piece));
+        bytes.chunks_mut(size).for_each(|piece| rewriter.rewrite(piece));
         bytes
     }
 

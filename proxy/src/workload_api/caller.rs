@@ -1,6 +1,6 @@
 //! Workload attestation: identifies the program at the other end of a Unix socket by its peer credentials.
 //!
-//! - User and group are those of the process that connected. The kernel noted them then, so they are certain.
+//! - User and group are those of the process that connected. The kernel recorded them then, so they are certain.
 //! - The path is that of the process's executable file. A user can make any program of its own do something else, so a path
 //!   counts only together with the user.
 
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_kernel_tells_who_connected() {
+    async fn peer_credentials_identify_the_caller() {
         let (here, _there) = UnixStream::pair().expect("a pair");
         let caller = Caller::of(&here).expect("known");
         let own = std::env::current_exe().expect("known").canonicalize().expect("there");

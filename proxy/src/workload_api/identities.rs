@@ -19,7 +19,7 @@ use types::RateLimiter;
 use super::{
     caller::Caller,
     entries::KnownEntries,
-    issued::{HeldSvid, Issued, State},
+    issued::{HeldSvid, Issued, SvidState},
 };
 use crate::identity::account;
 
@@ -28,7 +28,7 @@ const LOG_INTERVAL: Duration = Duration::from_mins(1);
 /// Maximum number of users whose denials are tracked.
 const USERS_MAX: usize = 1_000;
 
-/// Why streams end when the proxy does.
+/// Why streams close when the proxy stops.
 pub(super) const STOPPING: &str = "the proxy is stopping";
 
 /// The identities that this proxy can give to programs.
@@ -94,7 +94,7 @@ impl Identities {
         Ok(svid)
     }
 
-    fn refuse(&self, caller: &Caller) -> Status {
+    fn deny(&self, caller: &Caller) -> Status {
         if self.log.lock().take(&caller.uid, 1, Instant::now()).is_ok() {
             tracing::warn!(
                 %caller,
@@ -152,16 +152,16 @@ impl IdentityWatch {
         let mut svids = Vec::new();
         if self.held.is_empty() {
             if ![*uid, 0].contains(&self.caller.uid) {
-                return Err(self.identities.refuse(&self.caller));
+                return Err(self.identities.deny(&self.caller));
             }
             svids.push(self.identities.own()?);
         }
         let mut failure = None;
         for held in &self.held {
             match held.state() {
-                State::Waiting => return Ok(None),
-                State::Ready(svid) => svids.push(svid),
-                State::Failed(status) => failure = Some(status),
+                SvidState::Waiting => return Ok(None),
+                SvidState::Ready(svid) => svids.push(svid),
+                SvidState::Failed(status) => failure = Some(status),
             }
         }
         match failure {

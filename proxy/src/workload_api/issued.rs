@@ -34,19 +34,19 @@ pub(super) struct Issued {
     supervisor: Supervisor,
     /// By the name of the entry.
     held: Mutex<BTreeMap<String, Arc<HeldSvid>>>,
-    /// Told after each change of a certificate.
+    /// Notified after each change of a certificate.
     changed: watch::Sender<()>,
 }
 
 /// The certificate of one entry. It is renewed while a program's stream has a clone.
 pub(super) struct HeldSvid {
     entry: Entry,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<SvidState>>,
     _renewing: DropGuard,
 }
 
 #[derive(Clone)]
-pub(super) enum State {
+pub(super) enum SvidState {
     /// The first request is in flight.
     Waiting,
     Ready(Svid),
@@ -55,11 +55,11 @@ pub(super) enum State {
 }
 
 impl HeldSvid {
-    pub(super) fn state(&self) -> State {
+    pub(super) fn state(&self) -> SvidState {
         let state = self.state.lock().clone();
         match state {
-            State::Ready(svid) if has_expired(&svid) => {
-                State::Failed(Status::unavailable("the certificate has expired, and no mesh server responds"))
+            SvidState::Ready(svid) if has_expired(&svid) => {
+                SvidState::Failed(Status::unavailable("the certificate has expired, and no mesh server responds"))
             }
             state => state,
         }
@@ -85,7 +85,7 @@ impl Issued {
         if let Some(found) = held.get(&entry.name).filter(|found| found.entry == *entry) {
             return found.clone();
         }
-        let state = Arc::new(Mutex::new(State::Waiting));
+        let state = Arc::new(Mutex::new(SvidState::Waiting));
         let renewal = Renewal {
             issued: Arc::downgrade(self),
             servers: self.servers.clone(),
@@ -117,7 +117,7 @@ struct Renewal {
     servers: Servers,
     entry: Entry,
     selectors: Arc<[String]>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<SvidState>>,
 }
 
 impl Renewal {
@@ -132,7 +132,7 @@ impl Renewal {
                     let validity = svid.validity();
                     let now = SystemTime::now();
                     let next = Schedule::arrived(validity, now, Instant::now(), schedule.as_ref());
-                    self.publish(State::Ready(svid));
+                    self.publish(SvidState::Ready(svid));
                     next.due().await;
                     schedule = Some(next);
                     failures = 0;
@@ -140,10 +140,10 @@ impl Renewal {
                 }
                 Err(error) => {
                     tracing::warn!(%error, entry = self.entry.name, "no certificate for a program, trying again");
-                    let is_valid = matches!(&*self.state.lock(), State::Ready(svid) if !has_expired(svid));
-                    // The first member asked may not know a new entry yet.
+                    let is_valid = matches!(&*self.state.lock(), SvidState::Ready(svid) if !has_expired(svid));
+                    // The first member that is tried may not know a new entry yet.
                     if !is_valid && failures > 0 {
-                        self.publish(State::Failed(Status::unavailable(error.to_string())));
+                        self.publish(SvidState::Failed(Status::unavailable(error.to_string())));
                     }
                     backoff.sleep().await;
                     failures = failures.saturating_add(1);
@@ -153,7 +153,7 @@ impl Renewal {
                 }
             }
             if self.issued.upgrade().is_none_or(|issued| issued.forget_unused(&self.entry.name)) {
-                // Dropping the certificate ends this task.
+                // Dropping the certificate cancels this task.
                 return std::future::pending().await;
             }
         }
@@ -164,7 +164,7 @@ impl Renewal {
         Ok(request(&self.servers, &self.entry.identity, &key, Proof::Program(&self.selectors)).await?.svid)
     }
 
-    fn publish(&self, state: State) {
+    fn publish(&self, state: SvidState) {
         *self.state.lock() = state;
         if let Some(issued) = self.issued.upgrade() {
             issued.changed.send_replace(());

@@ -32,7 +32,7 @@ const REFRESH: Duration = Duration::from_mins(5);
 /// Wait after a failed read.
 const RETRY: Duration = Duration::from_secs(1);
 /// Timeout for the server's response.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// By how many seconds the clocks of two hosts may differ.
 const LEEWAY: u64 = 30;
 
@@ -100,7 +100,7 @@ impl JwtSvids {
             let channel = links.next().await.channel;
             WorkloadTokensClient::new(channel).create_jwt_svid(request).await
         };
-        let token = timeout(PATIENCE, issued).await.map_err(|_| waits())??.into_inner().token;
+        let token = timeout(REQUEST_TIMEOUT, issued).await.map_err(|_| waits())??.into_inner().token;
         self.issued.add();
         Ok(token)
     }
@@ -117,13 +117,13 @@ impl JwtSvids {
     ) -> Result<(SpiffeId, Value), Status> {
         let keys = self.keys.borrow();
         let keys = keys.as_ref().ok_or_else(|| Status::unavailable("the JWT bundle is not available yet"))?;
-        let refused = |reason: &str| Status::invalid_argument(format!("the JWT-SVID is not valid: {reason}"));
-        let id = decode_header(token).map_err(|error| refused(&error.to_string()))?.kid;
-        let key = id.and_then(|id| keys.find(&id)).ok_or_else(|| refused("no key of the trust domain signed it"))?;
-        let claims = decode_by(key, token, audience).map_err(|error| refused(&error.to_string()))?;
+        let invalid = |reason: &str| Status::invalid_argument(format!("the JWT-SVID is not valid: {reason}"));
+        let id = decode_header(token).map_err(|error| invalid(&error.to_string()))?.kid;
+        let key = id.and_then(|id| keys.find(&id)).ok_or_else(|| invalid("no key of the trust domain signed it"))?;
+        let claims = decode_by(key, token, audience).map_err(|error| invalid(&error.to_string()))?;
         let identity = claims["sub"].as_str().and_then(|id| SpiffeId::parse(id).ok());
         let identity = identity.filter(|id| id.trust_domain() == domain);
-        Ok((identity.ok_or_else(|| refused("sub is not an identity of the trust domain"))?, claims))
+        Ok((identity.ok_or_else(|| invalid("sub is not an identity of the trust domain"))?, claims))
     }
 }
 

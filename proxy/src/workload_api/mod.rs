@@ -51,13 +51,13 @@ const KEEP_ALIVE: Duration = Duration::from_mins(1);
 const GRACE: Duration = Duration::from_secs(1);
 
 /// What the open API needs from the server.
-pub(crate) struct Programs {
+pub(crate) struct WorkloadApiTasks {
     entries: Entries,
     jwt_svids: Arc<JwtSvids>,
     own: Credentials,
 }
 
-impl Programs {
+impl WorkloadApiTasks {
     /// Opens the socket, if the proxy has one, and serves on it until `tasks` stop.
     pub(crate) fn open(
         config: &Config,

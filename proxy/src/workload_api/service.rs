@@ -22,7 +22,7 @@ use super::{
     jwt_svids::JwtSvids,
 };
 
-/// Browsers and careless forwarders cannot send this header.
+/// A defence against server-side request forgery: browsers and simple forwarders do not send this header.
 const SECURITY_HEADER: &str = "workload.spiffe.io";
 
 /// The service.
@@ -79,9 +79,10 @@ impl SpiffeWorkloadApi for WorkloadApi {
             return Err(Status::invalid_argument("a JWT-SVID needs an audience"));
         }
         let current = self.identities.follow(caller.clone()).next().await?;
-        let asked = current.svids.iter().map(Svid::id).filter(|id| spiffe_id.is_empty() || id.to_string() == spiffe_id);
+        let requested =
+            current.svids.iter().map(Svid::id).filter(|id| spiffe_id.is_empty() || id.to_string() == spiffe_id);
         let mut svids = Vec::new();
-        for id in asked {
+        for id in requested {
             let svid = self.jwt_svids.issue(id, audience.clone(), &caller).await?;
             svids.push(Jwtsvid { spiffe_id: id.to_string(), svid, hint: String::new() });
         }

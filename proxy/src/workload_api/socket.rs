@@ -93,7 +93,7 @@ impl Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        // Without the file, clients see at once that the API is down. It may be gone already.
+        // Without the file, clients see at once that the API is down. It may have been removed already.
         if !self.handover.replaced.is_cancelled() {
             let _ = fs::remove_file(&self.path);
         }
@@ -104,7 +104,7 @@ impl Drop for Socket {
 pub(super) struct Connection {
     stream: UnixStream,
     caller: Caller,
-    authorities: AuthorityRewriter,
+    rewriter: AuthorityRewriter,
     open: OpenByUser,
 }
 
@@ -122,7 +122,7 @@ impl Connection {
             }
             *count += 1;
         }
-        Some(Self { stream, caller, authorities: AuthorityRewriter::default(), open: open.clone() })
+        Some(Self { stream, caller, rewriter: AuthorityRewriter::default(), open: open.clone() })
     }
 }
 
@@ -154,7 +154,7 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        self.authorities.rewrite(&mut buffer.filled_mut()[before..]);
+        self.rewriter.rewrite(&mut buffer.filled_mut()[before..]);
         read
     }
 }
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_left_file_is_replaced_and_a_served_one_is_not() {
+    async fn a_stale_socket_is_replaced_and_a_served_one_is_not() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("run/spiffe.sock");
         let left = std::os::unix::net::UnixListener::bind({
@@ -178,7 +178,7 @@ mod tests {
             &path
         });
         drop(left.expect("bound"));
-        let socket = Socket::bind(&path, &Handover::default()).expect("the file is nobody's");
+        let socket = Socket::bind(&path, &Handover::default()).expect("the file is stale");
         assert_eq!(fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o666);
         let error = Socket::bind(&path, &Handover::default()).err().expect("in use");
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
@@ -189,15 +189,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_user_has_so_many_connections() {
+    async fn connections_are_limited_per_user() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("spiffe.sock");
         let mut connections = pin!(Socket::bind(&path, &Handover::default()).expect("bound").connections(1));
         let _first = UnixStream::connect(&path).await.expect("connected");
         let accepted = connections.next().await.expect("endless").expect("accepted");
-        let refused = UnixStream::connect(&path).await.expect("connected");
+        let rejected = UnixStream::connect(&path).await.expect("connected");
         let next = UnixStream::connect(&path);
-        let mut closed = pin!(refused.readable());
+        let mut closed = pin!(rejected.readable());
         tokio::select! {
             _ = connections.next() => panic!("accepted too many"),
             _ = &mut closed => {}

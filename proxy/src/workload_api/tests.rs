@@ -29,9 +29,9 @@ use super::*;
 
 const ID: &str = "spiffe://cluster.local/ns/default/sa/web";
 
-struct Authority(CertifiedIssuer<'static, KeyPair>);
+struct TestCa(CertifiedIssuer<'static, KeyPair>);
 
-impl Authority {
+impl TestCa {
     fn new() -> Self {
         let mut root = CertificateParams::default();
         root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -60,29 +60,29 @@ fn uri(text: &str) -> SanType {
 
 /// A proxy's socket.
 struct Proxy {
-    authority: Authority,
+    ca: TestCa,
     credentials: Credentials,
     path: PathBuf,
-    _folder: tempfile::TempDir,
+    _directory: tempfile::TempDir,
     _entries: watch::Sender<entries::KnownEntries>,
     _serving: AbortOnDropHandle<()>,
 }
 
 impl Proxy {
     fn start() -> Self {
-        let authority = Authority::new();
+        let ca = TestCa::new();
         let directory = tempfile::tempdir().expect("a directory");
-        let credentials = Credentials::new(authority.roots(), Some(authority.svid())).expect("credentials");
+        let credentials = Credentials::new(ca.roots(), Some(ca.svid())).expect("credentials");
         let path = directory.path().join("spiffe.sock");
         let socket = Socket::bind(&path, &crate::Handover::default()).expect("bound");
         let (entries, identities) = identities(&credentials, directory.path());
         let service = WorkloadApi { identities, jwt_svids: Arc::new(JwtSvids::new(Arc::default())) };
         let serving = tokio::spawn(serve(socket, service, 10, CancellationToken::new()));
         Self {
-            authority,
+            ca,
             credentials,
             path,
-            _folder: directory,
+            _directory: directory,
             _entries: entries,
             _serving: AbortOnDropHandle::new(serving),
         }
@@ -94,8 +94,8 @@ impl Proxy {
     }
 
     fn renew(&self) -> Svid {
-        let svid = self.authority.svid();
-        self.credentials.replace(self.authority.roots(), Some(&svid)).expect("replaced");
+        let svid = self.ca.svid();
+        self.credentials.replace(self.ca.roots(), Some(&svid)).expect("replaced");
         svid
     }
 }
@@ -121,28 +121,28 @@ async fn a_workload_gets_its_certificate_and_each_new_one() {
     let proxy = Proxy::start();
     let mut client = SpiffeWorkloadApiClient::new(proxy.connect().await);
     let mut svids = client.fetch_x509svid(with_header(X509svidRequest {})).await.expect("a stream").into_inner();
-    let mut shown = proxy.credentials.svid().expect("there");
+    let mut current_svid = proxy.credentials.svid().expect("there");
     for _ in 0..2 {
         let response = svids.message().await.expect("no error").expect("a response");
         let [svid] = &response.svids[..] else { panic!("{} SVIDs", response.svids.len()) };
-        assert_eq!((&*svid.spiffe_id, &svid.x509_svid[..]), (ID, &*shown.chain()[0]));
-        assert_eq!(svid.bundle[..], *proxy.authority.roots().roots()[0]);
+        assert_eq!((&*svid.spiffe_id, &svid.x509_svid[..]), (ID, &*current_svid.chain()[0]));
+        assert_eq!(svid.bundle[..], *proxy.ca.roots().roots()[0]);
         let key = KeyPair::try_from(&svid.x509_svid_key[..]).expect("PKCS#8");
-        assert_eq!(key.serialize_der(), shown.private_key());
-        shown = proxy.renew();
+        assert_eq!(key.serialize_der(), current_svid.private_key());
+        current_svid = proxy.renew();
     }
     let mut bundles =
         client.fetch_x509_bundles(with_header(X509BundlesRequest {})).await.expect("a stream").into_inner();
     let response = bundles.message().await.expect("no error").expect("a response");
-    assert_eq!(response.bundles["spiffe://cluster.local"][..], *proxy.authority.roots().roots()[0]);
+    assert_eq!(response.bundles["spiffe://cluster.local"][..], *proxy.ca.roots().roots()[0]);
 }
 
 #[tokio::test]
-async fn a_request_without_the_header_is_refused() {
+async fn a_request_without_the_header_is_rejected() {
     let proxy = Proxy::start();
     let mut client = SpiffeWorkloadApiClient::new(proxy.connect().await);
-    let refused = client.fetch_x509svid(X509svidRequest {}).await.expect_err("refused");
-    assert_eq!(refused.code(), Code::InvalidArgument);
+    let rejected = client.fetch_x509svid(X509svidRequest {}).await.expect_err("rejected");
+    assert_eq!(rejected.code(), Code::InvalidArgument);
 }
 
 /// Name and content of a packed secret: a certificate chain, or nothing for roots.
@@ -163,21 +163,21 @@ async fn sds_sends_secrets_by_name_and_again_at_each_change() {
     let proxy = Proxy::start();
     let mut client = SecretDiscoveryServiceClient::new(proxy.connect().await);
     let (requests, receiver) = mpsc::channel(4);
-    let ask = |names: &[&str], nonce: &str| DiscoveryRequest {
+    let request_for = |names: &[&str], nonce: &str| DiscoveryRequest {
         resource_names: names.iter().map(ToString::to_string).collect(),
         response_nonce: nonce.to_owned(),
         ..Default::default()
     };
-    requests.send(ask(&["default", "ROOTCA"], "")).await.expect("open");
+    requests.send(request_for(&["default", "ROOTCA"], "")).await.expect("open");
     let mut responses = client.stream_secrets(ReceiverStream::new(receiver)).await.expect("a stream").into_inner();
-    let mut shown = proxy.credentials.svid().expect("there");
+    let mut current_svid = proxy.credentials.svid().expect("there");
     for _ in 0..2 {
         let response = responses.message().await.expect("no error").expect("a response");
         let secrets: Vec<_> = response.resources.iter().map(read).collect();
-        assert_eq!(secrets, [("ROOTCA".to_owned(), None), ("default".to_owned(), Some(pem(&shown)))]);
-        // The acknowledgement is not answered: the next response is that of the renewal.
-        requests.send(ask(&["default", "ROOTCA"], &response.nonce)).await.expect("open");
-        shown = proxy.renew();
+        assert_eq!(secrets, [("ROOTCA".to_owned(), None), ("default".to_owned(), Some(pem(&current_svid)))]);
+        // The ACK gets no response: the next response is that of the renewal.
+        requests.send(request_for(&["default", "ROOTCA"], &response.nonce)).await.expect("open");
+        current_svid = proxy.renew();
     }
 }
 
@@ -196,11 +196,11 @@ async fn delta_sds_sends_what_is_subscribed() {
     }
     let requests = stream::iter([subscribe("spiffe://cluster.local/ns/default/sa/other")]).chain(stream::pending());
     let mut responses = client.delta_secrets(requests).await.expect("a stream").into_inner();
-    let refused = responses.message().await.expect_err("another's identity");
-    assert!(refused.code() == Code::PermissionDenied && refused.message().contains(ID), "{refused}");
+    let rejected = responses.message().await.expect_err("another's identity");
+    assert!(rejected.code() == Code::PermissionDenied && rejected.message().contains(ID), "{rejected}");
 }
 
-/// The code of the refusal, or the number of identities.
+/// The code of the denial, or the number of identities.
 async fn outcome(identities: &Arc<Identities>, uid: u32) -> Result<usize, Code> {
     let caller = Caller { uid, selectors: [format!("unix:uid:{uid}")].into() };
     let current = identities.follow(caller).next().await;
@@ -209,19 +209,19 @@ async fn outcome(identities: &Arc<Identities>, uid: u32) -> Result<usize, Code> 
 
 #[tokio::test]
 async fn an_identity_is_for_its_user() {
-    let authority = Authority::new();
+    let ca = TestCa::new();
     let directory = tempfile::tempdir().expect("a directory");
-    let credentials = Credentials::new(authority.roots(), Some(authority.svid())).expect("credentials");
+    let credentials = Credentials::new(ca.roots(), Some(ca.svid())).expect("credentials");
     let (known, identities) = identities(&credentials, directory.path());
     let own = rustix::process::geteuid().as_raw();
     for (uid, expected) in [(own, Ok(1)), (0, Ok(1)), (own + 1, Err(Code::PermissionDenied))] {
         assert_eq!(outcome(&identities, uid).await, expected, "{uid}");
     }
-    // An entry for the proxy's own user takes the place of the proxy's identity. Here no server issues its certificate.
+    // An entry for the proxy's own user replaces the proxy's identity. Here no server issues its certificate.
     let identity = ID.parse().expect("valid");
     let entry = entries::Entry { name: "default/db".to_owned(), identity, selectors: vec![format!("unix:uid:{own}")] };
     known.send_replace(Some(Arc::new([entry])));
     assert_eq!(outcome(&identities, own).await, Err(Code::Unavailable));
     known.send_replace(None);
-    assert_eq!(outcome(&identities, own).await, Err(Code::Unavailable), "it is not known who gets what");
+    assert_eq!(outcome(&identities, own).await, Err(Code::Unavailable), "the registration entries are not known yet");
 }

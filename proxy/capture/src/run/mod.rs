@@ -25,20 +25,20 @@ use rustix::process::Signal;
 use tokio::{process::Child, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::namespace_holder::{PROGRAMS, feed};
+pub(crate) use self::namespace_holder::{SYSTEM_PATH, run_with_input};
 pub use self::network::Network;
 use self::signals::Signals;
 
 /// The processes that `meshstore run` starts besides the program.
 #[derive(Debug, clap::Subcommand)]
-pub enum Part {
+pub enum HelperProcess {
     /// Holds the network namespace of a program
     NamespaceHolder(namespace_holder::Args),
     /// Becomes the program
     Program(program::Args),
 }
 
-impl Part {
+impl HelperProcess {
     /// Does the work of this process.
     pub fn run(self) -> anyhow::Result<()> {
         match self {
@@ -73,14 +73,14 @@ pub async fn run(
                 Err(error) => Err(error),
             }
         }
-        ended = &mut proxy => Err(early(ended)),
+        result = &mut proxy => Err(early_exit(result)),
         () = signals.terminated() => Ok(None),
     };
-    program.ended.cancel();
+    program.exited.cancel();
     stop.cancel();
     if !proxy.is_finished() {
         // The program has exited, so a later failure of its proxy no longer matters.
-        let _ended = proxy.await;
+        let _exited = proxy.await;
     }
     if let Some(network) = network {
         network.close().await;
@@ -96,7 +96,7 @@ async fn follow(
     mut network: Option<&mut Network>,
     (program, stop): (&Program, &CancellationToken),
 ) -> anyhow::Result<ExitStatus> {
-    let mut is_told = false;
+    let mut is_signalled = false;
     let mut failure = None;
     loop {
         tokio::select! {
@@ -108,13 +108,13 @@ async fn follow(
                 Signal::TERM if !stop.is_cancelled() => stop.cancel(),
                 signal => processes::signal(&child, signal),
             },
-            () = program.should_end.cancelled(), if !is_told => {
-                is_told = true;
+            () = program.should_exit.cancelled(), if !is_signalled => {
+                is_signalled = true;
                 processes::signal(&child, Signal::TERM);
             }
             reason = network::lost(network.as_deref_mut()), if failure.is_none() => failure = Some(reason),
-            ended = &mut *proxy, if failure.is_none() => {
-                failure = Some(early(ended));
+            result = &mut *proxy, if failure.is_none() => {
+                failure = Some(early_exit(result));
                 processes::signal(&child, Signal::TERM);
             }
         }
@@ -122,8 +122,8 @@ async fn follow(
 }
 
 /// Why the proxy has exited before the program.
-fn early(ended: Result<Result<(), ProxyError>, tokio::task::JoinError>) -> anyhow::Error {
-    match ended {
+fn early_exit(result: Result<Result<(), ProxyError>, tokio::task::JoinError>) -> anyhow::Error {
+    match result {
         Ok(Err(error)) => error.into(),
         Ok(Ok(())) => anyhow!("the proxy exited early"),
         Err(error) => anyhow::Error::from(error).context("the proxy has failed"),

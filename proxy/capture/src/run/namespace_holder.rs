@@ -24,15 +24,15 @@ use rustix::{
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::processes::{end_all, network_of};
+use super::processes::{network_of, terminate_all};
 use crate::fd_passing::{receive, send};
 
 /// The port to which the program's connections are redirected.
 pub(super) const PORT: u16 = 15001;
 /// Sockets that the proxy gets at a time, for connections to the program.
 const SOCKETS: usize = 16;
-/// The `sbin` directories. Users may not have these directories in their PATH.
-pub(crate) const PROGRAMS: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin";
+/// The PATH for `ip` and `nft`. A user's own PATH may lack the `sbin` directories.
+pub(crate) const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin";
 /// Programs connect from this address, unless they connect to loopback.
 const SOURCE: &str = "169.254.99.1/32";
 const SOURCE_V6: &str = "fd6d:6573:6873::1/128";
@@ -83,17 +83,25 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
             break;
         }
     }
-    end_all(&network_of("self")?);
+    terminate_all(&network_of("self")?);
     Ok(())
 }
 
 /// Sets up the namespace. Returns the listeners, the two sockets for DNS, and a directory for the proxy's files.
 fn prepare(args: &Args) -> anyhow::Result<Vec<OwnedFd>> {
-    feed("ip", &["-batch", "-"], &format!("link set lo up\naddress add {SOURCE} dev lo\nroute add default dev lo\n"))?;
+    run_with_input(
+        "ip",
+        &["-batch", "-"],
+        &format!("link set lo up\naddress add {SOURCE} dev lo\nroute add default dev lo\n"),
+    )?;
     if args.ipv6 {
-        feed("ip", &["-6", "-batch", "-"], &format!("address add {SOURCE_V6} dev lo\nroute add default dev lo\n"))?;
+        run_with_input(
+            "ip",
+            &["-6", "-batch", "-"],
+            &format!("address add {SOURCE_V6} dev lo\nroute add default dev lo\n"),
+        )?;
     }
-    feed("nft", &["-f", "-"], RULES)?;
+    run_with_input("nft", &["-f", "-"], RULES)?;
     use_own_dns(&args.namespace, &args.cluster_domain).context("cannot give the program a resolv.conf of its own")?;
     let mut listeners = proxy::listen((Ipv4Addr::LOCALHOST, PORT).into(), args.listeners).context("cannot listen")?;
     if args.ipv6 {
@@ -110,9 +118,9 @@ fn prepare(args: &Args) -> anyhow::Result<Vec<OwnedFd>> {
 }
 
 /// Runs a program with this input.
-pub(crate) fn feed(program: &str, arguments: &[&str], input: &str) -> anyhow::Result<()> {
+pub(crate) fn run_with_input(program: &str, arguments: &[&str], input: &str) -> anyhow::Result<()> {
     let mut command = Command::new(program);
-    command.args(arguments).env("PATH", PROGRAMS).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    command.args(arguments).env("PATH", SYSTEM_PATH).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = match command.spawn() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let package = if program == "nft" { "nftables" } else { "iproute2" };
@@ -120,7 +128,7 @@ pub(crate) fn feed(program: &str, arguments: &[&str], input: &str) -> anyhow::Re
         }
         spawned => spawned.with_context(|| format!("cannot run {program}"))?,
     };
-    // If it fails, its own error tells more.
+    // If it fails, its own error has the reason.
     let _written = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
     let output = child.wait_with_output()?;
     if !output.status.success() {
@@ -176,9 +184,9 @@ fn resolv_conf(host: &str, namespace: &str, domain: &str) -> String {
 /// The host's nsswitch.conf, if it resolves host names by other sources than DNS.
 fn nsswitch_conf(host: &str) -> Option<String> {
     let is_hosts = |line: &&str| line.trim_start().starts_with("hosts:");
-    let asks_others = host.lines().find(is_hosts)?.split_whitespace().any(|word| word == "resolve");
+    let uses_resolved = host.lines().find(is_hosts)?.split_whitespace().any(|word| word == "resolve");
     let own = |line: &str| if is_hosts(&line) { "hosts: files dns\n".to_owned() } else { format!("{line}\n") };
-    asks_others.then(|| host.lines().map(own).collect())
+    uses_resolved.then(|| host.lines().map(own).collect())
 }
 
 #[cfg(test)]
@@ -186,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_asked_from_the_proxy_and_completed_as_before() {
+    fn the_proxy_is_the_nameserver_and_search_domains_are_kept() {
         let host = "# by hand\nnameserver 10.0.0.1\nsearch corp.example\noptions ndots:2\n";
         let own = "nameserver 127.0.0.1\nsearch shop.svc.cluster.local svc.cluster.local cluster.local corp.example\noptions ndots:2\n";
         assert_eq!(resolv_conf(host, "shop", "cluster.local"), own);
@@ -197,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rules_lead_to_the_port_of_the_proxy() {
+    fn the_rules_redirect_to_the_port_of_the_proxy() {
         assert!(RULES.contains(&format!("redirect to :{PORT}\n")));
     }
 }

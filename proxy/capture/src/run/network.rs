@@ -42,10 +42,10 @@ pub struct Network {
     /// The other end of the namespace holder's standard input.
     socket: Arc<OwnedFd>,
     /// Is cancelled when the thread that passes sockets on has exited, also by a panic.
-    passing_ended: CancellationToken,
+    passing_stopped: CancellationToken,
     identity: PathBuf,
     /// Whether it also has a user namespace, which an unprivileged user needs.
-    has_users: bool,
+    has_user_namespace: bool,
     capture: Arc<Capture>,
     directory: OwnedFd,
 }
@@ -69,11 +69,11 @@ impl Network {
         namespace: &Namespace,
         domain: &ClusterDomain,
         workers: usize,
-        has_users: bool,
+        has_user_namespace: bool,
     ) -> anyhow::Result<Self> {
         let (socket, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         let mut command = Command::new("unshare");
-        if has_users {
+        if has_user_namespace {
             command.args(["--map-current-user", "--keep-caps"]);
         }
         let binary = std::env::current_exe().context("cannot find the path of this binary")?;
@@ -92,16 +92,16 @@ impl Network {
         let (requests, queue) = mpsc::channel(REQUESTS_MAX);
         let (ready, first) = oneshot::channel();
         let other = socket.clone();
-        let passing_ended = CancellationToken::new();
-        let guard = passing_ended.clone().drop_guard();
+        let passing_stopped = CancellationToken::new();
+        let guard = passing_stopped.clone().drop_guard();
         thread::Builder::new().name("program-sockets".to_owned()).spawn(move || {
             let _guard = guard;
-            pass_on(&other, ready, queue);
+            forward_sockets(&other, ready, queue);
         })?;
         let first = timeout(READY_DEADLINE, first).await.context("timed out waiting for the network namespace")?;
         let (text, files) = first.context("the namespace holder does not respond")??;
         if text != "ready" {
-            return Err(if text.is_empty() { refusal(&mut holder).await } else { anyhow!(text) });
+            return Err(if text.is_empty() { unshare_error(&mut holder).await } else { anyhow!(text) });
         }
         if let Some(errors) = holder.stderr.take() {
             // From now on, only a failure or a panic of the namespace holder writes there.
@@ -111,7 +111,15 @@ impl Network {
         let id = holder.id().context("the namespace holder has exited")?;
         let (capture, directory) = sort(files, requests).context("the namespace holder sent too few sockets")?;
         let identity = processes::network_of(&id.to_string())?;
-        Ok(Self { holder, socket, passing_ended, identity, has_users, capture: Arc::new(capture), directory })
+        Ok(Self {
+            holder,
+            socket,
+            passing_stopped,
+            identity,
+            has_user_namespace,
+            capture: Arc::new(capture),
+            directory,
+        })
     }
 
     /// The sockets for the proxy.
@@ -130,7 +138,7 @@ impl Network {
     /// The start of a command that runs in the namespace, without its program.
     pub(super) fn enter(&self) -> Command {
         let mut command = Command::new("nsenter");
-        if self.has_users {
+        if self.has_user_namespace {
             command.args(["--user", "--preserve-credentials"]);
         }
         let holder = self.holder.id().unwrap_or_default().to_string();
@@ -141,11 +149,11 @@ impl Network {
     /// Terminates all processes in the namespace.
     pub(super) async fn close(mut self) {
         // The namespace holder reads the end of its standard input.
-        let _gone = shutdown(&*self.socket, Shutdown::Both);
+        let _closed = shutdown(&*self.socket, Shutdown::Both);
         if !matches!(timeout(CLOSE_DEADLINE, self.holder.wait()).await, Ok(Ok(status)) if status.success()) {
             // It was killed from outside.
             let identity = self.identity.clone();
-            let _ended = tokio::task::spawn_blocking(move || processes::end_all(&identity)).await;
+            let _exited = tokio::task::spawn_blocking(move || processes::terminate_all(&identity)).await;
         }
     }
 }
@@ -157,17 +165,17 @@ pub(super) async fn lost(network: Option<&mut Network>) -> anyhow::Error {
     let reason = tokio::select! {
         biased;
         _status = network.holder.wait() => "the process that holds the program's network namespace was killed",
-        () = network.passing_ended.cancelled() => "task program-sockets exited early, or the namespace holder was killed",
+        () = network.passing_stopped.cancelled() => "task program-sockets exited early, or the namespace holder was killed",
     };
     let identity = network.identity.clone();
-    drop(tokio::task::spawn_blocking(move || processes::end_all(&identity)));
+    drop(tokio::task::spawn_blocking(move || processes::terminate_all(&identity)));
     anyhow!(reason)
 }
 
 type FirstSocketsSender = oneshot::Sender<io::Result<(String, Vec<OwnedFd>)>>;
 
 /// Passes sockets of the namespace holder on to the proxy, until one of them has exited.
-fn pass_on(holder: &OwnedFd, ready: FirstSocketsSender, mut requests: mpsc::Receiver<SocketRequest>) {
+fn forward_sockets(holder: &OwnedFd, ready: FirstSocketsSender, mut requests: mpsc::Receiver<SocketRequest>) {
     if ready.send(receive(holder)).is_err() {
         return;
     }
@@ -176,7 +184,7 @@ fn pass_on(holder: &OwnedFd, ready: FirstSocketsSender, mut requests: mpsc::Rece
         if sockets.is_empty() {
             match send(holder, "sockets", &[]).and_then(|()| receive(holder)) {
                 Ok((_, more)) => sockets = more,
-                Err(error) => return tracing::debug!(%error, "the program's network namespace is gone"),
+                Err(error) => return tracing::debug!(%error, "the program's network namespace no longer exists"),
             }
         }
         let Some(socket) = sockets.pop() else { return };
@@ -196,12 +204,12 @@ fn sort(mut files: Vec<OwnedFd>, sockets: mpsc::Sender<SocketRequest>) -> Option
 }
 
 /// Why `unshare` has failed.
-async fn refusal(holder: &mut Child) -> anyhow::Error {
+async fn unshare_error(holder: &mut Child) -> anyhow::Error {
     let mut text = String::new();
     if let Some(errors) = &mut holder.stderr {
         let _read = errors.read_to_string(&mut text).await;
     }
-    let _ended = holder.wait().await;
+    let _exited = holder.wait().await;
     let text = text.lines().next().unwrap_or("unshare has failed").to_owned();
     anyhow!(
         "{text}: allow user namespaces (sysctl kernel.apparmor_restrict_unprivileged_userns=0 on Ubuntu), or run this \

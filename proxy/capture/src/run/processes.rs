@@ -22,19 +22,19 @@ pub(super) fn network_of(process: &str) -> std::io::Result<PathBuf> {
 }
 
 /// Terminates all processes in a network namespace except this one: by SIGTERM, then by SIGKILL.
-pub(super) fn end_all(network: &Path) {
+pub(super) fn terminate_all(network: &Path) {
     for (signal, deadline) in [(Signal::TERM, STOP_DEADLINE), (Signal::KILL, KILL_DEADLINE)] {
         let end = Instant::now() + deadline;
-        let mut told = Vec::new();
+        let mut signalled = Vec::new();
         loop {
             let left = members(network);
             if left.is_empty() {
                 return;
             }
-            for process in left.into_iter().filter(|process| !told.contains(process)).collect::<Vec<_>>() {
+            for process in left.into_iter().filter(|process| !signalled.contains(process)).collect::<Vec<_>>() {
                 // An error means that it has just exited.
-                let _gone = kill_process(process, signal);
-                told.push(process);
+                let _exited = kill_process(process, signal);
+                signalled.push(process);
             }
             if Instant::now() > end {
                 break;
@@ -58,6 +58,6 @@ fn members(network: &Path) -> Vec<Pid> {
 pub(super) fn signal(child: &Child, signal: Signal) {
     if let Some(process) = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw) {
         // An error means that it has just exited.
-        let _gone = kill_process(process, signal);
+        let _exited = kill_process(process, signal);
     }
 }

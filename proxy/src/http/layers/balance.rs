@@ -66,7 +66,7 @@ impl Handle for Balance {
                 if let Some(spans) = &mut exchange.stats.spans {
                     spans.end(Err(failure.reason()));
                 }
-                Err(exchange.note_no_response(failure))
+                Err(exchange.record_no_response(failure))
             }
         }
     }

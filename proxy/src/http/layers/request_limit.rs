@@ -17,7 +17,7 @@ impl<S: Handle> Handle for WithRequestLimit<S> {
         let limit = cluster.config.thresholds.requests;
         let permit = cluster.breakers.acquire(Resource::Requests, limit).ok_or(Failure::Overflow)?;
         if exchange.stats.attempts == 0 {
-            cluster.breakers.note_request(&cluster.config.thresholds);
+            cluster.breakers.record_request(&cluster.config.thresholds);
         }
         exchange.permit = Some(permit);
         self.0.handle(exchange).await

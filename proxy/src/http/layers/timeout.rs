@@ -17,7 +17,7 @@ impl<S: Handle> Handle for WithTimeout<S> {
         let deadline = Instant::now() + limit;
         let mut response = timeout_at(deadline, self.0.handle(exchange))
             .await
-            .map_err(|_| exchange.note_no_response(Failure::Timeout))??;
+            .map_err(|_| exchange.record_no_response(Failure::Timeout))??;
         response.body_mut().until(deadline);
         Ok(response)
     }
@@ -32,7 +32,7 @@ impl<S: Handle> Handle for WithTryTimeout<S> {
             None => self.0.handle(exchange).await,
             Some(limit) => timeout(limit, self.0.handle(exchange))
                 .await
-                .map_err(|_| exchange.note_no_response(Failure::TryTimeout))?,
+                .map_err(|_| exchange.record_no_response(Failure::TryTimeout))?,
         }
     }
 }

@@ -6,14 +6,14 @@ use types::{
 };
 
 /// Upper bounds of the buckets, for milliseconds and bytes. Reports have the same buckets.
-const EDGES: [f64; Durations::MESH.len()] = {
-    let mut edges = [0.0; Durations::MESH.len()];
+const BUCKET_BOUNDS: [f64; Durations::MESH.len()] = {
+    let mut bounds = [0.0; Durations::MESH.len()];
     let mut index = 0;
-    while index < edges.len() {
-        edges[index] = Durations::MESH[index].as_secs_f64() * 1_000.0;
+    while index < bounds.len() {
+        bounds[index] = Durations::MESH[index].as_secs_f64() * 1_000.0;
         index += 1;
     }
-    edges
+    bounds
 };
 
 /// Counts values by size.
@@ -21,14 +21,14 @@ const EDGES: [f64; Durations::MESH.len()] = {
 pub(crate) struct Histogram {
     sum: f64,
     count: u64,
-    buckets: [u64; EDGES.len()],
+    buckets: [u64; BUCKET_BOUNDS.len()],
 }
 
 impl Histogram {
     pub(super) fn observe(&mut self, value: f64) {
         self.sum += value;
         self.count += 1;
-        if let Some(bucket) = self.buckets.get_mut(EDGES.partition_point(|edge| *edge < value)) {
+        if let Some(bucket) = self.buckets.get_mut(BUCKET_BOUNDS.partition_point(|bound| *bound < value)) {
             *bucket += 1;
         }
     }
@@ -57,21 +57,21 @@ impl Histogram {
 
     /// Adds the buckets to `counts`. The last one has no upper bound.
     pub(crate) fn add_to(&self, counts: &mut Vec<u64>) {
-        counts.resize(EDGES.len() + 1, 0);
+        counts.resize(BUCKET_BOUNDS.len() + 1, 0);
         counts.iter_mut().zip(self.buckets.into_iter().chain([self.beyond()])).for_each(|(count, more)| *count += more);
     }
 
     pub(super) fn write(&self, family: &mut Family<'_>, labels: Labels<'_>) {
         let mut total = 0;
-        let buckets = EDGES.into_iter().zip(self.buckets).map(|(edge, count)| {
+        let buckets = BUCKET_BOUNDS.into_iter().zip(self.buckets).map(|(bound, count)| {
             total += count;
             // `1.0` rather than `1`: the canonical form of OpenMetrics.
-            (format!("{edge:?}"), total)
+            (format!("{bound:?}"), total)
         });
         family.distribution(labels, buckets, self.sum, self.count);
     }
 
-    /// The values above the last edge.
+    /// The values above the last bound.
     fn beyond(&self) -> u64 {
         self.count - self.buckets.iter().sum::<u64>()
     }
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn the_buckets_are_those_of_istio() {
-        assert_eq!(EDGES[..5], [0.5, 1.0, 5.0, 10.0, 25.0]);
-        assert_eq!(EDGES.last(), Some(&3_600_000.0));
+        assert_eq!(BUCKET_BOUNDS[..5], [0.5, 1.0, 5.0, 10.0, 25.0]);
+        assert_eq!(BUCKET_BOUNDS.last(), Some(&3_600_000.0));
     }
 }

@@ -12,7 +12,7 @@ impl Telemetry {
             RequestProtocol::Http => "http",
             RequestProtocol::Grpc => "grpc",
         };
-        let mut labels = self.end_labels(key.direction, key.source, key.destination);
+        let mut labels = self.peer_label_pairs(key.direction, key.source, key.destination);
         labels.push((istio_labels::PROTOCOL.into(), protocol.to_owned()));
         labels.push((istio_labels::RESPONSE_CODE.into(), key.status.to_string()));
         labels.push((
@@ -24,29 +24,29 @@ impl Telemetry {
     }
 
     pub(super) fn tcp_labels(&self, key: TcpKey) -> Labels {
-        let mut labels = self.end_labels(key.direction, key.source, key.destination);
+        let mut labels = self.peer_label_pairs(key.direction, key.source, key.destination);
         labels.push((istio_labels::PROTOCOL.into(), "tcp".to_owned()));
         labels.push((istio_labels::RESPONSE_FLAGS.into(), key.flags.text()));
         labels
     }
 
     /// Source and destination, as seen from this proxy.
-    fn end_labels(&self, direction: Direction, source: PeerLabelsId, destination: PeerLabelsId) -> Labels {
-        let (from, to) = self.ends(direction, source, destination);
+    fn peer_label_pairs(&self, direction: Direction, source: PeerLabelsId, destination: PeerLabelsId) -> Labels {
+        let (from, to) = self.source_and_destination(direction, source, destination);
         let (reporter, peer) = match direction {
             Direction::Outbound => ("source", &to),
             Direction::Inbound => ("destination", &from),
         };
         let mut labels: Labels = vec![(istio_labels::REPORTER.into(), reporter.to_owned())];
-        add_end(&mut labels, istio_labels::SOURCE, &from);
-        add_end(&mut labels, istio_labels::DESTINATION, &to);
+        add_peer(&mut labels, istio_labels::SOURCE, &from);
+        add_peer(&mut labels, istio_labels::DESTINATION, &to);
         add(&mut labels, istio_labels::SERVICE, [&to.service.host, &to.service.name, &to.service.namespace]);
         labels.push((istio_labels::SECURITY_POLICY.into(), security(direction, peer).to_owned()));
         labels
     }
 }
 
-/// Unlike Istio's sidecars, a caller's proxy tells whether it used mutual TLS. It does not know when no connection was
+/// Unlike Istio's sidecars, a caller's proxy reports whether it used mutual TLS. It does not know when no connection was
 /// established.
 fn security(direction: Direction, peer: &PeerLabels) -> &'static str {
     match direction {
@@ -56,12 +56,12 @@ fn security(direction: Direction, peer: &PeerLabels) -> &'static str {
     }
 }
 
-fn add_end(labels: &mut Labels, names: [&'static str; 8], end: &PeerLabels) {
-    let workload = &end.workload;
+fn add_peer(labels: &mut Labels, names: [&'static str; 8], peer: &PeerLabels) {
+    let workload = &peer.workload;
     let values = [
         &workload.name,
         &workload.namespace,
-        &end.principal,
+        &peer.principal,
         &workload.app,
         &workload.version,
         workload.canonical_service(),

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_are_named_as_the_format_asks() {
+    fn counters_are_named_as_the_format_requires() {
         for (page, name, end) in
             [(Page::default(), "istio_request_messages_total", 0), (Page::open_metrics(), "istio_request_messages", 1)]
         {

@@ -68,7 +68,7 @@ impl SpanContext {
     }
 }
 
-/// Tells all that follow that the trace is not recorded.
+/// Propagates the decision that the trace is not sampled.
 pub(super) fn write_unsampled(headers: &mut HeaderMap, context: Option<SpanContext>) {
     if !headers.contains_key(&TRACEPARENT) {
         let SpanContext { trace, span } =

@@ -19,8 +19,8 @@ use self::{
 };
 use super::Telemetry;
 
-/// With this header, a client asks for a trace of its request.
-const ASKS: &str = "x-client-trace-id";
+/// With this header, a client requests a trace of its request.
+const CLIENT_TRACE_ID: &str = "x-client-trace-id";
 
 /// The recorded trace of one request.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ impl Trace {
     pub(crate) fn begin(config: &HttpConfig, headers: &mut HeaderMap) -> Option<Self> {
         let tracing = config.tracing.as_ref()?;
         let incoming = Incoming::read(headers);
-        let is_sampled = incoming.sampled.unwrap_or_else(|| tracing.samples(headers.contains_key(ASKS)));
+        let is_sampled = incoming.sampled.unwrap_or_else(|| tracing.samples(headers.contains_key(CLIENT_TRACE_ID)));
         if !is_sampled {
             if tracing.propagates {
                 context::write_unsampled(headers, incoming.context);

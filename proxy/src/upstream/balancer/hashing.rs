@@ -1,11 +1,11 @@
 //! Consistent hashing: a ring (Karger et al., 1997) or a Maglev table (Eisenbud et al., 2016).
 //!
-//! - For the same endpoints, a hash leads to the same one as in Envoy. That fixes the hashed texts and the rounding.
+//! - For the same endpoints, a hash maps to the same one as in Envoy. That fixes the hashed texts and the rounding.
 //!   Source: Envoy's `ring_hash` and `maglev` load balancers.
 
 use xds::{HashTable, xxhash};
 
-/// Leads from a hash to the index of a member.
+/// Maps a hash to the index of a member.
 #[derive(Debug)]
 pub(super) enum Table {
     /// Points in order, each with its member. A hash belongs to the next point.
@@ -22,7 +22,7 @@ impl Table {
         }
     }
 
-    /// The member for a hash. Later attempts lead to other slots of the table.
+    /// The member for a hash. Later attempts map to other slots of the table.
     pub(super) fn member(&self, hash: u64, attempt: usize) -> usize {
         let member = match self {
             Self::Ring(points) => {
@@ -58,7 +58,7 @@ fn ring(members: &[(String, f64)], size_min: u32, size_max: u32) -> Vec<(u64, u3
 /// A member's permutation of all slots of a Maglev table. It reaches each one, because the size is a prime number.
 struct Walk {
     member: u32,
-    place: usize,
+    slot: usize,
     step: usize,
     share: f64,
     /// It earns its share in each round, and pays the largest share for a slot.
@@ -70,7 +70,7 @@ fn maglev(members: &[(String, f64)], size: usize) -> Vec<u32> {
     let price = members.iter().map(|(_, share)| *share).fold(0.0, f64::max);
     let walks = (0..).zip(members).map(|(member, (address, share))| {
         let [start, step] = [0, 1].map(|seed| xxhash(seed, address.as_bytes()));
-        Walk { member, place: modulo(start, size), step: modulo(step, size - 1) + 1, share: *share, paid: 0.0 }
+        Walk { member, slot: modulo(start, size), step: modulo(step, size - 1) + 1, share: *share, paid: 0.0 }
     });
     let mut walks: Vec<_> = walks.collect();
     walks.sort_by_key(|walk| &members[walk.member as usize].0);
@@ -80,10 +80,10 @@ fn maglev(members: &[(String, f64)], size: usize) -> Vec<u32> {
     while free > 0 {
         round += 1.0;
         for walk in walks.iter_mut().filter(|walk| round * walk.share >= walk.paid).take(free) {
-            while table[walk.place] != FREE {
-                walk.place = (walk.place + walk.step) % size;
+            while table[walk.slot] != FREE {
+                walk.slot = (walk.slot + walk.step) % size;
             }
-            table[walk.place] = walk.member;
+            table[walk.slot] = walk.member;
             walk.paid += price;
             free -= 1;
         }

@@ -59,7 +59,7 @@ fn requests_spill_over_during_an_ejection_and_return_after_it() {
     let cluster = cluster(config(Wire::default()), &[near, near, far], None);
     let now = Instant::now();
     assert_percents(&cluster, now, &[50, 50, 0]);
-    cluster.note_no_response(address(0));
+    cluster.record_no_response(address(0));
     assert_percents(&cluster, now, &[0, 70, 30]);
     assert_percents(&cluster, now + Duration::from_hours(1), &[50, 50, 0]);
 }
@@ -70,7 +70,7 @@ fn a_request_of_an_earlier_version_ejects_from_the_current_one() {
     let new = cluster(config(Wire::default()), &[Locality::default(); 3], Some(&old));
     let now = Instant::now();
     assert_percents(&new, now, &[33, 33, 33]);
-    old.note_no_response(address(0));
+    old.record_no_response(address(0));
     assert_percents(&new, now, &[0, 50, 50]);
 }
 
@@ -82,7 +82,7 @@ fn a_locality_has_its_share_as_far_as_it_is_healthy() {
     let cluster = cluster(config, &[large, small, small], None);
     let now = Instant::now();
     assert_percents(&cluster, now, &[80, 10, 10]);
-    cluster.note_no_response(address(1));
+    cluster.record_no_response(address(1));
     assert_percents(&cluster, now, &[85, 0, 15]);
 }
 

@@ -12,15 +12,15 @@ use std::{
 /// Attempts to find a free port that no other command has just found.
 const ATTEMPTS: usize = 16;
 
-/// A port that the proxy of this process will open. Until the process exits, no other command takes it.
-pub struct OwnPort {
+/// A port that the proxy of this process will open. Until it is dropped, no other command takes it.
+pub struct ReservedPort {
     /// The port.
     pub number: u16,
     /// An abstract socket whose name reserves the port. The kernel removes it when the process exits.
     _reservation: UnixListener,
 }
 
-impl OwnPort {
+impl ReservedPort {
     /// The wanted port if it is free, or else any free one.
     pub fn find(bind: Ipv4Addr, wanted: Option<u16>) -> io::Result<Self> {
         let candidates = wanted.into_iter().chain([0; ATTEMPTS]);
@@ -47,11 +47,11 @@ mod tests {
 
     #[test]
     fn a_port_that_was_found_is_not_found_again() {
-        let first = OwnPort::find(Ipv4Addr::LOCALHOST, None).expect("a free port");
-        let second = OwnPort::find(Ipv4Addr::LOCALHOST, Some(first.number)).expect("a free port");
+        let first = ReservedPort::find(Ipv4Addr::LOCALHOST, None).expect("a free port");
+        let second = ReservedPort::find(Ipv4Addr::LOCALHOST, Some(first.number)).expect("a free port");
         assert_ne!(first.number, second.number);
         let number = first.number;
         drop(first);
-        assert_eq!(OwnPort::find(Ipv4Addr::LOCALHOST, Some(number)).expect("a free port").number, number);
+        assert_eq!(ReservedPort::find(Ipv4Addr::LOCALHOST, Some(number)).expect("a free port").number, number);
     }
 }

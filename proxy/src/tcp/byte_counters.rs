@@ -11,7 +11,7 @@ use tokio_util::io::InspectReader;
 use crate::io::ByteStream;
 
 /// The bytes that passed a connection, and the time of the last one.
-pub(crate) struct Meter {
+pub(crate) struct ByteCounters {
     epoch: Instant,
     from_client: AtomicU64,
     from_endpoint: AtomicU64,
@@ -19,14 +19,14 @@ pub(crate) struct Meter {
     last: AtomicU64,
 }
 
-impl Default for Meter {
+impl Default for ByteCounters {
     fn default() -> Self {
         let zero = || AtomicU64::new(0);
         Self { epoch: Instant::now(), from_client: zero(), from_endpoint: zero(), last: zero() }
     }
 }
 
-impl Meter {
+impl ByteCounters {
     /// Bytes from the client, and bytes from the endpoint.
     pub(crate) fn bytes(&self) -> (u64, u64) {
         (self.from_client.load(Relaxed), self.from_endpoint.load(Relaxed))
