@@ -109,17 +109,12 @@ impl Servers {
 
     /// Connects to the server that accepts first.
     pub(crate) async fn connect(&self) -> Result<Connection, ServersUnreachable> {
-        let connected = net::first_to_connect(self.in_order(), |server| self.try_server(server)).await;
+        let connected = net::first_to_connect(self.all(), |server| self.try_server(server)).await;
         connected.map_err(|failures| ServersUnreachable(failures.iter().map(ConnectError::to_string).collect()))
     }
 
-    /// All known servers.
-    pub(crate) fn all(&self) -> Vec<ServerAddress> {
-        self.in_order()
-    }
-
     /// All known servers in random order, which spreads proxies over the members. The one that failed last is the last.
-    fn in_order(&self) -> Vec<ServerAddress> {
+    pub(crate) fn all(&self) -> Vec<ServerAddress> {
         let known = self.0.known.lock();
         let mut servers = self.0.configured.clone();
         servers.extend(known.learned.iter().filter(|server| !self.0.configured.contains(server)).cloned());
@@ -163,7 +158,7 @@ impl Servers {
                 WorkloadsClient::new(connection.channel).await_proxies(AwaitProxiesRequest { revision }).await;
             response.map(drop).map_err(|status| net::call_error(&status))
         };
-        let mut responses: FuturesUnordered<_> = self.in_order().into_iter().map(await_member).collect();
+        let mut responses: FuturesUnordered<_> = self.all().into_iter().map(await_member).collect();
         while let Some(response) = responses.next().await {
             if let Err(error) = response {
                 tracing::debug!(error, "a member did not confirm that its proxies acknowledged the change");
@@ -215,7 +210,7 @@ mod tests {
     }
 
     fn sorted(servers: &Servers) -> Vec<String> {
-        let mut all: Vec<_> = servers.in_order().iter().map(ToString::to_string).collect();
+        let mut all: Vec<_> = servers.all().iter().map(ToString::to_string).collect();
         all.sort();
         all
     }
@@ -234,6 +229,6 @@ mod tests {
         assert_eq!(sorted(&first), expected);
 
         first.mark_failed("10.0.0.1:15012".parse().expect("an address"));
-        assert_eq!(first.in_order()[1].to_string(), "10.0.0.1:15012");
+        assert_eq!(first.all()[1].to_string(), "10.0.0.1:15012");
     }
 }
