@@ -7,7 +7,7 @@ use std::{
 
 use xds::{Flags, Record, TcpConfig};
 
-use super::counters::ByteCounters;
+use super::byte_counters::ByteCounters;
 use crate::{
     downstream::Downstream,
     telemetry::{PeerLabelsId, TagsId, TcpKey},
