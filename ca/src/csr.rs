@@ -86,7 +86,7 @@ fn request_der(pem: &str) -> Result<Vec<u8>, CsrError> {
     }
 }
 
-/// The verification algorithm for a kind of key, its curve and the signature's algorithm. Verification itself refuses RSA
+/// The verification algorithm for a kind of key, its curve and the signature's algorithm. Verification itself rejects RSA
 /// keys below 2048 bits.
 fn algorithm(key: &str, curve: Option<&str>, signed_with: &str) -> Option<&'static dyn VerificationAlgorithm> {
     const EC: &str = "1.2.840.10045.2.1";

@@ -17,7 +17,7 @@ use crate::{
     RotationStep, Time, TokenId, csr, der,
 };
 
-/// When the ledger is founded; its issuing certificate ends 30 days later.
+/// When the ledger is created; its issuing certificate expires 30 days later.
 const START: u64 = 1_800_000_000;
 const KEY: [u8; 20] = [7; 20];
 /// Seconds of a step of a command's clock.
@@ -35,7 +35,7 @@ pub fn command(bytes: &[u8]) {
     }
 }
 
-/// Reads `bytes` as the certificate request of a caller who is not known yet, as it is and as what its PEM holds.
+/// Reads `bytes` as the certificate request of an unauthenticated client, as it is and as what its PEM holds.
 pub fn request(bytes: &[u8]) {
     // A refusal is as good a response as any.
     let _key = std::str::from_utf8(bytes).map(csr::public_key);
@@ -45,7 +45,7 @@ pub fn request(bytes: &[u8]) {
 }
 
 /// Applies the commands that `bytes` are to a ledger, in the batches that they say; and to another ledger each alone, which
-/// in the end holds the same. What is issued has the identity that was asked for and a place of its own, is well formed, and a
+/// in the end holds the same. What is issued has the identity that was requested and its own log entry, is well formed, and a
 /// token is good for one.
 ///
 /// # Panics
@@ -117,7 +117,7 @@ fn one(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<LedgerCommand
             issuer_not_after: expires(next()),
             sealed_key: Bytes::from_static(b"sealed"),
             sealed_active_key: Bytes::from_static(b"sealed too"),
-            asked: next() % 2 == 1,
+            requested: next() % 2 == 1,
             reason: String::new(),
         }),
         8 => {
@@ -156,7 +156,7 @@ fn one(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<LedgerCommand
 
 fn order(time: Time, next: &mut impl FnMut() -> u8) -> Issue {
     let caller = next();
-    let asked = next();
+    let requested = next();
     let names = next();
     let caller = match caller % 7 {
         0 => Caller::Token(hash(caller / 4)),
@@ -185,7 +185,7 @@ fn order(time: Time, next: &mut impl FnMut() -> u8) -> Issue {
         profile: Profile::SvidV1,
         issuer_key: issuer(names / 24),
         caller,
-        spiffe_id: account(asked),
+        spiffe_id: account(requested),
         dns,
         ips: vec![[127, 0, 0, 1].into(); usize::from(names / 12 % 2)],
         spki,
@@ -270,7 +270,7 @@ impl Kept {
             assert_eq!(read, *command);
             match (self.ledger.apply(&mut batch, self.index, read).expect("rows of its own"), command) {
                 (Ok(LedgerResponse::Issued(entry_number)), LedgerCommand::Issue(issue)) => {
-                    // The same request may be answered again.
+                    // The same request may get the same response again.
                     let is_new = self.numbers.insert(entry_number.get());
                     if let (true, Caller::Token(hash) | Caller::TracedToken(hash)) = (is_new, &issue.caller) {
                         assert!(self.used.insert(*hash), "a token is good for one");
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_request_is_read_or_refused() {
+    fn a_damaged_request_is_read_or_rejected() {
         let pem = crate::testing::csr();
         assert!(csr::public_key(&pem).is_ok());
         request(pem.as_bytes());

@@ -83,12 +83,12 @@ impl IstioCertificateService for CertificateService {
         let connection = request.extensions().get::<PeerInfo>().cloned();
         let connection = connection.ok_or_else(|| Status::internal("the connection's peer is not known"))?;
         let IstioCertificateRequest { csr, validity_duration, metadata } = request.into_inner();
-        let ttl = u64::try_from(validity_duration).ok().filter(|&asked| asked > 0).map(Duration::from_secs);
+        let ttl = u64::try_from(validity_duration).ok().filter(|&requested| requested > 0).map(Duration::from_secs);
         let id = if token.is_none() { peer_id(&connection)? } else { None };
-        let program = metadata.as_ref().and_then(programs::asked).transpose()?;
+        let program = metadata.as_ref().and_then(programs::requested).transpose()?;
         let issued = match (token, id, program) {
-            (None, Some(proxy), Some(asked)) => {
-                let (identity, evidence) = asked.check(&self.policy, proxy, connection.serial)?;
+            (None, Some(proxy), Some(requested)) => {
+                let (identity, evidence) = requested.check(&self.policy, proxy, connection.serial)?;
                 self.issuer.issue_to_program(identity, evidence, csr, ttl).await
             }
             (Some(_), _, Some(_)) => {
@@ -222,7 +222,7 @@ fn invalid(error: types::IdentityError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// Reads the field `ttl_seconds`, in which 0 asks for the default.
+/// Reads the field `ttl_seconds`, in which 0 means the default.
 fn requested_ttl(seconds: i64) -> Result<Option<Duration>, Status> {
     let seconds = u64::try_from(seconds).map_err(|_| Status::invalid_argument("ttl_seconds is negative"))?;
     Ok((seconds > 0).then(|| Duration::from_secs(seconds)))
@@ -238,7 +238,7 @@ fn peer_id(peer: &PeerInfo) -> Result<Option<SpiffeId>, Status> {
     Ok(peer.spiffe_id.clone())
 }
 
-/// The join token in the `authorization` header, if there is one. Anything else in that header is refused.
+/// The join token in the `authorization` header, if there is one. Anything else in that header is rejected.
 fn bearer_token<T>(request: &Request<T>) -> Result<Option<JoinToken>, Status> {
     let Some(value) = request.metadata().get("authorization") else { return Ok(None) };
     let text = value.to_str().ok().and_then(|value| value.strip_prefix("Bearer "));

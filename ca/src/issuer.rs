@@ -3,9 +3,9 @@
 //! Owns: the time and the random numbers in ledger commands, and the limits on concurrent requests.
 //!
 //! - A request gets its response only after this member has applied its ledger entry.
-//! - A request with an unknown token is refused without a log entry.
+//! - A request with an unknown token is rejected without a log entry.
 //! - Each identity is rate limited; see [`rates`].
-//! - When too many requests are in flight, further ones are refused at once. Signing runs outside the async workers, on
+//! - When too many requests are in flight, further ones are rejected at once. Signing runs outside the async workers, on
 //!   at most as many threads as there are cores.
 
 mod admin;
@@ -97,14 +97,16 @@ pub enum IssueError {
     #[error("this is not a join token: send the text that 'meshstore cluster token create' printed")]
     Unauthenticated,
     /// The join token is for another identity than the request names. The token can still be used.
-    #[error("this join token is for {token}, not for {asked}: use it with the service account that it was made for")]
+    #[error(
+        "this join token is for {token}, not for {requested}: use it with the service account that it was made for"
+    )]
     OtherAccount {
         /// The token's identity.
         token: Box<SpiffeId>,
         /// The identity in the request.
-        asked: Box<SpiffeId>,
+        requested: Box<SpiffeId>,
     },
-    /// The ledger refused.
+    /// The ledger rejected.
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// A value in the request is out of bounds.
@@ -213,10 +215,10 @@ impl Issuer {
             self.log.catch_up().await?;
             self.ledger.token_identity(&hash, Time::now())?.ok_or(Refusal::TokenUnknown)?
         };
-        if let Some(asked) = csr::spiffe_id(&csr)
-            && asked != spiffe_id
+        if let Some(requested) = csr::spiffe_id(&csr)
+            && requested != spiffe_id
         {
-            return Err(IssueError::OtherAccount { token: Box::new(spiffe_id), asked: Box::new(asked) });
+            return Err(IssueError::OtherAccount { token: Box::new(spiffe_id), requested: Box::new(requested) });
         }
         let caller = if self.log.release() >= WITH_LABELS { Caller::TracedToken(hash) } else { Caller::Token(hash) };
         self.sign_csr(caller, spiffe_id, csr, ttl).await
@@ -295,8 +297,8 @@ impl Issuer {
         Ok((token, spiffe_id, expires))
     }
 
-    fn token_ttl(&self, asked: Option<Duration>) -> Result<Duration, IssueError> {
-        let ttl = asked.unwrap_or(self.limits.token_ttl);
+    fn token_ttl(&self, requested: Option<Duration>) -> Result<Duration, IssueError> {
+        let ttl = requested.unwrap_or(self.limits.token_ttl);
         if ttl.is_zero() || ttl > self.limits.token_ttl_max {
             let most = self.limits.token_ttl_max.as_secs();
             return Err(IssueError::Invalid(format!("a join token must be valid for 1 to {most} seconds")));
@@ -316,8 +318,8 @@ impl Issuer {
         self.order(IssueRequest { caller, spiffe_id, dns: Vec::new(), ips: Vec::new(), spki, ttl }).await
     }
 
-    /// The lifetime of a certificate for `id`. `asked`: the requested one.
-    fn ttl_for(&self, id: &SpiffeId, asked: Option<Duration>) -> Duration {
+    /// The lifetime of a certificate for `id`. `requested`: the requested one.
+    fn ttl_for(&self, id: &SpiffeId, requested: Option<Duration>) -> Duration {
         let longest = if id.is_administrator() {
             self.limits.admin_ttl
         } else if id.host().is_some() {
@@ -325,7 +327,7 @@ impl Issuer {
         } else {
             self.limits.svid_ttl
         };
-        asked.map_or(longest, |asked| asked.clamp(self.limits.svid_ttl_min.min(longest), longest))
+        requested.map_or(longest, |requested| requested.clamp(self.limits.svid_ttl_min.min(longest), longest))
     }
 
     /// Records the request in the ledger, then signs the entry.

@@ -6,7 +6,7 @@
 //! Out:  an [`Outcome`] for each command; a [`LedgerView`] for readers.
 //!
 //! - Applying is deterministic: the same commands give the same rows on every member, however they are batched.
-//! - A refused command changes nothing, not even the ledger's time.
+//! - A rejected command changes nothing, not even the ledger's time.
 //! - The ledger's time never goes back. One entry advances it by at most [`JUMP_MAX`].
 //! - A token is used up by the entry that issues its certificate, and by no other.
 //! - One CA issues at a time: see [`trusted_cas`].
@@ -219,7 +219,7 @@ impl Ledger {
         }
         let ledger = self.head.time;
         if stamped > ledger.plus(JUMP_MAX) {
-            return Err(Refusal::ClockAhead { asked: stamped, ledger });
+            return Err(Refusal::ClockAhead { requested: stamped, ledger });
         }
         Ok(stamped.max(ledger))
     }
@@ -230,12 +230,12 @@ impl Ledger {
     }
 
     /// Advances the ledger's time, and deletes what has expired.
-    fn tick(&mut self, batch: &mut Batch, asked: Time) -> Result<Outcome, LedgerError> {
+    fn tick(&mut self, batch: &mut Batch, requested: Time) -> Result<Outcome, LedgerError> {
         if self.genesis.is_none() {
             return Ok(Err(Refusal::NoCa));
         }
         let ledger = self.head.time;
-        self.head.time = asked.clamp(ledger, ledger.plus(JUMP_MAX));
+        self.head.time = requested.clamp(ledger, ledger.plus(JUMP_MAX));
         self.prune(batch)?;
         self.rows.put(batch, key::HEAD.to_vec(), self.head.encode());
         Ok(Ok(LedgerResponse::Time(self.head.time)))
@@ -298,7 +298,7 @@ impl Ledger {
     }
 }
 
-/// The result of the checks for a command that is not refused.
+/// The result of the checks for a command that is not rejected.
 enum Accepted {
     /// Record the command, with this ledger time.
     Record(Time),

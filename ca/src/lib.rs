@@ -13,7 +13,7 @@
 //! - The identity comes from the caller's proof. Of the signing request only the public key is used.
 //! - Private keys and tokens never appear in the ledger, in logs, in errors or in `Debug`.
 //!
-//! - The CA is rotated automatically, or when an administrator asks for it: see `issuer::rotation`.
+//! - The CA is rotated automatically, or when an administrator requests it: see `issuer::rotation`.
 //!
 //! - A revocation is a ledger entry, too. Proxies learn it as a revocation list that each member signs: see [`Issuer::trust`].
 //!

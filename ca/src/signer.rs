@@ -77,14 +77,14 @@ pub enum CaError {
         expected: &'static str,
     },
     /// The keys belong to another trust domain.
-    #[error("{path} holds the keys of trust domain {found}, not of {asked}")]
+    #[error("{path} holds the keys of trust domain {found}, not of {requested}")]
     TrustDomain {
         /// The directory of the keys.
         path: PathBuf,
         /// The trust domain of the keys.
         found: types::TrustDomain,
         /// The requested trust domain.
-        asked: types::TrustDomain,
+        requested: types::TrustDomain,
     },
     /// The cryptographic library failed.
     #[error("cannot {0}")]

@@ -27,7 +27,7 @@ fn strong_keys_are_accepted() {
 }
 
 #[test]
-fn weak_foreign_and_broken_requests_are_refused() {
+fn weak_foreign_and_broken_requests_are_rejected() {
     assert!(public_key(&rsa(1024)).is_err(), "RSA below 2048 bits");
     let good = csr();
     assert_eq!(public_key(&format!("{good}{good}")), Err(CsrError::Malformed));
@@ -38,7 +38,7 @@ fn weak_foreign_and_broken_requests_are_refused() {
 }
 
 #[test]
-fn a_request_signed_by_another_key_is_refused() {
+fn a_request_signed_by_another_key_is_rejected() {
     let ours = request_der(&csr()).unwrap();
     let theirs = request_der(&csr()).unwrap();
     let (_, ours) = X509CertificationRequest::from_der(&ours).unwrap();
@@ -50,12 +50,12 @@ fn a_request_signed_by_another_key_is_refused() {
 
 proptest! {
     #[test]
-    fn arbitrary_text_is_refused(text: String) {
+    fn arbitrary_text_is_rejected(text: String) {
         prop_assert!(public_key(&text).is_err());
     }
 
     #[test]
-    fn arbitrary_der_is_refused(bytes: Vec<u8>) {
+    fn arbitrary_der_is_rejected(bytes: Vec<u8>) {
         let pem = tls::certificate_pem(&bytes).replace("CERTIFICATE", "CERTIFICATE REQUEST");
         prop_assert!(public_key(&pem).is_err());
     }

@@ -29,7 +29,7 @@ pub(super) async fn list_issued(
     let ListIssuedRequest { limit, before, namespace, service_account, serial } = request;
     let limit = match usize::try_from(limit) {
         Ok(0) => LIST_DEFAULT,
-        Ok(asked) => asked.min(LIST_MAX),
+        Ok(requested) => requested.min(LIST_MAX),
         Err(_) => return Err(Status::invalid_argument("limit is negative")),
     };
     let serial = parse_serial(&serial)?;

@@ -23,7 +23,7 @@ pub(super) struct ProgramRequest {
 }
 
 /// The program in the metadata of a request for a certificate. `None` if the caller requests its own identity.
-pub(super) fn asked(metadata: &Struct) -> Option<Result<ProgramRequest, Status>> {
+pub(super) fn requested(metadata: &Struct) -> Option<Result<ProgramRequest, Status>> {
     let identity = text(metadata.fields.get(IDENTITY)?);
     let selectors = match metadata.fields.get(SELECTORS).and_then(|value| value.kind.as_ref()) {
         Some(Kind::ListValue(list)) => list.values.iter().map(|value| text(value).to_owned()).collect(),

@@ -10,7 +10,7 @@ use crate::{
     ledger::{Revocation, RevocationTarget},
 };
 
-/// Revokes what `administrator` asks for.
+/// Revokes what `administrator` requests.
 pub(super) async fn revoke(
     issuer: &Issuer,
     request: RevokeRequest,

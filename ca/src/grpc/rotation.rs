@@ -11,7 +11,7 @@ use crate::{
 /// Maximum number of names in a response.
 const NAMES_MAX: usize = 20;
 
-/// Takes the step that `administrator` asks for.
+/// Takes the step that `administrator` requests.
 pub(super) async fn rotate(issuer: &Issuer, step: Step, administrator: &SpiffeId) -> Result<(), IssueError> {
     let reason = format!("requested by {administrator}");
     let (phase, next) = match step {

@@ -21,7 +21,7 @@ use tonic::{
 use super::*;
 use crate::testing::{TestCa, csr, csr_of, id, latest, trust_domain};
 
-/// The faces behind real mutual TLS, as a server shows them.
+/// The gRPC services behind real mutual TLS, as a server runs them.
 struct Served {
     setup: TestCa,
     addr: SocketAddr,
@@ -54,7 +54,7 @@ impl Served {
         Self { setup, addr, bundle, task }
     }
 
-    /// A channel of a caller who shows `svid`.
+    /// A channel of a client that presents `svid`.
     fn channel(&self, svid: Option<Svid>) -> Channel {
         let credentials = Credentials::new(self.bundle.clone(), svid).unwrap();
         let server = Expect::OneOf(vec![SpiffeId::server(trust_domain())]);
@@ -81,8 +81,8 @@ impl Served {
 
 /// Proxies of reviews may hand out the identity of a database to programs of one user.
 fn policy() -> RegistrationPolicy {
-    RegistrationPolicy::new(|proxy, asked, selectors| {
-        let allowed = (proxy, asked) == (&id("default", "reviews"), &id("default", "db"));
+    RegistrationPolicy::new(|proxy, requested, selectors| {
+        let allowed = (proxy, requested) == (&id("default", "reviews"), &id("default", "db"));
         (allowed && selectors.contains(&"unix:uid:70".to_owned())).then(|| "default/db".to_owned())
     })
 }
@@ -128,7 +128,7 @@ async fn a_workload_joins_by_token_and_renews_by_certificate() {
 }
 
 #[tokio::test]
-async fn a_caller_without_proof_is_refused() {
+async fn a_caller_without_proof_is_rejected() {
     let served = Served::start().await;
     let token = served.token().await;
     served.ask(asking(csr(), Some(&token)), None).await.unwrap();
@@ -205,7 +205,7 @@ async fn administration_is_for_the_administrator() {
 }
 
 /// A request that names an identity, as our proxy's and Istio's do.
-fn csr_naming(key: &KeyPair, identity: &SpiffeId) -> String {
+fn csr_with_id(key: &KeyPair, identity: &SpiffeId) -> String {
     let mut params = CertificateParams::default();
     params.subject_alt_names.push(rcgen::SanType::URI(identity.to_string().as_str().try_into().unwrap()));
     csr_of(key, &params)
@@ -216,14 +216,14 @@ async fn a_token_for_another_account_is_not_used_up() {
     let served = Served::start().await;
     let token = served.token().await;
     let key = KeyPair::generate().unwrap();
-    let wrong = csr_naming(&key, &id("default", "ratings"));
+    let wrong = csr_with_id(&key, &id("default", "ratings"));
     let status = served.ask(asking(wrong, Some(&token)), None).await.unwrap_err();
     assert_eq!(status.code(), Code::PermissionDenied);
     assert!(
         status.message().contains("this join token is for spiffe://cluster.local/ns/default/sa/reviews"),
         "{status}"
     );
-    let right = csr_naming(&key, &id("default", "reviews"));
+    let right = csr_with_id(&key, &id("default", "reviews"));
     served.ask(asking(right, Some(&token)), None).await.expect("the token is not used up");
 }
 

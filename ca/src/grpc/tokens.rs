@@ -38,12 +38,12 @@ impl WorkloadTokens for TokenService {
         let proxy = connection.as_ref().map(peer_id).transpose()?.flatten();
         let proxy = proxy.ok_or_else(|| Status::unauthenticated("connect with a client certificate of this mesh"))?;
         let CreateJwtSvidRequest { spiffe_id, audience, selectors } = request.into_inner();
-        let asked = ProgramRequest::new(&spiffe_id, selectors)?;
-        let issued = if asked.identity == proxy {
+        let requested = ProgramRequest::new(&spiffe_id, selectors)?;
+        let issued = if requested.identity == proxy {
             self.issuer.issue_token(&proxy, &proxy, audience, None).await
         } else {
             let serial = connection.and_then(|connection| connection.serial);
-            let (identity, evidence) = asked.check(&self.policy, proxy, serial)?;
+            let (identity, evidence) = requested.check(&self.policy, proxy, serial)?;
             self.issuer.issue_token(&evidence.proxy, &identity, audience, Some(&evidence.entry)).await
         };
         Ok(Response::new(CreateJwtSvidResponse { token: issued.map_err(status)? }))

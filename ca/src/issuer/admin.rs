@@ -16,7 +16,7 @@ impl Issuer {
     /// if `None`, and at most that of administrators.
     ///
     /// # Errors
-    /// See [`IssueError`]. The identities of servers and administrators are refused.
+    /// See [`IssueError`]. The identities of servers and administrators are rejected.
     pub async fn issue_for(
         &self,
         by: SpiffeId,

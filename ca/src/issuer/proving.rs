@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{IssueError, Issuer};
 use crate::{ledger::EntryNumber, proof::SignedTreeHead};
 
-/// A tree head, and what was asked to be proven of its tree.
+/// A tree head, and the requested proof for its tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Proof {
     /// The head of the current tree.

@@ -1,6 +1,6 @@
 //! Rate limits per identity, so that one caller cannot exhaust the CA or fill its ledger.
 //!
-//! - A refused request reaches neither the log nor a signing thread.
+//! - A rejected request reaches neither the log nor a signing thread.
 //! - Each member counts for itself, and forgets at a restart. So an identity can get this many certificates from each.
 
 use std::{

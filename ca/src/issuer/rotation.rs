@@ -2,7 +2,7 @@
 //!
 //! - A rotation takes four steps, each an entry in the ledger: the new CA is published, then active; the previous one
 //!   drains until its certificates are replaced, and is removed.
-//! - It begins when an administrator asks for it, or automatically when the active CA reaches the limit `ca-ttl`.
+//! - It begins when an administrator requests it, or automatically when the active CA reaches the limit `ca-ttl`.
 //! - The new CA issues nothing until all connected proxies have acknowledged its root: a proxy without the root would
 //!   reject every peer with a new certificate. An administrator can force the step.
 //! - Every member runs this loop, so a rotation survives a change of leader. The ledger accepts only the first proposal
@@ -130,15 +130,15 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
 }
 
 impl Issuer {
-    /// Publishes the next CA. `asked`: an administrator requested it, so it is activated as soon as possible; otherwise
+    /// Publishes the next CA. `requested`: an administrator requested it, so it is activated as soon as possible; otherwise
     /// all workloads first get a new certificate, and with it the new root. `reason`: for the ledger.
     ///
     /// # Errors
     /// [`Refusal::RotationUnderWay`] if there is one already; otherwise see [`IssueError`].
-    pub async fn publish_ca(&self, asked: bool, reason: String) -> Result<(), IssueError> {
+    pub async fn publish_ca(&self, requested: bool, reason: String) -> Result<(), IssueError> {
         let genesis = self.genesis()?;
         let ca = Arc::clone(&self.ca);
-        let new = self.compute(move || ca.successor(&genesis, Time::now(), asked, reason)).await??;
+        let new = self.compute(move || ca.successor(&genesis, Time::now(), requested, reason)).await??;
         let key = const_hex::encode(new.issuer_key);
         let reason = new.reason.clone();
         self.log.propose(LedgerCommand::PublishCa(new)).await??;
@@ -228,7 +228,8 @@ impl Issuer {
         // A disconnected workload cannot acknowledge the root, but receives it with its next certificate. So an
         // automatic rotation waits for one certificate lifetime.
         let published = Time::now().since(new.since);
-        known_since.is_some_and(|since| since.elapsed() >= SETTLE) && (new.asked || published >= self.limits.svid_ttl)
+        known_since.is_some_and(|since| since.elapsed() >= SETTLE)
+            && (new.requested || published >= self.limits.svid_ttl)
     }
 
     /// Why the active CA must be rotated now; `None` if it need not.

@@ -36,7 +36,7 @@ async fn a_token_is_turned_into_a_certificate_once() {
 }
 
 #[tokio::test]
-async fn a_token_can_be_asked_with_at_the_same_time_and_one_wins() {
+async fn one_of_concurrent_requests_with_a_token_wins() {
     let setup = TestCa::new();
     let token = token(&setup, "reviews").await;
     let mut asking = tokio::task::JoinSet::new();
@@ -50,7 +50,7 @@ async fn a_token_can_be_asked_with_at_the_same_time_and_one_wins() {
 }
 
 #[tokio::test]
-async fn strangers_never_reach_the_log() {
+async fn unauthenticated_requests_never_reach_the_log() {
     let setup = TestCa::new();
     let before = setup.log.rows();
     let outsider = JoinToken::random().unwrap();
@@ -78,9 +78,9 @@ async fn of_a_request_only_the_key_is_used() {
 #[tokio::test]
 async fn lives_are_kept_within_bounds() {
     let setup = TestCa::new();
-    for (asked, given) in [(Some(1), 60), (Some(3600), 3600), (Some(u64::MAX), 24 * 3600), (None, 24 * 3600)] {
-        let asked = asked.map(Duration::from_secs);
-        let record = setup.issuer.renew(id("default", "a"), None, csr(), asked).await.unwrap().record;
+    for (requested, given) in [(Some(1), 60), (Some(3600), 3600), (Some(u64::MAX), 24 * 3600), (None, 24 * 3600)] {
+        let requested = requested.map(Duration::from_secs);
+        let record = setup.issuer.renew(id("default", "a"), None, csr(), requested).await.unwrap().record;
         assert_eq!(record.not_after.since(record.not_before).as_secs(), given + 60);
     }
     let (namespace, account) = account("a");
@@ -96,7 +96,7 @@ async fn a_full_issuer_says_so() {
 }
 
 #[tokio::test]
-async fn one_identity_leaves_the_authority_to_others() {
+async fn one_identity_leaves_the_ca_to_others() {
     let limits =
         Limits { certificates_per_minute: 3, account_certificates_max: 2, apps_per_day: 1, ..Limits::default() };
     let setup = TestCa::with(limits);
@@ -135,7 +135,7 @@ async fn one_identity_leaves_the_authority_to_others() {
     assert_eq!(limit(claim("two").await), "apps-per-day");
 }
 
-/// Refuses the first serial numbers that it is offered.
+/// Rejects the first serial numbers that it is offered.
 struct Unlucky {
     inner: Arc<TestLog>,
     refusals: Mutex<usize>,
@@ -297,7 +297,7 @@ async fn rotate(issuer: &Issuer) {
 }
 
 #[tokio::test]
-async fn certificates_are_valid_while_one_authority_replaces_another() {
+async fn certificates_are_valid_while_one_ca_replaces_another() {
     let setup = TestCa::new();
     let renew = async |issuer: &Issuer| issuer.renew(id("default", "a"), None, csr(), None).await.unwrap();
     let admin = SpiffeId::server(trust_domain());
@@ -348,7 +348,7 @@ async fn certificates_are_valid_while_one_authority_replaces_another() {
 }
 
 #[tokio::test]
-async fn a_restored_ledger_continues_with_the_authority_that_all_trust() {
+async fn a_restored_ledger_continues_with_the_ca_that_all_trust() {
     let setup = TestCa::new();
     let first = setup.ledger.genesis().unwrap().unwrap();
     rotate(&setup.issuer).await;
@@ -387,16 +387,16 @@ async fn a_restored_ledger_continues_with_the_authority_that_all_trust() {
 }
 
 #[tokio::test]
-async fn an_authority_is_replaced_by_itself() {
+async fn a_ca_is_replaced_by_itself() {
     let setup = TestCa::with(Limits { ca_ttl: Duration::ZERO, svid_ttl: Duration::ZERO, ..Limits::default() });
     let first = setup.ledger.genesis().unwrap().unwrap();
-    let asked = Arc::new(Mutex::new(0));
+    let requested = Arc::new(Mutex::new(0));
     let proxies: LaggingProxies = Arc::new({
-        let asked = Arc::clone(&asked);
+        let requested = Arc::clone(&requested);
         move |_| {
-            let mut asked = asked.lock();
-            *asked += 1;
-            let lagging = if *asked < 3 { vec!["default/slow".to_owned()] } else { Vec::new() };
+            let mut requested = requested.lock();
+            *requested += 1;
+            let lagging = if *requested < 3 { vec!["default/slow".to_owned()] } else { Vec::new() };
             Box::pin(async { Ok(lagging) })
         }
     });
@@ -408,7 +408,7 @@ async fn an_authority_is_replaced_by_itself() {
     };
     tokio::time::timeout(Duration::from_mins(1), wait).await.expect("replaced");
     rotation.abort();
-    assert!(*asked.lock() > 3, "not before all proxies knew it");
+    assert!(*requested.lock() > 3, "not before all proxies knew it");
 }
 
 #[tokio::test]

@@ -118,8 +118,8 @@ pub struct PublishCa {
     pub sealed_key: Bytes,
     /// The issuing key of the CA that is active now. Empty if it is lost: see `CaSigner::later_on_disk`.
     pub sealed_active_key: Bytes,
-    /// Whether an administrator asked for it.
-    pub asked: bool,
+    /// Whether an administrator requested it.
+    pub requested: bool,
     /// The administrator who requested it, or why it was due.
     pub reason: String,
 }
@@ -395,10 +395,19 @@ impl Genesis {
 
 impl PublishCa {
     fn write(&self, out: &mut Writer) {
-        let Self { time, root, issuing, issuer_key, issuer_not_after, sealed_key, sealed_active_key, asked, reason } =
-            self;
+        let Self {
+            time,
+            root,
+            issuing,
+            issuer_key,
+            issuer_not_after,
+            sealed_key,
+            sealed_active_key,
+            requested,
+            reason,
+        } = self;
         out.time(*time).bytes(root).bytes(issuing).array(issuer_key).time(*issuer_not_after);
-        out.bytes(sealed_key).bytes(sealed_active_key).byte((*asked).into()).text(reason);
+        out.bytes(sealed_key).bytes(sealed_active_key).byte((*requested).into()).text(reason);
     }
 
     fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -410,7 +419,7 @@ impl PublishCa {
             issuer_not_after: input.time()?,
             sealed_key: input.bytes()?,
             sealed_active_key: input.bytes()?,
-            asked: input.flag()?,
+            requested: input.flag()?,
             reason: input.text()?,
         })
     }

@@ -4,7 +4,7 @@ use types::SpiffeId;
 
 use crate::time::Time;
 
-/// Why a command was refused. Nothing was changed.
+/// Why a command was rejected. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// Genesis is accepted only once.
@@ -16,12 +16,12 @@ pub enum Refusal {
     /// The command's time is more than an hour ahead of the ledger's. [`LedgerCommand::Tick`](super::LedgerCommand::Tick) advances the ledger's time.
     #[error(
         "the server's clock ({}) is over an hour ahead of the cluster's last entry ({}): try again in a minute, and check the servers' clocks",
-        .asked.rfc3339(),
+        .requested.rfc3339(),
         .ledger.rfc3339()
     )]
     ClockAhead {
         /// The command's time.
-        asked: Time,
+        requested: Time,
         /// The ledger's time.
         ledger: Time,
     },

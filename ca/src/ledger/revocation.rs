@@ -230,7 +230,7 @@ impl Ledger {
             // The members could not get another one, and no proxy would accept them.
             RevocationTarget::Identity(id) if is_server(id) => return Err(Refusal::ServersRevoked.into()),
             RevocationTarget::Key(_) => true,
-            target if !self.open_tokens(target)?.is_empty() => true,
+            target if !self.tokens_to_revoke(target)?.is_empty() => true,
             _ => !self.matching(revoke, time)?.is_empty(),
         };
         if exists { Ok(time) } else { Err(Refusal::NothingToRevoke.into()) }
@@ -259,7 +259,7 @@ impl Ledger {
     }
 
     /// The unused join tokens that the command revokes, and when they expire.
-    fn open_tokens(&self, target: &RevocationTarget) -> Result<Vec<([u8; 32], Time)>, LedgerError> {
+    fn tokens_to_revoke(&self, target: &RevocationTarget) -> Result<Vec<([u8; 32], Time)>, LedgerError> {
         let is_meant = |hash: &[u8; 32], token: &Token| match target {
             RevocationTarget::Identity(id) => token.spiffe_id == *id,
             RevocationTarget::Token(id) => TokenId::of(hash) == *id,
@@ -288,7 +288,7 @@ impl Ledger {
             let revoked = RevokedCertificate { serial: *serial, issuer_key: *issuer_key, time, entry_number };
             self.rows.put(batch, key::revoked(serial), revoked.encode());
         }
-        let tokens = self.open_tokens(&revoke.target)?;
+        let tokens = self.tokens_to_revoke(&revoke.target)?;
         for (hash, expires) in &tokens {
             self.rows.delete(batch, key::token(hash));
             self.rows.delete(batch, key::token_expiry(*expires, hash));

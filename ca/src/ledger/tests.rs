@@ -117,7 +117,7 @@ fn a_program_gets_another_identity_than_its_proxy() {
 }
 
 #[test]
-fn what_is_not_allowed_is_refused_and_changes_nothing() {
+fn what_is_not_allowed_is_rejected_and_changes_nothing() {
     let reviews = || Caller::Svid(id("default", "reviews"));
     let base = || order(reviews(), 1, START);
     let token = |spiffe_id, expires| {
@@ -170,7 +170,7 @@ fn what_is_not_allowed_is_refused_and_changes_nothing() {
         ),
         (
             issue(order(reviews(), 1, START + 3601)),
-            Refusal::ClockAhead { asked: time(START + 3601), ledger: time(START) },
+            Refusal::ClockAhead { requested: time(START + 3601), ledger: time(START) },
         ),
     ];
     let (log, _) = with_token();
@@ -206,7 +206,7 @@ fn nothing_happens_before_genesis() {
 }
 
 #[test]
-fn an_expired_token_is_refused() {
+fn an_expired_token_is_rejected() {
     let (log, _) = with_token();
     assert_eq!(log.apply_one(by_token(1, START + 3600)), Err(Refusal::TokenExpired));
     assert_eq!(log.apply_one(by_token(1, START + 3599)), issued(2));
@@ -402,7 +402,7 @@ fn next(key: u8, issuer_not_after: Time) -> PublishCa {
         issuer_not_after,
         sealed_key: Bytes::from_static(b"sealed"),
         sealed_active_key: Bytes::from_static(b"sealed too"),
-        asked: true,
+        requested: true,
         reason: "a test".to_owned(),
     }
 }
@@ -417,7 +417,7 @@ fn step(key: u8, step: RotationStep) -> LedgerCommand {
 }
 
 #[test]
-fn one_authority_replaces_another() {
+fn one_ca_replaces_another() {
     use CaPhase::{Active, Draining, Published};
     let (log, view) = ledger_with_ca();
     let publish = |key| LedgerCommand::PublishCa(next(key, time(START + 90 * 86_400)));
@@ -492,7 +492,7 @@ fn any_command() -> impl Strategy<Value = LedgerCommand> {
     let claim = (any_time(), any_id(), "[a-c/]{0,2}")
         .prop_map(|(time, spiffe_id, app)| LedgerCommand::ClaimApp(ClaimApp { time, spiffe_id, app }));
     let publication = (7..10_u8, any_time(), any::<bool>())
-        .prop_map(|(key, end, asked)| LedgerCommand::PublishCa(PublishCa { asked, ..next(key, end) }));
+        .prop_map(|(key, end, requested)| LedgerCommand::PublishCa(PublishCa { requested, ..next(key, end) }));
     let step = (7..10_u8, any::<bool>())
         .prop_map(|(key, is_last)| step(key, if is_last { RotationStep::Remove } else { RotationStep::Activate }));
     let names = (vec("[a-z*]{1,3}(\\.[a-z]{1,3})?", 0..3), vec(any::<IpAddr>(), 0..3));

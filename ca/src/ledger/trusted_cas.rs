@@ -61,8 +61,8 @@ pub struct TrustedCa {
     pub since: Time,
     /// The ledger entry that published it.
     pub entry_number: EntryNumber,
-    /// Whether an administrator asked for it. Otherwise it was due.
-    pub asked: bool,
+    /// Whether an administrator requested it. Otherwise it was due.
+    pub requested: bool,
     /// The issuing key, encrypted. Empty for the first CA, until there is a second one: members have it on disk.
     pub(crate) sealed_key: Bytes,
 }
@@ -188,7 +188,7 @@ impl Ledger {
             phase: CaPhase::Published,
             since: position.time,
             entry_number: position.entry_number,
-            asked: new.asked,
+            requested: new.requested,
             sealed_key: new.sealed_key,
         });
         self.rows.put(batch, key::TRUSTED_CAS.to_vec(), encode(&trusted_cas));
@@ -256,7 +256,7 @@ fn first(genesis: &Genesis) -> TrustedCa {
         phase: CaPhase::Active,
         since: genesis.time,
         entry_number: EntryNumber::new(0),
-        asked: true,
+        requested: true,
         sealed_key: Bytes::new(),
     }
 }
@@ -264,15 +264,24 @@ fn first(genesis: &Genesis) -> TrustedCa {
 fn encode(trusted_cas: &[TrustedCa]) -> Bytes {
     let mut out = Writer::default();
     out.list(trusted_cas, |out, one| {
-        let TrustedCa { root, issuing, issuer_key, issuer_not_after, phase, since, entry_number, asked, sealed_key } =
-            one;
+        let TrustedCa {
+            root,
+            issuing,
+            issuer_key,
+            issuer_not_after,
+            phase,
+            since,
+            entry_number,
+            requested,
+            sealed_key,
+        } = one;
         let phase = match phase {
             CaPhase::Published => 0,
             CaPhase::Active => 1,
             CaPhase::Draining => 2,
         };
         out.bytes(root).bytes(issuing).array(issuer_key).time(*issuer_not_after);
-        out.byte(phase).time(*since).u64(entry_number.get()).byte((*asked).into()).bytes(sealed_key);
+        out.byte(phase).time(*since).u64(entry_number.get()).byte((*requested).into()).bytes(sealed_key);
     });
     out.finish()
 }
@@ -293,7 +302,7 @@ fn decode(bytes: &[u8]) -> Result<Vec<TrustedCa>, DecodeError> {
             },
             since: input.time()?,
             entry_number: EntryNumber::new(input.u64()?),
-            asked: input.flag()?,
+            requested: input.flag()?,
             sealed_key: input.bytes()?,
         })
     })?;

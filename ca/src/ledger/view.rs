@@ -34,7 +34,7 @@ impl LedgerView {
         self.announce_trust();
     }
 
-    /// Tells the readers that CAs or revocations have changed.
+    /// Notifies the readers that CAs or revocations have changed.
     pub(super) fn announce_trust(&self) {
         self.trust_changed.send_replace(());
     }

@@ -58,7 +58,7 @@ fn a_leaf_says_what_it_should() {
 }
 
 #[test]
-fn authorities_may_sign_and_nothing_else() {
+fn cas_may_sign_and_nothing_else() {
     for (tier, path_length) in [(Tier::Root, None), (Tier::Issuing, Some(0))] {
         let bytes = ca_tbs(&CaCertificate {
             tier,

@@ -5,7 +5,7 @@
 //!
 //! - The directory is created atomically: written under another name, synced, and renamed.
 //! - Files are never overwritten. When another CA becomes active, its keys get a directory of their own, and those of
-//!   earlier ones are deleted. Files have mode 0600, directories 0700; other modes are refused.
+//!   earlier ones are deleted. Files have mode 0600, directories 0700; other modes are rejected.
 //! - The root key signs only the issuing certificate, which is valid as long as the root. The key can be moved offline, or deleted.
 
 use std::{
@@ -116,8 +116,8 @@ impl KeyStore {
             return Ok(genesis);
         }
         let found = genesis.trust_domain;
-        let asked = trust_domain.clone();
-        Err(CaError::TrustDomain { path: self.dir.clone(), found, asked })
+        let requested = trust_domain.clone();
+        Err(CaError::TrustDomain { path: self.dir.clone(), found, requested })
     }
 
     /// Stores the key of the CA that issues certificates now, and deletes those of all earlier ones. `pkcs8`: its

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_is_of_one_cluster() {
+    fn a_ca_is_of_one_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let here = key_store(dir.path(), "here");
         MemberCa::create(&here, &cluster("one.members"), Time::now()).unwrap();

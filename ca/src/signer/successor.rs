@@ -22,7 +22,7 @@ impl CaSigner {
         &self,
         active: &Genesis,
         now: Time,
-        asked: bool,
+        requested: bool,
         reason: String,
     ) -> Result<PublishCa, CaError> {
         let (root_key, _) = generate()?;
@@ -40,7 +40,7 @@ impl CaSigner {
             issuer_not_after: facts.not_after,
             sealed_key: self.encrypt(&name(&facts.key), pkcs8.as_ref())?.into(),
             sealed_active_key: self.encrypt(&name(&active.issuer_key), &pkcs8_of(&own)?)?.into(),
-            asked,
+            requested,
             reason,
         })
     }
@@ -72,7 +72,7 @@ impl CaSigner {
             issuing: own.issuing,
             issuer_key: own.issuer_key,
             issuer_not_after: own.issuer_not_after,
-            asked: true,
+            requested: true,
             reason: "the ledger was restored from a backup that is older than this CA".to_owned(),
         }))
     }

@@ -51,7 +51,7 @@ fn files_are_for_the_owner_alone() {
 }
 
 #[test]
-fn files_that_others_may_touch_are_refused() {
+fn files_that_others_may_touch_are_rejected() {
     for (name, mode) in [("ca", 0o755), ("ca", 0o710), ("kek", 0o644), ("kek", 0o620), ("ca/issuing.key.sealed", 0o604)]
     {
         let setup = TestCa::new();
@@ -62,7 +62,7 @@ fn files_that_others_may_touch_are_refused() {
 }
 
 #[test]
-fn links_damage_and_the_wrong_key_are_refused() {
+fn links_damage_and_the_wrong_key_are_rejected() {
     type Harm = fn(&Path);
     let cases: [(&str, Harm); 6] = [
         ("a link to a key", |dir| {
@@ -91,7 +91,7 @@ fn links_damage_and_the_wrong_key_are_refused() {
 }
 
 #[test]
-fn a_place_without_a_certificate_is_not_signed() {
+fn an_entry_without_a_certificate_is_not_signed() {
     let setup = TestCa::new();
     let ca = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
     for entry_number in [0, 1, u64::MAX] {
@@ -131,7 +131,7 @@ async fn keys_leave_no_trace() {
 }
 
 #[test]
-fn confidential_values_are_read_only_under_their_name_and_by_their_authority() {
+fn confidential_values_are_read_only_under_their_name_and_by_their_ca() {
     let setup = TestCa::new();
     let other = TestCa::new();
     let ca = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
