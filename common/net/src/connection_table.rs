@@ -61,7 +61,7 @@ struct Connection {
     client: ClientKey,
     activity: Arc<Activity>,
     has_identity: bool,
-    /// Dropping it tells the connection's task to close.
+    /// Dropping it makes the connection's task close the connection.
     _open: oneshot::Sender<()>,
 }
 
@@ -163,7 +163,7 @@ impl Slot {
         &self.activity
     }
 
-    /// Notes that the client has a certificate of the mesh.
+    /// Records that the client has a certificate of the mesh.
     pub fn proved_identity(&self) {
         if let Some(connection) = self.all.table.lock().find(self) {
             connection.has_identity = true;

@@ -17,7 +17,7 @@ use hyper_util::{
 };
 use rustls::{ClientConfig, pki_types::ServerName};
 use tls::{
-    Credentials, CredentialsError, Expect, H2, Svid, UNKNOWN_AUTHORITY, handshake_error, is_refused_as_revoked,
+    Credentials, CredentialsError, Expect, H2, Svid, UNKNOWN_AUTHORITY, handshake_error, is_rejected_as_revoked,
     web::{self, ServerVerification},
 };
 use tokio::{
@@ -209,7 +209,7 @@ fn host(uri: &Uri) -> Option<&str> {
 #[derive(Debug)]
 pub struct ClientStream {
     stream: Revocable<Stream<TlsStream<TcpStream>>>,
-    /// Towards a server of the mesh: where to note that it refuses our certificate as revoked, and that certificate.
+    /// Towards a server of the mesh: where to record that it rejects our certificate as revoked, and that certificate.
     own: Option<(Credentials, Svid)>,
 }
 
@@ -227,10 +227,10 @@ impl AsyncRead for ClientStream {
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
         // In TLS 1.3, the client learns this after its handshake.
         if let Poll::Ready(Err(error)) = &read
-            && is_refused_as_revoked(error)
+            && is_rejected_as_revoked(error)
             && let Some((credentials, svid)) = self.own.take()
         {
-            credentials.note_revoked(&svid);
+            credentials.mark_revoked(&svid);
         }
         read
     }

@@ -27,7 +27,7 @@ pub enum HttpError {
 }
 
 impl HttpError {
-    /// Whether the connector's filter has refused the host.
+    /// Whether the connector's filter has rejected the host.
     pub fn is_forbidden_address(&self) -> bool {
         let Self::Request(error) = self else { return false };
         matches!(error.source().and_then(|cause| cause.downcast_ref()), Some(ConnectorError::Forbidden(_)))

@@ -111,7 +111,7 @@ pub trait Router: Clone + Send + 'static {
 pub struct HttpServer {
     /// Plain text or TLS.
     pub security: Security,
-    /// Those of a port for the mesh. They tell which clients' certificates are revoked.
+    /// Those of a port for the mesh. They report which clients' certificates are revoked.
     pub credentials: Option<Credentials>,
     /// For authenticated connections.
     pub http2: Http2Config,
@@ -154,7 +154,7 @@ impl HttpServer {
             let listener = listener.try_clone()?;
             let (ended, outcome) = oneshot::channel();
             let work = move || {
-                // The receiver is gone when the process is exiting.
+                // The receiver has been dropped if the process is exiting.
                 drop(ended.send(worker.run(router, listener)));
             };
             thread::Builder::new().name(format!("serve-{number}")).spawn(work)?;
@@ -255,7 +255,7 @@ fn unauthenticated_protocols(budget: &Budget) -> auto::Builder<TokioExecutor> {
     protocols
 }
 
-/// When a connection ends.
+/// When a connection is closed.
 struct ConnectionExpiry {
     /// How long it may last; `None`: until the client's certificate expires.
     time_max: Option<Duration>,

@@ -24,7 +24,7 @@ use crate::Backoff;
 /// The delays before a task is restarted.
 const RESTART: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 
-/// A task has ended although its group was not stopped.
+/// A task has exited although its group was not stopped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TaskFailure {
     /// It panicked.
@@ -326,7 +326,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         drop(guard);
-        // The runtime has one thread, so the task ends before this one continues.
+        // The runtime has one thread, so the task exits before this one continues.
         tokio::task::yield_now().await;
         assert!(supervisor.down().is_empty() && supervisor.fatal().now_or_never().is_none());
     }

@@ -18,7 +18,7 @@ pub struct Credentials(Arc<CredentialsInner>);
 
 struct CredentialsInner {
     state: ArcSwap<State>,
-    /// Told after each replacement.
+    /// Notified after each replacement.
     subscribers: Mutex<Vec<mpsc::Sender<()>>>,
     /// The peers of open connections.
     live: LivePeers,
@@ -92,7 +92,7 @@ impl Credentials {
         self.change(|state| State::new(bundles.clone(), svid.cloned(), state.revocations.clone()))
     }
 
-    /// Tells of each replacement from now on.
+    /// Subscribes to each replacement from now on.
     pub fn replacements(&self) -> Replacements {
         // The channel has capacity for one message of its only sender.
         let (sender, receiver) = mpsc::channel(0);
@@ -137,7 +137,7 @@ impl Credentials {
     pub fn replace_revocations(&self, revocations: &Revocations) {
         let replace = |state: &State| State::new(state.bundles.clone(), state.svid.clone(), revocations.clone());
         self.change(replace).expect("bundles and certificate are the same");
-        self.end_refused_peers();
+        self.close_revoked_peers();
     }
 
     /// Trusts these other trust domains, and no more. Open connections are closed if their peers are revoked or not
@@ -152,15 +152,15 @@ impl Credentials {
             State::new(bundles, state.svid.clone(), state.revocations.clone())
         };
         self.change(replace).expect("our own bundle and certificate are the same");
-        self.end_refused_peers();
+        self.close_revoked_peers();
     }
 
-    fn end_refused_peers(&self) {
+    fn close_revoked_peers(&self) {
         let state = self.state();
         self.0.live.end(|federated, serial| state.refuses(federated, serial));
     }
 
-    /// Tells when a peer's certificate is revoked. `chain`: what the peer has presented. `None` if it presents no
+    /// Signals when a peer's certificate is revoked. `chain`: what the peer has presented. `None` if it presents no
     /// certificate of the mesh.
     pub fn live_peer(&self, chain: &[CertificateDer<'_>]) -> Option<LivePeer> {
         let leaf = peer::parse(chain.first()?).ok()?;
@@ -180,8 +180,8 @@ impl Credentials {
         peer
     }
 
-    /// Notes that our certificate `own` is revoked: a server of the mesh has said so.
-    pub fn note_revoked(&self, own: &Svid) {
+    /// Records that our certificate `own` is revoked: a server of the mesh has said so.
+    pub fn mark_revoked(&self, own: &Svid) {
         let known = self.0.state.load().revocations.clone();
         if let Some(own_serial) = peer::serial(own.chain()).filter(|serial| !known.contains(serial)) {
             self.replace_revocations(&known.with(own_serial));

@@ -27,7 +27,7 @@ pub fn handshake_error(error: &(dyn StdError + 'static)) -> Option<String> {
 }
 
 /// Whether the server rejects our certificate because it is revoked.
-pub fn is_refused_as_revoked(error: &io::Error) -> bool {
+pub fn is_rejected_as_revoked(error: &io::Error) -> bool {
     let error = error.get_ref().and_then(|inner| inner.downcast_ref());
     matches!(error, Some(Error::AlertReceived(AlertDescription::CertificateRevoked)))
 }

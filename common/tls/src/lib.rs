@@ -37,7 +37,7 @@ pub use config::{H2, H2_AND_HTTP1, client_config, server_config};
 pub use credentials::{Credentials, Replacements};
 pub use error::CredentialsError;
 pub use handshake_error::{
-    CERTIFICATE_REQUIRED, PLAIN_TEXT_SERVER, UNKNOWN_AUTHORITY, handshake_error, is_refused_as_revoked,
+    CERTIFICATE_REQUIRED, PLAIN_TEXT_SERVER, UNKNOWN_AUTHORITY, handshake_error, is_rejected_as_revoked,
 };
 pub use live_peer::LivePeer;
 pub use peer::{PeerError, PeerInfo, peer_id};

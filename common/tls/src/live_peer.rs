@@ -1,4 +1,4 @@
-//! Tells an open connection when its peer's certificate is revoked.
+//! Notifies an open connection when its peer's certificate is revoked.
 //!
 //! - A connection costs some bytes for this, and one atomic operation when it waits.
 
@@ -67,7 +67,7 @@ impl LivePeers {
     pub(crate) fn add(&self, federated: Option<TrustDomain>, serial: [u8; 16]) -> LivePeer {
         let state = Arc::new(State { federated, serial, revoked: AtomicBool::new(false), waiting: AtomicWaker::new() });
         let mut all = self.0.lock();
-        // Before the list grows, it forgets those that are gone.
+        // Before the list grows, the entries of closed connections are removed.
         if all.len() == all.capacity() {
             all.retain(|peer| peer.strong_count() > 0);
         }

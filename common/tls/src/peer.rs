@@ -184,7 +184,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_are_refused(bytes in any::<Vec<u8>>()) {
+        fn arbitrary_bytes_are_rejected(bytes in any::<Vec<u8>>()) {
             prop_assert!(peer_id(&[CertificateDer::from(bytes)]).is_err());
         }
 
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_after_the_certificate_are_refused() {
+    fn bytes_after_the_certificate_are_rejected() {
         let (chain, _) = TestCa::new("cluster.local").issue("a", |_| ()).der();
         assert!(peer_id(&chain).is_ok());
         let longer = [&chain[0][..], &[0]].concat();

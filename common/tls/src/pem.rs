@@ -51,7 +51,7 @@ pub(crate) fn revocation_file(path: &Path) -> Result<Vec<CertificateRevocationLi
     lists.map_err(|_| CredentialsError::Pem { origin, problem: "is not well-formed PEM" })
 }
 
-/// Refuses a key file that group or others have access to.
+/// Rejects a key file that group or others have access to.
 pub(crate) fn check_key_mode(path: &Path) -> Result<(), CredentialsError> {
     let metadata = fs::metadata(path).map_err(|source| CredentialsError::Read { path: path.to_owned(), source })?;
     let mode = metadata.mode() & 0o777;

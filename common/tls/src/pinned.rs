@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_account_that_is_meant_of_the_authority_that_is_pinned_is_accepted() {
+    fn only_the_expected_account_of_the_pinned_ca_is_accepted() {
         let ours = TestCa::new("cluster.local");
         let theirs = TestCa::new("cluster.local");
         let (credentials, hash) = server(&ours, "server");

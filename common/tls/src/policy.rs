@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_that_allows_nothing_is_refused() {
+    fn a_policy_that_allows_nothing_is_rejected() {
         use Version::{Tls12, Tls13};
         let suites = |suites: &[&str]| suites.iter().map(ToString::to_string).collect();
         let old = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";

@@ -68,8 +68,8 @@ impl Revocations {
             return false;
         }
         let chain = std::slice::from_ref(leaf);
-        let Some(was_refused) = peer::serial(chain).and_then(|serial| self.0.get(&serial)) else { return false };
-        if !was_refused.swap(true, Relaxed)
+        let Some(was_rejected) = peer::serial(chain).and_then(|serial| self.0.get(&serial)) else { return false };
+        if !was_rejected.swap(true, Relaxed)
             && let Ok(id) = peer::peer_id(chain)
         {
             tracing::warn!(peer = %id, "rejected a connection: the peer's certificate is revoked");

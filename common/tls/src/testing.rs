@@ -18,7 +18,7 @@ use types::{SpiffeId, TrustDomain};
 
 use crate::{Credentials, Svid, TrustBundle};
 
-/// A root that can be told to issue anything.
+/// A root CA that issues any certificate.
 pub(crate) struct TestCa {
     trust_domain: TrustDomain,
     issuer: CertifiedIssuer<'static, KeyPair>,

@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_ids_are_refused() {
+    fn invalid_ids_are_rejected() {
         for uri in [
             "",
             "spiffe://",

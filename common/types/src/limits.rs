@@ -154,7 +154,7 @@ mod tests {
         #[derive(Debug, PartialEq)]
         struct Example {
             /// Open connections, of
-            /// everybody together.
+            /// all clients together.
             connections_max: usize = 100,
             /// Bytes of a message.
             message_bytes_max: u32 = 64 << 10,
@@ -169,7 +169,7 @@ mod tests {
     fn a_declared_limit_has_a_name_a_default_and_a_text() {
         let found: Vec<_> = Example::default().list().into_iter().map(|one| (one.name, one.value, one.about)).collect();
         let expected = [
-            ("connections-max", "100", "Open connections, of everybody together."),
+            ("connections-max", "100", "Open connections, of all clients together."),
             ("message-bytes-max", "64KiB", "Bytes of a message."),
             ("message-timeout", "1m", "Time for a message."),
             ("open", "false", "Whether clients may write."),

@@ -17,7 +17,7 @@ pub const BLACK_HOLE_CLUSTER: &str = "BlackHoleCluster";
 pub const ROOTS_SECRET: &str = "ROOTCA";
 /// The prefix of the dynamic metadata by which shadow rules select requests for external authorization.
 pub const EXT_AUTHZ_PREFIX: &str = "istio_ext_authz_";
-/// The label by which a workload asks for a Service with the name of its service account.
+/// The label by which a workload requests a Service with the name of its service account.
 pub const CREATE_SERVICE_LABEL: &str = "meshstore.io/create-service";
 
 /// The name and the namespace in `NAME.NAMESPACE.svc.DOMAIN`, whatever the cluster domain is. `None` for another host.

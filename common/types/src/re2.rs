@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn what_re2_does_not_know_is_refused() {
+    fn what_re2_does_not_know_is_rejected() {
         let long = "a".repeat(3_000);
         for expression in [
             "",

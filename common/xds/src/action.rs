@@ -50,7 +50,7 @@ pub struct Forward {
     /// The new `host` header.
     pub host: Option<HeaderValue>,
     /// Whether `x-forwarded-host` gets the host that is rewritten.
-    pub tells_forwarded_host: bool,
+    pub sets_forwarded_host: bool,
     /// The request mirror policies.
     pub mirrors: Vec<Mirror>,
     /// The response's status if the cluster does not exist.
@@ -226,7 +226,7 @@ pub(crate) fn forward(
     };
     no_stream_limit(wire.max_stream_duration.take())?;
     if matches!(matched, PathMatch::Connect) {
-        ends_connect(mem::take(&mut wire.upgrade_configs))?;
+        terminates_connect(mem::take(&mut wire.upgrade_configs))?;
     }
     let forward = Forward {
         targets,
@@ -234,7 +234,7 @@ pub(crate) fn forward(
         retry: retry.map(RetryPolicy::compile).transpose()?.filter(|policy| policy.retries > 0).map(Arc::new),
         path: path_rewrite(mem::take(&mut wire.prefix_rewrite), wire.regex_rewrite.take(), matched)?,
         host,
-        tells_forwarded_host: mem::take(&mut wire.append_x_forwarded_host),
+        sets_forwarded_host: mem::take(&mut wire.append_x_forwarded_host),
         mirrors: wire.request_mirror_policies.drain(..).map(Mirror::compile).collect::<Result<_, _>>()?,
         no_cluster,
     };
@@ -243,7 +243,7 @@ pub(crate) fn forward(
 }
 
 /// Checks that a route for CONNECT opens the tunnel itself. The alternative would pass CONNECT on to another proxy.
-fn ends_connect(upgrades: Vec<UpgradeConfig>) -> Result<(), Invalid> {
+fn terminates_connect(upgrades: Vec<UpgradeConfig>) -> Result<(), Invalid> {
     let ends = |upgrade: UpgradeConfig| {
         let here = upgrade.connect_config == Some(ConnectConfig::default());
         here && upgrade.upgrade_type.eq_ignore_ascii_case("CONNECT") && enabled(upgrade.enabled)

@@ -149,7 +149,7 @@ pub struct EndpointConfig<A = SocketAddr> {
 pub struct Locality {
     /// 0 is the highest.
     pub priority: u32,
-    /// Its place in the assignment.
+    /// Its index in the assignment.
     pub index: usize,
     /// For locality weighted load balancing; 0 if none is given.
     pub weight: u32,
@@ -336,10 +336,10 @@ pub fn endpoints(wire: ClusterLoadAssignment) -> Result<Vec<EndpointConfig>, Inv
     endpoints_at(wire, socket_address)
 }
 
-/// Reads a load assignment. `place` reads the address of an endpoint.
+/// Reads a load assignment. `read_address` reads the address of an endpoint.
 fn endpoints_at<A>(
     mut wire: ClusterLoadAssignment,
-    place: impl Fn(Option<Address>) -> Result<A, Invalid>,
+    read_address: impl Fn(Option<Address>) -> Result<A, Invalid>,
 ) -> Result<Vec<EndpointConfig<A>>, Invalid> {
     let mut endpoints = Vec::new();
     for (index, locality) in mem::take(&mut wire.endpoints).into_iter().enumerate() {
@@ -352,7 +352,7 @@ fn endpoints_at<A>(
             weight: number(locality.load_balancing_weight).unwrap_or(0),
         };
         for endpoint in locality.lb_endpoints {
-            endpoints.push(endpoint_config(endpoint, group, &place)?);
+            endpoints.push(endpoint_config(endpoint, group, &read_address)?);
         }
     }
     wire.cluster_name.clear();
@@ -367,7 +367,7 @@ fn endpoints_at<A>(
 fn endpoint_config<A>(
     wire: LbEndpoint,
     locality: Locality,
-    place: impl Fn(Option<Address>) -> Result<A, Invalid>,
+    read_address: impl Fn(Option<Address>) -> Result<A, Invalid>,
 ) -> Result<EndpointConfig<A>, Invalid> {
     let Some(HostIdentifier::Endpoint(endpoint)) = wire.host_identifier else {
         return Err(Invalid::Missing("endpoint"));
@@ -375,7 +375,7 @@ fn endpoint_config<A>(
     let health = HealthStatus::try_from(wire.health_status).map_err(|error| Invalid::bad("health_status", error))?;
     let metadata = wire.metadata.as_ref();
     Ok(EndpointConfig {
-        address: place(endpoint.address)?,
+        address: read_address(endpoint.address)?,
         weight: number(wire.load_balancing_weight).unwrap_or(1).max(1),
         locality,
         healthy: matches!(health, HealthStatus::Unknown | HealthStatus::Healthy | HealthStatus::Degraded),

@@ -42,7 +42,7 @@ type Attributes = HashMap<Key, Value>;
 pub(crate) struct Expression {
     source: String,
     program: Arc<Program>,
-    /// The places in [`ROOTS`] that it uses.
+    /// The indexes in [`ROOTS`] that it uses.
     roots: Vec<usize>,
 }
 
@@ -64,10 +64,10 @@ impl Expression {
     pub(crate) fn compile(source: &str) -> Result<Self, Invalid> {
         let program =
             ENVIRONMENT.compile(source).map_err(|error| Invalid::bad("expression", format!("{source:?}: {error}")))?;
-        let place = |name: &str| ROOTS.iter().position(|(root, _)| *root == name);
+        let position = |name: &str| ROOTS.iter().position(|(root, _)| *root == name);
         let unknown = |name| Invalid::Unsupported(format!("the attribute {name:?} in {source:?}"));
         let used = program.references();
-        let roots = used.variables().into_iter().map(|name| place(name).ok_or_else(|| unknown(name)));
+        let roots = used.variables().into_iter().map(|name| position(name).ok_or_else(|| unknown(name)));
         let roots = roots.collect::<Result<_, _>>()?;
         Ok(Self { source: source.to_owned(), program: Arc::new(program), roots })
     }
@@ -90,7 +90,7 @@ impl Expression {
 
     fn value(&self, record: &Record) -> Option<Value> {
         let mut context = Context::with_env(ENVIRONMENT.clone());
-        for (name, attributes) in self.roots.iter().map(|place| ROOTS[*place]) {
+        for (name, attributes) in self.roots.iter().map(|position| ROOTS[*position]) {
             context.add_variable_from_value(name, Value::from(attributes(record)));
         }
         self.program.execute(&context).ok()

@@ -159,7 +159,7 @@ pub enum EscapedSlashes {
     /// They are decoded.
     Decode,
     /// The request gets status 400.
-    Refuse,
+    Reject,
 }
 
 /// Where the route table comes from.
@@ -268,12 +268,12 @@ impl ListenerConfig {
     /// The xDS clusters that its filters name.
     pub fn clusters(&self) -> impl Iterator<Item = Arc<str>> {
         let named = |chain: &Arc<FilterChain>| {
-            let asked = chain.filters.iter().filter_map(|filter| filter.cluster());
+            let filter_clusters = chain.filters.iter().filter_map(|filter| filter.cluster());
             let last: Vec<_> = match &chain.terminal {
                 TerminalFilter::Tcp(tcp) => tcp.targets.iter().map(|(_, name)| name).collect(),
                 TerminalFilter::Http(http) => http.filters.clusters().collect(),
             };
-            asked.chain(last).cloned().collect::<Vec<_>>()
+            filter_clusters.chain(last).cloned().collect::<Vec<_>>()
         };
         self.chains.iter().chain(&self.default_chain).flat_map(named)
     }
@@ -494,7 +494,7 @@ fn escaped_slashes(wire: &mut HttpConnectionManager) -> Result<EscapedSlashes, I
         Ok(
             PathWithEscapedSlashesAction::ImplementationSpecificDefault | PathWithEscapedSlashesAction::KeepUnchanged,
         ) => Ok(EscapedSlashes::Keep),
-        Ok(PathWithEscapedSlashesAction::RejectRequest) => Ok(EscapedSlashes::Refuse),
+        Ok(PathWithEscapedSlashesAction::RejectRequest) => Ok(EscapedSlashes::Reject),
         Ok(PathWithEscapedSlashesAction::UnescapeAndForward) => Ok(EscapedSlashes::Decode),
         other => Err(Invalid::Unsupported(format!("path_with_escaped_slashes_action {other:?}"))),
     }

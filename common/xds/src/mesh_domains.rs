@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_the_mesh_are_told_from_others() {
+    fn mesh_names_are_distinguished_from_others() {
         let mut domains = MeshDomains::default();
         domains.add("*.shop");
         domains.add("10.96.*");

@@ -71,7 +71,7 @@ pub struct MetricOverrides {
 struct MetricOverride {
     metric: Metric,
     disabled: bool,
-    /// The new value by its place in `expressions`; `None` removes the label.
+    /// The new value by its index in `expressions`; `None` removes the label.
     tags: Vec<(String, Option<usize>)>,
 }
 
@@ -105,7 +105,7 @@ impl MetricOverrides {
         Ok(())
     }
 
-    /// The place of a tag's expression.
+    /// The index of a tag's expression.
     fn value(&mut self, tag: &str, value: &Value) -> Result<Option<usize>, Invalid> {
         let is_label = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
         if tag == "le" || tag.is_empty() || tag.as_bytes()[0].is_ascii_digit() || !tag.bytes().all(is_label) {
@@ -147,11 +147,11 @@ impl MetricOverrides {
                 return None;
             }
             for (tag, value) in &change.tags {
-                let place = labels.iter().position(|(name, _)| name == tag);
-                match (place, value.and_then(|value| values.get(value))) {
-                    (Some(place), Some(value)) => labels[place].1.clone_from(value),
+                let position = labels.iter().position(|(name, _)| name == tag);
+                match (position, value.and_then(|value| values.get(value))) {
+                    (Some(position), Some(value)) => labels[position].1.clone_from(value),
                     (None, Some(value)) => labels.push((tag.clone().into(), value.clone())),
-                    (Some(place), None) => drop(labels.remove(place)),
+                    (Some(position), None) => drop(labels.remove(position)),
                     (None, None) => {}
                 }
             }

@@ -35,7 +35,7 @@ const RBAC_FILTER: &str = "envoy.filters.network.rbac";
 /// One filter with its configuration.
 pub trait NetworkFilter: Debug + Send + Sync {
     /// Decides about a connection.
-    fn admits(&self, connection: &ConnectionInfo, notes: &mut FilterState) -> Admission;
+    fn admits(&self, connection: &ConnectionInfo, filter_state: &mut FilterState) -> Admission;
 
     /// The cluster that it calls.
     fn cluster(&self) -> Option<&Arc<str>> {
@@ -49,7 +49,7 @@ pub enum Admission {
     /// The next filter sees it.
     Admitted,
     /// It is closed.
-    Refused,
+    Denied,
     /// Another service decides.
     ExtAuthz(Arc<ConnectionAuthorizer>),
 }
@@ -85,24 +85,25 @@ fn authorization(config: &Any) -> Result<Arc<dyn NetworkFilter>, Invalid> {
 }
 
 impl NetworkFilter for Authorization {
-    fn admits(&self, connection: &ConnectionInfo, notes: &mut FilterState) -> Admission {
+    fn admits(&self, connection: &ConnectionInfo, filter_state: &mut FilterState) -> Admission {
         let subject = RbacInput { connection, request: None };
         let peer = connection.peer_address;
-        let shadow_denial = self.shadow_rules.as_ref().and_then(|rules| rules.check(subject, &mut notes.metadata));
+        let shadow_denial =
+            self.shadow_rules.as_ref().and_then(|rules| rules.check(subject, &mut filter_state.metadata));
         if let Some(denied) = shadow_denial {
             tracing::debug!(%peer, verdict = %denied, "a dry-run policy would deny this connection");
         }
         match self.enforced.as_ref().map(|rules| rules.check(subject)).transpose() {
             Ok(admitted) => {
                 let admitted = admitted.unwrap_or_default();
-                notes.audited.extend(admitted.audited);
-                notes.allowed_by = admitted.by;
+                filter_state.audited.extend(admitted.audited);
+                filter_state.allowed_by = admitted.by;
                 Admission::Admitted
             }
             Err(denied) => {
                 tracing::debug!(%peer, verdict = %denied, "connection denied by a policy");
-                notes.denied = Some(denied);
-                Admission::Refused
+                filter_state.denied = Some(denied);
+                Admission::Denied
             }
         }
     }
@@ -124,9 +125,9 @@ fn external_authorization(config: &Any) -> Result<Arc<dyn NetworkFilter>, Invali
 }
 
 impl NetworkFilter for ExternalAuthorization {
-    fn admits(&self, _connection: &ConnectionInfo, notes: &mut FilterState) -> Admission {
+    fn admits(&self, _connection: &ConnectionInfo, filter_state: &mut FilterState) -> Admission {
         match &self.enabled_by {
-            Some(enabled_by) if enabled_by.find(&notes.metadata).is_none() => Admission::Admitted,
+            Some(enabled_by) if enabled_by.find(&filter_state.metadata).is_none() => Admission::Admitted,
             _ => Admission::ExtAuthz(self.authorizer.clone()),
         }
     }

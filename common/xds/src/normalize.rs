@@ -185,7 +185,7 @@ fn decode(path: &[u8], rules: PathRules) -> Result<String, Malformed> {
                 let near_bare = bare.is_some_and(|bare| text.len() - bare <= 2);
                 match escaped {
                     0 => return Err(Malformed::Control),
-                    b'/' | b'\\' if slashes == EscapedSlashes::Refuse => return Err(Malformed::EscapedSlash),
+                    b'/' | b'\\' if slashes == EscapedSlashes::Reject => return Err(Malformed::EscapedSlash),
                     b'/' | b'\\' if slashes == EscapedSlashes::Decode => text.push('/'),
                     byte if normalize && is_unreserved(byte) && !(near_bare && byte.is_ascii_hexdigit()) => {
                         text.push(char::from(byte));
@@ -323,14 +323,14 @@ mod tests {
 
     #[test]
     fn paths_follow_the_listener_s_rules() {
-        use EscapedSlashes::{Decode, Keep, Refuse};
+        use EscapedSlashes::{Decode, Keep, Reject};
         for (normalize, merge_slashes, escaped_slashes, expected) in [
             (false, false, Keep, Ok("/a//../b%2Fc")),
             (true, false, Keep, Ok("/a/b%2Fc")),
             (true, true, Keep, Ok("/a/b%2Fc")),
             (false, true, Decode, Ok("/a/../b/c")),
             (true, true, Decode, Ok("/a/b/c")),
-            (true, false, Refuse, Err(Malformed::EscapedSlash)),
+            (true, false, Reject, Err(Malformed::EscapedSlash)),
         ] {
             let rules = RequestRules { paths: PathRules { normalize, merge_slashes, escaped_slashes }, ..RULES };
             let found = normal_path("/a//../b%2Fc", rules);

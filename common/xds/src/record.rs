@@ -69,7 +69,7 @@ pub struct HttpRecord {
     /// Empty without trailers.
     pub response_trailers: HeaderMap,
     /// Until the response's head was sent.
-    pub answered_after: Option<Duration>,
+    pub response_time: Option<Duration>,
     /// The time that the last attempt took, up to the response's head.
     pub upstream_time: Option<Duration>,
     /// Envoy's response code details, such as the policy that denied the request.

@@ -200,8 +200,8 @@ impl VirtualHost {
         let mut host = Self { name: mem::take(&mut wire.name).into(), https_redirect, routes: Vec::new() };
         let retry = wire.retry_policy.take();
         for (at, route) in mem::take(&mut wire.routes).into_iter().enumerate() {
-            let place = place(at, &route);
-            let (matcher, route) = compile_route(route, &inherited, retry.as_ref()).within(|| place)?;
+            let location = location(at, &route);
+            let (matcher, route) = compile_route(route, &inherited, retry.as_ref()).within(|| location)?;
             host.routes.push((matcher, Arc::new(route)));
         }
         wire.metadata = None;
@@ -235,7 +235,7 @@ impl VirtualHost {
 }
 
 /// Names a route in error messages: its number, its name, and the resource that it was made of.
-fn place(at: usize, route: &WireRoute) -> String {
+fn location(at: usize, route: &WireRoute) -> String {
     let resource = source_resource(route.metadata.as_ref()).map(|name| format!(" of {name}")).unwrap_or_default();
     format!("route {at} {:?}{resource}", route.name)
 }
@@ -482,7 +482,7 @@ mod tests {
         assert!(matches!(&route("c").action, Action::DirectResponse(direct) if unavailable(direct)));
         assert_eq!(second.refused.len(), 2);
         let reason = second.refused[0].to_string();
-        let place = "virtual host \"b\": route 0 \"new b\" of VirtualService default/shop: ";
-        assert!(reason.starts_with(place), "{reason}");
+        let location = "virtual host \"b\": route 0 \"new b\" of VirtualService default/shop: ";
+        assert!(reason.starts_with(location), "{reason}");
     }
 }

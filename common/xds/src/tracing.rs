@@ -49,7 +49,7 @@ pub struct Tracing {
     pub target: Arc<SpanTarget>,
 }
 
-/// Where spans go, and for whom.
+/// Where spans are sent, and under which service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SpanTarget {
     /// Empty: the proxy's workload.
@@ -85,9 +85,9 @@ impl Tracing {
         Ok(Some(tracing))
     }
 
-    /// Decides at random whether a request starts a sampled trace. `asked`: the client requested one.
-    pub fn samples(&self, asked: bool) -> bool {
-        ((asked && self.client.draw()) || self.random.draw()) && self.overall.draw()
+    /// Decides at random whether a request starts a sampled trace. `requested`: the client requested one.
+    pub fn samples(&self, requested: bool) -> bool {
+        ((requested && self.client.draw()) || self.random.draw()) && self.overall.draw()
     }
 
     /// The configured name of a span. `sent`: of a request that the proxy sends.
@@ -180,8 +180,8 @@ mod tests {
         let all = compile(wire("mesh"));
         assert!(all.samples(false));
         assert_eq!(all.target.metadata, [("x-to".to_owned(), "a".to_owned())]);
-        let asked = compile(Wire { random_sampling: none, ..wire("mesh") });
-        assert!(asked.samples(true) && !asked.samples(false));
+        let requested = compile(Wire { random_sampling: none, ..wire("mesh") });
+        assert!(requested.samples(true) && !requested.samples(false));
         let off = compile(Wire { overall_sampling: none, ..wire("mesh") });
         assert!(!off.samples(true) && !off.samples(false));
     }

@@ -74,18 +74,18 @@ pub fn request_verdict(
 
 /// Runs the network filters that precede a port's TCP proxy. External authorization services are not called.
 pub fn connection_verdict(filters: &[Filter], connection: &ConnectionInfo) -> Result<Verdict, VerdictError> {
-    let mut notes = FilterState::default();
+    let mut filter_state = FilterState::default();
     let mut asking = Vec::new();
     for filter in filters {
         let Some(ConfigType::TypedConfig(config)) = &filter.config_type else { continue };
-        match network_filters::compile(config)?.admits(connection, &mut notes) {
+        match network_filters::compile(config)?.admits(connection, &mut filter_state) {
             Admission::Admitted => {}
-            Admission::Refused => break,
+            Admission::Denied => break,
             Admission::ExtAuthz(authorizer) => asking.push(authorizer.cluster.name.to_string()),
         }
     }
-    let allowed_by = notes.allowed_by.iter().map(ToString::to_string);
-    let rules = allowed_by.chain(notes.denied.iter().map(ToString::to_string)).collect();
-    let auditing = notes.audited.iter().map(ToString::to_string).collect();
-    Ok(Verdict { is_allowed: notes.denied.is_none(), rules, asking, auditing })
+    let allowed_by = filter_state.allowed_by.iter().map(ToString::to_string);
+    let rules = allowed_by.chain(filter_state.denied.iter().map(ToString::to_string)).collect();
+    let auditing = filter_state.audited.iter().map(ToString::to_string).collect();
+    Ok(Verdict { is_allowed: filter_state.denied.is_none(), rules, asking, auditing })
 }

@@ -70,12 +70,12 @@ impl Invalid {
 
 /// Adds the part of the resource that has the error.
 pub(crate) trait Within<T> {
-    fn within(self, place: impl FnOnce() -> String) -> Result<T, Invalid>;
+    fn within(self, location: impl FnOnce() -> String) -> Result<T, Invalid>;
 }
 
 impl<T> Within<T> for Result<T, Invalid> {
-    fn within(self, place: impl FnOnce() -> String) -> Self {
-        self.map_err(|error| error.within(place()))
+    fn within(self, location: impl FnOnce() -> String) -> Self {
+        self.map_err(|error| error.within(location()))
     }
 }
 

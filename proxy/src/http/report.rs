@@ -219,7 +219,7 @@ impl Report {
         self.grpc_status(headers);
         let elapsed = self.started.elapsed();
         if let Some(http) = self.http() {
-            (http.answered_after, http.response_headers) = (Some(elapsed), headers.clone());
+            (http.response_time, http.response_headers) = (Some(elapsed), headers.clone());
         }
     }
 

@@ -42,7 +42,7 @@ impl Rewrite<'_> {
         let Self { route, forward, target, .. } = self;
         let host = target.host.as_ref().or(target.request.host()).or(forward.host.as_ref()).or(route.request.host());
         let Some(original) = host.and_then(|host| headers.insert(HOST, host.clone())) else { return };
-        if forward.tells_forwarded_host && headers.get_all(&X_FORWARDED_HOST).iter().next_back() != Some(&original) {
+        if forward.sets_forwarded_host && headers.get_all(&X_FORWARDED_HOST).iter().next_back() != Some(&original) {
             headers.append(&X_FORWARDED_HOST, original.clone());
         }
         if self.envoy_headers {

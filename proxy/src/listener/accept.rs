@@ -139,7 +139,7 @@ impl Accept {
         for filter in &chain.filters {
             let is_admitted = match filter.admits(connection, &mut filter_state) {
                 Admission::Admitted => true,
-                Admission::Refused => false,
+                Admission::Denied => false,
                 Admission::ExtAuthz(authorizer) => {
                     let query = authorizer.check_request(connection, &self.shared.own_id);
                     authorizer

@@ -19,7 +19,7 @@ use tokio::{
     time::{Sleep, sleep},
 };
 
-/// The length of the HTTP/2 preface. This many bytes tell the protocol.
+/// The length of the HTTP/2 preface. This many bytes identify the protocol.
 const PREFACE_BYTES: usize = 24;
 
 /// A connection with a timeout for its first bytes.

@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_sends_small_requests_only() {
+    fn an_unauthenticated_client_sends_small_requests_only() {
         let connection = Budget::new(limits()).connection(false);
         let mut body = request(BodyKind::One, &connection);
         receive(&mut body, &[0; 10]).expect("small");

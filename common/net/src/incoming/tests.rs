@@ -56,7 +56,7 @@ async fn a_connection_knows_its_peer() {
 }
 
 #[tokio::test]
-async fn garbage_and_silence_are_cut_and_delay_nobody() {
+async fn invalid_and_silent_clients_are_closed_and_delay_no_others() {
     let test_ca = TestCa::new("cluster.local");
     let limits = Limits { handshake_timeout: Duration::from_millis(200), ..Limits::default() };
     let (mut incoming, addr) = listen(mesh(&test_ca, ClientAuth::Required), limits).await;
@@ -95,7 +95,7 @@ async fn a_full_listener_closes_an_idle_connection_for_a_new_one() {
 }
 
 #[tokio::test]
-async fn strangers_do_not_keep_a_certificate_out() {
+async fn unauthenticated_clients_do_not_lock_out_authenticated_ones() {
     let test_ca = TestCa::new("cluster.local");
     let limits = Limits { unauthenticated_connections_max: 2, connections_max: 1, ..Limits::default() };
     let (mut incoming, addr) = listen(mesh(&test_ca, ClientAuth::Optional), limits).await;
@@ -168,7 +168,7 @@ async fn the_connector_says_what_failed() {
 }
 
 #[tokio::test]
-async fn a_certificate_of_the_web_tells_its_common_name() {
+async fn the_common_name_of_a_web_certificate_is_available() {
     use rcgen::{CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
     let dir = tempfile::tempdir().unwrap();

@@ -31,7 +31,7 @@ fn careless_client(issued: &Issued, credentials: &Credentials) -> Arc<ClientConf
 }
 
 #[test]
-fn both_sides_learn_who_the_other_is() {
+fn both_sides_get_the_peer_identity() {
     let test_ca = TestCa::new("cluster.local");
     let server = server_config(&test_ca.credentials("server"), ClientAuth::Required, Expect::OwnTrustDomain, H2);
     let (mut server, mut client) = handshake(server, any_client(&test_ca.credentials("client"))).unwrap();
@@ -43,7 +43,7 @@ fn both_sides_learn_who_the_other_is() {
 }
 
 #[test]
-fn a_certificate_of_the_wrong_form_is_refused_in_both_directions() {
+fn a_certificate_of_the_wrong_form_is_rejected_in_both_directions() {
     type Change = fn(&mut CertificateParams);
     let cases: [(&str, Change, &str); 13] = [
         ("another trust domain", |p| p.subject_alt_names = vec![uri("spiffe://other/ns/a/sa/b")], "TrustDomain"),
@@ -76,7 +76,7 @@ fn a_certificate_of_the_wrong_form_is_refused_in_both_directions() {
 }
 
 #[test]
-fn a_certificate_of_another_root_is_refused() {
+fn a_certificate_of_another_root_is_rejected() {
     let ours = TestCa::new("cluster.local");
     let theirs = TestCa::new("cluster.local");
     let server = server_config(&theirs.credentials("server"), ClientAuth::None, Expect::OwnTrustDomain, H2);
@@ -116,7 +116,7 @@ fn a_client_without_a_certificate_is_treated_as_the_server_says() {
 }
 
 #[test]
-fn a_server_without_a_certificate_yet_refuses() {
+fn a_server_without_a_certificate_yet_rejects() {
     let test_ca = TestCa::new("cluster.local");
     let bare = Credentials::new(test_ca.bundle(), None).unwrap();
     let server = server_config(&bare, ClientAuth::None, Expect::OwnTrustDomain, H2);

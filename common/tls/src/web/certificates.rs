@@ -1,4 +1,4 @@
-//! The certificates of one server, chosen by the host name that a client asks for (SNI).
+//! The certificates of one server, chosen by the host name that a client requests (SNI).
 
 use std::{path::PathBuf, sync::Arc};
 

@@ -49,7 +49,7 @@ pub fn client_config(
 }
 
 /// As [`client_config`]. The server's certificate must be valid for one of `names`, if there are any, instead of the name
-/// that the client asks for. A name is a host name, an address or a URI.
+/// that the client requests. A name is a host name, an address or a URI.
 pub fn client_config_for(
     names: &[String],
     trust: &ServerVerification,

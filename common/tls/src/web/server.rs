@@ -35,7 +35,7 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The PEM files of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerFiles {
-    /// The server's certificates, at least one. The first that is valid for the host name a client asks for is
+    /// The server's certificates, at least one. The first that is valid for the host name a client requests is
     /// presented, else the first of all.
     pub certificates: Vec<CertificateFiles>,
     /// The CAs of clients. If given, a client must present a certificate that one of them issued.

@@ -71,7 +71,7 @@ impl Ca {
 type Handshake = Result<(ServerConnection, ClientConnection), Error>;
 
 #[test]
-fn a_server_is_checked_by_a_uri_and_its_authority() {
+fn a_server_is_checked_by_a_uri_and_its_ca() {
     let ca = Ca::new();
     let outsider = Ca::new();
     let dir = tempfile::tempdir().unwrap();
@@ -134,7 +134,7 @@ fn a_self_signed_certificate_that_is_trusted_proves_its_host_name() {
 }
 
 #[test]
-fn whom_to_trust_is_a_choice() {
+fn the_trusted_roots_are_configurable() {
     let ca = Ca::new();
     let dir = tempfile::tempdir().unwrap();
     let server = server_config(ca.write(dir.path(), "server", "other.example"), &Policy::default(), &[]).unwrap();
@@ -144,7 +144,7 @@ fn whom_to_trust_is_a_choice() {
 }
 
 #[test]
-fn a_client_authority_demands_certificates_of_its_own() {
+fn a_client_ca_demands_certificates_of_its_own() {
     let ca = Ca::new();
     let dir = tempfile::tempdir().unwrap();
     let root = ca.write_root(dir.path());
@@ -161,7 +161,7 @@ fn a_client_authority_demands_certificates_of_its_own() {
 }
 
 #[test]
-fn a_client_whose_certificate_was_taken_back_is_refused() {
+fn a_client_with_a_revoked_certificate_is_rejected() {
     let ca = Ca::new();
     let dir = tempfile::tempdir().unwrap();
     let root = ca.write_root(dir.path());
@@ -305,7 +305,7 @@ fn the_host_name_that_a_client_asks_for_chooses_the_certificate() {
 }
 
 #[test]
-fn what_cannot_be_used_at_start_is_refused() {
+fn what_cannot_be_used_at_start_is_rejected() {
     let ca = Ca::new();
     let dir = tempfile::tempdir().unwrap();
     let files = ca.write(dir.path(), "server", "a.example");

@@ -2,7 +2,7 @@
 //!
 //! - A certificate is trusted if a CA in the file issued it.
 //! - It is also trusted if it is in the file itself. `openssl req -x509` makes self-signed certificates that are marked
-//!   as a CA's; webpki refuses those as a server's own.
+//!   as a CA's; webpki rejects those as a server's own.
 
 use std::sync::Arc;
 

@@ -26,7 +26,7 @@ use crate::{
     wire::{Invalid, reject_unread_fields},
 };
 
-/// Tells the service whether it gets a part of the body only.
+/// Indicates to the service whether it gets a part of the body only.
 const PARTIAL_BODY: &str = "x-envoy-auth-partial-body";
 
 /// The beginning of a request's body, as a service gets it.

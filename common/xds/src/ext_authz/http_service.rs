@@ -83,23 +83,23 @@ impl HttpService {
         Ok((service, AuthzCluster { name: cluster.into(), timeout }))
     }
 
-    /// `asked` is the original request, reduced to the allowed headers.
+    /// `original` is the original request, reduced to the allowed headers.
     pub(super) fn check_request(
         &self,
-        asked: &HttpRequest,
+        original: &HttpRequest,
         body: Option<BufferedBody>,
     ) -> Result<Request<Bytes>, http::Error> {
-        let target = if asked.path.starts_with('/') { &asked.path } else { "/" };
+        let target = if original.path.starts_with('/') { &original.path } else { "/" };
         let mut request = Request::builder()
-            .method(asked.method.as_str())
+            .method(original.method.as_str())
             .uri(format!("{}{target}", self.path_prefix))
             .body(body.map(|body| body.bytes).unwrap_or_default())?;
         let length = request.body().len();
         let headers = request.headers_mut();
-        for (name, value) in asked.headers.iter().filter(|(name, _)| !name.starts_with(':')) {
+        for (name, value) in original.headers.iter().filter(|(name, _)| !name.starts_with(':')) {
             headers.insert(HeaderName::try_from(name)?, HeaderValue::from_bytes(value.as_bytes())?);
         }
-        headers.insert(HOST, HeaderValue::from_bytes(asked.host.as_bytes())?);
+        headers.insert(HOST, HeaderValue::from_bytes(original.host.as_bytes())?);
         headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
         self.added.apply(headers);
         Ok(request)

@@ -102,18 +102,18 @@ impl Authorizer {
         body: Option<BufferedBody>,
     ) -> Result<Request<Bytes>, AuthzError> {
         let mut attributes = attributes::of_request(request, own, &self.shown, body.as_ref());
-        let asked = attributes.request.as_mut().and_then(|request| request.http.as_mut());
-        match (&self.service, asked) {
-            (Service::Http(service), Some(asked)) => {
-                service.check_request(asked, body).map_err(|error| AuthzError::Unavailable(error.to_string()))
+        let original = attributes.request.as_mut().and_then(|request| request.http.as_mut());
+        match (&self.service, original) {
+            (Service::Http(service), Some(original)) => {
+                service.check_request(original, body).map_err(|error| AuthzError::Unavailable(error.to_string()))
             }
             (Service::Http(_), None) => Err(AuthzError::Unavailable("there is no request".to_owned())),
-            (Service::Grpc(service), asked) => {
-                if let (Some(asked), Some(body), Some(rules)) = (asked, body, self.body) {
+            (Service::Grpc(service), original) => {
+                if let (Some(original), Some(body), Some(rules)) = (original, body, self.body) {
                     if rules.as_bytes {
-                        asked.raw_body = body.bytes.into();
+                        original.raw_body = body.bytes.into();
                     } else {
-                        asked.body = attributes::text(&body.bytes);
+                        original.body = attributes::text(&body.bytes);
                     }
                 }
                 Ok(service.check_request(attributes, self.cluster.timeout))
@@ -189,8 +189,8 @@ fn denial(status: StatusCode, body: Bytes, details: String) -> LocalReply {
 }
 
 /// Applies the response header changes from authorization services.
-pub fn change_response(notes: &Extensions, headers: &mut HeaderMap) {
-    if let Some(ResponseChanges(changes)) = notes.get() {
+pub fn change_response(filter_state: &Extensions, headers: &mut HeaderMap) {
+    if let Some(ResponseChanges(changes)) = filter_state.get() {
         changes.apply(headers);
     }
 }

@@ -1,4 +1,4 @@
-//! What services are asked, and what becomes of their answers. `tests/end_to_end/envoy/external.rs` compares both with Envoy.
+//! Check requests, and the effects of their responses. `tests/end_to_end/envoy/external.rs` compares both with Envoy.
 
 use http::{Extensions, HeaderMap, Request, StatusCode, request::Parts};
 use proto::{
@@ -152,9 +152,9 @@ fn values<'a>(headers: &'a HeaderMap, name: &str) -> Vec<&'a str> {
     headers.get_all(name).iter().map(|value| value.to_str().expect("text")).collect()
 }
 
-fn changed_response(notes: &Extensions) -> HeaderMap {
+fn changed_response(filter_state: &Extensions) -> HeaderMap {
     let mut headers = HeaderMap::new();
-    change_response(notes, &mut headers);
+    change_response(filter_state, &mut headers);
     headers
 }
 

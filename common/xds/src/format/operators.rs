@@ -49,10 +49,10 @@ const FIELDS: &[Field] = &[
     ("BYTES_RECEIVED", |record| OperatorValue::Number(record.bytes_received)),
     ("BYTES_SENT", |record| OperatorValue::Number(record.bytes_sent)),
     ("DURATION", |record| millis(Some(record.duration))),
-    ("RESPONSE_DURATION", |record| millis(record.http.as_ref().and_then(|http| http.answered_after))),
+    ("RESPONSE_DURATION", |record| millis(record.http.as_ref().and_then(|http| http.response_time))),
     ("RESPONSE_TX_DURATION", |record| {
-        let answered = record.http.as_ref().and_then(|http| http.answered_after);
-        millis(answered.map(|answered| record.duration.saturating_sub(answered)))
+        let response_time = record.http.as_ref().and_then(|http| http.response_time);
+        millis(response_time.map(|response_time| record.duration.saturating_sub(response_time)))
     }),
     ("UPSTREAM_HOST", |record| address(record.upstream)),
     ("UPSTREAM_REMOTE_ADDRESS", |record| address(record.upstream)),

@@ -94,8 +94,8 @@ impl HttpFilter for Policy {
         })
     }
 
-    fn response(&self, notes: &Extensions, headers: &mut HeaderMap) {
-        let Some(AllowedOrigin(origin)) = notes.get() else { return };
+    fn response(&self, filter_state: &Extensions, headers: &mut HeaderMap) {
+        let Some(AllowedOrigin(origin)) = filter_state.get() else { return };
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
         if self.allows_credentials {
             headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
@@ -115,8 +115,8 @@ impl Policy {
     /// The headers that only a preflight response has.
     fn permissions(&self, request: &HeaderMap) -> HeaderMap {
         // Browsers take `*` literally in requests with credentials, so the response echoes the requested values.
-        let granted = |allowed: &Option<HeaderValue>, asked| match allowed {
-            Some(all) if all == "*" => request.get(asked).cloned(),
+        let granted = |allowed: &Option<HeaderValue>, requested| match allowed {
+            Some(all) if all == "*" => request.get(requested).cloned(),
             listed => listed.clone(),
         };
         let all = [

@@ -21,7 +21,7 @@ pub enum WebEncoding {
     Base64,
 }
 
-/// The filter's note on a request that came as gRPC-Web.
+/// Marks a request that came as gRPC-Web.
 #[derive(Clone, Copy, Debug)]
 pub struct GrpcWebCall {
     /// How the client writes.

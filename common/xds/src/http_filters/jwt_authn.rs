@@ -181,7 +181,7 @@ impl JwtAuthn {
             if !issuer.forward {
                 location.remove(head);
             }
-            issuer.tell_workload(&claims, &token, &mut head.headers);
+            issuer.add_workload(&claims, &token, &mut head.headers);
             head.extensions.insert(Claims(Arc::new(claims)));
         }
         Ok(routes_again)
@@ -226,14 +226,14 @@ impl HttpFilter for JwtAuthn {
         Decision::LocalReply(failure.local_reply())
     }
 
-    fn response(&self, notes: &Extensions, headers: &mut HeaderMap) {
-        if let Some(Challenge(challenge)) = notes.get() {
+    fn response(&self, filter_state: &Extensions, headers: &mut HeaderMap) {
+        if let Some(Challenge(challenge)) = filter_state.get() {
             headers.insert(WWW_AUTHENTICATE, challenge.clone());
         }
     }
 }
 
-/// Takes the places out of the message.
+/// Takes the token locations out of the message.
 fn locations(wire: &mut JwtProvider) -> Vec<JwtLocation> {
     let headers = mem::take(&mut wire.from_headers).into_iter();
     let headers = headers.map(|header| JwtLocation::Header { name: header.name, prefix: header.value_prefix });
@@ -356,7 +356,7 @@ impl Provider {
     }
 
     /// Sets the headers in which the workload gets the claims.
-    fn tell_workload(&self, claims: &Value, token: &str, headers: &mut HeaderMap) {
+    fn add_workload(&self, claims: &Value, token: &str, headers: &mut HeaderMap) {
         let mut set = |name: &HeaderName, text: &str| {
             if let Ok(value) = HeaderValue::from_bytes(text.as_bytes()) {
                 headers.insert(name, value);

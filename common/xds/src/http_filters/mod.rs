@@ -62,8 +62,8 @@ pub trait HttpFilter: Debug + Send + Sync {
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision;
 
     /// Changes the headers of the response, whether an endpoint, the proxy or a filter gave it. Filters see it in
-    /// reverse order. `notes` is what the filters left in the request's extensions.
-    fn response(&self, _notes: &Extensions, _headers: &mut HeaderMap) {}
+    /// reverse order. `filter_state` is what the filters left in the request's extensions.
+    fn response(&self, _filter_state: &Extensions, _headers: &mut HeaderMap) {}
 
     /// The cluster that it calls.
     fn cluster(&self) -> Option<&Arc<str>> {
@@ -130,14 +130,14 @@ impl HttpFilters {
         for filter in wire {
             let name = filter.name.clone();
             let optional = filter.is_optional;
-            let place = || format!("HTTP filter {name:?}");
-            let config = typed_config(filter).within(place)?.unwrap_or_default();
+            let location = || format!("HTTP filter {name:?}");
+            let config = typed_config(filter).within(location)?.unwrap_or_default();
             // The filter of Envoy's dynamic forward proxy looks up hosts, which our cluster does itself.
             let no_effect = config.type_url == ForwardProxy::type_url();
             if no_effect || (optional && find(&config).is_none()) {
                 continue;
             }
-            filters.push((name.clone(), compile(&config).within(place)?));
+            filters.push((name.clone(), compile(&config).within(location)?));
         }
         Ok(Self { filters, envoy_headers: !router.suppress_envoy_headers })
     }

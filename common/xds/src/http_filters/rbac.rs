@@ -36,22 +36,22 @@ impl HttpFilter for Authorization {
         let enforced = self.enforced.as_ref().map(|rules| rules.check(subject));
         let mut metadata = request.head.extensions.get().cloned().unwrap_or_default();
         let shadow_denial = self.shadow_rules.as_ref().and_then(|rules| rules.check(subject, &mut metadata));
-        let notes = &mut request.head.extensions;
+        let filter_state = &mut request.head.extensions;
         if self.shadow_rules.is_some() {
-            notes.insert::<DynamicMetadata>(metadata);
+            filter_state.insert::<DynamicMetadata>(metadata);
         }
         if let Some(denied) = shadow_denial {
-            notes.insert(DryRun(denied.to_string()));
+            filter_state.insert(DryRun(denied.to_string()));
         }
         let admitted = match enforced.transpose() {
             Err(denied) => return Decision::LocalReply(refusal(&denied)),
             Ok(admitted) => admitted.unwrap_or_default(),
         };
         if let Some(rule) = admitted.by {
-            notes.get_mut::<MatchedRules>().into_iter().for_each(|all| all.0.push(rule.to_string()));
+            filter_state.get_mut::<MatchedRules>().into_iter().for_each(|all| all.0.push(rule.to_string()));
         }
         if let Some(rule) = admitted.audited {
-            notes.get_or_insert_default::<AuditedRules>().0.push(rule);
+            filter_state.get_or_insert_default::<AuditedRules>().0.push(rule);
         }
         Decision::Continue
     }
