@@ -41,7 +41,7 @@ impl Processes {
     /// Waits until a process other than the server exits unexpectedly. Returns its name, and forgets it.
     ///
     /// # Errors
-    /// If the server ended.
+    /// If the server exited.
     pub(crate) async fn next_exit(&mut self) -> anyhow::Result<String> {
         match self.first_exit().await {
             (0, status) => Err(self.report(0, status)),

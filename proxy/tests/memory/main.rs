@@ -41,20 +41,20 @@ const BODY: usize = 20 << 20;
 /// What the clients of one test may cost. Their responses together are 800 MB and more.
 const MEMORY_MAX: u64 = 48 << 20;
 
-/// Answers each request with a long body, and counts the bytes that it could send.
+/// Responds to each request with a long body, and counts the bytes that it could send.
 async fn endpoint(sent: Arc<AtomicU64>) -> SocketAddr {
     let listener = TcpListener::bind(local(0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
-            tokio::spawn(answer_requests(BufReader::new(stream), sent.clone()));
+            tokio::spawn(serve_requests(BufReader::new(stream), sent.clone()));
         }
     });
     address
 }
 
-async fn answer_requests(mut stream: BufReader<TcpStream>, sent: Arc<AtomicU64>) -> std::io::Result<()> {
+async fn serve_requests(mut stream: BufReader<TcpStream>, sent: Arc<AtomicU64>) -> std::io::Result<()> {
     static PART: [u8; 64 << 10] = [b'x'; 64 << 10];
     let mut line = String::new();
     while stream.read_line(&mut line).await? > 0 {
@@ -125,13 +125,13 @@ async fn clients_that_do_not_read_cost_little() {
         .await;
     let before = memory();
 
-    // One connection that asks for 40 responses.
+    // One connection that requests 40 responses.
     let mut pipeline = TcpStream::connect(local(port)).await.unwrap();
     pipeline.write_all("GET / HTTP/1.1\r\nhost: a\r\n\r\n".repeat(40).as_bytes()).await.unwrap();
     stopped(&sent).await;
     let pipelined = memory().saturating_sub(before);
 
-    // 200 that ask for one each, and read a little.
+    // 200 that request one each, and read a little.
     let mut slow = Vec::new();
     for _ in 0..200 {
         let mut stream = TcpStream::connect(local(port)).await.unwrap();

@@ -23,7 +23,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bad_resource_is_refused_by_name_and_the_rest_serves() {
+async fn a_bad_resource_is_rejected_by_name_and_the_rest_serves() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let custom = Cluster { lb_policy: LbPolicy::LoadBalancingPolicyConfig.into(), ..cluster("custom") };
     fixture.mesh.state.put("custom", &custom);
@@ -105,7 +105,7 @@ async fn no_request_fails_while_routes_and_clusters_change() {
         .await;
         old = name;
     }
-    // A new stream tells of the removed cluster before it tells of the new route.
+    // A new stream delivers the removal of the cluster before the new route.
     fixture.mesh.kill();
     fixture.mesh.state.put("last", &cluster("last"));
     fixture.mesh.state.put("routes", &table("routes", vec![route_to("last")]));

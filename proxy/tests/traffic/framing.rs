@@ -173,7 +173,7 @@ async fn a_request_means_the_same_behind_the_proxy() {
     let (fixture, endpoint) = fixture("HTTP/1.1 204 No Content\r\n\r\n").await;
     for (line, rest, expected) in REQUESTS {
         endpoint.seen.lock().unwrap().clear();
-        // The next request tells whether the end of the first one was found.
+        // The next request shows whether the end of the first one was found.
         let next = "GET /next HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
         let answers = talk(fixture.port, &format!("{line} HTTP/1.1\r\nhost: a\r\n{rest}{next}")).await;
         let seen = std::mem::take(&mut *endpoint.seen.lock().unwrap());
@@ -192,7 +192,7 @@ async fn a_request_means_the_same_behind_the_proxy() {
     fixture.proxy.stop().await;
 }
 
-/// Answers of an endpoint, and what the client receives: framing headers and body, or 502.
+/// Responses of an endpoint, and what the client receives: framing headers and body, or 502.
 const RESPONSES: &[(&str, Result<&str, u16>)] = &[
     ("HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nbody", Ok("content-length: 4|body")),
     ("HTTP/1.1 200 OK\r\n\r\nbody", Ok("transfer-encoding: chunked|4\r\nbody\r\n0\r\n\r\n")),
@@ -223,8 +223,8 @@ async fn a_response_means_the_same_before_the_proxy() {
         point_to(&fixture, &endpoint).await;
         // Twice, because what is left over of one response must not begin the next one.
         for _ in 0..2 {
-            let answer_to_client = talk(fixture.port, "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await;
-            let (head, body) = answer_to_client.split_once("\r\n\r\n").unwrap();
+            let response_to_client = talk(fixture.port, "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await;
+            let (head, body) = response_to_client.split_once("\r\n\r\n").unwrap();
             match expected {
                 Ok(expected) => {
                     let framing =
@@ -232,7 +232,7 @@ async fn a_response_means_the_same_before_the_proxy() {
                     let framing: String = framing.flat_map(|line| [line, "|"]).collect();
                     assert_eq!(framing + body, *expected, "{answer:?}");
                 }
-                Err(status) => assert_eq!(statuses(&answer_to_client), [*status], "{answer:?}"),
+                Err(status) => assert_eq!(statuses(&response_to_client), [*status], "{answer:?}"),
             }
         }
     }
@@ -240,7 +240,7 @@ async fn a_response_means_the_same_before_the_proxy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_request_gets_an_answer_that_arrives() {
+async fn each_request_gets_a_complete_response() {
     let (fixture, endpoint) = fixture("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
     // More than the sockets hold: the client can read the response only if the proxy continues reading.
     let long = "x".repeat(8 << 20);
@@ -251,7 +251,7 @@ async fn each_request_gets_an_answer_that_arrives() {
     let answers = talk(fixture.port, &format!("POST / HTTP/1.1\r\ncontent-length: {}\r\n\r\n{long}", long.len())).await;
     assert_eq!(statuses(&answers), [400], "the host is missing");
 
-    // Kept connections, an old client, and one that asks first.
+    // Kept connections, an old client, and one that sends `Expect: 100-continue`.
     endpoint.seen.lock().unwrap().clear();
     let get = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
     let last = "GET /last HTTP/1.0\r\nhost: a\r\n\r\n";
@@ -300,7 +300,7 @@ async fn a_request_that_stalls_ends_by_itself() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_kept_connection_that_the_endpoint_closes_costs_no_request() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
-    // It answers one request on each connection, and closes it without having announced that.
+    // It serves one request on each connection, and closes it without having announced that.
     let listener = TcpListener::bind(local(0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     let closed = Arc::new(AtomicUsize::new(0));

@@ -115,7 +115,7 @@ async fn a_workload_is_registered_only_while_it_serves() {
     eventually("registered", async || registered() == 1).await;
 
     drop(app);
-    // The refused request is noticed before the next regular check.
+    // The rejected request is noticed before the next regular check.
     let status = get(config.inbound[0].bind, "/", &[]).await.unwrap().status;
     assert_eq!(status, 503);
     eventually("left", async || mesh.state.left.load(Relaxed) == 1).await;

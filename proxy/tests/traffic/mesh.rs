@@ -295,7 +295,7 @@ impl Proxy {
         self.task.await.unwrap().unwrap();
     }
 
-    /// Waits until the proxy ends by itself.
+    /// Waits until the proxy exits by itself.
     pub(crate) async fn failure(self) -> proxy::ProxyError {
         self.task.await.unwrap().unwrap_err()
     }

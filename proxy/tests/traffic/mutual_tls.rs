@@ -96,7 +96,7 @@ async fn both_sides_learn_the_identity_of_the_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strict_refuses_plain_text_and_permissive_accepts_it() {
+async fn strict_rejects_plain_text_and_permissive_accepts_it() {
     let strict = pair(Mode::Strict, &[SERVER], false).await;
     assert!(get(local(strict.inbound), "/", &[]).await.is_err());
     strict.stop().await;

@@ -85,7 +85,7 @@ impl Books {
     }
 
     /// Waits until exactly these applications respond.
-    async fn answers_come_from(&self, expected: &[&str]) {
+    async fn responses_come_from(&self, expected: &[&str]) {
         eventually(&format!("answers come from {expected:?}"), async || {
             let mut seen = BTreeSet::new();
             for _ in 0..12 {
@@ -148,11 +148,11 @@ fn addresses(addresses: &[Ipv4Addr]) -> Says {
 #[tokio::test(flavor = "multi_thread")]
 async fn all_addresses_of_a_name_get_requests_and_follow_dns() {
     let books = Books::strict(addresses(&[ONE, TWO])).await;
-    books.answers_come_from(&["one", "two"]).await;
+    books.responses_come_from(&["one", "two"]).await;
     books.names.points(NAME, &[TWO]);
-    books.answers_come_from(&["two"]).await;
+    books.responses_come_from(&["two"]).await;
     books.names.points(NAME, &[TWO, ONE]);
-    books.answers_come_from(&["one", "two"]).await;
+    books.responses_come_from(&["one", "two"]).await;
     assert!(books.one.hits() > 0 && books.two.hits() > 0);
     assert_eq!(*books.mesh.state.rejections.lock().unwrap(), Vec::<String>::new());
     books.proxy.stop().await;
@@ -161,7 +161,7 @@ async fn all_addresses_of_a_name_get_requests_and_follow_dns() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failing_dns_server_removes_no_endpoint_and_is_shown() {
     let books = Books::strict(addresses(&[ONE])).await;
-    books.answers_come_from(&["one"]).await;
+    books.responses_come_from(&["one"]).await;
     assert_eq!(books.unresolved().await, serde_json::json!([]));
 
     books.names.says(NAME, Says::Fails);
@@ -174,12 +174,12 @@ async fn a_failing_dns_server_removes_no_endpoint_and_is_shown() {
     assert_eq!(books.call().await, "one");
 
     books.names.points(NAME, &[TWO]);
-    books.answers_come_from(&["two"]).await;
+    books.responses_come_from(&["two"]).await;
     eventually("the failure is over", async || books.unresolved().await == serde_json::json!([])).await;
 
     // A response that the name does not exist removes the endpoints.
     books.names.forget(NAME);
-    books.answers_come_from(&["503"]).await;
+    books.responses_come_from(&["503"]).await;
     books.proxy.stop().await;
 }
 
@@ -189,7 +189,7 @@ async fn a_name_that_fails_at_first_serves_after_it_resolves() {
     let books = Books::strict(Says::Fails).await;
     assert_eq!(books.call().await, "503");
     books.names.points(NAME, &[ONE]);
-    books.answers_come_from(&["one"]).await;
+    books.responses_come_from(&["one"]).await;
     books.proxy.stop().await;
 }
 
@@ -202,9 +202,9 @@ async fn a_response_is_used_for_its_time_to_live() {
         ..cluster
     };
     let books = Books::start(DiscoveryType::StrictDns, heeding, Says::Addresses(vec![ONE], 1)).await;
-    books.answers_come_from(&["one"]).await;
+    books.responses_come_from(&["one"]).await;
     books.names.says(NAME, Says::Addresses(vec![TWO], 3_600));
-    books.answers_come_from(&["two"]).await;
+    books.responses_come_from(&["two"]).await;
     // The new response has a time to live of one hour.
     let asked = books.names.asked();
     tokio::time::sleep(Duration::from_millis(1_500)).await;
@@ -215,7 +215,7 @@ async fn a_response_is_used_for_its_time_to_live() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_logical_endpoint_moves_and_keeps_its_connections() {
     let books = Books::start(DiscoveryType::LogicalDns, |cluster| cluster, addresses(&[ONE, TWO])).await;
-    books.answers_come_from(&["one"]).await;
+    books.responses_come_from(&["one"]).await;
     books.names.points(NAME, &[TWO, ONE]);
     books.heard().await;
     assert_eq!(books.call().await, "one");
@@ -289,7 +289,7 @@ async fn routes_wait_for_an_unresolved_name_only_for_a_while() {
     books.mesh.state.put("two", &assignment("two", &[books.two.address]));
     let routes = vec![on_prefix("/silent", forward("silent")), route_to("two")];
     books.mesh.state.put("routes", &table("routes", routes));
-    books.answers_come_from(&["two"]).await;
+    books.responses_come_from(&["two"]).await;
     assert_eq!(get(local(books.port), "/silent", &[]).await.unwrap().status, 503);
     books.proxy.stop().await;
 }
@@ -298,11 +298,11 @@ async fn routes_wait_for_an_unresolved_name_only_for_a_while() {
 async fn lookups_end_with_their_cluster() {
     let books = Books::strict(addresses(&[ONE])).await;
     books.names.points(NAME, &[TWO]);
-    books.answers_come_from(&["two"]).await;
+    books.responses_come_from(&["two"]).await;
     books.mesh.state.put("other", &cluster("other"));
     books.mesh.state.put("other", &assignment("other", &[books.one.address]));
     books.mesh.state.put("routes", &table("routes", vec![route_to("other")]));
-    books.answers_come_from(&["one"]).await;
+    books.responses_come_from(&["one"]).await;
     books.mesh.state.delete::<Cluster>("books");
     eventually("no more questions", async || {
         let asked = books.names.asked();
@@ -357,7 +357,7 @@ async fn an_upstream_connection_has_the_configured_keepalive() {
         Cluster { upstream_connection_options: Some(options), ..cluster }
     };
     let books = Books::start(DiscoveryType::StrictDns, keepalive, addresses(&[ONE])).await;
-    books.answers_come_from(&["one"]).await;
+    books.responses_come_from(&["one"]).await;
     let port = books.one.address.port();
     eventually("the kernel's keepalive timer runs", async || {
         let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();

@@ -105,7 +105,7 @@ async fn a_cluster_ends_tcp_connections_that_are_idle_or_old() {
     }
 }
 
-/// A proxy whose only endpoint takes HTTP/2 over TLS and never answers a handshake, and the number of its attempts to connect.
+/// A proxy whose only endpoint takes HTTP/2 over TLS and never completes a handshake, and the number of its attempts to connect.
 async fn with_silent_endpoint(connect_timeout_ms: i64) -> (Fixture, Arc<AtomicUsize>) {
     let listener = TcpListener::bind(local(0)).await.unwrap();
     let endpoints = mesh_assignment("c", &[listener.local_addr().unwrap()]);

@@ -204,7 +204,7 @@ async fn redirects_and_direct_responses_pass_the_filters() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_cluster_refuses() {
+async fn a_full_cluster_rejects() {
     let running = Arc::new(AtomicUsize::new(0));
     let counter = running.clone();
     let busy = App::start(move |_, _| {

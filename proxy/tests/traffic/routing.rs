@@ -134,7 +134,7 @@ async fn weights_divide_traffic() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn routes_rewrite_redirect_answer_and_change_headers() {
+async fn routes_rewrite_redirect_respond_and_change_headers() {
     let rewrite = RouteAction {
         prefix_rewrite: "/new/".to_owned(),
         host_rewrite_specifier: Some(HostRewriteSpecifier::HostRewriteLiteral("inner".to_owned())),

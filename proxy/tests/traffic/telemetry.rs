@@ -218,7 +218,7 @@ async fn requests_are_logged_where_the_configuration_says() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_what_somebody_watches_is_sent() {
+async fn only_watched_data_is_sent() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let state = &fixture.mesh.state;
     let filters = vec![TapFilter { path_prefix: "/seen".to_owned(), ..Default::default() }];

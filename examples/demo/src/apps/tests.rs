@@ -94,7 +94,7 @@ async fn reviews_show_stars_by_version() {
 }
 
 #[tokio::test]
-async fn the_page_shows_who_answered() {
+async fn the_page_shows_which_pod_responded() {
     let shop = Shop::open(Version::V3, "").await;
     let response = shop.get(shop.page, "/productpage", HeaderMap::new()).await;
     let html = response.text();
@@ -139,7 +139,7 @@ async fn a_user_header_from_outside_is_not_believed() {
 }
 
 #[tokio::test]
-async fn a_missing_service_costs_its_part_and_reviews_are_asked_twice() {
+async fn a_missing_service_shows_an_error_and_reviews_are_retried() {
     let shop = Shop::open(Version::V1, "reviews:9080").await;
     let response = shop.get(shop.page, "/productpage", HeaderMap::new()).await;
     assert_eq!(response.status, StatusCode::OK);

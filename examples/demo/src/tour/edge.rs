@@ -31,7 +31,7 @@ use crate::{
 
 const DEADLINE: Duration = Duration::from_secs(5);
 const HOST: &str = "bookinfo.example.com";
-/// Who signs the tokens.
+/// The issuer of the tokens.
 const ISSUER: &str = "https://login.example.com";
 const API: &str = "/api/v1/products";
 

@@ -1,4 +1,4 @@
-//! Checks mutual TLS: the identities of all callers, and that plain text is refused.
+//! Checks mutual TLS: the identities of all callers, and that plain text is rejected.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -103,8 +103,8 @@ async fn received(client: &Client, admin: SocketAddr) -> anyhow::Result<Vec<(Hop
     Ok(received.map(|sample| (Hop::reported(sample), sample.value)).collect())
 }
 
-/// Checks that sidecars refuse requests without TLS.
-pub(super) async fn plain_text_refused(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
+/// Checks that sidecars reject requests without TLS.
+pub(super) async fn plain_text_rejected(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
     let client = Client::new();
     let mut answered = Vec::new();
     for pod in &bookinfo.topology.pods {

@@ -42,7 +42,7 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    /// The pod that responded, if the app tells.
+    /// The pod that responded, if the app reports it.
     pub(super) fn pod(&self) -> Option<String> {
         let body: Value = serde_json::from_slice(&self.response.body).ok()?;
         body["podname"].as_str().map(str::to_owned)

@@ -1,6 +1,6 @@
 //! The session: a cookie with the user's name.
 //!
-//! - A user name must be valid in a cookie, a header and HTML. Others are refused at sign-in, and ignored in a cookie.
+//! - A user name must be valid in a cookie, a header and HTML. Others are rejected at sign-in, and ignored in a cookie.
 
 use http::{HeaderMap, HeaderValue, header};
 

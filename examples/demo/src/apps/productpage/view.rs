@@ -69,7 +69,7 @@ fn sign_in(user: Option<&str>) -> String {
     }
 }
 
-/// The part of one service. The `data-` attributes tell programs which pod responded.
+/// The part of one service. The `data-` attributes show programs which pod responded.
 fn section(service: &str, heading: &str, response: &Result<Value, StatusCode>, body: fn(&Value) -> String) -> String {
     match response {
         Ok(response) => {
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn asks_no_other_host() {
+    fn calls_no_other_host() {
         let html = shown(Ok(json!({})), Ok(json!({})));
         assert!(!html.contains("http://") && !html.contains("https://"), "{html}");
     }
