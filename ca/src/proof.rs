@@ -138,7 +138,9 @@ pub fn verify_entry(entry: &[u8], certificate: &[u8]) -> Result<(), ProofError> 
     let expected: Hash = Sha256::digest(certificate.tbs_certificate.as_ref()).into();
     let read = || {
         let mut input = Reader::new(entry, "ledger entry");
-        let (_, command, tbs_hash) = (input.time()?, input.bytes()?, input.array()?);
+        let _ = input.time()?;
+        let command = input.bytes()?;
+        let tbs_hash = input.array()?;
         input.finish().map(|()| (command, tbs_hash))
     };
     match read() {

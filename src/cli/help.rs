@@ -36,7 +36,8 @@ Other:
 pub(crate) fn without_markup(command: Command) -> Command {
     let plain = |help: &StyledStr| help.to_string().replace('`', "").replace(": <http", ": http").replace(">]", "]");
     let command = command.mut_args(|argument| {
-        let (short, long) = (argument.get_help().map(plain), argument.get_long_help().map(plain));
+        let short = argument.get_help().map(plain);
+        let long = argument.get_long_help().map(plain);
         let styled = |help: Option<String>| help.map_or(Resettable::Reset, |help| Resettable::Value(help.into()));
         argument.help(styled(short)).long_help(styled(long))
     });

@@ -457,7 +457,8 @@ pub(super) async fn apply_and_print(client: &Client, resource: &serde_json::Valu
 
 /// Deletes a resource for another command, and prints the result.
 pub(super) async fn delete_one(admin: AdminFlags, kind: &str, namespace: &str, name: &str) -> Result<(), Failure> {
-    let (names, namespace) = (vec![kind.to_owned(), name.to_owned()], Some(namespace.to_owned()));
+    let names = vec![kind.to_owned(), name.to_owned()];
+    let namespace = Some(namespace.to_owned());
     DeleteArgs {
         names,
         filenames: Vec::new(),

@@ -195,7 +195,8 @@ async fn serve(
     upgrades: Upgrades,
     stop: CancellationToken,
 ) -> Result<(), Failure> {
-    let (ready, is_envoy) = (config.ready.clone(), config.envoy.is_some());
+    let ready = config.ready.clone();
+    let is_envoy = config.envoy.is_some();
     let when_ready = stop.run_until_cancelled(async {
         if is_envoy {
             upgrades.refuse("an Envoy cannot hand over its sockets").await;
@@ -238,7 +239,8 @@ pub(super) fn request_service(labels: &mut BTreeMap<String, String>) {
 pub(super) fn token_config(roots: &Path, token: Option<&Path>) -> Result<Config, Failure> {
     let trust_bundle = fs::read(roots).map_err(|error| unreadable("--trust-bundle", roots, &error))?;
     if let Err(error) = tls::TrustBundle::from_pem(&trust_bundle) {
-        let (file, hint) = (roots.display(), "use credentials/ca.crt of 'meshstore cluster bootstrap'");
+        let file = roots.display();
+        let hint = "use credentials/ca.crt of 'meshstore cluster bootstrap'";
         return Err(Failure::bad_args(format!("--trust-bundle: {file} has no root certificate of a mesh"))
             .hint(format!("{hint} ({error})")));
     }

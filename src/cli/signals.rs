@@ -13,7 +13,8 @@ pub(crate) async fn until_stopped<F>(work: impl FnOnce(CancellationToken) -> F) 
 where
     F: Future<Output = Result<(), Failure>>,
 {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let stop = CancellationToken::new();
     let mut work = pin!(work(stop.clone()));
     select! {

@@ -108,7 +108,9 @@ impl Service<Request<Incoming>> for Dispatcher {
                 ServiceFuture::Grpc(grpc.answer(request))
             }
             (_, Some(http)) => {
-                let (http, request, secure) = (http.clone(), request.map(Body::new), self.secure);
+                let http = http.clone();
+                let request = request.map(Body::new);
+                let secure = self.secure;
                 ServiceFuture::Http(Box::pin(async move { http.answer(request, secure).await }))
             }
             (_, None) => ServiceFuture::NotFound,

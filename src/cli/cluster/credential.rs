@@ -98,7 +98,8 @@ fn recovery(data_dir: &Path) -> Result<Credentials, Failure> {
 pub(crate) fn check_expiry(credentials: &Credentials, directory: &Path) -> Result<(), Failure> {
     let expires_at = credentials.svid().map(|svid| svid.validity().not_after);
     let Some(expires_at) = expires_at.filter(|expires_at| *expires_at <= SystemTime::now()) else { return Ok(()) };
-    let (file, expires_at) = (directory.join("admin.crt"), types::rfc3339(expires_at));
+    let file = directory.join("admin.crt");
+    let expires_at = types::rfc3339(expires_at);
     let failure =
         Failure::bad_args(format!("the administrator's certificate in {} expired at {expires_at}", file.display()));
     Err(failure.hint(

@@ -138,7 +138,8 @@ mod tests {
 
     #[test]
     fn the_printed_command_can_be_parsed() {
-        let (hash, token) = (CaCertHash::of(b"x").to_string(), "meshstore-join-secret");
+        let hash = CaCertHash::of(b"x").to_string();
+        let token = "meshstore-join-secret";
         let line =
             super::super::JoinLine { endpoint: "127.0.0.1:15012", name: "b", token, ca_cert_hash: &hash }.to_string();
         let words: Vec<_> = line.strip_prefix("meshstore cluster ").unwrap().split(' ').collect();

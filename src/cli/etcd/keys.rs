@@ -153,7 +153,8 @@ impl GetArgs {
     }
 
     pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
-        let (request, shown) = (self.request.read()?, self.shown(context.format())?);
+        let request = self.request.read()?;
+        let shown = self.shown(context.format())?;
         let keys = &self.request.keys;
         let hint = keys.kubectl_hint("get").filter(|_| context.is_top_level);
         let response = context.client()?.get(request).await;

@@ -94,7 +94,8 @@ impl From<Kind> for PermissionKind {
 /// Describes a range like etcdctl.
 fn describe(range: &KeyRange) -> String {
     let (key, end) = range.to_wire();
-    let (key, end) = (String::from_utf8_lossy(&key), String::from_utf8_lossy(&end));
+    let key = String::from_utf8_lossy(&key);
+    let end = String::from_utf8_lossy(&end);
     match range {
         KeyRange::One(_) => format!("key {key}"),
         KeyRange::Between(..) => format!("range [{key}, {end})"),

@@ -62,7 +62,8 @@ impl IssueArgs {
         let (key, key_text) = key(&key_file)?;
         let csr = request(&key)?;
         let ttl_seconds = self.ttl.map_or(0, |ttl| i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX));
-        let (namespace, service_account) = (namespace.to_string(), service_account.to_string());
+        let namespace = namespace.to_string();
+        let service_account = service_account.to_string();
         let request = IssueCertificateRequest { namespace, service_account, csr, ttl_seconds };
         let issued = client.issue_certificate(request).await.map_err(failed)?;
         let (chain_pem, root) = split(&issued.cert_chain)?;

@@ -32,11 +32,13 @@ pub(super) fn collect(names: &[PathBuf], recursive: bool) -> Result<Vec<Source>,
 }
 
 fn documents_in(path: &Path, recursive: bool) -> Result<Vec<PathBuf>, Failure> {
-    let (mut files, mut directories) = (Vec::new(), vec![path.to_owned()]);
+    let mut files = Vec::new();
+    let mut directories = vec![path.to_owned()];
     while let Some(directory) = directories.pop() {
         let entries = fs::read_dir(&directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         for entry in entries.map_err(|error| unreadable(&directory, &error))? {
-            let (path, is_hidden) = (entry.path(), entry.file_name().as_encoded_bytes().starts_with(b"."));
+            let path = entry.path();
+            let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
             if is_document(&path) && path.is_file() {
                 files.push(path);
             } else if recursive && !is_hidden && entry.file_type().is_ok_and(|kind| kind.is_dir()) {

@@ -87,7 +87,8 @@ fn rows(response: &TrafficResponse) -> BTreeMap<EdgeKey, Row> {
     for edge in &response.edges {
         let Some(traffic) = &edge.traffic else { continue };
         let peer = |peer: &Option<TrafficPeer>| peer.clone().unwrap_or_default();
-        let (source, destination) = (peer(&edge.source), peer(&edge.destination));
+        let source = peer(&edge.source);
+        let destination = peer(&edge.destination);
         let tls = match edge.mutual_tls {
             true => "mutual",
             false if observe::was_connected(traffic) => "none",
@@ -238,7 +239,9 @@ mod tests {
         let source = TrafficPeer { namespace: "default".into(), app: from.into(), ..TrafficPeer::default() };
         let service = format!("{to}.default.svc.cluster.local");
         let destination = TrafficPeer { service, version: version.into(), ..TrafficPeer::default() };
-        let (source, destination, traffic) = (Some(source), Some(destination), Some(traffic));
+        let source = Some(source);
+        let destination = Some(destination);
+        let traffic = Some(traffic);
         Edge { source, destination, mutual_tls: true, traffic, ..Edge::default() }
     }
 

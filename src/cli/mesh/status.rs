@@ -134,7 +134,8 @@ fn document(status: &ProxiesResponse) -> Value {
 
 fn proxy_document(proxy: &ObservedProxy, revisions: &[i64]) -> Value {
     let state = proxy.state.clone().unwrap_or_default();
-    let (node, sync) = (ProxyNode::parse(&state.id), ConfigState::of(proxy, revisions));
+    let node = ProxyNode::parse(&state.id);
+    let sync = ConfigState::of(proxy, revisions);
     let behind = if let ConfigState::Behind(count) = sync { count } else { 0 };
     let expiry = u64::try_from(proxy.certificate_not_after).ok().filter(|expiry| *expiry > 0).and_then(Time::new);
     let one = |one: &TypeStatus| {
@@ -234,7 +235,8 @@ Member b does not respond within 1s
     #[test]
     fn scripts_get_names_and_types() {
         let value: Value = serde_json::from_str(&printed(&status(), Output::Json)).unwrap();
-        let (first, second) = (&value["proxies"][0], &value["proxies"][1]);
+        let first = &value["proxies"][0];
+        let second = &value["proxies"][1];
         assert_eq!(
             (&value["revision"], &first["name"], &first["config"]),
             (&json!(42), &json!("ingress"), &json!("synced"))

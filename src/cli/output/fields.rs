@@ -132,7 +132,8 @@ impl Fields<'_> {
     }
 
     fn key_value(&mut self, prefix: &str, kv: &KeyValue) -> Result<()> {
-        let (create, change) = (kv.create_revision.get(), kv.mod_revision.get());
+        let create = kv.create_revision.get();
+        let change = kv.mod_revision.get();
         self.key(prefix, &kv.key, [create, change, kv.version], &kv.value, kv.lease)
     }
 

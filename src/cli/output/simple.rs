@@ -32,7 +32,8 @@ pub(crate) fn print(response: &Response<'_>, hex: bool, out: &mut dyn Write) -> 
         Response::Health(all) => all.iter().try_for_each(|health| endpoint_health(health, out)),
         Response::Hash(all) => all.iter().try_for_each(|one| writeln!(out, "{}, {}", one.endpoint, one.hash.hash)),
         Response::MemberAdded(added) => {
-            let (id, cluster) = (added.member.id, added.all.header.cluster_id);
+            let id = added.member.id;
+            let cluster = added.all.header.cluster_id;
             writeln!(out, "Member {id:16x} added to cluster {cluster:16x}")
         }
         Response::MembersChanged(_, line) | Response::Done(_, line) => {

@@ -88,7 +88,8 @@ impl PortFlags {
     pub(super) fn listeners(&self, tls: bool) -> Result<Vec<Listener>, Failure> {
         let default = vec![format!("http://{}", SocketAddr::from((Ipv4Addr::LOCALHOST, CLIENT_PORT)))];
         let clients = self.listen_client_urls.as_ref().unwrap_or(&default);
-        let (http, metrics) = (given(self.listen_client_http_urls.as_ref()), given(self.listen_metrics_urls.as_ref()));
+        let http = given(self.listen_client_http_urls.as_ref());
+        let metrics = given(self.listen_metrics_urls.as_ref());
         let clients_purpose = if http.is_empty() { Purpose::Clients } else { Purpose::Grpc };
         let listeners = [(clients_purpose, clients.as_slice()), (Purpose::Http, http), (Purpose::Metrics, metrics)];
         let listeners = listeners.into_iter().flat_map(|(purpose, urls)| urls.iter().map(move |url| (purpose, url)));

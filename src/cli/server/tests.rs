@@ -276,7 +276,8 @@ fn the_flags_of_kubeadm_are_accepted() {
 
 #[test]
 fn a_former_experimental_flag_has_two_variables() {
-    let (new, old) = ("ETCD_MAX_LEARNERS", "ETCD_EXPERIMENTAL_MAX_LEARNERS");
+    let new = "ETCD_MAX_LEARNERS";
+    let old = "ETCD_EXPERIMENTAL_MAX_LEARNERS";
     for (set, read) in [(&[][..], new), (&[old], old), (&[new], new), (&[new, old], new)] {
         assert_eq!(set_variable("max-learners", |name| set.contains(&name)), read, "{set:?}");
     }

@@ -34,7 +34,8 @@ impl UnsupportedFlag {
 
     fn accepts(&self, value: &str) -> bool {
         let same = |accepted: &str| {
-            let (accepted, value) = (duration::parse(accepted), duration::parse(value));
+            let accepted = duration::parse(accepted);
+            let value = duration::parse(value);
             accepted.is_ok() && accepted == value
         };
         value.is_empty() || self.accepted.iter().any(|accepted| *accepted == value || same(accepted))

@@ -62,7 +62,9 @@ pub(super) async fn run(context: &Context, common: &Common, prefix: &str) -> Res
 /// Starts `rate` writes per second until the time is up.
 async fn write_at_rate(rate: u32, pacer: &Pacer) {
     let mut progress = ProgressBar::new(TEST.as_secs());
-    let (started, mut ticks, mut wanted) = (Instant::now(), interval(TICK), 0_u64);
+    let started = Instant::now();
+    let mut ticks = interval(TICK);
+    let mut wanted = 0_u64;
     while started.elapsed() < TEST {
         ticks.tick().await;
         let elapsed = started.elapsed();
@@ -87,7 +89,9 @@ fn report(outcome: &Outcome, wanted: u32) -> Result<(), Failure> {
         passed &= good;
         if good { writeln!(stdout, "PASS: {verdict}") } else { writeln!(stdout, "{failed}") }
     };
-    let (rate, slowest, deviation) = (outcome.rate(), outcome.slowest(), outcome.standard_deviation());
+    let rate = outcome.rate();
+    let slowest = outcome.slowest();
+    let deviation = outcome.standard_deviation();
     let good = rate > RATE_SHARE_MIN * f64::from(wanted);
     let whole = rate.floor() + 1.0;
     print_verdict(

@@ -52,7 +52,8 @@ pub(crate) struct Args {
 impl Args {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let restore = self.resolve()?;
-        let (file, data_dir) = (restore.snapshot.clone(), restore.config.data_dir.clone());
+        let file = restore.snapshot.clone();
+        let data_dir = restore.config.data_dir.clone();
         let bytes = restore.snapshot.metadata().map_or(0, |file| file.len());
         let mut bar = ProgressBar::new(bytes);
         let restored = ::server::restore_snapshot(restore, move |progress| match progress {

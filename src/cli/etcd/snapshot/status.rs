@@ -99,7 +99,8 @@ mod tests {
             print(&status, format, &mut out).unwrap();
             assert_eq!(String::from_utf8_lossy(&out), expected);
         }
-        let (mut out, of_35) = (Vec::new(), SnapshotStatus { version: String::new(), ..status });
+        let mut out = Vec::new();
+        let of_35 = SnapshotStatus { version: String::new(), ..status };
         print(&of_35, Format::Simple, &mut out).unwrap();
         assert_eq!(String::from_utf8_lossy(&out), "fe01cf57, 10, 7, 20 kB\n");
     }

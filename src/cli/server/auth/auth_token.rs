@@ -17,7 +17,10 @@ pub(crate) fn parse(text: &str) -> Result<TokenConfig, String> {
 }
 
 fn jwt<'a>(options: impl Iterator<Item = &'a str>) -> Result<JwtConfig, String> {
-    let (mut method, mut public_key, mut private_key, mut ttl) = (None, None, None, None);
+    let mut method = None;
+    let mut public_key = None;
+    let mut private_key = None;
+    let mut ttl = None;
     for option in options {
         let (name, value) = option.split_once('=').ok_or_else(|| format!("{option:?} is not NAME=VALUE"))?;
         let repeated = match name {
