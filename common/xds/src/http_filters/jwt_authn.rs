@@ -181,7 +181,7 @@ impl JwtAuthn {
             if !issuer.forward {
                 location.remove(head);
             }
-            issuer.add_workload(&claims, &token, &mut head.headers);
+            issuer.set_claim_headers(&claims, &token, &mut head.headers);
             head.extensions.insert(Claims(Arc::new(claims)));
         }
         Ok(routes_again)
@@ -356,7 +356,7 @@ impl Provider {
     }
 
     /// Sets the headers in which the workload gets the claims.
-    fn add_workload(&self, claims: &Value, token: &str, headers: &mut HeaderMap) {
+    fn set_claim_headers(&self, claims: &Value, token: &str, headers: &mut HeaderMap) {
         let mut set = |name: &HeaderName, text: &str| {
             if let Ok(value) = HeaderValue::from_bytes(text.as_bytes()) {
                 headers.insert(name, value);
