@@ -38,16 +38,17 @@ mod signals;
 mod token;
 
 use crate::browser;
-use capture::Part;
+use capture::HelperProcess;
 use clap::{
     CommandFactory, FromArgMatches, Parser,
     error::{ContextKind, ContextValue, ErrorKind},
 };
-use connection::Flags;
+use connection::ConnectionFlags;
 use failure::{Exit, Failure};
 use std::{
-    ffi::OsString,
+    ffi::{OsStr, OsString},
     io::{self, Write},
+    os::unix::ffi::OsStrExt,
     process::ExitCode,
 };
 
@@ -58,7 +59,7 @@ use std::{
 #[command(infer_subcommands = true)]
 struct Cli {
     #[command(flatten)]
-    flags: Flags,
+    flags: ConnectionFlags,
     #[command(subcommand)]
     command: Command,
 }
@@ -91,7 +92,7 @@ enum Command {
     Etcd(Box<etcd::Command>),
     /// Processes that 'meshstore run' starts
     #[command(subcommand, hide = true)]
-    Internal(Part),
+    Internal(HelperProcess),
     /// Prints the version
     Version,
     /// Prints a completion script for a shell
@@ -139,7 +140,7 @@ fn parse<T: Into<OsString> + Clone>(line: impl IntoIterator<Item = T>) -> Result
 }
 
 /// Commands that other programs have, and what they are called here.
-const KNOWN_ELSEWHERE: [(&str, &str); 14] = [
+const FOREIGN_COMMANDS: [(&str, &str); 14] = [
     ("analyze", "mesh analyze"),
     ("apply", "mesh apply"),
     ("create", "mesh apply"),
@@ -160,23 +161,31 @@ const KNOWN_ELSEWHERE: [(&str, &str); 14] = [
 fn with_suggestion(mut error: clap::Error, name: &str) -> clap::Error {
     let is_unknown = error.kind() == ErrorKind::InvalidSubcommand
         && error.get(ContextKind::InvalidSubcommand) == Some(&ContextValue::String(name.to_owned()));
-    if let Some((_, here)) = KNOWN_ELSEWHERE.iter().find(|(known, _)| is_unknown && *known == name) {
+    if let Some((_, here)) = FOREIGN_COMMANDS.iter().find(|(known, _)| is_unknown && *known == name) {
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![(*here).to_owned()]));
     }
     error
 }
 
-/// Adds a hint to the error for `get services -n shop`, or for `del service web api`.
+/// Adds a hint to the error for `get services -n shop`, `get services -o name` or `del service web api`.
 fn with_kubectl_hint(mut error: clap::Error, words: &[OsString]) -> clap::Error {
     let words: Vec<_> = words.iter().map(|word| word.as_encoded_bytes()).collect();
     // Flags may come before the command, but not another command such as `mesh`.
     let is_value = |at: usize| at > 1 && words[at - 1].starts_with(b"-") && !words[at - 1].contains(&b'=');
     let command = (1..words.len()).find(|at| !words[*at].starts_with(b"-") && !is_value(*at)).unwrap_or(words.len());
     if let [verb @ (b"get" | b"del"), kind, ..] = words[command..]
-        && error.kind() == ErrorKind::UnknownArgument
+        && matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidValue)
         && kubectl::names_kind(kind)
     {
-        let hint = kubectl::hint(if verb == b"get" { "get" } else { "delete" }, words[command + 1..].iter().copied());
+        let verb = if verb == b"get" { "get" } else { "delete" };
+        let arguments = &words[command + 1..];
+        let line = ["meshstore", "mesh", verb].map(OsStr::new).into_iter();
+        let line = line.chain(arguments.iter().map(|word| OsStr::from_bytes(word)));
+        let hint = if self::command().try_get_matches_from(line).is_ok() {
+            kubectl::hint(verb, arguments.iter().copied())
+        } else {
+            format!("for resources of the mesh, see 'meshstore mesh {verb} --help'")
+        };
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint.into()]));
     }
     error
@@ -209,7 +218,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Server(arguments) => Box::pin(arguments.run()).await,
         Command::Run(arguments) => Box::pin(arguments.run()).await,
         Command::Host(host) | Command::FormerHost(host) => host.run().await,
-        Command::Internal(part) => part.run().map_err(run::part_failed),
+        Command::Internal(helper) => helper.run().map_err(run::helper_failed),
         Command::Proxy(proxy) => Box::pin(proxy.run()).await,
         Command::Cluster(cluster) => Box::pin(cluster.run(&cli.flags)).await,
         Command::Mesh(mesh) => mesh.run().await,
@@ -233,7 +242,6 @@ fn print_version() -> Result<(), Failure> {
 mod tests {
     use super::*;
     use output::Format;
-    use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
     #[test]
     fn clap_accepts_the_definition() {
@@ -270,7 +278,7 @@ mod tests {
 
     #[test]
     fn commands_of_other_programs_are_translated() {
-        for (name, here) in KNOWN_ELSEWHERE {
+        for (name, here) in FOREIGN_COMMANDS {
             let error = parse(["meshstore", name]).unwrap_err().to_string();
             assert!(error.contains(&format!("'{here}'")), "{name}: {error}");
         }
@@ -391,6 +399,8 @@ mod tests {
     fn flags_of_kubectl_get_a_hint() {
         let error = parse("meshstore get services -n shop".split(' ')).unwrap_err().to_string();
         assert!(error.contains("'meshstore mesh get services -n shop'"), "{error}");
+        let error = parse("meshstore get vs -o name".split(' ')).unwrap_err().to_string();
+        assert!(error.contains("'meshstore mesh get --help'"), "{error}");
     }
 
     #[test]

@@ -48,7 +48,7 @@ const FORMER_VARIABLE: &str = "MESHSTORE_MESH_ENDPOINT";
 /// Connects to a mesh port as an administrator.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Connection")]
-pub(crate) struct Administration {
+pub(crate) struct AdminFlags {
     #[command(flatten)]
     server: ServerFlag,
     /// The former name of --server
@@ -67,7 +67,7 @@ pub(crate) fn default_mesh_address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 15012))
 }
 
-impl Administration {
+impl AdminFlags {
     /// The mesh ports of the servers: at least one.
     pub(crate) fn servers(&self) -> Result<Vec<ServerAddress>, Failure> {
         let sources = [self.mesh_endpoint.clone(), self.server.addresses()?, of_variable(FORMER_VARIABLE)?];
@@ -99,7 +99,7 @@ impl Administration {
     }
 
     /// The mesh ports as other hosts reach them. A server on loopback may also listen on this host's own address.
-    pub(crate) async fn outward_servers(&self) -> Result<Vec<ServerAddress>, Failure> {
+    pub(crate) async fn external_servers(&self) -> Result<Vec<ServerAddress>, Failure> {
         let servers = self.servers()?;
         if let [only] = &servers[..]
             && let Ok(local) = only.to_string().parse::<SocketAddr>()
@@ -130,26 +130,26 @@ impl Administration {
     /// A client with the administrator's certificate, which is renewed if half of its lifetime is over. It verifies the
     /// server's SPIFFE ID.
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
-        let folder = self.folder()?;
-        let credentials = read_credentials(&folder)?;
-        credential::check_end(&credentials, &folder)?;
+        let directory = self.directory()?;
+        let credentials = read_credentials(&directory)?;
+        credential::check_expiry(&credentials, &directory)?;
         let client = self.client_with(&credentials)?;
-        let is_renewed = credential::renew_if_due(&client, &credentials, &folder).await;
-        if is_renewed { self.client_with(&read_credentials(&folder)?) } else { Ok(client) }
+        let is_renewed = credential::renew_if_due(&client, &credentials, &directory).await;
+        if is_renewed { self.client_with(&read_credentials(&directory)?) } else { Ok(client) }
     }
 
     /// Replaces the administrator's certificate and roots by those of the active CA. Returns a client with them.
     pub(crate) async fn renewed_client(&self, client: &Client) -> Result<Client, Failure> {
-        let folder = self.folder()?;
-        if let Some(svid) = read_credentials(&folder)?.svid() {
-            credential::renew(client, &svid, &folder).await?;
+        let directory = self.directory()?;
+        if let Some(svid) = read_credentials(&directory)?.svid() {
+            credential::renew(client, &svid, &directory).await?;
         }
-        self.client_with(&read_credentials(&folder)?)
+        self.client_with(&read_credentials(&directory)?)
     }
 
     /// The trust domain of the mesh.
     pub(crate) fn trust_domain(&self) -> Result<TrustDomain, Failure> {
-        Ok(read_credentials(&self.folder()?)?.trust_domain())
+        Ok(read_credentials(&self.directory()?)?.trust_domain())
     }
 
     /// A client with these credentials.
@@ -164,11 +164,11 @@ impl Administration {
 
     /// The file with the mesh's root certificates.
     pub(crate) fn roots(&self) -> Result<PathBuf, Failure> {
-        Ok(self.folder()?.join("ca.crt"))
+        Ok(self.directory()?.join("ca.crt"))
     }
 
-    fn folder(&self) -> Result<PathBuf, Failure> {
-        let default = || Some(PathBuf::from(CREDENTIALS)).filter(|folder| folder.join("admin.crt").exists());
+    fn directory(&self) -> Result<PathBuf, Failure> {
+        let default = || Some(PathBuf::from(CREDENTIALS)).filter(|directory| directory.join("admin.crt").exists());
         self.credentials.clone().or_else(default).ok_or_else(|| {
             let failure = Failure::bad_args("this command needs the administrator's certificate");
             failure.hint(
@@ -178,8 +178,8 @@ impl Administration {
     }
 }
 
-fn read_credentials(folder: &Path) -> Result<Credentials, Failure> {
-    let file = |name| folder.join(name);
+fn read_credentials(directory: &Path) -> Result<Credentials, Failure> {
+    let file = |name| directory.join(name);
     let credentials = Credentials::from_files(&file("admin.crt"), &file("admin.key"), &file("ca.crt"));
     credentials.map_err(|error| Failure::bad_args(format!("--credentials: {error}")))
 }
@@ -229,17 +229,18 @@ pub(crate) struct ApplyArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
-    /// Only validate, and store nothing
-    #[arg(long)]
+    /// Only validate, and store nothing; kubectl's client and server both validate on the server
+    #[arg(long, value_name = "MODE", num_args = 0..=1, require_equals = true, action = clap::ArgAction::Set,
+        default_value = "none", default_missing_value = "server", hide_default_value = true, value_parser = dry_run)]
     dry_run: bool,
     /// Fail instead of warning if a reference cannot be resolved, or an older resource shadows a new one
     #[arg(long)]
     strict: bool,
-    /// Namespace of resources without one
-    #[arg(short, long, default_value = "default")]
-    namespace: String,
+    /// Namespace; files must not name another one [default: default]
+    #[arg(short, long)]
+    namespace: Option<String>,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 #[derive(Debug, clap::Args)]
@@ -261,7 +262,7 @@ pub(crate) struct GetArgs {
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 #[derive(Debug, clap::Args)]
@@ -279,10 +280,11 @@ pub(crate) struct DeleteArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
-    /// Only validate, and delete nothing
-    #[arg(long)]
+    /// Only validate, and delete nothing; kubectl's client and server both validate on the server
+    #[arg(long, value_name = "MODE", num_args = 0..=1, require_equals = true, action = clap::ArgAction::Set,
+        default_value = "none", default_missing_value = "server", hide_default_value = true, value_parser = dry_run)]
     dry_run: bool,
-    /// Refuse to delete what other resources refer to, instead of warning
+    /// Fail instead of warning if other resources refer to a deleted one
     #[arg(long)]
     strict: bool,
     /// Succeed also if a resource does not exist
@@ -292,7 +294,16 @@ pub(crate) struct DeleteArgs {
     #[arg(short, long)]
     namespace: Option<String>,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
+}
+
+/// Parses kubectl's values of `--dry-run`, or a bool.
+fn dry_run(text: &str) -> Result<bool, &'static str> {
+    match text {
+        "client" | "server" => Ok(true),
+        "none" => Ok(false),
+        _ => super::bool_flags::parse(text).map_err(|_| "use client, server or none"),
+    }
 }
 
 impl Mesh {
@@ -326,8 +337,8 @@ pub(crate) fn failed(error: ClientError) -> Failure {
         ClientError::Unavailable { .. } => "is the server running? use --server for another address",
         ClientError::Uncertain { .. } => "run the same command again: it is safe to repeat",
         ClientError::Refused { code: Code::OutOfRange, text } if text.contains("message length too large") => {
-            let refused = Failure::new(Exit::Error, "the files are larger than the server accepts in one call");
-            return refused.hint("send them in several calls, or raise the server's --limit apply-bytes-max");
+            let failure = Failure::new(Exit::Error, "the files are larger than the server accepts in one call");
+            return failure.hint("send them in several calls, or raise the server's --limit apply-bytes-max");
         }
         ClientError::Denied { .. } => "are the files in --credentials those of this cluster's administrator?",
         _ => return error.into(),
@@ -338,12 +349,12 @@ pub(crate) fn failed(error: ClientError) -> Failure {
 impl ApplyArgs {
     async fn run(self) -> Result<(), Failure> {
         let mut sources = files::collect(&self.filenames, self.recursive)?;
-        let client = self.administration.client().await?;
-        let deletions = self.prune.deletions(&client, &sources, &self.namespace).await?;
+        let default_namespace = default_namespace(self.namespace, &sources)?;
+        let client = self.admin.client().await?;
+        let deletions = self.prune.deletions(&client, &sources, &default_namespace).await?;
         sources.extend(deletions);
-        let client = self.administration.sending(&sources).client().await?;
-        let request =
-            ApplyRequest { sources, dry_run: self.dry_run, default_namespace: self.namespace, strict: self.strict };
+        let client = self.admin.sending(&sources).client().await?;
+        let request = ApplyRequest { sources, dry_run: self.dry_run, default_namespace, strict: self.strict };
         let response = client.mesh_apply(request).await.map_err(failed)?;
         let ApplyResponse { changes, problems, warnings, revision } = response;
         let verb = ["apply", "applied"];
@@ -356,13 +367,10 @@ impl ApplyArgs {
 impl DeleteArgs {
     async fn run(self) -> Result<(), Failure> {
         let sources = files::collect(&self.filenames, self.recursive)?;
-        if let Some(namespace) = &self.namespace {
-            require_namespace(&sources, namespace)?;
-        }
-        let default_namespace = self.namespace.unwrap_or_else(|| "default".to_owned());
+        let default_namespace = default_namespace(self.namespace, &sources)?;
         let names = named_resources(&self.names, &default_namespace)?;
         let dry_run = self.dry_run;
-        let client = self.administration.sending(&sources).client().await?;
+        let client = self.admin.sending(&sources).client().await?;
         let request = DeleteRequest {
             names,
             sources,
@@ -380,13 +388,15 @@ impl DeleteArgs {
     }
 }
 
-/// As kubectl does. Else `delete -f policy.yaml -n staging` could delete the policy of the whole mesh.
-fn require_namespace(sources: &[Source], namespace: &str) -> Result<(), Failure> {
-    let declared = config::declared_resources(sources.to_vec(), namespace);
+/// The namespace of resources without one. As in kubectl, a file must not contradict `-n`: otherwise
+/// `delete -f policy.yaml -n staging` could delete the policy of the whole mesh.
+fn default_namespace(flag: Option<String>, sources: &[Source]) -> Result<String, Failure> {
+    let Some(namespace) = flag else { return Ok("default".to_owned()) };
+    let declared = config::declared_resources(sources.to_vec(), &namespace);
     let other = declared.iter().find(|resource| is_namespaced(resource) && resource.namespace != namespace);
-    let Some(Resource { kind, namespace: own, name, .. }) = other else { return Ok(()) };
-    let text = format!("-n {namespace}: the files put {kind} {name} into the namespace {own}; nothing was deleted");
-    Err(Failure::bad_args(text).hint("leave out -n to delete the resources where the files put them"))
+    let Some(Resource { kind, namespace: own, name, .. }) = other else { return Ok(namespace) };
+    let text = format!("-n {namespace}: the files put {kind} {name} into the namespace {own}; nothing was changed");
+    Err(Failure::bad_args(text).hint("leave out -n to use the namespaces of the files"))
 }
 
 fn is_namespaced(resource: &Resource) -> bool {
@@ -406,15 +416,15 @@ impl GetArgs {
             revision: self.rev,
         };
         let name = request.name.clone();
-        let place = if self.all_namespaces { String::new() } else { format!(" in namespace {}", request.namespace) };
-        let mut response = self.administration.client().await?.mesh_get(request).await.map_err(failed)?;
+        let scope = if self.all_namespaces { String::new() } else { format!(" in namespace {}", request.namespace) };
+        let mut response = self.admin.client().await?.mesh_get(request).await.map_err(failed)?;
         warn_of(&response.unreadable)?;
         if response.resources.is_empty() {
             if one {
-                let failure = Failure::new(Exit::Error, format!("{name} not found{place}"));
+                let failure = Failure::new(Exit::Error, format!("{name} not found{scope}"));
                 return Err(failure.hint("run 'meshstore mesh get all -A' for all resources"));
             }
-            writeln!(io::stderr(), "No resources found{place}")?;
+            writeln!(io::stderr(), "No resources found{scope}")?;
         }
         // An earlier version is printed to be applied again, which its `resourceVersion` would forbid.
         if self.rev == 0 {
@@ -446,13 +456,9 @@ pub(super) async fn apply_and_print(client: &Client, resource: &serde_json::Valu
 }
 
 /// Deletes a resource for another command, and prints the result.
-pub(super) async fn delete_one(
-    administration: Administration,
-    kind: &str,
-    namespace: &str,
-    name: &str,
-) -> Result<(), Failure> {
-    let (names, namespace) = (vec![kind.to_owned(), name.to_owned()], Some(namespace.to_owned()));
+pub(super) async fn delete_one(admin: AdminFlags, kind: &str, namespace: &str, name: &str) -> Result<(), Failure> {
+    let names = vec![kind.to_owned(), name.to_owned()];
+    let namespace = Some(namespace.to_owned());
     DeleteArgs {
         names,
         filenames: Vec::new(),
@@ -462,7 +468,7 @@ pub(super) async fn delete_one(
         strict: false,
         ignore_not_found: false,
         namespace,
-        administration,
+        admin,
     }
     .run()
     .await
@@ -497,4 +503,39 @@ fn named_resources(words: &[String], namespace: &str) -> Result<Vec<ResourceName
 /// A path for messages.
 fn shown(path: &Path) -> String {
     path.display().to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_must_not_contradict_the_namespace_flag() {
+        let resolved = |flag: Option<&str>, metadata: &str| {
+            let text =
+                format!("{{apiVersion: v1, kind: Service, metadata: {metadata}, spec: {{ports: [{{port: 80}}]}}}}");
+            default_namespace(flag.map(str::to_owned), &[Source { name: "a.yaml".to_owned(), text }]).ok()
+        };
+        assert_eq!(resolved(None, "{name: a, namespace: shop}").as_deref(), Some("default"));
+        assert_eq!(resolved(Some("shop"), "{name: a, namespace: shop}").as_deref(), Some("shop"));
+        assert_eq!(resolved(Some("shop"), "{name: a}").as_deref(), Some("shop"));
+        assert_eq!(resolved(Some("staging"), "{name: a, namespace: shop}"), None);
+    }
+
+    #[test]
+    fn dry_run_takes_the_values_of_kubectl() {
+        for verb in ["apply", "delete"] {
+            let is_dry_run = |flag: &str| {
+                let cli = crate::cli::parse(format!("meshstore mesh {verb} {flag} -f a.yaml").split_whitespace());
+                cli.ok().map(|cli| format!("{cli:?}").contains("dry_run: true"))
+            };
+            for flag in ["--dry-run", "--dry-run=client", "--dry-run=server", "--dry-run=true"] {
+                assert_eq!(is_dry_run(flag), Some(true), "{verb} {flag}");
+            }
+            for flag in ["", "--dry-run=none", "--dry-run=false"] {
+                assert_eq!(is_dry_run(flag), Some(false), "{verb} {flag}");
+            }
+            assert_eq!(is_dry_run("--dry-run=maybe"), None);
+        }
+    }
 }

@@ -62,6 +62,12 @@ fn the_reference_has_every_command() {
     assert_is_current("commands.md", &(intro + &section(&super::command(), "meshstore")));
 }
 
+/// clap gives the heading of flattened flags also to the arguments that follow them.
+#[test]
+fn a_shared_heading_hides_no_positional_argument() {
+    assert!(section(&super::command(), "meshstore").contains("The program and its arguments"));
+}
+
 #[test]
 fn every_shell_completes_every_command_and_flag() {
     fn words(command: &Command) -> Vec<String> {
@@ -75,6 +81,7 @@ fn every_shell_completes_every_command_and_flag() {
         for word in words(&command) {
             assert!(script.contains(&word), "{shell} does not complete {word}");
         }
+        assert_eq!(script.matches("destinationrules").count(), 2, "{shell} completes kinds for mesh get and delete");
         assert!(!script.contains("mesh-endpoint"), "{shell} offers a hidden flag");
     }
 }

@@ -38,7 +38,7 @@ const FILE: &str = "servers";
 const SERVERS_MAX: usize = 64;
 /// Time for a DNS lookup, and for each connection with its TLS handshake.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
-/// An idle connection is pinged after this time, and closed if the ping times out after as long again.
+/// An idle connection is pinged after this time, and closed if the ping times out.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -109,17 +109,12 @@ impl Servers {
 
     /// Connects to the server that accepts first.
     pub(crate) async fn connect(&self) -> Result<Connection, ServersUnreachable> {
-        let connected = net::first_to_connect(self.in_order(), |server| self.try_server(server)).await;
+        let connected = net::first_to_connect(self.all(), |server| self.try_server(server)).await;
         connected.map_err(|failures| ServersUnreachable(failures.iter().map(ConnectError::to_string).collect()))
     }
 
-    /// All known servers.
-    pub(crate) fn all(&self) -> Vec<ServerAddress> {
-        self.in_order()
-    }
-
     /// All known servers in random order, which spreads proxies over the members. The one that failed last is the last.
-    fn in_order(&self) -> Vec<ServerAddress> {
+    pub(crate) fn all(&self) -> Vec<ServerAddress> {
         let known = self.0.known.lock();
         let mut servers = self.0.configured.clone();
         servers.extend(known.learned.iter().filter(|server| !self.0.configured.contains(server)).cloned());
@@ -157,13 +152,13 @@ impl Servers {
     /// Waits until the proxies of all members have the endpoints of this revision. Members that do not respond are
     /// skipped.
     pub(crate) async fn await_proxies(&self, revision: i64) {
-        let ask = |server| async move {
+        let await_member = |server| async move {
             let connection = self.try_server(server).await.map_err(|error| error.to_string())?;
             let response =
                 WorkloadsClient::new(connection.channel).await_proxies(AwaitProxiesRequest { revision }).await;
             response.map(drop).map_err(|status| net::call_error(&status))
         };
-        let mut responses: FuturesUnordered<_> = self.in_order().into_iter().map(ask).collect();
+        let mut responses: FuturesUnordered<_> = self.all().into_iter().map(await_member).collect();
         while let Some(response) = responses.next().await {
             if let Err(error) = response {
                 tracing::debug!(error, "a member did not confirm that its proxies acknowledged the change");
@@ -215,7 +210,7 @@ mod tests {
     }
 
     fn sorted(servers: &Servers) -> Vec<String> {
-        let mut all: Vec<_> = servers.in_order().iter().map(ToString::to_string).collect();
+        let mut all: Vec<_> = servers.all().iter().map(ToString::to_string).collect();
         all.sort();
         all
     }
@@ -234,6 +229,6 @@ mod tests {
         assert_eq!(sorted(&first), expected);
 
         first.mark_failed("10.0.0.1:15012".parse().expect("an address"));
-        assert_eq!(first.in_order()[1].to_string(), "10.0.0.1:15012");
+        assert_eq!(first.all()[1].to_string(), "10.0.0.1:15012");
     }
 }

@@ -102,7 +102,7 @@ pub(crate) fn revision(value: i64) -> Result<Option<Revision>, Failure> {
 
 impl GetRequest {
     pub(crate) fn read(&self) -> Result<Get, Failure> {
-        let by = self.sort_by.map(|target| match target {
+        let header = self.sort_by.map(|target| match target {
             SortTarget::Create => SortBy::CreateRevision,
             SortTarget::Key => SortBy::Key,
             SortTarget::Modify => SortBy::ModRevision,
@@ -113,9 +113,9 @@ impl GetRequest {
             Order::Ascend => SortOrder::Ascending,
             Order::Descend => SortOrder::Descending,
         });
-        let sort = match (by, order) {
+        let sort = match (header, order) {
             (None, None) => None,
-            (by, order) => Some((by.unwrap_or(SortBy::Key), order.unwrap_or(SortOrder::Ascending))),
+            (header, order) => Some((header.unwrap_or(SortBy::Key), order.unwrap_or(SortOrder::Ascending))),
         };
         let range = self.keys.range()?;
         Ok(Get {
@@ -153,12 +153,16 @@ impl GetArgs {
     }
 
     pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
-        let (request, shown) = (self.request.read()?, self.shown(context.format())?);
-        let response = context.client()?.get(request).await?;
-        context.print(&Response::Get(&response, shown))?;
+        let request = self.request.read()?;
+        let shown = self.shown(context.format())?;
         let keys = &self.request.keys;
-        let is_surprise = response.count == 0 || keys.range_end.is_some();
-        print_hint(keys.kubectl_hint("get").filter(|_| context.is_top_level && is_surprise).as_deref())
+        let hint = keys.kubectl_hint("get").filter(|_| context.is_top_level);
+        let response = context.client()?.get(request).await;
+        // An administrator of the mesh may have no access to the client port at all.
+        if response.as_ref().map_or(true, |response| response.count == 0 || keys.range_end.is_some()) {
+            print_hint(hint.as_deref())?;
+        }
+        context.print(&Response::Get(&response?, shown))
     }
 }
 
@@ -289,9 +293,8 @@ impl DelArgs {
 }
 
 fn print_hint(hint: Option<&str>) -> Result<(), Failure> {
-    Ok(hint
-        .into_iter()
-        .try_for_each(|hint| writeln!(std::io::stderr(), "This command is for keys of the store; {hint}"))?)
+    let Some(hint) = hint else { return Ok(()) };
+    Ok(writeln!(std::io::stderr(), "This command is for keys of the store; {hint}")?)
 }
 
 /// Compacts the history before a revision
@@ -312,7 +315,7 @@ impl CompactionArgs {
         let malformed = || Failure::bad_args(format!("{} is not a revision", self.revision));
         let revision = Revision::new(self.revision).ok_or_else(malformed)?;
         let response = context.client()?.compact(revision, self.physical).await?;
-        let by = (response.header, response.revision);
-        context.print(&Response::Done(Some(by), format!("compacted revision {revision}")))
+        let header = (response.header, response.revision);
+        context.print(&Response::Done(Some(header), format!("compacted revision {revision}")))
     }
 }

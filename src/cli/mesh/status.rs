@@ -7,7 +7,7 @@ use client::mesh::{ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, T
 use observe::{ConfigState, ProxyNode, proxy_problems as problems};
 use serde_json::{Value, json};
 
-use super::{Administration, failed};
+use super::{AdminFlags, failed};
 use crate::cli::{document::Output, failure::Failure, output::table};
 
 /// How long the list of unreadable resources is awaited.
@@ -19,18 +19,18 @@ const OVERVIEW_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
   meshstore mesh status
   meshstore mesh status -o wide
 
-CONFIG is 'synced', how many revisions the proxy is behind, or 'refused' if it runs an older configuration.")]
+CONFIG is 'synced', how many revisions the proxy is behind, 'rejected' after a NACK, or 'disconnected'.")]
 pub(crate) struct StatusArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
     #[command(flatten)]
-    administration: Administration,
+    admin: AdminFlags,
 }
 
 impl StatusArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.administration.client().await?;
+        let client = self.admin.client().await?;
         let response = client.mesh_proxies().await.map_err(failed)?;
         print(&response, self.output, Time::now(), &mut io::stdout().lock())?;
         // The proxies are shown also without a quorum, when the store cannot be read.
@@ -114,7 +114,7 @@ fn row(proxy: &ObservedProxy, status: &ProxiesResponse, wide: bool, now: Time) -
 fn certificate(not_after: i64, now: Time) -> String {
     match u64::try_from(not_after).ok().and_then(Time::new) {
         _ if not_after == 0 => "-".to_owned(),
-        Some(end) if end > now => format!("{} left", types::rounded_duration(end.since(now))),
+        Some(expiry) if expiry > now => format!("{} left", types::rounded_duration(expiry.since(now))),
         _ => "EXPIRED".to_owned(),
     }
 }
@@ -134,9 +134,10 @@ fn document(status: &ProxiesResponse) -> Value {
 
 fn proxy_document(proxy: &ObservedProxy, revisions: &[i64]) -> Value {
     let state = proxy.state.clone().unwrap_or_default();
-    let (node, sync) = (ProxyNode::parse(&state.id), ConfigState::of(proxy, revisions));
+    let node = ProxyNode::parse(&state.id);
+    let sync = ConfigState::of(proxy, revisions);
     let behind = if let ConfigState::Behind(count) = sync { count } else { 0 };
-    let end = u64::try_from(proxy.certificate_not_after).ok().filter(|end| *end > 0).and_then(Time::new);
+    let expiry = u64::try_from(proxy.certificate_not_after).ok().filter(|expiry| *expiry > 0).and_then(Time::new);
     let one = |one: &TypeStatus| {
         json!({
             "typeUrl": one.type_url,
@@ -154,7 +155,7 @@ fn proxy_document(proxy: &ObservedProxy, revisions: &[i64]) -> Value {
         "member": proxy.member,
         "config": if behind > 0 { "behind".to_owned() } else { sync.text() },
         "revisionsBehind": behind,
-        "certificateNotAfter": end.map(Time::rfc3339),
+        "certificateNotAfter": expiry.map(Time::rfc3339),
         "problems": problems(proxy),
         "goneSeconds": proxy.disconnected_seconds,
         "spiffeId": state.spiffe_id,
@@ -196,21 +197,23 @@ mod tests {
             ..proxy("router~10.0.0.1~ingress.default~x", vec![one("Cluster", 42, 0), one("Listener", 42, 0)])
         };
         let behind = proxy("sidecar~10.0.0.1~v1.web.prod~x", vec![one("Cluster", 42, 0), one("Listener", 40, 0)]);
-        let refused = proxy("sidecar~1~b.default~x", vec![one("Cluster", 42, 0), one("RouteConfiguration", 40, 42)]);
-        let gone = ObservedProxy { disconnected_seconds: 12, ..proxy("sidecar~1~c.default~x", vec![]) };
+        let rejecting = proxy("sidecar~1~b.default~x", vec![one("Cluster", 42, 0), one("RouteConfiguration", 40, 42)]);
+        let disconnected = ObservedProxy { disconnected_seconds: 12, ..proxy("sidecar~1~c.default~x", vec![]) };
         let lost =
             ObservedMember { name: "b".into(), problem: "does not respond within 1s".into(), ..Default::default() };
         let members = vec![ObservedMember { name: "a".into(), ..Default::default() }, lost];
-        let proxies = vec![gateway, behind, refused, gone];
+        let proxies = vec![gateway, behind, rejecting, disconnected];
         ProxiesResponse { revisions: vec![39, 40, 41, 42], members, proxies, ..Default::default() }
     }
 
     #[test]
     fn text_from_proxies_cannot_forge_a_row() {
-        let mut refused = one("Cluster", 1, 2);
-        refused.reject_reason = "no\ndefault/b   sidecar   a   synced\u{1b}[2J".into();
-        let proxy =
-            ObservedProxy { problems: vec!["x\r\u{9b}2J".into()], ..proxy("sidecar~1~a\nb.default~x", vec![refused]) };
+        let mut rejecting = one("Cluster", 1, 2);
+        rejecting.reject_reason = "no\ndefault/b   sidecar   a   synced\u{1b}[2J".into();
+        let proxy = ObservedProxy {
+            problems: vec!["x\r\u{9b}2J".into()],
+            ..proxy("sidecar~1~a\nb.default~x", vec![rejecting])
+        };
         let printed = printed(&ProxiesResponse { proxies: vec![proxy], ..ProxiesResponse::default() }, Output::Wide);
         assert_eq!(printed.lines().count(), 3, "{printed}");
         assert!(!printed.contains(|one: char| one.is_control() && one != '\n'), "{printed:?}");
@@ -219,11 +222,11 @@ mod tests {
     #[test]
     fn proxies_are_printed_with_their_problems() {
         let expected = "\
-NAME              KIND      MEMBER   CONFIG     CERTIFICATE   PROBLEM
-default/ingress   gateway   a        synced     23 h left     cannot listen on 0.0.0.0:80: in use by another process
-prod/v1.web       sidecar   a        2 behind   -             -
-default/b         sidecar   a        refused    -             rejected routes of revision 42: VirtualService default/a: no
-default/c         sidecar   a        gone       -             disconnected for 12 s
+NAME              KIND      MEMBER   CONFIG         CERTIFICATE   PROBLEM
+default/ingress   gateway   a        synced         23 h left     cannot listen on 0.0.0.0:80: in use by another process
+prod/v1.web       sidecar   a        2 behind       -             -
+default/b         sidecar   a        rejected       -             rejected routes of revision 42: VirtualService default/a: no
+default/c         sidecar   a        disconnected   -             disconnected for 12 s
 Member b does not respond within 1s
 ";
         assert_eq!(printed(&status(), Output::Table), expected);
@@ -232,7 +235,8 @@ Member b does not respond within 1s
     #[test]
     fn scripts_get_names_and_types() {
         let value: Value = serde_json::from_str(&printed(&status(), Output::Json)).unwrap();
-        let (first, second) = (&value["proxies"][0], &value["proxies"][1]);
+        let first = &value["proxies"][0];
+        let second = &value["proxies"][1];
         assert_eq!(
             (&value["revision"], &first["name"], &first["config"]),
             (&json!(42), &json!("ingress"), &json!("synced"))

@@ -53,7 +53,7 @@ pub(super) struct PortFlags {
     /// those in --advertise-client-urls]
     #[arg(long, value_name = "HOST,…", value_delimiter = ',', env = variable("host-whitelist"))]
     host_whitelist: Option<Vec<String>>,
-    /// Let everybody on this host use the dashboard without signing in, for demonstrations
+    /// Let every user of this host use the dashboard without signing in, for demonstrations
     #[arg(long, value_name = "BOOL", env = variable("open-dashboard"), value_parser = BoolishValueParser::new(),
         num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     open_dashboard: Option<bool>,
@@ -88,7 +88,8 @@ impl PortFlags {
     pub(super) fn listeners(&self, tls: bool) -> Result<Vec<Listener>, Failure> {
         let default = vec![format!("http://{}", SocketAddr::from((Ipv4Addr::LOCALHOST, CLIENT_PORT)))];
         let clients = self.listen_client_urls.as_ref().unwrap_or(&default);
-        let (http, metrics) = (given(self.listen_client_http_urls.as_ref()), given(self.listen_metrics_urls.as_ref()));
+        let http = given(self.listen_client_http_urls.as_ref());
+        let metrics = given(self.listen_metrics_urls.as_ref());
         let clients_purpose = if http.is_empty() { Purpose::Clients } else { Purpose::Grpc };
         let listeners = [(clients_purpose, clients.as_slice()), (Purpose::Http, http), (Purpose::Metrics, metrics)];
         let listeners = listeners.into_iter().flat_map(|(purpose, urls)| urls.iter().map(move |url| (purpose, url)));

@@ -34,7 +34,8 @@ impl UnsupportedFlag {
 
     fn accepts(&self, value: &str) -> bool {
         let same = |accepted: &str| {
-            let (accepted, value) = (duration::parse(accepted), duration::parse(value));
+            let accepted = duration::parse(accepted);
+            let value = duration::parse(value);
             accepted.is_ok() && accepted == value
         };
         value.is_empty() || self.accepted.iter().any(|accepted| *accepted == value || same(accepted))
@@ -198,14 +199,14 @@ mod tests {
         for words in accepted {
             assert_eq!(outcome(words), Ok(()), "{words:?}");
         }
-        let refused: [(&[&str], &str); 5] = [
+        let rejected: [(&[&str], &str); 5] = [
             (&["--experimental-compact-hash-check-time", "1h"], "--corrupt-check-time"),
             (&["--discovery-token", "x"], "use --discovery-srv"),
             (&["--pre-vote=false"], "pre-vote"),
             (&["--peer-auto-tls"], "cluster bootstrap"),
             (&["--max-wals", "9"], "frees its space"),
         ];
-        for (words, advice) in refused {
+        for (words, advice) in rejected {
             let text = outcome(words).unwrap_err();
             assert!(text.contains(advice), "{words:?}: {text}");
         }

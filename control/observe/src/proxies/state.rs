@@ -42,8 +42,8 @@ impl ConfigState {
             Self::Starting => "starting".to_owned(),
             Self::Synced => "synced".to_owned(),
             Self::Behind(count) => format!("{count} behind"),
-            Self::Rejected => "refused".to_owned(),
-            Self::Disconnected => "gone".to_owned(),
+            Self::Rejected => "rejected".to_owned(),
+            Self::Disconnected => "disconnected".to_owned(),
         }
     }
 }

@@ -62,7 +62,9 @@ pub(super) async fn run(context: &Context, common: &Common, prefix: &str) -> Res
 /// Starts `rate` writes per second until the time is up.
 async fn write_at_rate(rate: u32, pacer: &Pacer) {
     let mut progress = ProgressBar::new(TEST.as_secs());
-    let (started, mut ticks, mut wanted) = (Instant::now(), interval(TICK), 0_u64);
+    let started = Instant::now();
+    let mut ticks = interval(TICK);
+    let mut wanted = 0_u64;
     while started.elapsed() < TEST {
         ticks.tick().await;
         let elapsed = started.elapsed();
@@ -83,18 +85,24 @@ fn report(outcome: &Outcome, wanted: u32) -> Result<(), Failure> {
             writeln!(stdout, "FAIL: ERROR({error}) -> {times}")?;
         }
     }
-    let mut tell = |good: bool, verdict: String, failed: String| {
+    let mut print_verdict = |good: bool, verdict: String, failed: String| {
         passed &= good;
         if good { writeln!(stdout, "PASS: {verdict}") } else { writeln!(stdout, "{failed}") }
     };
-    let (rate, slowest, deviation) = (outcome.rate(), outcome.slowest(), outcome.standard_deviation());
+    let rate = outcome.rate();
+    let slowest = outcome.slowest();
+    let deviation = outcome.standard_deviation();
     let good = rate > RATE_SHARE_MIN * f64::from(wanted);
     let whole = rate.floor() + 1.0;
-    tell(good, format!("Throughput is {whole} writes/s"), format!("FAIL: Throughput too low: {whole} writes/s"))?;
+    print_verdict(
+        good,
+        format!("Throughput is {whole} writes/s"),
+        format!("FAIL: Throughput too low: {whole} writes/s"),
+    )?;
     let failed = format!("Slowest request took too long: {slowest:.6}s");
-    tell(slowest <= SLOWEST_MAX, format!("Slowest request took {slowest:.6}s"), failed)?;
+    print_verdict(slowest <= SLOWEST_MAX, format!("Slowest request took {slowest:.6}s"), failed)?;
     let failed = format!("Stddev too high: {deviation:.6}s");
-    tell(deviation <= DEVIATION_MAX, format!("Stddev is {deviation:.6}s"), failed)?;
+    print_verdict(deviation <= DEVIATION_MAX, format!("Stddev is {deviation:.6}s"), failed)?;
     writeln!(stdout, "{}", if passed { "PASS" } else { "FAIL" })?;
     if passed { Ok(()) } else { Err(Failure::already_printed(Exit::Error)) }
 }
