@@ -41,6 +41,7 @@ mod memory;
 mod observe;
 mod run;
 mod samples;
+mod security;
 mod snapshot;
 mod tasks;
 mod telemetry;

@@ -1,0 +1,1 @@
+//! The promises of `docs/concepts/security.md`, tried against real processes by callers that do not cooperate.
