@@ -96,6 +96,12 @@ impl<'a> Gateways<'a> {
         all.map(|secret| (secret.name.clone(), secret)).collect::<BTreeMap<_, _>>().into_values().collect()
     }
 
+    /// The virtual services of the Gateway `NAMESPACE/NAME`. As in Istio, `exportTo` has to name the namespace of the proxy,
+    /// not that of the Gateway.
+    fn virtual_services(self, gateway: &str) -> Vec<Bound<'a>> {
+        bound_to(self.snapshot, gateway, &self.proxy.namespace)
+    }
+
     /// The servers and listeners by address and port.
     fn ports(self) -> Vec<(GatewayPort<'a>, PortServers<'a>, PortListeners<'a>)> {
         let mut ports = BTreeMap::new();
@@ -248,7 +254,7 @@ impl GatewayPort<'_> {
         let mut bound = Vec::new();
         for gateway in gateways {
             let name = format!("{}/{}", gateway.namespace, gateway.name);
-            let services = bound_to(self.gateways.snapshot, &name, &gateway.namespace);
+            let services = self.gateways.virtual_services(&name);
             bound.extend(services.into_iter().map(|service| (gateway, name.clone(), service)));
         }
         bound.sort_by_key(|(_, _, service)| service.stored.age());
@@ -268,7 +274,7 @@ impl GatewayPort<'_> {
 
     fn tcp_clusters(self, gateway: &Id, server: &Server) -> Option<WeightedClusters> {
         let name = format!("{}/{}", gateway.namespace, gateway.name);
-        bound_to(self.gateways.snapshot, &name, &gateway.namespace).iter().find_map(|service| {
+        self.gateways.virtual_services(&name).iter().find_map(|service| {
             let owner = &service.stored.id().namespace;
             let mut hosts = server.hosts.iter().filter_map(|host| admitted(host, &gateway.namespace, owner));
             let is_for_us = hosts.any(|ours| service.hosts.iter().any(|host| narrower(host, ours).is_some()));

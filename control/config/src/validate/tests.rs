@@ -341,3 +341,45 @@ fn an_unrelated_service_is_not_suggested() {
     let found = warnings(&mesh(BOOKINFO), &istio("DestinationRule", "x", "host: zookeeper"));
     assert_eq!((found.len(), &*found[0].suggestion), (1, ""), "{found:?}");
 }
+
+#[test]
+fn nothing_empty_or_misspelled_weakens_security_silently() {
+    use crate::testing::{istio, mesh, problems, warnings};
+    let policy = |metadata: &str, spec: &str| {
+        format!("{{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {metadata}, spec: {spec}}}")
+    };
+    let tls_except = |port| {
+        format!("{{host: a.example.com, trafficPolicy: {{tls: {{mode: SIMPLE}}, portLevelSettings: [{port}]}}}}")
+    };
+    let at_waypoint =
+        "{targetRefs: [{group: gateway.networking.k8s.io, kind: Gateway, name: w}], action: DENY, rules: [{}]}";
+    let waypoint = "{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: w}, \
+                    spec: {gatewayClassName: istio-waypoint, listeners: [{name: mesh, port: 15008, protocol: HBONE}]}}";
+    let rejected = [
+        (istio("VirtualService", "all", "{hosts: ['*'], http: [{directResponse: {status: 418}}]}"), "all calls"),
+        (istio("Sidecar", "default", "{}"), "without settings"),
+        (istio("DestinationRule", "a", &tls_except("{port: {number: 80}}")), "without settings"),
+        (policy("{name: a, annotations: {istio.io/dry-run: 'yes'}}", "{}"), "not a boolean"),
+        (format!("{waypoint}\n---\n{}", policy("{name: a}", at_waypoint)), "no proxy would enforce"),
+    ];
+    for (text, expected) in rejected {
+        let found = problems(&mesh(""), &text);
+        assert!(found.iter().any(|problem| problem.message.contains(expected)), "{text}: {found:?}");
+    }
+    let waypoint_last = problems(&mesh(&policy("{name: a}", at_waypoint)), waypoint);
+    assert!(
+        waypoint_last.iter().any(|problem| problem.message.contains("no proxy would enforce")),
+        "{waypoint_last:?}"
+    );
+    let warned = [
+        (policy("{name: a}", "{selector: {matchLabels: {}}, rules: [{}]}"), "selects all workloads"),
+        (
+            istio("DestinationRule", "a", &tls_except("{port: {number: 80}, loadBalancer: {simple: RANDOM}}")),
+            "may be plaintext",
+        ),
+    ];
+    for (text, expected) in warned {
+        let found = warnings(&mesh(""), &text);
+        assert!(found.iter().any(|warning| warning.message.contains(expected)), "{text}: {found:?}");
+    }
+}

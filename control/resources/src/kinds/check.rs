@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, fmt::Display, net::IpAddr};
 
 use types::{Namespace, is_dns_name};
 
-use super::resource::{Id, Resource};
+use super::{
+    Kind, authorization_policy,
+    resource::{Id, Resource},
+};
 use crate::{
     document::{Code, GoDuration, Percent, StringMatch, did_you_mean},
     host::{Protocol, Subnet},
@@ -67,6 +70,9 @@ impl Check {
             self.issue("metadata.namespace", error.to_string(), "");
         }
         self.labels("metadata.labels", &resource.labels);
+        if resource.id.kind == Kind::AuthorizationPolicy {
+            authorization_policy::validate_dry_run(resource, self);
+        }
     }
 
     /// Labels consist of ASCII letters, digits and a few signs, so that metrics can have them, too. They are as long as in
@@ -85,6 +91,14 @@ impl Check {
                 );
                 self.issue(format_args!("{field}.{key}"), message, "");
             }
+        }
+    }
+
+    /// The labels by which a resource selects workloads. A template that leaves them out widens the resource unnoticed.
+    pub(crate) fn selector(&mut self, field: &str, labels: &BTreeMap<String, String>) {
+        self.labels(field, labels);
+        if labels.is_empty() {
+            self.warn(field, "a selector without labels selects all workloads", "add labels, or remove the selector");
         }
     }
 

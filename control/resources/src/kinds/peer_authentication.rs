@@ -60,8 +60,10 @@ impl ConfigKind for PeerAuthentication {
     const HAS_REFERENCES: bool = false;
 
     fn validate(&self, check: &mut Check) {
-        if let Some(labels) = self.labels() {
-            check.labels("spec.selector.matchLabels", labels);
+        if let Some(selector) = &self.selector {
+            check.selector("spec.selector.matchLabels", &selector.match_labels);
+        }
+        if self.labels().is_some() {
             if check.id().namespace == ROOT_NAMESPACE {
                 let message =
                     format!("a policy in {ROOT_NAMESPACE} applies to the whole mesh and cannot have a selector");

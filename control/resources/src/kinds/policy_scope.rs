@@ -46,7 +46,7 @@ impl<'a> Scope<'a> {
 
     pub(super) fn validate(self, check: &mut Check) {
         if let Some(selector) = self.selector {
-            check.labels("spec.selector.matchLabels", &selector.match_labels);
+            check.selector("spec.selector.matchLabels", &selector.match_labels);
         }
         let given = [self.selector.is_some(), self.target_ref.is_some(), !self.target_refs.is_empty()];
         if given.iter().filter(|is_given| **is_given).count() > 1 {

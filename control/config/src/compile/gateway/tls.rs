@@ -27,12 +27,9 @@ use resources::{
 use super::{
     GatewayPort, Gateways, Hosts, PortListeners, PortServers, admitted, auto_passthrough, listeners, server_of,
 };
-use crate::{
-    compile::{
-        Authorization, listener,
-        routes::{WeightedClusters, direct_response, tls_clusters},
-    },
-    mesh::virtual_services::bound_to,
+use crate::compile::{
+    Authorization, listener,
+    routes::{WeightedClusters, direct_response, tls_clusters},
 };
 
 /// The status for a request over a connection that was made for another server.
@@ -146,7 +143,7 @@ fn passthrough(port: GatewayPort<'_>, group: &Group<'_>) -> Vec<(Vec<String>, We
     let mut found = Vec::new();
     for gateway in gateways {
         let name = format!("{}/{}", gateway.namespace, gateway.name);
-        for service in bound_to(port.gateways.snapshot, &name, &gateway.namespace) {
+        for service in port.gateways.virtual_services(&name) {
             let owner = &service.stored.id().namespace;
             let servers = group.servers.iter().filter(|(id, _)| *id == gateway).flat_map(|(_, server)| &server.hosts);
             let served: Vec<_> = servers.filter_map(|host| admitted(host, &gateway.namespace, owner)).collect();

@@ -6,6 +6,7 @@ use resources::{
     Id, Kind, ROOT_NAMESPACE, Stored, did_you_mean,
     kinds::{
         authorization_policy::{Action, AuthorizationPolicy, Rule, is_dry_run},
+        gateway_api::KubernetesGateway,
         policy_scope::Scope,
     },
 };
@@ -18,6 +19,9 @@ use crate::{
         policies::{applies_to, service_selector},
     },
 };
+
+/// The `GatewayClass` of the proxies of Istio's ambient mode.
+const WAYPOINT_CLASS: &str = "istio-waypoint";
 
 /// Warns of `CUSTOM` policies that deny everything that they match: the mesh has no such provider, or another policy
 /// names a different one for the same workloads.
@@ -97,9 +101,18 @@ fn denies_all(rule: &Rule, policy: &Id, port: u16) -> bool {
     denies_all(false) && !denies_all(true)
 }
 
-/// Warns of targets that select no workload.
+/// Warns of targets that select no workload, and rejects those that never will.
 pub(super) fn check_targets(scope: Scope<'_>, policy: &Id, snapshot: &Snapshot, references: &mut References) {
     for (field, target) in scope.fields().filter_map(|(field, target)| Some((field, target.id(policy)?))) {
+        let gateway = snapshot.get(&target).and_then(|stored| stored.spec::<KubernetesGateway>());
+        let class = gateway.map(|gateway| &gateway.gateway_class_name);
+        let class = class.or((target.kind == Kind::GatewayClass).then_some(&target.name));
+        if class.is_some_and(|class| class == WAYPOINT_CLASS) {
+            let message =
+                format!("{target} is for waypoints, which this mesh lacks, so no proxy would enforce the policy");
+            references.conflict(None, policy, field, message, "target the Services, or select their workloads");
+            continue;
+        }
         let message = match target.kind {
             Kind::KubernetesGateway if snapshot.get(&target).is_none() => format!("there is no {target}"),
             Kind::Service if service_selector(snapshot, &target).is_none() => {

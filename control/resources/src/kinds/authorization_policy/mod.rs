@@ -16,7 +16,7 @@ use super::{
     check::Check,
     peer_authentication::MatchLabels,
     policy_scope::{Scope, TargetRef},
-    resource::Stored,
+    resource::{Resource, Stored},
 };
 use crate::document::field::{choice, message};
 
@@ -201,8 +201,23 @@ impl ConfigKind for AuthorizationPolicy {
     }
 }
 
-/// Reads the annotation as Go's `strconv.ParseBool` does. A policy with any other text is enforced.
+/// Whether a policy is evaluated without being enforced.
 pub fn is_dry_run(stored: &Stored) -> bool {
-    let value = stored.resource.annotations.get(DRY_RUN).map(String::as_str);
-    matches!(value, Some("1" | "t" | "T" | "true" | "TRUE" | "True"))
+    stored.resource.annotations.get(DRY_RUN).and_then(|value| parse_bool(value)) == Some(true)
+}
+
+pub(super) fn validate_dry_run(resource: &Resource, check: &mut Check) {
+    if let Some(value) = resource.annotations.get(DRY_RUN).filter(|value| parse_bool(value).is_none()) {
+        let field = format!("metadata.annotations.{DRY_RUN}");
+        check.issue(field, format!("{value:?} is not a boolean"), "use \"true\" or \"false\"");
+    }
+}
+
+/// Source: Go's `strconv.ParseBool`, by which Istio reads the annotation.
+fn parse_bool(text: &str) -> Option<bool> {
+    match text {
+        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
+        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
+        _ => None,
+    }
 }

@@ -5,8 +5,8 @@ use std::{net::IpAddr, time::Duration};
 use types::is_dns_name;
 
 use super::{
-    ClientTls, ClientTlsMode, ConnectionPool, DestinationRule, LoadBalancer, OutlierDetection, TcpKeepalive,
-    TrafficPolicy,
+    ClientTls, ClientTlsMode, ConnectionPool, DestinationRule, LoadBalancer, OutlierDetection, PortPolicy,
+    TcpKeepalive, TrafficPolicy,
 };
 use crate::{document::GoDuration, kinds::check::Check};
 
@@ -35,7 +35,7 @@ pub(super) fn destination_rule(check: &mut Check, rule: &DestinationRule) {
 
 fn check_callers(check: &mut Check, rule: &DestinationRule) {
     if let Some(selector) = rule.selector() {
-        check.labels("spec.workloadSelector.matchLabels", selector);
+        check.selector("spec.workloadSelector.matchLabels", selector);
         if rule.export_to.iter().any(|namespace| namespace != "." && *namespace != check.id().namespace) {
             check.issue(
                 "spec.exportTo",
@@ -78,6 +78,13 @@ fn check_policy(check: &mut Check, field: &str, policy: Option<&TrafficPolicy>) 
         match &port.port {
             Some(port) => check.port(format_args!("{field}.port.number"), port.number),
             None => check.issue(&field, "portLevelSettings need a port", ""),
+        }
+        if *port == (PortPolicy { port: port.port.clone(), ..PortPolicy::default() }) {
+            let message = "an entry without settings would only cancel the policy for this port, including its TLS";
+            check.issue(&field, message, "add a setting, or remove the entry");
+        } else if port.tls.is_none() && policy.tls.as_ref().is_some_and(|tls| tls.originates_tls()) {
+            let message = "as in Istio, this port does not inherit the tls above, so its traffic may be plaintext";
+            check.warn(&field, message, "repeat tls here");
         }
         check_pool(check, &format!("{field}.connectionPool"), port.connection_pool.as_deref());
         check_balancer(check, &field, port.load_balancer.as_deref());
@@ -159,10 +166,16 @@ fn check_outliers(check: &mut Check, field: &str, outliers: Option<&OutlierDetec
     }
 }
 
+impl ClientTls {
+    fn originates_tls(&self) -> bool {
+        matches!(self.mode, ClientTlsMode::Simple | ClientTlsMode::Mutual)
+    }
+}
+
 fn check_tls(check: &mut Check, field: &str, tls: Option<&ClientTls>) {
     let Some(tls) = tls else { return };
     let field = format!("{field}.tls");
-    let originates_tls = matches!(tls.mode, ClientTlsMode::Simple | ClientTlsMode::Mutual);
+    let originates_tls = tls.originates_tls();
     for (index, name) in tls.subject_alt_names.iter().enumerate() {
         let field = format!("{field}.subjectAltNames[{index}]");
         if !originates_tls {

@@ -9,7 +9,11 @@ const NO_UNIX: &str = "Unix sockets are not supported: proxies listen and connec
 
 pub(super) fn sidecar(check: &mut Check, sidecar: &Sidecar) {
     if let Some(selector) = &sidecar.workload_selector {
-        check.labels("spec.workloadSelector.labels", &selector.labels);
+        check.selector("spec.workloadSelector.labels", &selector.labels);
+    }
+    if *sidecar == (Sidecar { workload_selector: sidecar.workload_selector.clone(), ..Sidecar::default() }) {
+        let message = "a Sidecar without settings would only cancel those of the namespace and the mesh";
+        check.issue("spec", message, "set egress, ingress, outboundTrafficPolicy or inboundConnectionPool");
     }
     ports(check, "spec.ingress", sidecar.ingress.iter().map(|listener| listener.port.as_ref()));
     ports(check, "spec.egress", sidecar.egress.iter().map(|listener| listener.port.as_ref()));

@@ -42,6 +42,10 @@ pub(super) fn virtual_service(check: &mut Check, service: &VirtualService) {
     } else {
         check.hosts("spec.hosts", &service.hosts);
     }
+    if let Some(index) = service.hosts.iter().position(|host| host == "*").filter(|_| service.is_for_sidecars()) {
+        let message = "the host \"*\" would take all calls of all sidecars";
+        check.issue(format_args!("spec.hosts[{index}]"), message, "name a Gateway in spec.gateways, and not \"mesh\"");
+    }
     check.export_to("spec.exportTo", &service.export_to);
     if service.http.is_empty() && service.tcp.is_empty() && service.tls.is_empty() {
         check.issue("spec", "a VirtualService needs an http, tls or tcp entry", "");
