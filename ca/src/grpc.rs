@@ -32,7 +32,7 @@ use proto::{
 use tls::PeerInfo;
 use tonic::{Request, Response, Status};
 use tracing::info;
-use types::{Namespace, ServiceAccount, SpiffeId};
+use types::{Namespace, ServiceAccount, SpiffeId, UserRole};
 
 pub use proofs::proof_service;
 pub use tokens::token_service;
@@ -134,8 +134,11 @@ impl CertificateAuthority for CaAdminService {
         request: Request<CreateCredentialRequest>,
     ) -> Result<Response<CreateCredentialResponse>, Status> {
         let administrator = self.require_admin(&request)?;
-        let CreateCredentialRequest { name, csr } = request.into_inner();
-        let certificate = self.0.create_admin(administrator, &name, csr).await.map_err(status)?;
+        let CreateCredentialRequest { name, csr, role } = request.into_inner();
+        let unknown =
+            || Status::invalid_argument(format!("{role:?} is not a role: use viewer, editor or administrator"));
+        let role = UserRole::parse(&role).ok_or_else(unknown)?;
+        let certificate = self.0.create_user(administrator, role, &name, csr).await.map_err(status)?;
         Ok(Response::new(CreateCredentialResponse {
             cert_chain: certificate.chain_pem(),
             spiffe_id: certificate.record.spiffe_id.to_string(),

@@ -28,7 +28,7 @@ use std::{fmt, net::IpAddr, num::NonZero, sync::Arc, thread, time::Duration};
 use bytes::Bytes;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::info;
-use types::{Namespace, ServiceAccount, SpiffeId, TrustDomain};
+use types::{Namespace, ServiceAccount, SpiffeId, TrustDomain, UserRole};
 
 pub use credential::{Certificate, Credential};
 pub use ledger_clock::keep_ledger_time;
@@ -65,7 +65,7 @@ types::limits! {
         pub svid_ttl_min: Duration = Duration::from_mins(1),
         /// Lifetime of JWT-SVIDs.
         pub jwt_svid_ttl: Duration = Duration::from_mins(5),
-        /// Lifetime of administrators' certificates.
+        /// Lifetime of the certificates of administrators, editors and viewers.
         pub admin_ttl: Duration = Duration::from_hours(365 * 24),
         /// Lifetime of hosts' certificates. A host that runs no program for this long has to join again.
         pub host_ttl: Duration = Duration::from_hours(30 * 24),
@@ -246,13 +246,19 @@ impl Issuer {
         self.sign_csr(caller, id, csr, ttl).await
     }
 
-    /// Issues a certificate to another administrator, at the request of the administrator `by`. `name`: a DNS label;
+    /// Issues a certificate to a user, at the request of the administrator `by`. `name`: a DNS label;
     /// `csr`: PEM.
-    pub async fn create_admin(&self, by: SpiffeId, name: &str, csr: String) -> Result<Certificate, IssueError> {
+    pub async fn create_user(
+        &self,
+        by: SpiffeId,
+        role: UserRole,
+        name: &str,
+        csr: String,
+    ) -> Result<Certificate, IssueError> {
         let _request = self.request()?;
-        let account = ServiceAccount::parse(&format!("admin-{name}")).map_err(|_| {
+        let account = ServiceAccount::parse(&format!("{}-{name}", role.account_prefix())).map_err(|_| {
             IssueError::Invalid(format!(
-                "{name:?} is not a valid administrator name: use lower-case letters, digits and hyphens"
+                "{name:?} is not a valid user name: use lower-case letters, digits and hyphens"
             ))
         })?;
         let id = SpiffeId::new(self.trust_domain()?, Namespace::system(), account);
@@ -320,7 +326,7 @@ impl Issuer {
 
     /// The lifetime of a certificate for `id`. `requested`: the requested one.
     fn ttl_for(&self, id: &SpiffeId, requested: Option<Duration>) -> Duration {
-        let longest = if id.is_administrator() {
+        let longest = if id.user().is_some() {
             self.limits.admin_ttl
         } else if id.host().is_some() {
             self.limits.host_ttl

@@ -66,13 +66,19 @@ impl Client {
         Ok(JoinToken { token: made.token, spiffe_id, expires_at: made.expires_at })
     }
 
-    /// Issues a certificate to another administrator. `name`: a DNS label; `csr`: PEM. Returns the certificates, PEM:
-    /// the administrator's first, the root last.
+    /// Issues a certificate to a user of the mesh API. `name`: a DNS label; `csr`: PEM. Returns the certificates, PEM:
+    /// the user's first, the root last.
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is an administrator.
-    pub async fn create_credential(&self, name: &str, csr: &str) -> Result<Vec<String>, ClientError> {
-        let request = CreateCredentialRequest { name: name.to_owned(), csr: csr.to_owned() };
+    pub async fn create_credential(
+        &self,
+        role: types::UserRole,
+        name: &str,
+        csr: &str,
+    ) -> Result<Vec<String>, ClientError> {
+        let request =
+            CreateCredentialRequest { name: name.to_owned(), csr: csr.to_owned(), role: role.name().to_owned() };
         let made = rpc!(self, Retry::Always, CertificateAuthorityClient::create_credential(request))?;
         Ok(made.cert_chain)
     }

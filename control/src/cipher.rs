@@ -25,6 +25,23 @@ impl Cipher {
         Self { encrypt: Arc::new(encrypt), decrypt: Arc::new(decrypt) }
     }
 
+    /// Encrypts and authenticates a value, so that only members can read or forge it. `purpose` keeps it from being used as
+    /// another kind of value.
+    ///
+    /// # Errors
+    /// The member has no key.
+    pub fn encrypt(&self, purpose: &str, value: &[u8]) -> Result<Vec<u8>, CipherError> {
+        (self.encrypt)(purpose, value)
+    }
+
+    /// The reverse of [`encrypt`](Self::encrypt).
+    ///
+    /// # Errors
+    /// No member has encrypted this for that purpose.
+    pub fn decrypt(&self, purpose: &str, value: &[u8]) -> Result<Vec<u8>, CipherError> {
+        (self.decrypt)(purpose, value)
+    }
+
     /// The value that the store keeps for a resource.
     pub(crate) fn write(&self, resource: &Resource, status: &Status) -> Result<Vec<u8>, CipherError> {
         let json = Record::encode(resource, status).into_bytes();

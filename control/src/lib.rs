@@ -9,6 +9,7 @@
 //!   for a second after a change of mutual TLS does it also depend on the revision before.
 //! - Each service requires a client certificate of the mesh. The listener in front of it need not.
 
+mod access;
 mod ads;
 mod api;
 mod cipher;
@@ -17,6 +18,7 @@ mod editor;
 pub mod federation;
 mod stream_limiter;
 #[cfg(any(test, feature = "fuzzing"))]
+pub use access::authorize;
 pub use ads::discovery;
 mod jwks;
 mod metrics;
@@ -44,6 +46,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use types::TrustDomain;
 
+pub use access::authorize;
 pub use ads::Ads;
 pub use api::{ConnectedProxies, MeshApi};
 pub use cipher::Cipher;
@@ -51,7 +54,7 @@ pub use directory::{Directory, OwnServer, ServerEntry};
 pub use editor::{Change, Editor, Mode, Outcome};
 use federation::FederationWatch;
 pub use metrics::Metrics;
-pub use peer::{caller, require_admin, require_operator};
+pub use peer::{caller, require_role};
 pub use resources::CipherError;
 use source::Source;
 use stream_limiter::LogLimiter;

@@ -2,44 +2,37 @@
 
 use tls::PeerInfo;
 use tonic::{Request, Status};
-use types::{SYSTEM_NAMESPACE, SpiffeId};
-
-const SERVER: &str = "server";
+use types::{SpiffeId, UserRole};
 
 /// The caller's SPIFFE ID.
 ///
 /// # Errors
 /// `Unauthenticated` for a caller without a certificate of the mesh.
 pub fn caller<T>(request: &Request<T>) -> Result<SpiffeId, Status> {
-    let peer = request.extensions().get::<PeerInfo>();
+    identity(request.extensions().get())
+}
+
+pub(crate) fn identity(peer: Option<&PeerInfo>) -> Result<SpiffeId, Status> {
     let id = peer.and_then(|peer| peer.spiffe_id.clone());
     id.ok_or_else(|| Status::unauthenticated("this service requires a client certificate of the mesh"))
 }
 
-/// Requires the certificate of an administrator of the cluster.
+/// Requires the certificate of a user with at least this role, and returns its identity.
 ///
 /// # Errors
 /// `PermissionDenied` for other callers.
-pub fn require_admin<T>(request: &Request<T>) -> Result<(), Status> {
+pub fn require_role<T>(request: &Request<T>, least: UserRole) -> Result<SpiffeId, Status> {
     let id = caller(request)?;
-    if id.is_administrator() {
-        return Ok(());
-    }
-    Err(permission_denied(&id))
+    require_user(&id, least).map(|()| id)
 }
 
-/// Requires the certificate of an administrator of the cluster or of a member.
-///
-/// # Errors
-/// `PermissionDenied` for other callers.
-pub fn require_operator<T>(request: &Request<T>) -> Result<(), Status> {
-    let id = caller(request)?;
-    if id.is_administrator() || id.has_account(SYSTEM_NAMESPACE, SERVER) {
+pub(crate) fn require_user(id: &SpiffeId, least: UserRole) -> Result<(), Status> {
+    if id.user().is_some_and(|(role, _)| role >= least) {
         return Ok(());
     }
-    Err(permission_denied(&id))
-}
-
-fn permission_denied(id: &SpiffeId) -> Status {
-    Status::permission_denied(format!("{id} is not an administrator of the cluster"))
+    Err(Status::permission_denied(match least {
+        UserRole::Viewer => format!("{id} is not a viewer, an editor or an administrator of the cluster"),
+        UserRole::Editor => format!("{id} is not an editor or an administrator of the cluster"),
+        UserRole::Administrator => format!("{id} is not an administrator of the cluster"),
+    }))
 }

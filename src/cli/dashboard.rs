@@ -1,10 +1,14 @@
 //! `dashboard`: signs in to the dashboard of the mesh.
 
-use std::io::{self, Write};
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
 
 use client::mesh::{SignInRequest, SignInResponse};
 
 use super::{
+    duration,
     failure::{Exit, Failure},
     mesh::{AdminFlags, failed},
 };
@@ -16,15 +20,19 @@ use crate::browser;
   meshstore dashboard
   meshstore dashboard --no-open
   curl -H \"Authorization: Bearer $(meshstore dashboard --token)\" http://127.0.0.1:2379/v1/mesh/graph
+  meshstore dashboard --token --ttl 4000h --credentials credentials-prometheus > prometheus.token
 
 The link signs in one browser, within ten minutes. It opens the dashboard of the member that --server names.")]
 pub(crate) struct DashboardArgs {
     /// Do not open a browser
     #[arg(long)]
     no_open: bool,
-    /// Print a token for scripts instead, which is valid for 12 hours
+    /// Print a token for scripts and for Prometheus instead, which works on every member
     #[arg(long)]
     token: bool,
+    /// How long the token is valid, at most as long as your certificate [default: 12h]
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_ttl, requires = "token")]
+    ttl: Option<Duration>,
     #[command(flatten)]
     admin: AdminFlags,
 }
@@ -32,7 +40,9 @@ pub(crate) struct DashboardArgs {
 impl DashboardArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let client = self.admin.client().await?;
-        let response = client.dashboard_sign_in(SignInRequest { session: self.token }).await.map_err(failed)?;
+        let ttl_seconds = self.ttl.map_or(0, |ttl| ttl.as_secs());
+        let response =
+            client.dashboard_sign_in(SignInRequest { session: self.token, ttl_seconds }).await.map_err(failed)?;
         if self.token {
             return Ok(writeln!(io::stdout(), "{}", response.token)?);
         }

@@ -43,11 +43,15 @@ pub(super) struct Services {
     pub(super) http: Option<HttpService>,
     /// For clients of other trust domains, instead of the two above. Those compare service accounts only, and would mistake a peer's server for one of our own.
     pub(super) federated: Option<GrpcService>,
+    /// Decides whether a peer may call a method of `grpc`, by its path.
+    pub(super) authorize: Option<Authorize>,
 }
+
+type Authorize = fn(&str, &PeerInfo) -> Result<(), Status>;
 
 impl Services {
     pub(super) fn new(grpc: Option<GrpcService>, http: Option<HttpService>) -> Self {
-        Self { grpc, http, federated: None }
+        Self { grpc, http, federated: None, authorize: None }
     }
 }
 
@@ -58,7 +62,7 @@ impl Router for Services {
     fn start_thread(self) -> Self {
         tokio::spawn(server::batch_wakeups());
         let grpc = self.grpc.as_ref().map(GrpcService::for_thread);
-        Self { grpc, http: self.http.as_ref().map(HttpService::for_thread), federated: self.federated }
+        Self { grpc, http: self.http.as_ref().map(HttpService::for_thread), ..self }
     }
 
     fn service(
@@ -105,7 +109,10 @@ impl Service<Request<Incoming>> for Dispatcher {
         let request = RequestBody::wrap(request, self.budget.as_ref(), body_kind);
         let response = match (&self.services.grpc, &self.services.http) {
             (Some(grpc), _) if is_grpc(&request) && !self.refuses_origin(&request) => {
-                ServiceFuture::Grpc(grpc.handle(request))
+                match self.services.authorize.map_or(Ok(()), |authorize| authorize(request.uri().path(), &self.peer)) {
+                    Ok(()) => ServiceFuture::Grpc(grpc.handle(request)),
+                    Err(denied) => ServiceFuture::Http(Box::pin(std::future::ready(denied.into_http()))),
+                }
             }
             (_, Some(http)) => {
                 let http = http.clone();

@@ -17,10 +17,7 @@ use server::{CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MoreMetrics, worklo
 use tasks::{Supervisor, TaskGroup};
 use tls::{ClientAuth, PeerInfo};
 use tokio_util::sync::CancellationToken;
-use tonic::{
-    Request, Status,
-    service::{Routes, interceptor::InterceptedService},
-};
+use tonic::{Status, service::Routes};
 use tracing::info;
 use types::Revision;
 
@@ -123,7 +120,7 @@ impl MeshPort {
             limits: limits.control.clone(),
             own_server: Some(own_server.clone()),
             label_policy: label_policy(Arc::clone(&identity.issuer)),
-            cipher,
+            cipher: cipher.clone(),
             trust,
             metrics,
             ..control::Config::new(identity.issuer.trust_domain()?)
@@ -143,6 +140,7 @@ impl MeshPort {
             clients,
             telemetry_directory: telemetry,
             credentials: credentials.clone(),
+            cipher,
             dashboard,
             limits: limits.observe,
             stop: stop.clone(),
@@ -168,19 +166,19 @@ impl MeshPort {
         let tokens = ca::token_service(Arc::clone(&identity.issuer), policy.clone());
         let certificates = ca::certificate_service(Arc::clone(&identity.issuer), policy);
         let ca_admin = ca::ca_admin_service(Arc::clone(&identity.issuer), Arc::clone(&lagging_proxies));
-        // Any client with an invitation can join. `membership` finds it in the body, which is short for unauthenticated clients.
+        // `control::authorize` says who may call which method.
         let routes = membership
             .add_service(federation.invitations())
-            .add_service(for_callers(are_administrators, federation.admin_service()))
-            .add_service(for_callers(have_credentials, certificates))
-            .add_service(for_callers(have_certificates, tokens))
-            .add_service(for_callers(are_administrators, ca_admin))
-            .add_service(for_callers(have_certificates, control.ads()))
-            .add_service(for_callers(are_administrators, control.mesh()))
-            .add_service(for_callers(have_certificates, control.workloads()))
-            .add_service(for_callers(have_certificates, observe.server()))
-            .add_service(for_callers(have_certificates, observe.access_logs().server()))
-            .add_service(for_callers(have_certificates, observe.spans().server()));
+            .add_service(federation.admin_service())
+            .add_service(certificates)
+            .add_service(tokens)
+            .add_service(ca_admin)
+            .add_service(control.ads())
+            .add_service(control.mesh())
+            .add_service(control.workloads())
+            .add_service(observe.server())
+            .add_service(observe.access_logs().server())
+            .add_service(observe.spans().server());
         let tls = tls::server_config(&credentials, ClientAuth::Optional, federation.clients(), tls::H2);
         info!(address = %listener.local_addr()?, trust_domain = %credentials.trust_domain(), "mesh port is open");
         observe.start(&tasks);
@@ -191,7 +189,7 @@ impl MeshPort {
         let known = Some(credentials.clone());
         tasks.spawn("server-certificate", identity.renew(credentials));
         let [grpc, federated] = [routes, federation.routes_for_peers()].map(GrpcService::uncounted).map(Some);
-        let services = Services { grpc, http: None, federated };
+        let services = Services { grpc, http: None, federated, authorize: Some(control::authorize) };
         federation.start(&tasks);
         let server = HttpServer { credentials: known, ..limits.http_server(Security::Mesh(tls)) };
         let listening = supervisor.group(stop.clone());
@@ -213,27 +211,6 @@ fn cipher(signer: Arc<CaSigner>) -> Cipher {
         move |key, value| signer.encrypt(key, value).map_err(failed),
         move |key, value| again.decrypt(key, value).map(|plain| plain.to_vec()).map_err(failed),
     )
-}
-
-type Callers = fn(Request<()>) -> Result<Request<()>, Status>;
-
-/// The service, for these callers only. Others are rejected before anything of a request's body is read. The service itself
-/// decides further.
-fn for_callers<S>(callers: Callers, service: S) -> InterceptedService<S, Callers> {
-    InterceptedService::new(service, callers)
-}
-
-fn have_certificates(request: Request<()>) -> Result<Request<()>, Status> {
-    control::caller(&request).map(|_| request)
-}
-
-fn are_administrators(request: Request<()>) -> Result<Request<()>, Status> {
-    control::require_admin(&request).map(|()| request)
-}
-
-/// By a certificate or a join token.
-fn have_credentials(request: Request<()>) -> Result<Request<()>, Status> {
-    if request.metadata().contains_key("authorization") { Ok(request) } else { have_certificates(request) }
 }
 
 /// The roots and revocations as proxies get them.

@@ -232,6 +232,7 @@ async fn an_administrator_makes_another_and_each_renews_for_a_year() {
     let served = Served::start().await;
     let key = KeyPair::generate().unwrap();
     let request = |name: &str| CreateCredentialRequest {
+        role: "administrator".to_owned(),
         name: name.to_owned(),
         csr: csr_of(&key, &CertificateParams::default()),
     };

@@ -173,9 +173,9 @@ fn ttl(issue: &Issue) -> Duration {
     Duration::from_secs(issue.ttl_seconds.into())
 }
 
-/// Whether an administrator can get a certificate for this identity: a program's, or another administrator's.
+/// Whether an administrator can get a certificate for this identity: a program's, or a user's.
 fn may_issue_for(by: &SpiffeId, id: &SpiffeId) -> bool {
-    by.is_administrator() && by.trust_domain() == id.trust_domain() && (!is_system(id) || id.is_administrator())
+    by.is_administrator() && by.trust_domain() == id.trust_domain() && (!is_system(id) || id.user().is_some())
 }
 
 /// Identifies a request by caller, identity, names and public key, to recognize repetitions.

@@ -203,17 +203,58 @@ impl SpiffeId {
         (namespace.as_str() == HOSTS_NAMESPACE).then(|| name.as_str())
     }
 
-    /// Whether this is an administrator of its cluster: the account `admin` or `admin-NAME` of the cluster's own namespace.
+    /// The role and the name of a user: the account `ROLE-NAME` of the cluster's own namespace. The first administrator is
+    /// `admin`, with an empty name.
+    pub fn user(&self) -> Option<(UserRole, &str)> {
+        let (_, account) = self.account().filter(|(namespace, _)| namespace.as_str() == SYSTEM_NAMESPACE)?;
+        let (prefix, name) = account.as_str().split_once('-').unwrap_or((account.as_str(), ""));
+        let role = UserRole::ALL.into_iter().find(|role| role.account_prefix() == prefix)?;
+        Some((role, name))
+    }
+
+    /// Whether this is an administrator of its cluster.
     pub fn is_administrator(&self) -> bool {
-        self.account().is_some_and(|(namespace, account)| {
-            let name = account.as_str().strip_prefix("admin");
-            namespace.as_str() == SYSTEM_NAMESPACE && name.is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
-        })
+        self.user().is_some_and(|(role, _)| role == UserRole::Administrator)
     }
 
     /// Whether this is the identity of a service account, in whatever trust domain.
     pub fn has_account(&self, namespace: &str, service_account: &str) -> bool {
         self.account().is_some_and(|(ns, account)| (ns.as_str(), account.as_str()) == (namespace, service_account))
+    }
+}
+
+/// What a user of the mesh API may do. Each role may do what the lesser ones may.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum UserRole {
+    /// Reads the configuration, without its secrets, and the telemetry.
+    Viewer,
+    /// Also changes the configuration of the namespaces that have an `EditorGrant` for it.
+    Editor,
+    /// May do everything.
+    Administrator,
+}
+
+impl UserRole {
+    /// All roles, the least first.
+    pub const ALL: [Self; 3] = [Self::Viewer, Self::Editor, Self::Administrator];
+
+    /// The role with this [`name`](Self::name).
+    pub fn parse(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|role| role.name() == name)
+    }
+
+    /// `viewer`, `editor` or `administrator`.
+    pub fn name(self) -> &'static str {
+        if self == Self::Administrator { "administrator" } else { self.account_prefix() }
+    }
+
+    /// How the service accounts of its users begin.
+    pub fn account_prefix(self) -> &'static str {
+        match self {
+            Self::Viewer => "viewer",
+            Self::Editor => "editor",
+            Self::Administrator => "admin",
+        }
     }
 }
 

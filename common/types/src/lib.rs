@@ -29,7 +29,7 @@ pub use duration::{DurationError, parse_duration, rounded_duration, show_duratio
 pub use durations::{Durations, DurationsCounted};
 pub use identity::{
     ClusterDomain, HOSTS_NAMESPACE, IdentityError, Namespace, SYSTEM_NAMESPACE, ServiceAccount, SpiffeId, TrustDomain,
-    is_dns_name,
+    UserRole, is_dns_name,
 };
 pub use key_range::KeyRange;
 pub use limits::{Limit, LimitError, LimitValue, Limits, limit_name};

@@ -3,13 +3,14 @@
 use std::{sync::Arc, time::SystemTime};
 
 use ca::proof;
-use control::require_admin;
+use control::require_role;
 use proto::ca::{ProveRequest, proofs_client::ProofsClient};
 use proto::federation::{
     InviteRequest, InviteResponse, JoinRequest, JoinResponse, ListLaggingRequest, ListLaggingResponse,
     ListPeersRequest, ListPeersResponse, VerifyRequest, VerifyResponse, federation_server::Federation,
 };
 use tonic::{Request, Response, Status};
+use types::UserRole;
 
 use crate::{
     Config, Statuses, confirmation, dial, error::VerifyError, invitation, ledger, status::LinkStatus, unavailable,
@@ -20,17 +21,17 @@ pub(crate) struct AdminService(pub(crate) Arc<Config>);
 #[tonic::async_trait]
 impl Federation for AdminService {
     async fn invite(&self, request: Request<InviteRequest>) -> Result<Response<InviteResponse>, Status> {
-        require_admin(&request)?;
+        require_role(&request, UserRole::Administrator)?;
         Ok(Response::new(InviteResponse { line: invitation::invite(&self.0, request.into_inner()).await? }))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        require_admin(&request)?;
+        require_role(&request, UserRole::Administrator)?;
         invitation::join(&self.0, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_peers(&self, request: Request<ListPeersRequest>) -> Result<Response<ListPeersResponse>, Status> {
-        require_admin(&request)?;
+        require_role(&request, UserRole::Viewer)?;
         let statuses = Statuses::new(self.0.store.clone(), self.0.configuration.clone());
         statuses.read().await.map(Response::new).map_err(unavailable)
     }
@@ -39,12 +40,12 @@ impl Federation for AdminService {
         &self,
         request: Request<ListLaggingRequest>,
     ) -> Result<Response<ListLaggingResponse>, Status> {
-        require_admin(&request)?;
+        require_role(&request, UserRole::Administrator)?;
         confirmation::lagging(&self.0).await.map(Response::new)
     }
 
     async fn verify(&self, request: Request<VerifyRequest>) -> Result<Response<VerifyResponse>, Status> {
-        require_admin(&request)?;
+        require_role(&request, UserRole::Administrator)?;
         verify(&self.0, request.get_ref())
             .await
             .map(Response::new)

@@ -32,7 +32,7 @@ mod whole_mesh;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use config::{MeshDescription, TelemetrySettings};
-use control::{ConnectedProxies, Directory, OwnServer, StreamLimiter};
+use control::{Cipher, ConnectedProxies, Directory, OwnServer, StreamLimiter};
 use parking_lot::Mutex;
 use tls::Credentials;
 use tokio::sync::watch;
@@ -91,7 +91,7 @@ types::limits! {
         pub member_query_timeout: Duration = Duration::from_secs(1),
         /// Distinct dashboard queries per second.
         pub dashboard_queries_max: usize = 200,
-        /// Dashboard sessions on this member.
+        /// Unused sign-in links, and signed-out sessions, that this member remembers.
         pub sessions_max: usize = 1000,
     }
 }
@@ -131,6 +131,8 @@ pub struct Config {
     pub telemetry_directory: PathBuf,
     /// The certificate of this member's mesh port. It also authenticates this member to the others.
     pub credentials: Credentials,
+    /// Encrypts the tokens of the dashboard's sessions.
+    pub cipher: Cipher,
     /// The access settings of the dashboard.
     pub dashboard: DashboardAccess,
     /// The limits.
@@ -159,7 +161,7 @@ struct ObserveState {
     objectives: Objectives,
     clients: Clients,
     history: Mutex<History>,
-    sessions: Mutex<Sessions>,
+    sessions: Sessions,
     response_cache: ResponseCaches,
 }
 
@@ -194,7 +196,7 @@ pub fn service(config: Config) -> ObserveService {
         stop,
         reports: Mutex::new(Reports::new(limits.proxies_max, limits.account_proxies_max)),
         history: Mutex::new(History::new(capacity)),
-        sessions: Mutex::new(Sessions::new(limits.sessions_max)),
+        sessions: Sessions::new(config.cipher, credentials, limits.sessions_max),
         response_cache: ResponseCaches::new(limits.dashboard_queries_max),
     }))
 }

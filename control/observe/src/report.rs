@@ -1,36 +1,47 @@
 //! Receives the reports of one proxy.
+//!
+//! - A report is a claim. The proxy's own end of each edge is taken from its certificate, and the counts are bounded.
 
 use std::{
+    net::{IpAddr, SocketAddr},
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use proto::mesh::{ProxyReport, ReportedEdge, TrafficPeer};
-use types::{Durations, SpiffeId};
+use types::{Durations, SpiffeId, names::service_of_host};
 
-use crate::{ObserveState, history::EdgeKey, proxies::ProxyKey};
+use crate::{ObserveState, counts::requests, history::EdgeKey, proxies::ProxyKey};
 
 /// Characters of a name in a report.
 const NAME_LENGTH_MAX: usize = 253;
+
+/// The sum of all counts of requests and connections in one report. No proxy gets near it, and no sum of reports overflows.
+const COUNTS_MAX: u64 = 1 << 26;
 
 /// The reports of one proxy. Dropping it marks the proxy as disconnected.
 pub(crate) struct ReportingProxy {
     shared: Arc<ObserveState>,
     stream: u64,
     key: Option<ProxyKey>,
+    /// The address from which the proxy connects.
+    address: Option<IpAddr>,
 }
 
 impl ReportingProxy {
-    pub(crate) fn new(shared: Arc<ObserveState>) -> Self {
+    pub(crate) fn new(shared: Arc<ObserveState>, address: Option<IpAddr>) -> Self {
         let stream = shared.reports.lock().new_stream();
-        Self { shared, stream, key: None }
+        Self { shared, stream, key: None, address }
     }
 
     /// `account`: that of the proxy's certificate.
-    pub(crate) fn receive(&mut self, account: &SpiffeId, report: ProxyReport) {
+    pub(crate) fn receive(&mut self, account: &SpiffeId, mut report: ProxyReport) {
         // A stream belongs to one proxy: the first report names it.
         let node = || ProxyKey { account: account.clone(), node: shorten(&report.node) };
         let key = self.key.get_or_insert_with(node);
+        if !is_own_target(&report.metrics_address, self.address) {
+            report.metrics_address.clear();
+        }
         self.shared.reports.lock().put(key, self.stream, &report);
         self.shared.add_edges(&own_peer(account, report.workload.unwrap_or_default()), report.edges);
     }
@@ -41,7 +52,7 @@ impl ObserveState {
     pub(crate) fn add_edges(&self, own: &TrafficPeer, edges: Vec<ReportedEdge>) {
         let now = unix_time();
         let mut history = self.history.lock();
-        for edge in edges {
+        for edge in plausible(own, edges) {
             let Some(mut traffic) = edge.traffic else { continue };
             for counts in [&mut traffic.durations, &mut traffic.request_sizes, &mut traffic.response_sizes] {
                 counts.truncate(Durations::MESH.len() + 1);
@@ -53,6 +64,28 @@ impl ObserveState {
             history.add(key, &traffic, &edge.responses, now);
         }
     }
+}
+
+/// Whether Prometheus may be sent to this address. Otherwise a workload could make it scrape any host.
+fn is_own_target(target: &str, own: Option<IpAddr>) -> bool {
+    let target = target.parse::<SocketAddr>().map(|target| target.ip().to_canonical());
+    target.is_ok_and(|ip| ip.is_loopback() || Some(ip) == own.map(|own| own.to_canonical()))
+}
+
+/// The edges that the proxy of `own` can have seen.
+fn plausible(own: &TrafficPeer, edges: Vec<ReportedEdge>) -> impl Iterator<Item = ReportedEdge> {
+    let mut left = COUNTS_MAX;
+    edges.into_iter().filter(move |edge| {
+        let Some(traffic) = &edge.traffic else { return false };
+        let buckets =
+            [&traffic.durations, &traffic.request_sizes, &traffic.response_sizes].into_iter().flatten().copied();
+        let responses = edge.responses.iter().map(|responses| responses.count);
+        let totals = [requests(traffic), traffic.connections, traffic.closed_connections];
+        let Some(rest) = buckets.chain(responses).chain(totals).try_fold(left, u64::checked_sub) else { return false };
+        left = rest;
+        // A Service selects only workloads of its own namespace.
+        !edge.inbound || service_of_host(&edge.service).is_none_or(|(_, namespace)| namespace == own.namespace)
+    })
 }
 
 impl Drop for ReportingProxy {
@@ -90,4 +123,31 @@ pub(crate) fn truncated(traffic_peer: TrafficPeer) -> TrafficPeer {
 
 fn shorten(name: &str) -> String {
     name.chars().take(NAME_LENGTH_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::mesh::Traffic;
+
+    use super::*;
+
+    #[test]
+    fn impossible_counts_and_foreign_services_are_dropped() {
+        let edge = |service: &str, inbound, succeeded| {
+            let traffic = Some(Traffic { succeeded, ..Traffic::default() });
+            ReportedEdge { service: service.to_owned(), inbound, traffic, ..ReportedEdge::default() }
+        };
+        let own = TrafficPeer { namespace: "shop".to_owned(), ..TrafficPeer::default() };
+        let kept =
+            [edge("web.shop.svc.cluster.local", true, 5), edge("pay.bank.svc.cluster.local", false, COUNTS_MAX - 9)];
+        let dropped = [edge("pay.bank.svc.cluster.local", true, 1), edge("a", false, u64::MAX), edge("a", false, 9)];
+        assert_eq!(plausible(&own, [&kept[..], &dropped].concat()).collect::<Vec<_>>(), kept);
+    }
+
+    #[test]
+    fn prometheus_is_sent_only_to_the_proxy_itself() {
+        let own = Some([10, 0, 0, 2].into());
+        let targets = ["10.0.0.2:15000", "127.0.0.1:15000", "169.254.169.254:80", "metadata.internal:80"];
+        assert_eq!(targets.map(|target| is_own_target(target, own)), [true, true, false, false]);
+    }
 }

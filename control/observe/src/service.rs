@@ -1,8 +1,7 @@
-//! The service `Observe`.
+//! The service `Observe`. `control::authorize` has decided who may call each method.
 
 use std::{sync::Arc, time::Duration};
 
-use control::{require_admin, require_operator};
 use futures_util::stream::BoxStream;
 use proto::mesh::{
     LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport,
@@ -15,7 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     AccessLogs, Dashboard, ObserveState, Spans, api::ServiceHealth, backends::MetricsSource, objectives,
-    report::ReportingProxy, requests,
+    report::ReportingProxy, requests, sessions::SESSION_TTL,
 };
 
 /// The minimum interval between two reports of a proxy. It sends one per second.
@@ -38,19 +37,20 @@ impl Observe for ObserveService {
     }
 
     async fn tap(&self, request: Request<TapRequest>) -> Result<Response<Self::TapStream>, Status> {
-        require_operator(&request)?;
-        requests::tap(&self.0, request.into_inner()).map(Response::new)
+        let user = control::caller(&request)?;
+        requests::tap_as(&self.0, request.into_inner(), Some(user), None).await.map(Response::new)
     }
 
     async fn sign_in(&self, request: Request<SignInRequest>) -> Result<Response<SignInResponse>, Status> {
-        require_admin(&request)?;
-        let mut sessions = self.0.sessions.lock();
-        let token = if request.into_inner().session { sessions.begin() } else { sessions.issue_sign_in_token() };
+        let peer = request.extensions().get().ok_or_else(|| Status::internal("the connection's peer is not known"))?;
+        let SignInRequest { session: is_for_script, ttl_seconds } = *request.get_ref();
+        let ttl = if ttl_seconds == 0 { SESSION_TTL } else { Duration::from_secs(ttl_seconds) };
+        let session = self.0.sessions.begin(peer, ttl)?;
+        let token = if is_for_script { session } else { self.0.sessions.link(session) };
         Ok(Response::new(SignInResponse { token, urls: self.0.dashboard.urls.clone() }))
     }
 
     async fn objectives(&self, request: Request<ObjectivesRequest>) -> Result<Response<ObjectivesResponse>, Status> {
-        require_operator(&request)?;
         let objectives = if request.into_inner().this_member {
             self.0.objectives.own().map(|own| own.to_vec()).unwrap_or_default()
         } else {
@@ -61,7 +61,8 @@ impl Observe for ObserveService {
 
     async fn report(&self, request: Request<Streaming<ProxyReport>>) -> Result<Response<ReportResponse>, Status> {
         let open = self.0.streams.open(&request)?;
-        let mut proxy = ReportingProxy::new(Arc::clone(&self.0));
+        let address = request.extensions().get::<tls::PeerInfo>().map(|peer| peer.addr.ip());
+        let mut proxy = ReportingProxy::new(Arc::clone(&self.0), address);
         let mut reports = request.into_inner();
         loop {
             let next = tokio::select! {
@@ -76,13 +77,11 @@ impl Observe for ObserveService {
     }
 
     async fn proxies(&self, request: Request<ObserveRequest>) -> Result<Response<ProxiesResponse>, Status> {
-        require_operator(&request)?;
         let this_member = request.into_inner().this_member;
         Ok(Response::new(if this_member { self.0.own_proxies() } else { self.all_proxies().await }))
     }
 
     async fn traffic(&self, request: Request<ObserveRequest>) -> Result<Response<TrafficResponse>, Status> {
-        require_operator(&request)?;
         let request = request.into_inner();
         let response =
             if request.this_member { self.0.own_traffic(request).await } else { self.0.all_traffic(request).await };
@@ -90,7 +89,6 @@ impl Observe for ObserveService {
     }
 
     async fn services(&self, request: Request<ObserveRequest>) -> Result<Response<ServicesResponse>, Status> {
-        require_operator(&request)?;
         let ObserveRequest { until, seconds, .. } = request.into_inner();
         let view = self.0.view((u64::try_from(until).unwrap_or_default(), seconds)).await?;
         let services = view.services().into_iter().map(ServiceHealth::state).collect();

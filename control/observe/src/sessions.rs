@@ -1,115 +1,120 @@
-//! The dashboard sessions of this member.
+//! The sessions of the dashboard.
 //!
-//! - A sign-in token is valid once, for some minutes. It starts a session.
-//! - Tokens are random, and only in memory. When there are too many, the oldest ones are evicted.
+//! - A session belongs to the certificate of the user who started it. It has that user's role, and ends when the certificate
+//!   is revoked or expires.
+//! - Its token is the session itself, encrypted with the key that all members share. So it works on every member, also after
+//!   a restart, and signing in needs no quorum.
+//! - A link has a random token instead, which the member that made it exchanges for a session once.
 
-use std::{
-    collections::HashMap,
-    time::{Duration, Instant},
-};
+use std::{collections::HashMap, time::Duration};
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use rand::Rng;
+use control::Cipher;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tls::{Credentials, PeerInfo};
+use tonic::Status;
+use types::SpiffeId;
 
-/// How long a sign-in token is valid.
-const SIGN_IN_TOKEN_TTL: Duration = Duration::from_mins(10);
-/// How long a session lasts.
+use crate::report::unix_time;
+
+/// How long the token of a link is valid.
+const LINK_TTL: Duration = Duration::from_mins(10);
+/// How long a session lasts by default.
 pub(crate) const SESSION_TTL: Duration = Duration::from_hours(12);
+/// Keeps other encrypted values from being taken for sessions.
+const PURPOSE: &str = "dashboard session";
 
-/// All sign-in tokens and sessions of this member.
-#[derive(Debug)]
+/// What a session's token contains.
+#[derive(Serialize, Deserialize)]
+struct Claims {
+    user: String,
+    serial: [u8; 16],
+    /// Seconds of Unix time.
+    expires: u64,
+}
+
+/// Starts and verifies sessions.
 pub(crate) struct Sessions {
-    sign_in_tokens: Tokens,
-    sessions: Tokens,
+    cipher: Cipher,
+    /// Knows the revoked certificates.
+    credentials: Credentials,
+    /// The session of each link.
+    links: Mutex<Expiring<String>>,
+    signed_out: Mutex<Expiring<()>>,
 }
 
 impl Sessions {
-    /// `max`: the maximum number of sessions, and of sign-in tokens.
-    pub(crate) fn new(max: usize) -> Self {
-        let tokens = |ttl| Tokens { ttl, max, issued_at: HashMap::new() };
-        Self { sign_in_tokens: tokens(SIGN_IN_TOKEN_TTL), sessions: tokens(SESSION_TTL) }
+    /// `max`: the most unused links, and the most signed-out sessions, that are remembered.
+    pub(crate) fn new(cipher: Cipher, credentials: Credentials, max: usize) -> Self {
+        Self { cipher, credentials, links: Mutex::new(Expiring::new(max)), signed_out: Mutex::new(Expiring::new(max)) }
     }
 
-    /// A token that starts a session once.
-    pub(crate) fn issue_sign_in_token(&mut self) -> String {
-        self.sign_in_tokens.add()
+    /// Starts a session for the user with this certificate. Returns its token.
+    pub(crate) fn begin(&self, peer: &PeerInfo, ttl: Duration) -> Result<String, Status> {
+        let (Some(user), Some(serial), Some(not_after)) = (&peer.spiffe_id, peer.serial, peer.not_after) else {
+            return Err(Status::unauthenticated("a session requires a client certificate of the mesh"));
+        };
+        let lifetime = ttl.min(not_after.duration_since(std::time::SystemTime::now()).unwrap_or_default());
+        let claims = Claims { user: user.to_string(), serial, expires: (unix_time() + lifetime).as_secs() };
+        let claims = serde_json::to_vec(&claims).expect("numbers and strings are written as JSON");
+        let token = self.cipher.encrypt(PURPOSE, &claims).map_err(|error| Status::internal(error.to_string()))?;
+        Ok(BASE64_URL_SAFE_NO_PAD.encode(token))
     }
 
-    /// Starts a session. Returns its token.
-    pub(crate) fn begin(&mut self) -> String {
-        self.sessions.add()
-    }
-
-    /// Starts a session for a sign-in token.
-    pub(crate) fn accept(&mut self, sign_in_token: &str) -> Option<String> {
-        self.sign_in_tokens.end(sign_in_token).then(|| self.begin())
-    }
-
-    pub(crate) fn is_open(&self, session: &str) -> bool {
-        self.sessions.is_valid(session)
-    }
-
-    pub(crate) fn end(&mut self, session: &str) {
-        self.sessions.end(session);
-    }
-}
-
-#[derive(Debug)]
-struct Tokens {
-    ttl: Duration,
-    max: usize,
-    issued_at: HashMap<String, Instant>,
-}
-
-impl Tokens {
-    fn add(&mut self) -> String {
-        let ttl = self.ttl;
-        self.issued_at.retain(|_, issued_at| issued_at.elapsed() < ttl);
-        if self.issued_at.len() >= self.max {
-            let oldest = self.issued_at.iter().min_by_key(|(_, issued_at)| **issued_at).map(|(token, _)| token.clone());
-            if let Some(oldest) = oldest {
-                self.issued_at.remove(&oldest);
-            }
-        }
-        let mut secret = [0; 32];
-        rand::rng().fill_bytes(&mut secret);
-        let token = BASE64_URL_SAFE_NO_PAD.encode(secret);
-        self.issued_at.insert(token.clone(), Instant::now());
+    /// A token that [`accept`](Self::accept) exchanges for this session.
+    pub(crate) fn link(&self, session: String) -> String {
+        let token = BASE64_URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>());
+        self.links.lock().insert(token.clone(), session, (unix_time() + LINK_TTL).as_secs());
         token
     }
 
-    fn is_valid(&self, token: &str) -> bool {
-        self.issued_at.get(token).is_some_and(|issued_at| issued_at.elapsed() < self.ttl)
+    /// The session of a link, once.
+    pub(crate) fn accept(&self, link: &str) -> Option<String> {
+        let (session, expires) = self.links.lock().entries.remove(link)?;
+        (unix_time().as_secs() < expires && self.user(&session).is_some()).then_some(session)
     }
 
-    /// Returns whether it was valid.
-    fn end(&mut self, token: &str) -> bool {
-        let was_valid = self.is_valid(token);
-        self.issued_at.remove(token);
-        was_valid
+    /// The user of a session; `None` if there is no such session, or it has ended.
+    pub(crate) fn user(&self, session: &str) -> Option<SpiffeId> {
+        let claims = self.claims(session)?;
+        let user = SpiffeId::parse(&claims.user).ok()?;
+        let has_ended = claims.expires <= unix_time().as_secs()
+            || self.credentials.live_peer_by(user.trust_domain(), claims.serial).is_revoked()
+            || self.signed_out.lock().entries.contains_key(session);
+        (!has_ended).then_some(user)
+    }
+
+    /// Ends a session on this member.
+    pub(crate) fn end(&self, session: &str) {
+        if let Some(claims) = self.claims(session) {
+            self.signed_out.lock().insert(session.to_owned(), (), claims.expires);
+        }
+    }
+
+    fn claims(&self, session: &str) -> Option<Claims> {
+        let encrypted = BASE64_URL_SAFE_NO_PAD.decode(session).ok()?;
+        serde_json::from_slice(&self.cipher.decrypt(PURPOSE, &encrypted).ok()?).ok()
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Values by token, each until a second of Unix time. When it is full, the one that expires first is evicted.
+struct Expiring<T> {
+    max: usize,
+    entries: HashMap<String, (T, u64)>,
+}
 
-    #[test]
-    fn a_sign_in_token_starts_one_session() {
-        let mut sessions = Sessions::new(2);
-        let sign_in_token = sessions.issue_sign_in_token();
-        assert!(!sessions.is_open(&sign_in_token), "a sign-in token is not a session");
-        let session = sessions.accept(&sign_in_token).expect("it is valid");
-        assert_eq!(sessions.accept(&sign_in_token), None, "it is valid once");
-        assert!(sessions.is_open(&session));
-        sessions.end(&session);
-        assert!(!sessions.is_open(&session));
+impl<T> Expiring<T> {
+    fn new(max: usize) -> Self {
+        Self { max, entries: HashMap::new() }
     }
 
-    #[test]
-    fn the_oldest_session_is_evicted() {
-        let mut sessions = Sessions::new(2);
-        let all: Vec<_> = (0..3).map(|_| sessions.begin()).collect();
-        assert_eq!(all.iter().map(|session| sessions.is_open(session)).collect::<Vec<_>>(), [false, true, true]);
+    fn insert(&mut self, token: String, value: T, expires: u64) {
+        if self.entries.len() >= self.max
+            && let Some((first, _)) = self.entries.iter().min_by_key(|(_, (_, expires))| *expires)
+        {
+            self.entries.remove(&first.clone());
+        }
+        self.entries.insert(token, (value, expires));
     }
 }

@@ -95,6 +95,16 @@ impl ObserveState {
 
     /// The traffic in the whole mesh.
     pub(crate) async fn all_traffic(&self, request: ObserveRequest) -> Result<TrafficResponse, Status> {
+        let is_totals = request.totals;
+        let mut all = self.all_reports(request).await?;
+        if !is_totals {
+            all.edges = edges::deduplicate(all.edges, &all.reporting.iter().cloned().collect());
+        }
+        Ok(all)
+    }
+
+    /// The same as each proxy has reported it, so that most calls are in two edges.
+    pub(crate) async fn all_reports(&self, request: ObserveRequest) -> Result<TrafficResponse, Status> {
         let send = |mut client: ObserveClient<Channel>, request| async move { client.traffic(request).await };
         let (own, others) = tokio::join!(
             self.own_traffic(request.clone()),
@@ -111,9 +121,6 @@ impl ObserveState {
             }
         }
         all.members.sort_by(|left, right| left.name.cmp(&right.name));
-        if !request.totals {
-            all.edges = edges::deduplicate(all.edges, &all.reporting.iter().cloned().collect());
-        }
         Ok(all)
     }
 

@@ -1,10 +1,11 @@
-//! The mesh API: administrators read and change the configuration.
+//! The mesh API: users read and change the configuration.
 //!
 //! - Each change is one strict commit of the [`Editor`].
 
 mod check;
 mod connected;
 mod get;
+mod scope;
 mod wire;
 
 use client::{Client, Get};
@@ -15,7 +16,7 @@ use proto::mesh::{
 use resources::{Author, Documents, Id, Key, Kind, KindFilter, Problem};
 use std::collections::HashSet;
 use tonic::{Request, Response, Status};
-use types::Revision;
+use types::{Revision, SpiffeId, UserRole};
 
 use crate::{
     cipher::Cipher,
@@ -42,7 +43,7 @@ pub struct MeshApi {
 #[tonic::async_trait]
 impl Mesh for MeshApi {
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
-        let author = administrator(&request)?;
+        let author = peer::require_role(&request, UserRole::Editor)?;
         let ApplyRequest { sources, dry_run, default_namespace, strict } = request.into_inner();
         let documents = read(sources, default_namespace).await?;
         if !documents.problems.is_empty() {
@@ -63,12 +64,12 @@ impl Mesh for MeshApi {
     }
 
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
-        peer::require_admin(&request)?;
+        peer::require_role(&request, UserRole::Viewer)?;
         get::get(self, request.into_inner()).await.map(Response::new)
     }
 
     async fn delete(&self, request: Request<DeleteRequest>) -> Result<Response<DeleteResponse>, Status> {
-        let author = administrator(&request)?;
+        let author = peer::require_role(&request, UserRole::Editor)?;
         let DeleteRequest { names, sources, default_namespace, dry_run, strict, ignore_not_found } =
             request.into_inner();
         let Documents { parsed, mut problems, .. } = read(sources, default_namespace.clone()).await?;
@@ -98,7 +99,7 @@ impl Mesh for MeshApi {
     }
 
     async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
-        peer::require_admin(&request)?;
+        peer::require_role(&request, UserRole::Viewer)?;
         let compiled = self.editor.newest().await.map_err(|error| status(&error))?;
         let checked = blocking(move || check::check(&compiled, &request.into_inner())).await;
         checked.map_err(|error| status(&error))?.map(Response::new)
@@ -109,10 +110,15 @@ impl MeshApi {
     async fn commit(
         &self,
         changes: Vec<Change>,
-        author: Author,
+        author: SpiffeId,
         dry_run: bool,
         strict: bool,
     ) -> Result<Outcome, Status> {
+        let problems = self.outside_scope(&author, &changes).await?;
+        if !problems.is_empty() {
+            return Ok(Outcome { problems, ..Outcome::default() });
+        }
+        let author = Author::Administrator(author.to_string());
         let mode = Mode::Strict { dry_run, require_references: strict };
         self.editor.commit(changes, author, mode).await.map_err(|error| status(&error))
     }
@@ -158,12 +164,6 @@ impl MeshApi {
         }
         Ok(stored.pop().or(candidates.first()).expect("several kinds have this name").into())
     }
-}
-
-/// The caller as an author, if it is an administrator.
-fn administrator<T>(request: &Request<T>) -> Result<Author, Status> {
-    peer::require_admin(request)?;
-    Ok(Author::Administrator(peer::caller(request)?.to_string()))
 }
 
 async fn read(sources: Vec<proto::mesh::Source>, default_namespace: String) -> Result<Documents, Status> {

@@ -1,6 +1,6 @@
 //! A change of one resource, and whether its author may make it.
 
-use resources::{Author, Key, Origin, Owner, Parsed, Problem, Record};
+use resources::{Author, Key, Origin, Owner, Parsed, Problem, Record, kinds::editor_grant::EditorScope};
 use types::{LeaseId, Revision};
 
 /// Creates, replaces or deletes one resource.
@@ -87,6 +87,18 @@ impl Change {
             Owner::User | Owner::Registration => "use another name",
         };
         Err(self.problem("metadata.name", format!("{} belongs to the owner {owner}", self.key), suggestion).into())
+    }
+
+    /// Why an editor with this scope may not make the change; empty if it may.
+    pub(crate) fn outside(&self, scope: &EditorScope) -> Vec<Problem> {
+        let issues = match (&self.put, self.key.id()) {
+            (Some(parsed), _) => scope.check(&parsed.resource),
+            (None, Some(id)) => scope.check_name(&id).into_iter().collect(),
+            (None, None) => {
+                return vec![self.problem("kind", "an editor cannot delete an unknown kind".to_owned(), "")];
+            }
+        };
+        issues.into_iter().map(|issue| self.problem(&issue.field, issue.message, issue.suggestion)).collect()
     }
 
     /// Checks that the resource has not been changed since the author read it.

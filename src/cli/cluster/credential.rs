@@ -13,27 +13,32 @@ use std::{
 };
 
 use ca::Time;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use client::Client;
 use rcgen::{CertificateParams, KeyPair};
 use tls::{Credentials, Svid};
+use types::UserRole;
 
 use crate::cli::{
     failure::{Exit, Failure},
-    mesh::AdminFlags,
+    mesh::{AdminFlags, apply_one},
 };
 
 /// From this long before the certificate expires, a failed renewal is reported.
 const EXPIRY_WARNING: Duration = Duration::from_hours(30 * 24);
 
-/// Creates credentials of administrators
+/// Creates the credentials of viewers, editors and administrators
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Credential {
-    /// Creates the credentials of another administrator
+    /// Creates the credentials of a user, with a role
     ///
     /// They are valid for a year. Each command that uses them renews them in time.
     #[command(
-        after_help = "Examples: for alice, who then runs 'meshstore mesh status --credentials credentials-alice'; if all have expired
+        after_help = "Examples: for alice, who then runs 'meshstore mesh status --credentials credentials-alice'; for the team of a namespace; for
+reading only; if all have expired
   meshstore cluster credential create alice
+  meshstore cluster credential create bob --role editor --namespaces shop --hostnames shop.example.com
+  meshstore cluster credential create prometheus --role viewer
   meshstore cluster credential create admin --data-dir default.meshstore"
     )]
     Create(CreateArgs),
@@ -41,8 +46,17 @@ pub(crate) enum Credential {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct CreateArgs {
-    /// Name of the administrator: lower-case letters, digits and hyphens
+    /// Name of the user: lower-case letters, digits and hyphens
     name: String,
+    /// A viewer reads configuration and telemetry. An editor also changes its namespaces. An administrator may do everything
+    #[arg(long, default_value = "administrator", value_parser = PossibleValuesParser::new(UserRole::ALL.map(UserRole::name)).try_map(|name| UserRole::parse(&name).ok_or("unknown role")))]
+    role: UserRole,
+    /// Namespaces that an editor may change
+    #[arg(long, value_name = "NAMESPACE,…", value_delimiter = ',', required_if_eq("role", "editor"))]
+    namespaces: Vec<String>,
+    /// Host names that an editor may route at shared gateways
+    #[arg(long, value_name = "HOST,…", value_delimiter = ',', requires = "namespaces")]
+    hostnames: Vec<String>,
     /// New directory for admin.crt, admin.key and ca.crt [default: credentials-NAME]
     #[arg(long, value_name = "DIR")]
     credentials_dir: Option<PathBuf>,
@@ -56,7 +70,11 @@ pub(crate) struct CreateArgs {
 
 impl Credential {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let Self::Create(CreateArgs { name, credentials_dir, data_dir, admin }) = self;
+        let Self::Create(CreateArgs { name, role, namespaces, hostnames, credentials_dir, data_dir, admin }) = self;
+        if role != UserRole::Editor && !namespaces.is_empty() {
+            let failure = Failure::bad_args(format!("--namespaces does not confine the role {}", role.name()));
+            return Err(failure.hint("add --role editor"));
+        }
         let directory = credentials_dir.unwrap_or_else(|| PathBuf::from(format!("credentials-{name}")));
         let [certificate, key_file, roots] = ["admin.crt", "admin.key", "ca.crt"].map(|name| directory.join(name));
         if key_file.exists() {
@@ -68,7 +86,16 @@ impl Credential {
             Some(data_dir) => admin.client_with(&recovery(&data_dir)?)?,
             None => admin.client().await?,
         };
-        let chain = client.create_credential(&name, &request(&key)?).await?;
+        for namespace in &namespaces {
+            let grant = serde_json::json!({
+                "apiVersion": "meshstore.io/v1",
+                "kind": "EditorGrant",
+                "metadata": {"name": name, "namespace": namespace},
+                "spec": {"hostnames": hostnames},
+            });
+            apply_one(&client, &format!("EditorGrant {name}"), &grant).await?;
+        }
+        let chain = client.create_credential(role, &name, &request(&key)?).await?;
         let (chain_pem, root) = split(&chain)?;
         fs::DirBuilder::new()
             .recursive(true)

@@ -16,7 +16,7 @@ use super::{failed, is_namespaced};
 use crate::cli::failure::Failure;
 
 /// Kinds that invitations create. They are pruned only by files that manage the kind themselves.
-const MADE_BY_COMMANDS: [&str; 2] = ["HostGrant", "ClusterPeer"];
+const MADE_BY_COMMANDS: [&str; 3] = ["HostGrant", "EditorGrant", "ClusterPeer"];
 
 #[derive(Debug, clap::Args)]
 pub(super) struct PruneArgs {

@@ -23,7 +23,7 @@ tasks! {
     access_logs authorization canary circuit_breaking cors dashboard egress egress_gateway
     external_authorization fault_injection gateway_api gitops health_checks ingress ingress_tls jwt
     load_balancing locality mesh_config metrics mirroring mtls request_routing retries
-    rollback sidecar_scope slos timeouts tracing
+    roles rollback sidecar_scope slos timeouts tracing
 }
 
 #[test]

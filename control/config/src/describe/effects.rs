@@ -81,6 +81,7 @@ impl<'a> DescribedService<'a> {
             | Spec::PeerState(_)
             | Spec::RegistrationEntry(_)
             | Spec::HostGrant(_)
+            | Spec::EditorGrant(_)
             | Spec::TelemetryBackend(_)
             | Spec::EndpointSlice(_)
             | Spec::Endpoints(_) => None,

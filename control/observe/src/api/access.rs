@@ -15,6 +15,7 @@ use axum::{
 use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use serde::Deserialize;
 use tls::PeerInfo;
+use types::SpiffeId;
 
 use super::error::ApiError;
 use crate::{ObserveState, sessions::SESSION_TTL};
@@ -23,17 +24,34 @@ use crate::{ObserveState, sessions::SESSION_TTL};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OverTls(pub(super) bool);
 
-/// Rejects requests without a session.
-pub(super) async fn require_session(
-    State(shared): State<Arc<ObserveState>>,
+/// The user of a request, and the token of its session. Both are `None` where the dashboard is open without signing in.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SignedIn {
+    pub(super) user: Option<SpiffeId>,
+    pub(super) session: Option<String>,
+}
+
+/// Lets Prometheus on the member's own host in. Elsewhere it needs the token of a session, since metrics say who calls whom.
+pub(super) async fn require_loopback_or_session(
+    shared: State<Arc<ObserveState>>,
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
-    if !shared.is_signed_in(&request) {
+    if is_from_loopback(&request) { Ok(next.run(request).await) } else { require_session(shared, request, next).await }
+}
+
+/// Rejects requests without a session, and adds [`SignedIn`] to the others.
+pub(super) async fn require_session(
+    State(shared): State<Arc<ObserveState>>,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let Some(signed_in) = shared.signed_in(&request) else {
         let text =
             "sign in first: 'meshstore dashboard' prints a link, and 'meshstore dashboard --token' a token for scripts";
         return Err(ApiError::new(StatusCode::UNAUTHORIZED, text));
-    }
+    };
+    request.extensions_mut().insert(signed_in);
     if !request.method().is_safe() && !is_csrf_safe(request.headers()) {
         let text = "send JSON, or the header 'x-requested-with: meshstore'";
         return Err(ApiError::new(StatusCode::FORBIDDEN, text));
@@ -48,13 +66,17 @@ fn is_csrf_safe(headers: &HeaderMap) -> bool {
 }
 
 impl ObserveState {
-    fn is_signed_in(&self, request: &Request) -> bool {
-        let is_loopback = |peer: &PeerInfo| peer.addr.ip().to_canonical().is_loopback();
-        if self.dashboard.open_on_loopback && request.extensions().get().is_some_and(is_loopback) {
-            return true;
+    fn signed_in(&self, request: &Request) -> Option<SignedIn> {
+        if self.dashboard.open_on_loopback && is_from_loopback(request) {
+            return Some(SignedIn::default());
         }
-        session(request.headers(), request.uri()).is_some_and(|token| self.sessions.lock().is_open(token))
+        let token = session(request.headers(), request.uri())?;
+        Some(SignedIn { user: Some(self.sessions.user(token)?), session: Some(token.to_owned()) })
     }
+}
+
+fn is_from_loopback(request: &Request) -> bool {
+    request.extensions().get::<PeerInfo>().is_some_and(|peer| peer.addr.ip().to_canonical().is_loopback())
 }
 
 /// The token of a request.
@@ -87,7 +109,7 @@ pub(super) async fn sign_in(
     body: Result<Json<SignIn>, JsonRejection>,
 ) -> Result<Response, ApiError> {
     let Json(SignIn { token }) = body?;
-    let accepted = shared.sessions.lock().accept(&token);
+    let accepted = shared.sessions.accept(&token);
     let session = accepted.ok_or_else(|| {
         let text = "this link was already used or has expired: 'meshstore dashboard' prints a new one";
         ApiError::new(StatusCode::UNAUTHORIZED, text)
@@ -103,7 +125,7 @@ pub(super) async fn sign_out(
     headers: HeaderMap,
 ) -> Response {
     if let Some(token) = session(&headers, &uri) {
-        shared.sessions.lock().end(token);
+        shared.sessions.end(token);
     }
     ([(header::SET_COOKIE, cookie(&cookie_name(&headers, &uri), "", 0, secure))], StatusCode::NO_CONTENT)
         .into_response()

@@ -5,7 +5,7 @@
 //! Out:  the files of the crate `dashboard`, and JSON as [`types`] describes it.
 //!
 //! - A response covers the whole mesh, and is cached for a second, however many browsers request it.
-//! - Everything but the files and the metrics needs a session: see [`access`].
+//! - Everything but the files, and the metrics on loopback, needs a session: see [`access`].
 
 mod access;
 mod catalog;
@@ -93,11 +93,17 @@ impl Dashboard {
             .route("/dashboard", get(pages::redirect))
             .route("/dashboard/", get(pages::index))
             .route("/dashboard/{*path}", get(pages::file))
-            .route("/v1/session", post(access::sign_in))
+            .route("/v1/session", post(access::sign_in));
+        let for_prometheus = Router::new()
             .route("/v1/prometheus/targets", get(handlers::prometheus_targets))
             .route("/v1/prometheus/metrics", get(handlers::prometheus_metrics))
-            .route(OBJECTIVES, get(handlers::prometheus_objectives));
-        let all = signed_in.merge(open).fallback(error::not_found).method_not_allowed_fallback(error::only_get);
+            .route(OBJECTIVES, get(handlers::prometheus_objectives))
+            .route_layer(middleware::from_fn_with_state(Arc::clone(&shared), access::require_loopback_or_session));
+        let all = signed_in
+            .merge(open)
+            .merge(for_prometheus)
+            .fallback(error::not_found)
+            .method_not_allowed_fallback(error::only_get);
         Self(all.with_state(shared))
     }
 

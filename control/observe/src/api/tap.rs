@@ -3,6 +3,7 @@
 use std::{convert::Infallible, sync::Arc};
 
 use axum::{
+    Extension,
     extract::{Query, State, rejection::QueryRejection},
     response::sse::{Event, KeepAlive, Sse},
 };
@@ -10,7 +11,7 @@ use futures_util::{Stream, StreamExt, stream};
 use proto::mesh::{LoggedRequest, LoggedRequests, TapFilter, TapRequest, TrafficPeer};
 use serde::Deserialize;
 
-use super::{error::ApiError, types::TappedRequest};
+use super::{access::SignedIn, error::ApiError, types::TappedRequest};
 use crate::{ObserveState, requests};
 
 #[derive(Debug, Default, Deserialize)]
@@ -22,6 +23,7 @@ pub(super) struct TapParameters {
 
 pub(super) async fn tap(
     State(shared): State<Arc<ObserveState>>,
+    Extension(SignedIn { user, session }): Extension<SignedIn>,
     parameters: Result<Query<TapParameters>, QueryRejection>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, ApiError> {
     let Query(TapParameters { service, failed }) = parameters?;
@@ -31,7 +33,7 @@ pub(super) async fn tap(
     });
     let filter = TapFilter { service: service.unwrap_or_default(), failed, ..TapFilter::default() };
     let request = TapRequest { filter: Some(filter), ..TapRequest::default() };
-    let tapped = requests::tap(&shared, request)?;
+    let tapped = requests::tap_as(&shared, request, user, session).await?;
     let batches = tapped.take_while(|batch| std::future::ready(batch.is_ok())).filter_map(async |batch| batch.ok());
     let events = batches.flat_map(|LoggedRequests { requests, .. }| stream::iter(requests)).map(event);
     Ok(Sse::new(events.map(Ok)).keep_alive(KeepAlive::default()))

@@ -134,8 +134,8 @@ impl SloEvaluator<'_> {
 
     /// Counts the last minutes of the whole mesh.
     async fn count(&self, slo: &mut TrackedSlo, settings: &ObjectiveSettings, now: u64) {
-        if let Some(minutes) = goal::query(self.observe, settings, now.saturating_sub(slo.from * 60), 60).await {
-            slo.sums.set(slo.from, minutes);
+        if let Some(reports) = goal::query(self.observe, settings, now.saturating_sub(slo.from * 60)).await {
+            slo.sums.set(slo.from, goal::by_time(reports, settings, 60));
             slo.sums.close(now.saturating_sub(LATE) / 60, settings.window);
             slo.from = (now / 60).saturating_sub(RECOUNTED - 1);
         }

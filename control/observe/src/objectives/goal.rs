@@ -9,7 +9,7 @@ use tracing::warn;
 use types::Durations;
 
 use super::burn::window_text;
-use crate::{ObserveState, counts::requests, series::number};
+use crate::{ObserveState, counts::requests, edges, series::number};
 
 /// Requests of a time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,25 +34,23 @@ impl Counts {
     }
 }
 
-/// Queries all members for the SLO's requests in the last `seconds`, and sums them as [`by_time`] does. Logs a failure.
+/// Queries all members for the reports about the SLO's service in the last `seconds`. Logs a failure.
 pub(super) async fn query(
     observe: &ObserveState,
     settings: &ObjectiveSettings,
     seconds: u64,
-    span: u64,
-) -> Option<BTreeMap<u64, Counts>> {
+) -> Option<TrafficResponse> {
     let seconds = u32::try_from(seconds).unwrap_or(u32::MAX);
     let request =
         ObserveRequest { service: settings.host.clone(), seconds, step_seconds: 5, ..ObserveRequest::default() };
-    let traffic = observe.all_traffic(request).await;
-    let traffic = traffic.inspect_err(|status| warn!(error = status.message(), "cannot count the requests of an SLO"));
-    Some(by_time(&traffic.ok()?, settings, span))
+    let reports = observe.all_reports(request).await;
+    reports.inspect_err(|status| warn!(error = status.message(), "cannot count the requests of an SLO")).ok()
 }
 
 /// The requests to a service in each `span` of seconds, by Unix time divided by `span`.
-fn by_time(traffic: &TrafficResponse, settings: &ObjectiveSettings, span: u64) -> BTreeMap<u64, Counts> {
-    let calls = traffic
-        .edges
+pub(super) fn by_time(reports: TrafficResponse, settings: &ObjectiveSettings, span: u64) -> BTreeMap<u64, Counts> {
+    let edges = edges::deduplicate(reports.edges, &reports.reporting.into_iter().collect());
+    let calls = edges
         .iter()
         .filter(|edge| edge.destination.as_ref().is_some_and(|destination| destination.service == settings.host));
     let mut sums = BTreeMap::<_, Counts>::new();
@@ -141,7 +139,7 @@ mod tests {
             Edge { destination, steps: vec![Step { start, traffic }], ..Edge::default() }
         };
         let edges = vec![edge("orders", 60), edge("orders", 115), edge("orders", 120), edge("ratings", 60)];
-        let minutes = by_time(&TrafficResponse { edges, ..Default::default() }, &objective(Goal::Availability), 60);
+        let minutes = by_time(TrafficResponse { edges, ..Default::default() }, &objective(Goal::Availability), 60);
         let expected = [(1, Counts { good: 2, all: 2 }), (2, Counts { good: 1, all: 1 })];
         assert_eq!(minutes, expected.into());
     }

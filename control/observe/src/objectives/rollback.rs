@@ -3,16 +3,21 @@
 //! - A change is judged for an hour, while the SLO is in a fast burn, by the requests since the change. The SLO's state alone
 //!   says nothing about it: the state outlasts the failures of an earlier change by up to half an hour.
 //! - A change during an outage may be the fix. It is rolled back only if it doubles the error rate.
+//! - Only reports that the service's own sidecars confirm count.
 //! - A rollback that fails is tried again at each evaluation.
 //! - Each change is rolled back at most once. A rollback does not count as a change.
 
-use std::{collections::BTreeMap, ops::RangeBounds};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeBounds,
+};
 
 use client::ClientError;
 use control::{Change, Editor, Mode};
+use proto::mesh::{Edge, TrafficPeer, TrafficResponse};
 use resources::{Author, Id, Kind, Version, kinds::objective::ObjectiveSettings};
 use tracing::{debug, error, warn};
-use types::Revision;
+use types::{Revision, names::service_of_host};
 
 use super::{
     burn::{self, FAST},
@@ -64,8 +69,9 @@ pub(super) async fn evaluate(
     }
     record_change(record, current.modified.get(), now);
     if is_candidate(record, now)
-        && let Some(requests) = goal::query(observe, settings, now.saturating_sub(baseline_start(record)), 1).await
-        && is_regression(settings, record, &requests)
+        && let Some(reports) =
+            goal::query(observe, settings, now.saturating_sub(record.route_changed) + BASELINE_WINDOW).await
+        && is_regression(settings, record, &goal::by_time(confirmed(reports, &settings.host, &slo.0), settings, 1))
     {
         roll_back(editor, Author::Rollback(format!("{}/{}", slo.0, slo.1)), &route, current, record, now).await;
     }
@@ -92,6 +98,29 @@ fn is_candidate(record: &Record, now: u64) -> bool {
 /// The first second of the requests that the previous version served, as far as they are the baseline.
 fn baseline_start(record: &Record) -> u64 {
     (record.previous_route_changed + 1).max(record.route_changed.saturating_sub(BASELINE_WINDOW))
+}
+
+/// Keeps the reports of the service's own sidecars, and of the callers that these have served. Any workload can report calls
+/// that it has never made. If no sidecar of the service has a report, the callers in the SLO's `namespace` count.
+fn confirmed(mut reports: TrafficResponse, host: &str, namespace: &str) -> TrafficResponse {
+    let account = |peer: &Option<TrafficPeer>| {
+        peer.clone().map(|peer| (peer.namespace, peer.service_account)).unwrap_or_default()
+    };
+    let owner = service_of_host(host).map_or(namespace, |(_, owner)| owner);
+    reports.edges.retain(|edge| edge.destination.as_ref().is_some_and(|destination| destination.service == host));
+    reports.edges.retain(|edge| !edge.inbound || account(&edge.destination).0 == owner);
+    let inbound = || reports.edges.iter().filter(|edge| edge.inbound);
+    // A denied request is a client error.
+    let is_served =
+        |edge: &&Edge| edge.traffic.as_ref().is_some_and(|traffic| traffic.succeeded > 0 || traffic.server_errors > 0);
+    let callers: BTreeSet<_> =
+        inbound().filter(|edge| edge.mutual_tls).filter(is_served).map(|edge| account(&edge.source)).collect();
+    let has_sidecars = inbound().next().is_some();
+    reports.edges.retain(|edge| {
+        let caller = account(&edge.source);
+        edge.inbound || callers.contains(&caller) || (!has_sidecars && caller.0 == namespace)
+    });
+    reports
 }
 
 /// Whether the last change burns the budget. `requests`: by second of Unix time.
@@ -197,6 +226,41 @@ mod tests {
         for (previous, before, after, expected) in cases {
             assert_eq!(is_rolled_back(previous, before, after), expected, "{previous} {before} {after}");
         }
+    }
+
+    #[test]
+    fn only_confirmed_reports_count() {
+        const HOST: &str = "pay.bank.svc.cluster.local";
+        let edge = |caller: &str, inbound, traffic| {
+            let peer = |namespace: &str| TrafficPeer {
+                namespace: namespace.into(),
+                service_account: "a".into(),
+                ..TrafficPeer::default()
+            };
+            let destination = Some(TrafficPeer { service: HOST.into(), ..peer("bank") });
+            Edge {
+                source: Some(peer(caller)),
+                destination,
+                inbound,
+                mutual_tls: true,
+                traffic: Some(traffic),
+                ..Edge::default()
+            }
+        };
+        let served = proto::mesh::Traffic { succeeded: 1, ..Default::default() };
+        let denied = proto::mesh::Traffic { client_errors: 1, ..Default::default() };
+        let outbound = ["shop", "blog", "bank"].map(|caller| edge(caller, false, served.clone()));
+        let inbound = [edge("shop", true, served), edge("blog", true, denied)];
+        let callers = |edges| {
+            let edges = confirmed(TrafficResponse { edges, ..Default::default() }, HOST, "bank").edges;
+            edges
+                .into_iter()
+                .filter(|edge| !edge.inbound)
+                .map(|edge| edge.source.unwrap().namespace)
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(callers([&outbound[..], &inbound].concat()), ["shop"]);
+        assert_eq!(callers(outbound.to_vec()), ["bank"]);
     }
 
     #[test]

@@ -29,7 +29,7 @@ const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Requests of the whole cluster as they complete, or those of this member's proxies alone. Each is there once,
 /// although two proxies log it. Dropping the result closes the tap.
-pub(crate) fn tap(
+pub(super) fn tap(
     shared: &Arc<ObserveState>,
     request: TapRequest,
 ) -> Result<BoxStream<'static, Result<LoggedRequests, Status>>, Status> {

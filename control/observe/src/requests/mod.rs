@@ -8,6 +8,7 @@
 //! - Requests are dropped for a slow reader, which receives their count.
 //! - The identity that a proxy reports for itself is replaced by that of its certificate.
 
+mod access;
 mod cluster;
 mod envoy;
 mod envoy_entry;
@@ -26,7 +27,7 @@ use control::StreamLimiter;
 use parking_lot::Mutex;
 use types::{RateLimiter, SpiffeId};
 
-pub(crate) use self::{cluster::tap, log::log_requests};
+pub(crate) use self::{access::tap_as, log::log_requests};
 pub use self::{envoy::AccessLogs, spans::Spans};
 use self::{envoy::EnvoyAccounts, taps::Taps};
 use crate::Limits;

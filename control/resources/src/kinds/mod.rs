@@ -23,6 +23,7 @@ pub mod config_map;
 pub mod destination_rule;
 #[cfg(test)]
 mod documentation;
+pub mod editor_grant;
 pub mod endpoints;
 pub mod gateway;
 pub mod gateway_api;
@@ -135,6 +136,7 @@ table::kinds! {
     config_map::ConfigMap
     registration_entry::RegistrationEntry
     host_grant::HostGrant
+    editor_grant::EditorGrant
     telemetry::Telemetry
     telemetry_backend::TelemetryBackend
     objective::Objective

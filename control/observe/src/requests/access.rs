@@ -1,0 +1,65 @@
+//! Who may tap what. Single requests show paths and clients, so an editor sees only those of its own services.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
+use proto::mesh::{LoggedRequests, TapRequest};
+use resources::{Id, Kind};
+use tokio::time::sleep;
+use tonic::Status;
+use types::{SpiffeId, UserRole, names::service_of_host};
+
+use super::cluster::tap;
+use crate::ObserveState;
+
+/// How often the access to an open tap is checked again.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Opens a tap that ends when `user` loses the right to it, or when the dashboard's `session` ends. `user` is `None` where the
+/// dashboard is open without signing in.
+pub(crate) async fn tap_as(
+    shared: &Arc<ObserveState>,
+    request: TapRequest,
+    user: Option<SpiffeId>,
+    session: Option<String>,
+) -> Result<BoxStream<'static, Result<LoggedRequests, Status>>, Status> {
+    let service = request.filter.as_ref().map(|filter| filter.service.clone()).unwrap_or_default();
+    let access = TapAccess { shared: Arc::clone(shared), service, user, session };
+    access.check().await?;
+    let denied = stream::once(async move {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            if let Err(denied) = access.check().await {
+                return Err(denied);
+            }
+        }
+    });
+    // Either stream ends the tap: `None` marks the end of the requests, and gRPC and the dashboard stop at an error.
+    let requests = tap(shared, request)?.map(Some).chain(stream::iter([None]));
+    let both = stream::select(requests, denied.map(Some));
+    Ok(both.scan((), |(), item| std::future::ready(item)).boxed())
+}
+
+struct TapAccess {
+    shared: Arc<ObserveState>,
+    service: String,
+    user: Option<SpiffeId>,
+    session: Option<String>,
+}
+
+impl TapAccess {
+    async fn check(&self) -> Result<(), Status> {
+        if self.session.as_ref().is_some_and(|session| self.shared.sessions.user(session).is_none()) {
+            return Err(Status::unauthenticated("the session has ended"));
+        }
+        let Some((UserRole::Editor, name)) = self.user.as_ref().and_then(SpiffeId::user) else { return Ok(()) };
+        let denied = || Status::permission_denied("an editor can tap only a Service of its namespaces: name one");
+        let (_, namespace) = service_of_host(&self.service).ok_or_else(denied)?;
+        let grant = self.shared.clients.editor.get(&Id::new(Kind::EditorGrant, namespace, name), None).await;
+        let grant = grant.map_err(|error| Status::unavailable(error.to_string()))?;
+        grant.filter(|grant| grant.content.is_ok()).map(drop).ok_or_else(denied)
+    }
+}

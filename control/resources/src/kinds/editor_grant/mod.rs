@@ -1,0 +1,44 @@
+//! `EditorGrant`: which namespaces an editor may change. `meshstore cluster credential create` writes it.
+
+mod scope;
+#[cfg(test)]
+mod tests;
+
+use types::{HOSTS_NAMESPACE, SYSTEM_NAMESPACE};
+
+use super::{ConfigKind, Names, check::Check};
+use crate::{document::field::message, host::ROOT_NAMESPACE};
+
+pub use scope::EditorScope;
+
+message! {
+    /// Lets a user with the role `editor` change the configuration of a namespace.
+    ///
+    /// `meshstore cluster credential create --role editor` creates it. It has the name of the editor, and covers only its own
+    /// namespace.
+    EditorGrant {
+        /// Host names that belong to the editor besides the namespace's Services, such as `shop.example.com` or
+        /// `*.shop.example.com`. It may route them at the gateways of other namespaces. Default: none.
+        hostnames: Vec<String>,
+    }
+}
+
+impl ConfigKind for EditorGrant {
+    const NAMES: Names = Names::meshstore("EditorGrant", "editorgrants", &[]);
+
+    const HAS_REFERENCES: bool = false;
+
+    fn validate(&self, check: &mut Check) {
+        if [ROOT_NAMESPACE, SYSTEM_NAMESPACE, HOSTS_NAMESPACE].contains(&check.id().namespace.as_str()) {
+            let message = "the resources of this namespace apply to the whole mesh";
+            check.issue("metadata.namespace", message, "make the user an administrator");
+        }
+        for (index, host) in self.hostnames.iter().enumerate() {
+            let field = format!("spec.hostnames[{index}]");
+            check.host(&field, host);
+            if host == "*" {
+                check.issue(field, "\"*\" covers the Services of all namespaces", "name a domain: \"*.example.com\"");
+            }
+        }
+    }
+}

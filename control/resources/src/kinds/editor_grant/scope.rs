@@ -1,0 +1,261 @@
+//! What an editor may write, so that it takes no traffic, Secret, identity or telemetry of another namespace.
+//!
+//! - A resource is *private* if only the proxies of the editor's namespaces follow it. It may then name any host.
+//! - Any other resource may claim only the editor's hosts, and send traffic only to them. The proxies that follow it call its
+//!   destinations with their own identities, so a foreign destination would borrow those.
+//! - A new kind does not compile until [`administrators_only`] decides about it.
+
+use std::collections::BTreeSet;
+
+use types::{ClusterDomain, Revision};
+
+use super::EditorGrant;
+use crate::{
+    host::{MESH, covers},
+    kinds::{
+        Id, Issue, Kind, Resource, Spec, Stored,
+        check::Check,
+        destination_rule::{ClientTls, DestinationRule},
+        gateway_api::{AttachmentPoint, Backend, Route},
+        objective::Objective,
+        service_entry::ServiceEntry,
+        virtual_service::VirtualService,
+    },
+};
+
+const MAKE_PRIVATE: &str = "set exportTo: [\".\"], or ask an administrator";
+const ASK: &str = "ask an administrator";
+
+/// The namespaces and hosts of one editor.
+#[derive(Debug)]
+pub struct EditorScope {
+    namespaces: BTreeSet<String>,
+    /// Patterns.
+    hosts: Vec<String>,
+    domain: ClusterDomain,
+}
+
+impl EditorScope {
+    /// `grants`: those of the editor, each with its namespace.
+    pub fn new<'a>(grants: impl Iterator<Item = (&'a str, &'a EditorGrant)>, domain: &ClusterDomain) -> Self {
+        let mut scope = Self { namespaces: BTreeSet::new(), hosts: Vec::new(), domain: domain.clone() };
+        for (namespace, grant) in grants {
+            scope.namespaces.insert(namespace.to_owned());
+            scope.hosts.push(format!("*.{namespace}.svc.{domain}"));
+            scope.hosts.extend_from_slice(&grant.hostnames);
+        }
+        scope
+    }
+
+    /// Why the editor may neither write nor delete the resource, whatever its content.
+    pub fn check_name(&self, id: &Id) -> Option<Issue> {
+        if let Some(reason) = administrators_only(id.kind) {
+            return Some(Issue::new(
+                id,
+                "kind",
+                format!("an editor cannot change a {}: {reason}", id.kind.name()),
+                ASK,
+            ));
+        }
+        let own: Vec<_> = self.namespaces.iter().map(String::as_str).collect();
+        let suggestion = if own.is_empty() {
+            "it has no EditorGrant".to_owned()
+        } else {
+            format!("it may change {}", own.join(", "))
+        };
+        let message = format!("this editor cannot change the namespace {}", id.namespace);
+        (!self.has_namespace(&id.namespace)).then(|| Issue::new(id, "metadata.namespace", message, suggestion))
+    }
+
+    /// Why the editor may not write the resource; empty if it may.
+    pub fn check(&self, resource: &Resource) -> Vec<Issue> {
+        if let Some(issue) = self.check_name(&resource.id) {
+            return vec![issue];
+        }
+        let mut check = Check::new(&resource.id);
+        match &resource.spec {
+            Spec::Service(service) if service.alias_of().is_some() => {
+                check.issue("spec.type", "an editor cannot send the callers of a Service to another host", ASK);
+            }
+            Spec::Service(service) if service.addresses().next().is_some() => {
+                check.issue("spec.clusterIP", "an editor cannot claim an IP address for the whole mesh", "remove it");
+            }
+            Spec::ServiceEntry(entry) => self.service_entry(entry, &mut check),
+            Spec::VirtualService(service) if !self.is_private(&service.export_to) || service.is_delegate() => {
+                self.virtual_service(service, &mut check);
+            }
+            Spec::DestinationRule(rule) if !self.is_private(&rule.export_to) && rule.selector().is_none() => {
+                self.destination_rule(rule, &mut check);
+            }
+            Spec::ListenerSet(set) if !self.has_namespace(set.parent_ref.target(&resource.id.namespace).namespace) => {
+                check.issue("spec.parentRef", "an editor cannot add listeners to another namespace's Gateway", ASK);
+            }
+            Spec::Sidecar(sidecar) if sidecar.ingress.iter().any(|listener| listener.endpoint().is_some()) => {
+                check.issue("spec.ingress", "an editor cannot publish a port of a host by defaultEndpoint", ASK);
+            }
+            Spec::Objective(objective) => self.objective(objective, &mut check),
+            Spec::HttpRoute(_) | Spec::GrpcRoute(_) | Spec::TlsRoute(_) | Spec::TcpRoute(_) => {
+                let stored = Stored::new(resource.clone(), Revision::FIRST, Revision::FIRST);
+                Route::of(&stored).into_iter().for_each(|route| self.route(route, &mut check));
+            }
+            _ => {}
+        }
+        let [errors, _] = check.into_issues();
+        errors
+    }
+
+    fn has_namespace(&self, namespace: &str) -> bool {
+        self.namespaces.contains(namespace)
+    }
+
+    fn is_private(&self, export_to: &[String]) -> bool {
+        !export_to.is_empty() && export_to.iter().all(|to| matches!(to.as_str(), "." | "~") || self.has_namespace(to))
+    }
+
+    /// Checks that a short or full host name belongs to the editor.
+    fn host(&self, field: &str, host: &str, suggestion: &str, check: &mut Check) {
+        let host = self.domain.full_name(host, &check.id().namespace);
+        if !self.hosts.iter().any(|own| covers(own, &host)) {
+            let message =
+                format!("{host} is neither in this editor's namespaces nor in the hostnames of its EditorGrant");
+            check.issue(field, message, suggestion);
+        }
+    }
+
+    fn service_entry(&self, entry: &ServiceEntry, check: &mut Check) {
+        if !self.is_private(&entry.export_to) {
+            let message = "an editor's ServiceEntry would decide where other namespaces connect";
+            check.issue("spec.exportTo", message, MAKE_PRIVATE);
+        }
+        let is_local = |host: &str| {
+            let ip = host.parse::<std::net::IpAddr>().map(|ip| ip.to_canonical());
+            host.ends_with("localhost") || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
+        };
+        if entry.hosts.iter().chain(entry.endpoints.iter().map(|endpoint| &endpoint.address)).any(|host| is_local(host))
+        {
+            check.issue("spec", "an editor cannot let workloads reach the loopback of their hosts", ASK);
+        }
+    }
+
+    fn virtual_service(&self, service: &VirtualService, check: &mut Check) {
+        for (index, host) in service.hosts.iter().enumerate() {
+            self.host(&format!("spec.hosts[{index}]"), host, MAKE_PRIVATE, check);
+        }
+        if !service.tcp.is_empty() && service.gateways.iter().any(|gateway| gateway != MESH) {
+            check.issue("spec.tcp", "a tcp route would take a whole port of a shared gateway", MAKE_PRIVATE);
+        }
+        for (index, route) in service.http.iter().enumerate() {
+            let field = format!("spec.http[{index}]");
+            let routed = route.route.iter().map(|to| &to.destination);
+            let mirrored = route.mirrors.iter().map(|to| &to.destination).chain([&route.mirror]);
+            for destination in routed.chain(mirrored).flatten() {
+                self.host(&field, &destination.host, MAKE_PRIVATE, check);
+            }
+            if route.delegate.as_ref().is_some_and(|delegate| !self.has_namespace(&delegate.id(check.id()).namespace)) {
+                check.issue(format_args!("{field}.delegate"), "an editor cannot delegate to another namespace", ASK);
+            }
+        }
+        let tcp = service.tcp.iter().flat_map(|route| &route.route).map(|to| ("spec.tcp", to));
+        let tls = service.tls.iter().flat_map(|route| &route.route).map(|to| ("spec.tls", to));
+        for (field, destination) in tcp.chain(tls).filter_map(|(field, to)| Some((field, to.destination.as_ref()?))) {
+            self.host(field, &destination.host, MAKE_PRIVATE, check);
+        }
+    }
+
+    fn destination_rule(&self, rule: &DestinationRule, check: &mut Check) {
+        self.host("spec.host", &rule.host, MAKE_PRIVATE, check);
+        // Secrets and files are those of the caller. Other names let it present its certificate to another workload.
+        let is_plain = |tls: &ClientTls| *tls == ClientTls { mode: tls.mode, ..ClientTls::default() };
+        for policy in rule.policies() {
+            let mut settings = policy.port_level_settings.iter().map(|port| &port.tls).chain([&policy.tls]).flatten();
+            if policy.tunnel.is_some() || !settings.all(|tls| is_plain(tls)) {
+                let message = "for callers of other namespaces, an editor can set only the mode of tls, and no tunnel";
+                check.issue("spec.trafficPolicy", message, MAKE_PRIVATE);
+            }
+        }
+    }
+
+    fn objective(&self, objective: &Objective, check: &mut Check) {
+        self.host("spec.service", &objective.service, ASK, check);
+        if objective.rollback_id(check.id()).is_some_and(|route| !self.has_namespace(&route.namespace)) {
+            check.issue("spec.rollback", "an editor cannot roll back the routes of another namespace", ASK);
+        }
+    }
+
+    fn route(&self, route: Route<'_>, check: &mut Check) {
+        let namespace = &route.id.namespace;
+        let mut is_private = true;
+        for parent in route.parent_refs {
+            let target = parent.target(namespace);
+            let is_own = self.has_namespace(target.namespace);
+            if parent.attachment_point() == AttachmentPoint::Sidecar {
+                // A route for another namespace's Service applies only to the callers in the route's namespace.
+                is_private &= !is_own;
+                continue;
+            }
+            is_private &= is_own && target.kind == Kind::KubernetesGateway.name();
+            if !is_own && route.hostnames.is_empty() {
+                let message = format!("without hostnames, the route would take all traffic of a listener of {target}");
+                check.issue("spec.hostnames", message, "name hostnames of the EditorGrant");
+            }
+            for (index, host) in route.hostnames.iter().enumerate().filter(|_| !is_own) {
+                // Unlike in Istio's kinds, a name without a dot is no Service.
+                self.host(
+                    &format!("spec.hostnames[{index}]"),
+                    &if host.contains('.') { host.clone() } else { format!("{host}.") },
+                    ASK,
+                    check,
+                );
+            }
+        }
+        for (index, rule) in route.rules().iter().enumerate().filter(|_| !is_private) {
+            let filters = rule.backends.iter().flat_map(|backend| backend.filters).chain(rule.filters);
+            let mirrors = filters.filter_map(|filter| Some(filter.request_mirror.as_ref()?.backend(namespace)));
+            for Backend { target, .. } in rule.backends.iter().copied().chain(mirrors) {
+                if target.kind != Kind::Service.name() || !self.has_namespace(target.namespace) {
+                    let message =
+                        format!("other namespaces follow this route, and {target} is not a Service of this editor");
+                    check.issue(format_args!("spec.rules[{index}]"), message, ASK);
+                }
+            }
+        }
+    }
+}
+
+/// Why only administrators may change resources of this kind.
+fn administrators_only(kind: Kind) -> Option<&'static str> {
+    match kind {
+        Kind::Service
+        | Kind::ServiceEntry
+        | Kind::VirtualService
+        | Kind::DestinationRule
+        | Kind::HealthCheck
+        | Kind::KubernetesGateway
+        | Kind::ListenerSet
+        | Kind::HttpRoute
+        | Kind::GrpcRoute
+        | Kind::TlsRoute
+        | Kind::TcpRoute
+        | Kind::ReferenceGrant
+        | Kind::BackendTlsPolicy
+        | Kind::Secret
+        | Kind::PeerAuthentication
+        | Kind::RequestAuthentication
+        | Kind::AuthorizationPolicy
+        | Kind::Sidecar
+        | Kind::ConfigMap
+        | Kind::Telemetry
+        | Kind::Objective => None,
+        Kind::EndpointSlice | Kind::Endpoints | Kind::WorkloadEntry => {
+            Some("it can send other namespaces' proxies to any address")
+        }
+        Kind::Gateway => Some("Istio's selects the proxies of all namespaces, unlike that of the Gateway API"),
+        Kind::WorkloadGroup | Kind::RegistrationEntry | Kind::HostGrant | Kind::EditorGrant => {
+            Some("it grants identities, labels or roles")
+        }
+        Kind::GatewayClass | Kind::Namespace | Kind::TelemetryBackend => Some("it applies to the whole mesh"),
+        Kind::ClusterPeer | Kind::ServiceExport | Kind::ServiceImport | Kind::PeerState => {
+            Some("it decides what other clusters may call")
+        }
+    }
+}

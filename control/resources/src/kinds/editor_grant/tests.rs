@@ -1,0 +1,101 @@
+use types::ClusterDomain;
+
+use super::{EditorGrant, EditorScope};
+use crate::{Documents, SourceText};
+
+/// The fields for which the editor of `shop` may not write this resource.
+fn rejected_fields(kind: &str, spec: &str) -> Vec<String> {
+    let (namespace, kind) = kind.split_once('/').unwrap_or(("shop", kind));
+    let group = match kind {
+        "Service" => "v1",
+        "HTTPRoute" | "TCPRoute" | "ListenerSet" => "gateway.networking.k8s.io/v1",
+        "AuthorizationPolicy" => "security.istio.io/v1",
+        "Objective" | "EditorGrant" | "TelemetryBackend" => "meshstore.io/v1",
+        _ => "networking.istio.io/v1",
+    };
+    let text = format!("{{apiVersion: {group}, kind: {kind}, metadata: {{name: a}}, spec: {spec}}}");
+    let documents = Documents::read(&[SourceText { name: "a.yaml".into(), text }], namespace);
+    assert_eq!(documents.problems, [], "{spec}");
+    let grant = EditorGrant { hostnames: vec!["*.shop.example.com".to_owned()] };
+    let scope = EditorScope::new([("shop", &grant)].into_iter(), &ClusterDomain::default());
+    scope.check(&documents.parsed[0].resource).into_iter().map(|issue| issue.field).collect()
+}
+
+#[test]
+fn an_editor_manages_its_own_services() {
+    for (kind, spec) in [
+        ("Service", "{selector: {app: web}, ports: [{port: 80}]}"),
+        ("AuthorizationPolicy", "{}"),
+        ("VirtualService", "{hosts: [web], http: [{route: [{destination: {host: web, subset: v2}}]}]}"),
+        (
+            "VirtualService",
+            "{hosts: [a.shop.example.com], gateways: [edge/public], http: [{route: [{destination: {host: web}}]}]}",
+        ),
+        (
+            "VirtualService",
+            "{hosts: [pay.bank.svc.cluster.local], exportTo: [.], http: [{route: [{destination: {host: web}}]}]}",
+        ),
+        ("DestinationRule", "{host: web, trafficPolicy: {tls: {mode: ISTIO_MUTUAL}}}"),
+        ("ServiceEntry", "{hosts: [bank.example.com], exportTo: [.]}"),
+        ("HTTPRoute", "{parentRefs: [{name: own}], rules: [{backendRefs: [{name: pay, namespace: bank, port: 80}]}]}"),
+        ("HTTPRoute", "{parentRefs: [{name: public, namespace: edge}], hostnames: [a.shop.example.com]}"),
+        ("Objective", "{service: web, rollback: {virtualService: web}}"),
+    ] {
+        assert_eq!(rejected_fields(kind, spec), [""; 0], "{kind} {spec}");
+    }
+}
+
+#[test]
+fn an_editor_takes_nothing_of_another_namespace() {
+    let pay = "{destination: {host: pay.bank.svc.cluster.local}}";
+    let of_bank = "{name: pay, namespace: bank, port: 80}";
+    let own_service = "parentRefs: [{group: '', kind: Service, name: web}]";
+    for (kind, spec, field) in [
+        ("bank/AuthorizationPolicy", "{}", "metadata.namespace"),
+        ("istio-system/AuthorizationPolicy", "{}", "metadata.namespace"),
+        ("EditorGrant", "{}", "kind"),
+        ("TelemetryBackend", "{}", "kind"),
+        ("Gateway", "{selector: {istio: ingressgateway}}", "kind"),
+        ("WorkloadEntry", "{address: 10.0.0.1}", "kind"),
+        ("Service", "{clusterIP: 10.0.0.1}", "spec.clusterIP"),
+        ("Service", "{type: ExternalName, externalName: pay.bank.svc.cluster.local}", "spec.type"),
+        ("ServiceEntry", "{hosts: [bank.example.com]}", "spec.exportTo"),
+        ("ServiceEntry", "{hosts: [bank.example.com], exportTo: [., bank]}", "spec.exportTo"),
+        ("ServiceEntry", "{hosts: [a.example.com], exportTo: [.], endpoints: [{address: 127.0.0.1}]}", "spec"),
+        ("VirtualService", "{hosts: [pay.bank.svc.cluster.local]}", "spec.hosts[0]"),
+        ("VirtualService", "{hosts: ['*.svc.cluster.local']}", "spec.hosts[0]"),
+        ("VirtualService", "{hosts: [web.workshop.svc.cluster.local]}", "spec.hosts[0]"),
+        ("VirtualService", "{hosts: ['*'], gateways: [edge/public]}", "spec.hosts[0]"),
+        ("VirtualService", "{hosts: [a.shop.example.com], gateways: [edge/public], tcp: [{}]}", "spec.tcp"),
+        ("VirtualService", &format!("{{hosts: [web], http: [{{route: [{pay}]}}]}}"), "spec.http[0]"),
+        ("VirtualService", &format!("{{hosts: [web], http: [{{mirrors: [{pay}]}}]}}"), "spec.http[0]"),
+        ("VirtualService", &format!("{{hosts: [web], tcp: [{{route: [{pay}]}}]}}"), "spec.tcp"),
+        ("VirtualService", &format!("{{exportTo: [.], http: [{{route: [{pay}]}}]}}"), "spec.http[0]"),
+        ("VirtualService", "{hosts: [web], http: [{delegate: {name: a, namespace: bank}}]}", "spec.http[0].delegate"),
+        ("DestinationRule", "{host: pay.bank.svc.cluster.local}", "spec.host"),
+        (
+            "DestinationRule",
+            "{host: web, trafficPolicy: {tls: {mode: MUTUAL, credentialName: key}}}",
+            "spec.trafficPolicy",
+        ),
+        ("Sidecar", "{ingress: [{defaultEndpoint: '127.0.0.1:2379'}]}", "spec.ingress"),
+        ("ListenerSet", "{parentRef: {name: public, namespace: edge}}", "spec.parentRef"),
+        ("TCPRoute", "{parentRefs: [{name: public, namespace: edge}]}", "spec.hostnames"),
+        (
+            "HTTPRoute",
+            "{parentRefs: [{name: public, namespace: edge}], hostnames: [bank.example.com]}",
+            "spec.hostnames[0]",
+        ),
+        ("HTTPRoute", "{parentRefs: [{name: public, namespace: edge}], hostnames: [intranet]}", "spec.hostnames[0]"),
+        ("HTTPRoute", &format!("{{{own_service}, rules: [{{backendRefs: [{of_bank}]}}]}}"), "spec.rules[0]"),
+        (
+            "HTTPRoute",
+            &format!("{{{own_service}, rules: [{{filters: [{{requestMirror: {{backendRef: {of_bank}}}}}]}}]}}"),
+            "spec.rules[0]",
+        ),
+        ("Objective", "{service: pay.bank.svc.cluster.local}", "spec.service"),
+        ("Objective", "{service: web, rollback: {virtualService: bank/pay}}", "spec.rollback"),
+    ] {
+        assert_eq!(rejected_fields(kind, spec), [field], "{kind} {spec}");
+    }
+}

@@ -1,0 +1,96 @@
+//! Which callers may use which method of the mesh port.
+//!
+//! - The table is checked before a request's body is read. A method without a row is not served.
+//! - It is about callers of the mesh's own trust domain. Those of other clusters reach only `federation`'s services for peers.
+//! - A service may decide further, such as which namespaces an editor changes.
+
+use tls::PeerInfo;
+use tonic::Status;
+use types::{HOSTS_NAMESPACE, SYSTEM_NAMESPACE, SpiffeId, UserRole};
+
+use crate::peer::{self, require_user};
+
+/// The callers of a method. Administrators may call every method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Callers {
+    /// Also without a certificate. The request carries a join token or an invitation, which the service checks.
+    Anyone,
+    Workloads,
+    WorkloadsAndHosts,
+    /// Users with at least this role.
+    Users(UserRole),
+    /// All users, and the members, which collect each other's telemetry.
+    UsersAndMembers,
+}
+
+use Callers::{Anyone, Users, UsersAndMembers, Workloads, WorkloadsAndHosts};
+use UserRole::{Administrator, Editor, Viewer};
+
+/// Services, their methods, and the callers of these.
+const METHODS: &[(&str, &[&str], Callers)] = &[
+    ("istio.v1.auth.IstioCertificateService", &["CreateCertificate"], Anyone),
+    ("meshstore.member.v1.Membership", &["Join"], Anyone),
+    ("meshstore.federation.v1.Invitations", &["Accept"], Anyone),
+    ("envoy.service.accesslog.v3.AccessLogService", &["StreamAccessLogs"], Workloads),
+    (
+        "envoy.service.discovery.v3.AggregatedDiscoveryService",
+        &["DeltaAggregatedResources", "StreamAggregatedResources"],
+        Workloads,
+    ),
+    ("opentelemetry.proto.collector.trace.v1.TraceService", &["Export"], Workloads),
+    ("meshstore.ca.v1.WorkloadTokens", &["CreateJwtSvid", "GetBundle"], Workloads),
+    ("meshstore.mesh.v1.Observe", &["Report", "LogRequests"], Workloads),
+    ("meshstore.mesh.v1.Workloads", &["Register", "RegistrationEntries", "Probes", "AwaitProxies"], Workloads),
+    ("meshstore.mesh.v1.Workloads", &["Servers"], WorkloadsAndHosts),
+    ("meshstore.mesh.v1.Observe", &["Proxies", "Traffic", "Services", "Tap", "Objectives"], UsersAndMembers),
+    ("meshstore.mesh.v1.Observe", &["SignIn"], Users(Viewer)),
+    ("meshstore.mesh.v1.Mesh", &["Get", "Check"], Users(Viewer)),
+    ("meshstore.federation.v1.Federation", &["ListPeers"], Users(Viewer)),
+    ("meshstore.mesh.v1.Mesh", &["Apply", "Delete"], Users(Editor)),
+    ("meshstore.federation.v1.Federation", &["Invite", "Join", "ListLagging", "Verify"], Users(Administrator)),
+    ("meshstore.member.v1.Membership", &["Invite"], Users(Administrator)),
+    (
+        "meshstore.ca.v1.CertificateAuthority",
+        &[
+            "CreateJoinToken",
+            "ListJoinTokens",
+            "DeleteJoinToken",
+            "CreateCredential",
+            "IssueCertificate",
+            "Revoke",
+            "ListIssued",
+            "RotateAuthority",
+            "ListAuthorities",
+            "Prove",
+        ],
+        Users(Administrator),
+    ),
+];
+
+/// Checks that the peer may call the gRPC method `/SERVICE/METHOD`.
+///
+/// # Errors
+/// `Unimplemented` for an unknown method, `Unauthenticated` without a certificate, otherwise `PermissionDenied`.
+pub fn authorize(path: &str, peer: &PeerInfo) -> Result<(), Status> {
+    let (service, method) = path.strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default();
+    let row = METHODS.iter().find(|(name, methods, _)| *name == service && methods.contains(&method));
+    let (.., callers) = row.ok_or_else(|| Status::unimplemented("the mesh port does not serve this method"))?;
+    let id = || peer::identity(Some(peer));
+    match callers {
+        Anyone => Ok(()),
+        Workloads => require_workload(&id()?),
+        WorkloadsAndHosts if id()?.host().is_some() => Ok(()),
+        WorkloadsAndHosts => require_workload(&id()?),
+        UsersAndMembers if id()?.has_account(SYSTEM_NAMESPACE, "server") => Ok(()),
+        UsersAndMembers => require_user(&id()?, Viewer),
+        Users(least) => require_user(&id()?, *least),
+    }
+}
+
+fn require_workload(id: &SpiffeId) -> Result<(), Status> {
+    let is_reserved = |namespace: &str| [SYSTEM_NAMESPACE, HOSTS_NAMESPACE].contains(&namespace);
+    if id.is_administrator() || id.account().is_some_and(|(namespace, _)| !is_reserved(namespace.as_str())) {
+        return Ok(());
+    }
+    Err(Status::permission_denied(format!("{id} is not a workload, and only their proxies may do this")))
+}

@@ -1,0 +1,276 @@
+//! Every method of the mesh port and every path of the dashboard, against every kind of caller.
+
+use std::{collections::BTreeSet, fs, net::IpAddr};
+
+use bytes::Bytes;
+use harness::{Mesh, eventually, meshstore, outcome, repository};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, KeyUsagePurpose, SanType};
+use tls::{Credentials, Expect, H2, Svid, TrustBundle};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpSocket, TcpStream},
+    process::Command,
+};
+use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
+use tonic::Code;
+
+use crate::envoy::obtain;
+
+/// Which callers reach the methods of a service: `n`o certificate, `w`orkload, `h`ost, `p`eer, `v`iewer, `e`ditor,
+/// `a`dministrator.
+const METHODS: &[(&str, &str, &str)] = &[
+    ("istio.v1.auth.IstioCertificateService", "CreateCertificate", "nwhvea"),
+    ("envoy.service.accesslog.v3.AccessLogService", "StreamAccessLogs", "wa"),
+    (
+        "envoy.service.discovery.v3.AggregatedDiscoveryService",
+        "DeltaAggregatedResources StreamAggregatedResources",
+        "wa",
+    ),
+    ("opentelemetry.proto.collector.trace.v1.TraceService", "Export", "wa"),
+    (
+        "meshstore.ca.v1.CertificateAuthority",
+        "CreateJoinToken ListJoinTokens DeleteJoinToken CreateCredential IssueCertificate Revoke ListIssued RotateAuthority \
+         ListAuthorities Prove",
+        "a",
+    ),
+    ("meshstore.ca.v1.WorkloadTokens", "CreateJwtSvid GetBundle", "wa"),
+    ("meshstore.ca.v1.Proofs", "Prove", "p"),
+    ("meshstore.federation.v1.Federation", "Invite Join ListLagging Verify", "a"),
+    ("meshstore.federation.v1.Federation", "ListPeers", "vea"),
+    ("meshstore.federation.v1.Invitations", "Accept", "nwhvea"),
+    ("meshstore.federation.v1.Peering", "Follow ConfirmTrust", "p"),
+    ("meshstore.member.v1.Membership", "Invite", "a"),
+    ("meshstore.member.v1.Membership", "Join", "nwhvea"),
+    // The peer port serves these.
+    ("meshstore.member.v1.Peers", "Introduce Hash Renew Remaining", ""),
+    ("meshstore.mesh.v1.Mesh", "Apply Delete", "ea"),
+    ("meshstore.mesh.v1.Mesh", "Get Check", "vea"),
+    ("meshstore.mesh.v1.Observe", "Report LogRequests", "wa"),
+    ("meshstore.mesh.v1.Observe", "Proxies Traffic Services Tap SignIn Objectives", "vea"),
+    ("meshstore.mesh.v1.Workloads", "Register RegistrationEntries Probes AwaitProxies", "wa"),
+    ("meshstore.mesh.v1.Workloads", "Servers", "wha"),
+];
+
+/// Which callers get the paths of the dashboard: without a session on `l`oopback or from a `r`emote address, and with the
+/// session of a `v`iewer, `e`ditor or `a`dministrator. No other caller can get a session: see `SignIn` above.
+const PATHS: &[(&str, &str)] = &[
+    ("/", "lrvea"),
+    ("/dashboard", "lrvea"),
+    ("/dashboard/", "lrvea"),
+    ("/dashboard/{*path}", "lrvea"),
+    ("/v1/mesh/graph", "vea"),
+    ("/v1/mesh/search", "vea"),
+    ("/v1/mesh/services", "vea"),
+    ("/v1/mesh/services/{namespace}/{name}", "vea"),
+    ("/v1/mesh/status", "vea"),
+    ("/v1/mesh/tap", "va"),
+    ("/v1/prometheus/metrics", "lvea"),
+    ("/v1/prometheus/objectives", "lvea"),
+    ("/v1/prometheus/targets", "lvea"),
+    ("/v1/session", "vea"),
+];
+
+fn methods() -> impl Iterator<Item = (String, &'static str)> {
+    METHODS.iter().flat_map(|(service, methods, callers)| {
+        methods.split_whitespace().map(move |method| (format!("/{service}/{method}"), *callers))
+    })
+}
+
+#[test]
+fn every_method_and_path_has_a_row() {
+    let listed: BTreeSet<_> = methods().map(|(path, _)| path).collect();
+    for file in ["ca", "federation", "member", "mesh", "observe"] {
+        let text = fs::read_to_string(repository().join(format!("proto/proto/meshstore/{file}.proto"))).unwrap();
+        let mut package = "";
+        let mut service = "";
+        for line in text.lines() {
+            match line.split([' ', '(', ';']).filter(|word| !word.is_empty()).collect::<Vec<_>>()[..] {
+                ["package", name, ..] => package = name,
+                ["service", name, ..] => service = name,
+                ["rpc", name, ..] => {
+                    assert!(listed.contains(&format!("/{package}.{service}/{name}")), "{service}: {line}")
+                }
+                _ => {}
+            }
+        }
+    }
+    let router = fs::read_to_string(repository().join("control/observe/src/api/mod.rs")).unwrap();
+    for route in router.split(".route(\"").skip(1) {
+        let path = route.split('"').next().unwrap();
+        assert!(PATHS.iter().any(|(listed, _)| *listed == path), "{path}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_caller_reaches_only_its_methods() {
+    let mesh = with_users().await;
+    let user = |dir: &str| {
+        let [chain, key] = ["crt", "key"].map(|kind| fs::read(mesh.path(&format!("{dir}/admin.{kind}"))).unwrap());
+        Some(Svid::from_pem(&chain, &key).unwrap())
+    };
+    mesh.command("host", &["invite", "vm", "--service-accounts", "web"]).await.unwrap();
+    let callers = [
+        ('n', None),
+        ('w', Some(by_token(&mesh, "default/web").await)),
+        ('h', Some(by_token(&mesh, "meshstore-hosts/vm").await)),
+        ('p', Some(peer_server(&mesh).await)),
+        ('v', user("credentials-vera")),
+        ('e', user("credentials-ed")),
+        ('a', user("credentials")),
+    ];
+    let mut wrong = Vec::new();
+    for (caller, svid) in callers {
+        let credentials = with_svid(&mesh, svid);
+        for (path, allowed) in methods() {
+            // The server learns of the peer's root a moment after it is applied.
+            let code = eventually("a response", || call(&mesh, &credentials, &path)).await;
+            let is_served = ![Code::Unauthenticated, Code::PermissionDenied, Code::Unimplemented].contains(&code);
+            if is_served != allowed.contains(caller) {
+                wrong.push(format!("{caller} {path}: {code:?}"));
+            }
+        }
+    }
+    assert_eq!(wrong, [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_caller_reaches_only_its_dashboard_paths() {
+    let mesh = with_users().await;
+    // Without a route, the host has no other address than loopback to call from.
+    let remote = net::own_address("192.0.2.1:9".parse().unwrap()).ok().filter(|own| !own.is_loopback());
+    let mut callers = vec![('l', None, String::new())];
+    callers.extend(remote.map(|remote| ('r', Some(remote), String::new())));
+    for (caller, dir) in [('v', "credentials-vera"), ('e', "credentials-ed"), ('a', "credentials")] {
+        callers.push((caller, remote, run_as(&mesh, dir, &["dashboard", "--token"]).await.unwrap()));
+    }
+    for (caller, from, token) in callers {
+        for (path, allowed) in PATHS {
+            let (status, _) = get(&mesh, from, &path.replace(['{', '}', '*'], ""), &token).await;
+            assert_eq!(![401, 403].contains(&status), allowed.contains(caller), "{caller} {path}: {status}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_survives_a_restart_and_ends_with_its_credential() {
+    let mut mesh = with_users().await;
+    let token = run_as(&mesh, "credentials-vera", &["dashboard", "--token"]).await.unwrap();
+    mesh.restart_server().await;
+    let (status, mut tap) = get(&mesh, None, "/v1/mesh/tap", &token).await;
+    assert_eq!(status, 200);
+    let forged = format!("{}A", token.trim());
+    assert_eq!(get(&mesh, None, "/v1/session", &forged).await.0, 401);
+
+    mesh.command("identity", &["revoke", "meshstore-system/viewer-vera", "--reason", "left"]).await.unwrap();
+    tap.read_to_end(&mut Vec::new()).await.expect("the open tap ends");
+    assert_eq!(get(&mesh, None, "/v1/session", &token).await.0, 401);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_editor_changes_only_its_namespaces_and_only_while_it_has_a_grant() {
+    let mesh = with_users().await;
+    let policy = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: none}, spec: {}}";
+    fs::write(mesh.path("policy.yaml"), policy).unwrap();
+    let apply =
+        async |dir, namespace| run_as(&mesh, dir, &["mesh", "apply", "-f", "policy.yaml", "-n", namespace]).await;
+    apply("credentials", "bank").await.unwrap();
+    apply("credentials-ed", "shop").await.unwrap();
+    assert!(apply("credentials-vera", "shop").await.unwrap_err().contains("is not an editor"));
+    let denied = apply("credentials-ed", "istio-system").await.unwrap_err();
+    assert!(
+        denied.contains("policy.yaml:1") && denied.contains("cannot change the namespace istio-system"),
+        "{denied}"
+    );
+    for (kind, name, namespace) in [("authorizationpolicy", "none", "bank"), ("editorgrant", "ed", "shop")] {
+        let denied = run_as(&mesh, "credentials-ed", &["mesh", "delete", kind, name, "-n", namespace]).await;
+        assert!(denied.unwrap_err().contains("editor cannot change"));
+    }
+    for command in [&["mesh", "get", "all", "-A"][..], &["mesh", "status"], &["mesh", "top"], &["mesh", "slo"]] {
+        run_as(&mesh, "credentials-vera", command).await.unwrap();
+    }
+
+    let token = run_as(&mesh, "credentials-ed", &["dashboard", "--token"]).await.unwrap();
+    assert_eq!(get(&mesh, None, "/v1/mesh/tap?service=bank/pay", &token).await.0, 403);
+    let (status, mut tap) = get(&mesh, None, "/v1/mesh/tap?service=shop/web", &token).await;
+    assert_eq!(status, 200);
+    mesh.mesh(&["delete", "editorgrant", "ed", "-n", "shop"]).await.unwrap();
+    tap.read_to_end(&mut Vec::new()).await.expect("the open tap ends");
+    assert!(apply("credentials-ed", "shop").await.unwrap_err().contains("no EditorGrant"));
+}
+
+/// A mesh with the viewer `vera`, and `ed`, the editor of `shop`.
+async fn with_users() -> Mesh {
+    let mesh = Mesh::start(&[]).await;
+    mesh.command("cluster", &["credential", "create", "vera", "--role", "viewer"]).await.unwrap();
+    mesh.command("cluster", &["credential", "create", "ed", "--role", "editor", "--namespaces", "shop"]).await.unwrap();
+    mesh
+}
+
+/// Runs a command with the credentials in `dir`.
+async fn run_as(mesh: &Mesh, dir: &str, words: &[&str]) -> Result<String, String> {
+    let flags = ["--credentials", dir, "--server", &mesh.address().to_string()].map(str::to_owned);
+    outcome(Command::new(meshstore()).args(words).args(flags).current_dir(mesh.path(""))).await
+}
+
+async fn by_token(mesh: &Mesh, account: &str) -> Svid {
+    let token = fs::read_to_string(mesh.create_token(account, &[]).await).unwrap();
+    let svid = obtain(mesh.address(), &mesh.roots(), token.trim()).await;
+    Svid::from_pem(svid.chain.as_bytes(), svid.key.as_bytes()).unwrap()
+}
+
+/// Makes `peer.example` a peer of the mesh, and returns the certificate of its servers.
+async fn peer_server(mesh: &Mesh) -> Svid {
+    let named = |id: &str, usage| {
+        let mut params = CertificateParams::default();
+        params.subject_alt_names = vec![SanType::URI(id.try_into().unwrap())];
+        params.distinguished_name.push(rcgen::DnType::CommonName, id);
+        params.key_usages = vec![usage];
+        params
+    };
+    let mut root = named("spiffe://peer.example", KeyUsagePurpose::KeyCertSign);
+    root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let root = CertifiedIssuer::self_signed(root, KeyPair::generate().unwrap()).unwrap();
+    let key = KeyPair::generate().unwrap();
+    let leaf = named("spiffe://peer.example/ns/meshstore-system/sa/server", KeyUsagePurpose::DigitalSignature);
+    let leaf = leaf.signed_by(&key, &root).unwrap();
+    let peer = serde_json::json!({
+        "apiVersion": "meshstore.io/v1",
+        "kind": "ClusterPeer",
+        "metadata": {"name": "peer", "namespace": "meshstore-system"},
+        "spec": {"trustDomain": "peer.example", "servers": ["127.0.0.1:9"], "roots": root.pem()},
+    });
+    mesh.apply_text("peer.json", &peer.to_string()).await;
+    Svid::from_pem(leaf.pem().as_bytes(), key.serialize_pem().as_bytes()).unwrap()
+}
+
+fn with_svid(mesh: &Mesh, svid: Option<Svid>) -> Credentials {
+    Credentials::new(TrustBundle::from_file(&mesh.roots()).unwrap(), svid).unwrap()
+}
+
+/// The status with which a method begins its response to a message that it cannot decode. So no call has an effect.
+async fn call(mesh: &Mesh, credentials: &Credentials, path: &str) -> Option<Code> {
+    let connector = TlsConnector::from(tls::client_config(credentials, Expect::OwnTrustDomain, H2));
+    let socket = TcpStream::connect(mesh.address()).await.ok()?;
+    let stream = connector.connect(ServerName::try_from("localhost").unwrap(), socket).await.ok()?;
+    let (mut requests, connection) = h2::client::handshake(stream).await.ok()?;
+    tokio::spawn(connection);
+    let request = http::Request::post(format!("https://localhost{path}")).header("content-type", "application/grpc");
+    let (response, mut body) = requests.send_request(request.body(()).unwrap(), false).ok()?;
+    // A denial may have closed the stream already.
+    let _sent = body.send_data(Bytes::from_static(b"\0\0\0\0\x01\xff"), true);
+    Some(tonic::Status::from_header_map(response.await.ok()?.headers()).map_or(Code::Ok, |status| status.code()))
+}
+
+/// The status of a page of the dashboard, and the connection with the rest of the response.
+async fn get(mesh: &Mesh, from: Option<IpAddr>, path: &str, token: &str) -> (u16, TcpStream) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind((from.unwrap_or([127, 0, 0, 1].into()), 0).into()).unwrap();
+    let mut stream = socket.connect(mesh.client_address()).await.unwrap();
+    let token = token.trim();
+    let request =
+        format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\nauthorization: Bearer {token}\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut start = [0; "HTTP/1.1 200".len()];
+    stream.read_exact(&mut start).await.unwrap();
+    (str::from_utf8(&start[9..]).unwrap().parse().unwrap(), stream)
+}
