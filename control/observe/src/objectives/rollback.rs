@@ -25,6 +25,8 @@ use crate::ObserveState;
 const ROLLBACK_WINDOW: u64 = 3600;
 /// Seconds before a change whose error rate is its baseline.
 const BASELINE_WINDOW: u64 = 300;
+/// The last seconds of the baseline, which count by themselves if they are worse.
+const RECENT_WINDOW: u64 = 30;
 /// The evaluator sees a change up to this many seconds late. Their requests may be of either version.
 const DETECTION_DELAY: u64 = 15;
 
@@ -96,7 +98,12 @@ fn baseline_start(record: &Record) -> u64 {
 
 /// Whether the last change burns the budget. `requests`: by second of Unix time.
 fn is_regression(settings: &ObjectiveSettings, record: &Record, requests: &BTreeMap<u64, Counts>) -> bool {
-    let baseline = sum(requests, &(baseline_start(record)..record.route_changed.saturating_sub(DETECTION_DELAY)));
+    let end = record.route_changed.saturating_sub(DETECTION_DELAY);
+    let whole = sum(requests, &(baseline_start(record)..end));
+    // The average of five minutes would hide an outage that has just begun.
+    let recent = sum(requests, &(baseline_start(record).max(end.saturating_sub(RECENT_WINDOW))..end));
+    let baseline =
+        if burn::is_fast(settings, recent) && recent.error_rate() > whole.error_rate() { recent } else { whole };
     let since = sum(requests, &(record.route_changed + 1..));
     let is_outage = burn::is_fast(settings, baseline) && since.error_rate() < 2.0 * baseline.error_rate();
     burn::is_fast(settings, since) && !is_outage
@@ -163,6 +170,15 @@ mod tests {
     /// Whether a change at second 2000 is rolled back, if these percentages of the requests fail before and after it. The
     /// change before it was at `previous`, and everything failed until then.
     fn is_rolled_back(previous: u64, before: u64, after: u64) -> bool {
+        is_rolled_back_if(previous, |second| match second {
+            _ if second <= previous => 100,
+            ..=2000 => before,
+            _ => after,
+        })
+    }
+
+    /// `failed`: the percentage of failed requests in each second.
+    fn is_rolled_back_if(previous: u64, failed: impl Fn(u64) -> u64) -> bool {
         let settings = ObjectiveSettings {
             host: "orders".into(),
             goal: Goal::Availability,
@@ -173,11 +189,6 @@ mod tests {
         let mut record = Record { state: FAST.to_owned(), ..Record::default() };
         record_change(&mut record, 10, previous);
         record_change(&mut record, 12, 2000);
-        let failed = |second| match second {
-            _ if second <= previous => 100,
-            ..=2000 => before,
-            _ => after,
-        };
         let requests = (1000..2020).map(|second| (second, Counts { good: 100 - failed(second), all: 100 })).collect();
         is_candidate(&record, 2020) && is_regression(&settings, &record, &requests)
     }
@@ -197,6 +208,8 @@ mod tests {
         for (previous, before, after, expected) in cases {
             assert_eq!(is_rolled_back(previous, before, after), expected, "{previous} {before} {after}");
         }
+        let outage_of_a_minute = |second| if second < 1940 { 0 } else { 100 };
+        assert!(!is_rolled_back_if(0, outage_of_a_minute));
     }
 
     #[test]
