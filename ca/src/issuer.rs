@@ -106,7 +106,7 @@ pub enum IssueError {
         /// The identity in the request.
         requested: Box<SpiffeId>,
     },
-    /// The ledger rejected.
+    /// The ledger rejected the request.
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// A value in the request is out of bounds.

@@ -59,7 +59,7 @@ impl Client {
         rpc!(self, Retry::Always, ObserveClient::proxies(ObserveRequest::default()))
     }
 
-    /// The traffic between workloads, in the whole cluster. The default request requests the last minute.
+    /// The traffic between workloads, in the whole cluster. The default request covers the last minute.
     ///
     /// # Errors
     /// As for [`Client::mesh_proxies`].
@@ -67,7 +67,7 @@ impl Client {
         rpc!(self, Retry::Always, ObserveClient::traffic(request))
     }
 
-    /// All services with their traffic and health. The default request requests the last minute.
+    /// All services with their traffic and health. The default request covers the last minute.
     ///
     /// # Errors
     /// As for [`Client::mesh_proxies`].

@@ -113,8 +113,8 @@ impl Config {
             ("entry_bytes_max", self.entry_bytes_max),
             ("entries_in_flight_max", self.entries_in_flight_max as usize),
             ("append_bytes_max", self.append_bytes_max),
-            ("image_chunk_bytes", self.checkpoint_chunk_bytes),
-            ("image_bytes_per_second", usize::try_from(self.checkpoint_bytes_per_second).unwrap_or(usize::MAX)),
+            ("checkpoint_chunk_bytes", self.checkpoint_chunk_bytes),
+            ("checkpoint_bytes_per_second", usize::try_from(self.checkpoint_bytes_per_second).unwrap_or(usize::MAX)),
         ];
         if let Some((name, _)) = at_least_one.into_iter().find(|(_, value)| *value == 0) {
             return Err(RaftError::Config { reason: format!("{name} must be at least 1") });
@@ -134,7 +134,7 @@ impl Config {
             return Err(RaftError::Config { reason });
         }
         if self.checkpoint_chunk_bytes > Self::CHECKPOINT_CHUNK_BYTES_MAX {
-            let reason = format!("image_chunk_bytes must be at most {}", Self::CHECKPOINT_CHUNK_BYTES_MAX);
+            let reason = format!("checkpoint_chunk_bytes must be at most {}", Self::CHECKPOINT_CHUNK_BYTES_MAX);
             return Err(RaftError::Config { reason });
         }
         self.initial_voters().map(drop)

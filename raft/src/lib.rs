@@ -5,7 +5,7 @@
 //!       `openraft`, and none of its types is public here.
 //! In:   commands from [`Raft::propose`], reads from [`Raft::read_barrier`], membership changes; connections to other
 //!       members from a [`Dialer`], and their calls at [`Raft::service`].
-//! Out:  committed entries to [`StateMachine::apply`]; each command's response to its caller; an [`Checkpoint`] of the
+//! Out:  committed entries to [`StateMachine::apply`]; each command's response to its caller; a [`Checkpoint`] of the
 //!       state to a member that is far behind.
 //!
 //! - Nothing is acknowledged before a quorum has it on stable storage, the local disk included.

@@ -28,7 +28,7 @@ const TEXT_BYTES_MAX: usize = 4 << 20;
 /// Number of rows to skip one by one before seeking. A seek costs about as much.
 const STEPS_BEFORE_SEEK: usize = 8;
 
-/// Reads a range at the published revision. Returns `None` if the index cannot respond, for example at another
+/// Reads a range at the published revision. Returns `None` if the index cannot serve it, for example at another
 /// revision.
 pub(crate) fn range_at_latest(
     shared: &StoreState,
@@ -164,7 +164,7 @@ struct IndexedRange {
 
 impl IndexedRange {
     /// Reads the index. Calls `with` while the index is locked, with the number of values to read. Returns `None` if
-    /// the index cannot respond, if more than `keys_max` keys are requested, or if the keys are too long.
+    /// the index cannot serve it, if more than `keys_max` keys are requested, or if the keys are too long.
     fn read<T>(
         shared: &StoreState,
         range: &Range,

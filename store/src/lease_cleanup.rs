@@ -1,4 +1,4 @@
-//! Tracks revoked leases and whose keys are not all deleted yet.
+//! Tracks revoked leases whose keys are not all deleted yet.
 //!
 //! Owns: the list of these leases, and the rule which versions they hide.
 //!

@@ -25,7 +25,7 @@ const FIRST_RETRY: Backoff = Backoff::new(Duration::from_millis(25), Duration::f
 /// Why a server has no certificate or no roots for its mesh port.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerIdentityError {
-    /// The CA failed or rejected.
+    /// The CA failed, or rejected the request.
     #[error(transparent)]
     Issue(#[from] IssueError),
     /// TLS cannot use what the CA has returned.

@@ -193,7 +193,7 @@ export type Member = { name: string, address: string, problem: string, };
 
 export type ProxyStatus = { namespace: string, name: string, kind: string, spiffeId: string, member: string,
 /**
- * "synced", "updating", "refused", "stopping" or "gone".
+ * "synced", "updating", "rejected", "stopping" or "disconnected".
  */
 state: string, problems: Array<string>,
 /**

@@ -1,11 +1,11 @@
 //! Authentication of requests: users, passwords and tokens.
 //!
-//! Owns: passwords, simple tokens, JWTs, and the table that says The access rules of all gRPC methods.
+//! Owns: passwords, simple tokens, JWTs, and the table of access rules for all gRPC methods.
 //! In:   the metadata and the client certificate of a request.
 //! Out:  a [`Caller`](caller::Caller) beside every request. Its handler reads and proposes on that caller's behalf.
 //!
 //! - Every method has a [`Rule`](method_rules::Rule). A method without one needs the role `root`.
-//! - The rule says The callers that may use a method at all. Permissions on keys are checked later: for writes when the
+//! - The rule says which callers may use a method at all. Permissions on keys are checked later: for writes when the
 //!   log applies them, for reads together with the read.
 //! - Passwords and tokens never appear in logs, errors or `Debug` output. The replicated log holds only their hashes.
 

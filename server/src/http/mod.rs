@@ -183,7 +183,7 @@ impl HttpService {
         certificates_count && request.extensions().get().is_some_and(named)
     }
 
-    /// Public keys only, so Any client may read it.
+    /// Public keys only, so any client may read it.
     async fn bundle(&self) -> Response<Body> {
         let Some(issuer) = self.issuer.clone() else { return response::not_found() };
         match tokio::task::spawn_blocking(move || issuer.bundle()).await {

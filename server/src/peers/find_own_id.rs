@@ -25,7 +25,7 @@ pub(crate) struct OwnIds {
     pub(crate) member: MemberId,
 }
 
-/// Asks one member after another until one responses. `own_urls`: the peer URLs of this member.
+/// Asks one member after another until one responds. `own_urls`: the peer URLs of this member.
 ///
 /// # Errors
 /// [`ServerError::NotAdded`] if the cluster has no member with our URLs; [`ServerError::NoMemberResponds`] if no member

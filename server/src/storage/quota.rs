@@ -76,7 +76,7 @@ impl SpaceQuota {
         Ok(space)
     }
 
-    /// Whether there is room for a command. A command that adds nothing always has capacity.
+    /// Whether there is room for a command. A command that adds nothing always fits.
     ///
     /// # Errors
     /// If the space cannot be measured.

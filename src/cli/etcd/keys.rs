@@ -102,7 +102,7 @@ pub(crate) fn revision(value: i64) -> Result<Option<Revision>, Failure> {
 
 impl GetRequest {
     pub(crate) fn read(&self) -> Result<Get, Failure> {
-        let header = self.sort_by.map(|target| match target {
+        let sort_by = self.sort_by.map(|target| match target {
             SortTarget::Create => SortBy::CreateRevision,
             SortTarget::Key => SortBy::Key,
             SortTarget::Modify => SortBy::ModRevision,
@@ -113,9 +113,9 @@ impl GetRequest {
             Order::Ascend => SortOrder::Ascending,
             Order::Descend => SortOrder::Descending,
         });
-        let sort = match (header, order) {
+        let sort = match (sort_by, order) {
             (None, None) => None,
-            (header, order) => Some((header.unwrap_or(SortBy::Key), order.unwrap_or(SortOrder::Ascending))),
+            (sort_by, order) => Some((sort_by.unwrap_or(SortBy::Key), order.unwrap_or(SortOrder::Ascending))),
         };
         let range = self.keys.range()?;
         Ok(Get {

@@ -100,7 +100,7 @@ fn a_paged_read_delays_the_sweep_until_it_completes() {
     let pages = rig.view().paged_range(at(3)).expect("readable");
     rig.run(compact(5)).expect("a compaction");
     rig.sweep_all();
-    assert!(matches!(rig.view().paged_range(at(3)), Err(Refusal::Compacted { .. })), "only one sweeper exists");
+    assert!(matches!(rig.view().paged_range(at(3)), Err(Refusal::Compacted { .. })), "no new read may begin");
     assert_eq!(read(pages).expect("kept"), ["a=1", "b=1"]);
     rig.sweep_all();
     assert_eq!(sizes(&mut rig), (2, 2));

@@ -74,7 +74,7 @@ impl Backends {
         self.addresses.iter().map(|(name, address)| (*name, address.port()))
     }
 
-    /// What all backends were requested one request, in order of their names. Waits for copies that are expected.
+    /// What all backends received for one request, in order of their names. Waits for copies that are expected.
     pub(super) async fn seen_requests(&self, id: &str, expected: &Expected) -> Vec<SeenRequest> {
         let sorted = || {
             let mut seen_requests = self.record.lock().unwrap().get(id).cloned().unwrap_or_default();
@@ -121,7 +121,7 @@ async fn converse(
     origin: Origin,
 ) {
     let service = service_fn(move |request| respond(name, request, record.clone(), origin.clone()));
-    // Fails where a request requests that.
+    // Fails where a request asks for that.
     let _ =
         auto::Builder::new(TokioExecutor::new()).serve_connection_with_upgrades(TokioIo::new(stream), service).await;
 }

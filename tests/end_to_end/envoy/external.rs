@@ -344,9 +344,9 @@ async fn our_proxy_and_envoy_send_the_same_checks_and_enforce_the_decisions() {
         apply(&mesh, provider, "asked", "").await;
         for callee in &callees {
             eventually(&format!("{} returns {status} with the provider {provider}", callee.name), || async {
-                let (checks, _) = send(outbound, callee, "/a", "allow").await?;
+                let (checked, _) = send(outbound, callee, "/a", "allow").await?;
                 let (public, _) = send(outbound, callee, "/public", "deny").await?;
-                ((checks, public) == (status, 200)).then_some(())
+                ((checked, public) == (status, 200)).then_some(())
             })
             .await;
         }

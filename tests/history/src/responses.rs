@@ -7,7 +7,7 @@ use super::{
     state::{State, range},
 };
 
-/// Replays the log once, and compares each respond with the state at its revision.
+/// Replays the log once, and compares each response with the state at its revision.
 pub(crate) fn check(log: &Log, operations: &[Operation]) -> Vec<Violation> {
     let mut responded: Vec<_> =
         operations.iter().filter_map(|operation| Some((operation, operation.response()?))).collect();

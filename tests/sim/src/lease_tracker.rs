@@ -48,11 +48,11 @@ impl LeaseTracker {
             let Notification::Events { events, .. } = notification else { continue };
             for event in events {
                 let Change::Delete(key) = &event.change else { continue };
-                let promised_at = Duration::from_nanos(at.ns);
-                if let Some(until) = self.promised.get(key).filter(|until| promised_at < **until) {
+                let seen_at = Duration::from_nanos(at.ns);
+                if let Some(until) = self.promised.get(key).filter(|until| seen_at < **until) {
                     let revision = event.revision;
                     early.push(format!(
-                        "{key} expired by {promised_at:?} (revision {revision}), but was promised until {until:?}"
+                        "{key} expired by {seen_at:?} (revision {revision}), but was promised until {until:?}"
                     ));
                 }
             }

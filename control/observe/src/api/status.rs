@@ -47,9 +47,9 @@ fn describe(proxy: &ObservedProxy, revisions: &[i64]) -> ProxyStatus {
         spiffe_id: state.spiffe_id.clone(),
         member: proxy.member.clone(),
         state: match ConfigState::of(proxy, revisions) {
-            ConfigState::Disconnected => "gone",
+            ConfigState::Disconnected => "disconnected",
             _ if proxy.stopping => "stopping",
-            ConfigState::Rejected => "refused",
+            ConfigState::Rejected => "rejected",
             ConfigState::Synced => "synced",
             ConfigState::Starting | ConfigState::Behind(_) => "updating",
         },

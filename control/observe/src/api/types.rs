@@ -330,7 +330,7 @@ pub(crate) struct ProxyStatus {
     pub(crate) kind: String,
     pub(crate) spiffe_id: String,
     pub(crate) member: String,
-    /// "synced", "updating", "refused", "stopping" or "gone".
+    /// "synced", "updating", "rejected", "stopping" or "disconnected".
     pub(crate) state: &'static str,
     pub(crate) problems: Vec<String>,
     /// The revision of its configuration.

@@ -115,7 +115,7 @@ mod tests {
     fn a_backend_is_paused_after_some_failures() {
         let health = DeliveryStatus::default();
         let state = |failures| {
-            health.set(failures, if failures > 0 { "refused".to_owned() } else { String::new() });
+            health.set(failures, if failures > 0 { "rejected".to_owned() } else { String::new() });
             health.summary().0
         };
         assert_eq!([0, 1, 4, 5, 0].map(state), ["working", "failing", "failing", "paused", "working"]);

@@ -7,8 +7,8 @@
 //! sum      4  CRC-32C of the rows
 //! check    4  CRC-32C of the four fields above
 //! zeros    4
-//! rows        each: kind (1 byte), name of the key space, key, and the fields of that kind; each text follows its
-//! length zeros       padding to a multiple of 32, so that a header never crosses a sector boundary
+//! rows        each: kind (1 byte), name of the key space, key, and the fields of that kind; each text follows its length
+//! zeros       padding to a multiple of 32, so that a header never crosses a sector boundary
 //! ```
 //! Numbers are little-endian.
 
