@@ -322,7 +322,7 @@ fn put_membership(out: &mut BytesMut, membership: &Membership) {
         put_text(out, &node.name);
         put_texts(out, &node.peer_urls);
         put_texts(out, &node.client_urls);
-        out.put_u8(u8::from(node.wants_vote));
+        out.put_u8(u8::from(node.auto_promote));
     }
 }
 
@@ -423,8 +423,8 @@ impl Fields {
             let name = self.text()?;
             let peer_urls = self.texts()?;
             let client_urls = self.texts()?;
-            let wants_vote = self.flag("wants_vote")?;
-            let node = Node { name, peer_urls, client_urls, wants_vote };
+            let auto_promote = self.flag("auto_promote")?;
+            let node = Node { name, peer_urls, client_urls, auto_promote };
             nodes.insert(member, node);
         }
         Ok(nodes)

@@ -29,14 +29,14 @@ impl fmt::Display for MemberId {
 /// A member's name and URLs. Replicated in the log, so every member has the same.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Node {
-    /// A name for people. Empty until the member has sent it.
+    /// A human-readable name. Empty until the member has sent it.
     pub name: String,
     /// URLs for other members.
     pub peer_urls: Vec<String>,
     /// URLs for clients. Empty until the member has sent them.
     pub client_urls: Vec<String>,
-    /// A learner that should get a vote as soon as it has caught up.
-    pub wants_vote: bool,
+    /// A learner that is promoted as soon as it has caught up.
+    pub auto_promote: bool,
 }
 
 impl Node {
@@ -45,7 +45,7 @@ impl Node {
     pub(crate) const URLS_MAX: usize = 64;
 
     /// What is wrong with the node, if anything.
-    pub(crate) fn fault(&self) -> Option<String> {
+    pub(crate) fn invalid_reason(&self) -> Option<String> {
         let urls = || self.peer_urls.iter().chain(&self.client_urls);
         if self.peer_urls.len() > Self::URLS_MAX || self.client_urls.len() > Self::URLS_MAX {
             return Some(format!("a member has more than {} URLs", Self::URLS_MAX));

@@ -303,7 +303,7 @@ impl ClusterView<'_> {
             return Err(ChangeError::Exists(member));
         }
         self.check_name_is_free(member, &node.name)?;
-        node.fault().map_or(Ok(()), |reason| Err(ChangeError::Invalid(reason)))
+        node.invalid_reason().map_or(Ok(()), |reason| Err(ChangeError::Invalid(reason)))
     }
 
     /// Checks that no other member has this name, since people and tools identify members by name.
@@ -320,10 +320,10 @@ impl ClusterView<'_> {
         if node.name != before.name {
             self.check_name_is_free(member, &node.name)?;
         }
-        node.fault().map_or(Ok(()), |reason| Err(ChangeError::Invalid(reason)))
+        node.invalid_reason().map_or(Ok(()), |reason| Err(ChangeError::Invalid(reason)))
     }
 
-    /// A learner gets a vote if it has nine tenths of the leader's log, and a quorum of the resulting voters is
+    /// A learner is promoted if it has nine tenths of the leader's log, and a quorum of the resulting voters is
     /// reachable. Source: etcd's `isLearnerReady` and `IsReadyToPromoteMember`.
     fn check_promote(&self, member: MemberId) -> Result<(), ChangeError> {
         self.node(member).ok_or(ChangeError::NotFound(member))?;

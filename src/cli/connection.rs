@@ -9,7 +9,7 @@ use super::{
     server_flag,
 };
 use client::{Client, Config, Password, User};
-use std::{path::PathBuf, time::Duration};
+use std::{io::Write, path::PathBuf, time::Duration};
 use tls::{CredentialsError, web::ServerVerification};
 
 /// Servers may close the connection of a client that pings more often.
@@ -143,6 +143,16 @@ impl ConnectionFlags {
         let listed = env.get("ENDPOINTS").map(|list| list.split(',').map(str::to_owned).collect());
         let of_flag = self.server.map(|list| list.iter().map(|server| server_flag::store_endpoint(server)).collect());
         let mesh_ports = self.mesh_ports.or_else(|| (env.0)(server_flag::VARIABLE)).filter(|list| !list.is_empty());
+        if let (None, None, Some(endpoints), Some(servers)) =
+            (&self.endpoints, &of_flag, env.get("ENDPOINTS"), &mesh_ports)
+            && !server_flag::share_a_host(&endpoints, servers)
+        {
+            // A variable that is left over from another cluster would send writes there unnoticed.
+            drop(writeln!(
+                std::io::stderr(),
+                "Warning: using ETCDCTL_ENDPOINTS ({endpoints}), not the server {servers}"
+            ));
+        }
         let endpoints: Vec<String> = match (self.endpoints.or(of_flag).or(listed), mesh_ports) {
             (Some(endpoints), _) => endpoints,
             (None, Some(list)) => {

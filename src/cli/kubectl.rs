@@ -4,8 +4,6 @@
 
 use resources::KindFilter;
 
-/// Shorter words are the keys of examples, as in `del foo zoo`.
-const NOUN_LETTERS_MIN: usize = 4;
 /// Kinds of Kubernetes that a mesh does not have, each with its plural and its short name.
 const OTHER_KINDS: &str = "clusterrole clusterroles clusterrolebinding clusterrolebindings cronjob cronjobs cj \
     customresourcedefinition customresourcedefinitions crd crds daemonset daemonsets ds deployment deployments deploy \
@@ -25,12 +23,12 @@ pub(crate) fn names_kind(word: &[u8]) -> bool {
         && (KindFilter::parse(kind).is_ok() || OTHER_KINDS.split(' ').any(|other| other == kind))
 }
 
-/// Whether two arguments read as a noun and a name, such as `host web`. The bounds of a real range mostly share a prefix.
-pub(crate) fn is_noun_and_name(first: &[u8], second: &[u8]) -> bool {
-    first.len() >= NOUN_LETTERS_MIN
-        && first.iter().all(u8::is_ascii_alphabetic)
-        && second.first().is_some_and(u8::is_ascii_alphanumeric)
-        && !second.starts_with(&first[..NOUN_LETTERS_MIN - 1])
+/// Whether two arguments can hardly be a kind and a name: they are no words, differ only in their last byte, or lie below one
+/// prefix. No list of kinds is complete, so all others count as such.
+pub(crate) fn is_plainly_range(start: &[u8], end: &[u8]) -> bool {
+    let is_word = |argument: &[u8]| argument.first().is_some_and(u8::is_ascii_alphanumeric);
+    let common = start.iter().zip(end).take_while(|(left, right)| left == right).count();
+    !is_word(start) || !is_word(end) || start.len().max(end.len()) <= common + 1 || start[..common].contains(&b'/')
 }
 
 /// What to run instead. `verb`: that of `meshstore mesh`. `words`: the arguments that were read as keys.

@@ -58,6 +58,12 @@ pub(crate) fn store_endpoint_of_mesh_address(server: &str) -> Result<String, Fai
     })
 }
 
+/// Whether two lists of addresses or URLs name a common host.
+pub(crate) fn share_a_host(left: &str, right: &str) -> bool {
+    let host = |address: &str| address.trim().parse::<http::Uri>().ok()?.host().map(str::to_owned);
+    left.split(',').filter_map(host).any(|one| right.split(',').filter_map(host).any(|other| other == one))
+}
+
 fn default_client_port(server: &str) -> Option<String> {
     let address = server.trim().parse::<ServerAddress>().ok()?.to_string();
     let host = address.strip_suffix(&format!(":{}", default_mesh_address().port()))?;
@@ -81,5 +87,6 @@ mod tests {
         }
         assert_eq!(store_endpoint("a:22379"), "a:22379");
         assert!(store_endpoint_of_mesh_address("a:22379").is_err());
+        assert!(share_a_host("https://a:2379,b:2379", "c,b:15012") && !share_a_host("https://a:2379", "b"));
     }
 }

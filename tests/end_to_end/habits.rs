@@ -20,6 +20,9 @@ async fn a_kind_and_a_name_are_not_a_range_of_keys() {
         "del pod web",
         "del host web",
         "del certificate web",
+        "del certificates.cert-manager.io web",
+        "del certificate/web service/web",
+        "del s web",
         "del deploy/a vs/b",
         "del service web api",
     ] {

@@ -21,7 +21,7 @@ pub enum HttpError {
     /// The response has another status than 200.
     #[error("status {0}")]
     Status(StatusCode),
-    /// The body is too long, or broke off.
+    /// The body is too long, or truncated.
     #[error("cannot read the response: {0}")]
     Body(#[source] Box<dyn Error + Send + Sync>),
 }

@@ -64,7 +64,7 @@ fn nanoseconds(number: &str, unit: &str) -> Option<u128> {
     Some(digits(whole)? * unit + digits(fraction)? * unit / scale)
 }
 
-/// Formats a measured time for people: `0.8 ms`, `250 ms`, `45 s`, `1 h 30 min`, and whole hours after a day.
+/// Formats a measured duration: `0.8 ms`, `250 ms`, `45 s`, `1 h 30 min`, and whole hours after a day.
 pub fn rounded_duration(duration: Duration) -> String {
     let milliseconds = duration.as_secs_f64() * 1000.0;
     let seconds = duration.as_secs();

@@ -332,7 +332,7 @@ pub struct Node {
     pub client_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The learner becomes a voter when it has caught up.
     #[prost(bool, tag = "4")]
-    pub wants_vote: bool,
+    pub auto_promote: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeOf {

@@ -12,11 +12,11 @@ fn any_log_id() -> impl Strategy<Value = LogId> {
 
 fn any_node() -> impl Strategy<Value = Node> {
     let urls = || vec(".{0,9}", 0..3);
-    (".{0,5}", urls(), urls(), any::<bool>()).prop_map(|(name, peer_urls, client_urls, wants_vote)| Node {
+    (".{0,5}", urls(), urls(), any::<bool>()).prop_map(|(name, peer_urls, client_urls, auto_promote)| Node {
         name,
         peer_urls,
         client_urls,
-        wants_vote,
+        auto_promote,
     })
 }
 

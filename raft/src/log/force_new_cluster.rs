@@ -96,7 +96,7 @@ fn fill_hole(batch: &mut Batch, config: &Config, record: &Record, recovered: &mu
 fn remove_others(batch: &mut Batch, member: MemberId, own: Node, recovered: &mut Recovered) -> Result<(), RaftError> {
     let voted = recovered.vote.map_or(0, |vote| vote.leader_id.term);
     let term = voted.max(recovered.last.map_or(0, |last| last.leader_id.term)) + 1;
-    let own = Node { wants_vote: false, ..own };
+    let own = Node { auto_promote: false, ..own };
     let alone = Membership::new(vec![BTreeSet::from([member.0])], BTreeMap::from([(member.0, own)]));
     let alone = alone.map_err(|error| disk::corrupt("membership", error.to_string()))?;
     let index = recovered.last.next_index();
@@ -147,7 +147,7 @@ mod tests {
     }
 
     fn node(member: u64) -> Node {
-        Node { name: format!("m{member}"), wants_vote: true, ..Node::default() }
+        Node { name: format!("m{member}"), auto_promote: true, ..Node::default() }
     }
 
     fn membership(voters: &[&[u64]], members: &[u64]) -> Membership {
@@ -160,7 +160,7 @@ mod tests {
     }
 
     fn alone() -> Membership {
-        let own = Node { wants_vote: false, ..node(ME) };
+        let own = Node { auto_promote: false, ..node(ME) };
         Membership::new(vec![BTreeSet::from([ME])], BTreeMap::from([(ME, own)])).unwrap()
     }
 

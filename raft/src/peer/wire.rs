@@ -200,13 +200,13 @@ pub(crate) fn transfer_from_wire(request: &pb::TransferRequest) -> Result<Transf
 }
 
 pub(crate) fn node_to_wire(node: Node) -> pb::Node {
-    let Node { name, peer_urls, client_urls, wants_vote } = node;
-    pb::Node { name, peer_urls, client_urls, wants_vote }
+    let Node { name, peer_urls, client_urls, auto_promote } = node;
+    pb::Node { name, peer_urls, client_urls, auto_promote }
 }
 
 pub(crate) fn node_from_wire(node: pb::Node) -> Node {
-    let pb::Node { name, peer_urls, client_urls, wants_vote } = node;
-    Node { name, peer_urls, client_urls, wants_vote }
+    let pb::Node { name, peer_urls, client_urls, auto_promote } = node;
+    Node { name, peer_urls, client_urls, auto_promote }
 }
 
 pub(crate) fn record_from_wire(record: Bytes) -> Result<codec::Record, Fault> {

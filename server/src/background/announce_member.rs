@@ -21,7 +21,8 @@ pub(crate) async fn run(core: Arc<Core>, identity: Identity) {
     let mut has_warned = false;
     loop {
         // The applied state may be older than the last change of this member's record.
-        let outcome = if core.confirm_read().await.is_ok() { announce(&core, &identity).await } else { Err(None) };
+        let outcome =
+            if core.wait_for_read_index().await.is_ok() { announce(&core, &identity).await } else { Err(None) };
         match outcome {
             Ok(()) => return,
             Err(Some(error @ ChangeError::NameTaken { .. })) => {

@@ -45,7 +45,7 @@ pub(crate) async fn run(core: Arc<Core>, interval: Duration) {
 
 /// Compares all members once, and raises the alarm for each that differs.
 async fn compare(core: &Core) -> Result<(), Status> {
-    core.confirm_read().await?;
+    core.wait_for_read_index().await?;
     let at = core.view.revision();
     let own = hash_local(core, Some(at)).await?;
     let mut hashes = BTreeMap::from([(core.member, own)]);

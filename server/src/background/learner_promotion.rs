@@ -25,7 +25,7 @@ pub(crate) async fn run(core: Arc<Core>) {
 
 fn candidates(core: &Core) -> Vec<MemberId> {
     let members = core.raft.members().into_iter();
-    members.filter(|member| member.role == Role::Learner && member.node.wants_vote).map(|member| member.id).collect()
+    members.filter(|member| member.role == Role::Learner && member.node.auto_promote).map(|member| member.id).collect()
 }
 
 async fn promote(core: &Core, learner: MemberId) {

@@ -25,7 +25,7 @@ impl Core {
         }
     }
 
-    /// Checks whether the caller of a stream may still read its keys. The end of a token does not end a stream, but a
+    /// Checks whether the caller of a stream may still read its keys. The expiry of a token does not end a stream, but a
     /// change of its user's password does.
     pub(crate) fn check_still_readable(&self, caller: &Caller, keys: &KeyRange) -> Result<(), Status> {
         let auth = self.view.auth();
@@ -62,7 +62,7 @@ impl Core {
             return Ok(actor);
         }
         // Another member issued the token, and this one has not applied that login yet.
-        self.confirm_read().await?;
+        self.wait_for_read_index().await?;
         match look()? {
             TokenCheck::Valid(actor) => Ok(actor),
             TokenCheck::NotApplied => Err(auth_refused(AuthRefusal::InvalidToken)),

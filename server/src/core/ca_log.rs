@@ -28,7 +28,7 @@ impl Log for LedgerLog {
     }
 
     async fn catch_up(&self) -> Result<(), LogError> {
-        self.0.confirm_read().await.map_err(|status| LogError::Unavailable(status.message().to_owned()))
+        self.0.wait_for_read_index().await.map_err(|status| LogError::Unavailable(status.message().to_owned()))
     }
 
     fn release(&self) -> Release {

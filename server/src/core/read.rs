@@ -19,12 +19,12 @@ const KEYS_FROM_MEMORY_MAX: usize = 2_000;
 impl Core {
     /// Makes the next read linearizable: returns once this member has applied everything that was acknowledged before
     /// the call.
-    pub(crate) async fn confirm_read(&self) -> Result<(), Status> {
-        self.confirm_read_until(None).await
+    pub(crate) async fn wait_for_read_index(&self) -> Result<(), Status> {
+        self.wait_for_read_index_until(None).await
     }
 
     /// The same for a call that is dropped at its deadline, if it has one.
-    pub(crate) async fn confirm_read_until(&self, until: Option<Deadline>) -> Result<(), Status> {
+    pub(crate) async fn wait_for_read_index_until(&self, until: Option<Deadline>) -> Result<(), Status> {
         self.in_time(until, self.raft.read_barrier()).await?.map_err(|error| not_confirmed(&error))
     }
 

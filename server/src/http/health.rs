@@ -143,7 +143,7 @@ fn alarms(core: &Core) -> Vec<pb::AlarmType> {
 /// Reads one key.
 async fn read(core: &Core, serializable: bool) -> Result<(), Status> {
     if !serializable {
-        core.confirm_read().await?;
+        core.wait_for_read_index().await?;
     }
     let range = convert::range(pb::RangeRequest { key: "health".into(), keys_only: true, ..Default::default() })?;
     core.read(false, move |view| view.range(&range)).await.map(drop)

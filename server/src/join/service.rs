@@ -89,7 +89,7 @@ impl Membership for JoinService {
             Ok(seconds) => Some(Duration::from_secs(seconds)),
             Err(_) => return Err(Status::invalid_argument("ttl_seconds is negative")),
         };
-        self.core.confirm_read().await?;
+        self.core.wait_for_read_index().await?;
         let members = self.core.raft.members();
         let replaces = Some(MemberId(replaces)).filter(|replaces| replaces.0 != 0);
         check_name(&name, &members, replaces)?;
@@ -124,7 +124,7 @@ impl Membership for JoinService {
         let urls = urls.ok_or_else(|| Status::invalid_argument("peer URLs must have the form https://HOST:PORT"))?;
         let token = JoinToken::parse(&token).ok_or_else(unknown_invitation)?;
         self.issuer.admit_token_from(from).map_err(|error| invitation_error(&error))?;
-        self.core.confirm_read().await?;
+        self.core.wait_for_read_index().await?;
         let ledger = self.issuer.ledger();
         let invitation = ledger.invitation(&token.hash()).map_err(|error| Status::unknown(error.to_string()))?;
         let invitation = invitation.ok_or_else(unknown_invitation)?;
@@ -154,7 +154,7 @@ impl Membership for JoinService {
         let [workloads, peers] = self.keys().await?;
         let id = ids::added_member_id(&urls, unix_time());
         let id = MemberId(self.issuer.admit(&token, nonce, id.0).await.map_err(|error| invitation_error(&error))?);
-        let node = Node { name: name.clone(), peer_urls: urls, wants_vote: !invitation.learner, ..Node::default() };
+        let node = Node { name: name.clone(), peer_urls: urls, auto_promote: !invitation.learner, ..Node::default() };
         self.add_member(id, node).await?;
         info!(member = %id, name, "a member has joined");
         Ok(Response::new(pb::JoinResponse {

@@ -124,7 +124,7 @@ pub(crate) async fn remaining(core: &Core, one: Option<LeaseId>) -> Result<Vec<R
 
 /// Renews leases on this member, which must be the leader. One confirmation by the other members serves all of them.
 pub(crate) async fn renew_local(core: &Core, ids: &[i64]) -> Result<Renewed, Status> {
-    core.confirm_read().await?;
+    core.wait_for_read_index().await?;
     let revision = core.view.revision().get();
     let renew_all = |lessor: &mut Lessor| {
         let now = core.clock.now();
@@ -140,7 +140,7 @@ pub(crate) async fn renew_local(core: &Core, ids: &[i64]) -> Result<Renewed, Sta
 }
 
 pub(crate) async fn remaining_local(core: &Core, one: Option<LeaseId>) -> Result<Vec<Remaining>, Status> {
-    core.confirm_read().await?;
+    core.wait_for_read_index().await?;
     let lessor = core.lessor.lock();
     if !lessor.is_leading() {
         return Err(not_leader());

@@ -152,7 +152,7 @@ impl Auth for AuthService {
     }
 
     async fn auth_status(&self, _request: Request<pb::AuthStatusRequest>) -> RpcResult<pb::AuthStatusResponse> {
-        self.0.confirm_read().await?;
+        self.0.wait_for_read_index().await?;
         let auth = self.0.view.auth();
         Ok(Response::new(pb::AuthStatusResponse {
             header: Some(self.header()),
@@ -165,7 +165,7 @@ impl Auth for AuthService {
     async fn user_get(&self, request: Request<pb::AuthUserGetRequest>) -> RpcResult<pb::AuthUserGetResponse> {
         let caller = Caller::of(&request);
         let name = request.into_inner().name;
-        self.0.confirm_read().await?;
+        self.0.wait_for_read_index().await?;
         let auth = self.0.view.auth();
         let own = |user: &str| user == name;
         visible(&auth, &caller, own)?;
@@ -174,7 +174,7 @@ impl Auth for AuthService {
     }
 
     async fn user_list(&self, request: Request<pb::AuthUserListRequest>) -> RpcResult<pb::AuthUserListResponse> {
-        self.0.confirm_read().await?;
+        self.0.wait_for_read_index().await?;
         self.0.require_root(&Caller::of(&request))?;
         let users = self.0.view.auth().users().map(|user| user.name.clone()).collect();
         Ok(Response::new(pb::AuthUserListResponse { header: Some(self.header()), users }))
@@ -184,7 +184,7 @@ impl Auth for AuthService {
     async fn role_get(&self, request: Request<pb::AuthRoleGetRequest>) -> RpcResult<pb::AuthRoleGetResponse> {
         let caller = Caller::of(&request);
         let name = request.into_inner().role;
-        self.0.confirm_read().await?;
+        self.0.wait_for_read_index().await?;
         let auth = self.0.view.auth();
         let own = |user: &str| auth.user(user).is_some_and(|user| user.has_role(&name));
         visible(&auth, &caller, own)?;
@@ -194,7 +194,7 @@ impl Auth for AuthService {
     }
 
     async fn role_list(&self, request: Request<pb::AuthRoleListRequest>) -> RpcResult<pb::AuthRoleListResponse> {
-        self.0.confirm_read().await?;
+        self.0.wait_for_read_index().await?;
         self.0.require_root(&Caller::of(&request))?;
         let roles = self.0.view.auth().roles().map(|role| role.name.clone()).collect();
         Ok(Response::new(pb::AuthRoleListResponse { header: Some(self.header()), roles }))
@@ -228,7 +228,7 @@ impl AuthService {
     /// The log entry of the login names the auth revision at which the password was checked. It is refused if users
     /// have changed since.
     async fn log_in(&self, name: &str, password: &Password) -> Result<String, Status> {
-        self.0.confirm_read().await?;
+        self.0.wait_for_read_index().await?;
         for _ in 0..LOGIN_ATTEMPTS {
             let auth = self.0.view.auth();
             if !auth.is_enabled() {

@@ -34,7 +34,7 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
         if request.into_inner().linearizable {
-            self.0.confirm_read().await?;
+            self.0.wait_for_read_index().await?;
         }
         Ok(Response::new(pb::MemberListResponse { header: Some(self.header()), members: self.members() }))
     }
@@ -92,7 +92,7 @@ impl ClusterService {
 /// Adds a member that will be started later. Returns its id.
 async fn add(core: &Core, urls: &[String], is_learner: bool) -> Result<MemberId, Status> {
     let peer_urls = peer_urls(urls).ok_or_else(bad_member_urls)?;
-    core.confirm_read().await?;
+    core.wait_for_read_index().await?;
     let members = core.raft.members();
     if members.iter().any(|member| has_any(member, &peer_urls)) {
         return Err(peer_url_exists());
@@ -107,14 +107,14 @@ async fn add(core: &Core, urls: &[String], is_learner: bool) -> Result<MemberId,
         return Err(too_many_learners());
     }
     let id = ids::added_member_id(&peer_urls, unix_time());
-    let node = Node { peer_urls, wants_vote: !is_learner, ..Node::default() };
+    let node = Node { peer_urls, auto_promote: !is_learner, ..Node::default() };
     core.raft.add_learner(id, node).await.map_err(|error| not_changed(&error))?;
     Ok(id)
 }
 
 /// Changes the peer URLs of a member.
 async fn update(core: &Core, id: MemberId, urls: &[String]) -> Result<(), Status> {
-    core.confirm_read().await?;
+    core.wait_for_read_index().await?;
     let members = core.raft.members();
     let member = members.iter().find(|member| member.id == id).ok_or_else(member_not_found)?;
     let peer_urls = peer_urls(urls).ok_or_else(bad_member_urls)?;

@@ -82,7 +82,7 @@ impl Lease for LeaseService {
         let caller = Caller::of(&request);
         let actor = caller.actor();
         let request = request.into_inner();
-        self.core.confirm_read().await?;
+        self.core.wait_for_read_index().await?;
         let header = Some(self.core.header(self.core.view.revision()));
         let unknown = pb::LeaseTimeToLiveResponse { header, id: request.id, ttl: -1, ..Default::default() };
         let Some(lease) = LeaseId::new(request.id).and_then(|id| self.core.view.lease(id)) else {
@@ -111,7 +111,7 @@ impl Lease for LeaseService {
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         let actor = Caller::of(&request).actor();
-        self.core.confirm_read().await?;
+        self.core.wait_for_read_index().await?;
         let ids = renewal::remaining(&self.core, None).await?.into_iter().map(|(id, _)| id).collect();
         let ids = if self.core.view.auth_is_enabled() { self.visible_leases(actor, ids).await? } else { ids };
         Ok(Response::new(pb::LeaseLeasesResponse {
@@ -181,7 +181,7 @@ async fn keep_alive(core: &Core, ids: Vec<i64>) -> Result<Vec<pb::LeaseKeepAlive
 async fn renewable(core: &Core, caller: &Caller, mut ids: Vec<i64>) -> (Vec<i64>, Option<Status>) {
     let actor = if core.view.auth_is_enabled() {
         let recognized = async {
-            core.confirm_read().await?;
+            core.wait_for_read_index().await?;
             core.authenticate_again(caller).await
         };
         match recognized.await {

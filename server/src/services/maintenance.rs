@@ -164,7 +164,7 @@ impl MaintenanceService {
     /// The alarms of one kind, or all. As in etcd, the member id in the request is ignored. Source: etcd
     /// `AlarmStore.Get`.
     async fn alarms(&self, kind: Option<AlarmKind>) -> Result<Response<pb::AlarmResponse>, Status> {
-        self.core.confirm_read().await?;
+        self.core.wait_for_read_index().await?;
         let has_kind = |alarm: &Alarm| kind.is_none_or(|kind| alarm.kind == kind);
         let alarms = self.core.view.alarms().into_iter().filter(has_kind);
         Ok(self.alarm_response(self.core.view.revision(), alarms))

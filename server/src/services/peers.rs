@@ -28,7 +28,7 @@ impl Peers for PeersService {
     ) -> Result<Response<pb::IntroduceResponse>, Status> {
         let mut peer_urls = request.into_inner().peer_urls;
         peer_urls.sort_unstable();
-        self.0.confirm_read().await?;
+        self.0.wait_for_read_index().await?;
         let members = self.0.raft.members();
         let has_addresses = |member: &&raft::Member| {
             let mut addresses = member.node.peer_urls.clone();
@@ -44,7 +44,7 @@ impl Peers for PeersService {
 
     async fn hash(&self, request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
         // Makes sure that this member has applied the revision to hash.
-        self.0.confirm_read().await?;
+        self.0.wait_for_read_index().await?;
         let hash = corruption_check::hash_local(&self.0, Revision::new(request.into_inner().revision)).await?;
         Ok(Response::new(pb::HashResponse { hash: hash.hash, compact_revision: hash.compacted }))
     }

@@ -22,7 +22,7 @@ const PEER_PORT: u16 = 2380;
 
 /// Joins a cluster by invitation, and creates this member's data directory
 ///
-/// Start its server afterwards. It gets its vote when it has caught up. If this command is interrupted, run it again.
+/// Start its server afterwards. It is promoted to a voter when it has caught up. If this command is interrupted, run it again.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("log_level", |level| level.default_value("warn")))]
 #[command(after_help = "Example: 'meshstore cluster add' prints the whole command

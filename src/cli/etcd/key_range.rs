@@ -33,9 +33,9 @@ impl Keys {
     /// If the arguments look like kubectl's kind and name: a hint at `meshstore mesh VERB`.
     pub(crate) fn kubectl_hint(&self, verb: &str) -> Option<String> {
         let words = [&self.key].into_iter().chain(&self.range_end).map(|word| &word[..]);
-        let is_noun =
-            verb == "delete" && self.range_end.as_ref().is_some_and(|end| kubectl::is_noun_and_name(&self.key, end));
-        (!self.prefix && !self.from_key && (is_noun || kubectl::names_kind(&self.key)))
+        let may_be_name =
+            verb == "delete" && self.range_end.as_ref().is_some_and(|end| !kubectl::is_plainly_range(&self.key, end));
+        (!self.prefix && !self.from_key && (may_be_name || kubectl::names_kind(&self.key)))
             .then(|| kubectl::hint(verb, words))
     }
 }

@@ -249,7 +249,10 @@ impl PutArgs {
 #[command(after_help = "Examples:
   meshstore del foo --prev-kv
   meshstore del --prefix tmp/
-  meshstore del a c")]
+  meshstore del a c
+  meshstore del apple zebra --range
+
+Two words may be kubectl's kind and name, so they need --range. 'meshstore store del' is exactly etcdctl's, and does not ask for it.")]
 pub(crate) struct DelArgs {
     #[command(flatten)]
     request: DelRequest,
@@ -283,7 +286,7 @@ impl DelArgs {
         let DelRequest { keys, range, .. } = &self.request;
         let hint = keys.kubectl_hint("delete").filter(|_| context.is_top_level && !range);
         if let Some(hint) = hint.as_ref().filter(|_| keys.range_end.is_some()) {
-            let text = "this looks like a resource's kind and name, but would delete every key between the two words";
+            let text = "this may be a resource's kind and name, and would delete every key between the two words";
             return Err(Failure::bad_args(text).hint(format!("{hint}; to delete that range of keys, add --range")));
         }
         let response = context.client()?.delete(self.request.read()?).await?;

@@ -72,6 +72,6 @@ fn print(tokens: &[JoinTokenInfo], output: Output, now: Time, out: &mut dyn Writ
             vec![text::account(&one.spiffe_id), text::labels(&one.labels), until, one.id.clone()]
         };
         let rows: Vec<_> = tokens.iter().map(row).collect();
-        table::columns(&["IDENTITY", "LABELS", "UNTIL", "ID"], &rows, out)
+        table::columns(&["IDENTITY", "LABELS", "EXPIRES", "ID"], &rows, out)
     })
 }

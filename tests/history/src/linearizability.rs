@@ -67,7 +67,7 @@ impl<'a> Step<'a> {
         Some(Self { request, revision, result: None }.between(called, u64::MAX))
     }
 
-    /// The end of a lease, at any time.
+    /// The expiry of a lease, at any time.
     fn ended(revision: i64, request: &'a Request) -> Timed<'a> {
         Self { request, revision, result: None }.between(0, u64::MAX)
     }

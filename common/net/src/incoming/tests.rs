@@ -32,7 +32,7 @@ fn is_evicted(connection: &mut Connection) -> bool {
     connection.evicted.as_mut().unwrap().try_recv() == Err(tokio::sync::oneshot::error::TryRecvError::Closed)
 }
 
-/// Reads to the end; gives the error's kind where the peer broke off.
+/// Reads to the end; gives the error's kind where the peer reset the connection.
 async fn end_of(mut socket: TcpStream) -> Result<usize, io::ErrorKind> {
     socket.read_to_end(&mut Vec::new()).await.map_err(|error| error.kind())
 }

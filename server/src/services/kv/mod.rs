@@ -83,7 +83,7 @@ impl Kv for KvService {
             Some(reads) => {
                 store::validate_read_only(&reads, &self.limits).map_err(|refusal| refused(&refusal))?;
                 if !serializable {
-                    self.core.confirm_read_until(caller.until()).await?;
+                    self.core.wait_for_read_index_until(caller.until()).await?;
                 }
                 let actor = caller.actor();
                 let read = self.core.read(true, move |view| {
@@ -149,7 +149,7 @@ impl KvService {
             return Err(not_for_learners());
         }
         if !serializable {
-            self.core.confirm_read_until(caller.until()).await?;
+            self.core.wait_for_read_index_until(caller.until()).await?;
         }
         Ok((caller.actor(), range))
     }

@@ -63,7 +63,9 @@ async fn backed_up(manual: &mut Commands, site: &Site, server: Process) {
     // The control plane may write in between.
     site.run_ok(1, &manual.next("meshstore store snapshot save")).await;
     assert!(of_the_file(&site.run_ok(1, &manual.next("meshstore store snapshot status")).await) >= revision);
-    site.run_ok(1, &manual.next("tar -cf")).await;
+    for command in ["touch", "chmod", "tar -cf"] {
+        site.run_ok(1, &manual.next(command)).await;
+    }
     site.run_ok(1, &manual.next("etcdctl snapshot save")).await;
     assert!(of_the_file(&site.run_ok(1, &manual.next("etcdutl snapshot status")).await) >= revision);
     stop(server).await;
