@@ -97,12 +97,15 @@ pub struct DeleteJoinTokenResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateCredentialRequest {
-    /// A DNS label. The administrator's service account is `admin-NAME`.
+    /// A DNS label. The user's service account is `admin-NAME`, `editor-NAME` or `viewer-NAME`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// PKCS#10 certificate signing request, PEM. Only its public key is used.
     #[prost(string, tag = "2")]
     pub csr: ::prost::alloc::string::String,
+    /// `administrator`, `editor` or `viewer`.
+    #[prost(string, tag = "3")]
+    pub role: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateCredentialResponse {

@@ -1991,6 +1991,9 @@ pub struct SignInRequest {
     /// Returns the token of a new session instead, for scripts: `Authorization: Bearer TOKEN`.
     #[prost(bool, tag = "1")]
     pub session: bool,
+    /// How long that session lasts, at most as long as the caller's certificate; 0 means 12 hours.
+    #[prost(uint64, tag = "2")]
+    pub ttl_seconds: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SignInResponse {
