@@ -84,6 +84,10 @@ impl EditorScope {
             Spec::VirtualService(service) if !self.is_private(&service.export_to) || service.is_delegate() => {
                 self.virtual_service(service, &mut check);
             }
+            Spec::DestinationRule(rule) if names_key_file(rule) => {
+                let message = "an editor cannot make a proxy present a key from a file of its host";
+                check.issue("spec.trafficPolicy", message, "name a Secret in credentialName");
+            }
             Spec::DestinationRule(rule) if !self.is_private(&rule.export_to) && rule.selector().is_none() => {
                 self.destination_rule(rule, &mut check);
             }
@@ -220,6 +224,14 @@ impl EditorScope {
             }
         }
     }
+}
+
+/// Whether the rule names a private key by its path. A proxy may be able to read the keys of its host and of an administrator.
+fn names_key_file(rule: &DestinationRule) -> bool {
+    rule.policies().any(|policy| {
+        let mut settings = policy.port_level_settings.iter().map(|port| &port.tls).chain([&policy.tls]).flatten();
+        settings.any(|tls| !tls.private_key.is_empty())
+    })
 }
 
 /// Why only administrators may change resources of this kind.

@@ -78,6 +78,11 @@ fn an_editor_takes_nothing_of_another_namespace() {
             "{host: web, trafficPolicy: {tls: {mode: MUTUAL, credentialName: key}}}",
             "spec.trafficPolicy",
         ),
+        (
+            "DestinationRule",
+            "{host: web, exportTo: [.], trafficPolicy: {tls: {mode: MUTUAL, clientCertificate: /a, privateKey: /b}}}",
+            "spec.trafficPolicy",
+        ),
         ("Sidecar", "{ingress: [{defaultEndpoint: '127.0.0.1:2379'}]}", "spec.ingress"),
         ("ListenerSet", "{parentRef: {name: public, namespace: edge}}", "spec.parentRef"),
         ("TCPRoute", "{parentRefs: [{name: public, namespace: edge}]}", "spec.hostnames"),
