@@ -69,7 +69,8 @@ impl ObserveState {
 /// Whether Prometheus may be sent to this address. Otherwise a workload could make it scrape any host.
 fn is_own_target(target: &str, own: Option<IpAddr>) -> bool {
     let target = target.parse::<SocketAddr>().map(|target| target.ip().to_canonical());
-    target.is_ok_and(|ip| ip.is_loopback() || Some(ip) == own.map(|own| own.to_canonical()))
+    let Some(own) = own.map(|own| own.to_canonical()) else { return false };
+    target.is_ok_and(|ip| ip == own || (ip.is_loopback() && own.is_loopback()))
 }
 
 /// The edges that the proxy of `own` can have seen.
@@ -148,6 +149,7 @@ mod tests {
     fn prometheus_is_sent_only_to_the_proxy_itself() {
         let own = Some([10, 0, 0, 2].into());
         let targets = ["10.0.0.2:15000", "127.0.0.1:15000", "169.254.169.254:80", "metadata.internal:80"];
-        assert_eq!(targets.map(|target| is_own_target(target, own)), [true, true, false, false]);
+        assert_eq!(targets.map(|target| is_own_target(target, own)), [true, false, false, false]);
+        assert!(is_own_target("127.0.0.2:15000", Some([127, 0, 0, 1].into())));
     }
 }
