@@ -40,7 +40,7 @@ pub use tokens::token_service;
 use crate::{
     csr::CSR_BYTES_MAX,
     issuer::{IssueError, Issuer, LaggingProxies},
-    ledger::Refusal,
+    ledger::{IssuedRecord, Refusal},
     log::LogError,
     registration_policy::RegistrationPolicy,
     signer::SignError,
@@ -86,6 +86,9 @@ impl IstioCertificateService for CertificateService {
         let ttl = u64::try_from(validity_duration).ok().filter(|&requested| requested > 0).map(Duration::from_secs);
         let id = if token.is_none() { peer_id(&connection)? } else { None };
         let program = metadata.as_ref().and_then(programs::requested).transpose()?;
+        if let Some(expired) = metadata.as_ref().and_then(programs::replaced) {
+            self.check_not_revoked(&expired)?;
+        }
         let issued = match (token, id, program) {
             (None, Some(proxy), Some(requested)) => {
                 let (identity, evidence) = requested.check(&self.policy, proxy, connection.serial)?;
@@ -95,7 +98,10 @@ impl IstioCertificateService for CertificateService {
                 return Err(Status::permission_denied("a join token is valid only for its own identity"));
             }
             (Some(token), _, None) => self.issuer.join(&token, connection.addr.ip(), csr, ttl).await,
-            (None, Some(id), None) => self.issuer.renew(id, connection.serial, csr, ttl).await,
+            (None, Some(id), None) => {
+                self.check_grant(&id, connection.serial).await?;
+                self.issuer.renew(id, connection.serial, csr, ttl).await
+            }
             (None, None, _) => {
                 return Err(Status::unauthenticated(
                     "send a join token, or connect with a client certificate of this mesh",
@@ -104,6 +110,24 @@ impl IstioCertificateService for CertificateService {
         };
         let cert_chain = issued.map_err(status)?.chain_pem();
         Ok(Response::new(IstioCertificateResponse { cert_chain }))
+    }
+}
+
+impl CertificateService {
+    /// A program of a joined host renews its certificate only while a grant lets the host run it.
+    async fn check_grant(&self, id: &SpiffeId, serial: Option<[u8; 16]>) -> Result<(), Status> {
+        let Some(serial) = serial else { return Ok(()) };
+        let record = self.issuer.record(&serial).await.map_err(status)?;
+        let Some(host) = record.as_ref().and_then(IssuedRecord::granted_to) else { return Ok(()) };
+        programs::allowing(&self.policy, host, id, &[]).map(drop)
+    }
+
+    /// A proxy that was cut off while its certificate expired cannot know of a revocation.
+    fn check_not_revoked(&self, expired: &[u8; 16]) -> Result<(), Status> {
+        match self.issuer.ledger().revocation(expired).map_err(|error| status(error.into()))? {
+            Some(_) => Err(Status::permission_denied(Refusal::CertificateRevoked.to_string())),
+            None => Ok(()),
+        }
     }
 }
 
@@ -275,7 +299,7 @@ fn refused(refusal: &Refusal) -> Status {
             Status::unauthenticated(refusal.to_string())
         }
         Refusal::NothingToRevoke => Status::not_found(refusal.to_string()),
-        Refusal::IdentityNotAllowed(_) | Refusal::NamesNotAllowed | Refusal::AppTaken(_) => {
+        Refusal::IdentityNotAllowed(_) | Refusal::NamesNotAllowed | Refusal::NotRenewable | Refusal::AppTaken(_) => {
             Status::permission_denied(refusal.to_string())
         }
         Refusal::Malformed(_) => Status::invalid_argument(refusal.to_string()),

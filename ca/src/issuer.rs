@@ -11,7 +11,6 @@
 mod admin;
 mod credential;
 mod invite;
-mod labels;
 mod ledger_clock;
 mod programs;
 mod proving;
@@ -43,8 +42,8 @@ use self::rates::IssueRateLimits;
 use crate::{
     csr::{self, CsrError},
     ledger::{
-        Caller, CreateToken, EntryNumber, Genesis, Issue, Labels, LedgerCommand, LedgerError, LedgerResponse,
-        LedgerView, Profile, Refusal, TrustedCa, WITH_LABELS, is_server,
+        Caller, CreateToken, EntryNumber, Genesis, Issue, IssuedRecord, Labels, LedgerCommand, LedgerError,
+        LedgerResponse, LedgerView, Profile, Refusal, TrustedCa, WITH_LABELS, in_family_of, is_server,
     },
     log::{Log, LogError},
     signer::{CaError, CaSigner, SignError, generate, random_serial},
@@ -52,7 +51,7 @@ use crate::{
     token::JoinToken,
 };
 
-/// Attempts to draw an unused serial number. Two equal numbers of 126 random bits mean a broken random generator.
+/// Attempts to draw an unused serial number. Two equal numbers of 64 random bits or more mean a broken random generator.
 const SERIAL_DRAWS: usize = 3;
 
 types::limits! {
@@ -71,19 +70,19 @@ types::limits! {
         pub host_ttl: Duration = Duration::from_hours(30 * 24),
         /// How long a CA issues certificates before it is rotated automatically.
         pub ca_ttl: Duration = Duration::from_hours(365 * 24),
+        /// How long a CA rotation waits for connected proxies that do not acknowledge the new root.
+        pub ca_acknowledgement_timeout: Duration = Duration::from_hours(1),
         /// Default lifetime of join tokens.
         pub token_ttl: Duration = Duration::from_hours(1),
         /// Maximum lifetime of a join token.
         pub token_ttl_max: Duration = Duration::from_hours(7 * 24),
         /// Concurrent certificate requests; further requests are rejected.
         pub certificate_requests_max: usize = 256,
-        /// Certificates that one service account, or one address with join tokens, can request from a server within a minute.
+        /// Certificates that one service account, one host with its programs, or one address with join tokens, can request from a server within a minute.
         pub certificates_per_minute: u64 = 1000,
-        /// Unexpired full-lifetime certificates that one service account can renew from a server. The ledger keeps each
+        /// Unexpired full-lifetime certificates that one service account, or one host with its programs, can get from a server. The ledger keeps each
         /// for an hour after it expires.
         pub account_certificates_max: u64 = 10_000,
-        /// Values of the label `app` that one service account can claim within a day, besides those that its join tokens allow.
-        pub apps_per_day: u64 = 100,
     }
 }
 
@@ -191,6 +190,33 @@ impl Issuer {
         Ok(found.map_err(|_| IssueError::Interrupted)??)
     }
 
+    /// The record of the certificate with this serial number, even if another member has issued it a moment ago.
+    ///
+    /// # Errors
+    /// The ledger cannot be read, or this member lacks the record and the cluster has no leader.
+    pub async fn record(&self, serial: &[u8; 16]) -> Result<Option<IssuedRecord>, IssueError> {
+        if let Some(record) = self.ledger.record(serial)? {
+            return Ok(Some(record));
+        }
+        self.log.catch_up().await?;
+        Ok(self.ledger.record(serial)?)
+    }
+
+    /// The valid certificates of joined hosts, and those that descend from them.
+    ///
+    /// # Errors
+    /// The ledger cannot be read, or the cluster has no leader.
+    pub async fn certificates_of_hosts(&self) -> Result<Vec<IssuedRecord>, IssueError> {
+        self.read(LedgerView::of_hosts).await
+    }
+
+    /// The identity whose limits a caller uses: the host that its certificate descends from, else its own. A host can make
+    /// up service accounts.
+    pub(crate) async fn origin(&self, id: &SpiffeId, serial: Option<[u8; 16]>) -> Result<SpiffeId, IssueError> {
+        let Some(serial) = serial else { return Ok(id.clone()) };
+        Ok(self.record(&serial).await?.as_ref().and_then(IssuedRecord::host).unwrap_or(id).clone())
+    }
+
     /// The trust domain of the issued certificates.
     pub fn trust_domain(&self) -> Result<TrustDomain, IssueError> {
         self.genesis().map(|genesis| genesis.trust_domain)
@@ -237,7 +263,7 @@ impl Issuer {
         if id.account().is_none() {
             return Err(Refusal::IdentityNotAllowed(id).into());
         }
-        self.rates.admit_renewal(&id, self.ttl_for(&id, ttl))?;
+        self.rates.admit_renewal(&self.origin(&id, serial).await?, self.ttl_for(&id, ttl))?;
         let _request = self.request()?;
         let caller = match serial.filter(|_| self.log.release() >= WITH_LABELS) {
             Some(serial) => Caller::Certificate(id.clone(), serial),
@@ -349,21 +375,23 @@ impl Issuer {
     async fn commit(&self, order: IssueRequest) -> Result<EntryNumber, IssueError> {
         // An administrator or a stopped proxy may know only the root of an earlier CA.
         let by_oldest = is_server(&order.spiffe_id);
+        let renewed = if let Caller::Certificate(_, serial) = order.caller { Some(serial) } else { None };
+        let draw = || random_serial().map(|random| renewed.map_or(random, |renewed| in_family_of(&renewed, random)));
         let mut issue = Issue {
             time: Time::now(),
-            profile: Profile::SvidV1,
+            profile: if self.log.release() >= WITH_LABELS { Profile::SvidV2 } else { Profile::SvidV1 },
             issuer_key: self.issuer_key(by_oldest)?,
             caller: order.caller,
             spiffe_id: order.spiffe_id,
             dns: order.dns,
             ips: order.ips,
             spki: order.spki,
-            serial: random_serial()?,
+            serial: draw()?,
             ttl_seconds: u32::try_from(order.ttl.as_secs()).unwrap_or(u32::MAX),
         };
         for _ in 1..SERIAL_DRAWS {
             match self.propose(issue.clone()).await {
-                Err(IssueError::Refused(Refusal::SerialTaken)) => issue.serial = random_serial()?,
+                Err(IssueError::Refused(Refusal::SerialTaken)) => issue.serial = draw()?,
                 // Another CA has become active in the meantime.
                 Err(IssueError::Refused(Refusal::WrongIssuer)) if self.issuer_key(by_oldest)? != issue.issuer_key => {
                     issue.issuer_key = self.issuer_key(by_oldest)?;

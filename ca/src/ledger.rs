@@ -17,6 +17,7 @@ mod hashes;
 mod invitation;
 mod issuance;
 mod labels;
+mod lineage;
 mod listing;
 pub(crate) mod merkle;
 mod proofs;
@@ -37,7 +38,8 @@ use engine::{Batch, Engine, EngineError, Space};
 use types::{SYSTEM_NAMESPACE, SpiffeId};
 
 pub(crate) use self::{
-    command::WITH_LABELS, invitation::NO_MEMBER, prune::RECORD_GRACE, revocation::RevokedCertificate,
+    command::WITH_LABELS, invitation::NO_MEMBER, lineage::in_family_of, prune::RECORD_GRACE,
+    revocation::RevokedCertificate,
 };
 pub use self::{
     command::{
@@ -45,7 +47,7 @@ pub use self::{
         LedgerCommand, Profile, Program, PublishCa, RotationStep,
     },
     invitation::Invitation,
-    labels::{LabelRefusal, LabelVerdict},
+    lineage::{Lineage, Sponsor},
     listing::{Issued, IssuedPage, IssuedQuery},
     merkle::TreeHead,
     record::{EntryNumber, IssuedRecord},

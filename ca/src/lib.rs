@@ -46,9 +46,9 @@ pub use issuer::{
 };
 pub use ledger::{
     Admit, AdvanceRotation, CaPhase, Caller, ClaimApp, CreateToken, DecodeError, DeleteToken, EntryNumber, Genesis,
-    Invitation, Invite, Issue, Issued, IssuedPage, IssuedQuery, IssuedRecord, LabelRefusal, LabelVerdict, Labels,
-    Ledger, LedgerCommand, LedgerError, LedgerResponse, LedgerView, OpenSecrets, Outcome, Profile, Program, PublishCa,
-    Refusal, Revocation, RevocationTarget, Revoke, RotationStep, TokenId, TreeHead, TrustedCa, UnusedToken,
+    Invitation, Invite, Issue, Issued, IssuedPage, IssuedQuery, IssuedRecord, Labels, Ledger, LedgerCommand,
+    LedgerError, LedgerResponse, LedgerView, Lineage, OpenSecrets, Outcome, Profile, Program, PublishCa, Refusal,
+    Revocation, RevocationTarget, Revoke, RotationStep, Sponsor, TokenId, TreeHead, TrustedCa, UnusedToken,
 };
 pub use log::{Log, LogError};
 pub use registration_policy::RegistrationPolicy;

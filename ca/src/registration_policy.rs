@@ -8,17 +8,30 @@ type EntryLookup = dyn Fn(&SpiffeId, &SpiffeId, &[String]) -> Option<String> + S
 
 /// Decides by which registration entry a proxy may hand out an identity. By default there is none.
 #[derive(Clone)]
-pub struct RegistrationPolicy(Arc<EntryLookup>);
+pub struct RegistrationPolicy {
+    allowing: Arc<EntryLookup>,
+    is_ready: Arc<dyn Fn() -> bool + Send + Sync>,
+}
 
 impl RegistrationPolicy {
     /// `allowing`: gets the proxy's identity, that of the program, and the program's selectors. Returns the name of the
     /// entry that allows it.
     pub fn new(allowing: impl Fn(&SpiffeId, &SpiffeId, &[String]) -> Option<String> + Send + Sync + 'static) -> Self {
-        Self(Arc::new(allowing))
+        Self { allowing: Arc::new(allowing), is_ready: Arc::new(|| true) }
+    }
+
+    /// Until `is_ready` holds, callers are told to try again.
+    #[must_use]
+    pub fn with_readiness(self, is_ready: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self { is_ready: Arc::new(is_ready), ..self }
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        (self.is_ready)()
     }
 
     pub(crate) fn allowing(&self, proxy: &SpiffeId, identity: &SpiffeId, selectors: &[String]) -> Option<String> {
-        (self.0)(proxy, identity, selectors)
+        (self.allowing)(proxy, identity, selectors)
     }
 }
 

@@ -40,7 +40,7 @@ use crate::{
 };
 
 /// Revocation lists are valid from this long before the mesh began.
-const BACKDATE: Duration = Duration::from_mins(1);
+const BACKDATE: Duration = Duration::from_mins(3);
 /// Number of recent certificates that are cached for repeated requests.
 const SIGNED_MAX: usize = 1024;
 

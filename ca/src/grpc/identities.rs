@@ -61,6 +61,7 @@ fn listed(issued: &Issued) -> IssuedCertificate {
         labels: record.labels.clone().into_iter().collect(),
         key_hash: const_hex::encode(record.spki_hash),
         issuer_key: const_hex::encode(record.issuer_key),
+        host: record.host().and_then(SpiffeId::host).unwrap_or_default().to_owned(),
         revoked: issued.revocation.as_ref().map(revocation::note).unwrap_or_default(),
     }
 }

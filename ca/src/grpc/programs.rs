@@ -5,13 +5,14 @@
 
 use prost_types::{Struct, Value, value::Kind};
 use tonic::Status;
-use tracing::info;
+use tracing::debug;
 use types::SpiffeId;
 
 use crate::{ledger::Program, registration_policy::RegistrationPolicy};
 
 const IDENTITY: &str = "ImpersonatedIdentity";
 const SELECTORS: &str = "Selectors";
+const REPLACES: &str = "ReplacesSerial";
 /// Maximum number of selectors of a program, and the longest one. Linux has no longer paths.
 const SELECTORS_MAX: usize = 16;
 const SELECTOR_BYTES_MAX: usize = 4200;
@@ -55,16 +56,33 @@ impl ProgramRequest {
         let Self { identity, selectors } = self;
         let serial =
             serial.ok_or_else(|| Status::unauthenticated("the proxy's certificate was issued by another CA"))?;
-        let Some(entry) = policy.allowing(&proxy, &identity, &selectors) else {
-            info!(%proxy, spiffe_id = %identity, ?selectors, "denied: no RegistrationEntry or HostGrant allows this identity");
-            let text = match proxy.host() {
-                Some(host) => {
-                    format!("no HostGrant lets the host {host} run {identity}: see 'meshstore mesh get hostgrants'")
-                }
-                None => format!("no RegistrationEntry lets the proxy {proxy} give {identity} to this program"),
-            };
-            return Err(Status::permission_denied(text));
-        };
+        let entry = allowing(policy, &proxy, &identity, &selectors)?;
         Ok((identity, Program { proxy, serial, entry, selectors }))
     }
+}
+
+/// The registration entry or the grant by which `proxy` may give `identity` to a program.
+pub(super) fn allowing(
+    policy: &RegistrationPolicy,
+    proxy: &SpiffeId,
+    identity: &SpiffeId,
+    selectors: &[String],
+) -> Result<String, Status> {
+    // A proxy exits after a denial.
+    if !policy.is_ready() {
+        return Err(Status::unavailable("this member has not read the mesh's configuration yet"));
+    }
+    policy.allowing(proxy, identity, selectors).ok_or_else(|| {
+        debug!(%proxy, spiffe_id = %identity, "denied: no RegistrationEntry or HostGrant allows this identity");
+        Status::permission_denied(match proxy.host() {
+            Some(host) => format!("no HostGrant lets the host {host} run {identity}: see 'meshstore host list'"),
+            None => format!("no RegistrationEntry lets the proxy {proxy} give {identity} to this program"),
+        })
+    })
+}
+
+/// The serial number of the expired certificate that the requested one replaces.
+pub(super) fn replaced(metadata: &Struct) -> Option<[u8; 16]> {
+    let serial = u128::from_str_radix(text(metadata.fields.get(REPLACES)?), 16).ok()?;
+    Some(serial.to_be_bytes())
 }

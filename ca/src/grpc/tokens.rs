@@ -39,12 +39,12 @@ impl WorkloadTokens for TokenService {
         let proxy = proxy.ok_or_else(|| Status::unauthenticated("connect with a client certificate of this mesh"))?;
         let CreateJwtSvidRequest { spiffe_id, audience, selectors } = request.into_inner();
         let requested = ProgramRequest::new(&spiffe_id, selectors)?;
+        let serial = connection.and_then(|connection| connection.serial);
         let issued = if requested.identity == proxy {
-            self.issuer.issue_token(&proxy, &proxy, audience, None).await
+            self.issuer.issue_token(&proxy, serial, &proxy, audience, None).await
         } else {
-            let serial = connection.and_then(|connection| connection.serial);
             let (identity, evidence) = requested.check(&self.policy, proxy, serial)?;
-            self.issuer.issue_token(&evidence.proxy, &identity, audience, Some(&evidence.entry)).await
+            self.issuer.issue_token(&evidence.proxy, serial, &identity, audience, Some(&evidence.entry)).await
         };
         Ok(Response::new(CreateJwtSvidResponse { token: issued.map_err(status)? }))
     }

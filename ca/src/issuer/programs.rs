@@ -9,7 +9,7 @@ use crate::ledger::{Caller, Program};
 
 impl Issuer {
     /// Issues a certificate to a program on the host of a proxy. The caller has checked that the registration entry in
-    /// `evidence` allows it. The certificate counts against the proxy's rate limit. `csr`: PEM; `ttl`: the longest
+    /// `evidence` allows it. The certificate counts against the rate limit of the proxy or its host. `csr`: PEM; `ttl`: the longest
     /// allowed if `None`.
     pub(crate) async fn issue_to_program(
         &self,
@@ -18,7 +18,8 @@ impl Issuer {
         csr: String,
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
-        self.rates.admit_renewal(&evidence.proxy, self.ttl_for(&identity, ttl))?;
+        let origin = self.origin(&evidence.proxy, Some(evidence.serial)).await?;
+        self.rates.admit_renewal(&origin, self.ttl_for(&identity, ttl))?;
         let _request = self.request()?;
         self.sign_csr(Caller::Program(evidence), identity, csr, ttl).await
     }

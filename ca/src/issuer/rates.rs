@@ -17,7 +17,6 @@ use crate::ledger::RECORD_GRACE;
 /// Maximum number of callers that are tracked at once.
 const CALLERS_MAX: usize = 10_000;
 const MINUTE: Duration = Duration::from_mins(1);
-const DAY: Duration = Duration::from_hours(24);
 
 /// The sender of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -32,7 +31,6 @@ pub(super) struct IssueRateLimits {
     requests: Mutex<RateLimiter<Requester>>,
     /// Seconds for which the ledger keeps records.
     records: Mutex<RateLimiter<SpiffeId>>,
-    apps: Mutex<RateLimiter<SpiffeId>>,
 }
 
 impl IssueRateLimits {
@@ -42,7 +40,6 @@ impl IssueRateLimits {
         Self {
             requests: Mutex::new(RateLimiter::new(limits.certificates_per_minute, MINUTE, CALLERS_MAX)),
             records: Mutex::new(RateLimiter::new(seconds, kept, CALLERS_MAX)),
-            apps: Mutex::new(RateLimiter::new(limits.apps_per_day, DAY, CALLERS_MAX)),
         }
     }
 
@@ -68,12 +65,6 @@ impl IssueRateLimits {
         }
         let taken = self.records.lock().take(id, (ttl + RECORD_GRACE).as_secs(), Instant::now());
         taken.map_err(|wait| too_many(format!("{id} has too many certificates"), wait, "account-certificates-max"))
-    }
-
-    /// Admits a claim of a value of the label `app`. The ledger keeps it forever.
-    pub(super) fn admit_app(&self, id: &SpiffeId) -> Result<(), IssueError> {
-        let taken = self.apps.lock().take(id, 1, Instant::now());
-        taken.map_err(|wait| too_many(format!("{id} uses too many values of the app label"), wait, "apps-per-day"))
     }
 }
 

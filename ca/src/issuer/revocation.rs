@@ -29,9 +29,8 @@ impl Issuer {
         reason: String,
         administrator: &SpiffeId,
     ) -> Result<Revoked, IssueError> {
-        let ledger = self.ledger.clone();
         let wanted = target.clone();
-        let (found, searched) = self.compute(move || ledger.find(&wanted)).await??;
+        let (found, searched) = self.read(move |ledger| ledger.find(&wanted)).await?;
         let revoke = Revoke {
             time: Time::now(),
             target,

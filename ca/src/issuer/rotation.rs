@@ -4,7 +4,8 @@
 //!   drains until its certificates are replaced, and is removed.
 //! - It begins when an administrator requests it, or automatically when the active CA reaches the limit `ca-ttl`.
 //! - The new CA issues nothing until all connected proxies have acknowledged its root: a proxy without the root would
-//!   reject every peer with a new certificate. An administrator can force the step.
+//!   reject every peer with a new certificate. An administrator can force the step. A proxy that never acknowledges
+//!   delays it only by the limit `ca-acknowledgement-timeout`.
 //! - Every member runs this loop, so a rotation survives a change of leader. The ledger accepts only the first proposal
 //!   of each step.
 
@@ -93,6 +94,15 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
                 if issuer.is_known(latest, known_since) {
                     let reason = "all connected proxies have acknowledged its root".to_owned();
                     issuer.advance_rotation(latest.issuer_key, RotationStep::Activate, reason).await?;
+                }
+                if !lagging.is_empty() && issuer.is_overdue(latest) {
+                    warn!(
+                        proxies = lagging.join(", "),
+                        "activating the new CA, although proxies have not acknowledged its root"
+                    );
+                    let reason = format!("{} proxies did not acknowledge its root in time", lagging.len());
+                    issuer.advance_rotation(latest.issuer_key, RotationStep::Activate, reason).await?;
+                    return Ok(None);
                 }
                 return Ok(Some(lagging));
             }
@@ -230,6 +240,12 @@ impl Issuer {
         let published = Time::now().since(new.since);
         known_since.is_some_and(|since| since.elapsed() >= SETTLE)
             && (new.requested || published >= self.limits.svid_ttl)
+    }
+
+    /// Whether the CA has waited long enough for proxies that do not acknowledge its root.
+    fn is_overdue(&self, new: &TrustedCa) -> bool {
+        let earliest = if new.requested { Duration::ZERO } else { self.limits.svid_ttl };
+        Time::now().since(new.since) >= earliest.saturating_add(self.limits.ca_acknowledgement_timeout)
     }
 
     /// Why the active CA must be rotated now; `None` if it need not.

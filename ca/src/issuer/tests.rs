@@ -28,7 +28,7 @@ async fn a_token_is_turned_into_a_certificate_once() {
     let csr = csr();
     let first = setup.issuer.join(&token, HERE, csr.clone(), None).await.unwrap();
     assert_eq!(first.record.spiffe_id, id("default", "reviews"));
-    assert_eq!(first.record.not_after.since(first.record.not_before), Duration::from_mins(24 * 60 + 1));
+    assert_eq!(first.record.not_after.since(first.record.not_before), Duration::from_mins(24 * 60 + 3));
     let again = setup.issuer.join(&token, HERE, csr, None).await.unwrap();
     assert_eq!(first, again, "a lost reply costs nothing");
     let other = setup.issuer.join(&token, HERE, crate::testing::csr(), None).await;
@@ -81,7 +81,7 @@ async fn lives_are_kept_within_bounds() {
     for (requested, given) in [(Some(1), 60), (Some(3600), 3600), (Some(u64::MAX), 24 * 3600), (None, 24 * 3600)] {
         let requested = requested.map(Duration::from_secs);
         let record = setup.issuer.renew(id("default", "a"), None, csr(), requested).await.unwrap().record;
-        assert_eq!(record.not_after.since(record.not_before).as_secs(), given + 60);
+        assert_eq!(record.not_after.since(record.not_before).as_secs(), given + 180);
     }
     let (namespace, account) = account("a");
     let long = setup.issuer.create_token(namespace, account, Labels::new(), Some(Duration::from_hours(1000))).await;
@@ -97,8 +97,7 @@ async fn a_full_issuer_says_so() {
 
 #[tokio::test]
 async fn one_identity_leaves_the_ca_to_others() {
-    let limits =
-        Limits { certificates_per_minute: 3, account_certificates_max: 2, apps_per_day: 1, ..Limits::default() };
+    let limits = Limits { certificates_per_minute: 3, account_certificates_max: 2, ..Limits::default() };
     let setup = TestCa::with(limits);
     let renew = async |name, ttl| setup.issuer.renew(id("default", name), None, csr(), ttl).await.map(drop);
     let limit = |outcome| match outcome {
@@ -125,14 +124,6 @@ async fn one_identity_leaves_the_ca_to_others() {
     }
     let other = IpAddr::from([10, 0, 0, 1]);
     setup.issuer.join(&token(&setup, "reviews").await, other, csr(), None).await.expect("another address");
-
-    let claim = async |app: &str| {
-        let labels = Labels::from([("app".to_owned(), app.to_owned())]);
-        setup.issuer.check_labels(&id("default", "greedy"), None, &labels).await.map(drop)
-    };
-    claim("one").await.unwrap();
-    claim("one").await.expect("it has this value already");
-    assert_eq!(limit(claim("two").await), "apps-per-day");
 }
 
 /// Rejects the first serial numbers that it is offered.
@@ -254,39 +245,44 @@ async fn joined(setup: &TestCa, name: &str, bound: &[(&str, &str)]) -> Certifica
 }
 
 #[tokio::test]
-async fn a_workload_has_the_labels_that_its_token_binds() {
+async fn a_renewal_keeps_the_labels_that_the_token_binds() {
     let setup = TestCa::new();
-    let check = async |certificate: &Certificate, pairs: &[(&str, &str)]| {
-        let record = &certificate.record;
-        let checked = setup.issuer.check_labels(&record.spiffe_id, Some(&record.serial), &labels(pairs)).await;
-        checked.unwrap().map_err(|refusal| refusal.to_string())
-    };
-    let stock = joined(&setup, "stock", &[]).await;
-    let orders = joined(&setup, "orders", &[]).await;
-    let refused = check(&stock, &[("app", "orders")]).await.unwrap_err();
-    assert!(refused.contains("app=orders belongs to the service account default/orders"), "{refused}");
-    assert!(refused.contains("meshstore cluster token create default/stock --labels app=orders"), "{refused}");
-    assert_eq!(check(&stock, &[("app", "stock"), ("version", "v1")]).await, Ok(()));
-    assert_eq!(check(&orders, &[("app", "orders"), ("tier", "x")]).await, Ok(()));
+    let bound = [("app", "orders"), ("tier", "gold")];
+    let first = joined(&setup, "stock", &bound).await.record;
+    let renewed = setup.issuer.renew(first.spiffe_id, Some(first.serial), csr(), None).await.unwrap();
+    assert_eq!(renewed.record.labels, labels(&bound));
+}
 
-    // A value without an account belongs to the first one that uses it.
-    assert_eq!(check(&stock, &[("app", "db")]).await, Ok(()));
-    assert_eq!(check(&stock, &[("app", "db")]).await, Ok(()));
-    let refused = check(&orders, &[("app", "db")]).await.unwrap_err();
-    assert!(refused.contains("app=db belongs to the service account default/stock"), "{refused}");
-
-    let gold = joined(&setup, "stock", &[("app", "orders"), ("tier", "gold")]).await;
-    let id = gold.record.spiffe_id.clone();
-    let renewed = setup.issuer.renew(id, Some(gold.record.serial), csr(), None).await.unwrap();
-    for certificate in [&gold, &renewed] {
-        assert_eq!(check(certificate, &[("app", "orders"), ("tier", "gold"), ("version", "v2")]).await, Ok(()));
-        let refused = check(certificate, &[("app", "orders"), ("tier", "silver")]).await.unwrap_err();
-        assert!(
-            refused.contains("allows only the label tier=gold, but the workload registered with tier=silver"),
-            "{refused}"
-        );
-        assert!(check(certificate, &[("tier", "gold")]).await.is_err(), "a bound label cannot be left out");
+#[tokio::test]
+async fn the_accounts_that_a_host_makes_up_share_its_limits() {
+    let setup = TestCa::with(Limits { certificates_per_minute: 3, ..Limits::default() });
+    let host = id("meshstore-hosts", "vm");
+    let own = setup.issuer.issue_own(host.clone(), vec![], vec![], Duration::from_hours(1)).await.unwrap();
+    let serial = own.certificate().record.serial;
+    let mut programs = Vec::new();
+    for account in ["a", "b", "c"] {
+        let evidence = crate::Program { proxy: host.clone(), serial, entry: String::new(), selectors: Vec::new() };
+        programs
+            .push(setup.issuer.issue_to_program(id("default", account), evidence, csr(), None).await.unwrap().record);
     }
+    let renewed = setup.issuer.renew(id("default", "a"), Some(programs[0].serial), csr(), None).await;
+    assert!(matches!(&renewed, Err(IssueError::TooMany { what, .. }) if what.contains("/sa/vm")), "{renewed:?}");
+}
+
+#[tokio::test]
+async fn a_rotation_waits_for_a_proxy_only_for_a_bounded_time() {
+    let setup = TestCa::with(Limits { ca_acknowledgement_timeout: Duration::from_secs(1), ..Limits::default() });
+    let first = setup.ledger.genesis().unwrap().unwrap();
+    setup.issuer.publish_ca(true, "a test".to_owned()).await.unwrap();
+    let proxies: LaggingProxies = Arc::new(|_| Box::pin(async { Ok(vec!["default/silent".to_owned()]) }));
+    let rotation = tokio::spawn(run_rotation(Arc::clone(&setup.issuer), setup.keys.clone(), proxies));
+    let wait = async {
+        while setup.ledger.genesis().unwrap().unwrap() == first {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_mins(1), wait).await.expect("activated");
+    rotation.abort();
 }
 
 /// Introduces a CA and lets it issue.

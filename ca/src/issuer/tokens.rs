@@ -26,11 +26,12 @@ struct Claims<'a> {
 }
 
 impl Issuer {
-    /// Issues a JWT-SVID for `identity` to the proxy. The caller has checked that the proxy may have it. `entry`: the
+    /// Issues a JWT-SVID for `identity` to the proxy with the certificate `serial`. The caller has checked that the proxy may have it. `entry`: the
     /// registration entry that allows it, unless it is the proxy's own identity.
     pub(crate) async fn issue_token(
         &self,
         proxy: &SpiffeId,
+        serial: Option<[u8; 16]>,
         identity: &SpiffeId,
         audience: Vec<String>,
         entry: Option<&str>,
@@ -41,7 +42,7 @@ impl Issuer {
         if audience.iter().any(|one| one.is_empty() || one.len() > AUDIENCE_BYTES_MAX) {
             return Err(IssueError::Invalid(format!("an audience must have 1 to {AUDIENCE_BYTES_MAX} bytes")));
         }
-        self.rates.admit_request(proxy)?;
+        self.rates.admit_request(&self.origin(proxy, serial).await?)?;
         let _request = self.request()?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let sub = identity.to_string();

@@ -18,7 +18,7 @@ use crate::{
 const VERSION: u8 = 1;
 /// The first release that reads [`CreateToken::labels`], [`Caller::Certificate`], [`Caller::Administrator`],
 /// [`Caller::Program`], [`Caller::TracedToken`], [`ClaimApp`], [`DeleteToken`], [`PublishCa`], [`AdvanceRotation`],
-/// [`Revoke`] and [`LedgerCommand::RevokeSecrets`].
+/// [`Revoke`], [`Profile::SvidV2`] and [`LedgerCommand::RevokeSecrets`].
 pub(crate) const WITH_LABELS: Release = Release::WITH_CLUSTER_VERSION;
 
 /// Labels of a workload.
@@ -43,7 +43,7 @@ pub enum LedgerCommand {
     PublishCa(PublishCa),
     /// Activates a CA, or removes it.
     AdvanceRotation(AdvanceRotation),
-    /// Gives a value of the label `app` to a service account.
+    /// Only in old logs: gave a value of the label `app` to a service account.
     ClaimApp(ClaimApp),
     /// Revokes certificates.
     Revoke(Revoke),
@@ -146,7 +146,7 @@ pub enum RotationStep {
     Remove,
 }
 
-/// Gives a value of the label `app` to the first service account that uses it.
+/// Only in old logs: gave a value of the label `app` to the first service account that used it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClaimApp {
     /// The proposer's clock.
@@ -211,6 +211,8 @@ pub struct Issue {
 pub enum Profile {
     /// An X509-SVID for servers and clients alike, first version.
     SvidV1,
+    /// The same with more tolerance for clock skew. The ledger records its lineage.
+    SvidV2,
 }
 
 /// The authenticated caller. Apply checks that it may have the requested identity.
@@ -250,10 +252,14 @@ impl LedgerCommand {
     pub fn since(&self) -> Release {
         match self {
             Self::CreateToken(CreateToken { labels: Some(_), .. })
-            | Self::Issue(Issue {
-                caller: Caller::Certificate(..) | Caller::Administrator(_) | Caller::Program(_) | Caller::TracedToken(_),
-                ..
-            })
+            | Self::Issue(
+                Issue { profile: Profile::SvidV2, .. }
+                | Issue {
+                    caller:
+                        Caller::Certificate(..) | Caller::Administrator(_) | Caller::Program(_) | Caller::TracedToken(_),
+                    ..
+                },
+            )
             | Self::DeleteToken(_)
             | Self::Revoke(_)
             | Self::ClaimApp(_)
@@ -461,12 +467,14 @@ impl Profile {
     pub(super) fn encode(self) -> u8 {
         match self {
             Self::SvidV1 => 1,
+            Self::SvidV2 => 2,
         }
     }
 
     fn decode(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         match input.byte()? {
             1 => Ok(Self::SvidV1),
+            2 => Ok(Self::SvidV2),
             _ => Err(input.error()),
         }
     }

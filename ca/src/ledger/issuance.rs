@@ -20,8 +20,6 @@ use crate::{
     time::Time,
 };
 
-/// Certificates are valid from this long before their entry, for peers whose clocks are behind.
-const BACKDATE: Duration = Duration::from_mins(1);
 /// The shortest and the longest lifetime of a workload's certificate.
 const TTL_MIN: Duration = Duration::from_mins(1);
 const TTL_MAX: Duration = Duration::from_hours(366 * 24);
@@ -29,6 +27,16 @@ const TTL_MAX: Duration = Duration::from_hours(366 * 24);
 const NAMES_MAX: usize = 64;
 /// Longest public key, bytes of DER: RSA with 8192 bits takes 1070.
 const SPKI_BYTES_MAX: usize = 1100;
+
+impl Profile {
+    /// Certificates are valid from this long before their entry, for peers whose clocks are behind.
+    fn backdate(self) -> Duration {
+        match self {
+            Self::SvidV1 => Duration::from_mins(1),
+            Self::SvidV2 => Duration::from_mins(3),
+        }
+    }
+}
 
 impl Ledger {
     pub(super) fn check_issue(&self, issue: &Issue) -> Result<Accepted, CheckError> {
@@ -40,6 +48,9 @@ impl Ledger {
             return Ok(Accepted::Repeat(LedgerResponse::Issued(entry_number)));
         }
         self.check_caller(issue, time)?;
+        if issue.profile != Profile::SvidV1 {
+            self.check_lineage(issue)?;
+        }
         if self.is_key_revoked(&Sha256::digest(&issue.spki).into())? {
             return Err(Refusal::KeyRevoked.into());
         }
@@ -56,7 +67,10 @@ impl Ledger {
         let entry_number = EntryNumber::decode(&entry_number)?;
         let Some(record) = self.rows.get(&key::issued(entry_number))? else { return Ok(None) };
         let record = IssuedRecord::decode(&record)?;
-        let life = record.not_after.since(record.not_before);
+        let life = match issue.profile {
+            Profile::SvidV1 => record.not_after.since(record.not_before),
+            Profile::SvidV2 => record.not_after.since(record.not_before.plus(issue.profile.backdate())),
+        };
         let is_usable = record.not_after.since(time) > life / 2 && !self.is_revoked(&record.serial)?;
         Ok(is_usable.then_some(entry_number))
     }
@@ -103,12 +117,20 @@ impl Ledger {
                 record.token = matches!(issue.caller, Caller::TracedToken(_)).then(|| TokenId::of(hash));
                 self.rows.put(batch, key::token(hash), Token { used: true, ..token }.encode());
             }
-            Caller::Certificate(id, serial) => {
-                (record.labels, record.token) = self.token_of(serial)?;
-                self.put_own_app(batch, id, &record.labels);
+            Caller::Certificate(_, serial) => {
+                if let Some(parent) = self.with_serial(serial)? {
+                    record.labels = parent.labels;
+                    record.token = parent.token;
+                }
             }
-            Caller::Program(_) => self.put_own_app(batch, &issue.spiffe_id, &record.labels),
-            Caller::Svid(_) | Caller::Admin | Caller::Administrator(_) => {}
+            Caller::Program(_) | Caller::Svid(_) | Caller::Admin | Caller::Administrator(_) => {}
+        }
+        match (issue.profile, &issue.caller) {
+            (Profile::SvidV1, Caller::Certificate(..) | Caller::Program(_)) => {
+                self.put_own_app(batch, &issue.spiffe_id, &record.labels);
+            }
+            (Profile::SvidV1, _) => {}
+            (Profile::SvidV2, caller) => self.put_lineage(batch, caller, &mut record)?,
         }
         let entry_number = position.entry_number;
         let tbs_hash = record.tbs_hash();
@@ -122,8 +144,7 @@ impl Ledger {
 
 /// Builds the record of one certificate, with the exact bytes to be signed.
 fn build(signer: Signer, position: Position, issue: &Issue) -> IssuedRecord {
-    let Profile::SvidV1 = issue.profile;
-    let not_before = position.time.minus(BACKDATE);
+    let not_before = position.time.minus(issue.profile.backdate());
     let not_after = position.time.plus(ttl(issue)).min(signer.not_after);
     let tbs = profile::leaf_tbs(&Leaf {
         serial: &issue.serial,
@@ -150,6 +171,7 @@ fn build(signer: Signer, position: Position, issue: &Issue) -> IssuedRecord {
         tbs: tbs.into(),
         labels: Labels::new(),
         token: None,
+        lineage: None,
     }
 }
 
@@ -181,9 +203,9 @@ fn may_issue_for(by: &SpiffeId, id: &SpiffeId) -> bool {
 /// Identifies a request by caller, identity, names and public key, to recognize repetitions.
 fn request_id(issue: &Issue) -> RequestId {
     let mut writer = Writer::default();
-    writer.byte(issue.profile.encode());
+    // A repeated request may follow the end of a cluster's upgrade, with another profile and another kind of caller.
+    writer.byte(Profile::SvidV1.encode());
     match &issue.caller {
-        // A repeated request may follow the end of a cluster's upgrade.
         Caller::TracedToken(hash) => Caller::Token(*hash).encode(&mut writer),
         caller => caller.encode(&mut writer),
     }

@@ -29,6 +29,10 @@ impl Ledger {
             self.rows.delete(batch, invitation);
             self.rows.delete(batch, expiry.to_vec());
         }
+        for expiry in self.expired(key::PARENT_KEY_EXPIRY, time)? {
+            self.rows.delete(batch, key::after_time(&expiry).to_vec());
+            self.rows.delete(batch, expiry.to_vec());
+        }
         for expiry in self.expired(key::ISSUED_EXPIRY, time.minus(RECORD_GRACE))? {
             self.delete_issued(batch, EntryNumber::decode(key::after_time(&expiry))?)?;
             self.rows.delete(batch, expiry.to_vec());

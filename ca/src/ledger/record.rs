@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 use types::SpiffeId;
 
 use super::{
-    Labels, TokenId,
+    Labels, Lineage, TokenId,
     merkle::{Subtree, Tree},
 };
 use crate::{
@@ -17,6 +17,9 @@ use crate::{
 };
 
 pub(super) type RequestId = [u8; 32];
+
+/// Stands for a missing token in a row that has further fields.
+const NO_TOKEN: [u8; 16] = [0; 16];
 
 /// The number of a ledger entry, from 0; also the index of its leaf in the Merkle tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -74,6 +77,8 @@ pub struct IssuedRecord {
     /// The join token that it was issued for, or that a certificate before it was. Also `None` if it was issued before
     /// the members agreed on a cluster version.
     pub token: Option<TokenId>,
+    /// What it descends from. `None` for the first profile.
+    pub lineage: Option<Lineage>,
 }
 
 impl IssuedRecord {
@@ -88,11 +93,14 @@ impl IssuedRecord {
         out.array(&self.spki_hash).array(&self.request).array(issuer_key);
         out.time(self.not_before).time(self.not_after).bytes(&self.tbs).array(&self.tbs_hash());
         // The trailing fields are optional in the stored format.
-        if !self.labels.is_empty() || self.token.is_some() {
+        if !self.labels.is_empty() || self.token.is_some() || self.lineage.is_some() {
             out.labels(&self.labels);
         }
-        if let Some(token) = &self.token {
-            out.array(token.bytes());
+        if self.token.is_some() || self.lineage.is_some() {
+            out.array(&self.token.map_or(NO_TOKEN, |token| *token.bytes()));
+        }
+        if let Some(lineage) = &self.lineage {
+            lineage.write(&mut out);
         }
         out.finish()
     }
@@ -113,6 +121,7 @@ impl IssuedRecord {
             tbs: input.bytes()?,
             labels: Labels::new(),
             token: None,
+            lineage: None,
         };
         let hash: [u8; 32] = input.array()?;
         if hash != record.tbs_hash() {
@@ -123,6 +132,10 @@ impl IssuedRecord {
         }
         if !input.is_empty() {
             record.token = Some(TokenId::from_bytes(input.array()?));
+        }
+        if !input.is_empty() {
+            record.token = record.token.filter(|token| *token.bytes() != NO_TOKEN);
+            record.lineage = Some(Lineage::read(&mut input)?);
         }
         input.finish().map(|()| record)
     }
@@ -201,6 +214,9 @@ pub(super) mod key {
     /// Index of complete groups of hashes by expiry time.
     pub(in crate::ledger) const GROUP_EXPIRY: u8 = b'w';
     pub(in crate::ledger) const REVOKED: u8 = b'c';
+    /// The keys of certificates that have descendants, and their index by expiry time.
+    pub(in crate::ledger) const PARENT_KEY: u8 = b'p';
+    pub(in crate::ledger) const PARENT_KEY_EXPIRY: u8 = b'q';
 
     fn join(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
         [&[kind], &parts.concat()[..]].concat()
@@ -231,6 +247,15 @@ pub(super) mod key {
     /// A revoked certificate.
     pub(in crate::ledger) fn revoked(serial: &Serial) -> Vec<u8> {
         join(REVOKED, &[serial])
+    }
+
+    pub(in crate::ledger) fn parent_key(hash: &[u8; 32], serial: &Serial) -> Vec<u8> {
+        join(PARENT_KEY, &[hash, serial])
+    }
+
+    /// `row`: the result of [`parent_key`].
+    pub(in crate::ledger) fn parent_key_expiry(expires: Time, row: &[u8]) -> Vec<u8> {
+        join(PARENT_KEY_EXPIRY, &[&expires.get().to_be_bytes(), row])
     }
 
     /// A revoked public key.

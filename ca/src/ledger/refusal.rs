@@ -79,6 +79,12 @@ pub enum Refusal {
          give it to the proxy"
     )]
     CertificateRevoked,
+    /// The certificate was handed to a program, by an administrator or by a proxy's Workload API.
+    #[error(
+        "this certificate does not renew itself: get the next one as this one was obtained, by 'meshstore identity issue' \
+         or from the Workload API"
+    )]
+    NotRenewable,
     /// The public key was revoked. It never gets a certificate again.
     #[error("the key was revoked: generate a new one")]
     KeyRevoked,

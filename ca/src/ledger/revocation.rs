@@ -2,6 +2,7 @@
 //!
 //! - An entry revokes all certificates that match it and are valid then. Later ones are valid: a revoked workload comes back by
 //!   a new join token.
+//! - The descendants of a matching certificate match, too, also if that has expired: see [`lineage`].
 //! - The unused join tokens of a revoked identity are deleted, so that only a later one brings it back.
 //! - A revoked key never gets a certificate again.
 //! - A revoked certificate proves nothing to the ledger: it cannot be renewed.
@@ -16,6 +17,7 @@ use types::SpiffeId;
 
 use super::{
     CheckError, Ledger, LedgerError, LedgerResponse, LedgerView, Refusal, SPACE, TokenId, is_server,
+    lineage::{self, Ancestor},
     record::{EntryNumber, IssuedRecord, Token, key},
     rows::Rows,
 };
@@ -49,7 +51,7 @@ pub struct Revoke {
     pub searched: EntryNumber,
 }
 
-/// Which certificates are revoked.
+/// Which certificates are revoked, each with its descendants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RevocationTarget {
     /// Those of an identity.
@@ -63,9 +65,13 @@ pub enum RevocationTarget {
 }
 
 impl RevocationTarget {
-    fn matches(&self, record: &IssuedRecord) -> bool {
+    /// `ancestors`: see [`lineage::ancestors`].
+    fn matches(&self, record: &IssuedRecord, ancestors: &[Ancestor]) -> bool {
+        if ancestors.iter().any(|ancestor| record.descends_from(ancestor)) {
+            return true;
+        }
         match self {
-            Self::Identity(id) => record.spiffe_id == *id,
+            Self::Identity(id) => record.spiffe_id == *id || record.sponsors().iter().any(|one| one.spiffe_id == *id),
             Self::Serial(serial) => record.serial == *serial,
             Self::Key(hash) => record.spki_hash == *hash,
             Self::Token(id) => record.token == Some(*id),
@@ -200,6 +206,7 @@ impl LedgerView {
         let engine = self.engine();
         let mut found = Vec::new();
         let end = EntryNumber::new(super::view::head(&engine)?.tree.size());
+        let ancestors = lineage::ancestors(&Rows::new(engine.clone()), target)?;
         let mut cursor = engine.cursor(SPACE)?;
         cursor.seek(&[key::ISSUED]);
         while let Some((_, row)) = cursor.entry().filter(|(found, _)| found[0] == key::ISSUED) {
@@ -207,7 +214,7 @@ impl LedgerView {
             if found.len() == FOUND_MAX {
                 return Ok((found, record.entry_number));
             }
-            if record.entry_number < end && target.matches(&record) {
+            if record.entry_number < end && target.matches(&record, &ancestors) {
                 found.push(record.entry_number);
             }
             cursor.next();
@@ -239,9 +246,11 @@ impl Ledger {
     /// The valid certificates that the command revokes.
     fn matching(&self, revoke: &Revoke, time: Time) -> Result<Vec<IssuedRecord>, LedgerError> {
         let mut matching = Vec::new();
+        let ancestors = lineage::ancestors(&self.rows, &revoke.target)?;
         let mut add = |row: Option<Bytes>| {
             let record = row.as_deref().map(IssuedRecord::decode).transpose()?;
-            matching.extend(record.filter(|record| record.not_after > time && revoke.target.matches(record)));
+            matching
+                .extend(record.filter(|record| record.not_after > time && revoke.target.matches(record, &ancestors)));
             Ok::<_, LedgerError>(())
         };
         for entry in revoke.found.iter().filter(|entry| **entry < revoke.searched) {

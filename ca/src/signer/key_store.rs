@@ -38,7 +38,7 @@ const DAY: Duration = Duration::from_hours(24);
 /// starts.
 const LIFE: Duration = DAY.saturating_mul(3650);
 /// The certificates are valid from this long before their creation, for peers whose clocks are behind.
-const BACKDATE: Duration = Duration::from_mins(1);
+const BACKDATE: Duration = Duration::from_mins(3);
 
 const ROOT_KEY: &str = "root.key.sealed";
 const ISSUING_KEY: &str = "issuing.key.sealed";

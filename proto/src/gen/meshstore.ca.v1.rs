@@ -35,8 +35,8 @@ pub struct CreateJoinTokenRequest {
     /// Seconds until the token expires; 0 means one hour.
     #[prost(int64, tag = "3")]
     pub ttl_seconds: i64,
-    /// Labels that a workload with the token must have. Other labels are free, but for `app`: without a value here, it cannot be
-    /// that of another service account.
+    /// Labels that a workload with the token must have. Besides these it may have only `app=SERVICE_ACCOUNT`, `version` and
+    /// its locality.
     #[prost(map = "string, string", tag = "4")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -154,7 +154,7 @@ pub mod revoke_request {
         /// All certificates of an identity, and its unused join tokens: a SPIFFE ID, or NAMESPACE/SERVICE_ACCOUNT.
         #[prost(string, tag = "1")]
         Identity(::prost::alloc::string::String),
-        /// The certificate with this serial number, 16 bytes.
+        /// The certificate with this serial number, 16 bytes. Each target includes the descendants of its certificates.
         #[prost(bytes, tag = "2")]
         Serial(::prost::bytes::Bytes),
         /// All certificates of a public key, which never gets one again: the SHA-256 hash of its SubjectPublicKeyInfo.
@@ -253,6 +253,9 @@ pub struct IssuedCertificate {
     /// The administrator who revoked it, and the reason. Empty if it is valid.
     #[prost(string, tag = "11")]
     pub revoked: ::prost::alloc::string::String,
+    /// The joined host that it descends from; empty if there is none.
+    #[prost(string, tag = "12")]
+    pub host: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListIssuedResponse {

@@ -73,7 +73,7 @@ fn a_revoked_identity_comes_back_by_a_later_token_only() {
 }
 
 #[test]
-fn a_certificate_is_revoked_by_its_serial_number_alone() {
+fn a_certificate_of_the_first_profile_is_revoked_alone() {
     let (log, view) = with_two();
     let target = RevocationTarget::Serial(serial(1));
     assert_eq!(revoke(&log, &view, target.clone()), revoked(1, 0));

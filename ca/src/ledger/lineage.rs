@@ -1,0 +1,243 @@
+//! What each certificate descends from, so that a revocation covers the descendants.
+//!
+//! - A renewal has the first half of the serial number of the certificate that it renews. So a serial number names its
+//!   *family* for ever, without a row for each expired ancestor, and no number of renewals leaves the family.
+//! - A certificate that a host or a proxy obtains for a program starts a new family. Its record names the *sponsor*, and the
+//!   sponsor's sponsors. Renewals inherit them, and the join token.
+//! - The descendants of a certificate are the later ones of its family, and all that these or itself have sponsored. A family
+//!   has branches only if two parties hold one key. Then the later certificates of both count.
+//! - The key of a certificate with descendants is remembered for [`KEY_LIFETIMES`] times its lifetime. So the rate limit that
+//!   bounds the records bounds these rows, too.
+
+use bytes::Bytes;
+use engine::Batch;
+use types::SpiffeId;
+
+use super::{
+    Caller, CheckError, EntryNumber, Issue, IssuedRecord, Ledger, LedgerError, LedgerView, RECORD_GRACE, Refusal,
+    RevocationTarget, SPACE, is_system, record::key, rows::Rows,
+};
+use crate::{
+    codec::{DecodeError, Reader, Writer},
+    profile::Serial,
+};
+
+/// The bytes of a serial number that a renewal keeps. The other 64 bits are random.
+const FAMILY_BYTES: usize = 8;
+/// Most sponsors of a certificate. A host, a proxy on it and that proxy's program need two.
+const SPONSORS_MAX: usize = 4;
+/// See the module.
+const KEY_LIFETIMES: u32 = 30;
+/// Most certificates of one key whose descendants a revocation finds. Our proxies use each key once.
+const KEY_USES_MAX: usize = 1000;
+
+/// The ancestry of a certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Lineage {
+    /// The certificate that authenticated the request.
+    pub parent: Option<[u8; 16]>,
+    /// The host or proxy that obtained the family's first certificate, after its own sponsors.
+    pub sponsors: Vec<Sponsor>,
+    /// Whether the certificate can renew itself.
+    pub is_renewable: bool,
+}
+
+/// The certificate of a host or proxy that has obtained another one for a program.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sponsor {
+    /// Its identity.
+    pub spiffe_id: SpiffeId,
+    serial: Serial,
+    entry_number: EntryNumber,
+}
+
+impl Lineage {
+    pub(super) fn write(&self, out: &mut Writer) {
+        // No serial number is zero.
+        out.array(&self.parent.unwrap_or_default()).byte(self.is_renewable.into());
+        out.list(&self.sponsors, |out, sponsor| {
+            out.text(&sponsor.spiffe_id).array(&sponsor.serial).u64(sponsor.entry_number.get());
+        });
+    }
+
+    pub(super) fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let parent = Some(input.array()?).filter(|parent| *parent != Serial::default());
+        let is_renewable = input.flag()?;
+        let sponsors = input.list(|input| {
+            Ok(Sponsor {
+                spiffe_id: input.spiffe_id()?,
+                serial: input.array()?,
+                entry_number: EntryNumber::new(input.u64()?),
+            })
+        })?;
+        Ok(Self { parent, sponsors, is_renewable })
+    }
+}
+
+impl IssuedRecord {
+    /// See [`Lineage::sponsors`].
+    pub fn sponsors(&self) -> &[Sponsor] {
+        self.lineage.as_ref().map_or(&[], |lineage| &lineage.sponsors)
+    }
+
+    /// The joined host that it belongs to or descends from.
+    pub fn host(&self) -> Option<&SpiffeId> {
+        let first = self.sponsors().first().map_or(&self.spiffe_id, |sponsor| &sponsor.spiffe_id);
+        first.host().map(|_| first)
+    }
+
+    /// The host that obtained it by a `HostGrant`, without a proxy in between.
+    pub fn granted_to(&self) -> Option<&SpiffeId> {
+        self.host().filter(|_| self.sponsors().len() == 1)
+    }
+
+    /// Whether it is the ancestor, or descends from it.
+    pub(super) fn descends_from(&self, ancestor: &Ancestor) -> bool {
+        let follows = |serial: &Serial, entry| same_family(serial, &ancestor.serial) && entry >= ancestor.entry_number;
+        // Earlier profiles have no families, and their entries must apply as they always did.
+        self.lineage.is_some()
+            && (follows(&self.serial, self.entry_number)
+                || self.sponsors().iter().any(|sponsor| follows(&sponsor.serial, sponsor.entry_number)))
+    }
+}
+
+/// A certificate whose descendants are revoked.
+pub(super) struct Ancestor {
+    serial: Serial,
+    /// 0 if its record is deleted. Then its whole family counts.
+    entry_number: EntryNumber,
+}
+
+/// The certificates that `target` names by serial number or key. Descendants carry identities and tokens themselves.
+pub(super) fn ancestors(rows: &Rows, target: &RevocationTarget) -> Result<Vec<Ancestor>, LedgerError> {
+    let ancestor = |serial: Serial, row: &[u8]| {
+        let entry_number = rows.get(row)?.as_deref().map(EntryNumber::decode).transpose()?;
+        Ok(Ancestor { serial, entry_number: entry_number.unwrap_or(EntryNumber::new(0)) })
+    };
+    match target {
+        RevocationTarget::Serial(serial) => Ok(vec![ancestor(*serial, &key::serial(serial))?]),
+        RevocationTarget::Key(hash) => {
+            let uses =
+                rows.keys(&key::parent_key(hash, &[0; 16]), &key::parent_key(hash, &[0xff; 16]), KEY_USES_MAX)?;
+            let of_row = |row: &Bytes| ancestor(*row.last_chunk().ok_or(DecodeError("key of a parent"))?, row);
+            uses.iter().map(of_row).collect()
+        }
+        RevocationTarget::Identity(_) | RevocationTarget::Token(_) => Ok(Vec::new()),
+    }
+}
+
+/// The serial number for a renewal of `parent`, from a random one.
+pub(crate) fn in_family_of(parent: &Serial, mut random: Serial) -> Serial {
+    random[..FAMILY_BYTES].copy_from_slice(&parent[..FAMILY_BYTES]);
+    random
+}
+
+fn same_family(one: &Serial, other: &Serial) -> bool {
+    one[..FAMILY_BYTES] == other[..FAMILY_BYTES]
+}
+
+impl Caller {
+    /// The serial number of the certificate that the new one descends from.
+    fn parent(&self) -> Option<&Serial> {
+        match self {
+            Self::Certificate(_, serial) => Some(serial),
+            Self::Program(program) => Some(&program.serial),
+            Self::Token(_) | Self::TracedToken(_) | Self::Svid(_) | Self::Admin | Self::Administrator(_) => None,
+        }
+    }
+}
+
+impl Ledger {
+    /// Checks that the caller's certificate may have this descendant.
+    pub(super) fn check_lineage(&self, issue: &Issue) -> Result<(), CheckError> {
+        let Some(serial) = issue.caller.parent() else { return Ok(()) };
+        if self.is_revoked(serial)? {
+            return Err(Refusal::CertificateRevoked.into());
+        }
+        let lineage = self.with_serial(serial)?.and_then(|parent| parent.lineage);
+        let refusal = match (&issue.caller, lineage) {
+            (Caller::Certificate(..), _) if !same_family(serial, &issue.serial) => Refusal::Malformed("serial"),
+            (Caller::Certificate(..), Some(lineage)) if !lineage.is_renewable => Refusal::NotRenewable,
+            (Caller::Program(_), Some(lineage)) if lineage.sponsors.len() >= SPONSORS_MAX => {
+                Refusal::IdentityNotAllowed(issue.spiffe_id.clone())
+            }
+            _ => return Ok(()),
+        };
+        Err(refusal.into())
+    }
+
+    /// Gives the new record its lineage, and remembers the key of its parent.
+    pub(super) fn put_lineage(
+        &mut self,
+        batch: &mut Batch,
+        caller: &Caller,
+        record: &mut IssuedRecord,
+    ) -> Result<(), LedgerError> {
+        // A restored ledger may lack the parent.
+        let parent = caller.parent().map(|serial| self.with_serial(serial)).transpose()?.flatten();
+        let mut sponsors = Vec::new();
+        if let Some(parent) = &parent {
+            sponsors.extend_from_slice(parent.sponsors());
+            record.token = parent.token;
+            let kept = parent.not_after.since(parent.not_before) * KEY_LIFETIMES + RECORD_GRACE;
+            let row = key::parent_key(&parent.spki_hash, &parent.serial);
+            self.rows.put(batch, key::parent_key_expiry(parent.not_after.plus(kept), &row), Bytes::new());
+            self.rows.put(batch, row, parent.entry_number.encode());
+        }
+        let is_renewable = match caller {
+            Caller::Program(program) => {
+                let entry_number = parent.map_or(record.entry_number, |parent| parent.entry_number);
+                sponsors.push(Sponsor { spiffe_id: program.proxy.clone(), serial: program.serial, entry_number });
+                // A proxy attests its program again for each certificate.
+                program.proxy.host().is_some()
+            }
+            Caller::Administrator(_) => is_system(&record.spiffe_id),
+            Caller::Token(_) | Caller::TracedToken(_) | Caller::Svid(_) | Caller::Certificate(..) | Caller::Admin => {
+                true
+            }
+        };
+        record.lineage = Some(Lineage { parent: caller.parent().copied(), sponsors, is_renewable });
+        Ok(())
+    }
+
+    pub(super) fn with_serial(&self, serial: &Serial) -> Result<Option<IssuedRecord>, LedgerError> {
+        record_of(&self.rows, serial)
+    }
+}
+
+impl LedgerView {
+    /// The record of the certificate with this serial number, unless it was deleted after the certificate expired.
+    ///
+    /// # Errors
+    /// [`LedgerError`] if the ledger cannot be read.
+    pub fn record(&self, serial: &[u8; 16]) -> Result<Option<IssuedRecord>, LedgerError> {
+        record_of(&Rows::new(self.engine()), serial)
+    }
+
+    /// The valid certificates of joined hosts, and those that descend from them. Reads the whole ledger.
+    pub(crate) fn of_hosts(&self) -> Result<Vec<IssuedRecord>, LedgerError> {
+        let now = self.time()?;
+        let engine = self.engine();
+        let mut found = Vec::new();
+        let mut cursor = engine.cursor(SPACE)?;
+        cursor.seek(&[key::ISSUED]);
+        while let Some((_, row)) = cursor.entry().filter(|(found, _)| found[0] == key::ISSUED) {
+            let record = IssuedRecord::decode(row)?;
+            if record.host().is_some() && record.not_after > now && self.revocation(&record.serial)?.is_none() {
+                found.push(record);
+            }
+            cursor.next();
+        }
+        cursor.status()?;
+        Ok(found)
+    }
+}
+
+fn record_of(rows: &Rows, serial: &Serial) -> Result<Option<IssuedRecord>, LedgerError> {
+    let Some(entry_number) = rows.get(&key::serial(serial))? else { return Ok(None) };
+    let row = rows.get(&key::issued(EntryNumber::decode(&entry_number)?))?;
+    Ok(row.as_deref().map(IssuedRecord::decode).transpose()?)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,111 @@
+use sha2::{Digest, Sha256};
+
+use super::*;
+use crate::{
+    ledger::{
+        LedgerCommand, LedgerResponse, Outcome, Profile, Program, Revoke,
+        tests::{ledger_with_ca, order, wait_until},
+    },
+    testing::{START, TestLog, id, spki},
+};
+
+/// A certificate: its identity and its serial number.
+type Held = (SpiffeId, Serial);
+
+struct Fixture {
+    log: TestLog,
+    view: LedgerView,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let (log, view) = ledger_with_ca();
+        Self { log, view }
+    }
+
+    /// A certificate for an hour, for the key `number`.
+    fn issue(&self, caller: Caller, spiffe_id: SpiffeId, number: u8) -> Result<Held, Refusal> {
+        let serial = match &caller {
+            Caller::Certificate(_, parent) => in_family_of(parent, [number; 16]),
+            _ => [number; 16],
+        };
+        let order = order(caller, number, self.view.time().unwrap().get());
+        let issue =
+            Issue { profile: Profile::SvidV2, spiffe_id: spiffe_id.clone(), serial, ttl_seconds: 3600, ..order };
+        self.log.apply_one(LedgerCommand::Issue(issue)).map(|_| (spiffe_id, serial))
+    }
+
+    fn renew(&self, (id, serial): &Held, number: u8) -> Result<Held, Refusal> {
+        self.issue(Caller::Certificate(id.clone(), *serial), id.clone(), number)
+    }
+
+    fn sponsor(&self, (proxy, serial): &Held, number: u8) -> Result<Held, Refusal> {
+        let program = Program { proxy: proxy.clone(), serial: *serial, entry: String::new(), selectors: Vec::new() };
+        self.issue(Caller::Program(program), id("default", "web"), number)
+    }
+
+    fn revoke(&self, target: RevocationTarget) -> Outcome {
+        let (found, searched) = self.view.find(&target).unwrap();
+        let time = self.view.time().unwrap();
+        let revoke = Revoke { time, target, reason: String::new(), administrator: String::new(), found, searched };
+        self.log.apply_one(LedgerCommand::Revoke(revoke))
+    }
+
+    fn is_revoked(&self, (_, serial): &Held) -> bool {
+        self.view.revocation(serial).unwrap().is_some()
+    }
+}
+
+#[test]
+fn descendants_are_revoked_after_their_ancestor_is_pruned() {
+    for by_key in [false, true] {
+        let ca = Fixture::new();
+        let first = ca.issue(Caller::Admin, id("default", "web"), 1).unwrap();
+        let stolen = ca.renew(&first, 2).unwrap();
+        let mut last = stolen.clone();
+        for number in 3..20 {
+            wait_until(&ca.log, START + u64::from(number - 2) * 1800);
+            last = ca.renew(&last, number).unwrap();
+        }
+        let other = ca.issue(Caller::Admin, id("default", "web"), 30).unwrap();
+        assert_eq!(ca.view.record(&stolen.1).unwrap(), None);
+        let key = RevocationTarget::Key(Sha256::digest(spki(2)).into());
+        ca.revoke(if by_key { key } else { RevocationTarget::Serial(stolen.1) }).unwrap();
+        assert!(ca.is_revoked(&last) && !ca.is_revoked(&other), "by_key={by_key}");
+        assert_eq!(ca.renew(&last, 31), Err(Refusal::CertificateRevoked));
+
+        wait_until(&ca.log, START + 60 * 3600);
+        let remembered = [key::PARENT_KEY, key::PARENT_KEY_EXPIRY];
+        assert!(!ca.log.rows().iter().any(|(row, _)| remembered.contains(&row[0])));
+    }
+}
+
+#[test]
+fn a_host_is_revoked_with_its_programs_and_no_others() {
+    let ca = Fixture::new();
+    let host = ca.issue(Caller::Admin, id("meshstore-hosts", "one"), 1).unwrap();
+    let other = ca.issue(Caller::Admin, id("meshstore-hosts", "two"), 2).unwrap();
+    let earlier = ca.sponsor(&host, 3).unwrap();
+    let renewed_host = ca.renew(&host, 4).unwrap();
+    let later = ca.renew(&ca.sponsor(&renewed_host, 5).unwrap(), 6).unwrap();
+    let nested = ca.sponsor(&later, 7).unwrap();
+    let elsewhere = ca.sponsor(&other, 8).unwrap();
+    assert_eq!(ca.view.record(&nested.1).unwrap().unwrap().host(), Some(&host.0));
+
+    let revoked = |certificates| Ok(LedgerResponse::Revoked { certificates, tokens: 0 });
+    assert_eq!(ca.revoke(RevocationTarget::Serial(renewed_host.1)), revoked(4));
+    assert!(ca.is_revoked(&nested) && !ca.is_revoked(&earlier));
+    assert_eq!(ca.revoke(RevocationTarget::Identity(host.0.clone())), revoked(2));
+    assert!(ca.is_revoked(&earlier) && !ca.is_revoked(&elsewhere));
+    assert_eq!(ca.sponsor(&host, 9), Err(Refusal::CertificateRevoked));
+}
+
+#[test]
+fn a_certificate_that_was_handed_out_does_not_renew_itself() {
+    let ca = Fixture::new();
+    let admin = || Caller::Administrator(id("meshstore-system", "admin"));
+    let issued = ca.issue(admin(), id("default", "web"), 1).unwrap();
+    assert_eq!(ca.renew(&issued, 2), Err(Refusal::NotRenewable));
+    assert_eq!(ca.renew(&ca.sponsor(&issued, 3).unwrap(), 4), Err(Refusal::NotRenewable));
+    ca.renew(&ca.issue(admin(), id("meshstore-system", "admin-ann"), 5).unwrap(), 6).unwrap();
+}
