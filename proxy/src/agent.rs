@@ -19,7 +19,7 @@ use crate::{
     error::{ProxyError, cannot},
     health::HealthChecker,
     identity::Identity,
-    register::Registration,
+    register::{Registration, refusal},
     servers::{Links, Servers, keep_connected},
     settings::Config,
     state_dir::StateDir,
@@ -76,6 +76,14 @@ impl Agent {
                 cause.lock().get_or_insert(error.into());
             });
         }
+        let refused = refusal(config.clone(), links.clone());
+        tasks.spawn("admission", {
+            let cause = cause.clone();
+            async move {
+                let status = refused.await;
+                cause.lock().get_or_insert(ProxyError::Unbound(Box::new(status)));
+            }
+        });
         let serving = config.supervisor.group(stop.child_token());
         Ok(Self { config: config.clone(), dir: dir.clone(), servers, links, serving, registration: None, cause })
     }

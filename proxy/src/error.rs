@@ -40,6 +40,9 @@ pub enum ProxyError {
     /// The server does not register the workload, and another attempt cannot succeed.
     #[error("the server refused to register the workload: {}", .0.message())]
     Registration(Box<Status>),
+    /// No administrator has bound the labels or the role of the proxy to its identity.
+    #[error("the server refused this proxy: {}", .0.message())]
+    Unbound(Box<Status>),
     /// The Envoy that runs in place of our data plane has exited.
     #[error("Envoy has exited: {0}")]
     EnvoyExited(ExitStatus),

@@ -70,5 +70,5 @@ pub use run::run;
 pub use servers::ServersUnreachable;
 pub use settings::{
     AccessLogTarget, Capture, Config, HealthCheck, InboundPort, InvalidHealthCheck, InvalidServerAddress, JoinToken,
-    Limits, Program, Role, ServerAddress, SocketRequest, TcpOutbound,
+    Limits, Program, Role, ServerAddress, SocketRequest, TcpOutbound, TokenSource,
 };

@@ -18,7 +18,7 @@ use std::{
 
 use futures_util::stream;
 use proto::mesh::{
-    KeepAlive, Leave, RegisterRequest, RegisterResponse, Workload, register_request::Request,
+    KeepAlive, Leave, ProbesRequest, RegisterRequest, RegisterResponse, Workload, register_request::Request,
     workloads_client::WorkloadsClient,
 };
 use tasks::Backoff;
@@ -194,6 +194,20 @@ impl Registration {
         };
         tracing::info!("workload deregistered");
         Ok(StreamOutcome::Left(revision))
+    }
+}
+
+/// Returns only if the server refuses the proxy's labels or role. It then gets no configuration either, so it would wait for
+/// ever.
+pub(crate) async fn refusal(config: Config, mut links: Links) -> Status {
+    let mut backoff = BACKOFF;
+    loop {
+        let mut api = WorkloadsClient::new(links.next().await.channel);
+        match api.probes(ProbesRequest { labels: labels(&config) }).await.map(drop) {
+            Err(status) if status.code() == Code::PermissionDenied => return status,
+            Err(status) if status.code() != Code::Unimplemented => backoff.sleep().await,
+            _ => return std::future::pending().await,
+        }
     }
 }
 

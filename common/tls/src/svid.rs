@@ -27,9 +27,16 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// The middle of the validity, when a certificate should be renewed.
+    /// The time from its issuance to its expiry. The mesh's CA backdates a certificate by up to three minutes, for clock
+    /// skew, and issues none for less than a minute.
+    pub fn lifetime(&self) -> Duration {
+        let whole = self.not_after.duration_since(self.not_before).unwrap_or_default();
+        whole.saturating_sub(Duration::from_mins(3)).max(whole.min(Duration::from_mins(1)))
+    }
+
+    /// The middle of its lifetime, when a certificate should be renewed.
     pub fn half_life(&self) -> SystemTime {
-        self.not_before + self.not_after.duration_since(self.not_before).unwrap_or_default() / 2
+        self.not_after - self.lifetime() / 2
     }
 }
 
@@ -71,6 +78,11 @@ impl Svid {
     /// The SPIFFE ID.
     pub fn id(&self) -> &SpiffeId {
         &self.id
+    }
+
+    /// The serial number of the leaf, if it has the 16 bytes of the mesh's own certificates.
+    pub fn serial(&self) -> Option<[u8; 16]> {
+        peer::serial(self.chain())
     }
 
     /// The validity of the leaf.

@@ -45,11 +45,15 @@ pub enum Expect {
     OwnTrustDomainOr(Namespace, ServiceAccount),
     /// These only; none, if the list is empty.
     OneOf(Vec<SpiffeId>),
+    /// The workloads among these: no host, administrator or other identity of [`types::RESERVED_NAMESPACES`].
+    Workloads(Box<Expect>),
 }
 
 impl Expect {
     fn check(&self, found: SpiffeId, bundles: &TrustBundles) -> Result<(), PeerError> {
         match self {
+            Self::Workloads(_) if found.is_reserved() => Err(PeerError::Unexpected(found)),
+            Self::Workloads(among) => among.check(found, bundles),
             Self::OneOf(ids) if !ids.contains(&found) => Err(PeerError::Unexpected(found)),
             Self::OwnTrustDomainOr(namespace, account) if found.account() == Some((namespace, account)) => Ok(()),
             Self::OwnTrustDomain | Self::OwnTrustDomainOr(..)

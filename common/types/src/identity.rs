@@ -11,6 +11,8 @@ use std::{fmt, str::FromStr};
 pub const SYSTEM_NAMESPACE: &str = "meshstore-system";
 /// The namespace of the identities of hosts that have joined the mesh.
 pub const HOSTS_NAMESPACE: &str = "meshstore-hosts";
+/// The namespaces whose identities are for the mesh port only. They cannot call workloads.
+pub const RESERVED_NAMESPACES: [&str; 2] = [HOSTS_NAMESPACE, SYSTEM_NAMESPACE];
 
 /// Longest SPIFFE ID, bytes. Source: SPIFFE-ID, section 2.3.
 const SPIFFE_ID_BYTES_MAX: usize = 2048;
@@ -195,6 +197,11 @@ impl SpiffeId {
     /// The identity that all servers of a mesh present to proxies and administrators.
     pub fn server(trust_domain: TrustDomain) -> Self {
         Self::new(trust_domain, Namespace::system(), ServiceAccount::server())
+    }
+
+    /// Whether its namespace is one of [`RESERVED_NAMESPACES`].
+    pub fn is_reserved(&self) -> bool {
+        self.account().is_some_and(|(namespace, _)| RESERVED_NAMESPACES.contains(&namespace.as_str()))
     }
 
     /// The name of the host, if this is the identity of one.

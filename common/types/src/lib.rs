@@ -28,8 +28,8 @@ pub use date::rfc3339;
 pub use duration::{DurationError, parse_duration, rounded_duration, show_duration};
 pub use durations::{Durations, DurationsCounted};
 pub use identity::{
-    ClusterDomain, HOSTS_NAMESPACE, IdentityError, Namespace, SYSTEM_NAMESPACE, ServiceAccount, SpiffeId, TrustDomain,
-    is_dns_name,
+    ClusterDomain, HOSTS_NAMESPACE, IdentityError, Namespace, RESERVED_NAMESPACES, SYSTEM_NAMESPACE, ServiceAccount,
+    SpiffeId, TrustDomain, is_dns_name,
 };
 pub use key_range::KeyRange;
 pub use limits::{Limit, LimitError, LimitValue, Limits, limit_name};

@@ -6,6 +6,9 @@
 //!
 //! - The proxy generates the private key. The key is never sent or logged.
 //! - Renewal starts at half of the certificate's lifetime: see [`schedule`].
+//! - Each attempt chooses its proof: the certificate; once that has expired, the host's credentials, else a new token of
+//!   the [`TokenSource`](crate::TokenSource), else an unused token. With none left, the proxy exits.
+//! - A revoked certificate is replaced only by a token that an administrator gives to the proxy.
 //! - With a valid certificate on disk, the proxy starts without a token and without the server.
 //! - The state directory of another workload or of another mesh is rejected, and not changed.
 //! - A proxy whose token is rejected exits, since no further attempt can succeed. It keeps its first key until it has a
@@ -30,10 +33,10 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use tonic::Code;
 use types::SpiffeId;
 
-use self::request::Issued;
+use self::request::{Issued, request_in_place_of};
 use crate::{
     servers::{Servers, ServersUnreachable},
-    settings::Config,
+    settings::{Config, JoinToken},
     state_dir::StateDir,
     telemetry::Gauges,
 };
@@ -50,7 +53,7 @@ pub(crate) const IDENTITY_FILE: &str = "identity.pem";
 /// The key of the first certificate, PEM, until that has arrived.
 const FIRST_KEY_FILE: &str = "first.key";
 /// The longest wait between attempts.
-const WAIT_MAX: Duration = Duration::from_mins(1);
+const WAIT_MAX: Duration = Duration::from_secs(15);
 /// The waits between attempts.
 pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), WAIT_MAX);
 /// Within this time, all workloads replace the certificates of a previous CA.
@@ -119,6 +122,17 @@ pub enum IdentityError {
     /// The certificate was revoked while the proxy ran.
     #[error("the certificate of this program was revoked")]
     Revoked,
+    /// The certificate has expired, and nothing else proves the identity.
+    #[error("the certificate of this proxy expired at {}, and it cannot get another: {cause}", types::rfc3339(*.at))]
+    Expired {
+        /// When it expired.
+        at: SystemTime,
+        /// Why the last proof has failed.
+        cause: Box<IdentityError>,
+    },
+    /// The host's certificate was revoked.
+    #[error("this host was removed from the mesh: it needs a new invitation, by 'meshstore host invite'")]
+    HostRemoved,
     /// The host's certificate was not renewed in time.
     #[error("the certificate of this host has expired, because no program has run here for weeks")]
     HostExpired,
@@ -136,6 +150,17 @@ pub enum IdentityError {
     /// The CA's response holds no certificate chain.
     #[error("the CA's response holds no certificate chain")]
     Empty,
+}
+
+impl IdentityError {
+    /// Whether another attempt with the same proof cannot succeed.
+    fn is_permanent(&self) -> bool {
+        match self {
+            Self::Rejected(status) => matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied),
+            Self::NoToken { .. } | Self::TokenRejected { .. } | Self::HostExpired | Self::HostRemoved => true,
+            _ => false,
+        }
+    }
 }
 
 impl From<tonic::Status> for IdentityError {
@@ -199,15 +224,7 @@ impl Identity {
         if self.credentials.svid().is_some() {
             return Ok(());
         }
-        if let Some(host) = &self.config.host {
-            let servers = Servers::load(&servers.all(), host, self.dir.clone())?;
-            return self.obtain(&servers, &new_key()?, Proof::Program(&[]), gauges).await;
-        }
-        let Some(token) = &self.config.token else {
-            return Err(IdentityError::NoToken { dir: self.dir.path().to_owned(), id: Box::new(self.id()) });
-        };
-        let key = self.first_key()?;
-        self.obtain(servers, &key, Proof::Token(token), gauges).await?;
+        self.obtain(servers, &self.first_key()?, gauges).await?;
         Ok(self.dir.remove(FIRST_KEY_FILE)?)
     }
 
@@ -225,7 +242,7 @@ impl Identity {
     /// Renews the certificate at half of its lifetime, and when another CA issues.
     ///
     /// # Errors
-    /// [`IdentityError`] if the certificate was revoked, and the join token brings no other.
+    /// [`IdentityError`] if the certificate was revoked or has expired, and no proof brings another.
     pub(crate) async fn renew(self, servers: &Servers, gauges: &Gauges) -> Result<Infallible, IdentityError> {
         let mut schedule = Schedule::saved(self.validity()?, SystemTime::now());
         let mut is_warned = false;
@@ -240,21 +257,12 @@ impl Identity {
                 () = schedule.due() => {}
                 root = self.other_ca(replaced_for.as_ref()) => replaced_for = Some(root),
             }
-            // An expired certificate proves nothing. A join token that was not used yet still does.
-            let expired = self.credentials.svid().is_none_or(|svid| svid.validity().not_after <= SystemTime::now());
-            let proof = self.config.token.as_ref().filter(|_| expired).map_or(Proof::Certificate, Proof::Token);
-            let renewed = match new_key() {
-                Ok(key) => self.obtain(servers, &key, proof, gauges).await,
-                Err(error) => Err(error.into()),
-            };
-
-            if let Err(error) = renewed {
-                if self.credentials.is_revoked() {
-                    continue;
+            match self.obtain(servers, &new_key()?, gauges).await {
+                Ok(()) => {}
+                Err(_) if self.credentials.is_revoked() => continue,
+                Err(error) => {
+                    return Err(IdentityError::Expired { at: self.validity()?.not_after, cause: error.into() });
                 }
-                tracing::error!(%error, "cannot renew the certificate");
-                tokio::time::sleep(WAIT_MAX).await;
-                continue;
             }
             schedule = Schedule::arrived(self.validity()?, SystemTime::now(), Instant::now(), Some(&schedule));
             if schedule.is_clock_ahead() && !std::mem::replace(&mut is_warned, true) {
@@ -297,8 +305,8 @@ impl Identity {
         // The servers reject a connection that presents it.
         self.credentials.forget_svid();
         self.dir.remove(IDENTITY_FILE)?;
-        if self.config.host.is_some() {
-            // The host would get another certificate at once, and the revocation would have no effect.
+        if self.config.host.is_some() || self.config.token_source.is_some() {
+            // Either would get another certificate at once, and the revocation would have no effect.
             return Err(IdentityError::Revoked);
         }
         self.ensure(servers, gauges).await
@@ -314,35 +322,26 @@ impl Identity {
     /// Requests a certificate until there is one.
     ///
     /// # Errors
-    /// [`IdentityError`] if the token or the host is rejected.
-    async fn obtain(
-        &self,
-        servers: &Servers,
-        key: &KeyPair,
-        proof: Proof<'_>,
-        gauges: &Gauges,
-    ) -> Result<(), IdentityError> {
+    /// [`IdentityError`] if no proof is left, or if the certificate is revoked.
+    async fn obtain(&self, servers: &Servers, key: &KeyPair, gauges: &Gauges) -> Result<(), IdentityError> {
         let mut backoff = BACKOFF;
         loop {
-            let Err(error) = self.attempt(servers, key, proof).await else {
+            let can_renew = self.credentials.svid().is_some_and(|svid| !has_expired(&svid));
+            let issued = if can_renew {
+                request(servers, &self.id(), key, Proof::Certificate).await
+            } else {
+                self.prove_anew(servers, key).await
+            };
+            let installed = match issued {
+                Ok(issued) => self.install(issued).await,
+                Err(error) => Err(error),
+            };
+            let Err(error) = installed else {
                 gauges.certificates_issued.add();
                 return Ok(());
             };
             gauges.certificate_failures.add();
-            if let IdentityError::Rejected(status) = &error {
-                match (proof, status.code()) {
-                    (Proof::Token(token), Code::Unauthenticated) => {
-                        let file = token.file().map(ToOwned::to_owned);
-                        let id = Box::new(self.id());
-                        return Err(IdentityError::TokenRejected { file, id });
-                    }
-                    (Proof::Token(_) | Proof::Program(_), Code::Unauthenticated | Code::PermissionDenied) => {
-                        return Err(error);
-                    }
-                    _ => {}
-                }
-            }
-            if matches!(proof, Proof::Certificate) && self.credentials.is_revoked() {
+            if self.credentials.is_revoked() || (!can_renew && error.is_permanent()) {
                 return Err(error);
             }
             tracing::warn!(%error, "no certificate, trying again");
@@ -350,14 +349,49 @@ impl Identity {
         }
     }
 
-    async fn attempt(&self, servers: &Servers, key: &KeyPair, proof: Proof<'_>) -> Result<(), IdentityError> {
-        let expected = self.id();
-        let issued = request(servers, &expected, key, proof).await?;
+    /// Requests a certificate without a valid one, by the best other proof.
+    async fn prove_anew(&self, servers: &Servers, key: &KeyPair) -> Result<Issued, IdentityError> {
+        let id = self.id();
+        let expired = self.credentials.svid();
+        // The servers reject a connection that presents the expired certificate.
+        let presenting = |svid| {
+            let credentials = Credentials::new(self.credentials.bundle(), svid)?;
+            Ok::<_, IdentityError>((Servers::load(&servers.all(), &credentials, self.dir.clone())?, credentials))
+        };
+        if let Some(host) = &self.config.host {
+            let own = host.svid().filter(|svid| !has_expired(svid)).ok_or(IdentityError::HostExpired)?;
+            let (servers, host) = presenting(Some(own))?;
+            let issued = request_in_place_of(expired.as_ref(), &servers, &id, key, Proof::Program(&[])).await;
+            return if host.is_revoked() { Err(IdentityError::HostRemoved) } else { issued };
+        }
+        let (servers, _) = presenting(None)?;
+        if let (Some(source), Some(_)) = (&self.config.token_source, &expired) {
+            return request_in_place_of(expired.as_ref(), &servers, &id, key, Proof::Token(&source.create().await?))
+                .await;
+        }
+        let Some(given) = &self.config.token else {
+            return Err(IdentityError::NoToken { dir: self.dir.path().to_owned(), id: Box::new(id) });
+        };
+        // An administrator may have put a new token into the file.
+        let token = given
+            .file()
+            .filter(|file| file.is_file())
+            .and_then(|file| JoinToken::from_file(file).ok())
+            .filter(|new| !new.reveal().is_empty());
+        match request(&servers, &id, key, Proof::Token(token.as_ref().unwrap_or(given))).await {
+            Err(IdentityError::Rejected(status)) if status.code() == Code::Unauthenticated => {
+                Err(IdentityError::TokenRejected { file: given.file().map(ToOwned::to_owned), id: Box::new(id) })
+            }
+            issued => issued,
+        }
+    }
+
+    async fn install(&self, issued: Issued) -> Result<(), IdentityError> {
         let not_after = types::rfc3339(issued.svid.validity().not_after);
         self.trust.add(issued.root.as_bytes())?;
         self.credentials.replace_svid(&issued.svid)?;
         self.save(issued).await?;
-        tracing::info!(spiffe_id = %expected, not_after, "certificate issued");
+        tracing::info!(spiffe_id = %self.id(), not_after, "certificate issued");
         Ok(())
     }
 
@@ -370,6 +404,10 @@ impl Identity {
         });
         saved.await.map_err(io::Error::other)?
     }
+}
+
+fn has_expired(svid: &Svid) -> bool {
+    svid.validity().not_after <= SystemTime::now()
 }
 
 pub(crate) fn new_key() -> Result<KeyPair, rcgen::Error> {

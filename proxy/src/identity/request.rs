@@ -37,12 +37,27 @@ pub(crate) async fn request(
     key: &KeyPair,
     proof: Proof<'_>,
 ) -> Result<Issued, IdentityError> {
+    request_in_place_of(None, servers, id, key, proof).await
+}
+
+/// The same in place of an `expired` certificate. The CA refuses if that was revoked.
+pub(super) async fn request_in_place_of(
+    expired: Option<&Svid>,
+    servers: &Servers,
+    id: &SpiffeId,
+    key: &KeyPair,
+    proof: Proof<'_>,
+) -> Result<Issued, IdentityError> {
     let mut params = CertificateParams::default();
     // The server compares it with the token's, before the token is used up.
     params.subject_alt_names.push(SanType::URI(id.to_string().as_str().try_into()?));
     let csr = params.serialize_request(key)?.pem()?;
     let channel = servers.connect().await?.channel;
-    let metadata = if let Proof::Program(selectors) = proof { Some(program(id, selectors)) } else { None };
+    let mut metadata = if let Proof::Program(selectors) = proof { Some(program(id, selectors)) } else { None };
+    if let Some(serial) = expired.and_then(Svid::serial) {
+        let serial = text(format!("{:032x}", u128::from_be_bytes(serial)));
+        metadata.get_or_insert_default().fields.insert("ReplacesSerial".to_owned(), serial);
+    }
     let mut request = tonic::Request::new(IstioCertificateRequest { csr, metadata, validity_duration: 0 });
     if let Proof::Token(token) = proof {
         let mut bearer: MetadataValue<Ascii> =
@@ -66,11 +81,14 @@ pub(crate) async fn request(
 
 /// Requests the identity of a program, in Istio's field for that.
 fn program(id: &SpiffeId, selectors: &[String]) -> Struct {
-    let text = |text: String| Value { kind: Some(Kind::StringValue(text)) };
     let selectors = ListValue { values: selectors.iter().cloned().map(text).collect() };
     let fields = [
         ("ImpersonatedIdentity".to_owned(), text(id.to_string())),
         ("Selectors".to_owned(), Value { kind: Some(Kind::ListValue(selectors)) }),
     ];
     Struct { fields: fields.into() }
+}
+
+fn text(text: String) -> Value {
+    Value { kind: Some(Kind::StringValue(text)) }
 }

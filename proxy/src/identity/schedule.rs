@@ -1,6 +1,7 @@
 //! When a certificate is renewed.
 //!
-//! - Renewal starts near the middle of the certificate's lifetime, by this host's clock.
+//! - Renewal starts near the middle of the certificate's lifetime, by this host's clock. The time by which the CA has
+//!   backdated the certificate does not count.
 //! - A new certificate whose first half is over already shows that this host's clock is ahead. Renewal then pauses
 //!   between certificates, by the monotonic clock, and for longer each time.
 
@@ -35,7 +36,7 @@ impl Schedule {
     /// For a certificate that arrived at `arrived`, when this host's clock showed `now`. `earlier`: the schedule of the one
     /// before it.
     pub(crate) fn arrived(validity: Validity, now: SystemTime, arrived: Instant, earlier: Option<&Self>) -> Self {
-        let half = half_of(validity);
+        let half = validity.lifetime() / 2;
         let left = validity.half_life().duration_since(now).unwrap_or_default();
         let pause = if left < half / 2 {
             let earlier = earlier.map_or(Duration::ZERO, |earlier| earlier.pause);
@@ -69,12 +70,9 @@ impl Schedule {
     }
 }
 
-fn half_of(validity: Validity) -> Duration {
-    validity.not_after.duration_since(validity.not_before).unwrap_or_default() / 2
-}
-
 fn due(validity: Validity, now: SystemTime) -> SystemTime {
-    let left = validity.half_life().duration_since(now).unwrap_or_default();
+    // More time than that is left only by a clock that is behind.
+    let left = validity.half_life().duration_since(now).unwrap_or_default().min(validity.lifetime() / 2);
     now + left.mul_f64(1.0 + JITTER * (rand::random::<f64>() * 2.0 - 1.0))
 }
 
@@ -111,6 +109,18 @@ mod tests {
         let ahead = pauses(14 * HOUR);
         assert_eq!(ahead[..4], [5, 10, 20, 40]);
         assert!(ahead.len() < 20, "{ahead:?}");
+    }
+
+    #[test]
+    fn backdating_is_no_sign_of_a_wrong_clock() {
+        let issued = SystemTime::UNIX_EPOCH + 1000 * HOUR;
+        let minute = Duration::from_mins(1);
+        let validity = Validity { not_before: issued - 3 * minute, not_after: issued + minute };
+        for now in [issued, issued - 2 * minute] {
+            let instant = Instant::now();
+            let schedule = Schedule::arrived(validity, now, instant, None);
+            assert!(!schedule.is_clock_ahead() && (27..=33).contains(&schedule.left(now, instant).as_secs()));
+        }
     }
 
     #[test]

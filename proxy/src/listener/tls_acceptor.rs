@@ -27,7 +27,7 @@ pub(super) fn tls_acceptor(context: &DownstreamTls, shared: &Arc<ProxyShared>) -
         DownstreamTls::Mesh { require_client_certificate, alpn, peers } => {
             let auth = if *require_client_certificate { ClientAuth::Required } else { ClientAuth::Optional };
             let alpn: Vec<&[u8]> = alpn.iter().map(Vec::as_slice).collect();
-            tls::server_config(&shared.credentials, auth, peers.expect(), &alpn)
+            tls::server_config(&shared.credentials, auth, tls::Expect::Workloads(peers.expect().into()), &alpn)
         }
         DownstreamTls::Edge(edge) => Arc::new(edge_config(edge, shared)),
     };

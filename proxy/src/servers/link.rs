@@ -71,6 +71,10 @@ async fn keep(servers: &Servers, publish: &watch::Sender<Option<Link>>) {
     let mut backoff = BACKOFF;
     let mut reported = None::<Instant>;
     loop {
+        // No server would accept it. The renewal reports what it does about that.
+        while servers.0.credentials.svid().is_some_and(|svid| svid.validity().not_after <= SystemTime::now()) {
+            backoff.sleep().await;
+        }
         let started = Instant::now();
         match servers.connect().await {
             Ok(connection) => {

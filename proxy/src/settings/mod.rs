@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use tasks::Supervisor;
 use tls::Credentials;
 use tokio::sync::{mpsc, oneshot};
@@ -101,6 +102,30 @@ impl fmt::Debug for JoinToken {
     }
 }
 
+/// Creates join tokens for the workload. The codes `Unauthenticated` and `PermissionDenied` mean that it never will again.
+#[derive(Clone)]
+pub struct TokenSource(Arc<dyn Fn() -> BoxFuture<'static, Result<JoinToken, tonic::Status>> + Send + Sync>);
+
+impl TokenSource {
+    /// `create` is called for each token.
+    pub fn new<F>(create: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<JoinToken, tonic::Status>> + Send + 'static,
+    {
+        Self(Arc::new(move || Box::pin(create())))
+    }
+
+    pub(crate) async fn create(&self) -> Result<JoinToken, tonic::Status> {
+        (self.0)().await
+    }
+}
+
+impl fmt::Debug for TokenSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TokenSource")
+    }
+}
+
 /// The target of the access log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AccessLogTarget {
@@ -148,6 +173,8 @@ pub struct Config {
     pub token: Option<JoinToken>,
     /// In place of a token: the credentials of a host that may run this workload. Default none.
     pub host: Option<Credentials>,
+    /// Gives a token if the certificate has expired. Default none.
+    pub token_source: Option<TokenSource>,
     /// Workload name. Default `proxy`.
     pub name: String,
     /// Namespace. Default `default`.
@@ -211,6 +238,7 @@ impl Default for Config {
             trust_bundle: Vec::new(),
             token: None,
             host: None,
+            token_source: None,
             name: "proxy".to_owned(),
             namespace: Namespace::parse("default").expect("a valid namespace"),
             cluster_domain: ClusterDomain::default(),

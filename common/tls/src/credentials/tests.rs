@@ -32,7 +32,7 @@ fn files_are_read() {
     assert_eq!(credentials.id(), Some(test_ca.id("server")));
     assert_eq!(credentials.trust_domain().as_str(), "cluster.local");
     let validity = credentials.svid().unwrap().validity();
-    assert_eq!(validity.half_life().duration_since(validity.not_before).unwrap().as_secs(), 1830);
+    assert_eq!(validity.half_life().duration_since(validity.not_before).unwrap().as_secs(), 1920);
 }
 
 #[test]
