@@ -10,6 +10,7 @@
 //! - The member's supervisor is that of the process: every long-running task is spawned in one of its groups.
 //! - All ports are opened before the store starts, so that a taken port is reported at once.
 
+mod certificate_ledger;
 mod dashboard;
 mod dispatch;
 mod lagging_proxies;

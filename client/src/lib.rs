@@ -32,6 +32,7 @@ mod config;
 mod election;
 mod error;
 pub mod federation;
+pub mod hosts;
 pub mod identity;
 pub mod invitation;
 mod kv;

@@ -11,6 +11,8 @@
 
 mod ads;
 mod api;
+mod bindings;
+mod certificates;
 mod cipher;
 mod directory;
 mod editor;
@@ -18,6 +20,7 @@ pub mod federation;
 mod stream_limiter;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use ads::discovery;
+mod hosts;
 mod jwks;
 mod metrics;
 mod peer;
@@ -37,7 +40,7 @@ use client::Client;
 use config::{MeshDescription, TelemetrySettings};
 use proto::{
     envoy::service::discovery::v3::aggregated_discovery_service_server::AggregatedDiscoveryServiceServer,
-    mesh::{mesh_server::MeshServer, workloads_server::WorkloadsServer},
+    mesh::{hosts_server::HostsServer, mesh_server::MeshServer, workloads_server::WorkloadsServer},
 };
 use tasks::{Supervisor, TaskGroup};
 use tokio::sync::watch;
@@ -46,10 +49,12 @@ use types::TrustDomain;
 
 pub use ads::Ads;
 pub use api::{ConnectedProxies, MeshApi};
+pub use certificates::{CertificateLedger, IssuedCertificate, Revoke, SharedLedger};
 pub use cipher::Cipher;
 pub use directory::{Directory, OwnServer, ServerEntry};
 pub use editor::{Change, Editor, Mode, Outcome};
 use federation::FederationWatch;
+pub use hosts::Hosts;
 pub use metrics::Metrics;
 pub use peer::{caller, require_admin, require_operator};
 pub use resources::CipherError;
@@ -57,10 +62,10 @@ use source::Source;
 use stream_limiter::LogLimiter;
 pub use stream_limiter::{OpenStream, StreamLimiter};
 pub use trust::TrustRoots;
-pub use workloads::{LabelPolicy, Registrations, Workloads};
+pub use workloads::{Registrations, Workloads};
 
 types::limits! {
-    /// The limits of the control plane.
+    /// The limits of the control plane. The programs of a joined host count as one service account.
     #[derive(Clone, Debug)]
     pub struct Limits {
         /// Largest request to the mesh API, in bytes, such as all files of one `mesh apply`.
@@ -69,9 +74,9 @@ types::limits! {
         pub workload_ttl: Duration = Duration::from_secs(10),
         /// Largest `WorkloadEntry` that a proxy may register, in bytes, including labels and ports.
         pub workload_bytes_max: usize = 32 << 10,
-        /// Most registered workloads per service account.
+        /// Most registered workloads per service account, or per joined host.
         pub account_workloads_max: usize = 2000,
-        /// Most bytes per hour that one service account's registrations may write to the store. One usually takes under 1 KiB.
+        /// Most bytes per hour that the registrations of one service account or joined host may write to the store. One usually takes under 1 KiB.
         pub account_registration_bytes_max: u64 = 16 << 20,
         /// Largest xDS request, in bytes. On reconnect, a proxy sends the name and version of every resource that it has.
         pub xds_request_bytes_max: usize = 4 << 20,
@@ -81,13 +86,13 @@ types::limits! {
         pub account_names_bytes_max: usize = 32 << 20,
         /// Most hosts that one sidecar may subscribe to by on-demand xDS. Keep it at or above the sidecars' `loaded-hosts-max`.
         pub proxy_hosts_max: usize = 4096,
-        /// Most open streams per service account and gRPC method. A proxy needs one for each method.
+        /// Most open streams per service account or joined host, and gRPC method. A proxy needs one for each method.
         pub account_streams_max: usize = 2000,
         /// Most open streams per certificate and gRPC method. A new stream evicts the oldest.
         pub certificate_streams_max: usize = 8,
         /// Most new streams per minute, per certificate and gRPC method.
         pub stream_opens_max: u64 = 120,
-        /// Most log lines per hour about one service account's proxies. Further lines are suppressed.
+        /// Most log lines per hour about the proxies of one service account or joined host. Further lines are suppressed.
         pub account_log_lines_max: u64 = 10_000,
         /// How often the control plane fetches the JWKS of each JWT issuer again.
         pub jwks_refresh_interval: Duration = Duration::from_mins(20),
@@ -112,8 +117,8 @@ pub struct Config {
     pub limits: Limits,
     /// How others reach the mesh port of this member. The default is `None`: the member is not listed.
     pub own_server: Option<OwnServer>,
-    /// Decides which labels a workload may have. The default allows all.
-    pub label_policy: LabelPolicy,
+    /// The CA's ledger. Without it, which is the default, workloads may claim any labels, and there are no hosts.
+    pub ledger: Option<SharedLedger>,
     /// Encrypts secrets for the store. The default refuses them.
     pub cipher: Cipher,
     /// The roots of the mesh and the revocation lists, for all proxies. By default there are none.
@@ -130,7 +135,7 @@ impl Config {
             txn_ops_max: 128,
             limits: Limits::default(),
             own_server: None,
-            label_policy: LabelPolicy::default(),
+            ledger: None,
             cipher: Cipher::default(),
             trust: watch::channel(TrustRoots::default()).1,
             metrics: Metrics::default(),
@@ -144,6 +149,8 @@ pub struct Control {
     ads: Ads,
     mesh: MeshApi,
     workloads: Workloads,
+    hosts: Option<Hosts>,
+    ledger: Option<SharedLedger>,
     connected: ConnectedProxies,
     directory: Directory,
     registrations: Registrations,
@@ -157,7 +164,7 @@ pub struct Control {
 impl Control {
     /// Starts to watch the store through `client`. The store need not be available yet. Must be called in a tokio runtime.
     pub fn start(client: Client, config: Config, supervisor: &Supervisor) -> Self {
-        let Config { trust_domain, txn_ops_max, limits, own_server, label_policy, cipher, trust, metrics } = config;
+        let Config { trust_domain, txn_ops_max, limits, own_server, ledger, cipher, trust, metrics } = config;
         let stop = CancellationToken::new();
         let tasks = supervisor.group(stop.clone());
         let registry = metrics.registry.clone();
@@ -165,6 +172,17 @@ impl Control {
         let source =
             Source { client: client.clone(), cipher: cipher.clone(), trust_domain, metrics: metrics.clone(), publish };
         let editor = Editor::new(&source, txn_ops_max);
+        let hosts = ledger.clone().map(|ledger| Hosts {
+            client: client.clone(),
+            editor: editor.clone(),
+            ledger,
+            trust_domain: source.trust_domain.clone(),
+        });
+        if let Some(hosts) = hosts.clone() {
+            let compiled = compiled.clone();
+            let trust = trust.clone();
+            tasks.spawn_restarting("eviction", move || hosts.clone().follow(compiled.clone(), trust.clone()));
+        }
         tasks.spawn_restarting("config-watch", move || source.clone().follow());
         let directory = directory::follow(client.clone(), own_server, &tasks);
         tasks.spawn_restarting("jwks-refresh", {
@@ -187,6 +205,7 @@ impl Control {
                 limits: limits.clone(),
                 compiled: compiled.clone(),
                 trust,
+                ledger: ledger.clone(),
                 directory: directory.clone(),
                 metrics: metrics.clone(),
                 log: log.clone(),
@@ -200,10 +219,12 @@ impl Control {
                 compiled,
                 directory: directory.clone(),
                 registry,
-                labels: label_policy,
+                ledger: ledger.clone(),
                 log,
                 stop,
             }),
+            hosts,
+            ledger,
             directory,
             limits,
             tasks,
@@ -234,6 +255,11 @@ impl Control {
         WorkloadsServer::new(self.workloads.clone()).max_decoding_message_size(message_bytes_max)
     }
 
+    /// The management of joined hosts, if there is a ledger. Callers need the administrator's certificate.
+    pub fn hosts(&self) -> Option<HostsServer<Hosts>> {
+        self.hosts.clone().map(HostsServer::new)
+    }
+
     /// The proxies that get their configuration from this member.
     pub fn connected(&self) -> ConnectedProxies {
         self.connected.clone()
@@ -241,7 +267,7 @@ impl Control {
 
     /// Counts the streams of another service for workloads, by the same limits.
     pub fn stream_limiter(&self) -> StreamLimiter {
-        StreamLimiter::new(&self.limits, self.tasks.stop_token())
+        StreamLimiter::new(&self.limits, self.tasks.stop_token()).by_host(self.ledger.clone())
     }
 
     /// As [`stream_limiter`](Self::stream_limiter), for a service to which an Envoy opens several streams from each of its threads.
@@ -257,6 +283,7 @@ impl Control {
             },
             self.tasks.stop_token(),
         )
+        .by_host(self.ledger.clone())
     }
 
     /// Decides which identities proxies may issue to programs of their hosts.

@@ -5,6 +5,7 @@
 //! Out:  [`OpenStream`], which a service holds as long as the stream is open.
 //!
 //! - Each proxy has a certificate of its own. An account has as many proxies as its workload has instances.
+//! - The programs of a joined host count as one account, that of the host: it can make up accounts.
 //! - A certificate with too many streams loses its oldest one. After a lost connection, that is a dead one.
 //! - The tables grow with the open streams only.
 
@@ -22,7 +23,7 @@ use tonic::{Request, Status};
 use tracing::warn;
 use types::{RateLimiter, SpiffeId};
 
-use crate::{Limits, peer};
+use crate::{Limits, certificates::SharedLedger, peer};
 
 /// Accounts and certificates that a rate limiter tracks.
 pub(crate) const KEYS_MAX: usize = 10_000;
@@ -31,6 +32,8 @@ pub(crate) const KEYS_MAX: usize = 10_000;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Certificate {
     account: SpiffeId,
+    /// See [`OpenStream::origin`].
+    origin: SpiffeId,
     id: CertificateId,
 }
 
@@ -44,7 +47,7 @@ enum CertificateId {
 
 /// Counts the open streams of one method. Clones share the counts.
 #[derive(Clone, Debug)]
-pub struct StreamLimiter(Arc<LimiterState>);
+pub struct StreamLimiter(Arc<LimiterState>, Option<SharedLedger>);
 
 #[derive(Debug)]
 struct LimiterState {
@@ -74,7 +77,12 @@ impl StreamLimiter {
     pub(crate) fn new(limits: &Limits, stop: &CancellationToken) -> Self {
         let opened = RateLimiter::new(limits.stream_opens_max, Duration::from_mins(1), KEYS_MAX);
         let open = OpenStreams { last_number: 0, accounts: HashMap::new(), certificates: HashMap::new(), opened };
-        Self(Arc::new(LimiterState { limits: limits.clone(), stop: stop.clone(), open: Mutex::new(open) }))
+        Self(Arc::new(LimiterState { limits: limits.clone(), stop: stop.clone(), open: Mutex::new(open) }), None)
+    }
+
+    /// Counts a certificate against the host that `ledger` says it descends from.
+    pub(crate) fn by_host(self, ledger: Option<SharedLedger>) -> Self {
+        Self(self.0, ledger)
     }
 
     /// Counts a stream until the result is dropped.
@@ -84,24 +92,27 @@ impl StreamLimiter {
     pub fn open<T>(&self, request: &Request<T>) -> Result<OpenStream, Status> {
         let account = peer::caller(request)?;
         let info = request.extensions().get::<PeerInfo>();
-        let serial = info.and_then(|info| info.serial).map(CertificateId::Serial);
-        let id = serial.unwrap_or_else(|| CertificateId::Address(info.map(|info| info.addr.ip())));
-        let certificate = Certificate { account, id };
+        let serial = info.and_then(|info| info.serial);
+        let id = serial.map_or_else(|| CertificateId::Address(info.map(|info| info.addr.ip())), CertificateId::Serial);
+        // Another trust domain chooses its own serial numbers.
+        let host = self.1.as_ref().zip(serial).and_then(|(ledger, serial)| ledger.host_of(&serial));
+        let host = host.filter(|host| host.trust_domain() == account.trust_domain());
+        let certificate = Certificate { origin: host.unwrap_or_else(|| account.clone()), account, id };
         let limits = &self.0.limits;
         let mut open = self.0.open.lock();
         if let Err(wait) = open.opened.take(&certificate, 1, Instant::now()) {
             let max = limits.stream_opens_max;
-            return Err(rate_limited(&certificate.account, &format!("opened {max} streams within a minute"), wait));
+            return Err(rate_limited(&certificate.origin, &format!("opened {max} streams within a minute"), wait));
         }
-        let streams = open.accounts.get(&certificate.account).map_or(0, |usage| usage.streams);
+        let streams = open.accounts.get(&certificate.origin).map_or(0, |usage| usage.streams);
         if streams >= limits.account_streams_max {
             let text = format!(
                 "{} has {streams} open streams on this member: use another member, or raise --limit account-streams-max",
-                certificate.account
+                certificate.origin
             );
             return Err(Status::resource_exhausted(text));
         }
-        open.accounts.entry(certificate.account.clone()).or_default().streams += 1;
+        open.accounts.entry(certificate.origin.clone()).or_default().streams += 1;
         open.last_number += 1;
         let number = open.last_number;
         let replaced = CancellationToken::new();
@@ -143,6 +154,16 @@ impl OpenStream {
         &self.certificate.account
     }
 
+    /// The identity whose limits the caller uses: the joined host that its certificate descends from, else its own.
+    pub fn origin(&self) -> &SpiffeId {
+        &self.certificate.origin
+    }
+
+    /// The serial number of the caller's certificate, if the mesh's CA has issued it.
+    pub(crate) fn serial(&self) -> Option<[u8; 16]> {
+        if let CertificateId::Serial(serial) = self.certificate.id { Some(serial) } else { None }
+    }
+
     /// Waits until the stream has to end: the server stops, or newer streams of the same certificate have replaced it. Returns
     /// the reason for the client.
     pub async fn ended(&self) -> Status {
@@ -155,13 +176,13 @@ impl OpenStream {
     /// Records that the stream keeps `bytes` of what the client sent.
     pub(crate) fn keep(&mut self, bytes: usize) -> Result<(), Status> {
         let mut open = self.limiter.0.open.lock();
-        let usage = open.accounts.entry(self.certificate.account.clone()).or_default();
+        let usage = open.accounts.entry(self.certificate.origin.clone()).or_default();
         let others = usage.bytes - self.bytes;
         let max = self.limiter.0.limits.account_names_bytes_max;
         if bytes > self.bytes && others + bytes > max {
             let text = format!(
                 "the proxies of {} subscribe to too many resources that do not exist: their names take more than {max} bytes",
-                self.certificate.account
+                self.certificate.origin
             );
             return Err(Status::resource_exhausted(text));
         }
@@ -173,11 +194,11 @@ impl OpenStream {
 impl Drop for OpenStream {
     fn drop(&mut self) {
         let mut open = self.limiter.0.open.lock();
-        if let Some(usage) = open.accounts.get_mut(&self.certificate.account) {
+        if let Some(usage) = open.accounts.get_mut(&self.certificate.origin) {
             usage.streams -= 1;
             usage.bytes -= self.bytes;
             if usage.streams == 0 {
-                open.accounts.remove(&self.certificate.account);
+                open.accounts.remove(&self.certificate.origin);
             }
         }
         if let Some(streams) = open.certificates.get_mut(&self.certificate) {

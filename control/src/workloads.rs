@@ -4,7 +4,9 @@
 //! In:   one stream for each proxy: first its workload, then keep-alive messages.
 //! Out:  `WorkloadEntry` resources with leases.
 //!
-//! - A proxy can register only workloads of its own service account, with labels that its join token allows.
+//! - A proxy can register only workloads of its own service account, with labels that an administrator has bound: see
+//!   [`crate::bindings`].
+//! - An entry names the certificate and the host that registered it, so that a revocation or a drain can end it.
 //! - A workload's name is unique within its service account: see [`owner`]. So accounts cannot take names from each other.
 //! - An unchanged or rejected registration writes nothing. The size and rate of an account's writes are limited.
 //! - Its address means one host for all callers: see [`address`].
@@ -14,7 +16,6 @@
 
 mod address;
 mod follow;
-mod labels;
 mod own_service;
 mod owner;
 mod registrations;
@@ -22,7 +23,7 @@ mod registrations;
 use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Code, Get};
-use config::{Compiled, TLS_MODE_LABEL, complete_entry};
+use config::{Compiled, TLS_MODE_LABEL, complete_entry, grant_of};
 use futures_util::{Stream, stream};
 use parking_lot::Mutex;
 use proto::mesh::{
@@ -43,23 +44,26 @@ use types::{LeaseId, RateLimiter, Revision, SpiffeId, is_dns_name};
 
 use crate::{
     Limits,
+    bindings::{GATEWAY_TLS_MODE, certificate_of, check_claims},
+    certificates::{IssuedCertificate, SharedLedger},
     directory::{Directory, NO_LEADER, ServerEntry},
     editor::{Change, Editor, Mode, Outcome},
     registry::Registry,
     status::status,
-    stream_limiter::{KEYS_MAX, LogLimiter, OpenStream, StreamLimiter, rate_limited},
+    stream_limiter::{KEYS_MAX, LogLimiter, OpenStream, StreamLimiter, rate_limited, stopping},
 };
 use address::{check_address, check_own_address};
 use owner::{INSTANCE, check_owner};
 
-pub use labels::LabelPolicy;
 pub use registrations::Registrations;
 
 /// How often a registration is tried again because another client changed its key.
 const ATTEMPTS: usize = 8;
 
-/// With this value of [`TLS_MODE_LABEL`], callers speak mutual TLS only if a destination rule says so.
-const GATEWAY_TLS_MODE: &str = "disabled";
+/// The annotation of an entry with the joined host of its workload.
+pub(crate) const HOST: &str = "meshstore.io/host";
+/// The annotation of an entry with the serial number of the certificate that registered it.
+const SERIAL: &str = "meshstore.io/certificate";
 
 /// The minimum interval between two messages of a stream. Proxies send one every few seconds.
 const MESSAGE_INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -81,9 +85,18 @@ pub(crate) struct Config {
     pub(crate) compiled: watch::Receiver<Option<Arc<Compiled>>>,
     pub(crate) directory: Directory,
     pub(crate) registry: Registry,
-    pub(crate) labels: LabelPolicy,
+    pub(crate) ledger: Option<SharedLedger>,
     pub(crate) log: LogLimiter,
     pub(crate) stop: CancellationToken,
+}
+
+impl Config {
+    /// The configuration that this member has compiled. Waits for the first one.
+    async fn newest(&self) -> Result<Arc<Compiled>, Status> {
+        let mut compiled = self.compiled.clone();
+        let newest = compiled.wait_for(Option::is_some).await;
+        newest.ok().and_then(|newest| newest.clone()).ok_or_else(stopping)
+    }
 }
 
 #[derive(Debug)]
@@ -100,7 +113,7 @@ struct WorkloadsState {
 
 impl Workloads {
     pub(crate) fn new(config: Config) -> Self {
-        let streams = || StreamLimiter::new(&config.limits, &config.stop);
+        let streams = || StreamLimiter::new(&config.limits, &config.stop).by_host(config.ledger.clone());
         let written = config.limits.account_registration_bytes_max;
         Self(Arc::new(WorkloadsState {
             registrations: streams(),
@@ -127,9 +140,11 @@ impl workloads_server::Workloads for Workloads {
         &self,
         request: Request<Streaming<RegisterRequest>>,
     ) -> Result<Response<Self::RegisterStream>, Status> {
+        let stream = self.0.registrations.open(&request)?;
         let registration = Registration {
             shared: self.0.clone(),
-            stream: self.0.registrations.open(&request)?,
+            certificate: certificate_of(self.0.config.ledger.as_ref(), &stream).await?,
+            stream,
             info: request.extensions().get::<PeerInfo>().cloned(),
             requests: request.into_inner(),
             next_message: Instant::now(),
@@ -180,6 +195,9 @@ impl workloads_server::Workloads for Workloads {
             return Err(Status::invalid_argument(format!("the labels take more than {max} bytes")));
         }
         let labels = BTreeMap::from_iter(request.into_inner().labels);
+        if let Some(certificate) = certificate_of(self.0.config.ledger.as_ref(), &open).await? {
+            check_claims(&certificate, &self.0.config.newest().await?.snapshot, &labels, false)?;
+        }
         Ok(Response::new(follow::follow(&self.0.config, open, move |compiled, proxy| {
             let probe = proxy.account().and_then(|(namespace, account)| {
                 config::probe_of(compiled, namespace.as_str(), account.as_str(), &labels)
@@ -222,6 +240,8 @@ struct Registered {
 struct Registration {
     shared: Arc<WorkloadsState>,
     stream: OpenStream,
+    /// `None` without a ledger.
+    certificate: Option<IssuedCertificate>,
     info: Option<PeerInfo>,
     requests: Streaming<RegisterRequest>,
     /// When the next message is read.
@@ -268,7 +288,7 @@ impl Registration {
     }
 
     fn may_log(&self) -> bool {
-        self.shared.config.log.allows(self.peer())
+        self.shared.config.log.allows(self.stream.origin())
     }
 
     async fn register(&mut self, workload: Workload) -> Result<Duration, Status> {
@@ -284,12 +304,31 @@ impl Registration {
         if is_gateway(&workload) {
             check_own_address(&workload.address, self.info.as_ref().map(|peer| peer.addr))?;
         }
-        let resource = resource(workload)?;
+        let mut resource = resource(workload)?;
+        if let Some(certificate) = &self.certificate {
+            resource.annotations.insert(SERIAL.to_owned(), format!("{:032x}", u128::from_be_bytes(certificate.serial)));
+            resource.annotations.extend(certificate.host_name().map(|host| (HOST.to_owned(), host.to_owned())));
+        }
         let [errors, _] = resource.validate();
         if let Some(problem) = errors.into_iter().next() {
             return Err(Status::invalid_argument(format!("{}: {}", problem.field, problem.message)));
         }
         self.replace(resource).await
+    }
+
+    /// Checks that the workload may be registered with these labels now.
+    async fn admit(&self, described: &Resource) -> Result<(), Status> {
+        let Some(certificate) = &self.certificate else { return Ok(()) };
+        let compiled = self.shared.config.newest().await?;
+        check_claims(certificate, &compiled.snapshot, &described.labels, false)?;
+        let (Some(host), Some((namespace, account))) = (certificate.host_name(), self.peer().account()) else {
+            return Ok(());
+        };
+        if grant_of(&compiled.snapshot, host, namespace.as_str(), account.as_str()).is_some_and(|grant| grant.drained) {
+            let text = format!("the host {host} is drained: 'meshstore host drain {host} --undo' ends that");
+            return Err(Status::failed_precondition(text));
+        }
+        Ok(())
     }
 
     /// The workload with what its group adds now.
@@ -316,6 +355,7 @@ impl Registration {
     /// Writes the workload with a new lease. If it is registered unchanged, by this or another member, its lease
     /// continues.
     async fn store(&mut self, described: Resource) -> Result<Duration, Status> {
+        self.admit(&described).await?;
         let resource = self.with_group(described.clone());
         let found = self.entry(&resource).await?;
         if let Some((lease, ttl)) = self.unchanged(&resource, found.as_ref()).await? {
@@ -325,7 +365,7 @@ impl Registration {
             self.registered = Some(Registered { described, resource, lease });
             return Ok(ttl);
         }
-        self.allow(&resource, found.as_ref()).await?;
+        self.allow(&resource, found.as_ref())?;
         if let Some(service) = own_service::wanted(&resource) {
             // An existing Service stays, which the commit reports as a problem.
             self.commit(Change::put(service).if_revision(None)).await?;
@@ -370,7 +410,7 @@ impl Registration {
     }
 
     /// Checks, before anything is written, that the account may write this entry now.
-    async fn allow(&self, resource: &Resource, found: Option<&Record>) -> Result<(), Status> {
+    fn allow(&self, resource: &Resource, found: Option<&Record>) -> Result<(), Status> {
         let limits = &self.shared.config.limits;
         let bytes = resource.to_json().len();
         let max = limits.workload_bytes_max;
@@ -382,29 +422,33 @@ impl Registration {
             Some(found) => check_owner(found, resource)?,
             None => self.check_count(resource)?,
         }
-        // After the read of the entry, the member also knows the newest certificates.
-        if let Some(info) = &self.info {
-            self.shared.config.labels.check(info, &resource.labels).await?;
-        }
-        let written = self.shared.written.lock().take(self.peer(), bytes as u64, std::time::Instant::now());
-        written.map_err(|wait| rate_limited(self.peer(), "has changed too many registrations", wait))
+        let origin = self.stream.origin();
+        let written = self.shared.written.lock().take(origin, bytes as u64, std::time::Instant::now());
+        written.map_err(|wait| rate_limited(origin, "has changed too many registrations", wait))
     }
 
-    /// Checks that the account may have one more workload. A member counts those that it has seen.
+    /// Checks that the account or the host may have one more workload. A member counts those that it has seen.
     fn check_count(&self, resource: &Resource) -> Result<(), Status> {
         let (Some(account), max) = (self.peer().account(), self.shared.config.limits.account_workloads_max) else {
             return Ok(());
         };
         let compiled = self.shared.config.compiled.borrow().clone();
         let Some(compiled) = compiled else { return Ok(()) };
-        let of_namespace = compiled.snapshot.all_in::<WorkloadEntry>(&resource.id.namespace);
-        let own = of_namespace
-            .filter_map(|stored| stored.spec::<WorkloadEntry>())
-            .filter(|entry| entry.service_account == account.1.as_str());
-        if own.count() < max {
+        let snapshot = &compiled.snapshot;
+        let count = if let Some(host) = resource.annotations.get(HOST) {
+            snapshot
+                .all::<WorkloadEntry>()
+                .filter(|(stored, _)| stored.resource.annotations.get(HOST) == Some(host))
+                .count()
+        } else {
+            let entries = snapshot.all_in::<WorkloadEntry>(&resource.id.namespace).filter_map(|stored| stored.spec());
+            entries.filter(|entry: &&WorkloadEntry| entry.service_account == account.1.as_str()).count()
+        };
+        if count < max {
             return Ok(());
         }
-        let text = format!("{} has {max} workloads: stop some, or raise --limit account-workloads-max", self.peer());
+        let text =
+            format!("{} has {max} workloads: stop some, or raise --limit account-workloads-max", self.stream.origin());
         Err(Status::resource_exhausted(text))
     }
 
@@ -436,6 +480,10 @@ impl Registration {
         let Some(held) = self.registered.take() else {
             return Err(Status::internal("no workload is registered on this stream"));
         };
+        if let Err(refusal) = self.admit(&held.described).await {
+            self.revoke(held.lease).await;
+            return Err(refusal);
+        }
         match self.renew_entry(&held).await {
             Ok(Some(ttl)) => {
                 self.registered = Some(held);
@@ -488,6 +536,11 @@ impl Registration {
             warn!(%lease, %error, "cannot revoke a lease, it will expire by itself");
         }
     }
+}
+
+/// The serial number of the certificate that registered an entry.
+pub(crate) fn serial_of(entry: &Resource) -> Option<[u8; 16]> {
+    u128::from_str_radix(entry.annotations.get(SERIAL)?, 16).ok().map(u128::to_be_bytes)
 }
 
 /// A gateway has no ports of its own. Its Gateway resources say where it listens, and where it expects TLS.

@@ -1,6 +1,9 @@
 //! `host invite` and `host join`: a host joins the mesh once, and then runs any number of programs.
 
+mod manage;
+
 use std::{
+    collections::BTreeMap,
     fs,
     io::{self, Write},
     path::PathBuf,
@@ -20,6 +23,7 @@ use super::{
     failure::{Exit, Failure},
     mesh::{AdminFlags, apply_one, failed},
     proxy::unreadable,
+    token::label,
 };
 
 /// The start of each invitation.
@@ -30,18 +34,22 @@ const FILE: &str = "host.json";
 const RENEWAL_INTERVAL: Duration = Duration::from_hours(1);
 const INVITE_AGAIN: &str = "run 'meshstore host invite' where the administrator's credentials are, and its output here";
 
-/// Adds hosts to the mesh, on which 'meshstore run' then works
+/// Adds, lists, drains and removes the hosts on which 'meshstore run' works
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Host {
     Invite(InviteArgs),
     Join(JoinArgs),
+    List(manage::ListArgs),
+    Drain(manage::DrainArgs),
+    Remove(manage::RemoveArgs),
 }
 
 /// Invites a host to run programs in the mesh, and prints the command to run there
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Examples: a host for two services; one for all of a namespace
+#[command(after_help = "Examples: a host for two services; one for all of a namespace; one for a gateway
   meshstore host invite vm-1 --service-accounts reviews,shop --server 10.0.0.1:15012
-  meshstore host invite vm-2 --service-accounts '*' --namespace batch --server 10.0.0.1:15012")]
+  meshstore host invite vm-2 --service-accounts '*' --namespace batch --server 10.0.0.1:15012
+  meshstore host invite edge-1 --service-accounts gateway --labels istio=ingressgateway")]
 pub(crate) struct InviteArgs {
     /// Name of the host
     #[arg(value_parser = ServiceAccount::parse)]
@@ -49,6 +57,9 @@ pub(crate) struct InviteArgs {
     /// Identities that its programs may have, usually the names of their services; '*' for all of the namespace
     #[arg(long, value_name = "NAME,…", value_delimiter = ',', required = true)]
     service_accounts: Vec<String>,
+    /// Labels that its programs may have, besides app=ACCOUNT, version and their locality
+    #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',', value_parser = label)]
+    labels: Vec<(String, String)>,
     /// Namespace of these service accounts
     #[arg(short, long, default_value = "default", value_parser = Namespace::parse)]
     namespace: Namespace,
@@ -109,6 +120,9 @@ impl Host {
         match self {
             Self::Invite(arguments) => arguments.run().await,
             Self::Join(arguments) => Box::pin(arguments.run()).await,
+            Self::List(arguments) => arguments.run().await,
+            Self::Drain(arguments) => arguments.run().await,
+            Self::Remove(arguments) => arguments.run().await,
         }
     }
 }
@@ -121,7 +135,7 @@ impl InviteArgs {
             "apiVersion": "meshstore.io/v1",
             "kind": "HostGrant",
             "metadata": {"name": self.host.as_str(), "namespace": self.namespace.as_str()},
-            "spec": {"serviceAccounts": self.service_accounts},
+            "spec": {"serviceAccounts": self.service_accounts, "labels": BTreeMap::from_iter(self.labels)},
         });
         apply_one(&client, &format!("HostGrant {}", self.host), &grant).await?;
         let token = client.create_join_token(&hosts(), &self.host, &[].into(), self.ttl).await.map_err(failed)?;
@@ -223,7 +237,10 @@ pub(super) async fn renewing<T>(host: Option<JoinedHost>, work: impl Future<Outp
     let renew = async {
         loop {
             tokio::time::sleep(RENEWAL_INTERVAL).await;
-            if let Err(error) = proxy::host_credentials(&host.config).await {
+            // The proxy needs them if its own certificate expires.
+            let renewed = proxy::host_credentials(&host.config).await;
+            let shared = renewed.and_then(|new| Ok(host.credentials.replace(new.bundle(), new.svid().as_ref())?));
+            if let Err(error) = shared {
                 tracing::error!(%error, "no more programs can start on this host");
             }
         }

@@ -10,7 +10,7 @@ use super::{
     logging::Logging,
     mesh::AdminFlags,
     proxy::{request_service, token_config},
-    token::label,
+    token::{label, token_source},
 };
 use crate::allocator;
 use capture::{Network, ReservedPort};
@@ -226,7 +226,11 @@ impl Args {
         let token = JoinToken::new(&created.map_err(super::mesh::failed)?.token);
         // The program registers the address by which it reaches the server. Other hosts cannot use loopback.
         let servers = admin.external_servers().await?;
-        Ok((Config { servers, labels, token: Some(token), ..token_config(&admin.roots()?, None)? }, ports))
+        let token_source = Some(token_source(admin.clone(), self.namespace.clone(), self.account()?, labels.clone()));
+        Ok((
+            Config { servers, labels, token: Some(token), token_source, ..token_config(&admin.roots()?, None)? },
+            ports,
+        ))
     }
 
     /// Waits for a server that was started a moment ago.

@@ -1,10 +1,14 @@
 //! `cluster token create`.
 
 use super::{duration, expiry, failure::Failure, mesh::AdminFlags};
+use client::ClientError;
+use proxy::{JoinToken, TokenSource};
 use std::{
+    collections::BTreeMap,
     io::{self, Write},
     time::Duration,
 };
+use tonic::Status;
 use types::{Namespace, ServiceAccount};
 
 /// Creates join tokens, which proxies get their first certificate with
@@ -27,7 +31,8 @@ pub(crate) struct CreateArgs {
     /// Time until the token expires [default: 1h]
     #[arg(long, value_name = "TIME", value_parser = duration::parse_ttl)]
     ttl: Option<Duration>,
-    /// Labels that the workload must have; without app=…, it cannot have the app label of another service account
+    /// Labels that the workload must have; besides these it may have only app=ACCOUNT, version and its locality. A gateway
+    /// needs one
     #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',', value_parser = label)]
     labels: Vec<(String, String)>,
     #[command(flatten)]
@@ -48,6 +53,28 @@ impl Token {
         )?;
         Ok(writeln!(io::stdout(), "{}", token.token)?)
     }
+}
+
+/// Creates a token with the administrator's credentials whenever a proxy's certificate has expired.
+pub(super) fn token_source(
+    admin: AdminFlags,
+    namespace: Namespace,
+    account: ServiceAccount,
+    labels: BTreeMap<String, String>,
+) -> TokenSource {
+    let settings = std::sync::Arc::new((admin, namespace, account, labels));
+    TokenSource::new(move || {
+        let settings = settings.clone();
+        async move {
+            let (admin, namespace, account, labels) = &*settings;
+            let client = admin.client().await.map_err(|failure| Status::unauthenticated(failure.to_string()))?;
+            match client.create_join_token(namespace, account, labels, Some(Duration::from_mins(1))).await {
+                Ok(created) => Ok(JoinToken::new(&created.token)),
+                Err(error @ ClientError::Denied { .. }) => Err(Status::permission_denied(error.to_string())),
+                Err(error) => Err(Status::unavailable(error.to_string())),
+            }
+        }
+    })
 }
 
 /// Parses `KEY=VALUE`.

@@ -35,7 +35,9 @@ fn with_older_roots(all: ProxiesResponse, entries: u64) -> Result<Vec<String>, L
         *version = (*version).max(state.roots_version);
     }
     let lagging = versions.into_iter().filter(|(_, version)| version.unsigned_abs() < entries);
-    Ok(lagging.map(|((spiffe_id, id), _)| id.split('~').nth(2).map_or(spiffe_id, str::to_owned)).collect())
+    // A proxy chooses its name, but not its identity.
+    let name = |spiffe_id: &str, id: &str| format!("{} ({spiffe_id})", id.split('~').nth(2).unwrap_or("-"));
+    Ok(lagging.map(|((spiffe_id, id), _)| name(&spiffe_id, &id)).collect())
 }
 
 #[cfg(test)]
@@ -47,7 +49,12 @@ mod tests {
     #[test]
     fn connected_proxies_with_older_roots_are_named() {
         let proxy = |name: &str, roots_version, disconnected_seconds| ObservedProxy {
-            state: Some(ProxyState { id: format!("sidecar~10.0.0.1~{name}~x"), roots_version, ..Default::default() }),
+            state: Some(ProxyState {
+                id: format!("sidecar~10.0.0.1~{name}~x"),
+                spiffe_id: "spiffe://x/ns/b/sa/a".to_owned(),
+                roots_version,
+                ..Default::default()
+            }),
             disconnected_seconds,
             ..Default::default()
         };
@@ -60,7 +67,7 @@ mod tests {
         ];
         let all = ProxiesResponse { proxies, ..Default::default() };
         let entry = |all: &ProxiesResponse| with_older_roots(all.clone(), 8);
-        assert_eq!(entry(&all), Ok(vec!["a.b".to_owned()]));
+        assert_eq!(entry(&all), Ok(vec!["a.b (spiffe://x/ns/b/sa/a)".to_owned()]));
         let silent =
             ObservedMember { name: "two".to_owned(), problem: "does not respond".to_owned(), ..Default::default() };
         assert_eq!(

@@ -7,15 +7,15 @@
 
 use std::{net::TcpListener, path::PathBuf, sync::Arc, time::Duration};
 
-use ca::{CaSigner, Issuer, KeyStore, Labels, RegistrationPolicy, ServerIdentity};
+use ca::{CaSigner, Issuer, KeyStore, RegistrationPolicy, ServerIdentity};
 use client::Client;
-use control::{Cipher, CipherError, Control, LabelPolicy, OwnServer, ServerEntry};
+use control::{Cipher, CipherError, Control, OwnServer, ServerEntry};
 use federation::Federation;
 use net::{HttpServer, Security};
 use observe::DashboardAccess;
 use server::{CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MoreMetrics, workload_ca_keys};
 use tasks::{Supervisor, TaskGroup};
-use tls::{ClientAuth, PeerInfo};
+use tls::ClientAuth;
 use tokio_util::sync::CancellationToken;
 use tonic::{
     Request, Status,
@@ -25,7 +25,7 @@ use tracing::info;
 use types::Revision;
 
 use super::{
-    ServerLimits, Settings, bind,
+    ServerLimits, Settings, bind, certificate_ledger,
     dashboard::DashboardSite,
     dispatch::Services,
     lagging_proxies::{all_proxies, lagging_proxies},
@@ -122,7 +122,7 @@ impl MeshPort {
             txn_ops_max: CONTROL_PLANE_TXN_OPS_MAX,
             limits: limits.control.clone(),
             own_server: Some(own_server.clone()),
-            label_policy: label_policy(Arc::clone(&identity.issuer)),
+            ledger: Some(certificate_ledger::of(Arc::clone(&identity.issuer))),
             cipher,
             trust,
             metrics,
@@ -161,10 +161,8 @@ impl MeshPort {
             stop: stop.clone(),
         });
         let lagging_proxies = federation.with_lagging_peers(lagging_proxies(observe.clone()));
-        let registrations = control.registrations();
-        let policy = RegistrationPolicy::new(move |proxy, identity, selectors| {
-            registrations.allowing(proxy, identity, selectors)
-        });
+        let policy = registration_policy(control.registrations());
+        let hosts = control.hosts().expect("the control plane has a ledger");
         let tokens = ca::token_service(Arc::clone(&identity.issuer), policy.clone());
         let certificates = ca::certificate_service(Arc::clone(&identity.issuer), policy);
         let ca_admin = ca::ca_admin_service(Arc::clone(&identity.issuer), Arc::clone(&lagging_proxies));
@@ -177,6 +175,7 @@ impl MeshPort {
             .add_service(for_callers(are_administrators, ca_admin))
             .add_service(for_callers(have_certificates, control.ads()))
             .add_service(for_callers(are_administrators, control.mesh()))
+            .add_service(for_callers(are_administrators, hosts))
             .add_service(for_callers(have_certificates, control.workloads()))
             .add_service(for_callers(have_certificates, observe.server()))
             .add_service(for_callers(have_certificates, observe.access_logs().server()))
@@ -204,6 +203,12 @@ impl MeshPort {
         listening.shutdown().await;
         Ok(())
     }
+}
+
+fn registration_policy(registrations: control::Registrations) -> RegistrationPolicy {
+    let again = registrations.clone();
+    RegistrationPolicy::new(move |proxy, identity, selectors| registrations.allowing(proxy, identity, selectors))
+        .with_readiness(move || again.is_ready())
 }
 
 fn cipher(signer: Arc<CaSigner>) -> Cipher {
@@ -240,16 +245,4 @@ fn have_credentials(request: Request<()>) -> Result<Request<()>, Status> {
 fn encode_trust(trust: &ca::TrustSnapshot) -> control::TrustRoots {
     let version = Revision::new(trust.version.cast_signed()).unwrap_or(Revision::FIRST);
     control::TrustRoots::new(version, &trust.roots, &trust.revocations)
-}
-
-/// Allows the labels that a workload's join token allows.
-fn label_policy(issuer: Arc<Issuer>) -> LabelPolicy {
-    LabelPolicy::new(move |peer, labels| check_labels(Arc::clone(&issuer), peer, labels))
-}
-
-async fn check_labels(issuer: Arc<Issuer>, peer: PeerInfo, labels: Labels) -> Result<(), Status> {
-    let id = peer.spiffe_id.ok_or_else(|| Status::unauthenticated("a client certificate is required"))?;
-    let checked = issuer.check_labels(&id, peer.serial.as_ref(), &labels).await;
-    let checked = checked.map_err(|error| Status::unavailable(error.to_string()))?;
-    checked.map_err(|refusal| Status::permission_denied(refusal.to_string()))
 }

@@ -29,15 +29,15 @@ pub use analyze::{Level, Message, analyze, declared_resources};
 pub use compile::{
     Compiled, Encoded, Named, ProxyConfig, ResourceType, Resources, Stage, TLS_MODE_LABEL,
     east_west::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, exports, gateways},
-    named, roots_secret, with_secrets_from,
+    named, roots_secret, with_secrets_from, with_workload_clients_only,
 };
 pub use describe::{
     DestinationDescription, EndpointDescription, FoundResource, MeshDescription, PortDescription, ResourceDescription,
     ServiceDescription, SplitDescription,
 };
 pub use mesh::{
-    Learned, Mesh, Peer, Registered, Snapshot, complete_entry, granting, policies::jwks_urls, probe_of, registered,
-    telemetry::TelemetrySettings,
+    Learned, Mesh, Peer, Registered, Snapshot, complete_entry, grant_of, granting, policies::jwks_urls, probe_of,
+    registered, telemetry::TelemetrySettings,
 };
 pub use proxy::{Proxy, Role};
 pub use validate::{Conditions, Dependents, Verdict, validate_affected};

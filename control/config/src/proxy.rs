@@ -1,7 +1,7 @@
 //! A proxy, as it describes itself in its xDS node.
 //!
-//! - This is input from the peer. `ads` compares namespace and service account with the certificate. The other fields
-//!   influence only the proxy's own configuration.
+//! - This is input from the peer. `ads` compares namespace and service account with the certificate, and role and labels with
+//!   what an administrator has bound to it. The other fields influence only the proxy's own configuration.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,7 +39,8 @@ pub struct Proxy {
     pub namespace: String,
     /// The service account of its workload.
     pub service_account: String,
-    pub(crate) labels: BTreeMap<String, String>,
+    /// The labels of its workload.
+    pub labels: BTreeMap<String, String>,
     /// The port of the HTTP proxy for outbound requests, on loopback.
     pub(crate) http_proxy_port: Option<u16>,
     pub(crate) inbound: Vec<Inbound>,
@@ -47,7 +48,7 @@ pub struct Proxy {
     /// `None` if it needs all hosts of the mesh, as Envoy does.
     pub demand: Option<Demand>,
     /// Whether it is an Envoy, which does not report its traffic by itself.
-    pub(crate) is_envoy: bool,
+    pub is_envoy: bool,
     /// The number of trusted proxies in front of a gateway. `None` uses the value of the `MeshConfig`.
     pub(crate) trusted_proxies: Option<u32>,
     /// The directory from which an Envoy reads its certificate. Without it, the certificate is in Envoy's bootstrap

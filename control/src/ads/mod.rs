@@ -4,7 +4,8 @@
 //! In:   compiled revisions; requests of proxies, which have a certificate.
 //! Out:  responses. Each is created when the transport can send it, so a stream has no queue.
 //!
-//! - A proxy gets the configuration of the namespace and service account in its certificate.
+//! - A proxy gets the configuration of the namespace and service account in its certificate, and of the labels and the role
+//!   that an administrator has bound to it: see [`crate::bindings`].
 //! - The memory and the request rate of each proxy are limited.
 //! - A slow proxy does not delay others. When it is ready, it gets the newest revision.
 
@@ -26,6 +27,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     Limits,
+    certificates::SharedLedger,
     directory::Directory,
     metrics::Metrics,
     stream_limiter::{LogLimiter, StreamLimiter},
@@ -48,6 +50,7 @@ pub(crate) struct Config {
     pub(crate) limits: Limits,
     pub(crate) compiled: watch::Receiver<Option<Arc<Compiled>>>,
     pub(crate) trust: watch::Receiver<TrustRoots>,
+    pub(crate) ledger: Option<SharedLedger>,
     pub(crate) directory: Directory,
     pub(crate) metrics: Metrics,
     pub(crate) log: LogLimiter,
@@ -56,7 +59,10 @@ pub(crate) struct Config {
 
 impl Ads {
     pub(crate) fn new(config: Config) -> Self {
-        Self { streams: StreamLimiter::new(&config.limits, &config.stop), config: Arc::new(config) }
+        Self {
+            streams: StreamLimiter::new(&config.limits, &config.stop).by_host(config.ledger.clone()),
+            config: Arc::new(config),
+        }
     }
 
     fn open<F: wire::XdsVariant>(

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 
-use config::{Compiled, Proxy, ResourceType, Role, with_secrets_from};
+use config::{Compiled, Proxy, ResourceType, Role, with_secrets_from, with_workload_clients_only};
 use futures_util::{Stream, stream};
 use prost::Message;
 use proto::envoy::config::core::v3::Node;
@@ -20,6 +20,8 @@ use super::{
     wire::XdsVariant,
 };
 use crate::{
+    bindings::{certificate_of, check_claims},
+    certificates::IssuedCertificate,
     directory::NO_LEADER,
     registry::Entry,
     stream_limiter::{OpenStream, stopping},
@@ -59,6 +61,7 @@ pub(super) fn responses<F: XdsVariant>(
         leader_lost: Box::pin(config.directory.clone().leader_lost()),
         config,
         state: None,
+        certificate: None,
         unsupported: VecDeque::new(),
         unsupported_count: 0,
     };
@@ -85,6 +88,8 @@ struct Connection<F: XdsVariant> {
     leader_lost: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Set by the first request, which has the node.
     state: Option<(Proxy, Session)>,
+    /// Set by the first request, if there is a ledger.
+    certificate: Option<IssuedCertificate>,
     /// Responses to requests for unsupported types.
     unsupported: VecDeque<F::Response>,
     unsupported_count: u64,
@@ -111,7 +116,7 @@ impl<F: XdsVariant> Connection<F> {
                 },
                 changed = self.compiled.changed(), if has_proxy => {
                     changed.map_err(|_| stopping())?;
-                    self.recompile();
+                    self.recompile()?;
                 }
                 Ok(()) = self.trust.changed(), if has_proxy => self.replace_trust(),
             }
@@ -136,6 +141,11 @@ impl<F: XdsVariant> Connection<F> {
                 *resource = Arc::new(with_secrets_from(directory, resource));
             }
         }
+        if proxy.is_envoy && response.resource_type == ResourceType::Listener {
+            for resource in &mut response.resources {
+                *resource = Arc::new(with_workload_clients_only(resource));
+            }
+        }
         let bytes = response.resources.iter().map(|resource| resource.body.value.len()).sum();
         self.config.metrics.pushed(response.resource_type, bytes);
         debug!(revision = %response.revision, resource_type = ?response.resource_type, resources = response.resources.len(), "sent xds resources");
@@ -157,7 +167,7 @@ impl<F: XdsVariant> Connection<F> {
         if let Some(reason) = &mut request.error {
             shorten(reason, REASON_LENGTH_MAX);
             self.config.metrics.rejected(resource_type);
-            if self.config.log.allows(self.peer()) {
+            if self.config.log.allows(self.open.origin()) {
                 warn!(peer = %self.peer(), resource_type = ?resource_type, %reason, "a proxy rejected its configuration");
             }
         }
@@ -186,8 +196,7 @@ impl<F: XdsVariant> Connection<F> {
                 format!("the proxy subscribes to {hosts} hosts, and the server's limit proxy-hosts-max is {max}");
             return Err(Status::resource_exhausted(text));
         }
-        self.recompile();
-        Ok(())
+        self.recompile()
     }
 
     fn request_unsupported(&mut self, request: F::Request) -> Result<(), Status> {
@@ -217,11 +226,14 @@ impl<F: XdsVariant> Connection<F> {
             let text = format!("the node says {account}, but the certificate belongs to {}", self.peer());
             return Err(Status::permission_denied(text));
         }
+        check_name(&proxy)?;
+        self.certificate = certificate_of(self.config.ledger.as_ref(), &self.open).await?;
         let compiled = self.compiled.wait_for(Option::is_some).await;
         let compiled = compiled.ok().and_then(|compiled| compiled.clone());
         let compiled = compiled.ok_or_else(stopping)?;
         self.compiled.mark_unchanged();
-        if self.config.log.allows(self.peer()) {
+        check_node(self.certificate.as_ref(), &compiled, &proxy)?;
+        if self.config.log.allows(self.open.origin()) {
             info!(peer = %self.peer(), node = %proxy.id, protocol = ?F::PROTOCOL, revision = %compiled.revision(), "proxy connected");
             let domain = &compiled.snapshot.domain;
             if service_of_host(&proxy.id).is_some() && !proxy.id.ends_with(&format!(".svc.{domain}")) {
@@ -235,14 +247,17 @@ impl<F: XdsVariant> Connection<F> {
         Ok(())
     }
 
-    fn recompile(&mut self) {
-        let Some(compiled) = self.compiled.borrow_and_update().clone() else { return };
+    fn recompile(&mut self) -> Result<(), Status> {
+        let Some(compiled) = self.compiled.borrow_and_update().clone() else { return Ok(()) };
         if let Some((proxy, session)) = &mut self.state {
+            // What a grant binds can change, unlike what a token binds.
+            check_node(self.certificate.as_ref().filter(|certificate| certificate.is_granted), &compiled, proxy)?;
             let started = Instant::now();
             let config = compiled.for_proxy(proxy, Some(session.config()));
             self.config.metrics.compiled(started.elapsed());
             session.set_config(Arc::new(config));
         }
+        Ok(())
     }
 
     fn replace_trust(&mut self) {
@@ -251,6 +266,23 @@ impl<F: XdsVariant> Connection<F> {
             let config = session.config().with_shared_secrets(secrets);
             session.set_config(Arc::new(config));
         }
+    }
+}
+
+/// Checks the labels and the role of a node.
+fn check_node(certificate: Option<&IssuedCertificate>, compiled: &Compiled, proxy: &Proxy) -> Result<(), Status> {
+    let Some(certificate) = certificate else { return Ok(()) };
+    check_claims(certificate, &compiled.snapshot, &proxy.labels, proxy.role == Role::Gateway)
+}
+
+/// Checks that the node's ID, by which administrators see the proxy, has the namespace of its certificate.
+fn check_name(proxy: &Proxy) -> Result<(), Status> {
+    let namespace = &proxy.namespace;
+    match proxy.id.split('~').nth(2).and_then(|name| name.rsplit_once('.')) {
+        Some((_, named)) if named == namespace => Ok(()),
+        _ => Err(Status::permission_denied(format!(
+            "the certificate is of the namespace {namespace}, so the node ID must be TYPE~IP~NAME.{namespace}~DOMAIN"
+        ))),
     }
 }
 

@@ -61,7 +61,7 @@ impl Fixture {
         let trust = watch::channel(TrustRoots::default()).1;
         let registry = metrics.registry.clone();
         let until = stop.clone();
-        let ads = Ads::new(Config { limits, compiled, trust, directory, metrics, log, stop: until });
+        let ads = Ads::new(Config { limits, compiled, trust, ledger: None, directory, metrics, log, stop: until });
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
         let addr = listener.local_addr().expect("bound");
         let spiffe_id = Some(SpiffeId::parse(caller).expect("valid"));

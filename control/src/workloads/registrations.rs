@@ -15,6 +15,11 @@ use crate::stream_limiter::OpenStream;
 pub struct Registrations(pub(crate) watch::Receiver<Option<Arc<Compiled>>>);
 
 impl Registrations {
+    /// Whether this member has read the configuration. Until then it allows nothing.
+    pub fn is_ready(&self) -> bool {
+        self.0.borrow().is_some()
+    }
+
     /// The entry by which `proxy` may issue `identity` to a program with these selectors: `NAMESPACE/NAME`.
     pub fn allowing(&self, proxy: &SpiffeId, identity: &SpiffeId, selectors: &[String]) -> Option<String> {
         let compiled = self.0.borrow().clone()?;

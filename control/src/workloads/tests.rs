@@ -32,7 +32,7 @@ async fn serve_with(store: &Store, caller: &str, stop: &CancellationToken, limit
         compiled,
         directory,
         registry: Registry::default(),
-        labels: LabelPolicy::default(),
+        ledger: None,
         stop: stop.clone(),
     });
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");

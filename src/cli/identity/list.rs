@@ -118,7 +118,7 @@ fn print(
         let wide = output == Output::Wide;
         let mut header = vec!["IDENTITY", "SERIAL", "ISSUED", "EXPIRES", "ATTESTATION", "USED BY"];
         if wide {
-            header.extend(["LABELS", "ENTRY", "LOG INDEX", "SPIFFE ID"]);
+            header.extend(["HOST", "LABELS", "ENTRY", "LOG INDEX", "SPIFFE ID"]);
         }
         let row = |one: &IssuedCertificate| {
             let mut row = vec![
@@ -134,6 +134,7 @@ fn print(
                 text::joined(users.of(one).iter().cloned()),
             ];
             if wide {
+                row.push(if one.host.is_empty() { "-".to_owned() } else { one.host.clone() });
                 row.push(text::labels(&one.labels));
                 row.extend([one.entry_number.to_string(), one.log_index.to_string(), one.spiffe_id.clone()]);
             }

@@ -17,6 +17,7 @@ use crate::cli::{
 
 /// Revokes certificates: all proxies and servers reject them, and close connections with them
 ///
+/// All that descends from them is revoked, too: renewals, and the certificates that a host or proxy obtained for programs.
 /// This takes less than a second. Other workloads do not notice it. In a federation, the command waits for all peers.
 #[derive(Debug, clap::Args)]
 #[command(
@@ -32,7 +33,7 @@ pub(crate) struct RevokeArgs {
     /// All certificates and unused join tokens of this identity
     #[arg(value_name = "SPIFFE_ID|NAMESPACE/SERVICE_ACCOUNT", group = "target")]
     identity: Option<String>,
-    /// The certificate with this serial number
+    /// The certificate with this serial number, even if it has expired
     #[arg(long, value_name = "HEX", group = "target", value_parser = serial)]
     serial: Option<[u8; 16]>,
     /// All certificates of a public key, which never gets another: a PEM file with the key or with a certificate, or the key's

@@ -109,6 +109,7 @@ pub(super) fn document(one: &IssuedCertificate, users: &CertificateUsers) -> Val
         "notBefore": timestamp(one.not_before),
         "notAfter": timestamp(one.not_after),
         "evidence": evidence,
+        "host": Some(&one.host).filter(|host| !host.is_empty()),
         "labels": one.labels.iter().collect::<BTreeMap<_, _>>(),
         "keyHash": one.key_hash,
         "issuerKey": one.issuer_key,

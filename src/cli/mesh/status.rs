@@ -66,7 +66,7 @@ pub(super) fn member_problem(member: &ObservedMember) -> String {
 }
 
 fn print_table(status: &ProxiesResponse, wide: bool, now: Time, out: &mut dyn Write) -> io::Result<()> {
-    let mut header = vec!["NAME", "KIND", "MEMBER", "CONFIG", "CERTIFICATE"];
+    let mut header = vec!["NAME", "ACCOUNT", "KIND", "MEMBER", "CONFIG", "CERTIFICATE"];
     if wide {
         header.extend(["REVISION", "ADDRESS", "IDENTITY", "PROXY"]);
     }
@@ -93,6 +93,8 @@ fn row(proxy: &ObservedProxy, status: &ProxiesResponse, wide: bool, now: Time) -
     let node = ProxyNode::parse(&state.id);
     let mut row = vec![
         node.full_name(),
+        // A proxy chooses its name. Its account is that of its certificate.
+        state.spiffe_id.rsplit_once("/sa/").map_or("-", |(_, account)| account).to_owned(),
         node.kind.to_owned(),
         proxy.member.clone(),
         ConfigState::of(proxy, &status.revisions).text(),
@@ -222,11 +224,11 @@ mod tests {
     #[test]
     fn proxies_are_printed_with_their_problems() {
         let expected = "\
-NAME              KIND      MEMBER   CONFIG         CERTIFICATE   PROBLEM
-default/ingress   gateway   a        synced         23 h left     cannot listen on 0.0.0.0:80: in use by another process
-prod/v1.web       sidecar   a        2 behind       -             -
-default/b         sidecar   a        rejected       -             rejected routes of revision 42: VirtualService default/a: no
-default/c         sidecar   a        disconnected   -             disconnected for 12 s
+NAME              ACCOUNT   KIND      MEMBER   CONFIG         CERTIFICATE   PROBLEM
+default/ingress   -         gateway   a        synced         23 h left     cannot listen on 0.0.0.0:80: in use by another process
+prod/v1.web       -         sidecar   a        2 behind       -             -
+default/b         -         sidecar   a        rejected       -             rejected routes of revision 42: VirtualService default/a: no
+default/c         -         sidecar   a        disconnected   -             disconnected for 12 s
 Member b does not respond within 1s
 ";
         assert_eq!(printed(&status(), Output::Table), expected);

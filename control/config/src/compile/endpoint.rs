@@ -30,8 +30,8 @@ use crate::mesh::{
     mutual_tls::{Policies, mode},
 };
 
-/// A workload with this label has a proxy that supports mutual TLS.
-pub const TLS_MODE_LABEL: &str = "security.istio.io/tlsMode";
+pub use resources::kinds::workload_entry::TLS_MODE_LABEL;
+
 pub(super) const TLS_MODE: &str = "istio";
 /// The metadata of an endpoint that selects its transport socket.
 pub(super) const SOCKET_MATCH: &str = "envoy.transport_socket_match";

@@ -78,7 +78,7 @@ pub(crate) use endpoint::own_name;
 pub(crate) use inbound::connection_manager;
 pub use resource::{Encoded, Named, Resources, named};
 pub use resource_type::{ResourceType, Stage};
-pub use tls::{roots_secret, with_secrets_from};
+pub use tls::{roots_secret, with_secrets_from, with_workload_clients_only};
 
 /// The number of revisions that are remembered. A proxy may be further behind.
 const RECENT_MAX: usize = 100;

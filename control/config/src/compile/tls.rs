@@ -1,9 +1,10 @@
 //! Mutual TLS between workloads, for both sides of a connection.
 //!
-//! - A client checks the SPIFFE ID of the server, not its host name. A server accepts every SPIFFE ID of the trust domain.
+//! - A client checks the SPIFFE ID of the server, not its host name. A server accepts every workload of the trust domain.
 //! - Certificates are the proxy's own secrets `default` and `ROOTCA`. They are never in the store.
 
 mod server;
+mod workload_clients;
 
 use proto::envoy::{
     config::{
@@ -37,6 +38,7 @@ use super::{
 use crate::mesh::Peer;
 
 pub(crate) use server::{downstream, edge, istio_mutual};
+pub use workload_clients::with_workload_clients_only;
 
 /// The secret with the proxy's certificate and key.
 const CERTIFICATE: &str = "default";

@@ -1,9 +1,7 @@
 //! The identities that hosts and proxies may obtain for their programs.
 
-use resources::kinds::{
-    host_grant::{ALL, HostGrant},
-    registration_entry::RegistrationEntry,
-};
+use resources::kinds::{host_grant::HostGrant, registration_entry::RegistrationEntry};
+use resources::{Id, Kind};
 use types::{Namespace, ServiceAccount, SpiffeId};
 
 use super::Snapshot;
@@ -12,10 +10,12 @@ use super::Snapshot;
 pub fn granting(snapshot: &Snapshot, host: &SpiffeId, identity: &SpiffeId) -> Option<String> {
     let name = host.host().filter(|_| host.trust_domain() == identity.trust_domain())?;
     let (namespace, account) = identity.account()?;
-    let mut all = snapshot.all::<HostGrant>();
-    let (_, grant) = all.find(|(stored, _)| stored.id().namespace == namespace.as_str() && stored.id().name == name)?;
-    let is_covered = grant.service_accounts.iter().any(|granted| granted == ALL || granted == account.as_str());
-    is_covered.then(|| format!("{namespace}/{name}"))
+    grant_of(snapshot, name, namespace.as_str(), account.as_str()).map(|_| format!("{namespace}/{name}"))
+}
+
+/// The grant that lets the host of this name run workloads of a service account.
+pub fn grant_of<'a>(snapshot: &'a Snapshot, host: &str, namespace: &str, account: &str) -> Option<&'a HostGrant> {
+    snapshot.get(&Id::new(Kind::HostGrant, namespace, host))?.spec::<HostGrant>().filter(|grant| grant.covers(account))
 }
 
 /// An entry as proxies and the CA need it.

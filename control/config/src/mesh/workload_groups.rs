@@ -6,7 +6,7 @@ use proto::mesh::{Probe, probe::Request};
 use resources::{
     Resource, Spec, Stored,
     kinds::{
-        workload_entry::app_ports,
+        workload_entry::{GROUP_LABEL, app_ports},
         workload_group::{Labels, WorkloadGroup, add_missing, ip},
     },
     selects,
@@ -35,9 +35,6 @@ pub(crate) fn group_of<'a>(
         groups.min_by_key(|&(stored, group)| (Reverse(group.labels().len()), group.account() != account, stored.age()));
     best.map(|(_, group)| group)
 }
-
-/// The label by which a workload names its group.
-const GROUP_LABEL: &str = "meshstore.io/workload-group";
 
 /// The entry of a workload that registers itself, with what its group adds.
 pub fn complete_entry(snapshot: &Snapshot, mut resource: Resource) -> Resource {

@@ -119,7 +119,7 @@ impl ConfigKind for Gateway {
     const NAMES: Names = Names::networking("Gateway", "gateways", &["gw"]);
 
     fn validate(&self, check: &mut Check) {
-        check.labels("spec.selector", &self.selector);
+        super::workload_entry::check_selector(check, "spec.selector", &self.selector);
         if self.servers.is_empty() {
             check.issue("spec.servers", "a Gateway needs at least one server", "");
         }

@@ -2,6 +2,8 @@
 //!
 //! - A grant has the name of its host, and covers service accounts of its own namespace only.
 
+use std::collections::BTreeMap;
+
 use types::{HOSTS_NAMESPACE, SYSTEM_NAMESPACE, ServiceAccount};
 
 use super::{ConfigKind, Names, check::Check};
@@ -10,15 +12,27 @@ use crate::document::field::message;
 message! {
     /// Says which service accounts a joined host may run workloads as.
     ///
-    /// `meshstore host invite` creates it. It has the name of the host, and covers only its own namespace.
+    /// `meshstore host invite` creates it. It has the name of the host, and covers only its own namespace. What it no longer covers is
+    /// revoked, and so is the certificate of a host whose last grant is deleted.
     HostGrant {
         /// Required. Service accounts of this namespace, or `*` for all.
         service_accounts: Vec<String>,
+        /// Labels that its workloads may have, besides `app=SERVICE_ACCOUNT`, `version` and their locality.
+        labels: BTreeMap<String, String>,
+        /// Keeps its workloads out of all endpoints. `meshstore host drain` sets it.
+        drained: bool,
     }
 }
 
 /// In `serviceAccounts`: every account of the namespace.
 pub const ALL: &str = "*";
+
+impl HostGrant {
+    /// Whether the host may run workloads of this service account of the grant's namespace.
+    pub fn covers(&self, account: &str) -> bool {
+        self.service_accounts.iter().any(|granted| granted == ALL || granted == account)
+    }
+}
 
 impl ConfigKind for HostGrant {
     const NAMES: Names = Names::meshstore("HostGrant", "hostgrants", &[]);
@@ -30,6 +44,7 @@ impl ConfigKind for HostGrant {
             let message = "workloads cannot have an identity in the cluster's system namespaces";
             check.issue("metadata.namespace", message, "use the namespace of the workloads");
         }
+        check.labels("spec.labels", &self.labels);
         if self.service_accounts.is_empty() {
             check.issue("spec.serviceAccounts", "the host may run nothing", "name service accounts, or \"*\" for all");
         }

@@ -126,7 +126,7 @@ impl ConfigKind for Service {
     ];
 
     fn validate(&self, check: &mut Check) {
-        check.labels("spec.selector", &self.selector);
+        super::workload_entry::check_selector(check, "spec.selector", &self.selector);
         if self.addresses().any(|address| address.parse::<IpAddr>().is_err()) {
             check.issue("spec.clusterIP", "clusterIP and clusterIPs must be IP addresses, or None", "");
         }

@@ -110,7 +110,7 @@ impl ConfigKind for ServiceEntry {
             check.issue("spec.endpoints", "endpoints and workloadSelector exclude each other", "keep one of them");
         }
         if let Some(selector) = &self.workload_selector {
-            check.labels("spec.workloadSelector.labels", &selector.labels);
+            super::workload_entry::check_selector(check, "spec.workloadSelector.labels", &selector.labels);
             if !matches!(self.resolution, Resolution::Static | Resolution::None | Resolution::Dns) {
                 check.issue("spec.resolution", "workloadSelector needs resolution STATIC or DNS", "use STATIC");
             }

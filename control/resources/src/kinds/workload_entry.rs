@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use types::is_dns_name;
+use types::{is_dns_name, names::CREATE_SERVICE_LABEL};
 
 use super::{
     ConfigKind, Names,
     check::Check,
-    destination_rule::{LOCALITY_LABELS, Locality},
+    destination_rule::{LOCALITY_LABELS, Locality, WHOLE_LABEL},
 };
 use crate::document::field::message;
 
@@ -37,6 +37,30 @@ message! {
 
 /// The label with the network of a workload.
 pub(super) const NETWORK_LABEL: &str = "topology.istio.io/network";
+
+/// A workload with this label has a proxy that supports mutual TLS.
+pub const TLS_MODE_LABEL: &str = "security.istio.io/tlsMode";
+/// The label by which a workload names its group.
+pub const GROUP_LABEL: &str = "meshstore.io/workload-group";
+/// See [`app_ports`].
+const APP_PORT_PREFIX: &str = "app-port.meshstore.io/";
+
+/// Whether any workload may have this label, with any value. Every other label, except `app` with the name of the workload's
+/// service account, needs an administrator's binding.
+pub fn is_free_label(key: &str) -> bool {
+    ["version", WHOLE_LABEL, TLS_MODE_LABEL, GROUP_LABEL, CREATE_SERVICE_LABEL].contains(&key)
+        || LOCALITY_LABELS.contains(&key)
+        || key.starts_with(APP_PORT_PREFIX)
+}
+
+/// Checks a selector that decides which workloads get traffic or Secrets.
+pub(super) fn check_selector(check: &mut Check, field: &str, selector: &BTreeMap<String, String>) {
+    check.labels(field, selector);
+    if !selector.is_empty() && selector.keys().all(|key| is_free_label(key)) {
+        let message = "a workload of any service account can give itself these labels";
+        check.warn(field, message, "add app, or a label that join tokens or HostGrants bind");
+    }
+}
 
 impl ConfigKind for WorkloadEntry {
     const NAMES: Names = Names::networking("WorkloadEntry", "workloadentries", &["we"]);
@@ -81,7 +105,7 @@ impl WorkloadEntry {
 
 /// The names and numbers of the application's own ports. A proxy registers them as labels.
 pub fn app_ports(labels: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, u16)> {
-    labels.iter().filter_map(|(label, port)| Some((label.strip_prefix("app-port.meshstore.io/")?, port.parse().ok()?)))
+    labels.iter().filter_map(|(label, port)| Some((label.strip_prefix(APP_PORT_PREFIX)?, port.parse().ok()?)))
 }
 
 /// Checks a workload at `field`. `allows_dns`: whether its address may be a DNS name.

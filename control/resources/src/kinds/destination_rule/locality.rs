@@ -14,7 +14,7 @@ type Labels = BTreeMap<String, String>;
 pub const LOCALITY_LABELS: [&str; 3] =
     ["topology.kubernetes.io/region", "topology.kubernetes.io/zone", "topology.istio.io/subzone"];
 /// The label with `REGION.ZONE.SUBZONE`. It has precedence over the three others.
-const WHOLE_LABEL: &str = "istio-locality";
+pub(crate) const WHOLE_LABEL: &str = "istio-locality";
 /// Envoy accepts 128 priorities, and each label makes up to five.
 const PRIORITY_LABELS_MAX: usize = 20;
 

@@ -35,7 +35,7 @@ pub(super) fn destination_rule(check: &mut Check, rule: &DestinationRule) {
 
 fn check_callers(check: &mut Check, rule: &DestinationRule) {
     if let Some(selector) = rule.selector() {
-        check.labels("spec.workloadSelector.matchLabels", selector);
+        crate::kinds::workload_entry::check_selector(check, "spec.workloadSelector.matchLabels", selector);
         if rule.export_to.iter().any(|namespace| namespace != "." && *namespace != check.id().namespace) {
             check.issue(
                 "spec.exportTo",

@@ -1,0 +1,39 @@
+//! The hosts that have joined the mesh. It needs an administrator's certificate.
+//!
+//! The messages are documented in `meshstore/mesh.proto`.
+
+use proto::mesh::{DrainHostRequest, ListHostsRequest, RemoveHostRequest, hosts_client::HostsClient};
+pub use proto::mesh::{JoinedHost, RemoveHostResponse};
+
+use crate::{
+    Client, ClientError,
+    transport::{Retry, rpc},
+};
+
+impl Client {
+    /// The hosts that have a grant or a valid certificate, by name.
+    ///
+    /// # Errors
+    /// [`ClientError::Denied`] unless the caller is an administrator.
+    pub async fn list_hosts(&self) -> Result<Vec<JoinedHost>, ClientError> {
+        Ok(rpc!(self, Retry::Always, HostsClient::list_hosts(ListHostsRequest {}))?.hosts)
+    }
+
+    /// Takes the workloads of a host out of all endpoints, and returns them. `undo`: lets them register again.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] if the host has no grant.
+    pub async fn drain_host(&self, name: &str, undo: bool) -> Result<Vec<String>, ClientError> {
+        let request = DrainHostRequest { name: name.to_owned(), undo };
+        Ok(rpc!(self, Retry::Always, HostsClient::drain_host(request))?.workloads)
+    }
+
+    /// Revokes the certificate of a host and all that descend from it, and deletes its grants. The ledger records `reason`.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] if there is no such host.
+    pub async fn remove_host(&self, name: &str, reason: &str) -> Result<RemoveHostResponse, ClientError> {
+        let request = RemoveHostRequest { name: name.to_owned(), reason: reason.to_owned() };
+        rpc!(self, Retry::IfUnsent, HostsClient::remove_host(request))
+    }
+}

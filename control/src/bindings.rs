@@ -1,0 +1,160 @@
+//! Which labels and which role a proxy may claim. One rule holds for its registration, its xDS node and its probes.
+//!
+//! - Labels decide who gets a Service's requests, a gateway's routes and a Secret. So a workload has only those that an
+//!   administrator has bound to it, `app=ITS_ACCOUNT`, and the [free ones](is_free_label).
+//! - A join token binds labels that the workload must have. A `HostGrant` binds labels that it may have.
+//! - A gateway gets Secrets and plain text. So it needs a bound label that is not free, or the east-west gateway's account.
+
+use std::collections::BTreeMap;
+
+use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, Snapshot, TLS_MODE_LABEL, grant_of};
+use resources::kinds::{host_grant::HostGrant, workload_entry::is_free_label};
+use tonic::Status;
+
+use crate::{
+    certificates::{IssuedCertificate, SharedLedger},
+    stream_limiter::OpenStream,
+};
+
+/// With this value of [`TLS_MODE_LABEL`], callers speak mutual TLS only if a destination rule says so.
+pub(crate) const GATEWAY_TLS_MODE: &str = "disabled";
+
+type Labels = BTreeMap<String, String>;
+
+/// The certificate of a stream's proxy. `None` without a ledger, where nothing is checked.
+pub(crate) async fn certificate_of(
+    ledger: Option<&SharedLedger>,
+    stream: &OpenStream,
+) -> Result<Option<IssuedCertificate>, Status> {
+    let Some(ledger) = ledger else { return Ok(None) };
+    let serial = stream.serial().ok_or_else(|| Status::unauthenticated("the certificate is not one of this mesh"))?;
+    // A ledger that was restored from a backup lacks later certificates. They bind nothing.
+    Ok(Some(ledger.certificate(&serial).await?.unwrap_or_else(|| IssuedCertificate {
+        spiffe_id: stream.account().clone(),
+        serial,
+        expires_at: 0,
+        labels: Labels::new(),
+        host: None,
+        is_granted: false,
+    })))
+}
+
+/// Checks what the holder of `certificate` claims. `is_router`: its xDS node has the role of a gateway.
+pub(crate) fn check_claims(
+    certificate: &IssuedCertificate,
+    snapshot: &Snapshot,
+    labels: &Labels,
+    is_router: bool,
+) -> Result<(), Status> {
+    let id = &certificate.spiffe_id;
+    let Some((namespace, account)) = id.account().filter(|_| !id.is_reserved()) else {
+        return Err(Status::permission_denied(format!("{id} is not the identity of a workload")));
+    };
+    let mut claim = Claim { namespace: namespace.as_str(), account: account.as_str(), labels, grant: None };
+    if let Some(host) = certificate.host_name().filter(|_| certificate.is_granted) {
+        // Not a denial, after which the proxy would exit: this member may not have the grant yet.
+        let grant = grant_of(snapshot, host, claim.namespace, claim.account).ok_or_else(|| {
+            Status::failed_precondition(format!("no HostGrant lets the host {host} run {namespace}/{account}"))
+        })?;
+        claim.grant = Some((host, grant));
+    }
+    claim.check(&certificate.labels, is_router).map_err(Status::permission_denied)
+}
+
+/// The labels that a workload claims.
+struct Claim<'a> {
+    namespace: &'a str,
+    account: &'a str,
+    labels: &'a Labels,
+    /// Its host, and the grant that covers it.
+    grant: Option<(&'a str, &'a HostGrant)>,
+}
+
+impl Claim<'_> {
+    fn check(&self, of_token: &Labels, is_router: bool) -> Result<(), String> {
+        let Self { namespace, account, labels, grant } = *self;
+        let beyond_free: Labels = labels
+            .iter()
+            .filter(|(key, value)| !(is_free_label(key) || *key == "app" && *value == account))
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect();
+        if let Some((key, value)) = of_token.iter().find(|(key, value)| labels.get(*key) != Some(value)) {
+            return Err(format!(
+                "this workload's join token binds the label {key}={value}: give the proxy --labels {key}={value}, or {}",
+                self.remedy(&beyond_free)
+            ));
+        }
+        let bound = grant.map_or(of_token, |(_, grant)| &grant.labels);
+        if let Some((key, value)) = beyond_free.iter().find(|(key, value)| bound.get(*key) != Some(value)) {
+            let remedy = self.remedy(&beyond_free);
+            return Err(format!(
+                "no administrator has bound the label {key}={value} to {namespace}/{account}: {remedy}"
+            ));
+        }
+        let is_gateway = is_router || labels.get(TLS_MODE_LABEL).is_some_and(|mode| mode == GATEWAY_TLS_MODE);
+        if is_gateway && beyond_free.is_empty() && (namespace, account) != (GATEWAY_NAMESPACE, GATEWAY_ACCOUNT) {
+            return Err(format!(
+                "no administrator has made {namespace}/{account} a gateway: give the proxy a label such as --labels \
+                 istio=ingressgateway, and {}",
+                self.remedy(&[("istio".to_owned(), "ingressgateway".to_owned())].into())
+            ));
+        }
+        Ok(())
+    }
+
+    /// The command that binds `wanted`.
+    fn remedy(&self, wanted: &Labels) -> String {
+        let Self { namespace, account, grant, .. } = self;
+        let Some((host, grant)) = grant else {
+            return format!(
+                "start it with an empty --state-dir and the token of 'meshstore cluster token create {namespace}/{account}{}'",
+                labels_flag(wanted)
+            );
+        };
+        // An invitation replaces the grant.
+        let all = grant.labels.clone().into_iter().chain(wanted.clone()).collect();
+        format!(
+            "run 'meshstore host invite {host} --namespace {namespace} --service-accounts \"{}\"{}'; the host need not join again",
+            grant.service_accounts.join(","),
+            labels_flag(&all)
+        )
+    }
+}
+
+fn labels_flag(labels: &Labels) -> String {
+    let pairs: Vec<_> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    if pairs.is_empty() { String::new() } else { format!(" --labels {}", pairs.join(",")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn labels(text: &str) -> Labels {
+        let pairs = text.split(',').filter_map(|pair| pair.split_once('='));
+        pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    }
+
+    #[test]
+    fn a_workload_has_only_bound_and_free_labels() {
+        for (bound, claimed, is_router, refusal) in [
+            ("", "app=blog,version=v2,istio-locality=eu.a,app-port.meshstore.io/http=80", false, None),
+            ("", "app=pay", false, Some("'meshstore cluster token create default/blog --labels app=pay'")),
+            ("app=blog", "app=blog,app.kubernetes.io/name=pay", false, Some("label app.kubernetes.io/name=pay")),
+            ("app=pay,tier=gold", "app=pay,tier=gold", false, None),
+            ("tier=gold", "tier=silver", false, Some("binds the label tier=gold")),
+            ("tier=gold", "", false, Some("binds the label tier=gold")),
+            ("app=blog,version=v1", "app=blog,version=v1", true, Some("a gateway")),
+            ("", "security.istio.io/tlsMode=disabled", false, Some("a gateway")),
+            ("", "istio=ingressgateway", true, Some("--labels istio=ingressgateway")),
+            ("istio=ingressgateway", "istio=ingressgateway", true, None),
+        ] {
+            let claim = Claim { namespace: "default", account: "blog", labels: &labels(claimed), grant: None };
+            match (claim.check(&labels(bound), is_router), refusal) {
+                (Ok(()), None) => {}
+                (Err(text), Some(expected)) if text.contains(expected) => {}
+                (outcome, _) => panic!("{bound} {claimed}: {outcome:?}"),
+            }
+        }
+    }
+}

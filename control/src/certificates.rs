@@ -1,0 +1,60 @@
+//! What the control plane needs of the CA's ledger. The binary connects the two.
+
+use std::{collections::BTreeMap, fmt::Debug, sync::Arc};
+
+use tonic::Status;
+use types::SpiffeId;
+
+/// A certificate that the CA has issued.
+#[derive(Clone, Debug)]
+pub struct IssuedCertificate {
+    /// Its identity.
+    pub spiffe_id: SpiffeId,
+    /// Its serial number.
+    pub serial: [u8; 16],
+    /// Its expiry, in Unix seconds.
+    pub expires_at: i64,
+    /// The labels that its join token binds.
+    pub labels: BTreeMap<String, String>,
+    /// The joined host that it belongs to or descends from.
+    pub host: Option<SpiffeId>,
+    /// Whether the host obtained it by a `HostGrant`.
+    pub is_granted: bool,
+}
+
+impl IssuedCertificate {
+    pub(crate) fn host_name(&self) -> Option<&str> {
+        self.host.as_ref()?.host()
+    }
+}
+
+/// Certificates to revoke, each with its descendants.
+#[derive(Clone, Debug)]
+pub enum Revoke {
+    /// Those of an identity, and its unused join tokens.
+    Identity(SpiffeId),
+    /// The one with this serial number.
+    Serial([u8; 16]),
+}
+
+/// The CA's ledger.
+#[tonic::async_trait]
+pub trait CertificateLedger: Debug + Send + Sync {
+    /// The host that a certificate descends from, as far as this member has applied the ledger.
+    fn host_of(&self, serial: &[u8; 16]) -> Option<SpiffeId>;
+
+    /// Whether a certificate is revoked, as far as this member has applied the ledger.
+    fn is_revoked(&self, serial: &[u8; 16]) -> bool;
+
+    /// A certificate, even if another member has issued it a moment ago.
+    async fn certificate(&self, serial: &[u8; 16]) -> Result<Option<IssuedCertificate>, Status>;
+
+    /// The valid certificates of hosts, and those that descend from them. Reads the whole ledger.
+    async fn of_hosts(&self) -> Result<Vec<IssuedCertificate>, Status>;
+
+    /// Revokes certificates at the request of `by`. Returns how many were valid; `None` if there was nothing to revoke.
+    async fn revoke(&self, target: Revoke, reason: String, by: &SpiffeId) -> Result<Option<u32>, Status>;
+}
+
+/// A shared [`CertificateLedger`].
+pub type SharedLedger = Arc<dyn CertificateLedger>;

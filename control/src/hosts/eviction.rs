@@ -1,0 +1,140 @@
+//! Ends what a revocation or a changed `HostGrant` no longer allows.
+//!
+//! - The registration of a revoked certificate or of a drained host ends at once, not when its lease expires.
+//! - A certificate that no grant covers any more is revoked, and so is that of a host without a grant.
+//! - Every member does this, so that it needs no leader. Each step can be repeated, and decides by the store and the ledger
+//!   themselves, because the compiled configuration may be behind.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use client::{ClientError, Code};
+use config::{Compiled, Snapshot};
+use resources::{
+    Id, Kind, Record, Resource, Typed,
+    kinds::{host_grant::HostGrant, workload_entry::WorkloadEntry},
+};
+use tokio::{sync::watch, time::sleep};
+use tonic::Status;
+use tracing::{debug, info};
+use types::SpiffeId;
+
+use super::Hosts;
+use crate::{
+    certificates::Revoke,
+    status::status,
+    trust::TrustRoots,
+    workloads::{HOST, serial_of},
+};
+
+/// The pause before a step is repeated: after a failure, and for a registration that was in flight during a change.
+const AGAIN: Duration = Duration::from_millis(500);
+
+impl Hosts {
+    /// Follows revocations and grants. Runs until it is dropped.
+    pub(crate) async fn follow(
+        self,
+        mut compiled: watch::Receiver<Option<Arc<Compiled>>>,
+        mut trust: watch::Receiver<TrustRoots>,
+    ) {
+        let mut known = None::<Arc<Compiled>>;
+        // The hosts with a changed grant. At the start there may be any.
+        let mut unchecked = Some(BTreeSet::new());
+        let mut passes = 2_u8;
+        loop {
+            let current = compiled.borrow_and_update().clone();
+            if let Some(current) = &current {
+                let changed =
+                    known.replace(current.clone()).map(|known| changed_hosts(&known.snapshot, &current.snapshot));
+                if let Some(changed) = changed.filter(|changed| !changed.is_empty()) {
+                    unchecked.get_or_insert_default().extend(changed);
+                    passes = 2;
+                }
+                if passes > 0 {
+                    match self.pass(&current.snapshot, &mut unchecked).await {
+                        Ok(()) => passes -= 1,
+                        Err(error) => debug!(error = error.message(), "cannot end revoked access yet, trying again"),
+                    }
+                }
+            }
+            tokio::select! {
+                Ok(()) = trust.changed() => passes = 2,
+                () = sleep(AGAIN), if passes > 0 => {}
+                Ok(()) = compiled.changed(), if passes == 0 || current.is_none() => {}
+                else => std::future::pending().await,
+            }
+        }
+    }
+
+    async fn pass(&self, snapshot: &Snapshot, unchecked: &mut Option<BTreeSet<String>>) -> Result<(), Status> {
+        self.evict(snapshot).await?;
+        if let Some(changed) = unchecked {
+            self.revoke_ungranted(changed).await?;
+            *unchecked = None;
+        }
+        Ok(())
+    }
+
+    /// Ends the registrations of revoked certificates and of drained hosts.
+    pub(super) async fn evict(&self, snapshot: &Snapshot) -> Result<(), Status> {
+        let must_end = |entry: &Resource| {
+            let host = entry.annotations.get(HOST);
+            let grant = host.and_then(|host| snapshot.get(&Id::new(Kind::HostGrant, &entry.id.namespace, host)));
+            grant.and_then(|grant| grant.spec::<HostGrant>()).is_some_and(|grant| grant.drained)
+                || serial_of(entry).is_some_and(|serial| self.ledger.is_revoked(&serial))
+        };
+        let entries = snapshot.all::<WorkloadEntry>().filter(|(stored, _)| must_end(&stored.resource));
+        let ids: Vec<_> = entries.map(|(stored, _)| stored.id().clone()).collect();
+        for id in ids {
+            // The workload may have registered again, with another certificate.
+            let record = self.editor.get(&id, None).await.map_err(|error| status(&error))?;
+            let record = record.filter(|record| record.content.as_ref().is_ok_and(must_end));
+            let Some(lease) = record.and_then(|record| record.version.lease) else { continue };
+            match self.client.lease_revoke(lease).await {
+                Ok(_) => info!(workload = %id, "workload evicted: its certificate is revoked, or its host is drained"),
+                Err(ClientError::Refused { code: Code::NotFound, .. }) => {}
+                Err(error) => return Err(status(&error)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Revokes what no grant covers. `changed`: hosts that may have only an unused invitation.
+    async fn revoke_ungranted(&self, changed: &BTreeSet<String>) -> Result<(), Status> {
+        // In this order, the grant of each certificate is found if it still exists.
+        let certificates = self.ledger.of_hosts().await?;
+        let grants = self.grants().await?;
+        let server = SpiffeId::server(self.trust_domain.clone());
+        let joined = certificates.iter().filter_map(|certificate| certificate.host_name());
+        let mut hosts: BTreeSet<_> = joined.chain(changed.iter().map(String::as_str)).collect();
+        for grant in &grants {
+            hosts.remove(grant.key.name.as_str());
+        }
+        for identity in hosts.iter().flat_map(|host| self.identity(host)).collect::<Vec<_>>() {
+            self.ledger.revoke(Revoke::Identity(identity), "the host has no HostGrant".to_owned(), &server).await?;
+        }
+        for certificate in certificates.iter().filter(|certificate| certificate.is_granted) {
+            let Some(host) = certificate.host_name().filter(|host| !hosts.contains(host)) else { continue };
+            if !grants.iter().any(|grant| may_cover(grant, host, &certificate.spiffe_id)) {
+                let reason = format!("no HostGrant lets the host {host} run it");
+                self.ledger.revoke(Revoke::Serial(certificate.serial), reason, &server).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A revocation cannot be undone, so a grant that this member cannot read counts as covering.
+fn may_cover(grant: &Record, host: &str, identity: &SpiffeId) -> bool {
+    let Some((namespace, account)) = identity.account() else { return false };
+    let spec = grant.content.as_ref().ok().and_then(|resource| HostGrant::of(&resource.spec));
+    grant.key.name == host
+        && grant.key.namespace == namespace.as_str()
+        && spec.is_none_or(|spec| spec.covers(account.as_str()))
+}
+
+/// The hosts of the grants that were changed or deleted.
+fn changed_hosts(before: &Snapshot, after: &Snapshot) -> Vec<String> {
+    let grants = before.all::<HostGrant>().map(|(stored, _)| stored);
+    let changed = grants.filter(|old| after.get(old.id()).is_none_or(|new| new.modified != old.modified));
+    changed.map(|stored| stored.id().name.clone()).collect()
+}

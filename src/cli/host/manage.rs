@@ -1,0 +1,143 @@
+//! `host list`, `host drain` and `host remove`.
+
+use std::io;
+
+use client::hosts::JoinedHost;
+use serde_json::json;
+
+use crate::cli::{
+    document::Output,
+    expiry,
+    failure::Failure,
+    mesh::{AdminFlags, failed},
+    output::table,
+};
+
+/// Lists the hosts, what they may run, and their registered workloads
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  meshstore host list
+  meshstore host list -o json")]
+pub(crate) struct ListArgs {
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+/// Takes the workloads of a host out of all endpoints, and lets no new one register
+///
+/// Its programs keep running, and can still call others.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples: before maintenance; after it
+  meshstore host drain vm-1
+  meshstore host drain vm-1 --undo")]
+pub(crate) struct DrainArgs {
+    /// Name of the host
+    host: String,
+    /// Let its workloads register again
+    #[arg(long)]
+    undo: bool,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+/// Shuts a host out: revokes its certificate and those of its programs, and deletes its grants
+///
+/// The same services on other hosts are not affected. To come back, the host needs a new invitation.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  meshstore host remove vm-1
+  meshstore host remove vm-2 --reason 'host was stolen'")]
+pub(crate) struct RemoveArgs {
+    /// Name of the host
+    host: String,
+    /// Why. The ledger records it, with your name
+    #[arg(long, value_name = "TEXT", default_value = "host was removed")]
+    reason: String,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+impl ListArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let hosts = self.admin.client().await?.list_hosts().await.map_err(failed)?;
+        let document = |host: &JoinedHost| {
+            let expires = u64::try_from(host.expires_at).ok().filter(|at| *at > 0).and_then(ca::Time::new);
+            json!({
+                "name": host.name,
+                "state": state(host),
+                "serviceAccounts": host.service_accounts,
+                "workloads": host.workloads,
+                "expires": expires.map(ca::Time::rfc3339),
+            })
+        };
+        let row = |host: &JoinedHost| {
+            vec![
+                host.name.clone(),
+                state(host).to_owned(),
+                host.workloads.len().to_string(),
+                host.service_accounts.join(","),
+                if host.expires_at > 0 { expiry::display(host.expires_at) } else { "-".to_owned() },
+            ]
+        };
+        let documents = json!({"hosts": hosts.iter().map(document).collect::<Vec<_>>()});
+        self.output.print(&documents, &mut io::stdout().lock(), |out| {
+            if hosts.is_empty() {
+                return writeln!(out, "No hosts. 'meshstore host invite --help' shows how to add one.");
+            }
+            let rows: Vec<_> = hosts.iter().map(row).collect();
+            table::columns(&["NAME", "STATE", "WORKLOADS", "SERVICE ACCOUNTS", "EXPIRES"], &rows, out)
+        })
+    }
+}
+
+fn state(host: &JoinedHost) -> &'static str {
+    match (host.drained, host.expires_at) {
+        (true, _) => "drained",
+        (false, 0) => "not joined",
+        (false, _) => "joined",
+    }
+}
+
+impl DrainArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let Self { host, undo, output, admin } = self;
+        let workloads = admin.client().await?.drain_host(&host, undo).await.map_err(failed)?;
+        let document = json!({"name": host, "drained": !undo, "deregistered": workloads});
+        output.print(&document, &mut io::stdout().lock(), |out| {
+            if undo {
+                return writeln!(out, "host {host} is no longer drained; its workloads register within 10 seconds");
+            }
+            writeln!(out, "host {host} drained; workloads deregistered: {}", workloads.len())
+        })
+    }
+}
+
+impl RemoveArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let Self { host, reason, output, admin } = self;
+        let removed = admin.client().await?.remove_host(&host, &reason).await.map_err(failed)?;
+        let document = json!({
+            "name": host,
+            "revokedCertificates": removed.certificates,
+            "deletedGrants": removed.grants,
+            "deregistered": removed.workloads,
+        });
+        output.print(&document, &mut io::stdout().lock(), |out| {
+            let certificates = removed.certificates;
+            let workloads = removed.workloads.len();
+            writeln!(
+                out,
+                "host {host} removed; certificates revoked: {certificates}, workloads deregistered: {workloads}"
+            )
+        })
+    }
+}

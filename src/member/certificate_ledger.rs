@@ -1,0 +1,66 @@
+//! The CA's ledger, as the control plane uses it.
+
+use std::sync::Arc;
+
+use ca::{IssueError, IssuedRecord, Issuer, Refusal, RevocationTarget};
+use control::{CertificateLedger, IssuedCertificate, Revoke, SharedLedger};
+use tonic::Status;
+use types::SpiffeId;
+
+/// The ledger of `issuer`.
+pub(super) fn of(issuer: Arc<Issuer>) -> SharedLedger {
+    Arc::new(IssuerLedger(issuer))
+}
+
+#[derive(Debug)]
+struct IssuerLedger(Arc<Issuer>);
+
+#[tonic::async_trait]
+impl CertificateLedger for IssuerLedger {
+    fn host_of(&self, serial: &[u8; 16]) -> Option<SpiffeId> {
+        self.0.ledger().record(serial).ok()??.host().cloned()
+    }
+
+    fn is_revoked(&self, serial: &[u8; 16]) -> bool {
+        // A member whose ledger cannot be read stops.
+        self.0.ledger().revocation(serial).is_ok_and(|revocation| revocation.is_some())
+    }
+
+    async fn certificate(&self, serial: &[u8; 16]) -> Result<Option<IssuedCertificate>, Status> {
+        Ok(self.0.record(serial).await.map_err(|error| status(&error))?.map(certificate))
+    }
+
+    async fn of_hosts(&self) -> Result<Vec<IssuedCertificate>, Status> {
+        Ok(self.0.certificates_of_hosts().await.map_err(|error| status(&error))?.into_iter().map(certificate).collect())
+    }
+
+    async fn revoke(&self, target: Revoke, reason: String, by: &SpiffeId) -> Result<Option<u32>, Status> {
+        let target = match target {
+            Revoke::Identity(id) => RevocationTarget::Identity(id),
+            Revoke::Serial(serial) => RevocationTarget::Serial(serial),
+        };
+        match self.0.revoke(target, reason, by).await {
+            Ok(revoked) => Ok(Some(revoked.certificates)),
+            Err(IssueError::Refused(Refusal::NothingToRevoke)) => Ok(None),
+            Err(error) => Err(status(&error)),
+        }
+    }
+}
+
+fn certificate(record: IssuedRecord) -> IssuedCertificate {
+    IssuedCertificate {
+        host: record.host().cloned(),
+        is_granted: record.granted_to().is_some(),
+        expires_at: record.not_after.to_wire(),
+        serial: record.serial,
+        spiffe_id: record.spiffe_id,
+        labels: record.labels,
+    }
+}
+
+fn status(error: &IssueError) -> Status {
+    match error {
+        IssueError::Refused(Refusal::Malformed(_)) => Status::invalid_argument(error.to_string()),
+        _ => Status::unavailable(error.to_string()),
+    }
+}
