@@ -60,7 +60,8 @@ impl Workload {
     /// Registers again and again, each time with other labels.
     pub(crate) async fn register(self, number: usize) {
         let request = move |account: String, round: u64| {
-            let labels = (0..60).map(|label| (format!("label-{label}"), format!("{round}-{}", "v".repeat(40))));
+            let labels =
+                (0..60).map(|label| (format!("app-port.meshstore.io/{label}"), format!("{round}-{}", "v".repeat(40))));
             let workload = Registration {
                 name: format!("{account}-{number}"),
                 namespace: "default".to_owned(),

@@ -145,7 +145,8 @@ impl Envoy {
     pub(crate) async fn start(mesh: &mut Mesh, protocol: Protocol) -> Self {
         let envoy = Self { outbound: free_port(), inbound: free_port(), admin: free_port() };
         let app = mesh.start_app("reviews", envoy.outbound).await;
-        let token = std::fs::read_to_string(mesh.token_file(ACCOUNT)).unwrap();
+        let token = mesh.create_token(&format!("default/{ACCOUNT}"), &["--labels=app=reviews"]).await;
+        let token = std::fs::read_to_string(token).unwrap();
         let svid = obtain(mesh.address(), &mesh.roots(), token.trim()).await;
         let bootstrap = Bootstrap { protocol, server: mesh.address(), app, envoy: &envoy, svid: &svid };
         let file = mesh.path("envoy.json");

@@ -56,7 +56,7 @@ async fn a_workload_gets_the_identity_of_its_token() {
     let mesh = Mesh::start(&["orders"]).await;
     let token = mesh.create_token("default/stock", &[]).await;
     let log = Sidecar::start(&mesh, "posing", "stock", &token, &["--labels", "app=orders"]).fails().await;
-    assert!(log.contains("the label app=orders belongs to the service account default/orders"), "{log}");
+    assert!(log.contains("meshstore cluster token create default/stock --labels app=orders"), "{log}");
     // The certificate remains, and another label is free.
     let flags = ["--labels", "app=stock,version=v1", "--state-dir", &mesh.path("posing-state")];
     let honest = Sidecar::start(&mesh, "honest", "stock", &token, &flags);

@@ -35,7 +35,7 @@ async fn the_status_names_problems_of_proxies() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
     mesh.apply_text("gateway.yaml", &gateway(port)).await;
-    let mut ingress = start_gateway(&mesh);
+    let mut ingress = start_gateway(&mesh).await;
 
     let problem = format!("cannot listen on 0.0.0.0:{port}: in use by another process");
     let line = line_with(&mesh, &problem).await;
@@ -51,7 +51,7 @@ async fn the_status_names_problems_of_proxies() {
 
     ingress.kill();
     line_with(&mesh, "disconnected for ").await;
-    let mut ingress = start_gateway(&mesh);
+    let mut ingress = start_gateway(&mesh).await;
     line_with(&mesh, " synced ").await;
     ingress.terminate();
     ingress.wait();
@@ -72,15 +72,25 @@ async fn each_member_reports_for_the_whole_cluster() {
     for name in ["one", "two"] {
         let account = format!("default/{name}");
         let endpoint = cluster.member(0).mesh.to_string();
-        let words =
-            ["cluster", "token", "create", &account, "--credentials", &credentials, "--mesh-endpoint", &endpoint];
+        let labels = "--labels=istio=ingressgateway";
+        let words = [
+            "cluster",
+            "token",
+            "create",
+            &account,
+            labels,
+            "--credentials",
+            &credentials,
+            "--mesh-endpoint",
+            &endpoint,
+        ];
         std::fs::write(cluster.path(name), cluster.run(&words).await.unwrap()).unwrap();
         let token = cluster.path(name);
         let state = cluster.path(&format!("{name}-state"));
         let admin = free_port().to_string();
         let roots = format!("{credentials}/ca.crt");
         let flags = ["--server", &endpoint, "--trust-bundle", &roots, "--token-file", &token, "--state-dir", &state];
-        let more = ["--name", name, "--service-account", name, "--admin", &admin];
+        let more = ["--name", name, "--service-account", name, "--admin", &admin, labels];
         let words = ["proxy", "gateway"].iter().chain(&flags).chain(&more);
         gateways.push(Process::start(name, meshstore(), words, Path::new(&cluster.path(""))));
     }
@@ -121,8 +131,9 @@ async fn line_with(mesh: &Mesh, text: &str) -> String {
     .await
 }
 
-fn start_gateway(mesh: &Mesh) -> Process {
-    let (token, roots) = (mesh.token_file("ingress"), mesh.roots());
+async fn start_gateway(mesh: &Mesh) -> Process {
+    let token = mesh.create_token("default/ingress", &["--labels=istio=ingressgateway"]).await;
+    let roots = mesh.roots();
     let server = mesh.address().to_string();
     let state = mesh.path("ingress-state");
     let admin = free_port().to_string();

@@ -68,7 +68,7 @@ impl Bookinfo {
         let since = Instant::now();
         command_lines::bootstrap(&self.dir, &self.topology).run().await?;
         self.admin = Some(AdminClient::new(&self.dir.credentials(), self.topology.mesh)?);
-        terminal.done("cluster bootstrapped: trust domain, administrator, join tokens", since);
+        terminal.done("cluster bootstrapped: trust domain, administrator", since);
 
         let since = Instant::now();
         self.processes.start(&command_lines::server(&self.dir, &self.topology))?;
@@ -85,6 +85,9 @@ impl Bookinfo {
         terminal.done("mesh configured: services, subsets, gateway, strict mTLS, authorization policies", since);
 
         let since = Instant::now();
+        for (file, create) in command_lines::tokens(&self.dir, &self.topology) {
+            tls::write_private(&file, create.run().await?.as_bytes())?;
+        }
         self.start_pods()?;
         let topology = &self.topology;
         let client = &self.client;
@@ -150,7 +153,7 @@ impl Bookinfo {
     pub(crate) async fn start_east_west_gateway(&mut self) -> anyhow::Result<()> {
         let token =
             self.command(&["cluster", "token", "create", &format!("{GATEWAY_NAMESPACE}/{GATEWAY_ACCOUNT}")]).await?;
-        let file = self.dir.credentials().join("tokens").join(GATEWAY_ACCOUNT);
+        let file = self.dir.token(GATEWAY_ACCOUNT);
         tls::write_private(&file, token.as_bytes())?;
         let addresses = [self.ports.pick()?, self.ports.pick()?];
         self.processes.start(&command_lines::east_west_gateway(&self.dir, &self.topology, &file, addresses))

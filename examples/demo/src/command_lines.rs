@@ -1,7 +1,6 @@
 //! The command lines of the demo's processes, and the directory of their files.
 
 use std::{
-    collections::BTreeMap,
     ffi::OsString,
     fs,
     net::SocketAddr,
@@ -12,7 +11,7 @@ use anyhow::Context;
 
 use super::{
     process::CommandLine,
-    topology::{GATEWAY, GATEWAY_LABELS, NAMESPACE, Pod, Topology, WORKLOADS},
+    topology::{GATEWAY, GATEWAY_LABELS, NAMESPACE, Pod, Topology},
 };
 
 /// The demo's directory: `data/` of the server, `credentials/` of the administrator, `state/` of the proxies, `logs/`,
@@ -56,9 +55,9 @@ impl DemoDir {
         self.logs().join(format!("{name}.access.json"))
     }
 
-    /// The file in which `cluster bootstrap` has written the `index`th join token for `service_account`.
-    fn token(&self, service_account: &str, index: usize) -> PathBuf {
-        self.credentials().join(format!("tokens/{NAMESPACE}.{service_account}.{}", index + 1))
+    /// The file with the join token of a proxy.
+    pub(crate) fn token(&self, name: &str) -> PathBuf {
+        self.state().join(format!("{name}.token"))
     }
 }
 
@@ -82,20 +81,27 @@ impl Builder {
     }
 }
 
-/// Creates the trust domain, the administrator's certificate, and a join token for every proxy.
+/// Creates the trust domain and the administrator's certificate.
 pub(crate) fn bootstrap(dir: &DemoDir, topology: &Topology) -> CommandLine {
-    let line = Builder::words(&["cluster", "bootstrap"])
+    Builder::words(&["cluster", "bootstrap"])
         .flag("data-dir", dir.data())
         .flag("trust-domain", topology.trust_domain())
         .flag("credentials-dir", dir.credentials())
-        .flag("join-token", format!("{NAMESPACE}/{GATEWAY}"));
-    let mut proxies = BTreeMap::new();
-    for workload in WORKLOADS {
-        *proxies.entry(workload.service_account()).or_insert(0_usize) += 1;
-    }
-    let token = |line: Builder, (account, count)| line.flag("join-token", format!("{NAMESPACE}/{account}={count}"));
-    let line = proxies.into_iter().fold(line, token);
-    line.build("cluster-bootstrap")
+        .build("cluster-bootstrap")
+}
+
+/// For each proxy, the file of its join token, and the command that prints a token which binds its labels.
+pub(crate) fn tokens(dir: &DemoDir, topology: &Topology) -> Vec<(PathBuf, CommandLine)> {
+    let create = |name: &str, account: &str, labels: &str| {
+        let words = ["cluster", "token", "create", &format!("{NAMESPACE}/{account}"), "--labels", labels];
+        (dir.token(name), administration(dir, topology, &words))
+    };
+    let of_pod = |pod: &Pod| create(&pod.workload.name(), &pod.workload.service_account(), &labels(pod));
+    topology.pods.iter().map(of_pod).chain([create(GATEWAY, GATEWAY, GATEWAY_LABELS)]).collect()
+}
+
+fn labels(pod: &Pod) -> String {
+    format!("app={},version={}", pod.workload.app.name(), pod.workload.version.name())
 }
 
 /// The server, a cluster of one member.
@@ -130,14 +136,10 @@ pub(crate) fn app(topology: &Topology, pod: &Pod) -> CommandLine {
 /// The sidecar of a workload.
 pub(crate) fn sidecar(dir: &DemoDir, topology: &Topology, pod: &Pod) -> CommandLine {
     let name = pod.workload.name();
-    let account = pod.workload.service_account();
-    let before = WORKLOADS.iter().take_while(|workload| **workload != pod.workload);
-    let token = dir.token(&account, before.filter(|workload| workload.service_account() == account).count());
-    let labels = format!("app={},version={}", pod.workload.app.name(), pod.workload.version.name());
     proxy(dir, topology, "sidecar", &name)
-        .flag("token-file", token)
-        .flag("service-account", account)
-        .flag("labels", labels)
+        .flag("token-file", dir.token(&name))
+        .flag("service-account", pod.workload.service_account())
+        .flag("labels", labels(pod))
         .flag("address", pod.inbound.ip().to_string())
         .flag("inbound", format!("http={}:{}", pod.inbound, pod.app.port()))
         .flag("http-outbound", pod.outbound.port().to_string())
@@ -148,7 +150,7 @@ pub(crate) fn sidecar(dir: &DemoDir, topology: &Topology, pod: &Pod) -> CommandL
 /// The gateway.
 pub(crate) fn gateway(dir: &DemoDir, topology: &Topology) -> CommandLine {
     proxy(dir, topology, "gateway", GATEWAY)
-        .flag("token-file", dir.token(GATEWAY, 0))
+        .flag("token-file", dir.token(GATEWAY))
         .flag("service-account", GATEWAY)
         .flag("labels", GATEWAY_LABELS)
         .flag("address", topology.page.ip().to_string())

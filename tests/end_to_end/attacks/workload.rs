@@ -41,7 +41,7 @@ fn workload(account: &str, name: String, labels: usize) -> RegisterRequest {
         name,
         namespace: "default".to_owned(),
         service_account: account.to_owned(),
-        labels: (0..labels).map(|number| (format!("label-{number}"), "a".repeat(63))).collect(),
+        labels: (0..labels).map(|number| (format!("app-port.meshstore.io/label-{number}"), "a".repeat(63))).collect(),
         address: "127.0.0.1".to_owned(),
         ports: [("http".to_owned(), 1)].into(),
         instance: String::new(),

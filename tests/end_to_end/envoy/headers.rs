@@ -153,7 +153,8 @@ pub(crate) async fn start_proxy(
     more: &[String],
 ) -> SocketAddr {
     let admin = free_port();
-    let token = mesh.create_token(&format!("default/{name}"), &[]).await;
+    let labels: Vec<_> = more.iter().map(String::as_str).filter(|flag| flag.starts_with("--labels=")).collect();
+    let token = mesh.create_token(&format!("default/{name}"), &labels).await;
     let mut flags = vec![
         format!("--server={}", mesh.address()),
         format!("--trust-bundle={}", mesh.roots().display()),

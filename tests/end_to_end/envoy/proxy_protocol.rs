@@ -59,7 +59,14 @@ async fn each_server_connection_names_its_own_client() {
         let file = mesh.path("config.yaml");
         std::fs::write(&file, config.replace("GATEWAY", &gateway.port().to_string())).unwrap();
         mesh.mesh(&["apply", "-f", &file]).await.unwrap();
-        start_proxy(&mut mesh, "gateway", "edge", program.as_deref(), &["--labels=app=edge".to_owned()]).await;
+        start_proxy(
+            &mut mesh,
+            "gateway",
+            "edge",
+            program.as_deref(),
+            &["--labels=app=edge,istio=ingressgateway".to_owned()],
+        )
+        .await;
         let send = |header: &'static [u8]| async move {
             let mut stream = TcpStream::connect(gateway).await.ok()?;
             let mut response = String::new();

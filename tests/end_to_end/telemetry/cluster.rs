@@ -80,7 +80,7 @@ fn tap(cluster: &Cluster, at: usize) -> Process {
 
 async fn start_gateway(cluster: &Cluster) -> Process {
     let admin_flags = admin_flags(cluster, 0);
-    let words = ["cluster", "token", "create", "default/front"].into_iter();
+    let words = ["cluster", "token", "create", "default/front", "--labels=istio=ingressgateway"].into_iter();
     let token = cluster.run(&words.chain(admin_flags.iter().map(String::as_str)).collect::<Vec<_>>()).await.unwrap();
     std::fs::write(cluster.path("token"), token).unwrap();
     let flags = [
@@ -90,7 +90,7 @@ async fn start_gateway(cluster: &Cluster) -> Process {
         ("--state-dir", cluster.path("front-state")),
         ("--name", "front".to_owned()),
         ("--service-account", "front".to_owned()),
-        ("--labels", "app=front".to_owned()),
+        ("--labels", "app=front,istio=ingressgateway".to_owned()),
         ("--address", "127.0.0.1".to_owned()),
         ("--admin", free_port().to_string()),
     ];

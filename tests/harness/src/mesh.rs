@@ -198,7 +198,13 @@ impl Mesh {
         let (inbound, outbound, admin) = (free_port(), free_port(), free_port());
         let app_address = self.start_app(app, outbound).await;
         let name = format!("{app}-sidecar");
-        let token = self.token_file(service_account);
+        let labels = format!("app={app},version=v1");
+        // The label `app` with another value than the account's name has to be bound.
+        let token = if app == service_account {
+            self.token_file(service_account)
+        } else {
+            self.create_token(&format!("default/{service_account}"), &["--labels", &labels]).await
+        };
         let roots = self.roots();
         let flags = [
             ("server", self.address.to_string()),
@@ -207,7 +213,7 @@ impl Mesh {
             ("name", format!("{app}-v1")),
             ("namespace", "default".to_owned()),
             ("service-account", service_account.to_owned()),
-            ("labels", format!("app={app},version=v1")),
+            ("labels", labels),
             ("address", "127.0.0.1".to_owned()),
             ("inbound", format!("http={inbound}:{}", app_address.port())),
             ("http-outbound", outbound.port().to_string()),

@@ -1,0 +1,306 @@
+//! Certificates descend, expire and heal; hosts are drained and removed; labels and names are not believed.
+
+use std::{
+    cell::RefCell,
+    fs,
+    net::{SocketAddr, TcpListener},
+    path::Path,
+};
+
+use harness::{Mesh, Process, eventually, free_port, meshstore};
+use net::Connector;
+use proto::{
+    envoy::{
+        config::core::v3::Node,
+        service::discovery::v3::{
+            DeltaDiscoveryRequest, aggregated_discovery_service_client::AggregatedDiscoveryServiceClient,
+        },
+    },
+    google::protobuf::{Struct, Value, value::Kind},
+    istio_ca::{IstioCertificateRequest, istio_certificate_service_client::IstioCertificateServiceClient},
+    mesh::{RegisterRequest, Workload, register_request, workloads_client::WorkloadsClient},
+};
+use tls::{Credentials, Expect, H2, Svid, TrustBundle};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    process::Command,
+};
+use tonic::{
+    Code, Status,
+    transport::{Channel, Endpoint},
+};
+
+use crate::envoy::{headers::start_proxy, obtain, program};
+
+fn credentials(mesh: &Mesh, svid: &Svid) -> Credentials {
+    Credentials::new(TrustBundle::from_file(&mesh.roots()).unwrap(), Some(svid.clone())).unwrap()
+}
+
+fn connect(mesh: &Mesh, svid: &Svid) -> Channel {
+    let connector = Connector::tls(tls::client_config(&credentials(mesh, svid), Expect::OwnTrustDomain, H2));
+    Endpoint::from_shared(format!("https://{}", mesh.address())).unwrap().connect_with_connector_lazy(connector)
+}
+
+/// A certificate by a new token of `default/ACCOUNT` with these flags.
+async fn joined(mesh: &Mesh, account: &str, flags: &[&str]) -> Svid {
+    let token = fs::read_to_string(mesh.create_token(&format!("default/{account}"), flags).await).unwrap();
+    let files = obtain(mesh.address(), &mesh.roots(), token.trim()).await;
+    Svid::from_pem(files.chain.as_bytes(), files.key.as_bytes()).unwrap()
+}
+
+async fn renew(mesh: &Mesh, svid: &Svid) -> Result<Svid, Status> {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
+    let request = IstioCertificateRequest { csr, ..Default::default() };
+    let response = IstioCertificateServiceClient::new(connect(mesh, svid)).create_certificate(request).await?;
+    Ok(Svid::from_pem(response.into_inner().cert_chain[..2].concat().as_bytes(), key.serialize_pem().as_bytes())
+        .unwrap())
+}
+
+/// Registers a workload of `default/blog`, and closes the stream.
+async fn register(mesh: &Mesh, svid: &Svid, labels: &[(&str, &str)]) -> Result<(), Status> {
+    let workload = Workload {
+        name: "w".to_owned(),
+        namespace: "default".to_owned(),
+        service_account: "blog".to_owned(),
+        labels: labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
+        address: "127.0.0.1".to_owned(),
+        ..Workload::default()
+    };
+    let request = RegisterRequest { request: Some(register_request::Request::Workload(workload)) };
+    let responses = WorkloadsClient::new(connect(mesh, svid)).register(tokio_stream::iter([request])).await?;
+    responses.into_inner().message().await.map(drop)
+}
+
+/// Asks for the configuration of a node of `default/blog`.
+async fn discover(mesh: &Mesh, svid: &Svid, id: &str, labels: &[(&str, &str)]) -> Result<(), Status> {
+    let field =
+        |(key, value): (&str, &str)| (key.to_owned(), Value { kind: Some(Kind::StringValue(value.to_owned())) });
+    let labels = Struct { fields: labels.iter().copied().map(field).collect() };
+    let mut metadata = Struct { fields: [("NAMESPACE", "default"), ("SERVICE_ACCOUNT", "blog")].map(field).into() };
+    metadata.fields.insert("LABELS".to_owned(), Value { kind: Some(Kind::StructValue(labels)) });
+    let request = DeltaDiscoveryRequest {
+        node: Some(Node { id: id.to_owned(), metadata: Some(metadata), ..Node::default() }),
+        type_url: "type.googleapis.com/envoy.config.cluster.v3.Cluster".to_owned(),
+        ..DeltaDiscoveryRequest::default()
+    };
+    let mut api = AggregatedDiscoveryServiceClient::new(connect(mesh, svid));
+    api.delta_aggregated_resources(tokio_stream::iter([request])).await?.into_inner().message().await.map(drop)
+}
+
+/// Invites and joins a host. Returns its certificate.
+async fn join_host(mesh: &Mesh, host: &str, flags: &[&str]) -> Svid {
+    let printed = mesh.command("host", &[&["invite", host], flags].concat()).await.unwrap();
+    let mut join = Command::new(meshstore());
+    harness::outcome(join.args(printed.split_whitespace().skip(1)).args(["--host-dir", &mesh.path(host)]))
+        .await
+        .unwrap();
+    let pem = fs::read(mesh.path(&format!("{host}/identity.pem"))).unwrap();
+    Svid::from_pem(&pem, &pem).unwrap()
+}
+
+/// A sidecar in front of an open port.
+struct Sidecar {
+    process: RefCell<Process>,
+    _app: TcpListener,
+}
+
+impl Sidecar {
+    fn on_host(mesh: &Mesh, host: &str, account: &str, flags: &[&str]) -> Self {
+        Self::start(mesh, host, account, &[&["--host-dir", &mesh.path(host)], flags].concat())
+    }
+
+    fn start(mesh: &Mesh, name: &str, account: &str, flags: &[&str]) -> Self {
+        let app = TcpListener::bind("127.0.0.1:0").unwrap();
+        let inbound = format!("--inbound=http={}:{}", free_port(), app.local_addr().unwrap().port());
+        let state = mesh.path(&format!("{name}-{account}"));
+        let own = ["proxy", "sidecar", "--admin=127.0.0.1:0", "--name", name, "--service-account", account];
+        let words = [&own[..], &[&inbound, "--state-dir", &state], flags].concat();
+        let process = Process::start(&format!("{name}-{account}"), meshstore(), words, Path::new(&mesh.path("")));
+        Self { process: process.into(), _app: app }
+    }
+
+    async fn logs(&self, text: &str) {
+        eventually(text, || async { self.process.borrow().log().contains(text).then_some(()) }).await;
+    }
+
+    /// Its log, after it has failed.
+    async fn fails(&self) -> String {
+        let status = eventually("the sidecar exits", || async { self.process.borrow_mut().exit_status() }).await;
+        assert!(!status.success());
+        self.process.borrow().log()
+    }
+}
+
+async fn is_registered(mesh: &Mesh, name: &str) -> bool {
+    mesh.mesh(&["get", "workloadentries"]).await.unwrap().contains(name)
+}
+
+async fn until_registered(mesh: &Mesh, name: &str, wanted: bool) {
+    eventually(name, || async { (is_registered(mesh, name).await == wanted).then_some(()) }).await;
+}
+
+/// Leases outlast each test, so only an eviction ends a registration.
+const LONG_LEASES: [&str; 2] = ["--limit", "workload-ttl=1h"];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revocation_covers_renewals_and_ends_their_registrations() {
+    let mut mesh = Mesh::start_with(&[], &LONG_LEASES).await;
+    let stolen = joined(&mesh, "blog", &[]).await;
+    let other = joined(&mesh, "blog", &[]).await;
+    let renewed = renew(&mesh, &renew(&mesh, &stolen).await.unwrap()).await.unwrap();
+    register(&mesh, &renewed, &[]).await.unwrap();
+    mesh.restart_server().await;
+    assert!(is_registered(&mesh, "w.blog").await);
+
+    let serial = const_hex::encode(stolen.serial().unwrap());
+    let printed = mesh.command("identity", &["revoke", "--serial", &serial, "--reason", "stolen"]).await.unwrap();
+    assert!(printed.starts_with("Revoked: 3 certificates"), "{printed}");
+    assert!(renew(&mesh, &renewed).await.is_err());
+    renew(&mesh, &other).await.unwrap();
+    until_registered(&mesh, "w.blog", false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_issued_certificate_does_not_renew_itself() {
+    let mesh = Mesh::start(&[]).await;
+    mesh.command("identity", &["issue", "default/batch", "--out", "batch", "--ttl", "5m"]).await.unwrap();
+    let [chain, key] = ["batch/tls.crt", "batch/tls.key"].map(|name| mesh.path(name));
+    let refused = renew(&mesh, &Svid::from_files(chain.as_ref(), key.as_ref()).unwrap()).await.unwrap_err();
+    assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_host_is_drained_and_removed() {
+    let mesh = Mesh::start(&[]).await;
+    let one = join_host(&mesh, "one", &["--service-accounts=web"]).await;
+    join_host(&mesh, "two", &["--service-accounts=web"]).await;
+    let [first, _second] = ["one", "two"].map(|host| Sidecar::on_host(&mesh, host, "web", &[]));
+    until_registered(&mesh, "one.web", true).await;
+    until_registered(&mesh, "two.web", true).await;
+
+    mesh.command("host", &["drain", "one"]).await.unwrap();
+    assert!(!is_registered(&mesh, "one.web").await);
+    first.logs("the host one is drained").await;
+    let listed = mesh.command("host", &["list", "-o", "json"]).await.unwrap();
+    let hosts = &serde_json::from_str::<serde_json::Value>(&listed).unwrap()["hosts"];
+    assert!(hosts[0]["state"] == "drained" && hosts[1]["workloads"][0] == "default/two.web", "{listed}");
+    mesh.command("host", &["drain", "one", "--undo"]).await.unwrap();
+    until_registered(&mesh, "one.web", true).await;
+
+    let printed = mesh.command("host", &["remove", "one"]).await.unwrap();
+    assert!(printed.contains("certificates revoked: 2, workloads deregistered: 1"), "{printed}");
+    assert!(!is_registered(&mesh, "one.web").await && is_registered(&mesh, "two.web").await);
+    assert!(first.fails().await.contains("revoked"));
+    assert!(renew(&mesh, &one).await.is_err());
+    assert!(Sidecar::on_host(&mesh, "one", "web", &[]).fails().await.contains("this host was removed"));
+    assert!(mesh.command("host", &["remove", "one"]).await.unwrap_err().contains("has no host"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn certificates_end_with_their_grant() {
+    let mesh = Mesh::start_with(&[], &LONG_LEASES).await;
+    let host = join_host(&mesh, "vm", &["--service-accounts=web,db"]).await;
+    let [web, db] = ["web", "db"].map(|account| Sidecar::on_host(&mesh, "vm", account, &[]));
+    until_registered(&mesh, "vm.web", true).await;
+    until_registered(&mesh, "vm.db", true).await;
+    mesh.command("host", &["invite", "vm", "--service-accounts=web"]).await.unwrap();
+    db.fails().await;
+    until_registered(&mesh, "vm.db", false).await;
+    assert!(is_registered(&mesh, "vm.web").await);
+
+    mesh.mesh(&["delete", "hostgrant", "vm"]).await.unwrap();
+    web.fails().await;
+    assert!(renew(&mesh, &host).await.is_err());
+}
+
+/// Whether the holder of `svid` gets any HTTP response from an inbound port.
+async fn is_served(mesh: &Mesh, svid: &Svid, inbound: SocketAddr) -> bool {
+    let config = tls::client_config(&credentials(mesh, svid), Expect::OwnTrustDomain, &[b"http/1.1"]);
+    let exchange = async {
+        let stream = TcpStream::connect(inbound).await?;
+        let mut stream = tokio_rustls::TlsConnector::from(config).connect("web".try_into().unwrap(), stream).await?;
+        stream.write_all(b"GET / HTTP/1.1\r\nhost: web\r\n\r\n").await?;
+        stream.read_u8().await
+    };
+    exchange.await.is_ok()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hosts_and_administrators_cannot_call_workloads() {
+    let mut mesh = Mesh::start(&[]).await;
+    let workload = joined(&mesh, "blog", &[]).await;
+    let host = join_host(&mesh, "vm", &["--service-accounts=web"]).await;
+    let [chain, key] = ["admin.crt", "admin.key"].map(|name| mesh.path(&format!("credentials/{name}")));
+    let administrator = Svid::from_files(chain.as_ref(), key.as_ref()).unwrap();
+    for (name, envoy) in [("ours", None), ("envoy", Some(program()))] {
+        let inbound = free_port();
+        let flags = [format!("--inbound=http={inbound}:{}", free_port().port()), "--health=none".to_owned()];
+        start_proxy(&mut mesh, "sidecar", name, envoy.as_deref(), &flags).await;
+        eventually("a workload is served", || async { is_served(&mesh, &workload, inbound).await.then_some(()) }).await;
+        assert!(!is_served(&mesh, &host, inbound).await && !is_served(&mesh, &administrator, inbound).await, "{name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn labels_roles_and_names_are_not_believed() {
+    const SIDECAR: &str = "sidecar~127.0.0.1~w.default~default.svc.cluster.local";
+    const ROUTER: &str = "router~127.0.0.1~w.default~default.svc.cluster.local";
+    let mesh = Mesh::start(&[]).await;
+    let blog = joined(&mesh, "blog", &["--labels=app=blog"]).await;
+    let own = ("app", "blog");
+    let is_denied = |outcome: Result<(), Status>| outcome.is_err_and(|status| status.code() == Code::PermissionDenied);
+    for claimed in
+        [("app.kubernetes.io/name", "pay"), ("security.istio.io/tlsMode", "disabled"), ("istio", "ingressgateway")]
+    {
+        assert!(is_denied(register(&mesh, &blog, &[own, claimed]).await), "{claimed:?}");
+        assert!(is_denied(discover(&mesh, &blog, SIDECAR, &[own, claimed]).await), "{claimed:?}");
+    }
+    assert!(is_denied(discover(&mesh, &blog, ROUTER, &[own]).await));
+    assert!(is_denied(discover(&mesh, &blog, "sidecar~127.0.0.1~pay.bank~bank.svc.cluster.local", &[own]).await));
+    assert!(is_denied(register(&mesh, &joined(&mesh, "blog", &[]).await, &[("app", "unused")]).await));
+    register(&mesh, &blog, &[own, ("version", "v2")]).await.unwrap();
+    discover(&mesh, &blog, SIDECAR, &[own]).await.unwrap();
+    let gateway = joined(&mesh, "blog", &["--labels=istio=ingressgateway"]).await;
+    discover(&mesh, &renew(&mesh, &gateway).await.unwrap(), ROUTER, &[("istio", "ingressgateway")]).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_grant_binds_labels_and_the_limits_count_the_host() {
+    let mesh = Mesh::start_with(&[], &["--limit", "account-workloads-max=1"]).await;
+    join_host(&mesh, "vm", &["--service-accounts=*", "--labels=tier=gold"]).await;
+    let log = Sidecar::on_host(&mesh, "vm", "a", &["--labels=team=red"]).fails().await;
+    assert!(
+        log.contains(r#"invite vm --namespace default --service-accounts "*" --labels team=red,tier=gold"#),
+        "{log}"
+    );
+    let _first = Sidecar::on_host(&mesh, "vm", "b", &["--labels=tier=gold"]);
+    until_registered(&mesh, "vm.b", true).await;
+    Sidecar::on_host(&mesh, "vm", "c", &[]).logs("meshstore-hosts/sa/vm has 1 workloads").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expired_certificate_heals_or_the_proxy_exits() {
+    let mut mesh = Mesh::start_with(&[], &["--limit", "svid-ttl=1m"]).await;
+    join_host(&mesh, "vm", &["--service-accounts=web"]).await;
+    let token = mesh.create_token("default/db", &[]).await;
+    let flags = [
+        format!("--server={}", mesh.address()),
+        format!("--trust-bundle={}", mesh.roots().display()),
+        format!("--token-file={}", token.display()),
+    ];
+    let by_token = Sidecar::start(&mesh, "alone", "db", &flags.each_ref().map(String::as_str));
+    let by_host = Sidecar::on_host(&mesh, "vm", "web", &[]);
+    by_token.logs("workload registered").await;
+    by_host.logs("workload registered").await;
+    mesh.kill_server();
+    // Both certificates are issued by now, for a minute.
+    tokio::time::sleep(std::time::Duration::from_secs(61)).await;
+    let issued = || by_host.process.borrow().log().matches("workload registered").count();
+    let before = issued();
+    mesh.restart_server().await;
+    eventually("the workload is back", || async { (issued() > before).then_some(()) }).await;
+    let log = by_token.fails().await;
+    assert!(log.contains("the certificate of this proxy expired at") && log.contains("make another"), "{log}");
+}
