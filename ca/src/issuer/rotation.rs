@@ -51,7 +51,7 @@ pub enum LaggingUnknown {
         /// What is wrong with it, such as "does not respond".
         problem: String,
     },
-    /// This member cannot query the peer clusters now.
+    /// This member cannot query the peer clusters now, or some of them lack the root.
     #[error("{0}")]
     Peers(String),
 }

@@ -148,6 +148,10 @@ impl Federation {
                         .await
                         .map_err(|status| LaggingUnknown::Peers(status.message().to_owned()))?;
                     lagging.extend(peers.lagging.iter().map(|peer| format!("cluster {} ({})", peer.name, peer.reason)));
+                    // A rotation does not wait long for proxies, but it must not cut off a whole cluster.
+                    if !peers.lagging.is_empty() {
+                        return Err(LaggingUnknown::Peers(lagging.join(", ")));
+                    }
                 }
                 Ok(lagging)
             })
