@@ -28,8 +28,6 @@ const FAMILY_BYTES: usize = 8;
 const SPONSORS_MAX: usize = 4;
 /// See the module.
 const KEY_LIFETIMES: u32 = 30;
-/// Most certificates of one key whose descendants a revocation finds. Our proxies use each key once.
-const KEY_USES_MAX: usize = 1000;
 
 /// The ancestry of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,9 +89,12 @@ impl IssuedRecord {
         self.host().filter(|_| self.sponsors().len() == 1)
     }
 
-    /// Whether it is the ancestor, or descends from it.
-    pub(super) fn descends_from(&self, ancestor: &Ancestor) -> bool {
-        let follows = |serial: &Serial, entry| same_family(serial, &ancestor.serial) && entry >= ancestor.entry_number;
+    /// Whether it is one of the result of [`ancestors`], or descends from one.
+    pub(super) fn descends_from(&self, ancestors: &[Ancestor]) -> bool {
+        let follows = |serial: &Serial, entry: EntryNumber| {
+            let found = ancestors.binary_search_by(|ancestor| family(&ancestor.serial).cmp(family(serial)));
+            found.is_ok_and(|index| entry >= ancestors[index].entry_number)
+        };
         // Earlier profiles have no families, and their entries must apply as they always did.
         self.lineage.is_some()
             && (follows(&self.serial, self.entry_number)
@@ -108,7 +109,8 @@ pub(super) struct Ancestor {
     entry_number: EntryNumber,
 }
 
-/// The certificates that `target` names by serial number or key. Descendants carry identities and tokens themselves.
+/// The certificates that `target` names by serial number or key: the earliest of each family, ordered by family.
+/// Descendants carry identities and tokens themselves.
 pub(super) fn ancestors(rows: &Rows, target: &RevocationTarget) -> Result<Vec<Ancestor>, LedgerError> {
     let ancestor = |serial: Serial, row: &[u8]| {
         let entry_number = rows.get(row)?.as_deref().map(EntryNumber::decode).transpose()?;
@@ -117,10 +119,14 @@ pub(super) fn ancestors(rows: &Rows, target: &RevocationTarget) -> Result<Vec<An
     match target {
         RevocationTarget::Serial(serial) => Ok(vec![ancestor(*serial, &key::serial(serial))?]),
         RevocationTarget::Key(hash) => {
-            let uses =
-                rows.keys(&key::parent_key(hash, &[0; 16]), &key::parent_key(hash, &[0xff; 16]), KEY_USES_MAX)?;
+            // With a limit, a thief could hide the first use of the key among many later ones.
+            let uses = rows.keys(&key::parent_key(hash, &[0; 16]), &key::parent_key(hash, &[0xff; 16]), usize::MAX)?;
             let of_row = |row: &Bytes| ancestor(*row.last_chunk().ok_or(DecodeError("key of a parent"))?, row);
-            uses.iter().map(of_row).collect()
+            let mut all = uses.iter().map(of_row).collect::<Result<Vec<Ancestor>, LedgerError>>()?;
+            all.sort_by_key(|one| one.entry_number);
+            all.sort_by(|one, other| family(&one.serial).cmp(family(&other.serial)));
+            all.dedup_by(|later, earlier| same_family(&later.serial, &earlier.serial));
+            Ok(all)
         }
         RevocationTarget::Identity(_) | RevocationTarget::Token(_) => Ok(Vec::new()),
     }
@@ -132,8 +138,12 @@ pub(crate) fn in_family_of(parent: &Serial, mut random: Serial) -> Serial {
     random
 }
 
+fn family(serial: &Serial) -> &[u8] {
+    &serial[..FAMILY_BYTES]
+}
+
 fn same_family(one: &Serial, other: &Serial) -> bool {
-    one[..FAMILY_BYTES] == other[..FAMILY_BYTES]
+    family(one) == family(other)
 }
 
 impl Caller {

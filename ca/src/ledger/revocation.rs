@@ -67,7 +67,7 @@ pub enum RevocationTarget {
 impl RevocationTarget {
     /// `ancestors`: see [`lineage::ancestors`].
     fn matches(&self, record: &IssuedRecord, ancestors: &[Ancestor]) -> bool {
-        if ancestors.iter().any(|ancestor| record.descends_from(ancestor)) {
+        if record.descends_from(ancestors) {
             return true;
         }
         match self {
