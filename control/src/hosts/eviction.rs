@@ -26,7 +26,7 @@ use crate::{
     workloads::{HOST, serial_of},
 };
 
-/// The pause before a step is repeated: after a failure, and for a registration that was in flight during a change.
+/// The pause before a step is repeated: after a failure, and for a request that was in flight during a change.
 const AGAIN: Duration = Duration::from_millis(500);
 
 impl Hosts {
@@ -37,8 +37,10 @@ impl Hosts {
         mut trust: watch::Receiver<TrustRoots>,
     ) {
         let mut known = None::<Arc<Compiled>>;
-        // The hosts with a changed grant. At the start there may be any.
-        let mut unchecked = Some(BTreeSet::new());
+        // The hosts with a changed grant.
+        let mut unchecked = BTreeSet::<String>::new();
+        // The passes that also search the ledger. At the start, any grant may have changed.
+        let mut searches = 2_u8;
         let mut passes = 2_u8;
         loop {
             let current = compiled.borrow_and_update().clone();
@@ -46,13 +48,20 @@ impl Hosts {
                 let changed =
                     known.replace(current.clone()).map(|known| changed_hosts(&known.snapshot, &current.snapshot));
                 if let Some(changed) = changed.filter(|changed| !changed.is_empty()) {
-                    unchecked.get_or_insert_default().extend(changed);
+                    unchecked.extend(changed);
+                    searches = 2;
                     passes = 2;
                 }
                 if passes > 0 {
-                    match self.pass(&current.snapshot, &mut unchecked).await {
-                        Ok(()) => passes -= 1,
-                        Err(error) => debug!(error = error.message(), "cannot end revoked access yet, trying again"),
+                    let outcome = self.pass(&current.snapshot, (searches > 0).then_some(&unchecked)).await;
+                    if let Err(error) = outcome {
+                        debug!(error = error.message(), "cannot end revoked access yet, trying again");
+                    } else {
+                        passes -= 1;
+                        searches = searches.saturating_sub(1);
+                    }
+                    if searches == 0 {
+                        unchecked.clear();
                     }
                 }
             }
@@ -65,11 +74,10 @@ impl Hosts {
         }
     }
 
-    async fn pass(&self, snapshot: &Snapshot, unchecked: &mut Option<BTreeSet<String>>) -> Result<(), Status> {
+    async fn pass(&self, snapshot: &Snapshot, unchecked: Option<&BTreeSet<String>>) -> Result<(), Status> {
         self.evict(snapshot).await?;
         if let Some(changed) = unchecked {
             self.revoke_ungranted(changed).await?;
-            *unchecked = None;
         }
         Ok(())
     }
