@@ -15,8 +15,8 @@ use types::{Namespace, ServiceAccount, TrustDomain};
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("log_level", |level| level.default_value("warn")))]
 #[command(
-    after_help = "Examples: a cluster of one, and three tokens for the gateway's account; the first of three members
-  meshstore cluster bootstrap --data-dir default.meshstore --credentials-dir credentials --join-token default/gateway=3
+    after_help = "Examples: a cluster of one, and three tokens for the account orders; the first of three members
+  meshstore cluster bootstrap --data-dir default.meshstore --credentials-dir credentials --join-token default/orders=3
   meshstore cluster bootstrap --name a --initial-advertise-peer-urls https://10.0.0.1:2380 --invite b --invite c"
 )]
 pub(crate) struct Args {
