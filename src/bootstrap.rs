@@ -5,6 +5,8 @@
 //!   administrator's certificate.
 //! - Keys under `/mesh/` that are older than the mesh were never validated. Bootstrap refuses them, since they would become
 //!   its configuration.
+//! - A new mesh requires mutual TLS. That policy is stored before the CA, so no proxy ever sees the mesh without it, and a mesh
+//!   that has a CA never gets it again.
 //! - After an interruption, a second run continues: it keeps the CA and the trust domain of the first.
 
 use std::{
@@ -18,6 +20,7 @@ use std::{
 use anyhow::{Context, ensure};
 use ca::{CaSigner, Issuer, JoinToken, LedgerCommand, Time};
 use client::{Client, Get};
+use control::DefaultPolicy;
 use server::{Member, workload_ca_keys};
 use tls::CaCertHash;
 use types::{Namespace, ServiceAccount, TrustDomain};
@@ -28,6 +31,15 @@ const TOKEN_TTL: Duration = Duration::from_hours(24);
 /// Most keys under `/mesh/` that an error names.
 const MESH_KEYS_SHOWN: u32 = 10;
 
+/// Whether the workloads of a new mesh accept plain text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum MtlsMode {
+    /// Workloads accept only mutual TLS, by the `PeerAuthentication` istio-system/default
+    Strict,
+    /// Workloads also accept plain text, until a `PeerAuthentication` forbids it
+    Permissive,
+}
+
 /// What to create.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
@@ -35,6 +47,8 @@ pub(crate) struct Settings {
     pub(crate) member: server::Config,
     /// The name of the trust domain; `None` for a random one.
     pub(crate) trust_domain: Option<TrustDomain>,
+    /// The mode of a new mesh; `None` is strict.
+    pub(crate) mtls: Option<MtlsMode>,
     /// The directory for the administrator's credentials and the tokens.
     pub(crate) credentials_dir: PathBuf,
     /// Service accounts that get join tokens, and how many.
@@ -82,15 +96,25 @@ async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Boo
             settings.trust_domain.as_ref().is_none_or(|requested| *requested == existing),
             "this data directory belongs to the trust domain {existing} already: leave --trust-domain out to keep it, or name another --data-dir"
         );
+        if settings.mtls.is_some() {
+            warn_of_unused_mtls_flag();
+        }
         existing
     } else {
-        check_no_mesh_keys(member).await?;
+        let client = Client::in_process(member.control_plane_routes());
+        let policy = DefaultPolicy::default();
+        // An interrupted run may have written the policy, after the keys of the CA.
+        check_no_mesh_keys(&client, key_store.exists().then(|| policy.key())).await?;
         let trust_domain = match &settings.trust_domain {
             Some(named) => named.clone(),
             // An interrupted run may have made the keys already.
             None => key_store.trust_domain()?.unwrap_or_else(random_trust_domain),
         };
         let genesis = key_store.create(&trust_domain, Time::now())?;
+        match settings.mtls {
+            None | Some(MtlsMode::Strict) => policy.create(client, &trust_domain).await?,
+            Some(MtlsMode::Permissive) => policy.delete(client, &trust_domain).await?,
+        }
         log.propose(LedgerCommand::Genesis(genesis)).await??;
         trust_domain
     };
@@ -111,6 +135,11 @@ async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Boo
     Ok(Bootstrapped { trust_domain, credentials, tokens, ca_cert_hash, invitations })
 }
 
+/// Says that `--mtls` was given where no mesh is created.
+pub(crate) fn warn_of_unused_mtls_flag() {
+    tracing::warn!("--mtls has no effect, since no mesh is created: apply or delete a PeerAuthentication instead");
+}
+
 /// Refuses a directory with the credentials of another mesh, which could not be administered without them. `own`: this mesh, if it
 /// exists already.
 fn check_credentials(directory: &Path, own: Option<&TrustDomain>) -> anyhow::Result<()> {
@@ -128,13 +157,12 @@ fn check_credentials(directory: &Path, own: Option<&TrustDomain>) -> anyhow::Res
     Ok(())
 }
 
-/// Fails if keys were written under `/mesh/` before there was a mesh.
-async fn check_no_mesh_keys(member: &Member) -> anyhow::Result<()> {
-    let client = Client::in_process(member.control_plane_routes());
+/// Fails if keys were written under `/mesh/` before there was a mesh, other than `own`.
+async fn check_no_mesh_keys(client: &Client, own: Option<String>) -> anyhow::Result<()> {
     let found = client.get(Get { keys_only: true, limit: Some(MESH_KEYS_SHOWN), ..Get::prefix("/mesh/") }).await?;
     let shown: Vec<_> = found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect();
     ensure!(
-        shown.is_empty(),
+        shown.iter().all(|key| Some(key) == own.as_ref()),
         "the store has {} keys under /mesh/, which would become the mesh's configuration without any check: {}{}. Start the \
          server, save them with 'meshstore get --prefix /mesh/' if you need them, delete them with 'meshstore del --prefix \
          /mesh/', stop the server, and run this command again. Then 'meshstore mesh apply' checks and writes the configuration",

@@ -12,6 +12,7 @@
 mod ads;
 mod api;
 mod cipher;
+mod default_policy;
 mod directory;
 mod editor;
 pub mod federation;
@@ -47,6 +48,7 @@ use types::TrustDomain;
 pub use ads::Ads;
 pub use api::{ConnectedProxies, MeshApi};
 pub use cipher::Cipher;
+pub use default_policy::DefaultPolicy;
 pub use directory::{Directory, OwnServer, ServerEntry};
 pub use editor::{Change, Editor, Mode, Outcome};
 use federation::FederationWatch;

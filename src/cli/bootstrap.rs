@@ -1,7 +1,7 @@
 //! `cluster bootstrap`: creates a cluster and its mesh.
 
 use super::{cluster, failure::Failure, logging::Logging, mesh::default_mesh_address, server::MemberFlags, token};
-use crate::bootstrap::{self, Settings};
+use crate::bootstrap::{self, MtlsMode, Settings};
 use std::{
     io::{self, Write},
     path::PathBuf,
@@ -23,6 +23,9 @@ pub(crate) struct Args {
     /// Name of the mesh's trust domain, the first part of every identity [default: mesh- and 12 random digits]
     #[arg(long, value_name = "NAME", value_parser = TrustDomain::parse)]
     trust_domain: Option<TrustDomain>,
+    /// Whether the workloads of the new mesh accept plain text [default: strict]
+    #[arg(long, value_name = "MODE", value_enum)]
+    mtls: Option<MtlsMode>,
     /// Where admin.crt, admin.key, ca.crt and tokens/ are written
     #[arg(long, value_name = "DIR", default_value = "credentials")]
     credentials_dir: PathBuf,
@@ -93,6 +96,7 @@ impl Args {
         Ok(Settings {
             member,
             trust_domain: self.trust_domain,
+            mtls: self.mtls,
             credentials_dir: self.credentials_dir,
             join: self.join,
             invite,

@@ -47,6 +47,7 @@ use super::{
 };
 use crate::{
     allocator,
+    bootstrap::{MtlsMode, warn_of_unused_mtls_flag},
     member::{self as running, ClientCertificate, Purpose, ServerLimits, Settings},
 };
 
@@ -71,6 +72,9 @@ pub(crate) struct Args {
     /// Configuration file in etcd's format, YAML or JSON; flags and environment variables are ignored then
     #[arg(long, value_name = "FILE", env = "ETCD_CONFIG_FILE")]
     config_file: Option<PathBuf>,
+    /// Whether the workloads of a mesh that the first start creates accept plain text [default: strict]
+    #[arg(long, value_name = "MODE", value_enum, env = variable("mtls"))]
+    mtls: Option<MtlsMode>,
     #[command(flatten)]
     member: MemberFlags,
     #[command(flatten)]
@@ -145,9 +149,11 @@ impl Args {
             warn!(variable, "ignoring an unknown environment variable");
         }
         let is_default = args.config_file.is_none() && args.ports.is_default() && !args.peers.is_requested();
+        let mtls = args.mtls;
         let settings = args.resolve()?;
-        if is_default {
-            first_start::create_mesh(&settings).await?;
+        let is_created = is_default && first_start::create_mesh(&settings, mtls).await?;
+        if mtls.is_some() && !is_created {
+            warn_of_unused_mtls_flag();
         }
         let file_flags = file_flags(&settings);
         let failed = |error: anyhow::Error| {

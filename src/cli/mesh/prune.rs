@@ -3,13 +3,16 @@
 //! - The deletions are documents of the same call, so the server validates and stores the whole change at once.
 //! - Each names the version that was listed. If the resource changes meanwhile, nothing is applied.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    io::{self, Write},
+};
 
 use client::{
     Client,
     mesh::{GetRequest, Resource, Source},
 };
-use resources::Owner;
+use resources::{Owner, ROOT_NAMESPACE};
 use serde_json::{Value, json};
 
 use super::{failed, is_namespaced};
@@ -59,7 +62,17 @@ impl PruneArgs {
             let stale = stale.filter(|resource| {
                 !MADE_BY_COMMANDS.contains(&&*resource.kind) || declared.iter().any(|other| other.kind == resource.kind)
             });
-            documents.extend(stale.filter_map(|resource| self.deletion(resource)));
+            for resource in stale {
+                if self.all && is_default_policy(resource) {
+                    writeln!(
+                        io::stderr(),
+                        "Warning: --all keeps PeerAuthentication {ROOT_NAMESPACE}/default, which sets mTLS for the whole mesh: add \
+                         it to the files, or run 'meshstore mesh delete peerauthentication default -n {ROOT_NAMESPACE}'"
+                    )?;
+                } else {
+                    documents.extend(self.deletion(resource));
+                }
+            }
         }
         Ok(Some(Source { name: "--prune".to_owned(), text: documents.join("\n---\n") }))
     }
@@ -76,6 +89,11 @@ impl PruneArgs {
             json!({"$patch": "delete", "apiVersion": stored.get("apiVersion")?, "kind": kind, "metadata": metadata});
         is_selected.then(|| document.to_string())
     }
+}
+
+/// Whether it is the policy that a new mesh has. Files from another mesh lack it, and plain text would be accepted without it.
+fn is_default_policy(resource: &Resource) -> bool {
+    resource.kind == "PeerAuthentication" && resource.namespace == ROOT_NAMESPACE && resource.name == "default"
 }
 
 fn name(resource: &Resource) -> [&str; 4] {

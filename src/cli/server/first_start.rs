@@ -13,31 +13,32 @@ use server::InitialCluster;
 use tracing::info;
 
 use crate::{
-    bootstrap,
+    bootstrap::{self, MtlsMode},
     cli::{failure::Failure, mesh::CREDENTIALS},
     member::Settings,
 };
 
-/// Creates a mesh in a new data directory, unless `obstacle` finds a reason not to.
-pub(super) async fn create_mesh(settings: &Settings) -> Result<(), Failure> {
+/// Creates a mesh in a new data directory, unless `obstacle` finds a reason not to. Returns whether it did.
+pub(super) async fn create_mesh(settings: &Settings, mtls: Option<MtlsMode>) -> Result<bool, Failure> {
     if !is_new(&settings.member.data_dir) || !is_alone(&settings.member) {
-        return Ok(());
+        return Ok(false);
     }
     let credentials = PathBuf::from(CREDENTIALS);
     if let Some(reason) = obstacle(settings, &credentials) {
         info!("this server is a store without a mesh: {reason}. 'meshstore cluster bootstrap' creates a mesh");
-        return Ok(());
+        return Ok(false);
     }
     let mesh = bootstrap::Settings {
         member: settings.member.clone(),
         trust_domain: None,
+        mtls,
         credentials_dir: credentials,
         join: Vec::new(),
         invite: Vec::new(),
     };
     let trust_domain = bootstrap::run(&mesh).await?.trust_domain;
     info!(%trust_domain, "created a mesh, with the administrator's credentials in ./{CREDENTIALS}");
-    Ok(())
+    Ok(true)
 }
 
 /// Whether the directory has no data.

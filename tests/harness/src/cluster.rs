@@ -120,7 +120,7 @@ impl Cluster {
         let (url, mesh) = (member.peer_url(), member.mesh.to_string());
         let words = ["cluster", "bootstrap", "--data-dir", member.data_dir(), "--credentials-dir", &credentials];
         let more = ["--name", "a", "--initial-advertise-peer-urls", &url, "--invite", "b", "--join-endpoint", &mesh];
-        let printed = cluster.run(&[&words[..], &more].concat()).await.unwrap();
+        let printed = cluster.run(&[&words[..], &more, &["--mtls", "permissive"]].concat()).await.unwrap();
         assert!(printed.lines().last().unwrap().starts_with("meshstore cluster join "), "{printed}");
         cluster.members.push(member);
         cluster.start(0).await;

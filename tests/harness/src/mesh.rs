@@ -54,7 +54,9 @@ impl Mesh {
         let mut mesh = Self { program, server: Vec::new(), processes: Vec::new(), dir, address, clients: etcd };
         let tokens =
             service_accounts.iter().flat_map(|account| ["--join-token".to_owned(), format!("default/{account}")]);
-        let bootstrap = ["cluster", "bootstrap", "--trust-domain", "cluster.local"].map(str::to_owned).into_iter();
+        // Many tests call a sidecar in plain text.
+        let bootstrap = ["cluster", "bootstrap", "--trust-domain", "cluster.local", "--mtls", "permissive"];
+        let bootstrap = bootstrap.map(str::to_owned).into_iter();
         let dirs =
             ["--data-dir".to_owned(), mesh.path("data"), "--credentials-dir".to_owned(), mesh.path("credentials")];
         mesh.run(bootstrap.chain(dirs).chain(tokens)).await.unwrap();

@@ -1,0 +1,67 @@
+//! The `PeerAuthentication` with which a new mesh requires mutual TLS.
+//!
+//! - It is an ordinary resource. Nothing restores it after an administrator has changed or deleted it.
+//! - It is written before the mesh has a CA. Without a CA no proxy gets a certificate, and so no configuration.
+
+use client::{Client, ClientError, Code};
+use resources::{Author, Parsed, ROOT_NAMESPACE, SourceText};
+use tokio::sync::watch;
+use types::{SpiffeId, TrustDomain};
+
+use crate::{Change, Cipher, Editor, Metrics, Mode, source::Source};
+
+const DOCUMENT: &str = "
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: {name: default}
+spec: {mtls: {mode: STRICT}}";
+
+/// The mesh-wide `PeerAuthentication` of a new mesh, `istio-system/default`.
+#[derive(Debug)]
+pub struct DefaultPolicy(Parsed);
+
+impl Default for DefaultPolicy {
+    fn default() -> Self {
+        let source = SourceText { name: "default policy".to_owned(), text: DOCUMENT.to_owned() };
+        Self(resources::parse(&[source], ROOT_NAMESPACE).0.pop().expect("the document is valid"))
+    }
+}
+
+impl DefaultPolicy {
+    /// Its key in the store.
+    pub fn key(&self) -> String {
+        self.0.resource.id.key()
+    }
+
+    /// Writes the policy. The control plane need not run.
+    ///
+    /// # Errors
+    /// The store has failed.
+    pub async fn create(self, client: Client, trust_domain: &TrustDomain) -> Result<(), ClientError> {
+        commit(Change::put(self.0), client, trust_domain).await
+    }
+
+    /// Deletes the policy, if it exists.
+    ///
+    /// # Errors
+    /// The store has failed.
+    pub async fn delete(self, client: Client, trust_domain: &TrustDomain) -> Result<(), ClientError> {
+        commit(Change::delete(&self.0.resource.id), client, trust_domain).await
+    }
+}
+
+async fn commit(change: Change, client: Client, trust_domain: &TrustDomain) -> Result<(), ClientError> {
+    let source = Source {
+        client,
+        cipher: Cipher::default(),
+        trust_domain: trust_domain.clone(),
+        metrics: Metrics::default(),
+        publish: watch::Sender::new(None),
+    };
+    let author = Author::Administrator(SpiffeId::admin(trust_domain.clone()).to_string());
+    // There is no other resource to validate it against.
+    let outcome = Editor::new(&source, 1).commit(vec![change], author, Mode::PER_OBJECT).await?;
+    let refused =
+        |problem: &resources::Problem| ClientError::Refused { code: Code::Internal, text: problem.message.clone() };
+    outcome.problems.first().map(refused).map_or(Ok(()), Err)
+}
