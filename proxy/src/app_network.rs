@@ -1,31 +1,146 @@
 //! Connections to the workload's own ports.
+//!
+//! - No connection comes from 127.0.0.1, which many databases trust.
+//! - With an [`AppRoute`], a port that the program has bound to loopback is refused, unless it is published.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+};
 
+use socket2::SockRef;
 use tokio::{
     net::{TcpSocket, TcpStream},
     sync::{mpsc, oneshot},
 };
+use types::names::INBOUND_SOURCE;
 
-use crate::settings::{Capture, SocketRequest};
+use crate::settings::{AppRoute, Config, SocketRequest};
 
-/// The network namespace in which the workload listens on 127.0.0.1: that of this process, or one of its own.
+/// A port is open, but the program has not offered it to the network.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error(
+    "port {0} is bound to loopback only, so it is not published: let the program listen on 0.0.0.0, or give --publish-loopback"
+)]
+pub(crate) struct LoopbackOnly(u16);
+
+/// The way to an endpoint. By default it is not the workload, and the connection is an ordinary one.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct AppNetwork(Option<mpsc::Sender<SocketRequest>>);
+pub(crate) struct AppNetwork(Option<Arc<Workload>>);
+
+#[derive(Debug)]
+struct Workload {
+    /// Only if the workload has a network namespace of its own.
+    sockets: Option<mpsc::Sender<SocketRequest>>,
+    route: Option<AppRoute>,
+}
 
 impl AppNetwork {
-    pub(crate) fn new(capture: Option<&Arc<Capture>>) -> Self {
-        Self(capture.and_then(|capture| capture.sockets.clone()))
+    /// The way to the proxy's own workload.
+    pub(crate) fn new(config: &Config) -> Self {
+        let sockets = config.capture.as_ref().and_then(|capture| capture.sockets.clone());
+        Self(Some(Arc::new(Workload { sockets, route: config.app_route.clone() })))
     }
 
-    /// Connects to a port of the workload.
+    /// Connects for a caller. A loopback `address` stands for the workload.
+    ///
+    /// # Errors
+    /// The system's. A refused connection may have [`LoopbackOnly`] as its cause.
     pub(crate) async fn connect(&self, address: SocketAddr) -> io::Result<TcpStream> {
-        let Some(sockets) = &self.0 else { return TcpStream::connect(address).await };
-        let closed = || io::Error::new(io::ErrorKind::NotConnected, "the program's network namespace no longer exists");
-        let (response, socket) = oneshot::channel();
-        sockets.send(response).await.map_err(|_| closed())?;
-        // A socket belongs to the network namespace in which it was created.
-        let socket = socket.await.map_err(|_| closed())?;
-        TcpSocket::from_std_stream(socket.into()).connect(address).await
+        let Some(workload) = &self.0 else { return TcpStream::connect(address).await };
+        workload.connect(address, false).await
+    }
+
+    /// Connects for a health check of the proxy itself, which may also use a port on loopback.
+    pub(crate) async fn connect_probe(&self, address: SocketAddr) -> io::Result<TcpStream> {
+        let Some(workload) = &self.0 else { return TcpStream::connect(address).await };
+        workload.connect(address, true).await
+    }
+
+    /// Whether this port would be refused if the program bound it to loopback.
+    pub(crate) fn hides_loopback(&self, port: u16) -> bool {
+        let route = self.0.as_ref().and_then(|workload| workload.route_to(port));
+        route.is_some_and(|route| !route.publishes_loopback)
+    }
+}
+
+impl Workload {
+    fn route_to(&self, port: u16) -> Option<&AppRoute> {
+        self.route.as_ref().filter(|route| !route.explicit_ports.contains(&port))
+    }
+
+    async fn connect(&self, address: SocketAddr, is_probe: bool) -> io::Result<TcpStream> {
+        let port = address.port();
+        let route = match self.route_to(port) {
+            Some(route) if address.ip().is_loopback() => route,
+            _ if address.is_ipv6() && self.sockets.is_none() => return TcpStream::connect(address).await,
+            _ if address.ip().is_loopback() => return self.socket(INBOUND_SOURCE, None).await?.connect(address).await,
+            _ => return self.socket(Ipv4Addr::UNSPECIFIED, None).await?.connect(address).await,
+        };
+        let connect =
+            async |ip: Ipv4Addr| self.socket(route.source, route.mark).await?.connect((ip, port).into()).await;
+        match connect(route.destination).await {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
+            connected => return connected,
+        }
+        let on_loopback = connect(Ipv4Addr::LOCALHOST).await?;
+        if route.publishes_loopback || is_probe {
+            return Ok(on_loopback);
+        }
+        // The program may have opened its port between the two attempts.
+        connect(route.destination).await.map_err(|error| io::Error::new(error.kind(), LoopbackOnly(port)))
+    }
+
+    /// A socket in the workload's network namespace.
+    async fn socket(&self, source: Ipv4Addr, mark: Option<u32>) -> io::Result<TcpSocket> {
+        let socket = if let Some(sockets) = &self.sockets {
+            let closed =
+                || io::Error::new(io::ErrorKind::NotConnected, "the program's network namespace no longer exists");
+            let (response, socket) = oneshot::channel();
+            sockets.send(response).await.map_err(|_| closed())?;
+            // A socket belongs to the network namespace in which it was created.
+            TcpSocket::from_std_stream(socket.await.map_err(|_| closed())?.into())
+        } else {
+            TcpSocket::new_v4()?
+        };
+        if let Some(mark) = mark {
+            SockRef::from(&socket).set_mark(mark)?;
+        }
+        socket.bind((source, 0).into())?;
+        Ok(socket)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_workload_never_sees_localhost_and_keeps_its_loopback_ports() {
+        let route = |publishes_loopback| AppRoute {
+            source: Ipv4Addr::new(127, 0, 0, 8),
+            destination: Ipv4Addr::new(127, 0, 0, 9),
+            mark: None,
+            publishes_loopback,
+            explicit_ports: Vec::new(),
+        };
+        let cases = [
+            ("127.0.0.1:0", None, Ok("127.0.0.6")),
+            ("0.0.0.0:0", Some(route(false)), Ok("127.0.0.8")),
+            ("127.0.0.1:0", Some(route(true)), Ok("127.0.0.8")),
+            ("127.0.0.1:0", Some(route(false)), Err(true)),
+        ];
+        for (bind, app_route, expected) in cases {
+            let listener = TcpListener::bind(bind).await.expect("a port");
+            let address = (Ipv4Addr::LOCALHOST, listener.local_addr().expect("bound").port()).into();
+            let app = AppNetwork::new(&Config { app_route, ..Config::default() });
+            let source = app.connect(address).await.map(|stream| stream.local_addr().expect("bound").ip().to_string());
+            let source = source.map_err(|error| error.downcast::<LoopbackOnly>().is_ok());
+            assert_eq!(source, expected.map(str::to_owned), "{bind}");
+            app.connect_probe(address).await.expect("a probe reaches loopback");
+        }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! - The workload counts as healthy after its first successful check, and again after the next one that succeeds.
 //! - A refused connection is enough to be unhealthy. Other failures must repeat, since a busy workload may be slow.
+//! - A workload with an inbound port that is bound to loopback, and not published, does not become healthy.
 //! - If a request finds the workload's port closed, the next check is made at once.
 
 use std::{
@@ -22,7 +23,7 @@ use tokio::{
 use xds::{CheckMethod, HttpCheck};
 
 use crate::{
-    app_network::AppNetwork,
+    app_network::{AppNetwork, LoopbackOnly},
     probe,
     settings::{Config, HealthCheck, InboundPort, Limits},
     telemetry::{ProblemSource, Problems},
@@ -38,12 +39,28 @@ const START: Duration = Duration::from_secs(30);
 enum Failure {
     #[error("port {port} refuses connections")]
     Refused { port: u16 },
+    #[error(transparent)]
+    LoopbackOnly(LoopbackOnly),
     #[error("port {port}: {source}")]
     Io { port: u16, source: io::Error },
     #[error("port {port} {source}")]
     Probe { port: u16, source: probe::Failure },
     #[error("no response within {0:?}")]
     Timeout(Duration),
+}
+
+impl Failure {
+    fn of_connect(port: u16, error: io::Error) -> Self {
+        match error.downcast() {
+            Ok(cause) => Self::LoopbackOnly(cause),
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Self::Refused { port },
+            Err(source) => Self::Io { port, source },
+        }
+    }
+
+    fn is_loopback_only(&self) -> bool {
+        matches!(self, Self::LoopbackOnly(_))
+    }
 }
 
 /// The health check of one workload.
@@ -62,7 +79,7 @@ impl HealthChecker {
     pub(crate) fn new(config: &Config, problems: Problems) -> Self {
         let app_ports = config.inbound.iter().map(|port: &InboundPort| port.app_port).collect();
         let healthy = watch::Sender::new(config.health == HealthCheck::None);
-        let app = AppNetwork::new(config.capture.as_ref());
+        let app = AppNetwork::new(config);
         Self {
             check: config.health.clone(),
             app_ports,
@@ -85,27 +102,28 @@ impl HealthChecker {
             return std::future::pending().await;
         }
         let mut failures = 0;
-        let mut is_reported = false;
+        // Whether the reported failure is a port on loopback.
+        let mut reported = None;
         let mut starts_until = self.is_starting.then(|| Instant::now() + START);
         loop {
             let outcome = timeout(self.limits.health_timeout, self.attempt()).await;
             match outcome.unwrap_or(Err(Failure::Timeout(self.limits.health_timeout))) {
                 Ok(()) => {
-                    (failures, is_reported, starts_until) = (0, false, None);
+                    (failures, reported, starts_until) = (0, None, None);
                     if !self.healthy.send_replace(true) {
                         tracing::info!("the application is healthy");
                         self.problems.set(ProblemSource::Application, None);
                     }
                 }
-                Err(_) if starts_until.is_some_and(|end| Instant::now() < end) => {
+                Err(reason) if !reason.is_loopback_only() && starts_until.is_some_and(|end| Instant::now() < end) => {
                     sleep(PAUSE).await;
                     continue;
                 }
                 Err(reason) => {
                     failures += 1;
-                    let is_unhealthy =
-                        matches!(reason, Failure::Refused { .. }) || failures >= self.limits.health_failures;
-                    if is_unhealthy && !std::mem::replace(&mut is_reported, true) {
+                    let is_unhealthy = matches!(reason, Failure::Refused { .. } | Failure::LoopbackOnly(_))
+                        || failures >= self.limits.health_failures;
+                    if is_unhealthy && reported.replace(reason.is_loopback_only()) != Some(reason.is_loopback_only()) {
                         self.healthy.send_replace(false);
                         tracing::warn!(%reason, "the application fails its health check: it gets no requests until it passes");
                         self.problems.set(
@@ -124,12 +142,22 @@ impl HealthChecker {
     }
 
     async fn attempt(&self) -> Result<(), Failure> {
+        self.run_check().await?;
+        let was_healthy = *self.healthy.borrow();
+        if was_healthy || self.check == (HealthCheck::Tcp { port: None }) {
+            Ok(())
+        } else {
+            self.check_published().await
+        }
+    }
+
+    async fn run_check(&self) -> Result<(), Failure> {
         match &self.check {
             HealthCheck::None => Ok(()),
             HealthCheck::Tcp { port: Some(port) } => connect(&self.app, *port).await.map(drop),
             HealthCheck::Tcp { port: None } => {
                 for port in &self.app_ports {
-                    connect(&self.app, *port).await?;
+                    self.connect_as_caller(*port).await?;
                 }
                 Ok(())
             }
@@ -143,6 +171,19 @@ impl HealthChecker {
         }
     }
 
+    /// Fails if callers would not reach a port that a probe reaches.
+    async fn check_published(&self) -> Result<(), Failure> {
+        for port in self.app_ports.iter().filter(|port| self.app.hides_loopback(**port)) {
+            self.connect_as_caller(*port).await.err().filter(Failure::is_loopback_only).map_or(Ok(()), Err)?;
+        }
+        Ok(())
+    }
+
+    async fn connect_as_caller(&self, port: u16) -> Result<(), Failure> {
+        let connected = self.app.connect((Ipv4Addr::LOCALHOST, port).into()).await;
+        connected.map(drop).map_err(|error| Failure::of_connect(port, error))
+    }
+
     async fn probe(&self, port: Option<u16>, method: impl FnOnce(Authority) -> CheckMethod) -> Result<(), Failure> {
         let Some(port) = port.or(self.app_ports.first().copied()) else { return Ok(()) };
         let method = method(authority((Ipv4Addr::LOCALHOST, port).into()));
@@ -152,10 +193,7 @@ impl HealthChecker {
 }
 
 async fn connect(app: &AppNetwork, port: u16) -> Result<TcpStream, Failure> {
-    app.connect((Ipv4Addr::LOCALHOST, port).into()).await.map_err(|source| match source.kind() {
-        io::ErrorKind::ConnectionRefused => Failure::Refused { port },
-        _ => Failure::Io { port, source },
-    })
+    app.connect_probe((Ipv4Addr::LOCALHOST, port).into()).await.map_err(|error| Failure::of_connect(port, error))
 }
 
 /// The host by which a check names the workload.

@@ -69,6 +69,6 @@ pub use listener::listen;
 pub use run::run;
 pub use servers::ServersUnreachable;
 pub use settings::{
-    AccessLogTarget, Capture, Config, HealthCheck, InboundPort, InvalidHealthCheck, InvalidServerAddress, JoinToken,
-    Limits, Program, Role, ServerAddress, SocketRequest, TcpOutbound,
+    AccessLogTarget, AppRoute, Capture, Config, HealthCheck, InboundPort, InvalidHealthCheck, InvalidServerAddress,
+    JoinToken, Limits, OutboundUser, Program, Role, ServerAddress, SocketRequest, TcpOutbound,
 };

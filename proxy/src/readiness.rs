@@ -113,7 +113,7 @@ impl Readiness {
     async fn attempt(&self, probe: &Probe) -> Result<(), Failure> {
         let address: SocketAddr = probe.address.parse().map_err(io::Error::other)?;
         let method = method(probe, address)?;
-        let tcp = self.app.connect(address).await?;
+        let tcp = self.app.connect_probe(address).await?;
         if !matches!(&probe.request, Some(Request::Http(http)) if http.tls) {
             return probe::run(&method, tcp, Scheme::HTTP).await;
         }

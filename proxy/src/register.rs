@@ -72,7 +72,7 @@ impl Registration {
     /// The server's rejection, if the workload was never registered and its settings or its token have to change.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<i64, Status> {
         let (ready, is_ready) = watch::channel(false);
-        let app = AppNetwork::new(self.config.capture.as_ref());
+        let app = AppNetwork::new(&self.config);
         let readiness = Readiness { labels: labels(&self.config), app, problems: self.problems.clone(), ready };
         let role = self.config.role;
         let end = tokio::select! {

@@ -119,7 +119,7 @@ impl DataPlane {
             snapshot: ArcSwap::from_pointee(Snapshot::default()),
             awaited_hosts: AwaitedHosts::default(),
             telemetry,
-            requested_hosts: RequestedHosts::new(resolver.clone(), clusters.clone(), limits.requested_hosts_max),
+            requested_hosts: RequestedHosts::new(resolver.clone(), clusters.clone(), config),
             credentials,
             connections: net::ConnectionTable::new("connections-max", limits.client_connections()),
             limits: limits.clone(),
@@ -144,7 +144,7 @@ impl DataPlane {
         }
         let swept = shared.clone();
         tasks.spawn_restarting("idle-connections", move || sweep(swept.clone()));
-        let app = AppNetwork::new(config.capture.as_ref());
+        let app = AppNetwork::new(config);
         let builder = SnapshotBuilder::new(clusters.with_app(app), names, limits.warming_timeout);
         let listeners = Listeners::new(shared.clone(), captured, config);
         let ready = Arc::<SharedFlag>::default();

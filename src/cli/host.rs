@@ -171,10 +171,17 @@ impl JoinArgs {
 
 impl HostDir {
     fn path(&self) -> PathBuf {
+        self.host_dir.clone().unwrap_or_else(Self::default_path)
+    }
+
+    fn default_path() -> PathBuf {
         let home = std::env::home_dir().filter(|_| !rustix::process::geteuid().is_root());
-        let default =
-            home.map_or_else(|| "/var/lib/meshstore-host".into(), |home| home.join(".local/state/meshstore/host"));
-        self.host_dir.clone().unwrap_or(default)
+        home.map_or_else(|| "/var/lib/meshstore-host".into(), |home| home.join(".local/state/meshstore/host"))
+    }
+
+    /// The directories in which this user may have a host's key.
+    pub(super) fn known_paths(&self) -> [PathBuf; 2] {
+        [self.path(), Self::default_path()]
     }
 
     /// This host; `None` if it has joined no mesh.

@@ -167,7 +167,8 @@ impl AdminFlags {
         Ok(self.directory()?.join("ca.crt"))
     }
 
-    fn directory(&self) -> Result<PathBuf, Failure> {
+    /// The directory with the credentials.
+    pub(crate) fn directory(&self) -> Result<PathBuf, Failure> {
         let default = || Some(PathBuf::from(CREDENTIALS)).filter(|directory| directory.join("admin.crt").exists());
         self.credentials.clone().or_else(default).ok_or_else(|| {
             let failure = Failure::bad_args("this command needs the administrator's certificate");

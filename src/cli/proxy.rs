@@ -10,11 +10,11 @@ use super::{
     signals,
     token::label,
 };
-use crate::allocator;
-use capture::{Rules, Upgrades};
+use crate::{allocator, host_address};
+use capture::{Guard, Rules, Upgrades};
 use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME};
 use futures_util::future::OptionFuture;
-use proxy::{AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, Role, TcpOutbound};
+use proxy::{AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, OutboundUser, Role, TcpOutbound};
 use std::{
     collections::BTreeMap,
     fs,
@@ -44,6 +44,19 @@ pub(crate) enum Proxy {
   meshstore proxy gateway --trust-bundle ca.crt --token-file token --name ingress \\
       --service-account gateway --labels istio=ingressgateway")]
     Gateway(GatewayArgs),
+    /// Removes the rules that keep a captured service closed after its sidecar was killed or has failed
+    #[command(after_help = "Example: the service is then open to plain text, without any policy
+  meshstore proxy release reviews-vm-1")]
+    Release(ReleaseArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ReleaseArgs {
+    /// Name of the sidecar's workload, by default ACCOUNT-HOST
+    name: String,
+    /// Namespace of the workload
+    #[arg(long, default_value = "default", value_parser = Namespace::parse)]
+    namespace: Namespace,
 }
 
 #[derive(Debug, clap::Args)]
@@ -57,6 +70,9 @@ pub(crate) struct SidecarArgs {
     /// User of that service, whose outbound connections and DNS queries are redirected to the sidecar
     #[arg(long, value_name = "USER", conflicts_with = "envoy")]
     capture_user: Option<String>,
+    /// Let callers also reach a captured port that the service binds to 127.0.0.1 only
+    #[arg(long, requires = "capture")]
+    publish_loopback: bool,
     /// Inbound port of the workload, repeatable; PROTOCOL is http (default), http2, grpc, grpc-web, tcp or auto
     #[arg(long, value_name = "NAME=BIND:PORT:APP_PORT[:PROTOCOL]", value_parser = inbound)]
     inbound: Vec<InboundPort>,
@@ -70,6 +86,9 @@ pub(crate) struct SidecarArgs {
     /// Port for outgoing TCP connections to one service, repeatable
     #[arg(long, value_name = "BIND:PORT=HOST:SERVICE_PORT", value_parser = tcp_outbound)]
     tcp_outbound: Vec<TcpOutbound>,
+    /// Users who may connect to the outbound ports on loopback, besides root and the sidecar's own; '*' for all
+    #[arg(long, value_name = "USER,…", value_delimiter = ',', value_parser = outbound_user, conflicts_with = "envoy")]
+    outbound_user: Vec<OutboundUser>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -173,19 +192,25 @@ pub(crate) struct ProxyArgs {
 
 impl Proxy {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        allocator::disable_huge_pages();
-        let upgrades = Upgrades::open()?;
-        let (Self::Gateway(GatewayArgs { proxy, .. }) | Self::Sidecar(SidecarArgs { proxy, .. })) = &self;
-        proxy.logging.start()?;
-        let host = if proxy.trust_bundle.is_none() { proxy.host.joined().await? } else { None };
-        let join_config = Config { handover: upgrades.handover.clone(), ..proxy.join_config(host.as_ref())? };
-        let (config, rules) = match self {
-            Self::Gateway(gateway) => (gateway.resolve(join_config)?, None),
-            Self::Sidecar(sidecar) => sidecar.resolve(join_config)?,
-        };
-        let served = signals::until_stopped(|stop| Box::pin(serve(config, rules, upgrades, stop)));
-        host::renewing(host, served).await
+        match self {
+            Self::Sidecar(sidecar) => Box::pin(sidecar.run()).await,
+            Self::Gateway(gateway) => {
+                let (join_config, host, upgrades) = gateway.proxy.start().await?;
+                Box::pin(serve_until_stopped(gateway.resolve(join_config)?, None, host, upgrades)).await
+            }
+            Self::Release(ReleaseArgs { name, namespace }) => Ok(Guard::of(&namespace, &name)?.release()?),
+        }
     }
+}
+
+async fn serve_until_stopped(
+    config: Config,
+    rules: Option<Rules>,
+    host: Option<JoinedHost>,
+    upgrades: Upgrades,
+) -> Result<(), Failure> {
+    let served = signals::until_stopped(|stop| Box::pin(serve(config, rules, upgrades, stop)));
+    host::renewing(host, served).await
 }
 
 /// Runs the proxy. As soon as it serves, the rules redirect connections to it, and it can be replaced.
@@ -216,17 +241,46 @@ async fn serve(
 }
 
 impl SidecarArgs {
-    fn resolve(self, join_config: Config) -> Result<(Config, Option<Rules>), Failure> {
-        let Self { proxy, capture, capture_user, inbound, health, http_outbound, tcp_outbound } = self;
+    async fn run(self) -> Result<(), Failure> {
+        let Self {
+            proxy,
+            capture,
+            capture_user,
+            publish_loopback,
+            inbound,
+            health,
+            http_outbound,
+            tcp_outbound,
+            outbound_user,
+        } = self;
+        let (join_config, host, upgrades) = proxy.start().await?;
         let config = proxy.resolve(join_config)?;
         let health = health.unwrap_or_else(|| config.health.clone());
-        let mut config = Config { inbound, health, http_outbound, tcp_outbound, ..config };
+        let mut config =
+            Config { inbound, health, http_outbound, tcp_outbound, outbound_users: outbound_user, ..config };
         if capture.is_empty() && capture_user.is_none() {
-            return Ok((config, None));
+            return serve_until_stopped(config, None, host, upgrades).await;
         }
         request_service(&mut config.labels);
-        let rules = Rules::prepare(&mut config, &capture, capture_user.as_deref())?;
-        Ok((config, Some(rules)))
+        let guard = Guard::of(&config.namespace, &config.name)?;
+        let release = format!("meshstore proxy release {} --namespace {}", config.name, config.namespace);
+        let replaced = config.handover.replaced.clone();
+        let route = capture::host_route(config.address.into_iter().chain(host_address::find()), publish_loopback);
+        let served = async {
+            let rules = Rules::prepare(&mut config, &capture, capture_user.as_deref(), route)?;
+            serve_until_stopped(config, Some(rules), host, upgrades).await
+        };
+        match served.await {
+            // The rules belong to the successor now.
+            outcome if replaced.is_cancelled() => outcome,
+            Ok(()) => Ok(guard.remove()?),
+            Err(failure) => {
+                if guard.exists() {
+                    tracing::error!("the service stays closed until a sidecar runs again, or until '{release}'");
+                }
+                Err(failure)
+            }
+        }
     }
 }
 
@@ -257,6 +311,16 @@ fn failed(error: proxy::ProxyError) -> Failure {
 }
 
 impl ProxyArgs {
+    /// Prepares the process. Returns the settings with which the proxy joins the mesh, and its host if that has joined.
+    async fn start(&self) -> Result<(Config, Option<JoinedHost>, Upgrades), Failure> {
+        allocator::disable_huge_pages();
+        let upgrades = Upgrades::open()?;
+        self.logging.start()?;
+        let host = if self.trust_bundle.is_none() { self.host.joined().await? } else { None };
+        let join_config = Config { handover: upgrades.handover.clone(), ..self.join_config(host.as_ref())? };
+        Ok((join_config, host, upgrades))
+    }
+
     /// The trust bundle and the credentials with which the proxy joins the mesh.
     fn join_config(&self, host: Option<&JoinedHost>) -> Result<Config, Failure> {
         match (&self.trust_bundle, host) {
@@ -336,6 +400,14 @@ fn inbound(text: &str) -> Result<InboundPort, String> {
         bind: bind.parse().map_err(|_| malformed())?,
         app_port: app_port.parse().map_err(|_| malformed())?,
     })
+}
+
+/// Parses a user's name or UID, or `*`.
+fn outbound_user(text: &str) -> Result<OutboundUser, String> {
+    if text == "*" {
+        return Ok(OutboundUser::Any);
+    }
+    capture::uid_of(text).map(OutboundUser::Uid).ok_or_else(|| format!("this host has no user {text:?}"))
 }
 
 /// Parses `BIND:PORT=HOST:SERVICE_PORT`.

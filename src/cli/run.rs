@@ -1,5 +1,6 @@
 //! `run`: a program in the mesh, unchanged.
 
+mod secrets;
 mod service;
 
 use self::service::{Port, default_ports, service_ports};
@@ -12,8 +13,8 @@ use super::{
     proxy::{request_service, token_config},
     token::label,
 };
-use crate::allocator;
-use capture::{Network, ReservedPort};
+use crate::{allocator, host_address};
+use capture::{Network, NetworkSettings, ReservedPort};
 use proxy::{Config, HealthCheck, InboundPort, JoinToken, Limits, ServerAddress};
 use rand::RngExt;
 use std::{
@@ -41,7 +42,7 @@ const START_INTERVAL: Duration = Duration::from_millis(50);
 ///
 /// The program calls services of the mesh by their names, and others reach it by the name of its service, all by mutual
 /// TLS. It runs in its own network namespace, where all its TCP connections are redirected to its sidecar. UDP does not leave
-/// the namespace, except DNS.
+/// the namespace, except DNS. The mesh's credentials, keys and tokens are hidden from the program.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("log_level", |level| level.default_value("warn")))]
 #[command(after_help = "Examples: a program that serves on port 9080; one that only calls others
@@ -59,6 +60,9 @@ pub(crate) struct Args {
     /// Port on which the program serves, repeatable; without one, it only calls others
     #[arg(long = "port", value_name = "PORT")]
     ports: Vec<u16>,
+    /// Let callers also reach a --port that the program binds to 127.0.0.1 only
+    #[arg(long)]
+    publish_loopback: bool,
     /// Protocol of the ports; auto takes that of the Service, or else recognizes that of each connection
     #[arg(long, default_value = "auto", value_parser = InboundPort::PROTOCOLS)]
     protocol: String,
@@ -93,6 +97,9 @@ pub(crate) struct Args {
     /// Directory for the proxy's certificate and last configuration, to start without the mesh's servers [default: in memory]
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
+    /// Another file or directory that appears empty to the program, repeatable
+    #[arg(long, value_name = "PATH")]
+    hide: Vec<PathBuf>,
     /// Changes a limit of the proxy, repeatable; docs/reference/limits.md lists them
     #[arg(long = "limit", value_name = "NAME=VALUE,…", value_delimiter = ',')]
     limits: Vec<String>,
@@ -147,6 +154,11 @@ impl Args {
         let reserved_ports: Vec<_> =
             wanted.map(|wanted| ReservedPort::find(bind, wanted)).collect::<io::Result<_>>()?;
         let inbound = ports.into_iter().zip(&reserved_ports).map(|(port, own)| inbound(port, own, bind)).collect();
+        let app_route = if has_namespace {
+            Network::route(self.publish_loopback)
+        } else {
+            capture::host_route(self.address.into_iter().chain(host_address::find()), self.publish_loopback)
+        };
         let config = Config {
             servers,
             name: self.workload_name(),
@@ -157,6 +169,7 @@ impl Args {
             inbound,
             health: self.health.clone().unwrap_or(HealthCheck::Tcp { port: None }),
             http_outbound: Some(http_outbound),
+            app_route: Some(app_route),
             capture: network.as_ref().map(Network::capture),
             state_dir: directory.unwrap_or_default(),
             admin: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
@@ -243,16 +256,22 @@ impl Args {
     /// The program's network namespace, unless it uses proxy variables.
     async fn network(&self, workers: usize) -> Result<Option<Network>, Failure> {
         if self.capture == CaptureMode::ProxyVariables {
+            if !self.hide.is_empty() {
+                return Err(Failure::bad_args("--hide needs a namespace").hint("leave out --capture proxy-variables"));
+            }
             return Ok(None);
         }
-        match Network::open(&self.namespace, &self.cluster_domain, workers).await {
+        let hidden = self.hidden_paths()?;
+        let settings =
+            NetworkSettings { namespace: &self.namespace, domain: &self.cluster_domain, workers, hidden: &hidden };
+        match Network::open(&settings).await {
             Ok(network) => Ok(Some(network)),
-            Err(error) if self.capture == CaptureMode::Auto => {
+            Err(error) if self.capture == CaptureMode::Auto && self.hide.is_empty() => {
                 let reason = types::printable(&format!("{error:#}")).to_string();
                 writeln!(
                     io::stderr(),
-                    "The program has no network namespace, so only its HTTP requests reach the mesh, if it follows http_proxy: \
-                     {reason}"
+                    "The program has no network namespace, so only its HTTP requests reach the mesh, if it follows http_proxy. \
+                     It can read this user's credentials, and reach this host's loopback: {reason}"
                 )?;
                 Ok(None)
             }

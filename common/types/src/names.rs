@@ -1,8 +1,10 @@
 //! The names on which the control plane and the data plane must agree. They are Istio's, because its tools and dashboards
 //! expect them.
 
-use std::fmt;
+use std::{fmt, net::Ipv4Addr};
 
+/// The address from which a sidecar connects to its workload on loopback. Programs that trust 127.0.0.1 do not trust it.
+pub const INBOUND_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);
 /// The route table of the outbound HTTP proxy.
 pub const HTTP_PROXY_ROUTES: &str = "http_proxy";
 /// The route for unknown hosts, under `ALLOW_ANY`.

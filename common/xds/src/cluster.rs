@@ -17,7 +17,7 @@ use proto::{
                 Cluster, UpstreamConnectionOptions,
                 cluster::{ClusterDiscoveryType, CustomClusterType, DiscoveryType},
             },
-            core::v3::{Address, HealthStatus, Metadata},
+            core::v3::{Address, BindConfig, HealthStatus, Metadata},
             endpoint::v3::{ClusterLoadAssignment, LbEndpoint, lb_endpoint::HostIdentifier},
         },
         extensions::clusters::dynamic_forward_proxy::v3::{
@@ -26,7 +26,7 @@ use proto::{
     },
     google::protobuf::{UInt32Value, Value, value::Kind},
 };
-use types::names::ClusterName;
+use types::names::{ClusterName, INBOUND_SOURCE};
 
 use self::{
     limits::{outlier, thresholds},
@@ -193,6 +193,13 @@ impl ClusterConfig {
             name,
         };
         wire.alt_stat_name.clear();
+        if config.is_inbound()
+            && let Some(bind) = &mut wire.upstream_bind_config
+        {
+            // The proxy connects to its workload from this address anyway, or from one that is not even on loopback.
+            bind.source_address.take_if(|source| source.address.parse() == Ok(INBOUND_SOURCE));
+            wire.upstream_bind_config.take_if(|rest| *rest == BindConfig::default());
+        }
         reject_unread_fields(&wire)?;
         Ok(config)
     }

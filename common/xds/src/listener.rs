@@ -45,6 +45,8 @@ pub struct ListenerConfig {
     pub name: Arc<str>,
     /// Where the proxy listens.
     pub address: SocketAddr,
+    /// Its traffic direction.
+    pub direction: Direction,
     /// How long the proxy waits for a connection's first byte, which decides the filter chain. `None`: the proxy's
     /// default.
     pub protocol_detection_timeout: Option<Duration>,
@@ -218,6 +220,7 @@ impl ListenerConfig {
         let listener = Self {
             name: mem::take(&mut wire.name).into(),
             address: socket_address(wire.address.take())?,
+            direction,
             proxy_protocol,
             silent_is_plain: mem::take(&mut wire.continue_on_listener_filters_timeout),
             protocol_detection_timeout: optional_duration(

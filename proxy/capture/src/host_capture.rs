@@ -3,7 +3,10 @@
 //! - One nftables table redirects connections to the service's ports, and those that its user opens, to the proxy.
 //! - The table belongs to an `nft` process that reads a pipe from the proxy. When the last proxy has exited, even by
 //!   SIGKILL, `nft` exits, and the kernel removes the table.
+//! - A second table, the [`Guard`], outlives the proxy. It rejects what the first one has not redirected.
 //! - The proxy runs as another user than the service, so its own connections are never redirected.
+
+mod guard;
 
 use std::{
     io::{self, BufRead, BufReader, Write},
@@ -14,15 +17,23 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use proxy::{Capture, Config, Handover, InboundPort};
+use proxy::{AppRoute, Capture, Config, Handover, InboundPort, OutboundUser};
 use tokio::{io::Interest, net::unix::pipe};
 
-use crate::run::{SYSTEM_PATH, run_with_input};
+pub use self::guard::Guard;
+use crate::{
+    host_network::uid_of,
+    run::{SYSTEM_PATH, run_with_input},
+};
 
 /// The proxy listens at this offset from a captured port, unless `--inbound` names another port.
 const PORT_OFFSET: u16 = 10_000;
 /// The port for the service's own connections, unless `--http-outbound` names another.
 const OUTBOUND_PORT: u16 = 15_001;
+/// The mark of packets that pass the rules: those from the proxy to the service, and the service's datagrams while its proxy runs.
+/// It is Istio's. Only a process with `CAP_NET_ADMIN` or `CAP_NET_RAW` can set a mark.
+const MARK: u32 = 1337;
+const NEEDS: &str = "cannot capture connections, which needs Linux 5.12 and root or CAP_NET_ADMIN";
 
 /// The connections of a user, and the ports of the proxy that accept them.
 struct Outbound {
@@ -40,23 +51,35 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// Prepares a proxy for the connections to `ports`, and for those of `user`. Nothing is redirected yet.
+    /// Prepares a proxy for the connections to `ports`, and for those of `user`. They are rejected from now on, and not redirected
+    /// yet. `route` leads to the service.
     ///
     /// # Errors
     /// The user is unknown, a port is taken, or the system would not accept the rules.
-    pub fn prepare(config: &mut Config, ports: &[u16], user: Option<&str>) -> anyhow::Result<Self> {
+    pub fn prepare(
+        config: &mut Config,
+        ports: &[u16],
+        user: Option<&str>,
+        mut route: AppRoute,
+    ) -> anyhow::Result<Self> {
+        let uid = user.map(captured_uid).transpose()?;
+        // First, so that a sidecar that cannot start does not leave its service open.
+        Guard::of(&config.namespace, &config.name)?.install(ports, uid).context(NEEDS)?;
+        route.mark = Some(MARK);
+        route.explicit_ports =
+            config.inbound.iter().map(|port| port.app_port).filter(|port| !ports.contains(port)).collect();
+        config.app_route = Some(route);
         let inbound: Vec<_> = ports.iter().map(|port| (*port, inbound_port(config, *port))).collect();
-        let outbound = user.map(|user| open_outbound(config, user)).transpose()?;
+        let outbound = uid.map(|uid| open_outbound(config, uid)).transpose()?;
         let chains = chains(&inbound, outbound.as_ref());
         let table = format!("inet meshstore-{}", std::process::id());
         let command = format!("table {table} {{ flags owner; {chains} }}\n");
-        run_with_input("nft", &["--check", "-f", "-"], &command)
-            .context("cannot capture connections, which needs Linux 5.12 and root or CAP_NET_ADMIN")?;
+        run_with_input("nft", &["--check", "-f", "-"], &command).context(NEEDS)?;
         Ok(Self { table, command })
     }
 
     /// Installs the rules, unless `handover` has those of a predecessor. The future yields an error if they disappear, since
-    /// connections would bypass the proxy from then on.
+    /// the service is cut off from then on.
     ///
     /// # Errors
     /// `nft` cannot be run, or rejects the rules.
@@ -108,14 +131,20 @@ fn inbound_port(config: &mut Config, app_port: u16) -> u16 {
     own
 }
 
-/// Opens the sockets for the connections and DNS queries of a user.
-fn open_outbound(config: &mut Config, user: &str) -> anyhow::Result<Outbound> {
+/// The UID of the user to capture.
+fn captured_uid(user: &str) -> anyhow::Result<u32> {
     let uid = uid_of(user).with_context(|| format!("--capture-user: this host has no user {user:?}"))?;
     if uid == rustix::process::geteuid().as_raw() {
         bail!(
             "--capture-user: the proxy runs as {user} too, and would capture itself: give the service a user of its own"
         );
     }
+    Ok(uid)
+}
+
+/// Opens the sockets for the connections and DNS queries of a user.
+fn open_outbound(config: &mut Config, uid: u32) -> anyhow::Result<Outbound> {
+    config.outbound_users.push(OutboundUser::Uid(uid));
     let port = *config.http_outbound.get_or_insert(OUTBOUND_PORT);
     let listen = || {
         let mut all = proxy::listen((Ipv4Addr::LOCALHOST, port).into(), config.limits.worker_count())?;
@@ -136,32 +165,26 @@ fn open_outbound(config: &mut Config, user: &str) -> anyhow::Result<Outbound> {
     Ok(outbound)
 }
 
-/// The UID of a user. `id` also knows those of directory services.
-fn uid_of(user: &str) -> Option<u32> {
-    let named = || String::from_utf8(Command::new("id").args(["-u", "--", user]).output().ok()?.stdout).ok();
-    user.parse().ok().or_else(|| named()?.trim().parse().ok())
-}
-
 /// The chains of the table. `inbound`: each port of the service with that of the proxy.
 fn chains(inbound: &[(u16, u16)], outbound: Option<&Outbound>) -> String {
     let redirect = |(port, own): &(u16, u16)| format!("fib daddr type local tcp dport {port} redirect to :{own};");
     let arriving: String = inbound.iter().map(redirect).collect();
-    let [dns, leaving, guard] = outbound.map_or_else(Default::default, |Outbound { uid, port, dns_udp, dns_tcp }| {
-        let own = format!("meta skuid {uid} meta nfproto ipv4");
-        [
-            format!("{own} udp dport 53 redirect to :{dns_udp}; {own} tcp dport 53 redirect to :{dns_tcp};"),
-            format!("meta skuid {uid} meta l4proto tcp redirect to :{port};"),
-            // Other users must not call the mesh with the service's identity.
-            format!("meta skuid != {uid} fib daddr type local tcp dport {port} ct state new reject with tcp reset;"),
-        ]
-    });
-    // Loopback is the way from the proxy to the service. Of several tables, the caller's has to come first: see the priorities.
+    let [dns, leaving, datagrams] =
+        outbound.map_or_else(Default::default, |Outbound { uid, port, dns_udp, dns_tcp }| {
+            let own = format!("meta skuid {uid} meta nfproto ipv4");
+            [
+                format!("{own} udp dport 53 redirect to :{dns_udp}; {own} tcp dport 53 redirect to :{dns_tcp};"),
+                format!("meta skuid {uid} meta l4proto tcp redirect to :{port};"),
+                format!("meta skuid {uid} meta l4proto {{ udp, icmp, ipv6-icmp }} meta mark set {MARK};"),
+            ]
+        });
+    // Of several tables, the caller's has to come first: see the priorities.
     let except_loopback = "ip daddr 127.0.0.0/8 return; ip6 daddr ::1 return;";
     format!(
         "chain from_other_hosts {{ type nat hook prerouting priority -100; {arriving} }}; \
          chain from_the_service {{ type nat hook output priority -101; {dns} {except_loopback} {leaving} }}; \
-         chain from_this_host {{ type nat hook output priority -100; {except_loopback} {arriving} }}; \
-         chain guard {{ type filter hook output priority 0; {guard} }};"
+         chain from_this_host {{ type nat hook output priority -100; meta mark {MARK} return; {except_loopback} {arriving} }}; \
+         chain datagrams {{ type filter hook output priority -1; {datagrams} }};"
     )
 }
 

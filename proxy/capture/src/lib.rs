@@ -6,17 +6,20 @@
 //!
 //! - [`run()`] starts a program in a network namespace. [`Rules`] captures a service in the host's network namespace.
 //! - [`Upgrades`] hands the sockets of a running proxy over to its successor.
-//! - Namespaces and rules are removed by the kernel when their processes exit, even after SIGKILL.
+//! - Namespaces and redirects are removed by the kernel when their processes exit, even after SIGKILL. A [`Guard`] stays, so that
+//!   the service fails closed.
 //! - Helper processes are the calling binary again. It has to run [`HelperProcess`] as its subcommand `internal`.
 
 mod fd_passing;
 mod host_capture;
+mod host_network;
 pub mod open_files;
 mod reserved_port;
 mod run;
 mod upgrade;
 
-pub use host_capture::Rules;
+pub use host_capture::{Guard, Rules};
+pub use host_network::{host_route, uid_of};
 pub use reserved_port::ReservedPort;
-pub use run::{HelperProcess, Network, run};
+pub use run::{HelperProcess, Network, NetworkSettings, run};
 pub use upgrade::Upgrades;

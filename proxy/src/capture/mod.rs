@@ -51,6 +51,11 @@ impl Captured {
         self.sockets.connections.iter().map(StdListener::try_clone).collect()
     }
 
+    /// Whether the listeners are in the program's own network namespace, which no other program uses.
+    pub(crate) fn has_network_namespace(&self) -> bool {
+        self.sockets.sockets.is_some()
+    }
+
     /// The original destination of a connection. `None` if the program connected to the proxy's port itself.
     pub(crate) fn destination(&self, shared: &ProxyShared, stream: &TcpStream) -> Option<Destination> {
         let socket = SockRef::from(stream);

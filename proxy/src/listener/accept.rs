@@ -20,6 +20,7 @@ use super::{
     Generation,
     captured::{self, DetectedProtocol},
     detect::detect,
+    local_users::{LocalUsers, UserRejected},
     proxy_protocol,
     serve::Admitted,
 };
@@ -39,6 +40,8 @@ pub(crate) struct Accept {
     pub(crate) closed: CancellationToken,
     /// Only if the kernel redirects a program's connections to this listener.
     pub(crate) captured: Option<Arc<Captured>>,
+    /// Only if the listener is for some users of this host.
+    pub(super) users: Option<LocalUsers>,
 }
 
 /// Why a connection was closed before it was served.
@@ -62,8 +65,18 @@ impl Accept {
     /// Accepts connections until the listener is closed.
     pub(crate) async fn run(self, listener: TcpListener) {
         let this = Arc::new(self);
+        let mut has_warned = false;
         while let Some(accepted) = this.closed.run_until_cancelled(accept(&listener)).await {
             let Some((stream, address)) = accepted else { continue };
+            // Before anything else, since the client may close its socket soon.
+            if let Err(error) = this.check_user(&stream, address) {
+                if std::mem::replace(&mut has_warned, true) {
+                    tracing::debug!(peer = %address, %error, "connection rejected");
+                } else {
+                    tracing::warn!(peer = %address, %error, "connection rejected, further ones are logged at level debug");
+                }
+                continue;
+            }
             let Some((slot, evicted)) = this.shared.connections.enter(address.ip()) else {
                 tracing::debug!(peer = %address, "connection refused: the connection limit is reached and none is idle");
                 continue;
@@ -80,6 +93,15 @@ impl Accept {
                 }
             });
         }
+    }
+
+    fn check_user(&self, stream: &TcpStream, client: SocketAddr) -> Result<(), UserRejected> {
+        let Some(users) = &self.users else { return Ok(()) };
+        // The kernel redirects only the connections of the captured user.
+        if self.captured.as_ref().is_some_and(|captured| captured.destination(&self.shared, stream).is_some()) {
+            return Ok(());
+        }
+        users.check(client, stream.local_addr()?)
     }
 
     async fn serve(&self, mut stream: TcpStream, mut address: SocketAddr, slot: &Slot) -> Result<(), Rejected> {

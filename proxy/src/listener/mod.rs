@@ -14,6 +14,7 @@ mod accept;
 mod captured;
 mod current_secret;
 mod detect;
+mod local_users;
 mod proxy_protocol;
 mod serve;
 mod tls_acceptor;
@@ -32,13 +33,13 @@ use tasks::Backoff;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use xds::{DownstreamTls, ListenerConfig};
+use xds::{Direction, DownstreamTls, ListenerConfig};
 
-use self::tls_acceptor::tls_acceptor;
+use self::{local_users::LocalUsers, tls_acceptor::tls_acceptor};
 use crate::{
     capture::Captured,
     handover::Handover,
-    settings::Config,
+    settings::{Config, Role},
     telemetry::ProblemSource,
     worker::{ProxyShared, Workers},
 };
@@ -92,6 +93,8 @@ pub(crate) struct Listeners {
     /// The listener of the workload's outgoing connections.
     outbound: Option<SocketAddr>,
     has_program: bool,
+    /// `None` for a gateway, whose listeners are for everyone.
+    users: Option<LocalUsers>,
     open: HashMap<Arc<str>, OpenListener>,
     failed: HashMap<Arc<str>, FailedListener>,
 }
@@ -105,6 +108,7 @@ impl Listeners {
             handover: config.handover.clone(),
             outbound: config.outbound_listener(),
             has_program: config.program.is_some(),
+            users: (config.role == Role::Sidecar).then(|| LocalUsers::named(config)),
             open: HashMap::new(),
             failed: HashMap::new(),
         }
@@ -199,11 +203,23 @@ impl Listeners {
                 connections: if is_lasting { TaskTracker::new() } else { worker.connections.clone() },
                 closed: listener.stop.clone(),
                 captured: captured.cloned(),
+                users: self.users_of(config, captured),
             };
             let _entered = worker.runtime.enter();
             loops.spawn_graceful("accept", accept.run(socket));
         }
         Ok(listener)
+    }
+
+    /// The users that may connect to a listener. `None` if it does not lend the workload's identity, or if it is meant for all.
+    fn users_of(&self, config: &ListenerConfig, captured: Option<&Arc<Captured>>) -> Option<LocalUsers> {
+        let is_local = config.direction == Direction::Outbound && config.address.ip().to_canonical().is_loopback();
+        let named = self.users.clone().filter(|_| is_local)?;
+        match captured {
+            Some(captured) if captured.has_network_namespace() => None,
+            Some(_) => Some(named),
+            None => Some(named.with_owners()),
+        }
     }
 
     /// Stops accepting. Connections finish their current requests.

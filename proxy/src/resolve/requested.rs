@@ -3,6 +3,7 @@
 //! - Each host has a cluster of its own, with the settings of the xDS cluster that its requests were routed to.
 //! - The first request for a host waits for DNS. When the response's time to live is over, the next request looks the
 //!   host up again, and the others use the known addresses meanwhile.
+//! - A captured program does not reach this host's loopback that way. The addresses are checked, not the name.
 //! - The number of hosts is bounded. A new one evicts one that is rarely used.
 
 use std::{
@@ -17,7 +18,10 @@ use quick_cache::sync::Cache;
 use xds::{ClusterConfig, EndpointConfig, Family, Locality, Service, Transport, Workload};
 
 use super::{Resolver, resolver::DnsResponse};
-use crate::upstream::{Cluster, ClusterBuilder};
+use crate::{
+    settings::Config,
+    upstream::{Cluster, ClusterBuilder},
+};
 
 /// The port of a host without one.
 const HTTP_PORT: u16 = 80;
@@ -40,6 +44,10 @@ pub(crate) enum HostFailure {
     #[error("the request is for this proxy's own address {0}: name the service in the URL or the Host header")]
     Loop(SocketAddr),
     #[error(
+        "{0:?} is on the loopback of the proxy's host, which is closed to this workload: declare it in a ServiceEntry"
+    )]
+    Loopback(String),
+    #[error(
         "the proxy has no configuration for {0:?} yet, and no mesh server has sent it in time: are the servers up?"
     )]
     NotLoaded(String),
@@ -49,6 +57,7 @@ pub(crate) enum HostFailure {
 pub(crate) struct RequestedHosts {
     resolver: Resolver,
     builder: ClusterBuilder,
+    allows_loopback: bool,
     /// By cluster and authority.
     known: Cache<(Arc<str>, String), CachedHost>,
     /// The hosts that telemetry names.
@@ -65,8 +74,9 @@ struct CachedHost {
 }
 
 impl RequestedHosts {
-    pub(crate) fn new(resolver: Resolver, builder: ClusterBuilder, hosts_max: usize) -> Self {
-        Self { resolver, builder, known: Cache::new(hosts_max), named: Mutex::default() }
+    pub(crate) fn new(resolver: Resolver, builder: ClusterBuilder, config: &Config) -> Self {
+        let known = Cache::new(config.limits.requested_hosts_max);
+        Self { resolver, builder, allows_loopback: config.passes_through_to_loopback(), known, named: Mutex::default() }
     }
 
     /// The cluster of the host that `authority` names. `own` is the address where the proxy received the request.
@@ -98,6 +108,9 @@ impl RequestedHosts {
         let endpoints: Vec<_> = addresses.into_iter().map(|ip| endpoint(SocketAddr::new(ip, port))).collect();
         if endpoints.iter().any(|endpoint| is_own(endpoint.address, own)) {
             return Err(HostFailure::Loop(own));
+        }
+        if !self.allows_loopback && endpoints.iter().any(|endpoint| is_on_loopback(endpoint.address)) {
+            return Err(HostFailure::Loopback(host.to_owned()));
         }
         let named = ClusterConfig {
             service: self.service(config, host),
@@ -148,6 +161,12 @@ fn is_own(address: SocketAddr, own: SocketAddr) -> bool {
     let ip = address.ip().to_canonical();
     let own_ip = own.ip().to_canonical();
     address.port() == own.port() && (ip == own_ip || ip.is_unspecified())
+}
+
+/// Whether a connection to `address` would reach a socket that is bound to loopback.
+fn is_on_loopback(address: SocketAddr) -> bool {
+    let ip = address.ip().to_canonical();
+    ip.is_loopback() || ip.is_unspecified()
 }
 
 fn endpoint(address: SocketAddr) -> EndpointConfig {

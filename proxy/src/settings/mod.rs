@@ -45,7 +45,7 @@ pub struct InboundPort {
     pub protocol: String,
     /// The address on which the proxy listens.
     pub bind: SocketAddr,
-    /// Port of 127.0.0.1 on which the workload listens.
+    /// The port on which the workload listens.
     pub app_port: u16,
 }
 
@@ -134,6 +134,30 @@ pub struct Capture {
     pub sockets: Option<mpsc::Sender<SocketRequest>>,
 }
 
+/// How the proxy reaches a program that does not know of it, so that callers look as remote as they are.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AppRoute {
+    /// The address that the program sees as its caller's.
+    pub source: Ipv4Addr,
+    /// An address of the program's network namespace, other than 127.0.0.1.
+    pub destination: Ipv4Addr,
+    /// The packet mark by which capture rules recognize these connections.
+    pub mark: Option<u32>,
+    /// Callers also reach the ports that the program has bound to 127.0.0.1.
+    pub publishes_loopback: bool,
+    /// Ports that the operator has published one by one. They are reached as without a route.
+    pub explicit_ports: Vec<u16>,
+}
+
+/// A local user who may send requests with the workload's identity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OutboundUser {
+    /// Every user.
+    Any,
+    /// The user with this UID.
+    Uid(u32),
+}
+
 /// The settings of one proxy.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -171,6 +195,11 @@ pub struct Config {
     pub http_outbound: Option<u16>,
     /// Listeners for the workload's outgoing TCP. Default none.
     pub tcp_outbound: Vec<TcpOutbound>,
+    /// The users that outbound listeners on loopback accept, besides root and the proxy's own. The listener of a captured user
+    /// accepts only these. Default none.
+    pub outbound_users: Vec<OutboundUser>,
+    /// How the proxy reaches the workload's ports. Default none: at 127.0.0.1, from 127.0.0.6.
+    pub app_route: Option<AppRoute>,
     /// The sockets to which the kernel redirects the workload's connections. Default none.
     pub capture: Option<Arc<Capture>>,
     /// The workload, if the caller runs it together with the proxy. Default none.
@@ -221,6 +250,8 @@ impl Default for Config {
             health: HealthCheck::Tcp { port: None },
             http_outbound: None,
             tcp_outbound: Vec::new(),
+            outbound_users: Vec::new(),
+            app_route: None,
             capture: None,
             program: None,
             ready: CancellationToken::new(),
@@ -258,6 +289,12 @@ impl Config {
     pub(crate) fn has_ports(&self) -> bool {
         let outbound = self.http_outbound.is_some() || !self.tcp_outbound.is_empty();
         self.is_called() || outbound
+    }
+
+    /// Whether a request may name this host's loopback as its destination. Not if the client lacks that access itself, or would gain
+    /// that of the proxy's user.
+    pub(crate) fn passes_through_to_loopback(&self) -> bool {
+        self.capture.is_none() && self.outbound_users.is_empty()
     }
 
     /// The listener of the workload's outgoing requests.

@@ -17,7 +17,7 @@ use proto::{
                     LbPolicy, RefreshRate,
                 },
             },
-            core::v3::Metadata,
+            core::v3::{BindConfig, Metadata, SocketAddress, socket_address::PortSpecifier},
         },
         extensions::{
             clusters::dynamic_forward_proxy::v3::{
@@ -164,7 +164,16 @@ pub(super) fn inbound(
 ) -> Cluster {
     let assignment = loopback_assignment(&name, app);
     let policy = Policy { pool: pool.clone(), ..Policy::default() };
+    let source = SocketAddress {
+        address: types::names::INBOUND_SOURCE.to_string(),
+        port_specifier: Some(PortSpecifier::PortValue(0)),
+        ..SocketAddress::default()
+    };
     Cluster {
+        // Loopback has no second IPv6 address.
+        upstream_bind_config: app
+            .is_ipv4()
+            .then(|| BindConfig { source_address: Some(source), ..BindConfig::default() }),
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Static.into())),
         load_assignment: Some(assignment),
         metadata: Some(service_metadata(hosts, "")),

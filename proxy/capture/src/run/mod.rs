@@ -26,7 +26,7 @@ use tokio::{process::Child, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::namespace_holder::{SYSTEM_PATH, run_with_input};
-pub use self::network::Network;
+pub use self::network::{Network, NetworkSettings};
 use self::signals::Signals;
 
 /// The processes that `meshstore run` starts besides the program.

@@ -3,6 +3,7 @@
 //!
 //! - A socket belongs to the network namespace in which it was created. The holder creates those that the proxy needs,
 //!   and passes them to it.
+//! - The program shares the holder's mount namespace, in which empty mounts cover the mesh's keys and tokens.
 //! - When the proxy's process has exited, the holder terminates all other processes in the namespace, then exits.
 
 use std::{
@@ -13,13 +14,15 @@ use std::{
         fd::{AsFd, OwnedFd},
         unix::fs::PermissionsExt,
     },
-    path::Path,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
 use anyhow::{Context, bail};
 use rustix::{
-    mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen, mount_bind},
+    mount::{
+        FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, fsconfig_create, fsmount, fsopen, mount, mount_bind,
+    },
     net::{AddressFamily, SocketFlags, SocketType, socket_with},
 };
 use tokio::signal::unix::{SignalKind, signal};
@@ -34,15 +37,18 @@ const SOCKETS: usize = 16;
 /// The PATH for `ip` and `nft`. A user's own PATH may lack the `sbin` directories.
 pub(crate) const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin";
 /// Programs connect from this address, unless they connect to loopback.
-const SOURCE: &str = "169.254.99.1/32";
+pub(super) const SOURCE: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 1);
 const SOURCE_V6: &str = "fd6d:6573:6873::1/128";
+/// The proxy connects to the program from this address. It belongs to no interface, so the program does not take it for its own.
+pub(super) const CALLER: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 2);
 
-/// All connections are redirected to the proxy, except those to the program itself.
+/// All connections are redirected to the proxy, except those to the program itself, and those of the proxy.
 const RULES: &str = "table inet meshstore {
   chain output {
     type nat hook output priority -100;
     ip daddr 127.0.0.0/8 return
     ip6 daddr ::1 return
+    ip saddr 169.254.99.2 return
     meta l4proto tcp redirect to :15001
     udp dport 53 redirect to :53
   }
@@ -63,6 +69,9 @@ pub struct Args {
     /// The host has IPv6 connectivity
     #[arg(long)]
     ipv6: bool,
+    /// A file or directory that the program must not read
+    #[arg(long)]
+    hide: Vec<PathBuf>,
 }
 
 /// Configures the namespace, and holds it while the process at the other end of standard input lives.
@@ -92,7 +101,9 @@ fn prepare(args: &Args) -> anyhow::Result<Vec<OwnedFd>> {
     run_with_input(
         "ip",
         &["-batch", "-"],
-        &format!("link set lo up\naddress add {SOURCE} dev lo\nroute add default dev lo\n"),
+        &format!(
+            "link set lo up\naddress add {SOURCE}/32 dev lo\nroute add local {CALLER} dev lo\nroute add default dev lo\n"
+        ),
     )?;
     if args.ipv6 {
         run_with_input(
@@ -103,6 +114,9 @@ fn prepare(args: &Args) -> anyhow::Result<Vec<OwnedFd>> {
     }
     run_with_input("nft", &["-f", "-"], RULES)?;
     use_own_dns(&args.namespace, &args.cluster_domain).context("cannot give the program a resolv.conf of its own")?;
+    for path in &args.hide {
+        hide(path).with_context(|| format!("cannot hide {} from the program", path.display()))?;
+    }
     let mut listeners = proxy::listen((Ipv4Addr::LOCALHOST, PORT).into(), args.listeners).context("cannot listen")?;
     if args.ipv6 {
         listeners.extend(proxy::listen((Ipv6Addr::LOCALHOST, PORT).into(), 1).context("cannot listen")?);
@@ -144,6 +158,16 @@ fn directory() -> io::Result<OwnedFd> {
     fsconfig_create(&system)?;
     let flags = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
     Ok(fsmount(&system, FsMountFlags::FSMOUNT_CLOEXEC, flags)?)
+}
+
+/// Covers a directory with an empty one, and a file with `/dev/null`.
+fn hide(path: &Path) -> io::Result<()> {
+    if path.is_dir() {
+        mount("tmpfs", path, "tmpfs", MountFlags::RDONLY, c"mode=0555")?;
+    } else if path.is_file() {
+        mount_bind("/dev/null", path)?;
+    }
+    Ok(())
 }
 
 /// Points the program's DNS resolution at the proxy. Only processes in its mount namespace see these files.
@@ -207,5 +231,6 @@ mod tests {
     #[test]
     fn the_rules_redirect_to_the_port_of_the_proxy() {
         assert!(RULES.contains(&format!("redirect to :{PORT}\n")));
+        assert!(RULES.contains(&format!("ip saddr {CALLER} return\n")));
     }
 }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow};
-use proxy::{Capture, SocketRequest};
+use proxy::{AppRoute, Capture, SocketRequest};
 use rustix::net::{AddressFamily, Shutdown, SocketFlags, SocketType, shutdown, socketpair};
 use tokio::{
     io::AsyncReadExt,
@@ -35,6 +35,19 @@ const REQUESTS_MAX: usize = 64;
 /// An IPv6 address that is reserved for documentation.
 const OUTSIDE_V6: &str = "[2001:db8::1]:9";
 
+/// What the namespaces of a program are like.
+#[derive(Debug)]
+pub struct NetworkSettings<'a> {
+    /// The program's namespace in the mesh.
+    pub namespace: &'a Namespace,
+    /// The DNS domain of Services.
+    pub domain: &'a ClusterDomain,
+    /// How many threads accept the program's connections.
+    pub workers: usize,
+    /// Files and directories that appear empty to the program.
+    pub hidden: &'a [PathBuf],
+}
+
 /// A network namespace without an external interface. Its holder removes it when this process exits.
 #[derive(Debug)]
 pub struct Network {
@@ -51,26 +64,21 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates a network namespace for a program in the mesh namespace `namespace`. `workers`: how many threads accept
-    /// its connections.
+    /// Creates a network namespace and a mount namespace for a program.
     ///
     /// # Errors
     /// Why this system cannot do it, and what would help.
-    pub async fn open(namespace: &Namespace, domain: &ClusterDomain, workers: usize) -> anyhow::Result<Self> {
+    pub async fn open(settings: &NetworkSettings<'_>) -> anyhow::Result<Self> {
         if rustix::process::geteuid().is_root()
-            && let Ok(network) = Self::start(namespace, domain, workers, false).await
+            && let Ok(network) = Self::start(settings, false).await
         {
             return Ok(network);
         }
-        Self::start(namespace, domain, workers, true).await
+        Self::start(settings, true).await
     }
 
-    async fn start(
-        namespace: &Namespace,
-        domain: &ClusterDomain,
-        workers: usize,
-        has_user_namespace: bool,
-    ) -> anyhow::Result<Self> {
+    async fn start(settings: &NetworkSettings<'_>, has_user_namespace: bool) -> anyhow::Result<Self> {
+        let NetworkSettings { namespace, domain, workers, hidden } = *settings;
         let (socket, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         let mut command = Command::new("unshare");
         if has_user_namespace {
@@ -81,6 +89,9 @@ impl Network {
         // The last files of the message are those for DNS and the directory.
         command.args(["--cluster-domain", domain.as_str()]);
         command.args(["--namespace", namespace.as_str(), "--listeners", &workers.clamp(1, FILES_MAX - 4).to_string()]);
+        for path in hidden {
+            command.arg("--hide").arg(path);
+        }
         if reaches_ipv6() {
             command.arg("--ipv6");
         }
@@ -125,6 +136,17 @@ impl Network {
     /// The sockets for the proxy.
     pub fn capture(&self) -> Arc<Capture> {
         self.capture.clone()
+    }
+
+    /// The route from the proxy to the program in such a namespace.
+    pub fn route(publishes_loopback: bool) -> AppRoute {
+        AppRoute {
+            source: namespace_holder::CALLER,
+            destination: namespace_holder::SOURCE,
+            mark: None,
+            publishes_loopback,
+            explicit_ports: Vec::new(),
+        }
     }
 
     /// The port in the namespace where the proxy gets the program's connections.

@@ -3,7 +3,10 @@
 use std::{ffi::OsString, io, os::unix::process::CommandExt, path::PathBuf, process::Command as StdCommand};
 
 use anyhow::{Context, anyhow};
-use rustix::process::{Resource, Rlimit, Signal, getrlimit, set_parent_process_death_signal, setrlimit};
+use rustix::{
+    process::{Resource, Rlimit, Signal, getrlimit, set_parent_process_death_signal, setrlimit},
+    thread::{CapabilitySet, remove_capability_from_bounding_set},
+};
 use tokio::process::{Child, Command};
 
 use super::network::Network;
@@ -18,6 +21,9 @@ pub struct Args {
     /// How many files it may open
     #[arg(long)]
     open_files: Option<u64>,
+    /// Keep it from the files and the memory of other processes
+    #[arg(long)]
+    isolated: bool,
     /// The program and its arguments
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
@@ -39,6 +45,9 @@ pub(super) fn start(
         None => Command::new(binary),
     };
     starter.args(["internal", "program"]);
+    if network.is_some() {
+        starter.arg("--isolated");
+    }
     if let Ok(directory) = std::env::current_dir() {
         starter.arg("--directory").arg(directory);
     }
@@ -61,6 +70,11 @@ pub(super) fn run(args: &Args) -> anyhow::Error {
     if let Some(files) = args.open_files {
         // This process has raised its own limit, which the program must not inherit.
         let _kept = setrlimit(Resource::Nofile, Rlimit { current: Some(files), ..getrlimit(Resource::Nofile) });
+    }
+    if args.isolated {
+        // With this capability, root would find the hidden files below /proc/PID/root. Other users get an error here: their user
+        // namespace has the same effect.
+        let _unprivileged = remove_capability_from_bounding_set(CapabilitySet::SYS_PTRACE);
     }
     let error = StdCommand::new(program).args(arguments).exec();
     anyhow::Error::from(error).context(format!("cannot run {}", program.display()))

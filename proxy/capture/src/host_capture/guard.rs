@@ -1,0 +1,127 @@
+//! The nftables table that keeps a captured service closed where its sidecar is not in the way.
+//!
+//! - The table only filters, and sees packets after the redirects. While the sidecar runs, redirected connections pass. When it
+//!   has been killed, its redirects are gone, and the same connections are rejected.
+//! - No process owns the table. It stays until [`Guard::remove`], or until a sidecar of the same name replaces it.
+//! - Loopback stays open.
+
+use std::process::Command;
+
+use anyhow::{Context, bail};
+use types::Namespace;
+
+use super::MARK;
+use crate::run::{SYSTEM_PATH, run_with_input};
+
+const PREFIX: &str = "meshstore-guard.";
+
+/// The filter rules of one sidecar.
+#[derive(Clone, Debug)]
+pub struct Guard {
+    table: String,
+}
+
+impl Guard {
+    /// The guard of the sidecar with this name.
+    ///
+    /// # Errors
+    /// The name cannot be part of a table's.
+    pub fn of(namespace: &Namespace, name: &str) -> anyhow::Result<Self> {
+        if name.is_empty() || !name.chars().all(|one| one.is_ascii_alphanumeric() || "-._".contains(one)) {
+            bail!("{name:?} is not the name of a workload: use letters, digits, '-' and '.'");
+        }
+        Ok(Self { table: format!("{PREFIX}{namespace}.{name}") })
+    }
+
+    /// Closes `ports`, and the network for the user `uid`. Replaces an earlier table in the same transaction.
+    pub(super) fn install(&self, ports: &[u16], uid: Option<u32>) -> anyhow::Result<()> {
+        let script = format!("{}table inet {} {{\n{}}}\n", self.deletion(), self.table, rules(ports, uid));
+        run_with_input("nft", &["-f", "-"], &script)
+    }
+
+    /// Opens the service's ports and its user's connections again.
+    ///
+    /// # Errors
+    /// `nft` has failed.
+    pub fn remove(&self) -> anyhow::Result<()> {
+        run_with_input("nft", &["-f", "-"], &self.deletion())
+    }
+
+    /// As [`remove`](Self::remove), for a sidecar that no longer runs.
+    ///
+    /// # Errors
+    /// There is no such table, or `nft` has failed.
+    pub fn release(&self) -> anyhow::Result<()> {
+        let tables = tables()?;
+        if tables.contains(&self.table) {
+            return self.remove();
+        }
+        let names = tables.iter().filter_map(|table| table.strip_prefix(PREFIX)?.split_once('.'));
+        let others: Vec<_> = names.map(|(namespace, name)| format!("{name} --namespace {namespace}")).collect();
+        let others = if others.is_empty() { "none".to_owned() } else { others.join(", ") };
+        bail!("no sidecar of this name has capture rules on this host. Sidecars with rules: {others}")
+    }
+
+    /// Whether the table is installed.
+    pub fn exists(&self) -> bool {
+        tables().is_ok_and(|tables| tables.contains(&self.table))
+    }
+
+    /// Commands that delete the table, also if there is none.
+    fn deletion(&self) -> String {
+        format!("add table inet {0}\ndelete table inet {0}\n", self.table)
+    }
+}
+
+/// The tables of all guards on this host.
+fn tables() -> anyhow::Result<Vec<String>> {
+    let listed = Command::new("nft").args(["list", "tables", "inet"]).env("PATH", SYSTEM_PATH).output();
+    let listed = listed.context("cannot run nft")?;
+    if !listed.status.success() {
+        bail!("cannot list the capture rules, which needs root or CAP_NET_ADMIN");
+    }
+    let listed = String::from_utf8_lossy(&listed.stdout);
+    Ok(listed.split_whitespace().filter(|word| word.starts_with(PREFIX)).map(str::to_owned).collect())
+}
+
+/// The content of the table.
+///
+/// An arriving packet has no user. So a port of the user that is not captured shows only when it responds to another host: the
+/// response is dropped, and the port is remembered. Dropping alone would not do, since SYN cookies are sent without a user.
+fn rules(ports: &[u16], uid: Option<u32>) -> String {
+    let close = |port| format!("tcp dport {port} jump refuse; iif != lo udp dport {port} ct direction original drop;");
+    let captured: Vec<_> = ports.iter().map(close).collect();
+    let captured = captured.join(" ");
+    let user = uid.map(|uid| format!("meta skuid {uid} jump from_the_service;")).unwrap_or_default();
+    format!(
+        "set unnamed_tcp {{ type inet_service; flags dynamic, timeout; timeout 1m; size 65535; }}
+         set unnamed_udp {{ type inet_service; flags dynamic, timeout; timeout 1m; size 65535; }}
+         chain refuse {{
+           tcp flags & (syn | ack) == syn reject with tcp reset
+         }}
+         chain arriving {{
+           type filter hook input priority 0
+           iif lo ip daddr 127.0.0.0/8 accept
+           iif lo ip6 daddr ::1 accept
+           iif lo meta mark {MARK} accept
+           iif != lo tcp dport @unnamed_tcp jump refuse
+           iif != lo udp dport @unnamed_udp ct direction original drop
+           {captured}
+         }}
+         chain from_the_service {{
+           ip daddr 127.0.0.0/8 accept
+           ip6 daddr ::1 accept
+           ct direction reply fib daddr type local accept
+           tcp flags & (syn | ack) == syn | ack update @unnamed_tcp {{ tcp sport }} drop
+           ct direction reply meta l4proto udp update @unnamed_udp {{ udp sport }} drop
+           tcp flags & syn == 0 accept
+           meta l4proto tcp reject with tcp reset
+           meta mark != {MARK} reject
+         }}
+         chain leaving {{
+           type filter hook output priority 0
+           {user}
+         }}
+        "
+    )
+}

@@ -1,0 +1,27 @@
+//! Programs that share the host's network namespace with their proxy.
+
+use std::{
+    net::{IpAddr, Ipv4Addr, UdpSocket},
+    process::Command,
+};
+
+use proxy::AppRoute;
+use types::names::INBOUND_SOURCE;
+
+/// The route to such a program: from and to the first of `candidates` that is an IPv4 address of this host, other than loopback.
+pub fn host_route(candidates: impl IntoIterator<Item = IpAddr>, publishes_loopback: bool) -> AppRoute {
+    let own = |ip| match ip {
+        // Behind NAT, the address that others use is not the host's.
+        IpAddr::V4(ip) if !ip.is_loopback() && !ip.is_unspecified() => UdpSocket::bind((ip, 0)).ok().map(|_| ip),
+        _ => None,
+    };
+    // On a host without a network, this address still tells a port on 127.0.0.1 from one on all addresses.
+    let address: Ipv4Addr = candidates.into_iter().find_map(own).unwrap_or(INBOUND_SOURCE);
+    AppRoute { source: address, destination: address, mark: None, publishes_loopback, explicit_ports: Vec::new() }
+}
+
+/// The UID of a user, given by name or number. `id` also knows the users of directory services.
+pub fn uid_of(user: &str) -> Option<u32> {
+    let named = || String::from_utf8(Command::new("id").args(["-u", "--", user]).output().ok()?.stdout).ok();
+    user.parse().ok().or_else(|| named()?.trim().parse().ok())
+}
