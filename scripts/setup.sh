@@ -62,6 +62,8 @@ missing_packages() {
   has chromium || echo chromium
   has javac || echo default-jdk-headless
   compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || has initdb || echo postgresql
+  # This package has the server, too, under another name, and no system service.
+  has redis-check-rdb || echo redis-tools
   has openssl || echo openssl
   has prometheus || echo prometheus
   has strace || [ ! -d /proc/self ] || echo strace
@@ -84,6 +86,14 @@ install_packages() {
   say "Installing $* ..."
   "${sudo[@]}" apt-get update -qq
   "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >/dev/null
+  # Debian starts the servers that it installs. The tests start their own.
+  [ -d /run/systemd/system ] || return 0
+  local package
+  for package in "$@"; do
+    case $package in
+    postgresql | prometheus) "${sudo[@]}" systemctl disable --now --quiet "$package" ;;
+    esac
+  done
 }
 
 packages() {
@@ -95,8 +105,8 @@ packages() {
     return
   fi
   say "Missing, by their Debian names: ${missing[*]}"
-  say "  Fedora:  dnf install clang clang-devel gcc-c++ make nodejs npm chromium curl etcd golang java-latest-openjdk-devel postgresql-server openssl golang-github-prometheus protobuf-compiler python3 strace iproute iproute-tc nftables util-linux e2fsprogs"
-  say "  Arch:    pacman -S clang gcc make nodejs npm chromium curl etcd go jdk-openjdk postgresql openssl prometheus protobuf python strace iproute2 nftables util-linux e2fsprogs"
+  say "  Fedora:  dnf install clang clang-devel gcc-c++ make nodejs npm chromium curl etcd golang java-latest-openjdk-devel postgresql-server redis openssl golang-github-prometheus protobuf-compiler python3 strace iproute iproute-tc nftables util-linux e2fsprogs"
+  say "  Arch:    pacman -S clang gcc make nodejs npm chromium curl etcd go jdk-openjdk postgresql redis openssl prometheus protobuf python strace iproute2 nftables util-linux e2fsprogs"
   say "  macOS:   xcode-select --install && brew install node etcd openssl prometheus protobuf python3 && brew install --cask chromium"
   return 1
 }

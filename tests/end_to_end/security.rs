@@ -1,1 +1,3 @@
 //! The promises of `docs/concepts/security.md`, tried against real processes by callers that do not cooperate.
+
+mod capture;

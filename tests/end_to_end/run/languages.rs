@@ -34,7 +34,8 @@ async fn psql_reaches_postgres() {
     host.start("server", "meshstore server");
     let programs = "$(dirname $(ls /usr/lib/postgresql/*/bin/initdb /usr/bin/initdb 2>/dev/null | tail -n 1))";
     host.run(&format!("{programs}/initdb --no-sync --auth trust db")).await.unwrap();
-    host.serve("db", &format!("--port 5432 -- {programs}/postgres -D db -k ''")).await;
+    host.run("echo 'host all all all trust' >> db/pg_hba.conf").await.unwrap();
+    host.serve("db", &format!("--port 5432 -- {programs}/postgres -D db -h 0.0.0.0 -k ''")).await;
     host.expect("meshstore run --service shop -- psql -h db -tAc 'select 6 * 7' postgres", "42").await;
     host.terminate("db").await;
 }

@@ -53,7 +53,7 @@ async fn requests_survive_quick_changes_and_the_end_of_an_endpoint() {
 async fn a_running_service_is_captured_and_its_proxy_upgraded() {
     let Some([mut first, mut second]) = Host::several(User::Root) else { return };
     first.run("ip route add default via 10.0.0.2").await.unwrap();
-    first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
+    first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012 --mtls permissive");
     first.serve("orders", "--port 8080 -- python3 web.py").await;
     second
         .join(&first.run("meshstore host invite vm --service-accounts web --server 10.0.0.1:15012").await.unwrap())
@@ -98,6 +98,8 @@ async fn a_running_service_is_captured_and_its_proxy_upgraded() {
     let plain = "curl --silent http://10.0.0.2:8080/ || echo refused";
     first.expect(plain, "refused").await;
     kill(proxy);
-    second.expect("nft list ruleset", "").await;
+    second.expect("nft list tables | grep -vc meshstore-guard || true", "0").await;
+    assert_eq!(first.run(plain).await.unwrap(), "refused\n", "a successor's rules fail closed, too");
+    second.run("meshstore proxy release $(nft list tables | cut -d . -f 3)").await.unwrap();
     first.expect(plain, "python, called by nobody").await;
 }

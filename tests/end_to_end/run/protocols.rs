@@ -5,7 +5,7 @@ use harness::eventually;
 
 /// A server that speaks first, as a mail server does.
 const GREETER: &str = "import socket
-listener = socket.create_server(('127.0.0.1', 7000))
+listener = socket.create_server(('0.0.0.0', 7000))
 while True:
     client, _ = listener.accept()
     try:
@@ -29,7 +29,7 @@ async fn a_server_may_speak_first() {
     let Some(mut host) = Host::new(User::Anonymous) else { return };
     host.write("greeter.py", GREETER);
     host.write("caller.py", CALLER);
-    host.start("server", "meshstore server");
+    host.start("server", "meshstore server --mtls permissive");
     host.start("greeter", "meshstore run --service greeter --port 7000 -- python3 greeter.py");
     let call = "meshstore run --service shop -- python3 caller.py greeter 7000";
     let response =
@@ -38,7 +38,7 @@ async fn a_server_may_speak_first() {
     host.expect("python3 caller.py 127.0.0.1 7000", "b'hello MESH'").await;
 
     // The host's own address is not in the mesh: connections go there as they are.
-    host.write("outside.py", &GREETER.replace("127.0.0.1", "10.0.0.1").replace("7000", "7001"));
+    host.write("outside.py", &GREETER.replace("0.0.0.0", "10.0.0.1").replace("7000", "7001"));
     host.start("outside", "python3 outside.py");
     let call = "meshstore run --service shop -- python3 caller.py 10.0.0.1 7001";
     let response = eventually("a response from outside", || async { host.run(call).await.ok() }).await;
@@ -63,7 +63,11 @@ async fn streams_pass_on_undeclared_ports() {
     let Some(mut host) = Host::new(User::Root) else { return };
     let python = format!("{}/.cache/meshstore/venv/streams/bin/python", std::env::var("HOME").unwrap());
     host.start("server", "meshstore server");
-    host.serve("streams", &format!("--port 7001 --port 7002 --port 7003 -- {python} streams.py serve")).await;
+    host.serve(
+        "streams",
+        &format!("--publish-loopback --port 7001 --port 7002 --port 7003 -- {python} streams.py serve"),
+    )
+    .await;
     host.run(&format!("meshstore run --service shop -- {python} streams.py call streams")).await.unwrap();
 }
 
@@ -83,7 +87,7 @@ const ONLY_REQUESTS: &str = "{apiVersion: security.istio.io/v1, kind: Authorizat
 #[tokio::test(flavor = "multi_thread")]
 async fn late_long_and_large_requests_are_requests() {
     let Some(mut host) = Host::new(User::Root) else { return };
-    host.start("server", "meshstore server");
+    host.start("server", "meshstore server --mtls permissive");
     host.serve("web", "--port 8080 -- python3 web.py").await;
     host.apply(ONLY_REQUESTS).await;
     host.expect("curl --silent -X PUT -o /dev/null -w '%{http_code}' http://127.0.0.1:8080/", "403").await;

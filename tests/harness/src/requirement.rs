@@ -13,6 +13,10 @@ impl Requirement {
     pub const LOOP: Self = Self("loop");
     /// Network namespaces, by ip and tc.
     pub const NAMESPACES: Self = Self("namespaces");
+    /// A Redis server and its client.
+    pub const REDIS: Self = Self("redis");
+    /// A Postgres server and its client.
+    pub const POSTGRESQL: Self = Self("postgresql");
 }
 
 /// Requirements that CI may lack, separated by commas.

@@ -1,0 +1,90 @@
+//! A program reaches neither the keys nor the loopback of its host, and other users do not get its identity.
+
+use harness::eventually;
+
+use super::{AS_SERVICE, PEER, get, host_and_outside, start_sidecar};
+use crate::run::host::{Host, USERS, User};
+
+/// Prints each path by which it can read a secret of the directory in which it runs.
+const THIEF: &str = r#"
+for base in . "$PWD" /proc/[0-9]*/cwd /proc/[0-9]*/root"$PWD"; do
+    # Other tests have processes, too.
+    cmp -s "$base/marker" marker || continue
+    for secret in credentials default.meshstore host state token extra; do
+        grep -rls . "$base/$secret"
+    done
+done
+echo searched"#;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_reads_no_key_and_no_token() {
+    for user in USERS {
+        let Some(mut host) = Host::new(user) else { return };
+        host.start("server", "meshstore server");
+        let invite = "meshstore host invite vm --service-accounts web";
+        host.join(&eventually("an invitation", || async { host.run(invite).await.ok() }).await).await;
+        host.write("thief.sh", THIEF);
+        host.run("pwd > marker && echo secret > extra && meshstore cluster token create default/shop --labels app=shop > token")
+            .await
+            .unwrap();
+        assert!(host.run("sh thief.sh").await.unwrap().contains("credentials/admin.key"), "outside the mesh");
+        let run = "meshstore run --service shop --trust-bundle credentials/ca.crt --token-file token --state-dir state --hide extra";
+        assert_eq!(host.run(&format!("{run} -- sh thief.sh")).await.unwrap(), "searched\n", "{user:?}");
+        if user == User::Anonymous {
+            let unmount = "umount credentials; unshare -Urm sh -c 'umount credentials; mount --bind . /mnt; cat /mnt/credentials/* credentials/*'";
+            host.write("unmount.sh", unmount);
+            let printed = host.run("meshstore run --service shop -- sh unmount.sh 2>&1; true").await.unwrap();
+            assert!(printed.contains("umount") && !printed.contains("BEGIN"), "{printed}");
+        }
+        let inside =
+            host.run("cd credentials && meshstore run --credentials . --service shop -- true").await.unwrap_err();
+        assert!(inside.contains("is hidden from it"), "{inside}");
+    }
+}
+
+/// An administrator opens one port of the host's loopback.
+const ENTRY: &str = "{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {name: local},
+ spec: {hosts: [local.test], ports: [{number: 8001, name: http, protocol: HTTP}], resolution: STATIC, endpoints: [{address: 127.0.0.1}]}}";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_does_not_reach_the_loopback_of_its_host() {
+    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    host.start("server", "meshstore server");
+    host.write("peer.py", PEER);
+    host.start("local", "python3 peer.py 127.0.0.1 8001");
+    host.expect(&get("http://127.0.0.1:8001/"), "127.0.0.1").await;
+    host.write(
+        "attempts.sh",
+        "for host in 127.0.0.1 127.0.0.2 localhost 0.0.0.0 [::ffff:127.0.0.1] [::ffff:0.0.0.0] [::1] [::]; do
+            for way in '' --proxytunnel; do
+                curl --silent --globoff --proxy 127.0.0.1:15001 $way --output /dev/null --write-out '%{http_code}\\n' http://$host:8001/
+            done
+        done
+        curl --silent --header 'Host: localhost:8001' http://127.0.0.1:15001/",
+    );
+    let printed = host.run("meshstore run --service shop -- sh attempts.sh").await.unwrap();
+    assert!(!printed.contains("200") && printed.contains("closed to this workload"), "{printed}");
+    host.apply(ENTRY).await;
+    host.expect("meshstore run --service shop -- curl --silent http://local.test:8001/", "127.0.0.1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_user_does_not_borrow_the_identity_of_an_outbound_port() {
+    let Some([mut host, _outside]) = host_and_outside().await else { return };
+    host.serve("web", "--port 8080 -- python3 web.py").await;
+    start_sidecar(
+        &mut host,
+        "shop",
+        "--http-outbound 15001 --tcp-outbound 127.0.0.1:15002=web:8080 --outbound-user 1234",
+    )
+    .await;
+    for call in [get("--proxy 127.0.0.1:15001 http://web:8080/"), get("http://127.0.0.1:15002/")] {
+        host.expect(&call, "python, called by shop").await;
+        host.expect(&format!("setpriv --reuid 1234 --regid 1234 --clear-groups {call}"), "python, called by shop")
+            .await;
+        assert_eq!(host.run(&format!("{AS_SERVICE} {call}")).await.unwrap(), "closed\n", "{call}");
+    }
+    assert!(host.log("shop").contains("--outbound-user"), "{}", host.log("shop"));
+    let as_the_proxy = get("--proxy 127.0.0.1:15001 http://127.0.0.1:15002/");
+    assert_eq!(host.run(&as_the_proxy).await.unwrap(), "closed\n", "a named user could pass for root");
+}
