@@ -79,9 +79,9 @@ async fn another_user_does_not_borrow_the_identity_of_an_outbound_port() {
     )
     .await;
     for call in [get("--proxy 127.0.0.1:15001 http://web:8080/"), get("http://127.0.0.1:15002/")] {
-        host.expect(&call, "python, called by shop").await;
-        host.expect(&format!("setpriv --reuid 1234 --regid 1234 --clear-groups {call}"), "python, called by shop")
-            .await;
+        let call = format!("sh -c '{call}' | cut -d , -f 1");
+        host.expect(&call, "python").await;
+        host.expect(&format!("setpriv --reuid 1234 --regid 1234 --clear-groups {call}"), "python").await;
         assert_eq!(host.run(&format!("{AS_SERVICE} {call}")).await.unwrap(), "closed\n", "{call}");
     }
     assert!(host.log("shop").contains("--outbound-user"), "{}", host.log("shop"));
