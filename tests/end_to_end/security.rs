@@ -2,3 +2,4 @@
 
 mod roles;
 mod identity;
+mod capture;
