@@ -11,14 +11,7 @@
 mod preface_timeout;
 mod request_body;
 
-use std::{
-    convert::Infallible,
-    io,
-    net::TcpListener,
-    sync::Arc,
-    thread,
-    time::{Duration, SystemTime},
-};
+use std::{convert::Infallible, io, net::TcpListener, sync::Arc, thread, time::Duration};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -43,6 +36,7 @@ use self::{preface_timeout::PrefaceTimeout, request_body::Budget};
 use crate::{
     balance::{AcceptBalance, AcceptThread},
     incoming::{Incoming, Limits, PortConnections, Security},
+    revocable::expiry,
     stream::Connection,
 };
 
@@ -56,8 +50,6 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const UNAUTHENTICATED_WINDOW_BYTES: u32 = 64 << 10;
 /// How long the open requests may take after the client's certificate has expired.
 const LAST_REQUESTS: Duration = Duration::from_secs(5);
-/// The longest sleep. After it the clock is looked at again, since it may have been set.
-const CLOCK_CHECK: Duration = Duration::from_mins(1);
 
 /// HTTP/2 limits and keepalive of connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -305,13 +297,5 @@ async fn serve_connection<R: Router>(
     };
     if let Err(error) = ended {
         debug!(peer = %peer.addr, %error, "connection failed");
-    }
-}
-
-/// Waits until a certificate expires; forever without one.
-async fn expiry(not_after: Option<SystemTime>) {
-    let Some(not_after) = not_after else { return std::future::pending().await };
-    while let Ok(left) = not_after.duration_since(SystemTime::now()) {
-        sleep(left.min(CLOCK_CHECK)).await;
     }
 }

@@ -31,7 +31,7 @@ pub use http_client::{HttpClient, HttpError, read_body};
 pub use http_server::{BodyKind, ConnectionBudget, Http2Config, HttpServer, RequestBody, RequestLimits, Router};
 pub use incoming::{Incoming, Limits, Security};
 pub use listen_error::listen_error;
-pub use revocable::Revocable;
+pub use revocable::{Revocable, expiry};
 pub use stream::Connection;
 
 #[cfg(test)]

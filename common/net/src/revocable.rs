@@ -1,25 +1,52 @@
-//! Closes a connection when its peer's certificate is revoked.
+//! Closes a connection when its peer's certificate is revoked or expires.
 
 use std::{
-    io,
+    fmt, io,
     pin::Pin,
     task::{Context, Poll},
+    time::{Duration, SystemTime},
 };
 
 use tls::LivePeer;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::sleep,
+};
+
+/// The longest sleep. After it the clock is looked at again, since it may have been set.
+const CLOCK_CHECK: Duration = Duration::from_mins(1);
 
 /// A connection that fails once its peer's certificate is revoked.
 #[derive(Debug)]
 pub struct Revocable<S> {
     stream: S,
     peer: Option<LivePeer>,
+    expiry: Expiry,
+}
+
+/// Whether a connection ends with its peer's certificate.
+enum Expiry {
+    Never,
+    Pending(Pin<Box<dyn Future<Output = ()> + Send + Sync>>),
+    Expired,
+}
+
+impl fmt::Debug for Expiry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Expiry")
+    }
 }
 
 impl<S> Revocable<S> {
     /// `peer`: `None` for one without a certificate of the mesh.
     pub fn new(stream: S, peer: Option<LivePeer>) -> Self {
-        Self { stream, peer }
+        Self { stream, peer, expiry: Expiry::Never }
+    }
+
+    /// The connection also fails when the peer's certificate expires.
+    #[must_use]
+    pub fn until(self, not_after: Option<SystemTime>) -> Self {
+        Self { expiry: Expiry::Pending(Box::pin(expiry(not_after))), ..self }
     }
 
     /// The connection itself.
@@ -33,7 +60,18 @@ impl<S> Revocable<S> {
     }
 
     fn check(&self) -> io::Result<()> {
+        if let Expiry::Expired = self.expiry {
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the peer's certificate has expired"));
+        }
         if self.is_revoked() { Err(revoked()) } else { Ok(()) }
+    }
+}
+
+/// Waits until a certificate expires; forever without one.
+pub async fn expiry(not_after: Option<SystemTime>) {
+    let Some(not_after) = not_after else { return std::future::pending().await };
+    while let Ok(left) = not_after.duration_since(SystemTime::now()) {
+        sleep(left.min(CLOCK_CHECK)).await;
     }
 }
 
@@ -43,6 +81,11 @@ fn revoked() -> io::Error {
 
 impl<S: AsyncRead + Unpin> AsyncRead for Revocable<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if let Expiry::Pending(expiry) = &mut self.expiry
+            && expiry.as_mut().poll(cx).is_ready()
+        {
+            self.expiry = Expiry::Expired;
+        }
         self.check()?;
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
         match &self.peer {

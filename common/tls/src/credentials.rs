@@ -1,6 +1,6 @@
 //! Our certificate and the roots that we trust, replaceable while in use.
 
-use std::{fmt, path::Path, sync::Arc};
+use std::{fmt, path::Path, sync::Arc, time::SystemTime};
 
 use arc_swap::ArcSwap;
 use futures_channel::mpsc;
@@ -218,6 +218,11 @@ impl Credentials {
     /// The certificate that we present now.
     pub fn svid(&self) -> Option<Svid> {
         self.0.state.load().svid.clone()
+    }
+
+    /// When the certificate that we present now expires.
+    pub fn not_after(&self) -> Option<SystemTime> {
+        self.0.state.load().svid.as_ref().map(|svid| svid.validity().not_after)
     }
 
     /// The roots of our own trust domain.

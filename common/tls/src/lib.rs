@@ -40,7 +40,7 @@ pub use handshake_error::{
     CERTIFICATE_REQUIRED, PLAIN_TEXT_SERVER, UNKNOWN_AUTHORITY, handshake_error, is_rejected_as_revoked,
 };
 pub use live_peer::LivePeer;
-pub use peer::{PeerError, PeerInfo, peer_id};
+pub use peer::{PeerError, PeerInfo, not_after, peer_id};
 pub use pem::{certificate_pem, private_key_pem, public_key_hash, revocation_list_pem, write_private, write_public};
 pub use pinned::{CaCertHash, pinned_client_config};
 pub use policy::{Policy, Version};

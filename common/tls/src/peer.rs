@@ -98,8 +98,8 @@ pub(crate) fn serial(chain: &[CertificateDer<'_>]) -> Option<[u8; 16]> {
     parse(chain.first()?).ok()?.raw_serial().try_into().ok()
 }
 
-/// When the leaf expires.
-fn not_after(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
+/// When the leaf expires. `None` without a readable one.
+pub fn not_after(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
     let (_, leaf) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
     let seconds = u64::try_from(leaf.validity().not_after.timestamp()).ok()?;
     SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds))

@@ -21,6 +21,11 @@ impl ClientCertificate {
         (!chain.is_empty()).then(|| Self(chain.into()))
     }
 
+    /// The leaf, and the intermediates.
+    pub fn chain(&self) -> (&CertificateDer<'static>, &[CertificateDer<'static>]) {
+        (&self.0[0], &self.0[1..])
+    }
+
     fn read<T: Default>(&self, part: impl FnOnce(&X509Certificate<'_>) -> T) -> T {
         X509Certificate::from_der(&self.0[0]).map(|(_, parsed)| part(&parsed)).unwrap_or_default()
     }

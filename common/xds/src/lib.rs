@@ -65,7 +65,7 @@ pub use ext_authz::{
 };
 pub use flags::Flags;
 pub use hosts::without_port;
-pub use http_filters::{AuditedRules, Decision, ExtAuthzCheck, GrpcWebCall, WebEncoding};
+pub use http_filters::{AuditedRules, Decision, ExtAuthzCheck, GrpcWebCall, RequestAge, WebEncoding};
 pub use listener::{
     Codec, EscapedSlashes, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, PathRules, Routes, TcpConfig,
     TerminalFilter, TransportProtocol,

@@ -29,7 +29,7 @@ use proto::{
 };
 
 use super::{
-    Direction, LogConfig, MetricOverrides, Tracing, access_log,
+    Direction, LogConfig, MetricOverrides, RequestRules, Tracing, access_log,
     http_filters::HttpFilters,
     network_filters::{self, NetworkFilter},
     proxy_headers::ProxyHeaders,
@@ -45,6 +45,8 @@ pub struct ListenerConfig {
     pub name: Arc<str>,
     /// Where the proxy listens.
     pub address: SocketAddr,
+    /// Its traffic direction.
+    pub direction: Direction,
     /// How long the proxy waits for a connection's first byte, which decides the filter chain. `None`: the proxy's
     /// default.
     pub protocol_detection_timeout: Option<Duration>,
@@ -218,6 +220,7 @@ impl ListenerConfig {
         let listener = Self {
             name: mem::take(&mut wire.name).into(),
             address: socket_address(wire.address.take())?,
+            direction,
             proxy_protocol,
             silent_is_plain: mem::take(&mut wire.continue_on_listener_filters_timeout),
             protocol_detection_timeout: optional_duration(
@@ -278,6 +281,17 @@ impl ListenerConfig {
         self.chains.iter().chain(&self.default_chain).flat_map(named)
     }
 
+    /// The cluster of the workload behind an inbound listener.
+    pub fn workload_cluster(&self) -> Option<&Arc<str>> {
+        self.chains.iter().find_map(|chain| match &chain.terminal {
+            TerminalFilter::Tcp(tcp) => Some(tcp.target()),
+            TerminalFilter::Http(http) => match &http.routes {
+                Routes::Inline(table) => table.clusters.first(),
+                Routes::Named(_) => None,
+            },
+        })
+    }
+
     /// The names of the secrets that its TLS contexts refer to.
     pub fn secret_names(&self) -> HashSet<Arc<str>> {
         let named = self.tls_contexts().flat_map(|context| match context {
@@ -319,6 +333,11 @@ fn is_proxy_protocol(name: &str, config: Option<ListenerFilterConfig>) -> Result
 }
 
 impl FilterChain {
+    /// Its HTTP connection manager, if it has one.
+    pub fn http(&self) -> Option<&Arc<HttpConfig>> {
+        if let TerminalFilter::Http(config) = &self.terminal { Some(config) } else { None }
+    }
+
     fn compile(
         mut wire: WireChain,
         direction: Direction,
@@ -455,6 +474,17 @@ impl HttpConfig {
 }
 
 impl HttpConfig {
+    /// Whether policies protect it, as they do a sidecar's inbound ports and gateways. Otherwise it carries the workload's
+    /// own requests.
+    pub fn is_protected(&self) -> bool {
+        self.direction == Direction::Inbound || self.edge
+    }
+
+    /// How its requests are normalized.
+    pub fn request_rules(&self, uri_bytes_max: usize) -> RequestRules {
+        RequestRules { uri_bytes_max, paths: self.paths, upper_case_methods: self.is_protected() }
+    }
+
     /// Whether logs or metrics need more of each request than what is counted.
     pub fn records_requests(&self) -> bool {
         !self.logs.is_empty() || self.metrics.as_ref().is_some_and(|metrics| metrics.has_values())

@@ -67,6 +67,13 @@ pub struct FilterState {
     pub(crate) denied: Option<Denied>,
 }
 
+impl FilterState {
+    /// Why a policy denies the connection, as Envoy's access log says it.
+    pub fn denial(&self) -> Option<String> {
+        self.denied.as_ref().map(ToString::to_string)
+    }
+}
+
 /// Reads a filter that does not end its chain.
 pub(super) fn compile(config: &Any) -> Result<Arc<dyn NetworkFilter>, Invalid> {
     let found = FILTERS.iter().find(|(type_url, _)| *type_url == config.type_url);

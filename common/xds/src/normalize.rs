@@ -41,6 +41,9 @@ pub enum Malformed {
     /// The target of CONNECT is not `HOST:PORT`.
     #[error("CONNECT needs a host with a port")]
     Connect,
+    /// The method has a letter in lower case.
+    #[error("the method must be in upper case")]
+    Method,
 }
 
 /// The configurable rules.
@@ -50,11 +53,16 @@ pub struct RequestRules {
     pub uri_bytes_max: usize,
     /// The listener's rules for paths.
     pub paths: PathRules,
+    /// Whether methods must be in upper case. Policies compare them exactly, but many applications ignore their case.
+    pub upper_case_methods: bool,
 }
 
 /// Normalizes a request. Afterwards the URI has only a path and a query, unless the method is CONNECT, and one `host`
 /// header holds the authority in lower case.
 pub fn normalize(parts: &mut Parts, rules: RequestRules) -> Result<(), Malformed> {
+    if rules.upper_case_methods && parts.method.as_str().bytes().any(|byte| byte.is_ascii_lowercase()) {
+        return Err(Malformed::Method);
+    }
     if parts.method == Method::CONNECT && parts.uri.port().is_none() {
         return Err(Malformed::Connect);
     }
@@ -265,7 +273,7 @@ mod tests {
     use super::*;
 
     const PATHS: PathRules = PathRules { normalize: true, merge_slashes: false, escaped_slashes: EscapedSlashes::Keep };
-    const RULES: RequestRules = RequestRules { uri_bytes_max: 8_192, paths: PATHS };
+    const RULES: RequestRules = RequestRules { uri_bytes_max: 8_192, paths: PATHS, upper_case_methods: true };
 
     fn run(request: http::request::Builder) -> Result<(String, String), Malformed> {
         let (mut parts, ()) = request.body(()).expect("a request").into_parts();

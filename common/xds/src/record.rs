@@ -39,6 +39,8 @@ pub struct Record {
     pub upstream: Option<SocketAddr>,
     /// Attempts to reach an endpoint.
     pub attempts: u32,
+    /// Why the proxy refused a connection.
+    pub refusal: Option<String>,
 }
 
 /// What only requests have.
@@ -105,6 +107,7 @@ impl Record {
             cluster: String::new(),
             upstream: None,
             attempts: 0,
+            refusal: None,
         }
     }
 

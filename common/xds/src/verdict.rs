@@ -11,7 +11,7 @@ use crate::{
     HttpConfig, Invalid, Malformed,
     http_filters::MatchedRules,
     network_filters,
-    normalize::{RequestRules, URI_BYTES_MAX, normalize},
+    normalize::{URI_BYTES_MAX, normalize},
 };
 
 /// What a proxy decides about a request or a connection.
@@ -46,8 +46,7 @@ pub fn request_verdict(
 ) -> Result<Verdict, VerdictError> {
     let (mut head, ()) = request.into_parts();
     let config = HttpConfig::compile(manager, Direction::Inbound)?;
-    let rules = RequestRules { uri_bytes_max: URI_BYTES_MAX, paths: config.paths };
-    normalize(&mut head, rules)?;
+    normalize(&mut head, config.request_rules(URI_BYTES_MAX))?;
     head.extensions.insert(MatchedRules::default());
     let mut is_allowed = true;
     let mut asking = Vec::new();

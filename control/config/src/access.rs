@@ -147,9 +147,10 @@ mod tests {
     use crate::testing::{istio, mesh, trust_domain};
 
     /// The verdict on a call of `default/shop` to a workload with a port for HTTP (80) and one for TCP (5432).
+    /// Port 7000 is undeclared.
     fn is_allowed(policies: &str, port: Option<u16>, has_request: bool) -> Result<bool, String> {
         let service = "{apiVersion: v1, kind: Service, metadata: {name: orders}, spec: {selector: {app: orders}, \
-                       ports: [{name: http, port: 80}, {name: tcp, port: 5432}]}}\n";
+                       ports: [{name: http, port: 80}, {name: tcp, port: 5432}, {name: other, port: 7000}]}}\n";
         let workload = "address: 10.0.0.7, ports: {http: 18080, tcp: 15432}, \
                         labels: {app: orders, app-port.meshstore.io/http: '8080', app-port.meshstore.io/tcp: '5432'}";
         let snapshot = mesh(&format!("{service}{}{policies}", istio("WorkloadEntry", "orders-1", workload)));
@@ -184,6 +185,14 @@ mod tests {
     }
 
     #[test]
+    fn an_undeclared_port_with_a_request_authentication_refuses_tcp() {
+        let policy = security("RequestAuthentication", "jwtRules: [{issuer: id, jwksUri: 'https://id.example/keys'}]");
+        assert_eq!(is_allowed("", Some(7000), false), Ok(true));
+        assert_eq!([7000, 5432].map(|port| is_allowed(&policy, Some(port), false)), [Ok(false), Ok(true)]);
+        assert_eq!(is_allowed(&policy, Some(7000), true), Ok(true));
+    }
+
+    #[test]
     fn a_caller_has_no_identity_where_mutual_tls_is_disabled() {
         let policy = security("AuthorizationPolicy", "rules: [{from: [{source: {namespaces: [default]}}]}]");
         assert_eq!(is_allowed(&policy, Some(5432), false), Ok(true));
@@ -194,7 +203,7 @@ mod tests {
     #[test]
     fn an_ambiguous_call_gets_no_verdict() {
         for (port, has_request, error) in
-            [(None, true, "[80, 5432]"), (Some(81), true, "[80, 5432]"), (Some(80), false, "is for HTTP")]
+            [(None, true, "[80, 5432, 7000]"), (Some(81), true, "[80, 5432, 7000]"), (Some(80), false, "is for HTTP")]
         {
             assert!(is_allowed("", port, has_request).unwrap_err().contains(error), "{port:?}");
         }

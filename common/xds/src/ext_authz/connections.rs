@@ -24,17 +24,26 @@ pub struct ConnectionAuthorizer {
     service: GrpcService,
     failure_mode_allow: bool,
     is_dry_run: bool,
+    /// What it was compiled from.
+    settings: Box<ExtAuthz>,
+}
+
+impl PartialEq for ConnectionAuthorizer {
+    fn eq(&self, other: &Self) -> bool {
+        self.settings == other.settings
+    }
 }
 
 impl ConnectionAuthorizer {
     /// Reads the settings of the filter, without the condition on which it is active.
     pub(crate) fn compile(mut wire: ExtAuthz) -> Result<Self, Invalid> {
+        let settings = Box::new(wire.clone());
         api_version(mem::take(&mut wire.transport_api_version))?;
         let service = wire.grpc_service.take().ok_or(Invalid::Missing("grpc_service"))?;
         let (service, target) = GrpcService::compile(service).within(|| "grpc_service".to_owned())?;
         let failure_mode_allow = mem::take(&mut wire.failure_mode_allow);
-        let authorizer =
-            Self { cluster: target, service, failure_mode_allow, is_dry_run: mem::take(&mut wire.shadow_mode) };
+        let is_dry_run = mem::take(&mut wire.shadow_mode);
+        let authorizer = Self { cluster: target, service, failure_mode_allow, is_dry_run, settings };
         // The name of Envoy's statistics, which this proxy does not have.
         wire.stat_prefix.clear();
         reject_unread_fields(&wire)?;

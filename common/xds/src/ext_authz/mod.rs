@@ -36,7 +36,7 @@ pub struct AuthzCluster {
 }
 
 /// What a service has replied.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct AuthzResponse {
     /// The response's status.
     pub status: StatusCode,
@@ -49,7 +49,7 @@ pub struct AuthzResponse {
 }
 
 /// Why there is no decision.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum AuthzError {
     /// The service cannot be reached, or did not decide.
     #[error("{0}")]

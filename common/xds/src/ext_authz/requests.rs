@@ -36,6 +36,14 @@ pub struct Authorizer {
     /// Whether the route is chosen again if the service changes the request.
     routes_again: bool,
     pub(crate) is_dry_run: bool,
+    /// What it was compiled from.
+    settings: Box<ExtAuthz>,
+}
+
+impl PartialEq for Authorizer {
+    fn eq(&self, other: &Self) -> bool {
+        self.settings == other.settings
+    }
 }
 
 #[derive(Debug)]
@@ -61,6 +69,7 @@ pub(crate) struct ResponseChanges(pub(crate) Mutations);
 impl Authorizer {
     /// Reads the settings of the filter, without the condition on which it is active.
     pub(crate) fn compile(mut wire: ExtAuthz) -> Result<Self, Invalid> {
+        let settings = Box::new(wire.clone());
         api_version(mem::take(&mut wire.transport_api_version))?;
         let status = status_on_error(wire.status_on_error.take())?;
         let allowed = wire.allowed_headers.take();
@@ -83,6 +92,7 @@ impl Authorizer {
             on_failure: (!mem::take(&mut wire.failure_mode_allow)).then_some(status),
             routes_again: mem::take(&mut wire.clear_route_cache),
             is_dry_run: mem::take(&mut wire.shadow_mode),
+            settings,
         };
         // The names of Envoy's statistics, which this proxy does not have. It always checks the changes.
         wire.stat_prefix.clear();

@@ -45,4 +45,8 @@ impl HttpFilter for ExternalAuthorization {
     fn cluster(&self) -> Option<&Arc<str>> {
         Some(&self.authorizer.cluster.name)
     }
+
+    fn controls_access(&self) -> bool {
+        !self.authorizer.is_dry_run
+    }
 }

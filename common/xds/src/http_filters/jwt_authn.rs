@@ -3,12 +3,14 @@
 //!
 //! - Every JWT in a configured location must be valid. A request without one passes if the requirement has
 //!   `allow_missing`.
-//! - A client cannot set the headers in which the workload gets claims.
+//! - A client cannot set the headers in which the workload gets claims, not even with `_` for `-`: many applications read
+//!   both as the same name.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
     sync::Arc,
+    time::Duration,
 };
 
 use http::{
@@ -41,12 +43,17 @@ use crate::{
 #[derive(Clone, Debug)]
 struct Challenge(HeaderValue);
 
+/// Stored in the extensions of a request that is authorized again: the time since it began. A JWT that has expired
+/// within that time still counts.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RequestAge(pub Duration);
+
 #[derive(Debug)]
 struct JwtAuthn {
     issuers: Vec<Provider>,
     /// The locations of JWTs, each with the providers that expect one there. Headers come first.
     locations: BTreeMap<JwtLocation, Vec<usize>>,
-    /// The headers that only this filter sets.
+    /// The headers that only this filter sets, with `-` for `_`.
     own_headers: BTreeSet<String>,
     may_be_missing: bool,
     preflight_passes: bool,
@@ -160,17 +167,29 @@ impl JwtAuthn {
         }
         let issuer = Provider::compile(wire)?;
         let headers = issuer.payload_header.iter().chain(issuer.claim_headers.iter().map(|(name, _)| name));
-        self.own_headers.extend(headers.map(|name| name.as_str().to_owned()));
+        self.own_headers.extend(headers.map(|name| name.as_str().replace('_', "-")));
         self.issuers.push(issuer);
         Ok(())
     }
 
+    fn remove_own_headers(&self, headers: &mut HeaderMap) {
+        let is_own = |name: &&HeaderName| {
+            let dashed = || name.as_str().bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
+            self.own_headers.iter().any(|own| own.bytes().eq(dashed()))
+        };
+        let forged: Vec<_> = headers.keys().filter(is_own).cloned().collect();
+        for name in forged {
+            headers.remove(name);
+        }
+    }
+
     /// Verifies all JWTs of a request. The first one provides the claims. Returns whether they may change the route.
     fn verify(&self, head: &mut Parts) -> Result<bool, JwtError> {
+        let age = head.extensions.get().copied().unwrap_or_default();
         let mut accepted = Vec::new();
         for (location, issuers) in &self.locations {
             for token in location.tokens(head) {
-                accepted.push((location, self.accept(&token, issuers)?, token));
+                accepted.push((location, self.accept(&token, issuers, age)?, token));
             }
         }
         if accepted.is_empty() && !self.may_be_missing {
@@ -188,14 +207,14 @@ impl JwtAuthn {
     }
 
     /// The provider that accepts a JWT, and its claims.
-    fn accept(&self, token: &str, expected: &[usize]) -> Result<(&Provider, Value), JwtError> {
+    fn accept(&self, token: &str, expected: &[usize], age: RequestAge) -> Result<(&Provider, Value), JwtError> {
         let claims: Value = insecure_decode_claims(token).map_err(|_| JwtError::Malformed)?;
         let name = claims.get("iss").and_then(Value::as_str);
         let issuers = expected.iter().map(|index| &self.issuers[*index]);
         let issuers = issuers.filter(|issuer| issuer.name.is_none() || issuer.name.as_deref() == name);
         let mut failure = JwtError::UnknownIssuer;
         for issuer in issuers {
-            match issuer.verify(token) {
+            match issuer.verify(token, age) {
                 Ok(claims) => return Ok((issuer, claims)),
                 Err(reason) => failure = reason,
             }
@@ -206,9 +225,7 @@ impl JwtAuthn {
 
 impl HttpFilter for JwtAuthn {
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
-        for name in &self.own_headers {
-            request.head.headers.remove(name);
-        }
+        self.remove_own_headers(&mut request.head.headers);
         if self.preflight_passes && is_preflight(request.head) {
             return Decision::Continue;
         }
@@ -230,6 +247,10 @@ impl HttpFilter for JwtAuthn {
         if let Some(Challenge(challenge)) = filter_state.get() {
             headers.insert(WWW_AUTHENTICATE, challenge.clone());
         }
+    }
+
+    fn controls_access(&self) -> bool {
+        true
     }
 }
 
@@ -323,7 +344,7 @@ impl Provider {
     }
 
     /// The claims of a valid JWT.
-    fn verify(&self, token: &str) -> Result<Value, JwtError> {
+    fn verify(&self, token: &str, age: RequestAge) -> Result<Value, JwtError> {
         let header = decode_header(token).map_err(|_| JwtError::Malformed)?;
         let fits = |key: &&Key| {
             let same_id = header.kid.is_none() || key.id.is_none() || header.kid == key.id;
@@ -331,9 +352,9 @@ impl Provider {
         };
         let mut failure = JwtError::NoKey;
         for key in self.keys.iter().filter(fits) {
-            match decode::<Value>(token, &key.material, &key.validation) {
-                Ok(token) => return Ok(self.with_lists(token.claims)),
-                Err(error) => failure = reason(error.kind()),
+            match key.claims(token, age) {
+                Ok(claims) => return Ok(self.with_lists(claims)),
+                Err(reason) => failure = reason,
             }
             // The signature is valid, so another key would fail on the same claims.
             if failure != JwtError::Signature {
@@ -410,6 +431,19 @@ impl Key {
             validation.set_required_spec_claims(&["aud"]);
         }
         Some(Self { id: wire.common.key_id.clone(), material, validation })
+    }
+
+    /// The claims of a JWT that was valid when its request began.
+    fn claims(&self, token: &str, RequestAge(age): RequestAge) -> Result<Value, JwtError> {
+        let with = |validation: &Validation| {
+            decode(token, &self.material, validation).map(|token| token.claims).map_err(|error| reason(error.kind()))
+        };
+        match with(&self.validation) {
+            Err(JwtError::Expired) if !age.is_zero() => {
+                with(&Validation { leeway: self.validation.leeway + age.as_secs() + 1, ..self.validation.clone() })
+            }
+            verified => verified,
+        }
     }
 }
 

@@ -39,6 +39,7 @@ use super::{
 };
 
 pub use grpc_web::{GrpcWebCall, WebEncoding};
+pub use jwt_authn::RequestAge;
 pub use rbac::AuditedRules;
 pub(crate) use rbac::MatchedRules;
 
@@ -68,6 +69,11 @@ pub trait HttpFilter: Debug + Send + Sync {
     /// The cluster that it calls.
     fn cluster(&self) -> Option<&Arc<str>> {
         None
+    }
+
+    /// Whether it controls access. After a change of the listener, such a filter also sees the requests in flight.
+    fn controls_access(&self) -> bool {
+        false
     }
 }
 

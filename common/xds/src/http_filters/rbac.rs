@@ -55,6 +55,10 @@ impl HttpFilter for Authorization {
         }
         Decision::Continue
     }
+
+    fn controls_access(&self) -> bool {
+        true
+    }
 }
 
 fn refusal(denied: &Denied) -> LocalReply {

@@ -51,6 +51,8 @@ const HTTP: &str = "envoy.filters.http.rbac";
 const NETWORK: &str = "envoy.filters.network.rbac";
 /// As in Istio, so that its dashboards find the results of dry runs.
 const DRY_RUN_PREFIX: &str = "istio_dry_run_";
+/// The rule that denies TCP on an undeclared port to which a `RequestAuthentication` applies. `mesh tap` shows its name.
+const UNDECLARED_WITH_JWT: &str = "request-authentication-needs-http-or-a-port-declared-as-tcp";
 
 /// The policies that apply to a proxy.
 pub(crate) struct Authorization {
@@ -170,7 +172,10 @@ impl Authorization {
             .custom_rules(&self.policies, |applied| rules_of(applied, port))
             .into_iter()
             .flat_map(custom_filters);
-        custom.chain(self.rules(port).map(filter)).collect()
+        // A caller could evade the JWT filter, and forge its headers, by posing as another protocol.
+        let evades_jwt = declared == Protocol::Unknown && self.jwt.is_some();
+        let refusal = evades_jwt.then(|| Rules::denying_all(UNDECLARED_WITH_JWT));
+        custom.chain(self.rules(port).chain(refusal).map(filter)).collect()
     }
 
     /// The filter that denies a certificate of this federated trust domain if it also has a SPIFFE ID of another known
@@ -213,6 +218,14 @@ impl Rules {
     /// Rules that deny what they match.
     fn denying(rules: Rbac) -> Self {
         Self { name: "deny_", enforced: Some(rules), dry_run: None }
+    }
+
+    /// One rule of this name, which denies everything.
+    fn denying_all(name: &str) -> Self {
+        let permissions = vec![permission(Condition::Always(true))];
+        let principals = vec![principal(Condition::Always(true))];
+        let policies = [(name.to_owned(), Policy { permissions, principals, ..Policy::default() })].into();
+        Self::denying(Rbac { action: rbac::Action::Deny.into(), policies, ..Rbac::default() })
     }
 }
 

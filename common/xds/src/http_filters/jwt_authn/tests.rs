@@ -140,6 +140,17 @@ fn the_workload_gets_claims_and_not_the_jwt() {
     let Claims(found) = head.extensions.get().expect("claims");
     assert_eq!((&found["sub"], &found["scope"]), (&json!("alice"), &json!(["read", "write"])));
 
-    let forged = pass(&*filter, http::Request::get("/").header("x-user", "root")).expect("no token is needed");
-    assert_eq!(forged.headers.get("x-user"), None);
+    let forged = pass(&*filter, http::Request::get("/").header("x-user", "root").header("x_user", "root"));
+    assert_eq!(forged.expect("no token is needed").headers, HeaderMap::new());
+}
+
+#[test]
+fn a_request_in_flight_needs_a_jwt_that_was_valid_at_its_start() {
+    let filter = filter(vec![provider("id")]);
+    let token = token("secret", &json!({"iss": "id", "exp": jsonwebtoken::get_current_timestamp() - 3_600}));
+    for (age, expected) in [(Duration::ZERO, false), (Duration::from_mins(10), false), (Duration::from_hours(2), true)]
+    {
+        let request = http::Request::get(format!("/?access_token={token}")).extension(RequestAge(age));
+        assert_eq!(pass(&*filter, request).is_ok(), expected, "{age:?}");
+    }
 }
