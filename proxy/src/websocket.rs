@@ -1,12 +1,12 @@
 //! The two forms of a WebSocket's handshake: `Upgrade` in HTTP/1.1, and extended `CONNECT` in HTTP/2 (RFC 8441).
 
 use base64::{Engine, prelude::BASE64_STANDARD};
+use h2::ext::Protocol;
 use http::{
     HeaderMap, HeaderValue, Method, Request, StatusCode,
     header::{CONNECTION, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, UPGRADE},
     response,
 };
-use hyper::ext::Protocol;
 use sha1::{Digest, Sha1};
 
 const WEBSOCKET: &str = "websocket";
@@ -32,14 +32,6 @@ impl ExtendedConnect {
         *request.method_mut() = Method::CONNECT;
         request.extensions_mut().insert(Protocol::from_static(WEBSOCKET));
         Some(Self { key: request.headers().get(SEC_WEBSOCKET_KEY).cloned() })
-    }
-
-    /// Gives a request that was not sent its earlier form.
-    pub(crate) fn undo<B>(request: &mut Request<B>) {
-        if request.extensions_mut().remove::<Protocol>().is_some() {
-            *request.method_mut() = Method::GET;
-            mark_upgrade(request.headers_mut(), HeaderValue::from_static(WEBSOCKET));
-        }
     }
 
     /// Gives the endpoint's successful response the form of HTTP/1.1.

@@ -26,7 +26,6 @@ use std::{
 use bytes::Bytes;
 use http::StatusCode;
 use http_body::{Body, Frame, SizeHint};
-use hyper::body::Incoming;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use self::{
@@ -34,7 +33,7 @@ use self::{
     client_stream::ClientStream,
     tee::{CopiedBody, Tee},
 };
-use crate::http1::Malformed;
+use crate::{http1::Malformed, http2::Incoming};
 
 pub(crate) use self::{
     client_stream::SharedWire,
@@ -47,7 +46,7 @@ pub(crate) use self::{
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BodyError {
     #[error(transparent)]
-    Peer(#[from] hyper::Error),
+    Peer(#[from] h2::Error),
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
@@ -62,6 +61,17 @@ pub(crate) enum BodyError {
     Base64,
     #[error("the mirror is too slow, or the original request has ended early")]
     MirrorAborted,
+}
+
+impl BodyError {
+    /// The code with which an HTTP/2 stream that carried the body is reset. That of the previous hop is passed on.
+    pub(crate) fn reset_reason(&self) -> h2::Reason {
+        let passed_on = match self {
+            Self::Peer(error) if error.is_reset() => error.reason(),
+            _ => None,
+        };
+        passed_on.filter(|reason| *reason != h2::Reason::NO_ERROR).unwrap_or(h2::Reason::INTERNAL_ERROR)
+    }
 }
 
 /// What is wrong with a request's body.

@@ -1,16 +1,26 @@
 //! One HTTP connection of a client.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
+use http::request::Parts;
 use net::Activity;
-use tokio::time::timeout;
+use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
-use xds::{Codec, HttpConfig};
+use xds::{Codec, FilterRequest, HttpConfig};
 
-use super::{http1_server, http2};
-use crate::{body::BodyError, downstream::Downstream, http1::Wire, telemetry::TagsId, worker::ProxyShared};
+use super::{
+    headers::{client_at_edge, client_behind_proxies},
+    http1_server, http2_server,
+};
+use crate::{
+    body::BodyError, downstream::Downstream, http1::Wire, telemetry::TagsId, upstream::PrivateConnections,
+    worker::ProxyShared,
+};
 
-/// A connection, as its requests share it.
+/// A connection with the latest configuration of its listener.
+pub(super) type ConnectionVersions = watch::Receiver<Arc<HttpConnection>>;
+
+/// A connection with one version of its listener's configuration, as its requests share it.
 pub(crate) struct HttpConnection {
     pub(crate) shared: Arc<ProxyShared>,
     pub(crate) worker: usize,
@@ -19,6 +29,7 @@ pub(crate) struct HttpConnection {
     /// Cancelled when the connection should close after its current requests.
     pub(crate) drain: CancellationToken,
     pub(crate) activity: Arc<Activity>,
+    pub(crate) private: Arc<PrivateConnections>,
     /// The labels that the listener adds to metrics, if they are the same for all requests.
     pub(crate) tags: TagsId,
 }
@@ -33,22 +44,28 @@ impl HttpConnection {
         self.config.idle_timeout.unwrap_or(self.shared.limits.downstream_idle_timeout)
     }
 
-    /// Serves the connection until it closes. An HTTP/1.1 connection that is idle when it drains is returned instead.
-    /// `is_http1`: it was returned before.
-    pub(crate) async fn serve(self, mut wire: Wire, is_http1: bool) -> Option<Wire> {
-        let idle = self.idle_timeout();
-        let peer = self.downstream.info.peer_address;
-        let http2 = match self.config.codec {
-            Codec::Http2 => Ok(true),
-            Codec::Detect if wire.negotiated_h2() => Ok(true),
-            Codec::Detect if !is_http1 => timeout(idle, wire.starts_http2()).await.ok()?,
-            Codec::Detect | Codec::Http1 => Ok(false),
-        };
-        let result = match http2 {
-            Ok(true) => http2::serve(Arc::new(self), wire).await.map(|()| None),
-            Ok(false) => http1_server::serve(Arc::new(self), wire).await.map_err(BodyError::from),
-            Err(error) => Err(error.into()),
-        };
-        result.inspect_err(|error| tracing::debug!(%peer, %error, "client connection ended")).ok()?
+    /// A request of this connection, as filters see it.
+    pub(super) fn filter_request<'a>(&'a self, head: &'a mut Parts) -> FilterRequest<'a> {
+        let client = if self.config.edge { client_at_edge } else { client_behind_proxies };
+        FilterRequest { head, connection: &self.downstream.info, client }
+    }
+}
+
+/// Serves a connection until it closes.
+pub(crate) async fn serve(versions: ConnectionVersions, mut wire: Wire) -> Result<(), BodyError> {
+    let codec = versions.borrow().config.codec;
+    let idle = versions.borrow().idle_timeout();
+    let is_http2 = match codec {
+        Codec::Http1 => false,
+        Codec::Http2 => true,
+        Codec::Detect => {
+            wire.negotiated_h2() || timeout(idle, wire.starts_http2()).await.map_err(io::Error::from)??
+        }
+    };
+    if is_http2 {
+        // Boxed, so that HTTP/1.1 connections do not grow by it.
+        Ok(Box::pin(http2_server::serve(versions, wire)).await?)
+    } else {
+        Ok(http1_server::serve(versions, wire).await?)
     }
 }

@@ -13,7 +13,7 @@ use super::{reply::Failure, response_body::ResponseBody};
 use crate::{
     body::{BodyStats, Replay, RequestBody},
     telemetry::{PeerLabelsId, SentSpans},
-    upstream::{ClientAddresses, Cluster, Permit},
+    upstream::{ClientAddresses, Cluster, Permit, PrivateConnections},
 };
 
 /// The response, whose body still streams, or the reason why there is none.
@@ -30,6 +30,8 @@ pub(crate) struct Exchange {
     pub(crate) worker: usize,
     /// `None` for the proxy's own requests.
     pub(crate) client: Option<ClientAddresses>,
+    /// The connections on which the client has logged in.
+    pub(crate) private: Option<Arc<PrivateConnections>>,
     pub(crate) cluster: Result<Arc<Cluster>, StatusCode>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) retry: Option<Arc<RetryPolicy>>,
@@ -67,6 +69,7 @@ impl Exchange {
         Self {
             request: Some(request),
             client: None,
+            private: None,
             body_stats: None,
             replay: None,
             upgrade: false,

@@ -4,14 +4,26 @@ use bytes::Bytes;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use tokio::time::Instant;
-use xds::{AuthzCluster, AuthzError, AuthzResponse};
+use xds::{Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, FilterRequest};
 
 use super::{
+    connection::HttpConnection,
     exchange::Exchange,
     layers::{self, Handle},
     reply::Failure,
 };
 use crate::{body::RequestBody, worker::ProxyShared};
+
+/// Asks a service about a request.
+pub(super) async fn check_request(
+    connection: &HttpConnection,
+    authorizer: &Authorizer,
+    request: &FilterRequest<'_>,
+    body: Option<BufferedBody>,
+) -> Result<AuthzResponse, AuthzError> {
+    let query = authorizer.check_request(request, &connection.shared.own_id, body)?;
+    check_authorization(&connection.shared, connection.worker, &authorizer.cluster, query).await
+}
 
 /// Sends a check request and reads the whole response. A check has no side effects, so it is retried if its connection
 /// fails.

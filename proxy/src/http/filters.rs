@@ -9,18 +9,13 @@ use xds::{
 };
 
 use super::{
-    connection::HttpConnection,
-    ext_authz::check_authorization,
-    grpc_web,
-    headers::{client_at_edge, client_behind_proxies},
-    reply::Failure,
-    report::Report,
+    access::Check, connection::HttpConnection, ext_authz::check_request, grpc_web, reply::Failure, report::Report,
     response_body::ResponseBody,
 };
 use crate::body::RequestBody;
 
 /// Passes the request to each filter until one of them sends a local reply. Returns the route, which filters may have
-/// changed.
+/// changed. The replies of external authorization services are added to `checks`.
 ///
 /// # Errors
 /// [`Failure::Filter`] with a filter's local reply.
@@ -29,11 +24,11 @@ pub(super) async fn run(
     table: Option<&Arc<RouteTable>>,
     mut route: Option<Arc<Route>>,
     (head, body): (&mut Parts, &mut RequestBody),
+    checks: &mut Vec<Check>,
     report: &mut Report,
 ) -> Result<Option<Arc<Route>>, Failure> {
     let info = &connection.downstream.info;
-    let client = if connection.config.edge { client_at_edge } else { client_behind_proxies };
-    let mut request = FilterRequest { head, connection: info, client };
+    let mut request = connection.filter_request(head);
     for position in 0.. {
         let overrides = route.as_ref().map(|route| &route.filters);
         let Some(filter) = connection.config.filters.of_route(overrides).nth(position) else { break };
@@ -48,7 +43,7 @@ pub(super) async fn run(
                     *next
                 }
                 // Even without a route, unlike in Envoy: a later filter may find one, such as a route for JWT claims.
-                Decision::ExtAuthz(query) => decide(connection, &query, &mut request, body).await?,
+                Decision::ExtAuthz(query) => decide(connection, &query, &mut request, body, checks).await?,
                 Decision::RouteAgain => {
                     route = table.and_then(|table| table.route(&RequestView::new(request.head, info))).cloned();
                     break;
@@ -84,8 +79,8 @@ async fn decide(
     query: &ExtAuthzCheck,
     request: &mut FilterRequest<'_>,
     body: &mut RequestBody,
+    checks: &mut Vec<Check>,
 ) -> Result<Decision, Failure> {
-    let shared = &connection.shared;
     let authorizer = &query.authorizer;
     let buffered = match (authorizer.body, body) {
         (Some(rules), RequestBody::Streaming(upload)) => {
@@ -98,9 +93,7 @@ async fn decide(
         }
         _ => None,
     };
-    let reply = match authorizer.check_request(request, &shared.own_id, buffered) {
-        Ok(query) => check_authorization(shared, connection.worker, &authorizer.cluster, query).await,
-        Err(failed) => Err(failed),
-    };
+    let reply = check_request(connection, authorizer, request, buffered).await;
+    checks.push(Check { authorizer: authorizer.clone(), reply: reply.clone() });
     Ok(query.decide(request, reply))
 }

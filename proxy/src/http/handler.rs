@@ -1,23 +1,24 @@
 //! Handles one request: normalize it, match its route, run the filters, then do what the route says.
 
-use std::{sync::Arc, time::Instant};
+use std::{pin::pin, sync::Arc, time::Instant};
 
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts};
 use http_body::Body;
 use types::names::BLOCK_ALL_ROUTE;
 use xds::{
-    Action, DirectResponse, Flags, Forward, GrpcWebCall, Malformed, Redirect, RequestRules, RequestView, Route, Routes,
-    Target, is_grpc, normalize,
+    Action, DirectResponse, Flags, Forward, GrpcWebCall, Malformed, Redirect, RequestView, Route, Routes, Target,
+    is_grpc, normalize,
 };
 
 use super::{
+    access::{Access, Grant},
     connection::HttpConnection,
     exchange::{AttemptStats, Exchange, Outcome},
     filters, grpc_web,
     headers::{
         client_at_edge, client_behind_proxies, join_cookies, set_forwarded, strip_hop_by_hop, strip_internal, upgrade,
     },
-    http2,
+    http2_server,
     layers::{self, Handle},
     mirror,
     reply::{Failure, direct_reply, plain},
@@ -54,13 +55,17 @@ struct Destination<'a> {
     cluster: Result<Arc<Cluster>, StatusCode>,
 }
 
-/// Serves one request.
-pub(crate) async fn handle(connection: Arc<HttpConnection>, request: Request<ClientBody>) -> Response<ResponseBody> {
+/// Serves one request until its response begins. `connection` is what `access` has begun with.
+pub(super) async fn handle(
+    connection: Arc<HttpConnection>,
+    access: &mut Access,
+    request: Request<ClientBody>,
+) -> Response<ResponseBody> {
     let active = connection.activity.begin();
     let mut report = Report::begin(&connection, &request, active);
     let grpc = is_grpc(request.headers());
     let response = match receive(&connection, request, &mut report) {
-        Ok(received) => serve(&connection, received, grpc, &mut report).await,
+        Ok(received) => serve(&connection, access, received, grpc, &mut report).await,
         Err(failure) => reply(&failure, grpc, &mut report),
     };
     finish_response(response, report)
@@ -103,7 +108,7 @@ fn receive(
     report: &mut Report,
 ) -> Result<NormalizedRequest, Failure> {
     let (mut head, body) = request.into_parts();
-    let rules = RequestRules { uri_bytes_max: connection.shared.limits.uri_bytes_max, paths: connection.config.paths };
+    let rules = connection.config.request_rules(connection.shared.limits.uri_bytes_max);
     normalize(&mut head, rules).map_err(Failure::Malformed)?;
     let announced = peer_metadata::take(&mut head.headers);
     report.sent_by(connection.downstream.labels_of(announced, &connection.shared.telemetry));
@@ -133,6 +138,7 @@ fn receive(
 /// Finds the route, runs the filters, and acts on the route unless a filter has sent a local reply.
 async fn serve(
     connection: &HttpConnection,
+    access: &mut Access,
     mut received: NormalizedRequest,
     grpc: bool,
     report: &mut Report,
@@ -154,8 +160,10 @@ async fn serve(
     // The cluster is chosen first, as in Envoy, so that a request with a filter's local reply counts for its service.
     let mut destination = route.as_deref().and_then(|route| choose(route, &received.head, &snapshot, report));
 
+    let original = connection.config.is_protected().then(|| received.head.clone());
+    let mut checks = Vec::new();
     let message = (&mut received.head, &mut received.body);
-    let passed = filters::run(connection, table, route.clone(), message, report).await;
+    let passed = filters::run(connection, table, route.clone(), message, &mut checks, report).await;
     let filter_state = received.head.extensions.clone();
     report.record_filter_state(&filter_state);
     let web_call = filter_state.get::<GrpcWebCall>();
@@ -169,12 +177,17 @@ async fn serve(
     }
     let target = destination.as_ref().map(|destination| destination.target);
     if (filter_failure.is_some() || target.is_none()) && received.head.version == Version::HTTP_2 {
-        Box::pin(http2::discard_short_body(&mut received.body)).await;
+        Box::pin(http2_server::discard_short_body(&mut received.body)).await;
     }
     let outcome = match (filter_failure, &last) {
         (Some(failure), _) => Err(failure),
         (None, None) => Err(Failure::NoRoute),
-        (None, Some(last)) => act(connection, last, destination, received, report).await,
+        (None, Some(last)) => {
+            let has_body = received.body_stats.is_some();
+            let route = Some(last.clone());
+            access.set(original.map(|head| Grant { head, route, has_body, started: report.started(), checks }));
+            access.guard(pin!(act(connection, last, destination, received, report))).await.flatten()
+        }
     };
     let mut response = outcome.unwrap_or_else(|failure| reply(&failure, grpc || web_call.is_some(), report));
     if let Some(last) = &last {
@@ -249,7 +262,10 @@ async fn forward(
         mirror::send_copies(connection, forward, &mut request);
     }
     let (hash, cookie) = cluster.as_ref().ok().and_then(|cluster| hash(connection, cluster, &request)).unzip();
+    // An HTTP/2 connection may carry the requests of many clients.
+    let private = (request.version() != Version::HTTP_2).then(|| connection.private.clone());
     let mut exchange = Exchange {
+        private,
         client: Some((&connection.downstream.info).into()),
         request: Some(request),
         body_stats,

@@ -3,6 +3,8 @@
 //! - One request at a time: the next one is read after the response was written.
 //! - The task that forwards a request reads its body from the connection. Nothing reads ahead of it.
 //! - A client that sends what cannot be read gets a response, and time to read it, before the connection closes.
+//! - A client cannot be signalled to disconnect between two requests. When its connection drains, it gets a moment for one
+//!   more request, whose response has `Connection: close`.
 
 use std::{
     future::poll_fn,
@@ -10,6 +12,7 @@ use std::{
     pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -18,7 +21,8 @@ use http_body::{Body, Frame};
 use tokio_util::sync::WaitForCancellationFuture;
 
 use super::{
-    connection::HttpConnection,
+    access::Access,
+    connection::{ConnectionVersions, HttpConnection},
     handler::{handle, reject_malformed},
     response_body::ResponseBody,
     tunnel::Tunnel,
@@ -31,8 +35,13 @@ use crate::{
     },
 };
 
-/// Serves requests until the connection closes. Returns it if it drains between two requests.
-pub(crate) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> io::Result<Option<Wire>> {
+/// How long an idle connection that drains waits for a last request.
+const LAST_REQUEST: Duration = Duration::from_secs(1);
+
+/// Serves requests until the connection closes.
+pub(super) async fn serve(versions: ConnectionVersions, wire: Wire) -> io::Result<()> {
+    let mut access = Access::new(versions);
+    let connection = access.begin();
     let drain = connection.drain.clone();
     let limits = &connection.shared.limits;
     let linger = limits.lingering_close_timeout;
@@ -51,23 +60,24 @@ pub(crate) async fn serve(connection: Arc<HttpConnection>, wire: Wire) -> io::Re
         connection,
     };
     loop {
-        let next = match server.read_head(drained.as_mut()).await? {
-            NextRequest::Request(head) => server.respond_to(head).await?,
-            NextRequest::MalformedHead(malformed) => server.reject_head(&malformed).await?,
-            NextRequest::TimedOut => server.time_out().await?,
-            NextRequest::Drain => return Ok(server.shared.0.lock().wire.take()),
+        let request = server.read_head(drained.as_mut()).await?;
+        server.connection = access.begin();
+        let next = match request {
+            NextRequest::Request(head) => server.respond_to(head, &mut access).await?,
+            NextRequest::MalformedHead(malformed) => server.reject_head(&malformed, &mut access).await?,
+            NextRequest::TimedOut => server.time_out(&mut access).await?,
             NextRequest::Closed => AfterResponse::Close { sending: false },
         };
         match next {
-            AfterResponse::Request => {}
+            AfterResponse::Request => access.set(None),
             AfterResponse::Close { sending } => {
-                let Some(wire) = server.shared.0.lock().wire.take() else { return Ok(None) };
-                return wire.close(sending, linger).await.map(|()| None);
+                let Some(wire) = server.shared.0.lock().wire.take() else { return Ok(()) };
+                return wire.close(sending, linger).await;
             }
             AfterResponse::Tunnel(tunnel) => {
-                let Some(client) = server.shared.0.lock().wire.take() else { return Ok(None) };
-                tunnel.join(&server.connection, client).await;
-                return Ok(None);
+                let Some(client) = server.shared.0.lock().wire.take() else { return Ok(()) };
+                Box::pin(tunnel.join(&server.connection.shared, &mut access, client)).await;
+                return Ok(());
             }
         }
     }
@@ -80,8 +90,6 @@ enum NextRequest {
     MalformedHead(MalformedHead),
     /// The client began a request, but did not continue.
     TimedOut,
-    /// The listener has changed or closed.
-    Drain,
     Closed,
 }
 
@@ -110,7 +118,11 @@ struct Server {
 impl Drop for Server {
     /// Closes the connection, although a body may still share it.
     fn drop(&mut self) {
-        self.shared.0.lock().wire = None;
+        let wire = self.shared.0.lock().wire.take();
+        if let Some(wire) = wire.filter(|_| self.outgoing.ends_with_connection()) {
+            // Otherwise the client could mistake a partial body for the whole. If it fails, the client is gone.
+            let _reset = wire.reset_on_close();
+        }
     }
 }
 
@@ -120,6 +132,7 @@ impl Server {
         let limit = self.connection.shared.limits.head_timeout;
         let shared = self.shared.clone();
         let mut begun = false;
+        let mut is_draining = false;
         self.timer.set(idle);
         poll_fn(|cx| {
             let mut state = shared.0.lock();
@@ -144,8 +157,9 @@ impl Server {
                     }
                     Poll::Ready(0) => return Poll::Ready(Ok(NextRequest::Closed)),
                     Poll::Ready(_) => {}
-                    Poll::Pending if !begun && drained.as_mut().poll(cx).is_ready() => {
-                        return Poll::Ready(Ok(NextRequest::Drain));
+                    Poll::Pending if !begun && !is_draining && drained.as_mut().poll(cx).is_ready() => {
+                        is_draining = true;
+                        self.timer.set(LAST_REQUEST);
                     }
                     Poll::Pending => {
                         return self
@@ -159,37 +173,39 @@ impl Server {
         .await
     }
 
-    async fn respond_to(&mut self, head: RequestHead) -> io::Result<AfterResponse> {
+    async fn respond_to(&mut self, head: RequestHead, access: &mut Access) -> io::Result<AfterResponse> {
         let RequestHead { parts, length, keep_alive, waits } = head;
         let to = ResponseContext { method: parts.method.clone(), version: parts.version };
         let body = self.shared.begin(length, waits);
-        let mut handled = pin!(handle(self.connection.clone(), Request::from_parts(parts, body)));
-        let shared = &self.shared;
-        let response = poll_fn(|cx| match handled.as_mut().poll(cx) {
-            Poll::Ready(response) => Poll::Ready(Some(response)),
-            Poll::Pending => shared.poll_disconnected(cx).map(|()| None),
-        });
-        match response.await {
-            Some(response) => self.respond(response, &to, keep_alive).await,
-            None => Ok(AfterResponse::Close { sending: false }),
-        }
+        let response = tokio::select! {
+            biased;
+            response = handle(self.connection.clone(), access, Request::from_parts(parts, body)) => response,
+            () = poll_fn(|cx| self.shared.poll_disconnected(cx)) => return Ok(AfterResponse::Close { sending: false }),
+        };
+        self.respond(response, &to, keep_alive, access).await
     }
 
     /// Sends a local reply to a request whose head cannot be read.
-    async fn reject_head(&mut self, malformed: &MalformedHead) -> io::Result<AfterResponse> {
-        self.reject(first_line(&malformed.head), malformed.why.status(), &malformed.why.to_string()).await
+    async fn reject_head(&mut self, malformed: &MalformedHead, access: &mut Access) -> io::Result<AfterResponse> {
+        self.reject(first_line(&malformed.head), malformed.why.status(), &malformed.why.to_string(), access).await
     }
 
     /// Sends a local reply to a request whose head did not arrive in time.
-    async fn time_out(&mut self) -> io::Result<AfterResponse> {
+    async fn time_out(&mut self, access: &mut Access) -> io::Result<AfterResponse> {
         let seen = self.shared.0.lock().wire()?.input.split();
-        self.reject(first_line(&seen), StatusCode::REQUEST_TIMEOUT, "the request's headers took too long").await
+        self.reject(first_line(&seen), StatusCode::REQUEST_TIMEOUT, "the request's headers took too long", access).await
     }
 
-    async fn reject(&mut self, line: (String, String), status: StatusCode, why: &str) -> io::Result<AfterResponse> {
+    async fn reject(
+        &mut self,
+        line: (String, String),
+        status: StatusCode,
+        why: &str,
+        access: &mut Access,
+    ) -> io::Result<AfterResponse> {
         let to = ResponseContext { method: Method::GET, version: Version::HTTP_11 };
         let response = reject_malformed(&self.connection, line, status, why);
-        self.respond(response, &to, false).await?;
+        self.respond(response, &to, false, access).await?;
         Ok(AfterResponse::Close { sending: true })
     }
 
@@ -198,6 +214,7 @@ impl Server {
         response: Response<ResponseBody>,
         to: &ResponseContext,
         keep_alive: bool,
+        access: &mut Access,
     ) -> io::Result<AfterResponse> {
         let (head, mut body) = response.into_parts();
         // The endpoint may continue reading the request while it responds.
@@ -211,12 +228,14 @@ impl Server {
             body.finish();
         }
         self.timer.set(self.connection.idle_timeout());
-        let sent = poll_fn(|cx| self.poll_send(cx, &mut body)).await;
-        if sent.is_err() && self.outgoing.ends_with_connection() {
-            // Otherwise the client could mistake a partial body for the whole.
-            self.shared.0.lock().wire()?.reset_on_close()?;
+        let sent = access.guard(pin!(poll_fn(|cx| self.poll_send(cx, &mut body)))).await;
+        match sent {
+            Ok(sent) => sent?,
+            Err(denial) => {
+                body.revoke(&denial);
+                return Err(io::ErrorKind::PermissionDenied.into());
+            }
         }
-        sent?;
         if let Some(tunnel) = body.take_tunnel() {
             return Ok(AfterResponse::Tunnel(Box::new(tunnel)));
         }

@@ -1,13 +1,15 @@
 //! HTTP, from a client's request to an endpoint's response.
 //!
 //! Owns: the clients' HTTP connections, the filters' run, and the layers that a forwarded request passes.
-//! In:   connections from `listener`, requests that `http1` and hyper read from them, the configuration snapshot.
+//! In:   connections from `listener`, requests that `http1` and `h2` read from them, the configuration snapshot.
 //! Out:  requests to `upstream`, responses to clients, one report for each request to `telemetry`.
 //!
 //! - A request is normalized once. Routes, filters and endpoints see the same normalized form.
 //! - Every request passes the listener's filters before the proxy acts on its route.
+//! - A request begins under the current configuration, and lasts only while the current policies allow it.
 //! - Every request is reported once, whatever its outcome.
 
+mod access;
 mod connection;
 mod exchange;
 mod ext_authz;
@@ -16,7 +18,7 @@ mod grpc_web;
 mod handler;
 mod headers;
 mod http1_server;
-mod http2;
+mod http2_server;
 mod layers;
 mod mirror;
 mod reply;
@@ -25,5 +27,5 @@ mod response_body;
 mod rewrite;
 mod tunnel;
 
-pub(crate) use connection::HttpConnection;
+pub(crate) use connection::{HttpConnection, serve};
 pub(crate) use ext_authz::check_authorization;

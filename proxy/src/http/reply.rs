@@ -100,6 +100,13 @@ impl Failure {
         }
     }
 
+    /// The trailers that end a gRPC response which has begun.
+    pub(super) fn grpc_trailers(&self) -> HeaderMap {
+        let mut trailers = std::mem::take(self.reply(true).headers_mut());
+        trailers.remove(header::CONTENT_TYPE);
+        trailers
+    }
+
     /// The response. A gRPC client gets a gRPC status.
     pub(crate) fn reply(&self, grpc_client: bool) -> Response<ResponseBody> {
         let (status, text) = self.status_and_text();

@@ -9,6 +9,7 @@ use super::{
     connection::HttpConnection,
     exchange::AttemptStats,
     headers::{X_REQUEST_ID, client_at_edge, client_behind_proxies},
+    reply::Failure,
 };
 use crate::{
     body::{BodyStats, GrpcMessages},
@@ -64,6 +65,10 @@ impl Report {
             report.record(request.method(), request.uri(), request.version(), request.headers());
         }
         report
+    }
+
+    pub(super) fn started(&self) -> Instant {
+        self.started
     }
 
     fn telemetry(&self) -> &Arc<Telemetry> {
@@ -249,6 +254,14 @@ impl Report {
     pub(crate) fn tunnelled(&mut self, received: u64, sent: u64) {
         self.bytes_tunnelled = received;
         self.bytes_sent += sent;
+        self.complete = true;
+    }
+
+    /// Records that a new policy has ended the request after its response began.
+    pub(super) fn revoked(&mut self, denial: &Failure) {
+        self.flags.add(denial.flags());
+        self.explain(denial.details());
+        self.trailers(&denial.grpc_trailers());
         self.complete = true;
     }
 

@@ -7,20 +7,22 @@ use std::{
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
-use hyper::body::Incoming;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::{grpc_web::ResponseEncoder, report::Report, tunnel::Tunnel};
+use super::{grpc_web::ResponseEncoder, reply::Failure, report::Report, tunnel::Tunnel};
 use crate::{
     body::BodyError,
+    http2::Incoming,
     io::ByteStream,
-    upstream::{PooledConnection, UpstreamBody},
+    upstream::{H2Upload, PooledConnection, UpstreamBody},
 };
 
 /// A response's body on its way to the client.
 pub(crate) struct ResponseBody {
     inner: Inner,
     pooled: Option<PooledConnection>,
+    /// Over HTTP/2, the request may continue after its response has ended.
+    upload: Option<Box<H2Upload>>,
     deadline: Option<Pin<Box<Sleep>>>,
     report: Option<Report>,
     /// Only for a client of gRPC-Web.
@@ -41,17 +43,17 @@ impl ResponseBody {
     /// A body from the proxy itself.
     pub(crate) fn full(bytes: Bytes) -> Self {
         let inner = if bytes.is_empty() { Inner::Empty } else { Inner::Full(bytes) };
-        Self { inner, pooled: None, deadline: None, report: None, encoder: None }
+        Self { inner, pooled: None, upload: None, deadline: None, report: None, encoder: None }
     }
 
     /// An endpoint's body. After its end, the connection of `pooled` can serve other requests.
     pub(crate) fn upstream(body: UpstreamBody, pooled: PooledConnection) -> Self {
-        let inner = match body {
-            UpstreamBody::H1 => Inner::H1,
-            UpstreamBody::H2(body) => Inner::H2(body),
-            UpstreamBody::Tunnel(endpoint) => Inner::Tunnel(endpoint),
+        let (inner, upload) = match body {
+            UpstreamBody::H1 => (Inner::H1, None),
+            UpstreamBody::H2(body, upload) => (Inner::H2(body), upload),
+            UpstreamBody::Tunnel(endpoint) => (Inner::Tunnel(endpoint), None),
         };
-        let mut body = Self { inner, pooled: Some(pooled), deadline: None, report: None, encoder: None };
+        let mut body = Self { inner, pooled: Some(pooled), upload, deadline: None, report: None, encoder: None };
         body.release_at_end();
         body
     }
@@ -89,7 +91,19 @@ impl ResponseBody {
     pub(crate) fn poll_progress(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
         match (&self.inner, &mut self.pooled) {
             (Inner::H1, Some(pooled)) => pooled.h1().map_or(Ok(()), |connection| connection.poll_progress(cx)),
-            _ => Ok(()),
+            _ => H2Upload::progress(&mut self.upload, cx),
+        }
+    }
+
+    /// Sends the rest of the request after the response has ended.
+    pub(super) fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.poll_progress(cx).is_ok() && self.upload.is_some() { Poll::Pending } else { Poll::Ready(()) }
+    }
+
+    /// Ends a response that a new policy denies.
+    pub(super) fn revoke(mut self, denial: &Failure) {
+        if let Some(report) = &mut self.report {
+            report.revoked(denial);
         }
     }
 
@@ -130,7 +144,10 @@ impl ResponseBody {
 
     fn poll_upstream(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         match &mut self.inner {
-            Inner::H2(body) => Pin::new(body).poll_frame(cx).map_err(BodyError::from),
+            Inner::H2(body) => {
+                H2Upload::progress(&mut self.upload, cx)?;
+                Pin::new(body).poll_frame(cx).map_err(BodyError::from)
+            }
             Inner::H1 => match self.pooled.as_mut().and_then(PooledConnection::h1) {
                 Some(connection) => connection.poll_frame(cx),
                 None => Poll::Ready(None),

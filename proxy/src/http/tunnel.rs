@@ -3,22 +3,22 @@
 //! - Within the proxy, a WebSocket has the form of HTTP/1.1: `GET` with `Upgrade`, and status 101. On a connection of
 //!   HTTP/2 it is an extended `CONNECT` with status 200 (RFC 8441). Each side of the proxy may use either.
 
-use std::sync::Arc;
+use std::pin::pin;
 
+use h2::ext::Protocol;
 use http::{
-    HeaderValue, Method, Request, Response, StatusCode,
-    header::{CONNECTION, SEC_WEBSOCKET_KEY, UPGRADE},
+    HeaderValue, Method, StatusCode,
+    header::{CONTENT_LENGTH, SEC_WEBSOCKET_KEY},
+    request, response,
 };
-use hyper::{body::Incoming, ext::Protocol};
-use hyper_util::rt::TokioIo;
 
-use super::{HttpConnection, handler::handle, report::Report, response_body::ResponseBody};
+use super::{access::Access, report::Report};
 use crate::{
-    body::ClientBody,
     io::ByteStream,
     tcp,
     upstream::PooledConnection,
     websocket::{mark_upgrade, new_key},
+    worker::ProxyShared,
 };
 
 /// A tunnel to an endpoint that carries another protocol than HTTP from now on.
@@ -29,52 +29,39 @@ pub(crate) struct Tunnel {
 }
 
 impl Tunnel {
-    /// Copies bytes between the client and the endpoint, until both have closed.
-    pub(crate) async fn join(mut self, connection: &HttpConnection, client: impl ByteStream) {
-        let limits = &connection.shared.limits;
+    /// Copies bytes between the client and the endpoint, until both have closed or a new policy denies the request.
+    pub(super) async fn join(mut self, shared: &ProxyShared, access: &mut Access, client: impl ByteStream) {
         let counters = tcp::ByteCounters::default();
         let timeouts = self.pooled.as_ref().map(PooledConnection::timeouts).unwrap_or_default();
-        let drained = async {
-            connection.drain.cancelled().await;
-            tokio::time::sleep(limits.drain_timeout).await;
-        };
-        tokio::select! {
-            () = tcp::join(&connection.shared, client, &mut self.endpoint, timeouts, &counters) => {}
-            () = drained => {}
-        }
+        let joined = access.guard(pin!(tcp::join(shared, client, &mut self.endpoint, timeouts, &counters))).await;
         if let Some(report) = &mut self.report {
             let (received, sent) = counters.bytes();
             report.tunnelled(received, sent);
+            if let Err(denial) = joined {
+                report.revoked(&denial);
+            }
         }
     }
 }
 
-/// Serves a client's `CONNECT` over HTTP/2.
-pub(super) async fn handle_connect(
-    connection: Arc<HttpConnection>,
-    mut request: Request<Incoming>,
-) -> Response<ResponseBody> {
-    let client = hyper::upgrade::on(&mut request);
-    if let Some(protocol) = request.extensions_mut().remove::<Protocol>() {
-        *request.method_mut() = Method::GET;
+/// Gives a client's `CONNECT` over HTTP/2 the form that it has within the proxy.
+pub(super) fn from_connect(head: &mut request::Parts) {
+    head.headers.remove(CONTENT_LENGTH);
+    if let Some(protocol) = head.extensions.remove::<Protocol>() {
+        head.method = Method::GET;
         let protocol = HeaderValue::from_str(protocol.as_str()).unwrap_or(HeaderValue::from_static("unknown"));
-        mark_upgrade(request.headers_mut(), protocol);
-        request.headers_mut().entry(SEC_WEBSOCKET_KEY).or_insert_with(new_key);
+        mark_upgrade(&mut head.headers, protocol);
+        head.headers.entry(SEC_WEBSOCKET_KEY).or_insert_with(new_key);
     }
-    let (mut head, mut body) = handle(connection.clone(), request.map(|_| ClientBody::Empty)).await.into_parts();
-    if let Some(tunnel) = body.take_tunnel() {
+}
+
+/// Gives the response to such a request the form of HTTP/2.
+pub(super) fn to_connect_response(head: &mut response::Parts, is_open: bool) {
+    if is_open {
         head.status = StatusCode::OK;
-        head.headers.remove(CONNECTION);
-        head.headers.remove(UPGRADE);
-        // The worker owns the task, which exits when the client's connection closes.
-        tokio::spawn(async move {
-            if let Ok(client) = client.await {
-                tunnel.join(&connection, TokioIo::new(client)).await;
-            }
-        });
+        head.headers.remove(CONTENT_LENGTH);
     } else if head.status.is_success() {
         // The endpoint has ignored the upgrade. The client would mistake its response for an open tunnel.
         head.status = StatusCode::BAD_GATEWAY;
     }
-    Response::from_parts(head, body)
 }

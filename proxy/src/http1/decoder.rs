@@ -26,6 +26,8 @@ pub(crate) enum Decoder {
     ChunkEnd,
     /// The number of bytes that were searched for the end of the trailers.
     Trailers(usize),
+    /// After an error, nothing can be known about the bytes that follow.
+    Failed(Malformed),
 }
 
 /// What the buffered bytes contain next.
@@ -64,8 +66,13 @@ impl Decoder {
 
     /// Takes the next part of the body out of `input`.
     pub(crate) fn decode(&mut self, input: &mut BytesMut) -> Result<Decoded, Malformed> {
+        self.decode_next(input).inspect_err(|why| *self = Self::Failed(*why))
+    }
+
+    fn decode_next(&mut self, input: &mut BytesMut) -> Result<Decoded, Malformed> {
         loop {
             match self {
+                Self::Failed(why) => return Err(*why),
                 Self::Exact(0) => return Ok(Decoded::End),
                 Self::Exact(left) => return Ok(take(input, left)),
                 Self::UntilClose if input.is_empty() => return Ok(Decoded::Incomplete),

@@ -21,5 +21,5 @@ pub(crate) use framing::{BodyLength, Malformed};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use head::read_any;
 pub(crate) use head::{HeadLimits, MalformedHead, RequestHead, ResponseHead, first_line, take_request, take_response};
-pub(crate) use outgoing::{Outgoing, ResponseContext};
+pub(crate) use outgoing::{Outgoing, ResponseContext, date};
 pub(crate) use wire::Wire;

@@ -10,7 +10,7 @@ use std::{
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::{
-    HeaderMap, HeaderName, Method, StatusCode, Version,
+    HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version,
     header::{CONNECTION, CONTENT_LENGTH, DATE, HOST, TRANSFER_ENCODING},
     request, response,
 };
@@ -71,7 +71,7 @@ impl Outgoing {
         self.put(&[b"HTTP/1.1 ", head.status.as_str().as_bytes(), b" ", reason.as_bytes(), b"\r\n"]);
         self.headers(&head.headers, &[&CONNECTION]);
         if !head.headers.contains_key(DATE) {
-            DATE_LINE.with_borrow_mut(|date| self.head.put_slice(date.now()));
+            self.header(&DATE, date().as_bytes());
         }
         if !empty {
             self.length(length);
@@ -218,23 +218,19 @@ impl ResponseContext {
     }
 }
 
-/// The `date` header, which changes once a second.
-struct DateLine {
-    until: SystemTime,
-    line: Vec<u8>,
-}
-
-thread_local!(static DATE_LINE: RefCell<DateLine> = const { RefCell::new(DateLine { until: SystemTime::UNIX_EPOCH, line: Vec::new() }) });
-
-impl DateLine {
-    fn now(&mut self) -> &[u8] {
-        let now = SystemTime::now();
-        // Also when the clock jumped backward.
-        if self.until.duration_since(now).is_ok_and(|left| left <= Duration::from_secs(1)) {
-            return &self.line;
-        }
-        self.until = now + Duration::from_secs(1);
-        self.line = format!("date: {}\r\n", httpdate::fmt_http_date(now)).into_bytes();
-        &self.line
+/// The value of the `date` header, which changes once a second.
+pub(crate) fn date() -> HeaderValue {
+    thread_local! {
+        static CACHED: RefCell<(SystemTime, HeaderValue)> =
+            const { RefCell::new((SystemTime::UNIX_EPOCH, HeaderValue::from_static(""))) };
     }
+    let now = SystemTime::now();
+    CACHED.with_borrow_mut(|(since, value)| {
+        // Also when the clock jumped backward.
+        if !now.duration_since(*since).is_ok_and(|age| age < Duration::from_secs(1)) {
+            *since = now;
+            *value = httpdate::fmt_http_date(now).try_into().expect("a date is ASCII");
+        }
+        value.clone()
+    })
 }

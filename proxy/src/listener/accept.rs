@@ -1,29 +1,36 @@
 //! One worker's connections of one listener.
 
-use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::SocketAddr,
+    pin::pin,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use arc_swap::ArcSwap;
-use net::{Revocable, Slot};
+use futures_util::future::OptionFuture;
+use net::{Revocable, Slot, expiry};
 use tls::LivePeer;
 use tokio::{
     net::{TcpListener, TcpStream},
     time::{sleep, timeout},
 };
+use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::SpiffeId;
 use xds::{
-    Admission, ClientCertificate, ConnectionInfo, FilterChain, FilterState, InspectedConnection, PeerLabels,
-    TerminalFilter, TransportProtocol,
+    ClientCertificate, ConnectionInfo, Direction, FilterChain, InspectedConnection, ListenerConfig, PeerLabels,
+    TransportProtocol,
 };
 
 use super::{
-    Generation,
-    captured::{self, DetectedProtocol},
-    detect::detect,
+    Generation, Refusals,
+    detect::{detect, transport_protocol},
     proxy_protocol,
-    serve::Admitted,
+    serve::Watcher,
 };
-use crate::{capture::Captured, downstream::Downstream, http, io::Io, worker::ProxyShared};
+use crate::{capture::Captured, downstream::Downstream, io::Io, worker::ProxyShared};
 
 /// Wait after an accept that failed, for example for lack of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
@@ -39,9 +46,10 @@ pub(crate) struct Accept {
     pub(crate) closed: CancellationToken,
     /// Only if the kernel redirects a program's connections to this listener.
     pub(crate) captured: Option<Arc<Captured>>,
+    pub(super) refusals: Refusals,
 }
 
-/// Why a connection was closed before it was served.
+/// Why the proxy has closed a connection.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Rejected {
     #[error("no filter chain matches the connection")]
@@ -50,6 +58,17 @@ pub(super) enum Rejected {
     Denied,
     #[error("the client's certificate was revoked")]
     Revoked,
+    #[error("the client's certificate has expired")]
+    Expired,
+    #[error(
+        "plain text from {0} is refused, because mTLS is STRICT: start the caller with `meshstore run`, or apply a \
+         PeerAuthentication with mode PERMISSIVE to this workload"
+    )]
+    PlainText(std::net::IpAddr),
+    #[error("the listener's new configuration does not accept the connection")]
+    Changed,
+    #[error("the connection did not finish within the drain timeout")]
+    Drained,
     #[error("the TLS handshake took too long")]
     TlsTimeout,
     #[error(transparent)]
@@ -74,7 +93,7 @@ impl Accept {
                 let mut served = pin!(accept.serve(stream, address, &slot));
                 tokio::select! {
                     served = served.as_mut() => if let Err(error) = served {
-                        tracing::debug!(peer = %address, %error, "connection rejected");
+                        tracing::debug!(peer = %address, %error, "connection closed");
                     },
                     _ = evicted => tracing::debug!(peer = %address, "connection evicted for a new one"),
                 }
@@ -92,70 +111,74 @@ impl Accept {
             let client = timeout(limit, proxy_protocol::read_client(&mut stream)).await.map_err(io::Error::from)??;
             address = client.unwrap_or(address);
         }
-        let start = match config.only_chain() {
-            Some(chain) if chain.tls.is_some() => {
-                InspectedConnection { protocol: TransportProtocol::Tls, ..InspectedConnection::default() }
-            }
-            Some(_) => InspectedConnection::default(),
-            None => detect(&stream, config, limit).await?,
-        };
-        let chain = config.chain(&start).ok_or(Rejected::NoChain)?;
+        let mut start = self.inspect(&stream, config).await?;
+        let chain = config.chain(&start);
+        if start.protocol == TransportProtocol::Raw && chain.is_none_or(|chain| chain.tls.is_some()) && has_mtls(config)
+        {
+            let refusal = Rejected::PlainText(address.ip().to_canonical());
+            let client = self.downstream((address, local), &Io::Plain(stream), None, None);
+            self.refusals.report(&self.shared, config, &client, refusal.to_string());
+            return Err(refusal);
+        }
+        let chain = chain.ok_or(Rejected::NoChain)?.clone();
         let destination = self.captured.as_ref().and_then(|captured| captured.destination(&self.shared, &stream));
-        let SecuredConnection { io, identity, live, server_name } = self.secure(&generation, chain, stream).await?;
+        let SecuredConnection { io, identity, live, server_name } = self.secure(&generation, &chain, stream).await?;
         // For TLS passthrough, the ClientHello has supplied the SNI.
         let server_name = server_name.or(start.server_name.as_deref().map(Into::into));
+        // A later version of the listener may match by what this one has not inspected.
+        start.server_name = server_name.as_deref().map(str::to_ascii_lowercase);
         if identity.is_some() {
             slot.proved_identity();
         }
+        let not_after = identity.as_ref().and_then(|_| tls::not_after(io.peer_certificates()));
         let downstream =
             Downstream { destination, ..self.downstream((address, local), &io, identity.as_ref(), server_name) };
-        self.admit(chain, &downstream.info).await?;
-        let mut attempt = None;
-        if let (TerminalFilter::Http(http), Some(destination), Io::Plain(stream)) =
-            (&chain.terminal, &downstream.destination, &io)
-            && let DetectedProtocol::Tcp(connected) =
-                captured::detect(&self.shared, &http.routes, destination, &downstream.info, stream).await?
-        {
-            attempt = Some(connected);
-        }
-        let chain = chain.clone();
-        let drain = generation.drain.clone();
-        let mut admitted = Admitted { listener: self, slot, start, downstream, chain, drain };
-        let forwarded = pin!(admitted.serve(io, attempt));
-        let Some(live) = live else {
-            forwarded.await;
-            return Ok(());
+        let drain = self.closed.child_token();
+        let mut watcher = Watcher {
+            listener: self,
+            slot,
+            start,
+            downstream,
+            identity,
+            handshake: UnixTime::now(),
+            generation,
+            chain,
+            authorizers: Vec::new(),
+            drain: drain.clone(),
+            versions: None,
         };
         tokio::select! {
             biased;
-            () = forwarded => Ok(()),
-            () = live.revoked() => Err(Rejected::Revoked),
+            Some(()) = OptionFuture::from(live.as_ref().map(LivePeer::revoked)) => Err(Rejected::Revoked),
+            reason = self.deadline(&drain, not_after) => Err(reason),
+            served = watcher.serve(io) => served,
         }
     }
 
-    /// Runs the chain's network filters on a connection.
-    pub(super) async fn admit(&self, chain: &FilterChain, connection: &ConnectionInfo) -> Result<(), Rejected> {
-        let mut filter_state = FilterState::default();
-        for filter in &chain.filters {
-            let is_admitted = match filter.admits(connection, &mut filter_state) {
-                Admission::Admitted => true,
-                Admission::Denied => false,
-                Admission::ExtAuthz(authorizer) => {
-                    let query = authorizer.check_request(connection, &self.shared.own_id);
-                    authorizer
-                        .admits(http::check_authorization(&self.shared, self.worker, &authorizer.cluster, query).await)
-                }
-            };
-            if !is_admitted {
-                return Err(Rejected::Denied);
+    /// Reads what the listener's filter chains depend on.
+    async fn inspect(&self, stream: &TcpStream, config: &ListenerConfig) -> io::Result<InspectedConnection> {
+        let limits = &self.shared.limits;
+        let protocol = match config.only_chain() {
+            None => return detect(stream, config, limits.protocol_detection_timeout).await,
+            // A silent client waits for the server's greeting, which a TLS client never does.
+            Some(_) if has_mtls(config) => {
+                let first = timeout(limits.tls_handshake_timeout, transport_protocol(stream)).await;
+                first.unwrap_or(Ok(TransportProtocol::Raw))?
             }
-        }
-        if !filter_state.audited.is_empty() {
-            self.shared.telemetry.gauges.audited.add();
-            let peer = connection.peer_address;
-            tracing::info!(%peer, rules = filter_state.audited.join(", "), "a policy audits this connection");
-        }
-        Ok(())
+            Some(chain) if chain.tls.is_some() => TransportProtocol::Tls,
+            Some(_) => TransportProtocol::Raw,
+        };
+        Ok(InspectedConnection { protocol, ..InspectedConnection::default() })
+    }
+
+    /// Waits until a connection has drained for too long, or until its client's certificate expires. It begins to drain
+    /// before that, so that the client sends its next requests on a new one.
+    async fn deadline(&self, drain: &CancellationToken, not_after: Option<SystemTime>) -> Rejected {
+        let limit = self.shared.limits.drain_timeout;
+        let left = not_after.and_then(|end| end.duration_since(SystemTime::now()).ok()).unwrap_or_default();
+        drain.run_until_cancelled(expiry(not_after.map(|end| end - limit.min(left / 4)))).await;
+        drain.cancel();
+        timeout(limit, expiry(not_after)).await.map_or(Rejected::Drained, |()| Rejected::Expired)
     }
 
     async fn secure(
@@ -167,7 +190,7 @@ impl Accept {
         let Some(context) = &chain.tls else {
             return Ok(SecuredConnection { io: Io::Plain(stream), identity: None, live: None, server_name: None });
         };
-        let acceptor = generation.tls.get(context).ok_or(Rejected::NoChain)?;
+        let acceptor = &generation.tls.get(context).ok_or(Rejected::NoChain)?.acceptor;
         let handshake = timeout(self.shared.limits.tls_handshake_timeout, acceptor.accept(stream)).await;
         let stream = handshake.map_err(|_| Rejected::TlsTimeout)??;
         // Certificates of other CAs prove no identity in the mesh.
@@ -221,6 +244,11 @@ struct SecuredConnection {
     live: Option<LivePeer>,
     /// The client's SNI.
     server_name: Option<Arc<str>>,
+}
+
+/// Whether a workload's port accepts mutual TLS.
+fn has_mtls(config: &ListenerConfig) -> bool {
+    config.direction == Direction::Inbound && config.tls_contexts().any(|context| context.peers().is_some())
 }
 
 async fn accept(listener: &TcpListener) -> Option<(TcpStream, SocketAddr)> {

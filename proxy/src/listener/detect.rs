@@ -8,14 +8,16 @@ use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::rustls::server::Acceptor;
 use xds::{InspectedConnection, ListenerConfig, TransportProtocol};
 
+use super::request_line::looks_like_http;
+
 /// The first byte of a TLS record that carries a handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
 /// The longest start that is read, in bytes: one record of TLS.
-const START_BYTES_MAX: usize = 16 << 10;
+pub(super) const START_BYTES_MAX: usize = 16 << 10;
 /// The first and the longest pause before the rest of a client's start is looked for.
 const PAUSE: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(200));
 /// Time for the rest of a request line. A client of another protocol may be waiting for a response.
-const LINE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const LINE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Finds out what the listener's filter chains depend on. `limit`: the time for it, if the listener has no own.
 ///
@@ -32,6 +34,10 @@ pub(super) async fn detect(
     match timeout(config.protocol_detection_timeout.unwrap_or(limit), transport_protocol(stream)).await {
         Err(_) if config.silent_is_plain => Ok(InspectedConnection::default()),
         Err(elapsed) => Err(elapsed.into()),
+        Ok(Ok(TransportProtocol::Raw)) if config.needs_inspection() => {
+            let version = peek_until(stream, |start| Poll::Ready(inbound_http_version(start))).await?;
+            Ok(plain_text(version))
+        }
         Ok(protocol) if config.needs_inspection() => read_start(stream, protocol?, limit).await,
         Ok(protocol) => Ok(InspectedConnection { protocol: protocol?, ..InspectedConnection::default() }),
     }
@@ -57,10 +63,20 @@ pub(super) async fn read_start(
         return timeout(limit, peek_until(stream, client_hello)).await?;
     }
     let version = timeout(LINE_TIMEOUT, peek_until(stream, http_version)).await.unwrap_or(Ok(None))?;
-    Ok(InspectedConnection {
-        application_protocols: version.into_iter().map(str::to_owned).collect(),
-        ..InspectedConnection::default()
-    })
+    Ok(plain_text(version))
+}
+
+fn plain_text(http_version: Option<&str>) -> InspectedConnection {
+    let application_protocols = http_version.into_iter().map(str::to_owned).collect();
+    InspectedConnection { application_protocols, ..InspectedConnection::default() }
+}
+
+/// The version of HTTP for a caller's connection, which need not be well formed to count as HTTP.
+fn inbound_http_version(start: &[u8]) -> Option<&'static str> {
+    match http_version(start) {
+        Poll::Ready(Some(version)) => Some(version),
+        _ => looks_like_http(start).then_some("http/1.1"),
+    }
 }
 
 /// Passes the start of a connection to `read`, repeatedly while it grows, until `read` has seen enough.

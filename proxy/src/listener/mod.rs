@@ -8,18 +8,20 @@
 //! - A listener with unchanged configuration is not touched. A listener with the same address keeps its sockets.
 //! - The listener of a program that the proxy's caller runs stays open until the program has exited. Its connections
 //!   are not awaited.
-//! - New configuration also applies to open connections, after their current requests: see [`serve`].
+//! - New configuration also applies to open connections, at once: see [`serve`].
 
 mod accept;
 mod captured;
 mod current_secret;
 mod detect;
 mod proxy_protocol;
+mod refusals;
+mod request_line;
 mod serve;
 mod tls_acceptor;
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     io,
     net::{SocketAddr, TcpListener as StdListener},
     sync::Arc,
@@ -30,11 +32,11 @@ use arc_swap::ArcSwap;
 use socket2::{Domain, Socket, Type};
 use tasks::Backoff;
 use tokio::net::TcpListener;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use xds::{DownstreamTls, ListenerConfig};
+use xds::{DownstreamTls, ListenerConfig, SecretContent};
 
-use self::tls_acceptor::tls_acceptor;
+use self::{refusals::Refusals, tls_acceptor::TlsServer};
 use crate::{
     capture::Captured,
     handover::Handover,
@@ -54,15 +56,37 @@ const BIND_RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::f
 pub(crate) struct Generation {
     pub(crate) config: Arc<ListenerConfig>,
     /// Cancelled when the next version replaces this one.
-    pub(crate) drain: CancellationToken,
-    tls: HashMap<DownstreamTls, TlsAcceptor>,
+    replaced: CancellationToken,
+    tls: HashMap<DownstreamTls, TlsServer>,
+    client_cas: ClientCas,
 }
 
 impl Generation {
     fn new(config: Arc<ListenerConfig>, shared: &Arc<ProxyShared>) -> Self {
-        let contexts = config.tls_contexts().map(|context| (context.clone(), tls_acceptor(context, shared)));
-        Self { tls: contexts.collect(), drain: CancellationToken::new(), config }
+        let contexts = config.tls_contexts().map(|context| (context.clone(), TlsServer::new(context, shared)));
+        let client_cas = client_cas(&config, shared);
+        Self { tls: contexts.collect(), replaced: CancellationToken::new(), client_cas, config }
     }
+
+    /// Whether `config` and the current secrets admit the same connections.
+    fn is_current(&self, config: &Arc<ListenerConfig>, shared: &ProxyShared) -> bool {
+        let now = client_cas(config, shared);
+        Arc::ptr_eq(&self.config, config)
+            && now.keys().eq(self.client_cas.keys())
+            && now.values().zip(self.client_cas.values()).all(|(now, before)| Arc::ptr_eq(now, before))
+    }
+}
+
+/// The secrets with the CAs and CRLs that validate a listener's clients, by name.
+type ClientCas = BTreeMap<Arc<str>, Arc<dyn ClientCertVerifier>>;
+
+fn client_cas(config: &ListenerConfig, shared: &ProxyShared) -> ClientCas {
+    let snapshot = shared.snapshot.load();
+    let find = |name: Arc<str>| match snapshot.secrets.get(&name)? {
+        SecretContent::CaCertificates(verifier) => Some((name, verifier.clone())),
+        SecretContent::Certificate(_) | SecretContent::Federated(_) => None,
+    };
+    config.secret_names().into_iter().filter_map(find).collect()
 }
 
 /// A listener with open sockets.
@@ -129,10 +153,10 @@ impl Listeners {
         let now = Instant::now();
         for config in configured {
             match self.open.get(&config.name) {
-                Some(listener) if Arc::ptr_eq(&listener.current.load().config, config) => {}
+                Some(listener) if listener.current.load().is_current(config, &self.shared) => {}
                 Some(listener) => {
                     let old = listener.current.swap(Arc::new(Generation::new(config.clone(), &self.shared)));
-                    old.drain.cancel();
+                    old.replaced.cancel();
                 }
                 None if self.failed.get(&config.name).is_some_and(|failed| now < failed.next) => {}
                 None => match self.open(workers, config) {
@@ -199,6 +223,7 @@ impl Listeners {
                 connections: if is_lasting { TaskTracker::new() } else { worker.connections.clone() },
                 closed: listener.stop.clone(),
                 captured: captured.cloned(),
+                refusals: Refusals::default(),
             };
             let _entered = worker.runtime.enter();
             loops.spawn_graceful("accept", accept.run(socket));
@@ -234,7 +259,6 @@ impl Listeners {
 impl OpenListener {
     fn close(&self) {
         self.stop.cancel();
-        self.current.load().drain.cancel();
     }
 }
 

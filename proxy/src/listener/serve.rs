@@ -1,79 +1,144 @@
-//! Serves an admitted connection, through all changes of its listener.
+//! Serves a connection, through all changes of its listener.
 //!
-//! - After a change, the connection is matched and admitted again. It continues if the new configuration would accept
-//!   it.
-//! - An HTTP/1.1 client cannot be signalled to disconnect between two requests. When its listener closes, it gets a moment
-//!   for one more request, whose response has `Connection: close`.
+//! - After a change, the connection is matched and admitted again. It pauses meanwhile.
+//! - A connection that the new configuration would refuse is closed at once, whatever its client does.
+//! - A connection that is still allowed continues, and its requests get the new configuration. It drains only if it would now
+//!   be served in another way.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    pin::{Pin, pin},
+    sync::Arc,
+};
 
-use tokio::time::{sleep, timeout};
+use tokio::{sync::watch, time::timeout};
+use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_util::sync::CancellationToken;
-use xds::{FilterChain, HttpConfig, InspectedConnection, TcpConfig, TerminalFilter};
+use types::SpiffeId;
+use xds::{
+    Admission, ConnectionAuthorizer, Direction, DownstreamTls, FilterChain, FilterState, HttpConfig,
+    InspectedConnection, TcpConfig, TerminalFilter,
+};
 
-use super::accept::Accept;
+use super::{
+    Generation,
+    accept::{Accept, Rejected},
+    captured::{self, DetectedProtocol},
+    request_line::{TcpClient, client_starts_http},
+};
 use crate::{
     downstream::Downstream,
-    http::HttpConnection,
+    http::{self, HttpConnection},
     http1::Wire,
     io::Io,
     tcp::{self, Attempt},
+    upstream::PrivateConnections,
 };
 
-/// How long an idle connection of a closed listener waits for a last request.
-const LAST_REQUEST: Duration = Duration::from_secs(1);
-
-/// A connection that has passed its chain's filters.
-pub(super) struct Admitted<'a> {
+/// Keeps one connection under the current configuration of its listener.
+pub(super) struct Watcher<'a> {
     pub(super) listener: &'a Accept,
     pub(super) slot: &'a net::Slot,
     pub(super) start: InspectedConnection,
     pub(super) downstream: Downstream,
+    pub(super) identity: Option<SpiffeId>,
+    pub(super) handshake: UnixTime,
+    /// The last one that has admitted the connection.
+    pub(super) generation: Arc<Generation>,
+    /// The chain by which the connection is served.
     pub(super) chain: Arc<FilterChain>,
-    /// Cancelled when `chain` is out of date.
+    /// The external authorization services that have admitted it.
+    pub(super) authorizers: Vec<Arc<ConnectionAuthorizer>>,
+    /// Cancelled when the connection should close after its current requests.
     pub(super) drain: CancellationToken,
+    /// Passes new configuration to its requests, if it carries HTTP.
+    pub(super) versions: Option<watch::Sender<Arc<HttpConnection>>>,
 }
 
-impl Admitted<'_> {
-    /// Serves the connection until it closes. `captured`: the other half of a captured connection without HTTP.
-    pub(super) async fn serve(&mut self, io: Io, captured: Option<Box<Attempt>>) {
-        match (&self.chain.clone().terminal, captured) {
-            (TerminalFilter::Http(_), None) => self.serve_http(io).await,
-            (TerminalFilter::Http(config), Some(attempt)) => {
-                // The program has a connection already. If there is none behind it, an error is closest to the truth.
-                io.reset_on_close(true);
-                self.serve_tcp(&TcpConfig::beside(config), io, *attempt).await;
+impl Watcher<'_> {
+    /// Admits the connection, and serves it until it closes.
+    pub(super) async fn serve(&mut self, io: Io) -> Result<(), Rejected> {
+        let chain = self.chain.clone();
+        self.admit(&chain).await?;
+        let shared = &self.listener.shared;
+        let wire = match (&chain.terminal, &self.downstream.destination, &io) {
+            (TerminalFilter::Http(config), Some(destination), Io::Plain(stream)) => {
+                let detected = captured::detect(shared, &config.routes, destination, &self.downstream.info, stream);
+                if let DetectedProtocol::Tcp(attempt) = detected.await? {
+                    // The program has a connection already. If there is none behind it, an error is closest to the truth.
+                    io.reset_on_close(attempt.has_failed());
+                    let client = TcpClient::new(Wire::new(io), false);
+                    return self.serve_tcp(&TcpConfig::beside(config), client, *attempt).await;
+                }
+                Wire::new(io)
             }
-            (TerminalFilter::Tcp(config), _) => {
-                let cluster = tcp::cluster(&self.listener.shared, config.target());
-                self.serve_tcp(config, io, Attempt::connect(cluster, &self.downstream.info).await).await;
+            (TerminalFilter::Http(_), ..) => Wire::new(io),
+            (TerminalFilter::Tcp(config), ..) => {
+                let mut wire = Wire::new(io);
+                let is_undeclared = self.is_undeclared();
+                if let Some(attempt) = self.connect(config, &mut wire, is_undeclared).await? {
+                    return self.serve_tcp(config, TcpClient::new(wire, is_undeclared), attempt).await;
+                }
+                self.switch_to_http().await?;
+                wire
             }
-        }
+        };
+        self.serve_http(wire).await
     }
 
-    async fn serve_http(&mut self, io: Io) {
-        let mut wire = Wire::new(io);
-        let mut is_http1 = false;
-        while let TerminalFilter::Http(config) = &self.chain.terminal {
-            let Some(idle) = self.http_connection(config).serve(wire, is_http1).await else { return };
-            (wire, is_http1) = (idle, true);
-            let continues = if self.listener.closed.is_cancelled() {
-                timeout(LAST_REQUEST, wire.has_input()).await.unwrap_or(false)
-            } else {
-                self.readmit().await
-            };
-            if !continues {
-                break;
-            }
-        }
-        // The client may have disconnected already.
-        let _closed = wire.close(false, self.listener.shared.limits.lingering_close_timeout).await;
+    /// Whether an inbound port has another chain for HTTP. Neither silence nor ALPN proves that a client will send none.
+    fn is_undeclared(&self) -> bool {
+        let config = &self.generation.config;
+        config.direction == Direction::Inbound
+            && config.chain(&as_http(&self.start)).is_some_and(|chain| chain.http().is_some())
     }
 
-    fn http_connection(&self, config: &Arc<HttpConfig>) -> HttpConnection {
+    /// Connects to an endpoint. `None` if the port is undeclared, and the client begins with a request.
+    async fn connect(
+        &mut self,
+        config: &TcpConfig,
+        client: &mut Wire,
+        is_undeclared: bool,
+    ) -> Result<Option<Attempt>, Rejected> {
+        let _active = self.slot.activity().begin();
+        let shared = &self.listener.shared;
+        let info = self.downstream.info.clone();
+        let connected = async {
+            let mut attempt = Attempt::connect(tcp::cluster(shared, config.target()), &info).await;
+            let limit = shared.limits.downstream_idle_timeout;
+            let is_http =
+                is_undeclared && timeout(limit, client_starts_http(client, &mut attempt)).await.unwrap_or(false);
+            (!is_http).then_some(attempt)
+        };
+        self.watch(Box::pin(connected).as_mut()).await
+    }
+
+    async fn switch_to_http(&mut self) -> Result<(), Rejected> {
+        self.start = as_http(&self.start);
+        let chain = self.matching_chain()?;
+        self.admit(&chain).await?;
+        self.chain = chain;
+        Ok(())
+    }
+
+    async fn serve_http(&mut self, wire: Wire) -> Result<(), Rejected> {
+        let config = self.chain.http().ok_or(Rejected::Changed)?;
+        let (versions, current) = watch::channel(self.http_connection(config, Arc::default()));
+        self.versions = Some(versions);
+        if self.start.application_protocols.is_empty() {
+            // A later version of the listener may match by it.
+            self.start = as_http(&self.start);
+        }
+        let served = self.watch(pin!(http::serve(current, wire))).await?;
+        if let Err(error) = served {
+            tracing::debug!(peer = %self.downstream.info.peer_address, %error, "client connection ended");
+        }
+        Ok(())
+    }
+
+    fn http_connection(&self, config: &Arc<HttpConfig>, private: Arc<PrivateConnections>) -> Arc<HttpConnection> {
         let shared = self.listener.shared.clone();
         let client_cert = config.headers.client_cert.entry(&self.downstream.info, &shared.own_id);
-        HttpConnection {
+        Arc::new(HttpConnection {
             tags: config.metrics.as_ref().map(|metrics| shared.telemetry.tags(metrics, None)).unwrap_or_default(),
             shared,
             worker: self.listener.worker,
@@ -81,37 +146,114 @@ impl Admitted<'_> {
             downstream: Downstream { client_cert, ..self.downstream.clone() },
             drain: self.drain.clone(),
             activity: self.slot.activity().clone(),
-        }
+            private,
+        })
     }
 
-    async fn serve_tcp(&mut self, config: &TcpConfig, io: Io, attempt: Attempt) {
+    async fn serve_tcp(&mut self, config: &TcpConfig, client: TcpClient, attempt: Attempt) -> Result<(), Rejected> {
         // The proxy cannot tell whether a silent connection is in use.
         let _active = self.slot.activity().begin();
         let listener = self.listener;
         let downstream = self.downstream.clone();
-        let must_close = async {
-            self.drain.cancelled().await;
-            while !listener.closed.is_cancelled() && self.readmit().await {
-                self.drain.cancelled().await;
+        self.watch(pin!(tcp::serve(&listener.shared, listener.worker, config, &downstream, client, attempt))).await
+    }
+
+    /// Runs `work` for as long as the listener admits the connection.
+    async fn watch<T>(&mut self, mut work: Pin<&mut impl Future<Output = T>>) -> Result<T, Rejected> {
+        loop {
+            // A child has its own lock, which each poll takes.
+            let replaced = self.generation.replaced.child_token();
+            tokio::select! {
+                biased;
+                () = replaced.cancelled() => {}
+                done = work.as_mut() => return Ok(done),
             }
-            // TCP has no way to drain a client gracefully.
-            sleep(listener.shared.limits.drain_timeout).await;
-        };
-        tokio::select! {
-            () = tcp::serve(&listener.shared, listener.worker, config, &downstream, io, attempt) => {}
-            () = must_close => {}
+            self.readmit().await?;
         }
     }
 
-    /// Moves the connection to the listener's current configuration. Returns false if that would not accept it as it is.
-    async fn readmit(&mut self) -> bool {
-        let generation = self.listener.current.load_full();
-        let same_kind = |chain: &&Arc<FilterChain>| {
-            let is_http = |chain: &FilterChain| matches!(chain.terminal, TerminalFilter::Http(_));
-            chain.tls == self.chain.tls && is_http(chain) == is_http(&self.chain)
-        };
-        let Some(chain) = generation.config.chain(&self.start).filter(same_kind) else { return false };
-        (self.chain, self.drain) = (chain.clone(), generation.drain.clone());
-        self.listener.admit(chain, &self.downstream.info).await.is_ok()
+    /// Moves the connection to the listener's current configuration.
+    async fn readmit(&mut self) -> Result<(), Rejected> {
+        self.generation = self.listener.current.load_full();
+        let chain = self.matching_chain()?;
+        self.admit(&chain).await?;
+        match (self.chain.http(), chain.http()) {
+            // The policies of requests cannot judge bytes.
+            (None, Some(_)) => return Err(Rejected::Changed),
+            // The new chain admits any bytes of this client, so its requests may finish under the old one.
+            (Some(_), None) => self.drain.cancel(),
+            (Some(_), Some(config)) => {
+                if let Some(versions) = &self.versions {
+                    let private = versions.borrow().private.clone();
+                    versions.send_replace(self.http_connection(config, private));
+                }
+            }
+            (None, None) => {}
+        }
+        Ok(())
     }
+
+    /// The connection's chain in the current generation, if that would accept its handshake.
+    fn matching_chain(&self) -> Result<Arc<FilterChain>, Rejected> {
+        let chain = self.generation.config.chain(&self.start).ok_or(Rejected::NoChain)?;
+        let is_accepted = match (&self.chain.tls, &chain.tls) {
+            (None, None) => true,
+            (Some(_), None) => {
+                self.drain.cancel();
+                true
+            }
+            (Some(DownstreamTls::Mesh { .. }), Some(DownstreamTls::Mesh { require_client_certificate, peers, .. })) => {
+                self.identity.as_ref().map_or(!require_client_certificate, |identity| peers.accept(identity))
+            }
+            (Some(DownstreamTls::Edge(before)), Some(context @ DownstreamTls::Edge(now))) => {
+                if before.parameters != now.parameters {
+                    self.drain.cancel();
+                }
+                let certificate = self.downstream.info.certificate.as_ref();
+                let server = self.generation.tls.get(context);
+                server.is_some_and(|server| server.accepts_edge_client(certificate, self.handshake))
+            }
+            (_, Some(_)) => false,
+        };
+        if is_accepted { Ok(chain.clone()) } else { Err(Rejected::Changed) }
+    }
+
+    /// Runs a chain's network filters. An external authorization service that has admitted the connection is not asked again.
+    async fn admit(&mut self, chain: &FilterChain) -> Result<(), Rejected> {
+        let Accept { shared, worker, refusals, .. } = self.listener;
+        let connection = &self.downstream.info;
+        let earlier = std::mem::take(&mut self.authorizers);
+        let mut filter_state = FilterState::default();
+        for filter in &chain.filters {
+            let is_admitted = match filter.admits(connection, &mut filter_state) {
+                Admission::Admitted => true,
+                Admission::Denied => false,
+                Admission::ExtAuthz(authorizer) => {
+                    self.authorizers.push(authorizer.clone());
+                    earlier.contains(&authorizer) || {
+                        let query = authorizer.check_request(connection, &shared.own_id);
+                        // Boxed, so that the future of every connection does not grow by it.
+                        let reply = Box::pin(http::check_authorization(shared, *worker, &authorizer.cluster, query));
+                        authorizer.admits(reply.await)
+                    }
+                }
+            };
+            if !is_admitted {
+                let reason = filter_state.denial().unwrap_or_else(|| "ext_authz_denied".to_owned());
+                refusals.report(shared, &self.generation.config, &self.downstream, reason);
+                return Err(Rejected::Denied);
+            }
+        }
+        if !filter_state.audited.is_empty() {
+            shared.telemetry.gauges.audited.add();
+            let peer = connection.peer_address;
+            tracing::info!(%peer, rules = filter_state.audited.join(", "), "a policy audits this connection");
+        }
+        Ok(())
+    }
+}
+
+/// The same connection, if it had announced HTTP.
+fn as_http(start: &InspectedConnection) -> InspectedConnection {
+    InspectedConnection { application_protocols: vec!["http/1.1".to_owned()], ..start.clone() }
 }

@@ -21,29 +21,55 @@ use xds::{ClientCertificate, ClientValidation, DownstreamTls, EdgeTls, SecretCon
 use super::current_secret::CurrentSecret;
 use crate::worker::ProxyShared;
 
-/// Accepts TLS as `context` says.
-pub(super) fn tls_acceptor(context: &DownstreamTls, shared: &Arc<ProxyShared>) -> TlsAcceptor {
+/// The server side of one TLS context.
+pub(super) struct TlsServer {
+    pub(super) acceptor: TlsAcceptor,
+    /// Only if it validates the certificates of clients outside the mesh.
+    clients: Option<Arc<EdgeClientVerifier>>,
+}
+
+impl TlsServer {
+    pub(super) fn new(context: &DownstreamTls, shared: &Arc<ProxyShared>) -> Self {
+        let rules = if let DownstreamTls::Edge(edge) = context { edge.clients.as_ref() } else { None };
+        let clients = rules.map(|rules| {
+            let ca_certificates = CurrentSecret::new(&rules.ca_certificates, shared);
+            Arc::new(EdgeClientVerifier { ca_certificates, rules: rules.clone() })
+        });
+        Self { acceptor: acceptor(context, clients.clone(), shared), clients }
+    }
+
+    /// Whether the current CAs and CRLs accept what a client outside the mesh has presented at the time of `handshake`.
+    pub(super) fn accepts_edge_client(&self, certificate: Option<&ClientCertificate>, handshake: UnixTime) -> bool {
+        self.clients.as_ref().is_none_or(|verifier| match certificate.map(ClientCertificate::chain) {
+            Some((leaf, intermediates)) => verifier.verify_client_cert(leaf, intermediates, handshake).is_ok(),
+            None => !verifier.rules.is_required,
+        })
+    }
+}
+
+fn acceptor(
+    context: &DownstreamTls,
+    clients: Option<Arc<EdgeClientVerifier>>,
+    shared: &Arc<ProxyShared>,
+) -> TlsAcceptor {
     let config = match context {
         DownstreamTls::Mesh { require_client_certificate, alpn, peers } => {
             let auth = if *require_client_certificate { ClientAuth::Required } else { ClientAuth::Optional };
             let alpn: Vec<&[u8]> = alpn.iter().map(Vec::as_slice).collect();
             tls::server_config(&shared.credentials, auth, peers.expect(), &alpn)
         }
-        DownstreamTls::Edge(edge) => Arc::new(edge_config(edge, shared)),
+        DownstreamTls::Edge(edge) => Arc::new(edge_config(edge, clients, shared)),
     };
     TlsAcceptor::from(config)
 }
 
-fn edge_config(context: &EdgeTls, shared: &Arc<ProxyShared>) -> ServerConfig {
+fn edge_config(context: &EdgeTls, clients: Option<Arc<EdgeClientVerifier>>, shared: &Arc<ProxyShared>) -> ServerConfig {
     let builder = ServerConfig::builder_with_provider(context.parameters.provider())
         .with_protocol_versions(&context.parameters.versions())
         .expect("the parameters leave a curve, and a suite of each version");
-    let builder = match &context.clients {
+    let builder = match clients {
         None => builder.with_no_client_auth(),
-        Some(rules) => {
-            let ca_certificates = CurrentSecret::new(&rules.ca_certificates, shared);
-            builder.with_client_cert_verifier(Arc::new(EdgeClientVerifier { ca_certificates, rules: rules.clone() }))
-        }
+        Some(verifier) => builder.with_client_cert_verifier(verifier),
     };
     let certificates = context.certificates.iter().map(|source| CurrentSecret::new(source, shared));
     let mut config = builder.with_cert_resolver(Arc::new(CertificateResolver(certificates.collect())));

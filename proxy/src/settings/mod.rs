@@ -296,6 +296,9 @@ types::limits! {
         pub h2_streams_max: u32 = 100,
         /// HTTP/2 flow control window of each stream, in either direction.
         pub h2_window_bytes: u32 = 64 << 10,
+        /// HTTP/2 control frames a second, beyond those that a client's requests and responses need. A client that sends
+        /// five times as many at once, or more over time, loses its connection.
+        pub h2_control_frames_max: u32 = 2_000,
         /// Timeout for receiving a request's headers.
         pub head_timeout: Duration = Duration::from_secs(10),
         /// Idle timeout of a request body, until the response begins. It does not apply to gRPC.
@@ -373,7 +376,7 @@ types::limits! {
         pub deregister_timeout: Duration = Duration::from_secs(5),
         /// After deregistration, the proxy still accepts connections for this time, until its callers have the change.
         pub drain_delay: Duration = Duration::from_secs(1),
-        /// After `drain-delay`, requests in flight have this time to finish.
+        /// After `drain-delay`, and when a listener closes, requests in flight have this time to finish.
         pub drain_timeout: Duration = Duration::from_secs(30),
     }
 }

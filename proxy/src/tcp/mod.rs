@@ -15,7 +15,7 @@ use self::report::Report;
 use crate::{
     downstream::Downstream,
     http1::Wire,
-    io::{ByteStream, Io},
+    io::ByteStream,
     resolve::HostFailure,
     telemetry::PeerLabelsId,
     upstream::{Cluster, ConnectFailure, InFlightGuard, Permit, Resource},
@@ -97,6 +97,11 @@ impl Attempt {
         Self { outcome: outcome.await, cluster: found, endpoint: address }
     }
 
+    /// Whether there is no connection.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.outcome.is_err()
+    }
+
     /// Waits until the server has sent something. Returns false if it never will. Cancel-safe.
     pub(crate) async fn server_speaks_first(&mut self) -> bool {
         match &mut self.outcome {
@@ -112,7 +117,7 @@ pub(crate) async fn serve(
     worker: usize,
     config: &TcpConfig,
     downstream: &Downstream,
-    client: Io,
+    client: impl ByteStream,
     Attempt { cluster, endpoint, outcome }: Attempt,
 ) {
     let (name, service) = cluster.map(|cluster| (cluster.config.name.clone(), cluster.labels)).unwrap_or_default();
@@ -120,7 +125,6 @@ pub(crate) async fn serve(
     report.upstream = endpoint;
     match outcome {
         Ok(mut upstream) => {
-            client.reset_on_close(false);
             report.key.destination = upstream.labels;
             report.opened();
             upstream.timeouts.idle = upstream.timeouts.idle.or(config.idle_timeout);

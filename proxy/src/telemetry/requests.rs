@@ -93,6 +93,7 @@ fn logged(record: &Record) -> LoggedRequest {
         response_bytes: record.bytes_sent,
         upstream: record.upstream.map(|address| address.to_string()).unwrap_or_default(),
         attempts: record.attempts,
+        details: record.refusal.clone().unwrap_or_default(),
         ..LoggedRequest::default()
     };
     match &record.http {

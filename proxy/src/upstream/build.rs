@@ -105,7 +105,7 @@ impl Cluster {
     /// Closes connections that have been idle for too long, on every worker.
     pub(crate) fn sweep(&self, now: Instant) {
         for endpoint in self.balancer.endpoints() {
-            endpoint.pools.iter().for_each(|pool| pool.sweep(now, &endpoint.connector.settings));
+            endpoint.pools.iter().for_each(|pool| pool.sweep(now, &endpoint.connector));
         }
     }
 

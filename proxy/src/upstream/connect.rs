@@ -1,6 +1,10 @@
 //! Opens connections to endpoints, in plain text or with mutual TLS.
 
-use std::{io, pin::pin, time::Duration};
+use std::{
+    io,
+    pin::pin,
+    time::{Duration, SystemTime},
+};
 
 use net::Revocable;
 use socket2::{SockRef, TcpKeepalive};
@@ -37,7 +41,7 @@ pub(crate) enum ConnectFailure {
     #[error("the endpoint's identity is not accepted: {0}")]
     Peer(#[from] tls::PeerError),
     #[error("HTTP handshake: {0}")]
-    Http(hyper::Error),
+    Http(h2::Error),
     #[error("the HTTP proxy opened no tunnel: {0}")]
     Tunnel(String),
 }
@@ -46,6 +50,30 @@ pub(crate) enum ConnectFailure {
 pub(crate) struct Connected {
     pub(crate) io: Io,
     pub(crate) peer: Option<SpiffeId>,
+    /// Only with mutual TLS.
+    pub(super) certificates: Option<CertificateLife>,
+}
+
+/// How long the certificates of a mutual TLS connection allow new requests. The connection closes when either expires.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CertificateLife {
+    /// When the certificate that the proxy has presented expires.
+    own_not_after: SystemTime,
+    /// Half of the time that was left at the handshake has passed then. The last request has the other half.
+    retire_at: SystemTime,
+}
+
+impl CertificateLife {
+    fn new(own_not_after: SystemTime, peer_not_after: SystemTime) -> Self {
+        let now = SystemTime::now();
+        let left = own_not_after.min(peer_not_after).duration_since(now).unwrap_or_default();
+        Self { own_not_after, retire_at: now + left / 2 }
+    }
+
+    /// Whether a new connection should take over. That is also so after a renewal, since the new one would last longer.
+    pub(super) fn is_over(&self, credentials: &tls::Credentials) -> bool {
+        SystemTime::now() >= self.retire_at || credentials.not_after() != Some(self.own_not_after)
+    }
 }
 
 impl Endpoint {
@@ -99,8 +127,9 @@ impl Endpoint {
         let Some((connector, name)) =
             tls.map_err(|reason| ConnectFailure::Tls(io::Error::other(reason.to_string())))?
         else {
-            return Ok(Connected { io: Io::Plain(tcp), peer: None });
+            return Ok(Connected { io: Io::Plain(tcp), peer: None, certificates: None });
         };
+        let own_not_after = self.connector.credentials.not_after();
         // The settings of a cluster that speaks several protocols name none.
         let handshake = if http.is_some() && connector.config().alpn_protocols.is_empty() {
             let offered = if http == Some(HttpVersion::H2) { "h2" } else { "http/1.1" };
@@ -110,7 +139,11 @@ impl Endpoint {
         };
         let tls = handshake.await.map_err(ConnectFailure::Tls)?;
         if let Transport::Web(_) = self.connector.settings.transport {
-            return Ok(Connected { io: Io::Tls(Box::new(Revocable::new(tls.into(), None))), peer: None });
+            return Ok(Connected {
+                io: Io::Tls(Box::new(Revocable::new(tls.into(), None))),
+                peer: None,
+                certificates: None,
+            });
         }
         let presented = tls.get_ref().1.peer_certificates().unwrap_or_default();
         let peer = tls::peer_id(presented)?;
@@ -120,7 +153,10 @@ impl Endpoint {
         {
             return Err(tls::PeerError::Unexpected(peer).into());
         }
-        Ok(Connected { io: Io::Tls(Box::new(Revocable::new(tls.into(), live))), peer: Some(peer) })
+        let not_after = tls::not_after(presented);
+        let certificates = own_not_after.zip(not_after).map(|(own, peer)| CertificateLife::new(own, peer));
+        let io = Io::Tls(Box::new(Revocable::new(tls.into(), live).until(not_after)));
+        Ok(Connected { io, peer: Some(peer), certificates })
     }
 }
 

@@ -3,6 +3,7 @@
 //! - Only the pool's worker and the periodic sweep of idle connections lock the pool, so requests do not wait for the
 //!   lock.
 //! - A connection returns to the pool only after its request was sent and its response was read completely.
+//! - A connection gets no more requests well before a certificate of its handshake expires. Those in flight continue.
 //! - Requests that wait for an HTTP/2 connection share one attempt to open it, and its failure.
 
 use std::{
@@ -15,23 +16,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
-use xds::{TcpTimeouts, Thresholds, Transport};
+use xds::{TcpTimeouts, Thresholds};
 
 use super::{
-    Breakers, ClientAddresses, Cluster, ConnectFailure, Endpoint, Permit, Resource,
-    endpoint::{ConnectionSettings, InFlightGuard},
+    Breakers, ClientAddresses, Cluster, ConnectFailure, Endpoint, Permit, PrivateConnections, Resource,
+    connect::CertificateLife,
+    endpoint::{Connector, InFlightGuard},
     http1_client::Client,
+    http2_client,
 };
-use crate::{body::RequestBody, http1::Wire, telemetry::PeerLabelsId};
-
-/// A proxy of the mesh is pinged this often while it processes requests over HTTP/2.
-const PING_INTERVAL: Duration = Duration::from_secs(5);
-/// Without a response to a ping for this time, the connection is closed.
-const PING_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::{http1::Wire, telemetry::PeerLabelsId};
 
 /// Idle and shared connections.
 #[derive(Default)]
@@ -63,6 +59,9 @@ pub(crate) struct H1 {
     pub(crate) labels: PeerLabelsId,
     /// The address at the time of connecting. The endpoint's address may have changed since.
     pub(crate) address: SocketAddr,
+    /// The client that has logged in on it. It never returns to the pool.
+    pub(super) owner: Option<Weak<PrivateConnections>>,
+    certificates: Option<CertificateLife>,
     served: u32,
     opened: Instant,
     since: Instant,
@@ -71,10 +70,10 @@ pub(crate) struct H1 {
 
 /// An HTTP/2 connection, shared by its streams.
 pub(crate) struct H2 {
-    pub(crate) sender: http2::SendRequest<RequestBody>,
+    pub(super) client: http2_client::Client,
     pub(crate) labels: PeerLabelsId,
     pub(crate) address: SocketAddr,
-    streams: AtomicU32,
+    certificates: Option<CertificateLife>,
     served: AtomicU32,
     opened: Instant,
     /// When the last request finished: milliseconds after `opened`.
@@ -84,19 +83,20 @@ pub(crate) struct H2 {
 }
 
 impl H1 {
-    fn is_usable(&mut self, settings: &ConnectionSettings) -> bool {
-        !settings.is_retired(self.served, self.opened) && self.client.is_reusable()
+    pub(super) fn is_usable(&mut self, connector: &Connector) -> bool {
+        !connector.is_retired(self.served, self.opened, self.certificates.as_ref()) && self.client.is_reusable()
     }
 }
 
 impl H2 {
-    fn is_usable(&self, settings: &ConnectionSettings) -> bool {
-        !settings.is_retired(self.served.load(Relaxed), self.opened) && !self.sender.is_closed()
+    fn is_usable(&self, connector: &Connector) -> bool {
+        !connector.is_retired(self.served.load(Relaxed), self.opened, self.certificates.as_ref())
+            && self.client.is_reusable()
     }
 
     fn is_idle(&self, now: Instant, limit: Duration) -> bool {
         let since = self.opened + Duration::from_millis(self.last_end.load(Relaxed));
-        self.streams.load(Relaxed) == 0 && now.saturating_duration_since(since) >= limit
+        self.client.streams.load(Relaxed) == 0 && now.saturating_duration_since(since) >= limit
     }
 }
 
@@ -113,7 +113,7 @@ impl Drop for Stream {
     fn drop(&mut self) {
         let now = u64::try_from(self.0.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.0.last_end.store(now, Relaxed);
-        self.0.streams.fetch_sub(1, Relaxed);
+        self.0.client.streams.fetch_sub(1, Relaxed);
         self.0.freed.notify_one();
     }
 }
@@ -136,18 +136,18 @@ pub(crate) enum CheckoutFailure {
 
 impl Pool {
     /// Closes connections that have been idle for too long, and those that the endpoint has closed.
-    pub(crate) fn sweep(&self, now: Instant, settings: &ConnectionSettings) {
+    pub(crate) fn sweep(&self, now: Instant, connector: &Connector) {
         let mut state = self.state.lock();
-        let idle = settings.idle_timeout;
+        let idle = connector.settings.idle_timeout;
         let expired = |connection: &H1| now.saturating_duration_since(connection.since) >= idle;
-        state.idle.retain_mut(|connection| !expired(connection) && connection.is_usable(settings));
-        state.h2.retain(|connection| !connection.is_idle(now, idle) && connection.is_usable(settings));
+        state.idle.retain_mut(|connection| !expired(connection) && connection.is_usable(connector));
+        state.h2.retain(|connection| !connection.is_idle(now, idle) && connection.is_usable(connector));
     }
 
     /// An open connection that can take another request.
-    fn reuse(&self, version: HttpVersion, settings: &ConnectionSettings) -> Option<Checkout> {
-        let shared = || self.share_h2(settings).map(Checkout::H2);
-        let idle = || self.take_idle(settings).map(Checkout::H1);
+    fn reuse(&self, version: HttpVersion, connector: &Connector) -> Option<Checkout> {
+        let shared = || self.share_h2(connector).map(Checkout::H2);
+        let idle = || self.take_idle(connector).map(Checkout::H1);
         match version {
             HttpVersion::H1 => idle(),
             HttpVersion::H2 => shared(),
@@ -156,20 +156,23 @@ impl Pool {
     }
 
     /// Takes the connection that was used last. It is the least likely to be closed soon.
-    fn take_idle(&self, settings: &ConnectionSettings) -> Option<Box<H1>> {
+    fn take_idle(&self, connector: &Connector) -> Option<Box<H1>> {
         loop {
             let mut connection = self.state.lock().idle.pop()?;
-            if connection.is_usable(settings) {
+            if connection.is_usable(connector) {
                 return Some(connection);
             }
         }
     }
 
-    fn share_h2(&self, settings: &ConnectionSettings) -> Option<Stream> {
+    fn share_h2(&self, connector: &Connector) -> Option<Stream> {
         let mut state = self.state.lock();
-        state.h2.retain(|connection| connection.is_usable(settings));
-        let found = state.h2.iter().find(|connection| connection.streams.load(Relaxed) < settings.h2_streams_max)?;
-        found.streams.fetch_add(1, Relaxed);
+        state.h2.retain(|connection| connection.is_usable(connector));
+        let found = state
+            .h2
+            .iter()
+            .find(|connection| connection.client.streams.load(Relaxed) < connector.settings.h2_streams_max)?;
+        found.client.streams.fetch_add(1, Relaxed);
         found.served.fetch_add(1, Relaxed);
         Some(Stream(found.clone()))
     }
@@ -186,8 +189,8 @@ impl Endpoint {
         client: Option<ClientAddresses>,
     ) -> Result<Checkout, CheckoutFailure> {
         let pool = &self.pools[worker];
-        let settings = &self.connector.settings;
-        if let Some(open) = pool.reuse(version, settings) {
+        let connector = &*self.connector;
+        if let Some(open) = pool.reuse(version, connector) {
             return Ok(open);
         }
         // Only a request that has to wait for a connection counts as pending, as for Envoy's `max_pending_requests`.
@@ -201,7 +204,7 @@ impl Endpoint {
         };
         loop {
             // A connection may have been opened or returned while this request waited.
-            if let Some(open) = pool.reuse(version, settings) {
+            if let Some(open) = pool.reuse(version, connector) {
                 return Ok(open);
             }
             // An attempt that failed while this request waited is its failure too. Otherwise the last of N waiters
@@ -213,7 +216,8 @@ impl Endpoint {
             }
             // As in Envoy, each worker may always open one connection, even beyond the circuit breaker's limit.
             // Otherwise the idle connections of other workers, which this one cannot use, could starve it.
-            let first = pool.open.load(Relaxed) == 0;
+            // A retired HTTP/2 connection does not count: its streams may last for hours.
+            let first = pool.open.load(Relaxed) == 0 || (version == HttpVersion::H2 && pool.state.lock().h2.is_empty());
             let permit = match breakers.acquire(Resource::Connections, thresholds.connections) {
                 Some(permit) => Some(permit),
                 None if first => Some(breakers.acquire_regardless(Resource::Connections)),
@@ -270,14 +274,15 @@ impl Endpoint {
         let labels = self.labels(connected.peer.map(|peer| peer.to_string()));
         let h2 = version == HttpVersion::H2 || (version == HttpVersion::Negotiated && connected.io.negotiated_h2());
         if h2 {
-            let (sender, connection) =
-                h2_builder(settings).handshake(TokioIo::new(connected.io)).await.map_err(ConnectFailure::Http)?;
+            let (client, connection) =
+                http2_client::Client::handshake(connected.io, settings).await.map_err(ConnectFailure::Http)?;
+            client.streams.store(1, Relaxed);
             drive(open, address, connection);
             let connection = Arc::new(H2 {
-                sender,
+                client,
                 labels,
                 address,
-                streams: AtomicU32::new(1),
+                certificates: connected.certificates,
                 served: AtomicU32::new(1),
                 opened: Instant::now(),
                 last_end: AtomicU64::new(0),
@@ -291,6 +296,8 @@ impl Endpoint {
             client,
             labels,
             address,
+            owner: None,
+            certificates: connected.certificates,
             served: 0,
             opened: Instant::now(),
             since: Instant::now(),
@@ -315,29 +322,11 @@ async fn open_shared(
     attempt.await.unwrap_or_else(|panic| Err(Arc::new(io::Error::other(panic).into())))
 }
 
-/// Slow clients must not make the proxy hold more than the windows, nor stop the other streams of the connection.
-fn h2_builder(settings: &ConnectionSettings) -> http2::Builder<TokioExecutor> {
-    let mut builder = http2::Builder::new(TokioExecutor::new());
-    builder
-        .timer(TokioTimer::new())
-        .initial_stream_window_size(settings.h2_window_bytes)
-        .initial_connection_window_size(settings.h2_connection_window_bytes)
-        .max_send_buf_size(settings.h2_window_bytes as usize)
-        .max_header_list_size(64 << 10);
-    if let Some((interval, timeout)) = settings.h2_pings {
-        builder.keep_alive_interval(interval).keep_alive_timeout(timeout).keep_alive_while_idle(true);
-    } else if let Transport::Tls(_) = settings.transport {
-        // Its streams must not wait for a dead host. Applications may reject pings, the mesh's proxies do not.
-        builder.keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
-    }
-    builder
-}
-
 /// Runs a connection on the worker's runtime until it closes.
 fn drive(
     open: OpenConnectionGuard,
     endpoint: SocketAddr,
-    connection: impl Future<Output = Result<(), hyper::Error>> + Send + 'static,
+    connection: impl Future<Output = Result<(), h2::Error>> + Send + 'static,
 ) {
     tokio::spawn(async move {
         if let Err(error) = connection.await {
@@ -424,17 +413,23 @@ impl PooledConnection {
             return;
         };
         let endpoint = &self.busy.0;
-        let settings = &endpoint.connector.settings;
+        let connector = &endpoint.connector;
         connection.served += 1;
         connection.since = Instant::now();
-        let retired = settings.is_retired(connection.served, connection.opened);
+        let retired = connector.is_retired(connection.served, connection.opened, connection.certificates.as_ref());
         let pool = &endpoint.pools[self.worker];
         // Bytes left over from an incomplete exchange would be read as the response to the next request.
         if !retired && connection.client.is_complete() {
             connection.client.rest();
-            let mut state = pool.state.lock();
-            if state.idle.len() < settings.idle_max {
-                state.idle.push(connection);
+            match connection.owner.as_ref().map(Weak::upgrade) {
+                Some(Some(owner)) => owner.put(endpoint.clone(), connection),
+                Some(None) => {}
+                None => {
+                    let mut state = pool.state.lock();
+                    if state.idle.len() < connector.settings.idle_max {
+                        state.idle.push(connection);
+                    }
+                }
             }
         }
         // Also if the connection was not kept: a waiting request can then open a new one.

@@ -2,23 +2,22 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use http::{Method, Request, Response, StatusCode, Uri, Version, header::HOST, response, uri::Scheme};
-use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
+use http::{Method, Request, Response, StatusCode, Version, response};
 use xds::Protocol;
 
 use super::{
-    ClientAddresses, Cluster, ConnectFailure, Endpoint, Permit, PooledConnection,
+    ClientAddresses, Cluster, ConnectFailure, Endpoint, H2Upload, Permit, PooledConnection, PrivateConnections,
     http1_client::ExchangeFailure,
     outlier::RequestResult,
     pool::{Checkout, CheckoutFailure, HttpVersion},
+    private::logs_in,
 };
 use crate::{
     body::{BodyError, RequestBody},
     http1::Malformed,
+    http2::Incoming,
     io::ByteStream,
     telemetry::PeerLabelsId,
-    websocket::ExtendedConnect,
 };
 
 /// A response, and the endpoint that sends it.
@@ -45,7 +44,8 @@ pub(crate) enum SendFailure {
     Reset(BodyError),
 }
 
-/// Sends a request and waits for the response's head.
+/// Sends a request and waits for the response's head. `private` keeps the connections on which the client logs in.
+/// Without it, such a connection is closed after its response.
 pub(crate) async fn send(
     cluster: &Cluster,
     endpoint: &Arc<Endpoint>,
@@ -53,6 +53,7 @@ pub(crate) async fn send(
     mut request: Request<RequestBody>,
     permit: Permit,
     client: Option<ClientAddresses>,
+    private: Option<&Arc<PrivateConnections>>,
 ) -> Result<Sent, SendFailure> {
     if request.method() == Method::CONNECT {
         return connect(cluster, endpoint, worker, request, permit, client).await;
@@ -65,15 +66,23 @@ pub(crate) async fn send(
         Protocol::Downstream | Protocol::Http1 => HttpVersion::H1,
     };
     loop {
-        let mut held =
-            match endpoint.checkout(worker, version, &cluster.breakers, &cluster.config.thresholds, client).await {
-                Ok(held) => held,
-                Err(CheckoutFailure::Overflow) => return Err(SendFailure::Overflow(request)),
-                Err(CheckoutFailure::Connect(failure)) => {
-                    cluster.record_result(endpoint, RequestResult::NoResponse);
-                    return Err(SendFailure::Connect(request, failure));
-                }
-            };
+        let checkout = match private.and_then(|private| private.take(endpoint)) {
+            Some(connection) => Ok(Checkout::H1(connection)),
+            None => endpoint.checkout(worker, version, &cluster.breakers, &cluster.config.thresholds, client).await,
+        };
+        let mut held = match checkout {
+            Ok(held) => held,
+            Err(CheckoutFailure::Overflow) => return Err(SendFailure::Overflow(request)),
+            Err(CheckoutFailure::Connect(failure)) => {
+                cluster.record_result(endpoint, RequestResult::NoResponse);
+                return Err(SendFailure::Connect(request, failure));
+            }
+        };
+        if let Checkout::H1(connection) = &mut held
+            && logs_in(request.headers())
+        {
+            connection.owner = Some(private.map(Arc::downgrade).unwrap_or_default());
+        }
         let reused = held.is_reused();
         let labels = held.labels();
         let address = held.address();
@@ -114,7 +123,7 @@ async fn connect(
 pub(crate) enum UpstreamBody {
     /// The connection itself delivers it.
     H1,
-    H2(Incoming),
+    H2(Incoming, Option<Box<H2Upload>>),
     /// The connection or stream has switched to another protocol.
     Tunnel(Box<dyn ByteStream>),
 }
@@ -144,7 +153,7 @@ impl Checkout {
     /// Sends a request.
     async fn exchange(
         &mut self,
-        mut request: Request<RequestBody>,
+        request: Request<RequestBody>,
     ) -> Result<(response::Parts, UpstreamBody), SendFailure> {
         match self {
             Self::H1(connection) => match connection.client.exchange(request).await {
@@ -154,74 +163,7 @@ impl Checkout {
                 Err(ExchangeFailure::Body(error)) => Err(SendFailure::Reset(error)),
                 Err(ExchangeFailure::Io(error)) => Err(SendFailure::Reset(error.into())),
             },
-            Self::H2(stream) => {
-                to_h2(&mut request);
-                let upgrade = ExtendedConnect::begin(&mut request);
-                match stream.0.sender.clone().try_send_request(request).await {
-                    Ok(response) => h2_response(response, upgrade).await,
-                    Err(mut error) => Err(match error.take_message() {
-                        Some(request) => SendFailure::Unsent(from_h2(request)),
-                        None => reset(error.into_error()),
-                    }),
-                }
-            }
+            Self::H2(stream) => stream.0.client.exchange(request).await,
         }
     }
-}
-
-async fn h2_response(
-    mut response: Response<Incoming>,
-    upgrade: Option<ExtendedConnect>,
-) -> Result<(response::Parts, UpstreamBody), SendFailure> {
-    let Some(upgrade) = upgrade.filter(|_| response.status() == StatusCode::OK) else {
-        return Ok(response.map(UpstreamBody::H2).into_parts());
-    };
-    let stream = hyper::upgrade::on(&mut response).await.map_err(reset)?;
-    let (mut head, _) = response.into_parts();
-    upgrade.accepted(&mut head);
-    Ok((head, UpstreamBody::Tunnel(Box::new(TokioIo::new(stream)))))
-}
-
-fn reset(error: hyper::Error) -> SendFailure {
-    let untouched = h2_reason(&error) == Some(h2::Reason::REFUSED_STREAM);
-    if untouched { SendFailure::Refused } else { SendFailure::Reset(error.into()) }
-}
-
-/// Converts to the HTTP/2 form, which has the host in the URI.
-fn to_h2(request: &mut Request<RequestBody>) {
-    *request.version_mut() = Version::HTTP_2;
-    let Some(authority) = request.headers_mut().remove(HOST).and_then(|host| host.as_bytes().try_into().ok()) else {
-        return;
-    };
-    let mut parts = std::mem::take(request.uri_mut()).into_parts();
-    (parts.scheme, parts.authority) = (Some(Scheme::HTTP), Some(authority));
-    if let Ok(uri) = Uri::from_parts(parts) {
-        *request.uri_mut() = uri;
-    }
-}
-
-/// The form that every other part of the proxy keeps: a path, and the host as a header.
-fn from_h2(mut request: Request<RequestBody>) -> Request<RequestBody> {
-    ExtendedConnect::undo(&mut request);
-    let mut parts = std::mem::take(request.uri_mut()).into_parts();
-    parts.scheme = None;
-    if let Some(host) = parts.authority.take().and_then(|authority| authority.as_str().parse().ok()) {
-        request.headers_mut().insert(HOST, host);
-    }
-    if let Ok(uri) = Uri::from_parts(parts) {
-        *request.uri_mut() = uri;
-    }
-    request
-}
-
-/// The reason with which a peer ended an HTTP/2 stream or connection.
-fn h2_reason(error: &hyper::Error) -> Option<h2::Reason> {
-    let mut source = std::error::Error::source(error);
-    while let Some(error) = source {
-        if let Some(h2) = error.downcast_ref::<h2::Error>() {
-            return h2.reason();
-        }
-        source = error.source();
-    }
-    None
 }

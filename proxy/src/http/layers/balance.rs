@@ -27,7 +27,10 @@ impl Handle for Balance {
         let per_priority = exchange.retry.as_ref().and_then(|policy| policy.attempts_per_priority);
         let priorities_tried = per_priority.map_or(0, |attempts| exchange.stats.attempts / attempts) as usize;
         let preference = Preference { hash: exchange.hash, tried: &exchange.tried, priorities_tried };
-        let endpoint = cluster.balancer.choose(preference).await.ok_or(Failure::NoHealthy)?.clone();
+        let endpoint = match exchange.private.as_ref().and_then(|private| private.endpoint_in(&cluster)) {
+            Some(logged_in) => logged_in,
+            None => cluster.balancer.choose(preference).await.ok_or(Failure::NoHealthy)?.clone(),
+        };
         let Some(mut request) = exchange.request.take() else { return Err(Failure::Reset) };
         let permit = exchange.permit.take();
         let permit = permit.unwrap_or_else(|| cluster.breakers.acquire_regardless(Resource::Requests));
@@ -48,7 +51,9 @@ impl Handle for Balance {
         if let Some(spans) = &mut exchange.stats.spans {
             spans.begin(request.headers_mut(), endpoint.address);
         }
-        match send(&cluster, &endpoint, exchange.worker, request, permit, exchange.client).await {
+        match send(&cluster, &endpoint, exchange.worker, request, permit, exchange.client, exchange.private.as_ref())
+            .await
+        {
             Ok(mut sent) => {
                 exchange.stats.labels = Some(sent.labels);
                 exchange.stats.upstream = Some(sent.address);

@@ -1,0 +1,262 @@
+//! A client's HTTP/2 connection.
+//!
+//! - Each stream is a task of the connection. A change of policy ends only the streams that it denies, and sends no GOAWAY.
+//! - A client that floods the proxy with control frames loses its connection. Cancelled requests are no flood.
+
+use std::{
+    future::poll_fn,
+    io,
+    pin::{Pin, pin},
+    task::{Context, Poll, Waker, ready},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use h2::{
+    Reason,
+    server::{Builder, Connection, SendResponse},
+};
+use http::{
+    Method, Request, Response,
+    header::{CONTENT_LENGTH, DATE},
+    request,
+};
+use http_body::Body;
+use http_body_util::BodyExt;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    task::JoinSet,
+    time::{Sleep, sleep, timeout},
+};
+use xds::is_grpc;
+
+use super::{
+    access::Access,
+    connection::{ConnectionVersions, HttpConnection},
+    handler::handle,
+    response_body::ResponseBody,
+    tunnel::{from_connect, to_connect_response},
+};
+use crate::{
+    body::{ClientBody, RequestBody},
+    http1::{Wire, date},
+    http2::{FrameMeter, Incoming, Interrupted, Outgoing, TunnelStream, strip_connection_headers},
+    io::ByteStream,
+};
+
+/// How often a silent client is pinged, and how long it has to respond.
+const KEEP_ALIVE: (Duration, Duration) = (Duration::from_mins(1), Duration::from_secs(20));
+/// How long a client may send after the last frame of the connection.
+const LINGER: Duration = Duration::from_secs(1);
+/// A body of at most one frame follows its head at once.
+const SHORT_BODY_BYTES_MAX: u64 = 16_384;
+const SHORT_BODY_WAIT: Duration = Duration::from_millis(250);
+
+/// Serves requests until the connection closes.
+pub(super) async fn serve(versions: ConnectionVersions, wire: Wire) -> Result<(), h2::Error> {
+    let client = versions.borrow().clone();
+    let limits = &client.shared.limits;
+    let idle = client.idle_timeout();
+    let meter = FrameMeter::of_client(limits.h2_control_frames_max);
+    let handshake = builder(&client).handshake(meter.wrap(Stream { wire, end: None }));
+    let mut connection = timeout(idle, handshake).await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
+    let mut is_dead = pin!(meter.keep_alive(connection.ping_pong(), KEEP_ALIVE, || true));
+    let mut drains = pin!(client.drain.run_until_cancelled(client.activity.idle(idle)).fuse());
+    let mut ignores_goaway = pin!(client.activity.idle(idle + limits.drain_timeout));
+    let mut streams = JoinSet::new();
+    let ended = loop {
+        tokio::select! {
+            biased;
+            ended = poll_fn(|cx| poll_streams(cx, &mut connection, &meter, &versions, &mut streams)) => break ended,
+            _ = &mut drains => connection.graceful_shutdown(),
+            () = &mut is_dead => return Ok(()),
+            () = &mut ignores_goaway => return Ok(()),
+        }
+    };
+    if meter.is_flooded() {
+        streams.abort_all();
+        connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
+        // A client that does not read gets no reason.
+        let _closed = timeout(2 * LINGER, poll_fn(|cx| connection.poll_closed(cx))).await;
+    }
+    drop(connection);
+    // A stream may still have bytes for its endpoint.
+    while streams.join_next().await.is_some() {}
+    ended
+}
+
+/// Runs the connection for one turn, and starts a task for each new stream. Ready when it has closed or is flooded.
+fn poll_streams(
+    cx: &mut Context<'_>,
+    connection: &mut Connection<impl ByteStream, Bytes>,
+    meter: &FrameMeter,
+    versions: &ConnectionVersions,
+    streams: &mut JoinSet<()>,
+) -> Poll<Result<(), h2::Error>> {
+    meter.begin_turn();
+    while streams.try_join_next().is_some() {}
+    while let Poll::Ready(accepted) = connection.poll_accept(cx) {
+        let Some((request, mut respond)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
+        // A request that is cancelled already causes no work.
+        if respond.poll_reset(&mut Context::from_waker(Waker::noop())).is_pending() {
+            meter.stream_started();
+            let (head, stream) = request.into_parts();
+            let incoming = Incoming::new(stream, &head.headers, meter);
+            streams.spawn(serve_stream(Access::new(versions.clone()), head, incoming, respond));
+        }
+    }
+    if meter.is_flooded() { Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM.into())) } else { Poll::Pending }
+}
+
+async fn serve_stream(
+    mut access: Access,
+    mut head: request::Parts,
+    incoming: Incoming,
+    mut respond: SendResponse<Bytes>,
+) {
+    let connection = access.begin();
+    let (body, tunnel_input) = if head.method == Method::CONNECT {
+        from_connect(&mut head);
+        (ClientBody::Empty, Some(incoming))
+    } else {
+        (ClientBody::H2(incoming), None)
+    };
+    let (mut head, mut body) = tokio::select! {
+        biased;
+        _ = poll_fn(|cx| respond.poll_reset(cx)) => return,
+        response = handle(connection.clone(), &mut access, Request::from_parts(head, body)) => response.into_parts(),
+    };
+    let tunnel = body.take_tunnel();
+    if tunnel_input.is_some() {
+        to_connect_response(&mut head, tunnel.is_some());
+    }
+    strip_connection_headers(&mut head.headers);
+    head.headers.entry(DATE).or_insert_with(date);
+    if let Some(length) = body.size_hint().exact().filter(|_| !body.is_end_stream()) {
+        head.headers.entry(CONTENT_LENGTH).or_insert_with(|| length.into());
+    }
+    let grpc = is_grpc(&head.headers);
+    let is_whole = tunnel.is_none() && body.is_end_stream();
+    let Ok(stream) = respond.send_response(Response::from_parts(head, ()), is_whole) else {
+        return respond.send_reset(Reason::INTERNAL_ERROR);
+    };
+    match tunnel.zip(tunnel_input) {
+        Some((tunnel, input)) => {
+            Box::pin(tunnel.join(&connection.shared, &mut access, TunnelStream::new(input, stream))).await;
+        }
+        None => send_body(&mut access, Outgoing::new(stream), body, grpc).await,
+    }
+}
+
+/// Sends the response's body to the client, and the rest of the request's to the endpoint.
+async fn send_body(access: &mut Access, mut outgoing: Outgoing, mut body: ResponseBody, grpc: bool) {
+    let has_data = !body.is_end_stream();
+    let sending = async {
+        if has_data {
+            let sent = poll_fn(|cx| {
+                let sent = outgoing.poll_send(cx, &mut body);
+                if sent.is_pending() {
+                    body.poll_progress(cx).map_err(Interrupted::Body)?;
+                }
+                sent
+            });
+            sent.await?;
+        }
+        body.finish();
+        poll_fn(|cx| body.poll_upload(cx)).await;
+        Ok(())
+    };
+    let sent = access.guard(pin!(sending)).await;
+    match sent {
+        Ok(Ok(()) | Err(Interrupted::Stream)) => {}
+        Ok(Err(Interrupted::Body(error))) => outgoing.stream.send_reset(error.reset_reason()),
+        Err(denial) => {
+            body.revoke(&denial);
+            if !grpc || outgoing.stream.send_trailers(denial.grpc_trailers()).is_err() {
+                outgoing.stream.send_reset(Reason::CANCEL);
+            }
+        }
+    }
+}
+
+/// Reads the body of a request that gets a local reply, if the client has announced a short one.
+///
+/// A response before the request's end resets the stream. RFC 9113 allows that, but curl 7 then drops the response.
+pub(super) async fn discard_short_body(body: &mut RequestBody) {
+    if body.size_hint().exact().is_some_and(|bytes| (1..=SHORT_BODY_BYTES_MAX).contains(&bytes)) {
+        // The response is the same if the body is late or broken.
+        let _ = timeout(SHORT_BODY_WAIT, async { while let Some(Ok(_)) = body.frame().await {} }).await;
+    }
+}
+
+fn builder(connection: &HttpConnection) -> Builder {
+    let limits = &connection.shared.limits;
+    let mut builder = Builder::new();
+    builder
+        .max_concurrent_streams(limits.h2_streams_max)
+        .max_header_list_size(limits.h2_header_bytes_max)
+        .initial_window_size(limits.h2_window_bytes)
+        // A connection may carry the requests of many clients, which must not wait for each other's uploads.
+        .initial_connection_window_size(limits.connection_window(limits.h2_streams_max))
+        .max_send_buffer_size(limits.h2_window_bytes as usize)
+        // Ordinary clients reach these three limits, which close the connection. The `FrameMeter` replaces them.
+        .max_pending_accept_reset_streams(usize::MAX)
+        .max_local_error_reset_streams(None)
+        .data_frame_budget(usize::MAX);
+    if connection.config.upgrades.websocket {
+        builder.enable_connect_protocol();
+    }
+    builder
+}
+
+/// The byte stream of a connection.
+///
+/// It discards what still arrives before it closes. Otherwise the kernel would reset the connection, and the client could
+/// lose the last frame, which says why it ends.
+struct Stream {
+    wire: Wire,
+
+    /// When it stops discarding.
+    end: Option<Pin<Box<Sleep>>>,
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().wire).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.get_mut().wire).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.get_mut().wire).poll_write_vectored(cx, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.wire.is_write_vectored()
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().wire).poll_flush(cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if this.end.is_none() {
+            ready!(Pin::new(&mut this.wire).poll_shutdown(cx))?;
+        }
+        let end = this.end.get_or_insert_with(|| Box::pin(sleep(LINGER)));
+        if end.as_mut().poll(cx).is_ready() {
+            return Poll::Ready(Ok(()));
+        }
+        this.wire.poll_discard(cx)
+    }
+}

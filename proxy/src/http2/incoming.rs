@@ -1,0 +1,97 @@
+//! The body that a peer sends on a stream.
+
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, Waker, ready},
+};
+
+use bytes::{Bytes, BytesMut};
+use h2::RecvStream;
+use http::{HeaderMap, header::CONTENT_LENGTH};
+use http_body::{Body, Frame, SizeHint};
+use parking_lot::Mutex;
+
+use super::FrameMeter;
+
+/// A body that arrives. The peer gets flow control window for what was taken from it.
+pub(crate) struct Incoming {
+    /// `None` if the stream has ended with its head.
+    received: Option<Arc<Mutex<Received>>>,
+    /// The bytes that are left, if the head has a length.
+    left: Option<u64>,
+}
+
+/// The part of a body that its reader shares with the connection's task.
+pub(super) struct Received {
+    stream: RecvStream,
+    /// The joined payloads of frames that the reader has not taken yet.
+    joined: BytesMut,
+    reader: Waker,
+}
+
+impl Incoming {
+    /// The body after a head with these headers.
+    pub(crate) fn new(stream: RecvStream, headers: &HeaderMap, meter: &FrameMeter) -> Self {
+        if stream.is_end_stream() {
+            return Self { received: None, left: Some(0) };
+        }
+        let received = Received { stream, joined: BytesMut::new(), reader: Waker::noop().clone() };
+        let received = Arc::new(Mutex::new(received));
+        meter.add(&received);
+        let left = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+        Self { received: Some(received), left }
+    }
+}
+
+impl Received {
+    /// Joins the frames that wait in `h2`, where each takes some hundred bytes whatever its size.
+    pub(super) fn join_frames(&mut self) {
+        // `h2` keeps one waker, which has to stay the reader's. It repeats an error or the end for the reader.
+        let mut cx = Context::from_waker(&self.reader);
+        while let Poll::Ready(Some(Ok(data))) = self.stream.poll_data(&mut cx) {
+            self.joined.extend_from_slice(&data);
+        }
+    }
+
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
+        self.reader.clone_from(cx.waker());
+        let data = if self.joined.is_empty() {
+            ready!(self.stream.poll_data(cx)).transpose()?
+        } else {
+            Some(std::mem::take(&mut self.joined).freeze())
+        };
+        let Some(data) = data else {
+            return Poll::Ready(ready!(self.stream.poll_trailers(cx))?.map(Frame::trailers).map(Ok));
+        };
+        // A stream that was reset needs no window.
+        let _released = self.stream.flow_control().release_capacity(data.len());
+        Poll::Ready(Some(Ok(Frame::data(data))))
+    }
+}
+
+impl Body for Incoming {
+    type Data = Bytes;
+    type Error = h2::Error;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
+        let this = self.get_mut();
+        let Some(received) = &this.received else { return Poll::Ready(None) };
+        let frame = ready!(received.lock().poll_frame(cx)).transpose()?;
+        if let (Some(left), Some(data)) = (&mut this.left, frame.as_ref().and_then(Frame::data_ref)) {
+            *left = left.saturating_sub(data.len() as u64);
+        }
+        Poll::Ready(frame.map(Ok))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.received.as_ref().is_none_or(|received| {
+            let received = received.lock();
+            received.joined.is_empty() && received.stream.is_end_stream()
+        })
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.left.map_or_else(SizeHint::default, SizeHint::with_exact)
+    }
+}

@@ -1,0 +1,259 @@
+//! Counts the frames of a connection on their way between the socket and `h2`, which does not report them.
+//!
+//! - A connection reads a bounded number of frames in one turn. Then the other tasks of its worker run.
+//! - Small frames that wait for a slow reader are joined. This replaces `h2`'s limit on them, which closes the connection.
+//! - A client's control frames take tokens from a bucket. Time refills it, and so does useful work: a request that starts,
+//!   and data that the client has to acknowledge. A stream that is reset before it starts earns nothing.
+
+use std::{
+    io::{self, IoSlice},
+    pin::Pin,
+    sync::{Arc, Weak},
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use h2::{Ping, PingPong};
+use parking_lot::Mutex;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::{Instant, sleep, sleep_until, timeout},
+};
+
+use super::incoming::Received;
+use crate::io::ByteStream;
+
+const PREFACE_BYTES: usize = 24;
+const FRAME_HEAD_BYTES: usize = 9;
+const DATA: u8 = 0;
+
+/// After this many frames, a connection reads no more in its turn.
+const TURN_FRAMES_MAX: u32 = 256;
+/// A shorter DATA frame is small. Up to 256 of its bytes may be padding.
+const SMALL_FRAME_BYTES: usize = 1 << 10;
+/// Waiting frames are joined whenever this many small ones have arrived.
+const SMALL_FRAMES_MAX: u32 = 256;
+/// The bucket holds the tokens of this many seconds, so that frames may arrive together after a pause of the proxy.
+const BURST_SECONDS: f64 = 5.0;
+/// Tokens for a request that starts: for its head, its priority, its window, its end and its cancellation.
+const TOKENS_PER_STREAM: f64 = 8.0;
+/// Tokens for a DATA frame to the client. Source: Envoy's limit of inbound `WINDOW_UPDATE` frames.
+const TOKENS_PER_DATA_FRAME: f64 = 20.0;
+
+/// The counters of one connection. Clones share them.
+#[derive(Clone)]
+pub(crate) struct FrameMeter(Arc<Mutex<Counters>>);
+
+struct Counters {
+    received: FrameScanner,
+    sent: FrameScanner,
+    last_read: Instant,
+    turn_frames: u32,
+    small_frames: u32,
+    bodies: Vec<Weak<Mutex<Received>>>,
+    /// Tokens a second. `None` for an endpoint, which has no limit.
+    rate: Option<f64>,
+    tokens: f64,
+}
+
+impl FrameMeter {
+    /// For a client that may send `control_frames_max` control frames a second without useful work.
+    pub(crate) fn of_client(control_frames_max: u32) -> Self {
+        Self::new(PREFACE_BYTES, Some(control_frames_max.into()))
+    }
+
+    pub(crate) fn of_endpoint() -> Self {
+        Self::new(0, None)
+    }
+
+    fn new(preface_bytes: usize, rate: Option<f64>) -> Self {
+        Self(Arc::new(Mutex::new(Counters {
+            received: FrameScanner { skipped: preface_bytes, ..FrameScanner::default() },
+            sent: FrameScanner::default(),
+            last_read: Instant::now(),
+            turn_frames: 0,
+            small_frames: 0,
+            bodies: Vec::new(),
+            rate,
+            tokens: rate.unwrap_or_default() * BURST_SECONDS,
+        })))
+    }
+
+    /// The byte stream for `h2`.
+    pub(crate) fn wrap<T: ByteStream>(&self, io: T) -> impl ByteStream + use<T> {
+        Metered { io, meter: self.clone() }
+    }
+
+    /// Call it whenever the connection's task is about to poll `h2`.
+    pub(crate) fn begin_turn(&self) {
+        let mut counters = self.0.lock();
+        counters.turn_frames = 0;
+        if counters.small_frames >= SMALL_FRAMES_MAX {
+            counters.small_frames = 0;
+            counters.bodies.retain(|body| body.upgrade().map(|body| body.lock().join_frames()).is_some());
+        }
+    }
+
+    pub(super) fn add(&self, body: &Arc<Mutex<Received>>) {
+        let bodies = &mut self.0.lock().bodies;
+        // Before the list grows, the entries of finished streams are removed.
+        if bodies.len() == bodies.capacity() {
+            bodies.retain(|body| body.strong_count() > 0);
+        }
+        bodies.push(Arc::downgrade(body));
+    }
+
+    /// Counts a request that the proxy serves.
+    pub(crate) fn stream_started(&self) {
+        self.0.lock().tokens += TOKENS_PER_STREAM;
+    }
+
+    /// Whether the client has sent too many control frames.
+    pub(crate) fn is_flooded(&self) -> bool {
+        self.0.lock().tokens < 0.0
+    }
+
+    /// Pings a peer that has been silent for `interval`, if `is_wanted`. Returns when it does not respond within `limit`.
+    pub(crate) async fn keep_alive(
+        &self,
+        pings: Option<PingPong>,
+        (interval, limit): (Duration, Duration),
+        is_wanted: impl Fn() -> bool,
+    ) {
+        let mut pings = pings.expect("a connection's pings are taken once");
+        loop {
+            let due = self.0.lock().last_read + interval;
+            if due > Instant::now() {
+                sleep_until(due).await;
+            } else if !is_wanted() {
+                sleep(interval).await;
+            } else if !matches!(timeout(limit, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
+                return;
+            }
+        }
+    }
+}
+
+impl Counters {
+    fn count_received(&mut self, bytes: &[u8]) {
+        let now = Instant::now();
+        let pause = now - std::mem::replace(&mut self.last_read, now);
+        if let Some(rate) = self.rate {
+            let refilled = (self.tokens + pause.as_secs_f64() * rate).min(rate * BURST_SECONDS);
+            self.tokens = self.tokens.max(refilled);
+        }
+        self.received.scan(bytes, |kind, length| {
+            self.turn_frames += 1;
+            if kind == DATA && length > 0 {
+                self.small_frames += u32::from(length < SMALL_FRAME_BYTES);
+            } else {
+                self.tokens -= 1.0;
+            }
+        });
+    }
+
+    /// Counts the first `written` bytes of `parts`.
+    fn count_sent(&mut self, parts: &[IoSlice<'_>], mut written: usize) {
+        for part in parts.iter().filter(|_| self.rate.is_some()) {
+            let bytes = &part[..written.min(part.len())];
+            written -= bytes.len();
+            self.sent.scan(bytes, |kind, _| self.tokens += if kind == DATA { TOKENS_PER_DATA_FRAME } else { 0.0 });
+        }
+    }
+}
+
+/// The position in a sequence of frames.
+#[derive(Default)]
+struct FrameScanner {
+    /// Bytes that are still to come before the next frame.
+    skipped: usize,
+    head: [u8; FRAME_HEAD_BYTES],
+    arrived: usize,
+}
+
+impl FrameScanner {
+    /// Calls `found` with the type and the length of each frame whose head ends in `bytes`.
+    fn scan(&mut self, mut bytes: &[u8], mut found: impl FnMut(u8, usize)) {
+        while !bytes.is_empty() {
+            let skipped = self.skipped.min(bytes.len());
+            self.skipped -= skipped;
+            let (head, rest) = bytes[skipped..].split_at((bytes.len() - skipped).min(FRAME_HEAD_BYTES - self.arrived));
+            self.head[self.arrived..][..head.len()].copy_from_slice(head);
+            self.arrived += head.len();
+            bytes = rest;
+            if self.arrived == FRAME_HEAD_BYTES {
+                let [high, middle, low, kind, ..] = self.head;
+                self.skipped = u32::from_be_bytes([0, high, middle, low]) as usize;
+                self.arrived = 0;
+                found(kind, self.skipped);
+            }
+        }
+    }
+}
+
+struct Metered<T> {
+    io: T,
+    meter: FrameMeter,
+}
+
+impl<T: ByteStream> AsyncRead for Metered<T> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        let mut counters = this.meter.0.lock();
+        if counters.turn_frames >= TURN_FRAMES_MAX {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut this.io).poll_read(cx, buffer))?;
+        counters.count_received(&buffer.filled()[before..]);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<T: ByteStream> AsyncWrite for Metered<T> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let written = ready!(Pin::new(&mut self.io).poll_write(cx, bytes))?;
+        self.meter.0.lock().count_sent(&[IoSlice::new(bytes)], written);
+        Poll::Ready(Ok(written))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = ready!(Pin::new(&mut self.io).poll_write_vectored(cx, parts))?;
+        self.meter.0.lock().count_sent(parts, written);
+        Poll::Ready(Ok(written))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frames_are_found_however_they_are_divided() {
+        let frame = |kind, length: u8| [&[0, 0, length, kind, 0, 0, 0, 0, 1][..], &vec![7; length.into()]].concat();
+        let bytes = [vec![7; PREFACE_BYTES], frame(4, 0), frame(0, 200), frame(6, 8)].concat();
+        for size in [1, 2, 9, 10, 1_000] {
+            let mut scanner = FrameScanner { skipped: PREFACE_BYTES, ..FrameScanner::default() };
+            let mut found = Vec::new();
+            bytes.chunks(size).for_each(|part| scanner.scan(part, |kind, length| found.push((kind, length))));
+            assert_eq!(found, [(4, 0), (0, 200), (6, 8)], "{size}");
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! HTTP/2 streams on top of `h2`, towards clients and endpoints.
+//!
+//! Owns: the bodies of streams, their flow control, and the count of each connection's frames.
+//! In:   the streams of `h2`, from `http` for clients and from `upstream` for endpoints.
+//! Out:  bodies, and byte streams for tunnels.
+//!
+//! - A stream that is not read holds at most its flow control window, however small its frames are. It never ends or stalls
+//!   another stream.
+//! - One task drives both directions of a request. Dropping it resets the stream.
+
+mod incoming;
+mod meter;
+mod outgoing;
+mod tunnel;
+
+use http::{
+    HeaderMap,
+    header::{CONNECTION, TE, TRANSFER_ENCODING, UPGRADE},
+};
+
+pub(crate) use self::{
+    incoming::Incoming,
+    meter::FrameMeter,
+    outgoing::{Interrupted, Outgoing},
+    tunnel::TunnelStream,
+};
+
+/// Removes the headers that HTTP/2 forbids (RFC 9113, section 8.2.2). A route may have added them.
+pub(crate) fn strip_connection_headers(headers: &mut HeaderMap) {
+    for name in [CONNECTION, TRANSFER_ENCODING, UPGRADE] {
+        headers.remove(name);
+    }
+    headers.remove("keep-alive");
+    headers.remove("proxy-connection");
+    if headers.get(TE).is_some_and(|te| te != "trailers") {
+        headers.remove(TE);
+    }
+}

@@ -1,0 +1,191 @@
+//! An HTTP/2 connection to an endpoint, which the requests of many clients share.
+//!
+//! - Nothing that one client does makes either side close the connection.
+//! - The request's body is sent while the response is awaited and read, by the task that polls the response.
+
+use std::{
+    future::poll_fn,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::future::OptionFuture;
+use h2::client::{Builder, SendRequest};
+use http::{
+    Method, Request, StatusCode, Uri, Version,
+    header::{CONTENT_LENGTH, HOST},
+    response,
+    uri::Scheme,
+};
+use http_body::Body;
+use xds::Transport;
+
+use super::{SendFailure, UpstreamBody, endpoint::ConnectionSettings};
+use crate::{
+    body::{BodyError, RequestBody},
+    http2::{FrameMeter, Incoming, Interrupted, Outgoing, TunnelStream, strip_connection_headers},
+    io::Io,
+    websocket::ExtendedConnect,
+};
+
+/// A proxy of the mesh is pinged this often while it processes requests, and has as long to respond.
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+/// The streams that are opened before the endpoint has named its limit. Source: RFC 9113, section 6.5.2.
+const INITIAL_STREAMS_MAX: usize = 100;
+/// After this many requests were cancelled before their response, a connection gets no more. Servers take many
+/// cancellations for an attack, Envoy from 250 on, and would close the connection under all its streams.
+const CANCELLED_MAX: u32 = 200;
+
+/// Opens streams. The connection closes when this and all its streams are gone.
+pub(super) struct Client {
+    sender: SendRequest<Bytes>,
+    meter: FrameMeter,
+    /// The requests that use the connection.
+    pub(super) streams: Arc<AtomicU32>,
+    /// Requests that have got no response, so far or at all.
+    unanswered: AtomicU32,
+}
+
+/// The part of a request's body that was not sent before the response began.
+pub(crate) struct H2Upload {
+    outgoing: Outgoing,
+    body: RequestBody,
+}
+
+impl Client {
+    /// Returns the client, and the future that runs its connection.
+    pub(super) async fn handshake(
+        io: Io,
+        settings: &ConnectionSettings,
+    ) -> Result<(Self, impl Future<Output = Result<(), h2::Error>> + Send + use<>), h2::Error> {
+        let meter = FrameMeter::of_endpoint();
+        let (sender, mut connection) = builder(settings).handshake(meter.wrap(io)).await?;
+        let client = Self { sender, meter: meter.clone(), streams: Arc::default(), unanswered: AtomicU32::new(0) };
+        let streams = client.streams.clone();
+        let pings_while_idle = settings.h2_pings.is_some();
+        // Its streams must not wait for a dead host. Applications may reject pings, the mesh's proxies do not.
+        let is_of_mesh = matches!(settings.transport, Transport::Tls(_));
+        let times = settings.h2_pings.or(is_of_mesh.then_some((PING_INTERVAL, PING_INTERVAL)));
+        let run = async move {
+            let is_wanted = || pings_while_idle || streams.load(Relaxed) > 0;
+            let is_dead =
+                OptionFuture::from(times.map(|times| meter.keep_alive(connection.ping_pong(), times, is_wanted)));
+            let closed = poll_fn(|cx| {
+                meter.begin_turn();
+                Pin::new(&mut connection).poll(cx)
+            });
+            tokio::select! {
+                biased;
+                closed = closed => closed,
+                Some(()) = is_dead => Err(h2::Reason::CONNECT_ERROR.into()),
+            }
+        };
+        Ok((client, run))
+    }
+
+    /// Whether the connection takes another request.
+    pub(super) fn is_reusable(&self) -> bool {
+        let cancelled = self.unanswered.load(Relaxed).saturating_sub(self.streams.load(Relaxed));
+        cancelled < CANCELLED_MAX && self.open_sender().is_some()
+    }
+
+    /// A sender without a waiting stream of its own is ready, unless the connection is closing.
+    fn open_sender(&self) -> Option<SendRequest<Bytes>> {
+        let mut sender = self.sender.clone();
+        matches!(sender.poll_ready(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(()))).then_some(sender)
+    }
+
+    /// Sends a request and waits for the response's head.
+    pub(super) async fn exchange(
+        &self,
+        mut request: Request<RequestBody>,
+    ) -> Result<(response::Parts, UpstreamBody), SendFailure> {
+        let Some(mut sender) = self.open_sender() else { return Err(SendFailure::Unsent(request)) };
+        let upgrade = ExtendedConnect::begin(&mut request);
+        let (head, body) = to_h2(request);
+        let has_body = upgrade.is_none() && !body.is_end_stream();
+        let (mut response, stream) = sender.send_request(head, upgrade.is_none() && !has_body).map_err(failure)?;
+        let (mut upload, tunnel) = if has_body {
+            (Some(Box::new(H2Upload { outgoing: Outgoing::new(stream), body })), None)
+        } else {
+            (None, upgrade.map(|upgrade| (upgrade, stream)))
+        };
+        self.unanswered.fetch_add(1, Relaxed);
+        let response = poll_fn(|cx| {
+            H2Upload::progress(&mut upload, cx).map_err(SendFailure::Reset)?;
+            Pin::new(&mut response).poll(cx).map_err(failure)
+        });
+        let (mut head, stream) = response.await?.into_parts();
+        self.unanswered.fetch_sub(1, Relaxed);
+        let incoming = Incoming::new(stream, &head.headers, &self.meter);
+        let Some((upgrade, stream)) = tunnel.filter(|_| head.status == StatusCode::OK) else {
+            return Ok((head, UpstreamBody::H2(incoming, upload)));
+        };
+        upgrade.accepted(&mut head);
+        Ok((head, UpstreamBody::Tunnel(Box::new(TunnelStream::new(incoming, stream)))))
+    }
+}
+
+impl H2Upload {
+    /// Sends what it can, and removes an upload that is over. An endpoint that reads no more is not an error, because it
+    /// may still respond.
+    pub(crate) fn progress(upload: &mut Option<Box<Self>>, cx: &mut Context<'_>) -> Result<(), BodyError> {
+        let Some(Self { outgoing, body }) = upload.as_deref_mut() else { return Ok(()) };
+        let Poll::Ready(sent) = outgoing.poll_send(cx, body) else { return Ok(()) };
+        let result = match sent {
+            Ok(()) | Err(Interrupted::Stream) => Ok(()),
+            Err(Interrupted::Body(error)) => {
+                outgoing.stream.send_reset(h2::Reason::CANCEL);
+                Err(error)
+            }
+        };
+        *upload = None;
+        result
+    }
+}
+
+/// Slow clients must not make the proxy hold more than the windows, nor stop the other streams of the connection.
+fn builder(settings: &ConnectionSettings) -> Builder {
+    let mut builder = Builder::new();
+    builder
+        .enable_push(false)
+        .initial_max_send_streams(INITIAL_STREAMS_MAX)
+        .initial_window_size(settings.h2_window_bytes)
+        .initial_connection_window_size(settings.h2_connection_window_bytes)
+        .max_send_buffer_size(settings.h2_window_bytes as usize)
+        .max_header_list_size(64 << 10)
+        // Frames that were under way when a client cancelled would count for both limits.
+        .max_local_error_reset_streams(None)
+        .data_frame_budget(usize::MAX);
+    builder
+}
+
+fn failure(error: h2::Error) -> SendFailure {
+    let untouched = error.reason() == Some(h2::Reason::REFUSED_STREAM);
+    if untouched { SendFailure::Refused } else { SendFailure::Reset(error.into()) }
+}
+
+/// Converts to the HTTP/2 form, which has the host in the URI.
+fn to_h2(request: Request<RequestBody>) -> (Request<()>, RequestBody) {
+    let (mut head, body) = request.into_parts();
+    head.version = Version::HTTP_2;
+    strip_connection_headers(&mut head.headers);
+    let usually_has_body = matches!(head.method, Method::POST | Method::PUT | Method::PATCH);
+    if head.method == Method::CONNECT {
+        head.headers.remove(CONTENT_LENGTH);
+    } else if let Some(length) = body.size_hint().exact().filter(|length| *length > 0 || usually_has_body) {
+        head.headers.entry(CONTENT_LENGTH).or_insert_with(|| length.into());
+    }
+    if let Some(authority) = head.headers.remove(HOST).and_then(|host| host.as_bytes().try_into().ok()) {
+        let mut parts = std::mem::take(&mut head.uri).into_parts();
+        (parts.scheme, parts.authority) = (Some(Scheme::HTTP), Some(authority));
+        head.uri = Uri::from_parts(parts).unwrap_or_default();
+    }
+    (Request::from_parts(head, ()), body)
+}
