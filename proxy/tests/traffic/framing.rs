@@ -164,6 +164,8 @@ const REQUESTS: &[(&str, &str, Result<&str, u16>)] = &[
     ("POST /", "transfer-encoding: chunked\r\n\r\n4\r\nbody\n0\r\n\r\n", Err(400)),
     ("POST /", "transfer-encoding: chunked\r\n\r\n4\nbody\r\n0\r\n\r\n", Err(400)),
     ("POST /", "transfer-encoding: chunked\r\n\r\nx\r\n", Err(400)),
+    ("POST /", "transfer-encoding: chunked\r\n\r\n0\r\nx: 1\n\r\n", Err(400)),
+    ("POST /", "transfer-encoding: chunked\r\n\r\n0\r\nx y: 1\r\n\r\n\r\n", Err(400)),
     ("GET /", "x: 1\ny: 2\r\n\r\n", Err(400)),
     ("GET /", "x y: 1\r\n\r\n", Err(400)),
 ];

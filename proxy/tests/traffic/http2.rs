@@ -3,14 +3,15 @@
 //! `h2` often sends `PROTOCOL_ERROR` in place of a more specific code, which section 5.4 allows.
 
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
 };
 
-use crate::{app::local, resources::route_to, routing::Fixture};
+use crate::{app::local, protected::PATIENCE, resources::route_to, routing::Fixture};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
+const PRIORITY: u8 = 2;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
@@ -23,13 +24,14 @@ const FLOW_CONTROL_ERROR: u8 = 3;
 const STREAM_CLOSED: u8 = 5;
 const FRAME_SIZE_ERROR: u8 = 6;
 const COMPRESSION_ERROR: u8 = 9;
+const ENHANCE_YOUR_CALM: u8 = 11;
 
 /// GET, http, /, and the authority `a`.
 const GET: &[u8] = &[0x82, 0x86, 0x84, 0x41, 1, b'a'];
 
-fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
-    [&length[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
+    [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
 /// A request's head with one more header.
@@ -43,6 +45,10 @@ async fn error_of(port: u16, frames: &[Vec<u8>]) -> Option<(u8, u8)> {
     let mut stream = TcpStream::connect(local(port)).await.unwrap();
     let preface = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(SETTINGS, 0, 0, &[])[..]].concat();
     stream.write_all(&[preface, frames.concat()].concat()).await.unwrap();
+    next_error(&mut stream).await
+}
+
+async fn next_error(stream: &mut (impl AsyncRead + Unpin)) -> Option<(u8, u8)> {
     loop {
         let mut head = [0; 9];
         stream.read_exact(&mut head).await.ok()?;
@@ -91,5 +97,43 @@ async fn a_broken_rule_ends_the_stream_or_the_connection() {
         }
     }
     assert_eq!(wrong, []);
+    fixture.proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flood_of_control_frames_ends_the_connection() {
+    type Flood = fn(u32) -> Vec<u8>;
+    let fixture = Fixture::start(vec![route_to("a")]).await;
+    let floods: [(&str, Flood); 8] = [
+        ("settings", |_| frame(SETTINGS, 0, 0, &[])),
+        ("pings", |_| frame(PING, 0, 0, &[0; 8])),
+        ("priorities", |id| frame(PRIORITY, 0, id, &[0; 5])),
+        ("window updates", |_| frame(WINDOW_UPDATE, 0, 0, &[0, 0, 0, 1])),
+        ("unknown frames", |_| frame(99, 0, 0, &[])),
+        ("empty data", |id| if id == 1 { frame(HEADERS, 4, 1, GET) } else { frame(DATA, 0, 1, &[]) }),
+        ("rapid reset", |id| [frame(HEADERS, 5, id, GET), frame(RST_STREAM, 0, id, &[0, 0, 0, 8])].concat()),
+        ("provoked resets", |id| frame(HEADERS, 5, id, &[0x82, 0x86, 0x41, 1, b'a'])),
+    ];
+    for (what, flood) in floods {
+        let (reader, mut writer) = TcpStream::connect(local(fixture.port)).await.unwrap().into_split();
+        let flooding = tokio::spawn(async move {
+            let mut bytes = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(SETTINGS, 0, 0, &[])[..]].concat();
+            let mut ids = (1..u32::MAX).step_by(2);
+            while writer.write_all(&bytes).await.is_ok() {
+                bytes = ids.by_ref().take(2_000).flat_map(flood).collect();
+            }
+        });
+        let mut reader = tokio::io::BufReader::new(reader);
+        let goaway = async {
+            loop {
+                match next_error(&mut reader).await {
+                    Some((RST_STREAM, _)) => {}
+                    other => return other,
+                }
+            }
+        };
+        assert_eq!(tokio::time::timeout(PATIENCE, goaway).await, Ok(Some((GOAWAY, ENHANCE_YOUR_CALM))), "{what}");
+        flooding.abort();
+    }
     fixture.proxy.stop().await;
 }

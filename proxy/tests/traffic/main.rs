@@ -4,9 +4,11 @@
 
 extern crate meshstore_proxy as proxy;
 
+mod access;
 mod app;
 mod balancing;
 mod configuration;
+mod detection;
 mod framing;
 mod full_ports;
 mod http2;
@@ -17,10 +19,12 @@ mod name_server;
 mod names;
 mod observer;
 mod pools;
+mod protected;
 mod requests;
 mod resources;
 mod routing;
 mod secrets;
+mod sharing;
 mod streams;
 mod supervision;
 mod telemetry;

@@ -131,7 +131,8 @@ impl State {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.not_before = (SystemTime::now() - Duration::from_secs(1)).into();
-        params.not_after = (SystemTime::now() + self.lifetime).into();
+        let lifetime = if id == SERVER { Duration::from_hours(1) } else { self.lifetime };
+        params.not_after = (SystemTime::now() + lifetime).into();
         params
     }
 

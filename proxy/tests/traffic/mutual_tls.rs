@@ -1,9 +1,11 @@
 //! Mutual TLS between two proxies.
 
+use std::time::Duration;
+
 use tempfile::{TempDir, tempdir};
 
 use crate::{
-    app::{App, free_port, get, local},
+    app::{App, free_port, get, local, send},
     mesh::{Mesh, Proxy, eventually},
     resources::{
         Mode, assignment, cluster, h2_cluster, http_listener, inbound_listener, manager, mesh_assignment, mesh_cluster,
@@ -25,7 +27,10 @@ struct Pair {
 
 /// A client's proxy, and the proxy of an application that accepts clients in `mode`.
 async fn pair(mode: Mode, peers: &[&str], h2: bool) -> Pair {
-    let mesh = Mesh::start();
+    pair_in(Mesh::start(), mode, peers, h2).await
+}
+
+async fn pair_in(mesh: Mesh, mode: Mode, peers: &[&str], h2: bool) -> Pair {
     let dir = tempdir().unwrap();
     let app = App::echo("app").await;
     let outbound = free_port();
@@ -125,4 +130,18 @@ async fn a_stricter_policy_closes_plain_text_connections() {
     eventually("plain text is refused", async || get(local(pair.inbound), "/", &[]).await.is_err()).await;
     eventually("mTLS goes on", async || get(local(pair.outbound), "/", &[]).await.unwrap().status == 200).await;
     pair.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_request_fails_while_certificates_expire() {
+    let call_through_three_renewals = async |h2| {
+        let pair = pair_in(Mesh::with_lifetime(Duration::from_secs(12)), Mode::Strict, &[SERVER], h2).await;
+        while *pair.mesh.state.issued.borrow() < 8 {
+            let reply = send(local(pair.outbound), http::Method::POST, "/", &[], "order".into()).await.unwrap();
+            assert_eq!(reply.status, 200, "{reply:?}");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        pair.stop().await;
+    };
+    tokio::join!(call_through_three_renewals(false), call_through_three_renewals(true));
 }

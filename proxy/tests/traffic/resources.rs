@@ -245,7 +245,7 @@ pub(crate) fn manager(routes: &str) -> HttpConnectionManager {
     }
 }
 
-fn network(name: &str, config: Any) -> Filter {
+pub(crate) fn network(name: &str, config: Any) -> Filter {
     Filter { name: name.to_owned(), config_type: Some(filter::ConfigType::TypedConfig(config)) }
 }
 
@@ -281,10 +281,17 @@ pub(crate) fn tcp_listener(name: &str, port: u16, clusters: &[(&str, u32)]) -> L
 }
 
 /// An HTTP listener that shows clients the certificate of a secret.
-pub(crate) fn https_listener(name: &str, port: u16, routes: &str, secret: &str) -> Listener {
-    let certificate = SdsSecretConfig { name: secret.to_owned(), sds_config: ads() };
-    let common = CommonTlsContext { tls_certificate_sds_secret_configs: vec![certificate], ..Default::default() };
-    let context = DownstreamTlsContext { common_tls_context: Some(common), ..Default::default() };
+/// `client_cas`: the secret that validates the certificates of clients.
+pub(crate) fn https_listener(name: &str, port: u16, routes: &str, secret: &str, client_cas: Option<&str>) -> Listener {
+    let by_ads = |name: &str| SdsSecretConfig { name: name.to_owned(), sds_config: ads() };
+    let common = CommonTlsContext {
+        tls_certificate_sds_secret_configs: vec![by_ads(secret)],
+        validation_context_type: client_cas.map(by_ads).map(ValidationContextType::ValidationContextSdsSecretConfig),
+        ..Default::default()
+    };
+    let require_client_certificate = client_cas.and(truth());
+    let context =
+        DownstreamTlsContext { common_tls_context: Some(common), require_client_certificate, ..Default::default() };
     let chain = FilterChain {
         filters: vec![network("http", any(&manager(routes)))],
         transport_socket: Some(transport("envoy.transport_sockets.tls", any(&context))),
@@ -319,12 +326,19 @@ pub(crate) enum Mode {
 
 /// An inbound listener in front of an application.
 pub(crate) fn inbound_listener(name: &str, port: u16, routes: &str, mode: Mode) -> Listener {
-    let manager = HttpConnectionManager {
+    inbound_with(name, port, vec![network("http", any(&inbound_manager(routes)))], mode)
+}
+
+pub(crate) fn inbound_manager(routes: &str) -> HttpConnectionManager {
+    HttpConnectionManager {
         forward_client_cert_details: ForwardClientCertDetails::SanitizeSet.into(),
         set_current_client_cert_details: Some(SetCurrentClientCertDetails { uri: true, ..Default::default() }),
         ..manager(routes)
-    };
-    let filters = vec![network("http", any(&manager))];
+    }
+}
+
+/// An inbound listener whose chains have these filters.
+pub(crate) fn inbound_with(name: &str, port: u16, filters: Vec<Filter>, mode: Mode) -> Listener {
     let context = DownstreamTlsContext {
         common_tls_context: Some(tls_context(vec![], &["h2", "http/1.1"])),
         require_client_certificate: truth(),

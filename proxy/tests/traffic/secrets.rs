@@ -1,16 +1,27 @@
 //! Certificates that the server sends.
 
+use std::sync::Arc;
+
 use http::Request;
 use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
+use proto::envoy::extensions::transport_sockets::tls::v3::Secret;
 use rcgen::{CertifiedKey, KeyPair, generate_simple_self_signed};
-use tokio::net::TcpStream;
-use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerName};
+use tokio::{io::AsyncWriteExt, net::TcpStream};
+use tokio_rustls::{
+    TlsConnector,
+    client::TlsStream,
+    rustls::{
+        ClientConfig, RootCertStore,
+        pki_types::{PrivateKeyDer, ServerName},
+    },
+};
 
 use crate::{
     app::{free_port, local, read},
     mesh::eventually,
-    resources::{https_listener, route_to, secret},
+    protected::{ends, receive},
+    resources::{https_listener, roots, route_to, secret},
     routing::Fixture,
 };
 
@@ -41,7 +52,7 @@ async fn a_listener_shows_the_current_certificate_of_its_secret() {
         fixture.mesh.state.put("shop", &secret);
     };
     put(&first);
-    fixture.mesh.state.put("https", &https_listener("https", port, "routes", "shop"));
+    fixture.mesh.state.put("https", &https_listener("https", port, "routes", "shop", None));
     eventually("the first certificate is shown", async || shows(port, &first).await).await;
 
     let stream = TokioIo::new(connect(port).await.unwrap());
@@ -57,5 +68,41 @@ async fn a_listener_shows_the_current_certificate_of_its_secret() {
     // The connection that was made with the first certificate stays.
     assert_eq!(status().await, 200);
     driver.abort();
+    fixture.proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_whose_ca_is_removed_loses_its_connection() {
+    let fixture = Fixture::start(vec![route_to("a")]).await;
+    let state = &fixture.mesh.state;
+    let port = free_port();
+    let server = certificate();
+    let [kept, removed] = [certificate(), certificate()];
+    let trust = |pem: &str| state.put("clients", &Secret { name: "clients".to_owned(), ..roots(pem) });
+    trust(&(kept.cert.pem() + &removed.cert.pem()));
+    state.put("shop", &secret("shop", &server.cert.pem(), &server.signing_key.serialize_pem()));
+    state.put("https", &https_listener("https", port, "routes", "shop", Some("clients")));
+    eventually("the listener serves", async || shows(port, &server).await).await;
+    let request = b"GET / HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\nping";
+    let open = async |client: &CertifiedKey<KeyPair>| {
+        let mut roots = RootCertStore::empty();
+        roots.add(server.cert.der().clone()).unwrap();
+        let key = PrivateKeyDer::try_from(client.signing_key.serialize_der()).unwrap();
+        let builder =
+            ClientConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions().unwrap();
+        let config = builder.with_root_certificates(roots).with_client_auth_cert(vec![client.cert.der().clone()], key);
+        let tcp = TcpStream::connect(local(port)).await.unwrap();
+        let connector = TlsConnector::from(Arc::new(config.unwrap()));
+        let mut stream = connector.connect("shop.example".try_into().unwrap(), tcp).await.unwrap();
+        stream.write_all(request).await.unwrap();
+        receive(&mut stream, "ping").await.unwrap();
+        stream
+    };
+    let mut of_kept = open(&kept).await;
+    let mut of_removed = open(&removed).await;
+    trust(&kept.cert.pem());
+    ends(&mut of_removed).await;
+    of_kept.write_all(request).await.unwrap();
+    receive(&mut of_kept, "ping").await.unwrap();
     fixture.proxy.stop().await;
 }
