@@ -14,6 +14,7 @@ mod connection_table;
 mod connector;
 mod first_to_connect;
 mod free_ports;
+pub mod http2;
 mod http_client;
 mod http_server;
 mod incoming;

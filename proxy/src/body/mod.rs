@@ -26,6 +26,7 @@ use std::{
 use bytes::Bytes;
 use http::StatusCode;
 use http_body::{Body, Frame, SizeHint};
+use net::http2::Incoming;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use self::{
@@ -33,7 +34,7 @@ use self::{
     client_stream::ClientStream,
     tee::{CopiedBody, Tee},
 };
-use crate::{http1::Malformed, http2::Incoming};
+use crate::http1::Malformed;
 
 pub(crate) use self::{
     client_stream::SharedWire,

@@ -24,6 +24,7 @@ use http::{
 };
 use http_body::Body;
 use http_body_util::BodyExt;
+use net::http2::{FrameMeter, Incoming, Interrupted, Outgoing, TunnelStream, strip_connection_headers};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     task::JoinSet,
@@ -41,12 +42,14 @@ use super::{
 use crate::{
     body::{ClientBody, RequestBody},
     http1::{Wire, date},
-    http2::{FrameMeter, Incoming, Interrupted, Outgoing, TunnelStream, strip_connection_headers},
     io::ByteStream,
 };
 
 /// How often a silent client is pinged, and how long it has to respond.
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_mins(1), Duration::from_secs(20));
+/// Streams that the proxy has reset and remembers for a second. Trailers that are under way on a forgotten one would close
+/// the connection.
+const RESET_STREAMS_MAX: usize = 10_000;
 /// How long a client may send after the last frame of the connection.
 const LINGER: Duration = Duration::from_secs(1);
 /// A body of at most one frame follows its head at once.
@@ -200,6 +203,7 @@ fn builder(connection: &HttpConnection) -> Builder {
         // A connection may carry the requests of many clients, which must not wait for each other's uploads.
         .initial_connection_window_size(limits.connection_window(limits.h2_streams_max))
         .max_send_buffer_size(limits.h2_window_bytes as usize)
+        .max_concurrent_reset_streams(RESET_STREAMS_MAX)
         // Ordinary clients reach these three limits, which close the connection. The `FrameMeter` replaces them.
         .max_pending_accept_reset_streams(usize::MAX)
         .max_local_error_reset_streams(None)

@@ -7,12 +7,12 @@ use std::{
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use net::http2::Incoming;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::{grpc_web::ResponseEncoder, reply::Failure, report::Report, tunnel::Tunnel};
 use crate::{
     body::BodyError,
-    http2::Incoming,
     io::ByteStream,
     upstream::{H2Upload, PooledConnection, UpstreamBody},
 };

@@ -24,12 +24,12 @@ use http::{
     uri::Scheme,
 };
 use http_body::Body;
+use net::http2::{FrameMeter, Incoming, Interrupted, Outgoing, TunnelStream, strip_connection_headers};
 use xds::Transport;
 
 use super::{SendFailure, UpstreamBody, endpoint::ConnectionSettings};
 use crate::{
     body::{BodyError, RequestBody},
-    http2::{FrameMeter, Incoming, Interrupted, Outgoing, TunnelStream, strip_connection_headers},
     io::Io,
     websocket::ExtendedConnect,
 };

@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use http::{Method, Request, Response, StatusCode, Version, response};
+use net::http2::Incoming;
 use xds::Protocol;
 
 use super::{
@@ -15,7 +16,6 @@ use super::{
 use crate::{
     body::{BodyError, RequestBody},
     http1::Malformed,
-    http2::Incoming,
     io::ByteStream,
     telemetry::PeerLabelsId,
 };

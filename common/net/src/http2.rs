@@ -1,7 +1,7 @@
-//! HTTP/2 streams on top of `h2`, towards clients and endpoints.
+//! HTTP/2 streams on top of `h2`, for the proxy's connections to clients and endpoints.
 //!
 //! Owns: the bodies of streams, their flow control, and the count of each connection's frames.
-//! In:   the streams of `h2`, from `http` for clients and from `upstream` for endpoints.
+//! In:   the streams of `h2`.
 //! Out:  bodies, and byte streams for tunnels.
 //!
 //! - A stream that is not read holds at most its flow control window, however small its frames are. It never ends or stalls
@@ -18,7 +18,7 @@ use http::{
     header::{CONNECTION, TE, TRANSFER_ENCODING, UPGRADE},
 };
 
-pub(crate) use self::{
+pub use self::{
     incoming::Incoming,
     meter::FrameMeter,
     outgoing::{Interrupted, Outgoing},
@@ -26,7 +26,7 @@ pub(crate) use self::{
 };
 
 /// Removes the headers that HTTP/2 forbids (RFC 9113, section 8.2.2). A route may have added them.
-pub(crate) fn strip_connection_headers(headers: &mut HeaderMap) {
+pub fn strip_connection_headers(headers: &mut HeaderMap) {
     for name in [CONNECTION, TRANSFER_ENCODING, UPGRADE] {
         headers.remove(name);
     }

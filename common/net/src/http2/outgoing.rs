@@ -10,14 +10,15 @@ use h2::{Reason, SendStream};
 use http_body::{Body, Frame};
 
 /// The sending half of a stream.
-pub(crate) struct Outgoing {
-    pub(crate) stream: SendStream<Bytes>,
+pub struct Outgoing {
+    /// For a reset, or for trailers that end the body early.
+    pub stream: SendStream<Bytes>,
     /// A part that waits for window, and whether it is the last.
     waiting: Option<(Bytes, bool)>,
 }
 
 /// Why a body was not sent to its end.
-pub(crate) enum Interrupted<E> {
+pub enum Interrupted<E> {
     /// The peer has reset the stream, or the connection has failed.
     Stream,
     /// The body has failed. The caller resets the stream.
@@ -31,12 +32,13 @@ impl<E> From<h2::Error> for Interrupted<E> {
 }
 
 impl Outgoing {
-    pub(crate) fn new(stream: SendStream<Bytes>) -> Self {
+    /// For a stream whose head was sent.
+    pub fn new(stream: SendStream<Bytes>) -> Self {
         Self { stream, waiting: None }
     }
 
     /// Sends `body` until it has ended.
-    pub(crate) fn poll_send<B: Body<Data = Bytes> + Unpin>(
+    pub fn poll_send<B: Body<Data = Bytes> + Unpin>(
         &mut self,
         cx: &mut Context<'_>,
         body: &mut B,

@@ -21,7 +21,6 @@ use tokio::{
 };
 
 use super::incoming::Received;
-use crate::io::ByteStream;
 
 const PREFACE_BYTES: usize = 24;
 const FRAME_HEAD_BYTES: usize = 9;
@@ -42,7 +41,7 @@ const TOKENS_PER_DATA_FRAME: f64 = 20.0;
 
 /// The counters of one connection. Clones share them.
 #[derive(Clone)]
-pub(crate) struct FrameMeter(Arc<Mutex<Counters>>);
+pub struct FrameMeter(Arc<Mutex<Counters>>);
 
 struct Counters {
     received: FrameScanner,
@@ -58,11 +57,12 @@ struct Counters {
 
 impl FrameMeter {
     /// For a client that may send `control_frames_max` control frames a second without useful work.
-    pub(crate) fn of_client(control_frames_max: u32) -> Self {
+    pub fn of_client(control_frames_max: u32) -> Self {
         Self::new(PREFACE_BYTES, Some(control_frames_max.into()))
     }
 
-    pub(crate) fn of_endpoint() -> Self {
+    /// For an endpoint, whose control frames have no limit.
+    pub fn of_endpoint() -> Self {
         Self::new(0, None)
     }
 
@@ -80,12 +80,12 @@ impl FrameMeter {
     }
 
     /// The byte stream for `h2`.
-    pub(crate) fn wrap<T: ByteStream>(&self, io: T) -> impl ByteStream + use<T> {
+    pub fn wrap<T: AsyncRead + AsyncWrite + Unpin>(&self, io: T) -> impl AsyncRead + AsyncWrite + Unpin + use<T> {
         Metered { io, meter: self.clone() }
     }
 
     /// Call it whenever the connection's task is about to poll `h2`.
-    pub(crate) fn begin_turn(&self) {
+    pub fn begin_turn(&self) {
         let mut counters = self.0.lock();
         counters.turn_frames = 0;
         if counters.small_frames >= SMALL_FRAMES_MAX {
@@ -104,17 +104,17 @@ impl FrameMeter {
     }
 
     /// Counts a request that the proxy serves.
-    pub(crate) fn stream_started(&self) {
+    pub fn stream_started(&self) {
         self.0.lock().tokens += TOKENS_PER_STREAM;
     }
 
     /// Whether the client has sent too many control frames.
-    pub(crate) fn is_flooded(&self) -> bool {
+    pub fn is_flooded(&self) -> bool {
         self.0.lock().tokens < 0.0
     }
 
     /// Pings a peer that has been silent for `interval`, if `is_wanted`. Returns when it does not respond within `limit`.
-    pub(crate) async fn keep_alive(
+    pub async fn keep_alive(
         &self,
         pings: Option<PingPong>,
         (interval, limit): (Duration, Duration),
@@ -196,7 +196,7 @@ struct Metered<T> {
     meter: FrameMeter,
 }
 
-impl<T: ByteStream> AsyncRead for Metered<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for Metered<T> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let mut counters = this.meter.0.lock();
@@ -211,7 +211,7 @@ impl<T: ByteStream> AsyncRead for Metered<T> {
     }
 }
 
-impl<T: ByteStream> AsyncWrite for Metered<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for Metered<T> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.io).poll_write(cx, bytes))?;
         self.meter.0.lock().count_sent(&[IoSlice::new(bytes)], written);

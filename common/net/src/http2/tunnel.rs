@@ -14,14 +14,15 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::{Incoming, outgoing::poll_window};
 
 /// Both halves of a stream. A reset is an error, and dropping it before its end resets it.
-pub(crate) struct TunnelStream {
+pub struct TunnelStream {
     incoming: Incoming,
     unread: Bytes,
     outgoing: SendStream<Bytes>,
 }
 
 impl TunnelStream {
-    pub(crate) fn new(incoming: Incoming, outgoing: SendStream<Bytes>) -> Self {
+    /// For a stream whose response has status 200.
+    pub fn new(incoming: Incoming, outgoing: SendStream<Bytes>) -> Self {
         Self { incoming, unread: Bytes::new(), outgoing }
     }
 }

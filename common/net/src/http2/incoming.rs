@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::FrameMeter;
 
 /// A body that arrives. The peer gets flow control window for what was taken from it.
-pub(crate) struct Incoming {
+pub struct Incoming {
     /// `None` if the stream has ended with its head.
     received: Option<Arc<Mutex<Received>>>,
     /// The bytes that are left, if the head has a length.
@@ -32,7 +32,7 @@ pub(super) struct Received {
 
 impl Incoming {
     /// The body after a head with these headers.
-    pub(crate) fn new(stream: RecvStream, headers: &HeaderMap, meter: &FrameMeter) -> Self {
+    pub fn new(stream: RecvStream, headers: &HeaderMap, meter: &FrameMeter) -> Self {
         if stream.is_end_stream() {
             return Self { received: None, left: Some(0) };
         }
