@@ -14,6 +14,7 @@ mod connection_table;
 mod connector;
 mod first_to_connect;
 mod free_ports;
+pub mod http2;
 mod http_client;
 mod http_server;
 mod incoming;
@@ -31,7 +32,7 @@ pub use http_client::{HttpClient, HttpError, read_body};
 pub use http_server::{BodyKind, ConnectionBudget, Http2Config, HttpServer, RequestBody, RequestLimits, Router};
 pub use incoming::{Incoming, Limits, Security};
 pub use listen_error::listen_error;
-pub use revocable::Revocable;
+pub use revocable::{Revocable, expiry};
 pub use stream::Connection;
 
 #[cfg(test)]
