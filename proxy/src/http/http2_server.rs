@@ -50,6 +50,9 @@ const KEEP_ALIVE: (Duration, Duration) = (Duration::from_mins(1), Duration::from
 /// Streams that the proxy has reset and remembers for a second. Trailers that are under way on a forgotten one would close
 /// the connection.
 const RESET_STREAMS_MAX: usize = 10_000;
+/// Stream errors that a client may cause on one connection. Each queues an `RST_STREAM`, which takes memory until the client
+/// reads it. The `FrameMeter` does not bound them: a DATA frame on a closed stream causes one and takes no token.
+const STREAM_ERRORS_MAX: usize = 10_000;
 /// How long a client may send after the last frame of the connection.
 const LINGER: Duration = Duration::from_secs(1);
 /// A body of at most one frame follows its head at once.
@@ -204,9 +207,9 @@ fn builder(connection: &HttpConnection) -> Builder {
         .initial_connection_window_size(limits.connection_window(limits.h2_streams_max))
         .max_send_buffer_size(limits.h2_window_bytes as usize)
         .max_concurrent_reset_streams(RESET_STREAMS_MAX)
-        // Ordinary clients reach these three limits, which close the connection. The `FrameMeter` replaces them.
+        .max_local_error_reset_streams(Some(STREAM_ERRORS_MAX))
+        // Ordinary clients reach these two limits, which close the connection. The `FrameMeter` replaces them.
         .max_pending_accept_reset_streams(usize::MAX)
-        .max_local_error_reset_streams(None)
         .data_frame_budget(usize::MAX);
     if connection.config.upgrades.websocket {
         builder.enable_connect_protocol();
