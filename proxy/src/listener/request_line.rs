@@ -114,9 +114,12 @@ fn first_line(start: &[u8]) -> FirstLine {
         return FirstLine::Request;
     }
     let has_space = line.len() > method.len();
+    let may_be_path = is_path || starts_with(b"http://", target) || starts_with(b"https://", target);
     match end {
         Some(_) => FirstLine::Other,
-        None if is_too_long && has_space && (is_path || is_method || target.is_empty()) => FirstLine::Request,
+        // Servers skip any number of blank lines, which could push the request line beyond the limit.
+        None if is_too_long && text.len() < start.len() => FirstLine::Request,
+        None if is_too_long && has_space && (may_be_path || is_method) => FirstLine::Request,
         None if is_too_long => FirstLine::Other,
         None if !has_space && METHODS.iter().any(|known| known.starts_with(method)) => FirstLine::LikelyRequest,
         None if is_path || (has_space && is_method && (target == b"*" || starts_with(b"http:/", target))) => {
@@ -156,6 +159,8 @@ mod tests {
             (&long("", "\n"), Request),
             (&long("PURGE", " "), Request),
             (&long("PURGE /", "a"), Request),
+            (&format!("{}G", "\n".repeat(START_BYTES_MAX - 1)), Request),
+            (&format!("PURGE{}h", " ".repeat(START_BYTES_MAX - 6)), Request),
             ("GE", LikelyRequest),
             ("post ", LikelyRequest),
             ("GET htt", LikelyRequest),
