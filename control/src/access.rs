@@ -6,7 +6,7 @@
 
 use tls::PeerInfo;
 use tonic::Status;
-use types::{HOSTS_NAMESPACE, SYSTEM_NAMESPACE, SpiffeId, UserRole};
+use types::{SYSTEM_NAMESPACE, SpiffeId, UserRole};
 
 use crate::peer::{self, require_user};
 
@@ -48,6 +48,7 @@ const METHODS: &[(&str, &[&str], Callers)] = &[
     ("meshstore.federation.v1.Federation", &["ListPeers"], Users(Viewer)),
     ("meshstore.mesh.v1.Mesh", &["Apply", "Delete"], Users(Editor)),
     ("meshstore.federation.v1.Federation", &["Invite", "Join", "ListLagging", "Verify"], Users(Administrator)),
+    ("meshstore.mesh.v1.Hosts", &["ListHosts", "DrainHost", "RemoveHost"], Users(Administrator)),
     ("meshstore.member.v1.Membership", &["Invite"], Users(Administrator)),
     (
         "meshstore.ca.v1.CertificateAuthority",
@@ -88,8 +89,7 @@ pub fn authorize(path: &str, peer: &PeerInfo) -> Result<(), Status> {
 }
 
 fn require_workload(id: &SpiffeId) -> Result<(), Status> {
-    let is_reserved = |namespace: &str| [SYSTEM_NAMESPACE, HOSTS_NAMESPACE].contains(&namespace);
-    if id.is_administrator() || id.account().is_some_and(|(namespace, _)| !is_reserved(namespace.as_str())) {
+    if id.is_administrator() || (id.account().is_some() && !id.is_reserved()) {
         return Ok(());
     }
     Err(Status::permission_denied(format!("{id} is not a workload, and only their proxies may do this")))

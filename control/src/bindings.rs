@@ -3,7 +3,7 @@
 //! - Labels decide who gets a Service's requests, a gateway's routes and a Secret. So a workload has only those that an
 //!   administrator has bound to it, `app=ITS_ACCOUNT`, and the [free ones](is_free_label).
 //! - A join token binds labels that the workload must have. A `HostGrant` binds labels that it may have.
-//! - A gateway gets Secrets and plain text. So it needs a bound label that is not free, or the east-west gateway's account.
+//! - A gateway gets Secrets and plain text. So it needs a bound label besides `app` and the free ones, or the east-west gateway's account.
 
 use std::collections::BTreeMap;
 
@@ -92,7 +92,10 @@ impl Claim<'_> {
             ));
         }
         let is_gateway = is_router || labels.get(TLS_MODE_LABEL).is_some_and(|mode| mode == GATEWAY_TLS_MODE);
-        if is_gateway && beyond_free.is_empty() && (namespace, account) != (GATEWAY_NAMESPACE, GATEWAY_ACCOUNT) {
+        if is_gateway
+            && beyond_free.keys().all(|key| key == "app")
+            && (namespace, account) != (GATEWAY_NAMESPACE, GATEWAY_ACCOUNT)
+        {
             return Err(format!(
                 "no administrator has made {namespace}/{account} a gateway: give the proxy a label such as --labels \
                  istio=ingressgateway, and {}",

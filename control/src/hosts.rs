@@ -40,7 +40,7 @@ pub struct Hosts {
 #[tonic::async_trait]
 impl hosts_server::Hosts for Hosts {
     async fn list_hosts(&self, request: Request<ListHostsRequest>) -> Result<Response<ListHostsResponse>, Status> {
-        peer::require_admin(&request)?;
+        peer::require_role(&request, types::UserRole::Administrator)?;
         let compiled = self.editor.newest().await.map_err(|error| status(&error))?;
         let certificates = self.ledger.of_hosts().await?;
         let mut hosts = BTreeMap::<&str, JoinedHost>::new();
@@ -64,7 +64,7 @@ impl hosts_server::Hosts for Hosts {
     }
 
     async fn drain_host(&self, request: Request<DrainHostRequest>) -> Result<Response<DrainHostResponse>, Status> {
-        peer::require_admin(&request)?;
+        peer::require_role(&request, types::UserRole::Administrator)?;
         let administrator = peer::caller(&request)?;
         let DrainHostRequest { name, undo } = request.into_inner();
         let mut changes = Vec::new();
@@ -85,7 +85,7 @@ impl hosts_server::Hosts for Hosts {
     }
 
     async fn remove_host(&self, request: Request<RemoveHostRequest>) -> Result<Response<RemoveHostResponse>, Status> {
-        peer::require_admin(&request)?;
+        peer::require_role(&request, types::UserRole::Administrator)?;
         let administrator = peer::caller(&request)?;
         let RemoveHostRequest { name, reason } = request.into_inner();
         let workloads = self.workloads_of(&name).await?;

@@ -13,26 +13,37 @@ use x509_parser::{
 
 /// A certificate chain, leaf first. It is parsed lazily, since most connections never need its fields.
 #[derive(Clone, Debug)]
-pub struct ClientCertificate(Arc<[CertificateDer<'static>]>);
+pub struct ClientCertificate {
+    chain: Arc<[CertificateDer<'static>]>,
+    /// What policies match, if a CA outside the mesh has verified the certificate.
+    pub(crate) principals: Arc<[String]>,
+}
 
 impl ClientCertificate {
     /// `None` if the client has presented none.
     pub fn new(chain: &[CertificateDer<'static>]) -> Option<Self> {
-        (!chain.is_empty()).then(|| Self(chain.into()))
+        (!chain.is_empty()).then(|| Self { chain: chain.into(), principals: Arc::default() })
+    }
+
+    /// Lets policies match the names of this certificate, which a gateway has verified by its own CAs: the URI SANs, else the DNS
+    /// SANs, else the subject, as in Envoy. `is_believed` drops names that those CAs cannot assert.
+    pub fn set_verified(&mut self, is_believed: impl Fn(&str) -> bool) {
+        let names = [self.uris(), self.dns_names(), vec![self.subject()]].into_iter().find(|names| !names.is_empty());
+        self.principals = names.into_iter().flatten().filter(|name| is_believed(name)).collect();
     }
 
     /// The leaf, and the intermediates.
     pub fn chain(&self) -> (&CertificateDer<'static>, &[CertificateDer<'static>]) {
-        (&self.0[0], &self.0[1..])
+        (&self.chain[0], &self.chain[1..])
     }
 
     fn read<T: Default>(&self, part: impl FnOnce(&X509Certificate<'_>) -> T) -> T {
-        X509Certificate::from_der(&self.0[0]).map(|(_, parsed)| part(&parsed)).unwrap_or_default()
+        X509Certificate::from_der(&self.chain[0]).map(|(_, parsed)| part(&parsed)).unwrap_or_default()
     }
 
     /// SHA-256 of the certificate, in hexadecimal digits.
     pub(crate) fn fingerprint(&self) -> String {
-        const_hex::encode(Sha256::digest(&self.0[0]))
+        const_hex::encode(Sha256::digest(&self.chain[0]))
     }
 
     /// SHA-256 of the public key, in Base64.
@@ -77,12 +88,12 @@ impl ClientCertificate {
 
     /// The certificate as URL-encoded PEM.
     pub(crate) fn encoded(&self) -> String {
-        url_encoded_pem(&self.0[0])
+        url_encoded_pem(&self.chain[0])
     }
 
     /// The same for the whole chain.
     pub(crate) fn encoded_chain(&self) -> String {
-        self.0.iter().map(url_encoded_pem).collect()
+        self.chain.iter().map(url_encoded_pem).collect()
     }
 }
 

@@ -51,7 +51,7 @@ pub struct ListenerConfig {
     /// default.
     pub protocol_detection_timeout: Option<Duration>,
     /// After that time a silent connection counts as plaintext. Otherwise it is closed.
-    pub silent_is_plain: bool,
+    pub continue_on_timeout: bool,
     /// Connections begin with a header of the PROXY protocol.
     pub proxy_protocol: bool,
     chains: Vec<Arc<FilterChain>>,
@@ -222,7 +222,7 @@ impl ListenerConfig {
             address: socket_address(wire.address.take())?,
             direction,
             proxy_protocol,
-            silent_is_plain: mem::take(&mut wire.continue_on_listener_filters_timeout),
+            continue_on_timeout: mem::take(&mut wire.continue_on_listener_filters_timeout),
             protocol_detection_timeout: optional_duration(
                 "listener_filters_timeout",
                 wire.listener_filters_timeout.take(),

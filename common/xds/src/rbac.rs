@@ -64,7 +64,7 @@ enum Condition {
     LocalPort(u16),
     /// The SNI.
     ServerName(StringMatcher),
-    /// The peer's SPIFFE ID. Without a matcher, any authenticated peer.
+    /// The peer's SPIFFE ID, or a name in the certificate of a gateway's client. Without a matcher, any authenticated peer.
     Identity(Option<StringMatcher>),
     /// A JWT claim.
     Claim(ClaimMatch),
@@ -307,10 +307,12 @@ impl Condition {
             Self::LocalPort(port) => connection.local_address.port() == *port,
             Self::ServerName(text) => text.matches(connection.server_name.as_deref().unwrap_or_default().as_bytes()),
             Self::Claim(matcher) => matcher.matches(request.and_then(|(request, _)| request.claims)),
-            Self::Identity(text) => connection
-                .peer_identity
-                .as_ref()
-                .is_some_and(|id| text.as_ref().is_none_or(|text| text.matches(id.as_bytes()))),
+            Self::Identity(text) => {
+                let external = connection.certificate.iter().flat_map(|certificate| certificate.principals.iter());
+                let mut principals =
+                    connection.peer_identity.as_deref().into_iter().chain(external.map(String::as_str));
+                principals.any(|name| text.as_ref().is_none_or(|text| text.matches(name.as_bytes())))
+            }
         }
     }
 }

@@ -40,7 +40,7 @@ pub struct RetryPolicy {
     pub(crate) base_interval: Duration,
     pub(crate) max_interval: Duration,
     /// If set, a retry avoids endpoints that have already failed this request.
-    pub avoid_tried: Option<u32>,
+    pub host_selection_attempts: Option<u32>,
     /// If set, a request continues to the next priority after so many attempts.
     pub attempts_per_priority: Option<NonZeroU32>,
 }
@@ -89,7 +89,7 @@ impl RetryPolicy {
             per_try_timeout: optional_duration("per_try_timeout", wire.per_try_timeout.take())?,
             base_interval,
             max_interval: max_interval.unwrap_or(base_interval * MAX_INTERVAL_FACTOR).max(base_interval),
-            avoid_tried: avoid_tried(&mut wire)?,
+            host_selection_attempts: host_selection_attempts(&mut wire)?,
             attempts_per_priority: wire.retry_priority.take().map(attempts_per_priority).transpose()?,
         };
         reject_unread_fields(&wire)?;
@@ -176,7 +176,7 @@ fn attempts_per_priority(wire: RetryPriority) -> Result<NonZeroU32, Invalid> {
     attempts.and_then(NonZeroU32::new).ok_or_else(|| Invalid::bad("update_frequency", "must be positive"))
 }
 
-fn avoid_tried(wire: &mut WireRetry) -> Result<Option<u32>, Invalid> {
+fn host_selection_attempts(wire: &mut WireRetry) -> Result<Option<u32>, Invalid> {
     let attempts = mem::take(&mut wire.host_selection_retry_max_attempts);
     let mut avoid = None;
     for predicate in mem::take(&mut wire.retry_host_predicate) {

@@ -25,9 +25,9 @@ use xds::{
 };
 
 use super::{
-    local_users::{LocalUsers, UserRejected},
     Generation, Refusals,
     detect::{detect, transport_protocol},
+    local_users::{LocalUsers, UserRejected},
     proxy_protocol,
     serve::Watcher,
 };
@@ -153,8 +153,9 @@ impl Accept {
             slot.proved_identity();
         }
         let not_after = identity.as_ref().and_then(|_| tls::not_after(io.peer_certificates()));
-        let downstream =
+        let mut downstream =
             Downstream { destination, ..self.downstream((address, local), &io, identity.as_ref(), server_name) };
+        self.name_verified_client(&chain, &io, &mut downstream.info);
         let drain = self.closed.child_token();
         let mut watcher = Watcher {
             listener: self,
@@ -230,6 +231,18 @@ impl Accept {
             live,
             server_name,
         })
+    }
+
+    /// Lets policies match the client certificate that a gateway has verified. An ID of the mesh's own trust domain counts only
+    /// if the mesh has issued it.
+    fn name_verified_client(&self, chain: &FilterChain, io: &Io, connection: &mut ConnectionInfo) {
+        let Some(xds::DownstreamTls::Edge(edge)) = &chain.tls else { return };
+        let is_verified = edge.clients.as_ref().is_some_and(|rules| !rules.accepts_untrusted);
+        let Some(certificate) = connection.certificate.as_mut().filter(|_| is_verified) else { return };
+        let bundle = self.shared.credentials.bundle();
+        let own = format!("spiffe://{}/", bundle.trust_domain());
+        let is_of_mesh = || bundle.check(io.peer_certificates(), std::time::SystemTime::now()).is_ok();
+        certificate.set_verified(|name| !name.starts_with(&own) || is_of_mesh());
     }
 
     /// `addresses` are those of the peer and of the proxy.

@@ -32,7 +32,7 @@ pub(super) async fn detect(
     limit: Duration,
 ) -> io::Result<InspectedConnection> {
     match timeout(config.protocol_detection_timeout.unwrap_or(limit), transport_protocol(stream)).await {
-        Err(_) if config.silent_is_plain => Ok(InspectedConnection::default()),
+        Err(_) if config.continue_on_timeout => Ok(InspectedConnection::default()),
         Err(elapsed) => Err(elapsed.into()),
         Ok(Ok(TransportProtocol::Raw)) if config.needs_inspection() => {
             let version = peek_until(stream, |start| Poll::Ready(inbound_http_version(start))).await?;

@@ -43,6 +43,7 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("meshstore.member.v1.Membership", "Join", "nwhvea"),
     // The peer port serves these.
     ("meshstore.member.v1.Peers", "Introduce Hash Renew Remaining", ""),
+    ("meshstore.mesh.v1.Hosts", "ListHosts DrainHost RemoveHost", "a"),
     ("meshstore.mesh.v1.Mesh", "Apply Delete", "ea"),
     ("meshstore.mesh.v1.Mesh", "Get Check", "vea"),
     ("meshstore.mesh.v1.Observe", "Report LogRequests", "wa"),

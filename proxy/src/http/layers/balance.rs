@@ -23,7 +23,7 @@ pub(crate) struct Balance;
 impl Handle for Balance {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {
         let cluster = exchange.cluster.clone().map_err(Failure::NoCluster)?;
-        let avoid = exchange.retry.as_ref().is_some_and(|policy| policy.avoid_tried.is_some());
+        let avoid = exchange.retry.as_ref().is_some_and(|policy| policy.host_selection_attempts.is_some());
         let per_priority = exchange.retry.as_ref().and_then(|policy| policy.attempts_per_priority);
         let priorities_tried = per_priority.map_or(0, |attempts| exchange.stats.attempts / attempts) as usize;
         let preference = Preference { hash: exchange.hash, tried: &exchange.tried, priorities_tried };
