@@ -172,7 +172,7 @@ async fn echo_bytes(socket: impl ByteStream) {
     let _ = tokio::io::copy(&mut reader, &mut writer).await;
 }
 
-/// Echoes WebSockets and the bodies of POST requests as they arrive. `/hang` never reads or responds, and `/small` sends small
+/// Echoes tunnels and the bodies of POST requests as they arrive. `/hang` never reads or responds, and `/small` sends small
 /// messages without end. Other requests get their `x-forwarded-client-cert` back.
 pub(crate) async fn streaming_app() -> App {
     App::start(|mut request, _| {
