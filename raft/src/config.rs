@@ -147,7 +147,7 @@ impl Config {
             return Ok(Some(BTreeMap::from([(self.member.0, Node::default())])));
         }
         let fault = if initial_voters.contains_key(&self.member) {
-            initial_voters.values().find_map(Node::fault)
+            initial_voters.values().find_map(Node::invalid_reason)
         } else {
             Some(format!("member {} is missing among the voters of the new cluster", self.member))
         };

@@ -241,7 +241,7 @@ impl Accept {
         let Some(certificate) = connection.certificate.as_mut().filter(|_| is_verified) else { return };
         let bundle = self.shared.credentials.bundle();
         let own = format!("spiffe://{}/", bundle.trust_domain());
-        let is_of_mesh = || bundle.check(io.peer_certificates(), std::time::SystemTime::now()).is_ok();
+        let is_of_mesh = || bundle.check(io.peer_certificates(), SystemTime::now()).is_ok();
         certificate.set_verified(|name| !name.starts_with(&own) || is_of_mesh());
     }
 

@@ -100,7 +100,9 @@ impl EditorScope {
             Spec::Objective(objective) => self.objective(objective, &mut check),
             Spec::HttpRoute(_) | Spec::GrpcRoute(_) | Spec::TlsRoute(_) | Spec::TcpRoute(_) => {
                 let stored = Stored::new(resource.clone(), Revision::FIRST, Revision::FIRST);
-                Route::of(&stored).into_iter().for_each(|route| self.route(route, &mut check));
+                if let Some(route) = Route::of(&stored) {
+                    self.route(route, &mut check);
+                }
             }
             _ => {}
         }
