@@ -4,8 +4,8 @@ use client::{Client, Config, Put};
 use harness::{Server, meshstore};
 
 async fn bootstrap(data: &str, dir: &str) -> (bool, String) {
-    let words = ["cluster", "bootstrap", "--data-dir", data, "--credentials-dir", dir];
-    let output = harness::output(tokio::process::Command::new(meshstore()).args(words)).await;
+    let args = ["cluster", "bootstrap", "--data-dir", data, "--credentials-dir", dir];
+    let output = harness::output(tokio::process::Command::new(meshstore()).args(args)).await;
     (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 

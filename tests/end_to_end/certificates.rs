@@ -8,8 +8,8 @@ use harness::{Mesh, eventually};
 use serde_json::Value;
 use tokio::process::Command;
 
-async fn identity(mesh: &Mesh, words: &[&str]) -> String {
-    mesh.command("identity", words).await.unwrap()
+async fn identity(mesh: &Mesh, args: &[&str]) -> String {
+    mesh.command("identity", args).await.unwrap()
 }
 
 /// Lets a program in another language verify a proof.
@@ -58,8 +58,8 @@ async fn certificates_are_listed_with_their_evidence() {
     let mut mesh = Mesh::start(&["reviews"]).await;
     let tokens = identity(&mesh, &["tokens"]).await;
     assert!(tokens.contains("default/reviews"), "{tokens}");
-    let listed = async |mesh: &Mesh, words: &[&str]| -> Vec<Value> {
-        let text = identity(mesh, &[&["list", "-o", "json"], words].concat()).await;
+    let listed = async |mesh: &Mesh, args: &[&str]| -> Vec<Value> {
+        let text = identity(mesh, &[&["list", "-o", "json"], args].concat()).await;
         serde_json::from_str::<Value>(&text).unwrap()["certificates"].as_array().unwrap().clone()
     };
     mesh.start_pod("reviews", "reviews").await;

@@ -85,27 +85,27 @@ impl Pair {
     #[track_caller]
     fn same(&self, lines: &[&str]) {
         for line in lines {
-            self.compare(Alike::All, &words(line), "");
+            self.compare(Alike::All, &args(line), "");
         }
     }
 
     #[track_caller]
     fn same_code(&self, lines: &[&str]) {
         for line in lines {
-            self.compare(Alike::Code, &words(line), "");
+            self.compare(Alike::Code, &args(line), "");
         }
     }
 
     #[track_caller]
     fn same_with_input(&self, cases: &[(&str, &str)]) {
         for (line, input) in cases {
-            self.compare(Alike::All, &words(line), input);
+            self.compare(Alike::All, &args(line), input);
         }
     }
 }
 
 /// The words of a line. `''` is an empty word.
-fn words(line: &str) -> Vec<&str> {
+fn args(line: &str) -> Vec<&str> {
     line.split_whitespace().map(|word| if word == "''" { "" } else { word }).collect()
 }
 
@@ -423,8 +423,8 @@ async fn watches_print_events_and_run_commands() {
         ("watch --rev 2 --prefix k --hex", 12),
     ];
     for (line, count) in cases {
-        let mut theirs = Running::start(pair.theirs().args(words(line)));
-        let mut ours = Running::start(pair.own().args(words(line)));
+        let mut theirs = Running::start(pair.theirs().args(args(line)));
+        let mut ours = Running::start(pair.own().args(args(line)));
         assert_eq!(theirs.lines(count), ours.lines(count), "{line}");
     }
     let variables = |command: &mut Command| {
@@ -507,15 +507,15 @@ async fn election_observers_see_the_leader() {
 #[tokio::test]
 async fn a_mirror_copies_follows_and_resumes() {
     let pair = Pair::start().await;
-    let source = |words: &[&str]| run(pair.own().args(words), "").out;
+    let source = |args: &[&str]| run(pair.own().args(args), "").out;
     let copy = || run(pair.theirs().args(["get", "--prefix", ""]), "").out;
     for key in ["m/1", "m/2", "other"] {
         source(&["put", key, "v"]);
     }
     let destination = pair.etcd.endpoint();
     let follow = |rev: &str, last: &str| {
-        let words = ["make-mirror", "--prefix", "m/", "--dest-prefix", "c/", "--rev", rev, &destination];
-        let mut mirror = Running::start(pair.own().args(words));
+        let args = ["make-mirror", "--prefix", "m/", "--dest-prefix", "c/", "--rev", rev, &destination];
+        let mut mirror = Running::start(pair.own().args(args));
         while !copy().contains(last) {
             thread::yield_now();
         }

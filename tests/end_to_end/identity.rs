@@ -31,10 +31,10 @@ impl Sidecar {
         let given = |flag: &str| flags.contains(&format!("--{flag}").as_str());
         let own = own.into_iter().filter(|(flag, _)| !given(flag));
         let own = own.flat_map(|(flag, value)| [format!("--{flag}"), value]);
-        let words = ["proxy", "sidecar"].map(str::to_owned).into_iter().chain(own);
-        let words = words.chain(flags.iter().map(|flag| (*flag).to_owned()));
+        let args = ["proxy", "sidecar"].map(str::to_owned).into_iter().chain(own);
+        let args = args.chain(flags.iter().map(|flag| (*flag).to_owned()));
         let dir = PathBuf::from(mesh.path(""));
-        Self { process: Process::start(log, meshstore(), words, &dir), _app: app }
+        Self { process: Process::start(log, meshstore(), args, &dir), _app: app }
     }
 
     /// Waits until its log has this text.

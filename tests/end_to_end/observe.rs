@@ -64,8 +64,8 @@ async fn each_member_reports_for_the_whole_cluster() {
     let credentials = cluster.path("credentials");
     let status = async |cluster: &Cluster, at: usize| {
         let endpoint = cluster.member(at).mesh.to_string();
-        let words = ["mesh", "status", "-o", "json", "--credentials", &credentials, "--mesh-endpoint", &endpoint];
-        serde_json::from_str::<Value>(&cluster.run(&words).await.ok()?).ok()
+        let args = ["mesh", "status", "-o", "json", "--credentials", &credentials, "--mesh-endpoint", &endpoint];
+        serde_json::from_str::<Value>(&cluster.run(&args).await.ok()?).ok()
     };
     // Two gateways; each chooses a member.
     let mut gateways = Vec::new();
@@ -73,7 +73,7 @@ async fn each_member_reports_for_the_whole_cluster() {
         let account = format!("default/{name}");
         let endpoint = cluster.member(0).mesh.to_string();
         let labels = "--labels=istio=ingressgateway";
-        let words = [
+        let args = [
             "cluster",
             "token",
             "create",
@@ -84,15 +84,15 @@ async fn each_member_reports_for_the_whole_cluster() {
             "--mesh-endpoint",
             &endpoint,
         ];
-        std::fs::write(cluster.path(name), cluster.run(&words).await.unwrap()).unwrap();
+        std::fs::write(cluster.path(name), cluster.run(&args).await.unwrap()).unwrap();
         let token = cluster.path(name);
         let state = cluster.path(&format!("{name}-state"));
         let admin = free_port().to_string();
         let roots = format!("{credentials}/ca.crt");
         let flags = ["--server", &endpoint, "--trust-bundle", &roots, "--token-file", &token, "--state-dir", &state];
         let more = ["--name", name, "--service-account", name, "--admin", &admin, labels];
-        let words = ["proxy", "gateway"].iter().chain(&flags).chain(&more);
-        gateways.push(Process::start(name, meshstore(), words, Path::new(&cluster.path(""))));
+        let args = ["proxy", "gateway"].iter().chain(&flags).chain(&more);
+        gateways.push(Process::start(name, meshstore(), args, Path::new(&cluster.path(""))));
     }
     let names = |response: &Value, list: &str, with_problem: bool| {
         let all = response[list].as_array().unwrap().iter();

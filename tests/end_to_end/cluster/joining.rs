@@ -6,11 +6,11 @@ use client::{Get, Put};
 use harness::{Cluster, eventually};
 
 /// etcd's own client, with all members' addresses.
-fn etcdctl(endpoints: &str, words: &[&str]) -> String {
+fn etcdctl(endpoints: &str, args: &[&str]) -> String {
     let mut command = Command::new("etcdctl");
-    command.env("ETCDCTL_API", "3").args(["--endpoints", endpoints]).args(words);
+    command.env("ETCDCTL_API", "3").args(["--endpoints", endpoints]).args(args);
     let output = command.output().expect("etcdctl is installed: scripts/setup.sh test");
-    assert!(output.status.success(), "etcdctl {words:?}: {}", String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "etcdctl {args:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }
 

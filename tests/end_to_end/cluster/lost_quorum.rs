@@ -53,8 +53,8 @@ async fn without_a_quorum_a_member_reports_no_leader_and_ends_watches() {
 async fn a_member_without_its_disk_does_not_create_a_new_cluster() {
     let cluster = Cluster::bootstrap().await;
     let empty = cluster.path("empty");
-    let words = ["server", "--data-dir", &empty, "--initial-cluster-state", "existing"];
-    let refusal = cluster.run(&words).await.unwrap_err();
+    let args = ["server", "--data-dir", &empty, "--initial-cluster-state", "existing"];
+    let refusal = cluster.run(&args).await.unwrap_err();
     assert!(refusal.contains("is empty") && refusal.contains("cluster replace"), "{refusal}");
     assert!(!std::path::Path::new(&empty).join("state").exists());
 }

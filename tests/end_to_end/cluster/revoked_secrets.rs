@@ -13,9 +13,9 @@ async fn join_by_token(cluster: &Cluster, token: &str) -> String {
     let (roots, state) = (cluster.path("credentials/ca.crt"), cluster.path("sidecar"));
     let inbound = format!("http={inbound}:1");
     let admin = admin.to_string();
-    let words = ["proxy", "sidecar", "--server", &mesh, "--trust-bundle", &roots, "--token-file", token];
+    let args = ["proxy", "sidecar", "--server", &mesh, "--trust-bundle", &roots, "--token-file", token];
     let more = ["--service-account", "web", "--inbound", &inbound, "--admin", &admin, "--state-dir", &state];
-    cluster.run(&[&words[..], &more].concat()).await.unwrap_err()
+    cluster.run(&[&args[..], &more].concat()).await.unwrap_err()
 }
 
 /// Tries to use both, which must fail.

@@ -58,10 +58,10 @@ impl Mesh {
     }
 
     /// Runs an administrator's command at the first member.
-    async fn admin(&self, words: &[&str]) -> Result<String, String> {
+    async fn admin(&self, args: &[&str]) -> Result<String, String> {
         let (credentials, endpoint) = (self.cluster.path("credentials"), self.cluster.member(0).mesh.to_string());
         let flags = ["--credentials", &credentials, "--mesh-endpoint", &endpoint];
-        self.cluster.run(&[words, &flags].concat()).await
+        self.cluster.run(&[args, &flags].concat()).await
     }
 
     async fn apply(&self, file: &str) {
@@ -93,8 +93,8 @@ impl Mesh {
         if serves {
             flags.push(format!("--inbound=http={inbound}:{}", app.port()));
         }
-        let words = ["proxy", "sidecar"].map(str::to_owned).into_iter().chain(flags);
-        let sidecar = Process::start(name, meshstore(), words, &dir);
+        let args = ["proxy", "sidecar"].map(str::to_owned).into_iter().chain(flags);
+        let sidecar = Process::start(name, meshstore(), args, &dir);
         listening(outbound).await;
         Workload { app: app_process, sidecar, outbound }
     }

@@ -165,9 +165,9 @@ pub(crate) async fn start_proxy(
         format!("--admin={admin}"),
     ];
     flags.extend(envoy.map(|program| format!("--envoy={}", program.display())));
-    let words = ["proxy", role].map(str::to_owned).into_iter().chain(flags).chain(more.iter().cloned());
+    let args = ["proxy", role].map(str::to_owned).into_iter().chain(flags).chain(more.iter().cloned());
     let dir = PathBuf::from(mesh.path(""));
-    mesh.adopt(Process::start(&format!("{name}-{role}"), meshstore(), words, &dir));
+    mesh.adopt(Process::start(&format!("{name}-{role}"), meshstore(), args, &dir));
     admin
 }
 

@@ -56,8 +56,8 @@ async fn an_envoys_traffic_spans_and_logs_arrive() {
         let messages: Vec<Value> =
             fs::read_to_string(&file).ok()?.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         let texts: Vec<_> = messages.iter().map(Value::to_string).collect();
-        let has = |kind: &str, words: &[&str]| {
-            texts.iter().any(|text| text.contains(kind) && words.iter().all(|word| text.contains(word)))
+        let has = |kind: &str, args: &[&str]| {
+            texts.iter().any(|text| text.contains(kind) && args.iter().all(|word| text.contains(word)))
         };
         let spans = has(
             "resourceSpans",

@@ -101,9 +101,9 @@ impl Sidecar {
             format!("--http-outbound={}", outbound.port()),
             format!("--admin={admin}"),
         ];
-        let words = ["proxy", "sidecar", "--name=caller", "--service-account=caller"].map(str::to_owned);
-        let words = words.into_iter().chain(flags).chain(limits.iter().map(|limit| format!("--limit={limit}")));
-        let process = Process::start("caller", mesh.program(), words, Path::new(&mesh.path("")));
+        let args = ["proxy", "sidecar", "--name=caller", "--service-account=caller"].map(str::to_owned);
+        let args = args.into_iter().chain(flags).chain(limits.iter().map(|limit| format!("--limit={limit}")));
+        let process = Process::start("caller", mesh.program(), args, Path::new(&mesh.path("")));
         listening(outbound).await;
         Self { process, outbound, admin }
     }

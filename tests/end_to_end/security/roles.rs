@@ -89,7 +89,7 @@ fn every_method_and_path_has_a_row() {
                 ["package", name, ..] => package = name,
                 ["service", name, ..] => service = name,
                 ["rpc", name, ..] => {
-                    assert!(listed.contains(&format!("/{package}.{service}/{name}")), "{service}: {line}")
+                    assert!(listed.contains(&format!("/{package}.{service}/{name}")), "{service}: {line}");
                 }
                 _ => {}
             }
@@ -208,9 +208,9 @@ async fn with_users() -> Mesh {
 }
 
 /// Runs a command with the credentials in `dir`.
-async fn run_as(mesh: &Mesh, dir: &str, words: &[&str]) -> Result<String, String> {
+async fn run_as(mesh: &Mesh, dir: &str, args: &[&str]) -> Result<String, String> {
     let flags = ["--credentials", dir, "--server", &mesh.address().to_string()].map(str::to_owned);
-    outcome(Command::new(meshstore()).args(words).args(flags).current_dir(mesh.path(""))).await
+    outcome(Command::new(meshstore()).args(args).args(flags).current_dir(mesh.path(""))).await
 }
 
 async fn by_token(mesh: &Mesh, account: &str) -> Svid {

@@ -67,21 +67,21 @@ fn admin_flags(cluster: &Cluster, at: usize) -> [String; 4] {
     ["--credentials".to_owned(), cluster.path("credentials"), "--mesh-endpoint".to_owned(), endpoint]
 }
 
-async fn mesh(cluster: &Cluster, at: usize, words: &[&str]) -> Result<String, String> {
+async fn mesh(cluster: &Cluster, at: usize, args: &[&str]) -> Result<String, String> {
     let admin_flags = admin_flags(cluster, at);
-    let words = ["mesh"].iter().chain(words).copied().chain(admin_flags.iter().map(String::as_str));
-    cluster.run(&words.collect::<Vec<_>>()).await
+    let args = ["mesh"].iter().chain(args).copied().chain(admin_flags.iter().map(String::as_str));
+    cluster.run(&args.collect::<Vec<_>>()).await
 }
 
 fn tap(cluster: &Cluster, at: usize) -> Process {
-    let words = ["mesh", "tap"].map(str::to_owned).into_iter().chain(admin_flags(cluster, at));
-    Process::start(&format!("tap-{at}"), meshstore(), words, Path::new(&cluster.path("")))
+    let args = ["mesh", "tap"].map(str::to_owned).into_iter().chain(admin_flags(cluster, at));
+    Process::start(&format!("tap-{at}"), meshstore(), args, Path::new(&cluster.path("")))
 }
 
 async fn start_gateway(cluster: &Cluster) -> Process {
     let admin_flags = admin_flags(cluster, 0);
-    let words = ["cluster", "token", "create", "default/front", "--labels=istio=ingressgateway"].into_iter();
-    let token = cluster.run(&words.chain(admin_flags.iter().map(String::as_str)).collect::<Vec<_>>()).await.unwrap();
+    let args = ["cluster", "token", "create", "default/front", "--labels=istio=ingressgateway"].into_iter();
+    let token = cluster.run(&args.chain(admin_flags.iter().map(String::as_str)).collect::<Vec<_>>()).await.unwrap();
     std::fs::write(cluster.path("token"), token).unwrap();
     let flags = [
         ("--server", cluster.member(0).mesh.to_string()),
@@ -95,6 +95,6 @@ async fn start_gateway(cluster: &Cluster) -> Process {
         ("--admin", free_port().to_string()),
     ];
     let flags = flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]);
-    let words = ["proxy", "gateway"].map(str::to_owned).into_iter().chain(flags);
-    Process::start("front", meshstore(), words, Path::new(&cluster.path("")))
+    let args = ["proxy", "gateway"].map(str::to_owned).into_iter().chain(flags);
+    Process::start("front", meshstore(), args, Path::new(&cluster.path("")))
 }

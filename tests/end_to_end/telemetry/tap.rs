@@ -46,11 +46,11 @@ async fn a_tap_shows_a_refused_request_with_its_reason() {
 }
 
 /// Starts `mesh tap`. Its log has the requests.
-fn tap(mesh: &Mesh, name: &str, words: &[&str]) -> Process {
+fn tap(mesh: &Mesh, name: &str, args: &[&str]) -> Process {
     let (credentials, endpoint) = (mesh.path("credentials"), mesh.address().to_string());
     let admin_flags = ["--credentials", &credentials, "--mesh-endpoint", &endpoint];
-    let words = ["mesh", "tap"].iter().chain(words).chain(&admin_flags);
-    Process::start(name, meshstore(), words, Path::new(&mesh.path("")))
+    let args = ["mesh", "tap"].iter().chain(args).chain(&admin_flags);
+    Process::start(name, meshstore(), args, Path::new(&mesh.path("")))
 }
 
 /// Sends a request until the tap has one with this path.

@@ -118,9 +118,9 @@ impl Cluster {
         let member = Member::new(cluster.dir.path(), "a", &[EXISTING.to_owned()]);
         let credentials = cluster.path("credentials");
         let (url, mesh) = (member.peer_url(), member.mesh.to_string());
-        let words = ["cluster", "bootstrap", "--data-dir", member.data_dir(), "--credentials-dir", &credentials];
+        let args = ["cluster", "bootstrap", "--data-dir", member.data_dir(), "--credentials-dir", &credentials];
         let more = ["--name", "a", "--initial-advertise-peer-urls", &url, "--invite", "b", "--join-endpoint", &mesh];
-        let printed = cluster.run(&[&words[..], &more, &["--mtls", "permissive"]].concat()).await.unwrap();
+        let printed = cluster.run(&[&args[..], &more, &["--mtls", "permissive"]].concat()).await.unwrap();
         assert!(printed.lines().last().unwrap().starts_with("meshstore cluster join "), "{printed}");
         cluster.members.push(member);
         cluster.start(0).await;
@@ -194,13 +194,13 @@ impl Cluster {
     }
 
     /// Runs `cluster add` or `cluster replace`. Returns the join command that it prints.
-    pub async fn invite(&self, words: &[&str]) -> Result<String, String> {
+    pub async fn invite(&self, args: &[&str]) -> Result<String, String> {
         let credentials = self.path("credentials");
         let mesh = self.reachable().mesh.to_string();
         let flags = ["--credentials", credentials.as_str(), "--mesh-endpoint", mesh.as_str()];
         let endpoints = self.endpoints();
-        let replace: &[&str] = if words[0] == "replace" { &["--endpoints", &endpoints] } else { &[] };
-        let requested = || async { self.run(&[&["cluster"], words, &flags, replace].concat()).await };
+        let replace: &[&str] = if args[0] == "replace" { &["--endpoints", &endpoints] } else { &[] };
+        let requested = || async { self.run(&[&["cluster"], args, &flags, replace].concat()).await };
         // The mesh port opens a little later than the member's other ports.
         let mut outcome = requested().await;
         for _ in 0..50 {
@@ -233,9 +233,9 @@ impl Cluster {
     /// Runs a join command for this member.
     pub async fn join_as(&self, line: &str, member: &Member) -> Result<String, String> {
         let url = member.peer_url();
-        let words: Vec<_> = line.strip_prefix("meshstore ").unwrap().split(' ').collect();
+        let args: Vec<_> = line.strip_prefix("meshstore ").unwrap().split(' ').collect();
         let flags = ["--data-dir", member.data_dir(), "--initial-advertise-peer-urls", &url];
-        self.run(&[&words[..], &flags].concat()).await
+        self.run(&[&args[..], &flags].concat()).await
     }
 
     /// The member with this index.
@@ -280,12 +280,12 @@ impl Cluster {
         let common =
             [program.as_str(), "server", "--data-dir", member.data.to_str().unwrap(), "--listen-mesh-addr", &mesh];
         let clients = ["--listen-client-urls", &url, "--advertise-client-urls", &url];
-        let words = prefix.iter().copied().chain(common).chain(clients);
-        let words: Vec<_> = words.chain(member.flags.iter().chain(&acting).map(String::as_str)).collect();
+        let args = prefix.iter().copied().chain(common).chain(clients);
+        let args: Vec<_> = args.chain(member.flags.iter().chain(&acting).map(String::as_str)).collect();
         // Each start has its own log file.
         let number = if member.starts == 1 { String::new() } else { format!("-{}", member.starts) };
         let log = format!("{}-{}{number}", member.name, member.etcd.port());
-        member.process = Some(Process::start(&log, words[0], &words[1..], self.dir.path()));
+        member.process = Some(Process::start(&log, args[0], &args[1..], self.dir.path()));
     }
 
     /// SIGKILL.
@@ -327,8 +327,8 @@ impl Cluster {
     /// The JSON report of `meshstore cluster members`, if there is a quorum.
     pub async fn report(&self) -> Option<Value> {
         let endpoints = self.endpoints();
-        let words = ["cluster", "members", "-o", "json", "--command-timeout", "3s", "--endpoints", &endpoints];
-        self.run(&words).await.ok().map(|text| serde_json::from_str(&text).unwrap())
+        let args = ["cluster", "members", "-o", "json", "--command-timeout", "3s", "--endpoints", &endpoints];
+        self.run(&args).await.ok().map(|text| serde_json::from_str(&text).unwrap())
     }
 
     /// Waits until the cluster consists of `count` healthy voters with one leader.
@@ -362,7 +362,7 @@ impl Cluster {
     }
 
     /// Runs `meshstore` with these arguments. Returns its output, or its error output if it fails.
-    pub async fn run(&self, words: &[&str]) -> Result<String, String> {
-        super::outcome(Command::new(meshstore()).args(words).current_dir(self.dir.path())).await
+    pub async fn run(&self, args: &[&str]) -> Result<String, String> {
+        super::outcome(Command::new(meshstore()).args(args).current_dir(self.dir.path())).await
     }
 }

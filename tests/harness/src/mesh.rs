@@ -65,8 +65,8 @@ impl Mesh {
         let data = mesh.path("data");
         let listen = address.to_string();
         let own = ["--listen-client-urls", &url, "--advertise-client-urls", &url, "--listen-mesh-addr", &listen];
-        let words = ["server", "--data-dir", &data];
-        mesh.server = words.iter().chain(&own).chain(flags).map(|word| (*word).to_owned()).collect();
+        let args = ["server", "--data-dir", &data];
+        mesh.server = args.iter().chain(&own).chain(flags).map(|word| (*word).to_owned()).collect();
         mesh.spawn("server", mesh.server.clone());
         mesh.wait_until_ready().await;
         mesh
@@ -153,19 +153,19 @@ impl Mesh {
     }
 
     /// Runs `meshstore mesh` as the administrator. Returns its output, or its error output if it fails.
-    pub async fn mesh(&self, words: &[&str]) -> Result<String, String> {
-        self.command("mesh", words).await
+    pub async fn mesh(&self, args: &[&str]) -> Result<String, String> {
+        self.command("mesh", args).await
     }
 
     /// Runs a command of a group, such as `identity`, as the administrator. Returns its output, or its error output if it fails.
-    pub async fn command(&self, group: &str, words: &[&str]) -> Result<String, String> {
+    pub async fn command(&self, group: &str, args: &[&str]) -> Result<String, String> {
         let flags = [
             "--credentials".to_owned(),
             self.path("credentials"),
             "--mesh-endpoint".to_owned(),
             self.address.to_string(),
         ];
-        self.run([group].iter().chain(words).map(|word| (*word).to_owned()).chain(flags)).await
+        self.run([group].iter().chain(args).map(|word| (*word).to_owned()).chain(flags)).await
     }
 
     /// Applies files of `examples/`.

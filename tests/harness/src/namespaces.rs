@@ -112,15 +112,15 @@ impl Namespaces {
     /// Drops all packets from one host to another.
     pub fn drop_packets(&self, from: usize, to: usize) {
         let to = self.address(to).to_string();
-        let words = ["neighbour", "replace", &to, "lladdr", NO_INTERFACE, "nud", "permanent", "dev", INTERFACE];
-        self.change(&[&["-n", &self.host(from)], &words[..]].concat());
+        let args = ["neighbour", "replace", &to, "lladdr", NO_INTERFACE, "nud", "permanent", "dev", INTERFACE];
+        self.change(&[&["-n", &self.host(from)], &args[..]].concat());
     }
 
     /// Limits the bandwidth to a host, so that many packets are lost.
     pub fn limit_bandwidth(&self, at: usize) {
-        let words =
+        let args =
             ["qdisc", "replace", "dev", &port(at), "root", "tbf", "rate", "2mbit", "burst", "8kb", "latency", "5ms"];
-        run("tc", &[&["-n", &self.hub()], &words[..]].concat()).unwrap();
+        run("tc", &[&["-n", &self.hub()], &args[..]].concat()).unwrap();
     }
 
     /// Ends all faults.
@@ -133,8 +133,8 @@ impl Namespaces {
         }
     }
 
-    fn change(&self, words: &[&str]) {
-        run("ip", words).unwrap_or_else(|error| panic!("{self:?}: {error}"));
+    fn change(&self, args: &[&str]) {
+        run("ip", args).unwrap_or_else(|error| panic!("{self:?}: {error}"));
     }
 }
 
