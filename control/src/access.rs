@@ -79,9 +79,8 @@ pub fn authorize(path: &str, peer: &PeerInfo) -> Result<(), Status> {
     let id = || peer::identity(Some(peer));
     match callers {
         Anyone => Ok(()),
-        Workloads => require_workload(&id()?),
         WorkloadsAndHosts if id()?.host().is_some() => Ok(()),
-        WorkloadsAndHosts => require_workload(&id()?),
+        Workloads | WorkloadsAndHosts => require_workload(&id()?),
         UsersAndMembers if id()?.has_account(SYSTEM_NAMESPACE, "server") => Ok(()),
         UsersAndMembers => require_user(&id()?, Viewer),
         Users(least) => require_user(&id()?, *least),

@@ -324,6 +324,9 @@ impl Mesh {
     }
 }
 
+/// Marks a resource that a command has created, so that `--prune` keeps it. Applying a file over it removes the mark.
+pub(crate) const CREATED_BY: &str = "meshstore.io/created-by";
+
 /// Applies a resource that a command has made. `name`: how errors call it.
 pub(crate) async fn apply_one(client: &Client, name: &str, resource: &serde_json::Value) -> Result<(), Failure> {
     let sources = vec![Source { name: name.to_owned(), text: resource.to_string() }];

@@ -15,7 +15,7 @@ use client::{
 use resources::{Owner, ROOT_NAMESPACE};
 use serde_json::{Value, json};
 
-use super::{failed, is_namespaced};
+use super::{CREATED_BY, failed, is_namespaced};
 use crate::cli::failure::Failure;
 
 /// Kinds that invitations create. They are pruned only by files that manage the kind themselves.
@@ -82,8 +82,10 @@ impl PruneArgs {
         let Resource { kind, namespace, name, json, mod_revision, .. } = resource;
         let stored: Value = serde_json::from_str(json).ok()?;
         let has_labels = self.selector.iter().all(|(label, value)| stored["metadata"]["labels"][label] == **value);
-        // No file has what workloads register, or what a controller mirrors.
-        let is_selected = has_labels && stored["status"]["owner"] == Owner::User.to_string();
+        // No file has what workloads register, what a controller mirrors, or what a command has created.
+        let is_applied = stored["status"]["owner"] == Owner::User.to_string()
+            && stored["metadata"]["annotations"][CREATED_BY].is_null();
+        let is_selected = has_labels && is_applied;
         let metadata = json!({"name": name, "namespace": namespace, "resourceVersion": mod_revision.to_string()});
         let document =
             json!({"$patch": "delete", "apiVersion": stored.get("apiVersion")?, "kind": kind, "metadata": metadata});

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::cli::{
     failure::{Exit, Failure},
-    mesh::{apply_one, failed},
+    mesh::{CREATED_BY, apply_one, failed},
 };
 
 /// A port of the program, as its Service names it.
@@ -82,7 +82,7 @@ pub(super) async fn service_ports(
     let service = json!({
         "apiVersion": "v1",
         "kind": "Service",
-        "metadata": {"name": name, "namespace": namespace},
+        "metadata": {"name": name, "namespace": namespace, "annotations": {CREATED_BY: "meshstore run"}},
         "spec": {"selector": {"app": name}, "ports": listed},
     });
     apply_one(client, &format!("Service {name}"), &service).await?;

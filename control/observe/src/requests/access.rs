@@ -32,9 +32,7 @@ pub(crate) async fn tap_as(
     let denied = stream::once(async move {
         loop {
             sleep(CHECK_INTERVAL).await;
-            if let Err(denied) = access.check().await {
-                return Err(denied);
-            }
+            access.check().await?;
         }
     });
     // Either stream ends the tap: `None` marks the end of the requests, and gRPC and the dashboard stop at an error.
