@@ -73,7 +73,7 @@ enum Command {
     Host(host::Host),
     /// The former spelling of 'host invite' and 'host join'
     #[command(flatten)]
-    FormerHost(host::Host),
+    FormerHost(host::FormerHost),
     #[command(subcommand)]
     Proxy(Box<proxy::Proxy>),
     #[command(subcommand)]
@@ -217,7 +217,8 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Demo(arguments) => Ok(demo::run(arguments, browser::open).await?),
         Command::Server(arguments) => Box::pin(arguments.run()).await,
         Command::Run(arguments) => Box::pin(arguments.run()).await,
-        Command::Host(host) | Command::FormerHost(host) => host.run().await,
+        Command::Host(host) => host.run().await,
+        Command::FormerHost(former) => host::Host::from(former).run().await,
         Command::Internal(helper) => helper.run().map_err(run::helper_failed),
         Command::Proxy(proxy) => Box::pin(proxy.run()).await,
         Command::Cluster(cluster) => Box::pin(cluster.run(&cli.flags)).await,

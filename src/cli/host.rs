@@ -115,6 +115,22 @@ pub(super) struct JoinedHost {
     credentials: Credentials,
 }
 
+/// The commands that were at the top level before there was `host`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum FormerHost {
+    Invite(InviteArgs),
+    Join(JoinArgs),
+}
+
+impl From<FormerHost> for Host {
+    fn from(former: FormerHost) -> Self {
+        match former {
+            FormerHost::Invite(arguments) => Self::Invite(arguments),
+            FormerHost::Join(arguments) => Self::Join(arguments),
+        }
+    }
+}
+
 impl Host {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {

@@ -67,13 +67,13 @@ pub use flags::Flags;
 pub use hosts::without_port;
 pub use http_filters::{AuditedRules, Decision, ExtAuthzCheck, GrpcWebCall, RequestAge, WebEncoding};
 pub use listener::{
-    Codec, EscapedSlashes, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, PathRules, Routes, TcpConfig,
-    TerminalFilter, TransportProtocol,
+    Codec, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, Routes, TcpConfig, TerminalFilter,
+    TransportProtocol,
 };
 pub use matcher::{RequestView, X_FORWARDED_PROTO};
 pub use metrics::{Labels, Metric, MetricOverrides};
 pub use network_filters::{Admission, FilterState};
-pub use normalize::{Malformed, RequestRules, URI_BYTES_MAX, normalize};
+pub use normalize::{EscapedSlashes, Malformed, PathRules, RequestRules, URI_BYTES_MAX, normalize};
 pub use peer::PeerLabels;
 pub use proxy_protocol::ProxyProtocol;
 pub use record::{HttpRecord, Record};

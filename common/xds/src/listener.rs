@@ -29,7 +29,7 @@ use proto::{
 };
 
 use super::{
-    Direction, LogConfig, MetricOverrides, RequestRules, Tracing, access_log,
+    Direction, EscapedSlashes, LogConfig, MetricOverrides, PathRules, RequestRules, Tracing, access_log,
     http_filters::HttpFilters,
     network_filters::{self, NetworkFilter},
     proxy_headers::ProxyHeaders,
@@ -140,28 +140,6 @@ pub struct HttpConfig {
     pub logs: Arc<[LogConfig]>,
     /// The listener's changes to metrics.
     pub metrics: Option<Arc<MetricOverrides>>,
-}
-
-/// How paths are changed before they are routed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PathRules {
-    /// Resolves dot segments.
-    pub normalize: bool,
-    /// Replaces `//` by `/`.
-    pub merge_slashes: bool,
-    /// What happens to `%2F` and `%5C`.
-    pub escaped_slashes: EscapedSlashes,
-}
-
-/// What happens to `%2F` and `%5C` in paths.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EscapedSlashes {
-    /// They stay as they are.
-    Keep,
-    /// They are decoded.
-    Decode,
-    /// The request gets status 400.
-    Reject,
 }
 
 /// Where the route table comes from.

@@ -9,8 +9,6 @@ use std::borrow::Cow;
 
 use http::{HeaderValue, Method, Uri, header::HOST, request::Parts, uri::PathAndQuery};
 
-use crate::{EscapedSlashes, PathRules};
-
 /// The default limit of a request target, bytes.
 pub const URI_BYTES_MAX: usize = 32 << 10;
 
@@ -44,6 +42,28 @@ pub enum Malformed {
     /// The method has a letter in lower case.
     #[error("the method must be in upper case")]
     Method,
+}
+
+/// How paths are changed before they are routed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PathRules {
+    /// Resolves dot segments.
+    pub normalize: bool,
+    /// Replaces `//` by `/`.
+    pub merge_slashes: bool,
+    /// What happens to `%2F` and `%5C`.
+    pub escaped_slashes: EscapedSlashes,
+}
+
+/// What happens to `%2F` and `%5C` in paths.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EscapedSlashes {
+    /// They stay as they are.
+    Keep,
+    /// They are decoded.
+    Decode,
+    /// The request gets status 400.
+    Reject,
 }
 
 /// The configurable rules.

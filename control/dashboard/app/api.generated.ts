@@ -36,8 +36,8 @@ problem: string, };
 /**
  * `GET /v1/mesh/graph?until=UNIX&seconds=60&expand=NAMESPACE,…&service=NAMESPACE/NAME`
  *
- * `until`: the end of the time range, by default now. `expand`: namespaces to show in full, although the graph is large. `service`:
- * only this service with its callers and callees.
+ * `until`: the end of the time range, by default now. `expand`: namespaces to show in full, although the graph is
+ * large. `service`: only this service with its callers and callees.
  */
 export type Graph = { until: number,
 /**
@@ -255,7 +255,7 @@ export type Session = { member: string, release: string, };
  */
 export type Peer = {
 /**
- * What this cluster calls it.
+ * Its name in this cluster.
  */
 name: string,
 /**

@@ -348,16 +348,15 @@ fn nothing_empty_or_misspelled_weakens_security_silently() {
     let policy = |metadata: &str, spec: &str| {
         format!("{{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {metadata}, spec: {spec}}}")
     };
-    let tls_except = |port| {
-        format!("{{host: a.example.com, trafficPolicy: {{tls: {{mode: SIMPLE}}, portLevelSettings: [{port}]}}}}")
-    };
+    let tls_except =
+        |port| format!("host: a.example.com, trafficPolicy: {{tls: {{mode: SIMPLE}}, portLevelSettings: [{port}]}}");
     let at_waypoint =
         "{targetRefs: [{group: gateway.networking.k8s.io, kind: Gateway, name: w}], action: DENY, rules: [{}]}";
     let waypoint = "{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: w}, \
                     spec: {gatewayClassName: istio-waypoint, listeners: [{name: mesh, port: 15008, protocol: HBONE}]}}";
     let rejected = [
-        (istio("VirtualService", "all", "{hosts: ['*'], http: [{directResponse: {status: 418}}]}"), "all calls"),
-        (istio("Sidecar", "default", "{}"), "without settings"),
+        (istio("VirtualService", "all", "hosts: ['*'], http: [{directResponse: {status: 418}}]"), "all calls"),
+        (istio("Sidecar", "default", ""), "without settings"),
         (istio("DestinationRule", "a", &tls_except("{port: {number: 80}}")), "without settings"),
         (policy("{name: a, annotations: {istio.io/dry-run: 'yes'}}", "{}"), "not a boolean"),
         (format!("{waypoint}\n---\n{}", policy("{name: a}", at_waypoint)), "no proxy would enforce"),

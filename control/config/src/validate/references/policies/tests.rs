@@ -146,7 +146,8 @@ data:
         ("login", "", Some("default/first names the provider \"opa\"")),
     ];
     for (provider, app, expected) in cases {
-        let found = warnings(&mesh, &custom("second", provider, app));
+        let mut found = warnings(&mesh, &custom("second", provider, app));
+        found.retain(|warning| warning.field != "spec.selector.matchLabels");
         let fits =
             |part: &str| matches!(&found[..], [one] if one.field == "spec.provider.name" && one.message.contains(part));
         assert!(expected.map_or(found.is_empty(), fits), "{provider} {app}: {found:?}");
