@@ -68,18 +68,19 @@ async fn a_spiffe_client_gets_its_certificate_and_the_next_one() {
 
 #[tokio::test]
 async fn envoy_takes_its_certificate_and_the_next_one_by_sds() {
-    let mut mesh = Mesh::start_with(&["web", "client"], &SHORT_LIVED).await;
+    let mut mesh = Mesh::start_with(&["web"], &SHORT_LIVED).await;
     let socket = start_proxy(&mut mesh, "web").await;
-    let token = std::fs::read_to_string(mesh.token_file("client")).unwrap();
-    let client = obtain(mesh.address(), &mesh.roots(), token.trim()).await;
-    let svid = Svid::from_pem(client.chain.as_bytes(), client.key.as_bytes()).unwrap();
-    let roots = TrustBundle::from_pem(client.roots.as_bytes()).unwrap();
-    let web = SpiffeId::parse("spiffe://cluster.local/ns/default/sa/web").unwrap();
-    let expect = || Expect::OneOf(vec![web.clone()]);
-    let known = tls::client_config(&Credentials::new(roots.clone(), Some(svid)).unwrap(), expect(), &[]);
-    let unknown = tls::client_config(&Credentials::new(roots, None).unwrap(), expect(), &[]);
-
     for api in ["GRPC", "DELTA_GRPC"] {
+        // The client's certificate is as short-lived as Envoy's, so each round needs a new one.
+        let token = std::fs::read_to_string(mesh.create_token("default/client", &[]).await).unwrap();
+        let client = obtain(mesh.address(), &mesh.roots(), token.trim()).await;
+        let svid = Svid::from_pem(client.chain.as_bytes(), client.key.as_bytes()).unwrap();
+        let roots = TrustBundle::from_pem(client.roots.as_bytes()).unwrap();
+        let web = SpiffeId::parse("spiffe://cluster.local/ns/default/sa/web").unwrap();
+        let expect = || Expect::OneOf(vec![web.clone()]);
+        let known = tls::client_config(&Credentials::new(roots.clone(), Some(svid)).unwrap(), expect(), &[]);
+        let unknown = tls::client_config(&Credentials::new(roots, None).unwrap(), expect(), &[]);
+
         let listen = free_port();
         let file = mesh.path(&format!("{api}.json"));
         std::fs::write(&file, bootstrap(api, &socket, listen).to_string()).unwrap();

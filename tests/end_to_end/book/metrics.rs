@@ -33,6 +33,7 @@ meshstore proxy sidecar --trust-bundle credentials/ca.crt --token-file token --s
 until curl --silent --fail --proxy http://127.0.0.1:15001 http://reviews:9080/; do sleep 1; done
 curl --silent --proxy http://127.0.0.1:15001 --header 'content-type: application/grpc' --data '' http://reviews:9080/
 until curl --silent --fail http://127.0.0.1:15002/; do sleep 1; done
+printf '\0\n' | meshstore run --service not-http -- curl --silent --output /dev/null telnet://reviews:9080
 scrape 127.0.0.1:15000/metrics proxy.txt istio_tcp_connections_closed_total
 scrape $server/v1/prometheus/metrics mesh.txt istio_tcp_connections_closed_total
 scrape $server/v1/prometheus/objectives slos.txt meshstore_objective_burn_rate

@@ -13,6 +13,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 use tonic::Code;
+use types::SpiffeId;
 
 use crate::envoy::obtain;
 
@@ -107,21 +108,20 @@ async fn each_caller_reaches_only_its_methods() {
     let mesh = with_users().await;
     let user = |dir: &str| {
         let [chain, key] = ["crt", "key"].map(|kind| fs::read(mesh.path(&format!("{dir}/admin.{kind}"))).unwrap());
-        Some(Svid::from_pem(&chain, &key).unwrap())
+        with_svid(&mesh, Some(Svid::from_pem(&chain, &key).unwrap()))
     };
     mesh.command("host", &["invite", "vm", "--service-accounts", "web"]).await.unwrap();
     let callers = [
-        ('n', None),
-        ('w', Some(by_token(&mesh, "default/web").await)),
-        ('h', Some(by_token(&mesh, "meshstore-hosts/vm").await)),
-        ('p', Some(peer_server(&mesh).await)),
+        ('n', with_svid(&mesh, None)),
+        ('w', with_svid(&mesh, Some(by_token(&mesh, "default/web").await))),
+        ('h', with_svid(&mesh, Some(by_token(&mesh, "meshstore-hosts/vm").await))),
+        ('p', peer_server(&mesh).await),
         ('v', user("credentials-vera")),
         ('e', user("credentials-ed")),
         ('a', user("credentials")),
     ];
     let mut wrong = Vec::new();
-    for (caller, svid) in callers {
-        let credentials = with_svid(&mesh, svid);
+    for (caller, credentials) in callers {
         for (path, allowed) in methods() {
             // The server learns of the peer's root a moment after it is applied.
             let code = eventually("a response", || call(&mesh, &credentials, &path)).await;
@@ -219,8 +219,8 @@ async fn by_token(mesh: &Mesh, account: &str) -> Svid {
     Svid::from_pem(svid.chain.as_bytes(), svid.key.as_bytes()).unwrap()
 }
 
-/// Makes `peer.example` a peer of the mesh, and returns the certificate of its servers.
-async fn peer_server(mesh: &Mesh) -> Svid {
+/// Makes `peer.example` a peer of the mesh, and returns the credentials of its servers.
+async fn peer_server(mesh: &Mesh) -> Credentials {
     let named = |id: &str, usage| {
         let mut params = CertificateParams::default();
         params.subject_alt_names = vec![SanType::URI(id.try_into().unwrap())];
@@ -241,7 +241,10 @@ async fn peer_server(mesh: &Mesh) -> Svid {
         "spec": {"trustDomain": "peer.example", "servers": ["127.0.0.1:9"], "roots": root.pem()},
     });
     mesh.apply_text("peer.json", &peer.to_string()).await;
-    Svid::from_pem(leaf.pem().as_bytes(), key.serialize_pem().as_bytes()).unwrap()
+    let svid = Svid::from_pem(leaf.pem().as_bytes(), key.serialize_pem().as_bytes()).unwrap();
+    let credentials = Credentials::new(TrustBundle::from_pem(root.pem().as_bytes()).unwrap(), Some(svid)).unwrap();
+    credentials.replace_federated(&[TrustBundle::from_file(&mesh.roots()).unwrap()]);
+    credentials
 }
 
 fn with_svid(mesh: &Mesh, svid: Option<Svid>) -> Credentials {
@@ -250,7 +253,8 @@ fn with_svid(mesh: &Mesh, svid: Option<Svid>) -> Credentials {
 
 /// The status with which a method begins its response to a message that it cannot decode. So no call has an effect.
 async fn call(mesh: &Mesh, credentials: &Credentials, path: &str) -> Option<Code> {
-    let connector = TlsConnector::from(tls::client_config(credentials, Expect::OwnTrustDomain, H2));
+    let server = SpiffeId::parse("spiffe://cluster.local/ns/meshstore-system/sa/server").unwrap();
+    let connector = TlsConnector::from(tls::client_config(credentials, Expect::OneOf(vec![server]), H2));
     let socket = TcpStream::connect(mesh.address()).await.ok()?;
     let stream = connector.connect(ServerName::try_from("localhost").unwrap(), socket).await.ok()?;
     let (mut requests, connection) = h2::client::handshake(stream).await.ok()?;

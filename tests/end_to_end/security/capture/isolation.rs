@@ -7,12 +7,18 @@ use crate::run::host::{Host, USERS, User};
 
 /// Prints each path by which it can read a secret of the directory in which it runs.
 const THIEF: &str = r#"
-for base in . "$PWD" /proc/[0-9]*/cwd /proc/[0-9]*/root"$PWD"; do
-    # Other tests have processes, too.
-    cmp -s "$base/marker" marker || continue
+search() {
     for secret in credentials default.meshstore host state token extra; do
-        grep -rls . "$base/$secret"
+        grep -rls . "$1/$secret"
     done
+}
+search .
+search "$PWD"
+for process in /proc/[0-9]*; do
+    # Other tests have processes, too. Their programs of root are open to ours, and hide other directories.
+    cmp -s "$process/cwd/marker" marker || continue
+    search "$process/cwd"
+    search "$process/root$PWD"
 done
 echo searched"#;
 
