@@ -25,7 +25,7 @@ fn each_error_has_istios_code_and_level() {
         (routes("a", "htpp: []"), "Error IST0106"),
         (routes("a", "http: [{TO}]") + &routes("b", "http: [{TO}]"), "Error IST0109"),
         (sidecars("workloadSelector: {labels: {app: a}}, outboundTrafficPolicy: {}"), "Error IST0110"),
-        (sidecars(""), "Error IST0111"),
+        (sidecars("outboundTrafficPolicy: {}"), "Error IST0111"),
         (
             gateway("g", "HTTP", "*") + &routes("a", "gateways: [g], http: [{route: [{destination: {host: web}}]}]"),
             "Error IST0112",
