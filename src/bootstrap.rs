@@ -25,18 +25,18 @@ use server::{Member, workload_ca_keys};
 use tls::CaCertHash;
 use types::{Namespace, ServiceAccount, TrustDomain};
 
-/// Lifetime of the join tokens and invitations: enough to carry them to other machines.
+/// Lifetime of the join tokens and invitations: enough to copy them to other machines.
 const TOKEN_TTL: Duration = Duration::from_hours(24);
 
 /// Most keys under `/mesh/` that an error names.
 const MESH_KEYS_SHOWN: u32 = 10;
 
-/// Whether the workloads of a new mesh accept plain text.
+/// Whether the workloads of a new mesh accept plaintext.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum MtlsMode {
     /// Workloads accept only mutual TLS, by the `PeerAuthentication` istio-system/default
     Strict,
-    /// Workloads also accept plain text, until a `PeerAuthentication` forbids it
+    /// Workloads also accept plaintext, until a `PeerAuthentication` forbids it
     Permissive,
 }
 
@@ -88,10 +88,10 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<Bootstrapped> {
 async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Bootstrapped> {
     let key_store = workload_ca_keys(&settings.member.data_dir);
     let log = member.ledger_log();
-    let own = member.ledger().genesis()?.map(|genesis| genesis.trust_domain);
+    let own = member.ledger().ca_init()?.map(|ca_init| ca_init.trust_domain);
     check_credentials(&settings.credentials_dir, own.or(key_store.trust_domain()?).as_ref())?;
-    let trust_domain = if let Some(genesis) = member.ledger().genesis()? {
-        let existing = genesis.trust_domain;
+    let trust_domain = if let Some(ca_init) = member.ledger().ca_init()? {
+        let existing = ca_init.trust_domain;
         ensure!(
             settings.trust_domain.as_ref().is_none_or(|requested| *requested == existing),
             "this data directory belongs to the trust domain {existing} already: leave --trust-domain out to keep it, or name another --data-dir"
@@ -110,12 +110,12 @@ async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Boo
             // An interrupted run may have made the keys already.
             None => key_store.trust_domain()?.unwrap_or_else(random_trust_domain),
         };
-        let genesis = key_store.create(&trust_domain, Time::now())?;
+        let ca_init = key_store.create(&trust_domain, Time::now())?;
         match settings.mtls {
             None | Some(MtlsMode::Strict) => policy.create(client, &trust_domain).await?,
             Some(MtlsMode::Permissive) => policy.delete(client, &trust_domain).await?,
         }
-        log.propose(LedgerCommand::Genesis(genesis)).await??;
+        log.propose(LedgerCommand::CaInit(ca_init)).await??;
         trust_domain
     };
     member.create_member_ca()?;
@@ -125,13 +125,13 @@ async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Boo
     let issuer = Issuer::new(log, member.ledger(), signer, limits);
     let credentials = write_admin(&issuer, &trust_domain, admin_ttl, settings).await?;
     let tokens = write_tokens(&issuer, settings).await?;
-    let genesis = member.ledger().genesis()?.context("the CA was created above")?;
+    let ca_init = member.ledger().ca_init()?.context("the CA was created above")?;
     let mut invitations = Vec::new();
     for name in &settings.invite {
         let (token, _) = issuer.invite(name.clone(), false, Some(TOKEN_TTL)).await?;
         invitations.push((name.clone(), token));
     }
-    let ca_cert_hash = CaCertHash::of(&genesis.issuing);
+    let ca_cert_hash = CaCertHash::of(&ca_init.issuing);
     Ok(Bootstrapped { trust_domain, credentials, tokens, ca_cert_hash, invitations })
 }
 
@@ -188,7 +188,7 @@ async fn write_admin(
     let id = types::SpiffeId::admin(trust_domain.clone());
     let admin = issuer.issue_own(id, Vec::new(), Vec::new(), ttl).await?;
     let paths = ["admin.crt", "admin.key", "ca.crt"].map(|name| settings.credentials_dir.join(name));
-    write_private(&paths[0], admin.certificate().shown_pem().as_bytes())?;
+    write_private(&paths[0], admin.certificate().presented_chain_pem().as_bytes())?;
     write_private(&paths[1], admin.key_pem().as_bytes())?;
     let roots = tls::write_public(&paths[2], admin.certificate().roots_pem().as_bytes());
     roots.with_context(|| format!("cannot write {}", paths[2].display()))?;

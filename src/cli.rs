@@ -71,9 +71,9 @@ enum Command {
     Run(Box<run::Args>),
     #[command(subcommand)]
     Host(host::Host),
-    /// The former spelling of 'host invite' and 'host join'
+    /// Deprecated alias of 'host invite' and 'host join'
     #[command(flatten)]
-    FormerHost(host::FormerHost),
+    DeprecatedHost(host::DeprecatedHost),
     #[command(subcommand)]
     Proxy(Box<proxy::Proxy>),
     #[command(subcommand)]
@@ -218,7 +218,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Server(arguments) => Box::pin(arguments.run()).await,
         Command::Run(arguments) => Box::pin(arguments.run()).await,
         Command::Host(host) => host.run().await,
-        Command::FormerHost(former) => host::Host::from(former).run().await,
+        Command::DeprecatedHost(deprecated) => host::Host::from(deprecated).run().await,
         Command::Internal(helper) => helper.run().map_err(run::helper_failed),
         Command::Proxy(proxy) => Box::pin(proxy.run()).await,
         Command::Cluster(cluster) => Box::pin(cluster.run(&cli.flags)).await,

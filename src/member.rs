@@ -2,7 +2,7 @@
 //!
 //! Owns: the listeners, the services behind each of them, and the order of the shutdown.
 //!
-//! - The client port serves etcd's v3 API and the dashboard, in plain text on loopback or by TLS.
+//! - The client port serves etcd's v3 API and the dashboard, in plaintext on loopback or by TLS.
 //! - The mesh port serves xDS, the CA and the mesh API, always by mTLS. It opens once the cluster has
 //!   a trust domain.
 //! - The peer port serves other members, always by mTLS. It opens if the member has a certificate for it. It closes last,
@@ -63,7 +63,7 @@ pub(crate) struct Settings {
     pub(crate) gateway: bool,
     /// HTTP/2 limits of the client port.
     pub(crate) http2: Http2Config,
-    /// Allow plain text on addresses other than loopback.
+    /// Allow plaintext on addresses other than loopback.
     pub(crate) insecure_plaintext: bool,
     /// Address of the mesh port, for proxies and administrators.
     pub(crate) listen_mesh: SocketAddr,
@@ -117,7 +117,7 @@ pub(crate) enum ClientCertificate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Listener {
     pub(crate) address: SocketAddr,
-    /// Speaks TLS.
+    /// Serves TLS.
     pub(crate) secure: bool,
     pub(crate) purpose: Purpose,
 }
@@ -246,12 +246,12 @@ fn services_for(member: &Member, services: &GrpcService, settings: &Settings, pu
 fn certificate_hosts(settings: &Settings) -> Vec<String> {
     let secure = settings.listeners.iter().filter(|listener| listener.secure).map(|listener| listener.address.ip());
     let addresses: Vec<_> = secure.collect();
-    let is_here = addresses.iter().any(|address| address.is_loopback() || address.is_unspecified());
-    let here = is_here.then(|| ["localhost", "127.0.0.1", "::1"].map(str::to_owned)).into_iter().flatten();
+    let is_local = addresses.iter().any(|address| address.is_loopback() || address.is_unspecified());
+    let loopback = is_local.then(|| ["localhost", "127.0.0.1", "::1"].map(str::to_owned)).into_iter().flatten();
     let urls = settings.member.advertise_client_urls.iter().filter_map(|url| url.parse::<http::Uri>().ok());
     let advertised = urls.filter_map(|url| Some(url.host()?.trim_matches(['[', ']']).to_owned()));
     let listened = addresses.iter().filter(|address| !address.is_unspecified()).map(ToString::to_string);
-    here.chain(listened).chain(advertised).collect::<BTreeSet<_>>().into_iter().collect()
+    loopback.chain(listened).chain(advertised).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Opens all addresses of the client port.
@@ -274,7 +274,7 @@ fn open_ports(settings: &Settings) -> anyhow::Result<Vec<(TcpListener, Security,
             _ => Security::Plain,
         };
         if !listener.secure && listener.purpose != Purpose::Metrics {
-            check_plain_text(listener.address, settings.insecure_plaintext)?;
+            check_plaintext(listener.address, settings.insecure_plaintext)?;
         }
         let flag = match listener.purpose {
             Purpose::Clients | Purpose::Grpc => "--listen-client-urls",
@@ -286,18 +286,18 @@ fn open_ports(settings: &Settings) -> anyhow::Result<Vec<(TcpListener, Security,
     settings.listeners.iter().map(open).collect()
 }
 
-/// Allows plain text on loopback. On other addresses it needs `--insecure-plaintext`.
-fn check_plain_text(address: SocketAddr, is_allowed: bool) -> anyhow::Result<()> {
+/// Allows plaintext on loopback. On other addresses it needs `--insecure-plaintext`.
+fn check_plaintext(address: SocketAddr, is_allowed: bool) -> anyhow::Result<()> {
     if address.ip().is_loopback() {
         return Ok(());
     }
     if !is_allowed {
         bail!(
-            "refusing to serve plain text on {address}, which is not loopback: give --cert-file and --key-file, or \
+            "refusing to serve plaintext on {address}, which is not loopback: give --cert-file and --key-file, or \
              --insecure-plaintext to let any client that reaches this address read and write all data"
         );
     }
-    warn!(%address, "PLAIN TEXT BEYOND LOOPBACK: any client that reaches this address can read and write all data");
+    warn!(%address, "PLAINTEXT BEYOND LOOPBACK: any client that reaches this address can read and write all data");
     Ok(())
 }
 
@@ -322,7 +322,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plain_text_beyond_loopback_needs_a_flag() {
+    fn plaintext_on_a_non_loopback_address_needs_a_flag() {
         let cases = [
             ("127.0.0.1:1", false, true),
             ("[::1]:1", false, true),
@@ -331,7 +331,7 @@ mod tests {
         ];
         for (address, is_allowed, expected) in cases {
             let address = address.parse().expect("an address");
-            assert_eq!(check_plain_text(address, is_allowed).is_ok(), expected, "{address} {is_allowed}");
+            assert_eq!(check_plaintext(address, is_allowed).is_ok(), expected, "{address} {is_allowed}");
         }
     }
 

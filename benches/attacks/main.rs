@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use clap::{Parser, ValueEnum};
 use client::{Client, Put, identity::ListIssuedRequest};
 use harness::Mesh;
-use tls::{Credentials, Expect, H2};
+use tls::{Credentials, ExpectedPeer, H2};
 use tokio::task::JoinSet;
 
 use self::{
@@ -98,7 +98,7 @@ async fn measure(mesh: &Mesh, time: Duration) -> anyhow::Result<Measured> {
         store.put(Put::new("key", vec![b'v'; 256])).await?;
         puts.push(begin.elapsed());
         let begin = Instant::now();
-        let tls = tls::client_config(&credentials, Expect::OwnTrustDomain, H2);
+        let tls = tls::client_config(&credentials, ExpectedPeer::OwnTrustDomain, H2);
         let config = client::Config { tls: Some(tls), ..client::Config::new([mesh.address().to_string()]) };
         Client::connect(&config)?.list_issued(ListIssuedRequest { limit: 1, ..ListIssuedRequest::default() }).await?;
         callers.push(begin.elapsed());

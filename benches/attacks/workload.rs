@@ -16,7 +16,7 @@ use proto::{
     mesh::{RegisterRequest, Workload as Registration, register_request, workloads_client::WorkloadsClient},
 };
 use rcgen::{CertificateParams, KeyPair};
-use tls::{Credentials, Expect, H2, Svid, TrustBundle};
+use tls::{Credentials, ExpectedPeer, H2, Svid, TrustBundle};
 use tokio::time::sleep;
 use tonic::{
     Request,
@@ -26,7 +26,7 @@ use tonic::{
 /// Names in a message of 4 MB, which gRPC servers accept by default.
 const NAMES: usize = 40_000;
 /// The pause before a stream is opened again.
-const AGAIN: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(crate) struct Workload {
@@ -42,7 +42,7 @@ impl Workload {
         let bundle = TrustBundle::from_pem(&fs::read(mesh.roots())?)?;
         let connect = async |svid| -> anyhow::Result<Channel> {
             let credentials = Credentials::new(bundle.clone(), svid)?;
-            let connector = Connector::tls(tls::client_config(&credentials, Expect::OwnTrustDomain, H2));
+            let connector = Connector::tls(tls::client_config(&credentials, ExpectedPeer::OwnTrustDomain, H2));
             let endpoint = Endpoint::from_shared(format!("http://localhost:{}", mesh.address().port()))?;
             Ok(endpoint.connect_with_connector(connector).await?)
         };
@@ -98,7 +98,7 @@ impl Workload {
                 let mut responses = responses.into_inner();
                 while let Ok(Some(_)) = responses.message().await {}
             }
-            sleep(AGAIN).await;
+            sleep(RECONNECT_DELAY).await;
         }
     }
 

@@ -22,7 +22,7 @@ use proto::{
     google::protobuf::{Struct, Value, value::Kind},
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tls::{Credentials, Expect, H2, Svid, TrustBundle};
+use tls::{Credentials, ExpectedPeer, H2, Svid, TrustBundle};
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
@@ -54,7 +54,7 @@ impl Subscribers {
         let (arrived, arrivals) = mpsc::channel(count.max(1));
         let mut all = Self { tasks: JoinSet::new(), arrivals };
         for number in 0..count {
-            let connector = Connector::tls(tls::client_config(&credentials, Expect::OwnTrustDomain, H2));
+            let connector = Connector::tls(tls::client_config(&credentials, ExpectedPeer::OwnTrustDomain, H2));
             let channel = endpoint.connect_with_connector(connector).await?;
             let called = (1..CALLED).map(|at| (number * CALLED + at) % services).chain([0]).collect();
             all.tasks.spawn(subscribe(channel, number, called, arrived.clone()));

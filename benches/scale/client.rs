@@ -17,7 +17,7 @@ use proto::etcdserverpb::{
 use tonic::transport::{Channel, Endpoint};
 
 /// Concurrent transactions while loading.
-const LOADING: usize = 16;
+const TXNS_IN_FLIGHT: usize = 16;
 /// Limits of a transaction: operations, and bytes of their values.
 const TXN_OPS_MAX: usize = 128;
 const TXN_BYTES_MAX: usize = 1 << 20;
@@ -70,7 +70,7 @@ impl Client {
             let mut kv = self.kv();
             async move { kv.txn(txn).await.map(drop) }
         });
-        Ok(stream::iter(txns).buffer_unordered(LOADING).try_collect::<()>().await?)
+        Ok(stream::iter(txns).buffer_unordered(TXNS_IN_FLIGHT).try_collect::<()>().await?)
     }
 
     pub(crate) async fn compact(&self, revision: i64) -> anyhow::Result<()> {

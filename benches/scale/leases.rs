@@ -22,30 +22,30 @@ use super::{
 };
 
 /// TTL of the renewed leases, in seconds.
-const KEPT_TTL: i64 = 30;
+const RENEWED_TTL: i64 = 30;
 /// How long they are renewed.
-const KEPT: Duration = Duration::from_mins(1);
+const RENEWAL_DURATION: Duration = Duration::from_mins(1);
 const STREAMS: usize = 8;
 /// TTL of the leases that expire together, in seconds. Renewing all of them takes less.
-const ENDING_TTL: i64 = 20;
-const GRANTING: usize = 256;
+const EXPIRING_TTL: i64 = 20;
+const GRANTS_IN_FLIGHT: usize = 256;
 /// The measurement ends if no lease expires for this long.
-const ENDING_MAX: Duration = Duration::from_mins(3);
+const EXPIRY_WAIT_MAX: Duration = Duration::from_mins(3);
 
 pub(crate) async fn measure(program: &Program, leases: usize) -> anyhow::Result<()> {
     let server = Server::start(program).await?;
-    kept(program, &server, leases).await?;
+    measure_renewals(program, &server, leases).await?;
     drop(server);
     let server = Server::start(program).await?;
-    ended(program, &server, leases / 2).await?;
+    measure_expiry(program, &server, leases / 2).await?;
     drop(server);
     let server = Server::start(program).await?;
-    revoked(program, &server, leases).await
+    measure_revoke(program, &server, leases).await
 }
 
 async fn grant(client: &Client, leases: usize, ttl: i64) -> anyhow::Result<()> {
     let grants = (1..=leases).map(|id| async move { client.grant(i64::try_from(id)?, ttl).await });
-    stream::iter(grants).buffer_unordered(GRANTING).try_collect().await
+    stream::iter(grants).buffer_unordered(GRANTS_IN_FLIGHT).try_collect().await
 }
 
 /// Renews leases one after the other. Returns the times of each request and response. Fails if a lease has expired.
@@ -68,22 +68,22 @@ async fn renew(client: &Client, ids: Vec<i64>) -> anyhow::Result<Vec<(Instant, I
     let mut renewed_at = Vec::with_capacity(ids.len());
     for id in ids {
         let response = responses.message().await?.context("the stream ended")?;
-        ensure!(response.id == id && response.ttl > 0, "lease {id} has ended before its time: {response:?}");
+        ensure!(response.id == id && response.ttl > 0, "lease {id} has expired early: {response:?}");
         renewed_at.push(Instant::now());
     }
     Ok(sending.await?.into_iter().zip(renewed_at).collect())
 }
 
-async fn kept(program: &Program, server: &Server, leases: usize) -> anyhow::Result<()> {
+async fn measure_renewals(program: &Program, server: &Server, leases: usize) -> anyhow::Result<()> {
     let client = server.client().await?;
     let begun = Instant::now();
-    grant(&client, leases, KEPT_TTL).await?;
+    grant(&client, leases, RENEWED_TTL).await?;
     let granted = begun.elapsed();
     let small_requests = SmallRequests::start(server.client().await?);
     let begun = Instant::now();
-    let third = Duration::from_secs(KEPT_TTL.unsigned_abs()) / 3;
+    let third = Duration::from_secs(RENEWED_TTL.unsigned_abs()) / 3;
     let mut rounds = Vec::new();
-    while begun.elapsed() < KEPT {
+    while begun.elapsed() < RENEWAL_DURATION {
         let round = Instant::now();
         renew_all(server, leases).await?;
         rounds.push(round.elapsed());
@@ -92,7 +92,7 @@ async fn kept(program: &Program, server: &Server, leases: usize) -> anyhow::Resu
     rounds.sort();
     let median = rounds[rounds.len() / 2].as_millis().max(1);
     println!(
-        "{:10} {leases} leases of {KEPT_TTL} s: granted in {:.1} s; none ended in {} rounds of renewals, {} a second",
+        "{:10} {leases} leases of {RENEWED_TTL} s: granted in {:.1} s; none expired in {} rounds of renewals, {} a second",
         program.name(),
         granted.as_secs_f64(),
         rounds.len(),
@@ -118,25 +118,25 @@ async fn renew_all(server: &Server, leases: usize) -> anyhow::Result<Vec<(Instan
     Ok(renewed.into_iter().flat_map(|(_, renewed)| renewed).collect())
 }
 
-async fn ended(program: &Program, server: &Server, leases: usize) -> anyhow::Result<()> {
+async fn measure_expiry(program: &Program, server: &Server, leases: usize) -> anyhow::Result<()> {
     let client = server.client().await?;
     // Long enough that no lease expires before all are renewed.
-    grant(&client, leases, ENDING_TTL).await?;
+    grant(&client, leases, EXPIRING_TTL).await?;
     let puts = (1..=leases).map(|id| {
         let client = client.clone();
         async move { client.load(&format!("leased/{id:09}/"), 1, 1, i64::try_from(id)?).await }
     });
     let keep_alive =
-        renew_until_loaded(server, leases, stream::iter(puts).buffer_unordered(GRANTING).try_collect::<()>());
+        renew_until_loaded(server, leases, stream::iter(puts).buffer_unordered(GRANTS_IN_FLIGHT).try_collect::<()>());
     keep_alive.await?;
     let mut watch = watch(server).await?;
     let small_requests = SmallRequests::start(server.client().await?);
     let renewed = renew_all(server, leases).await?;
-    let ttl = Duration::from_secs(ENDING_TTL.unsigned_abs());
+    let ttl = Duration::from_secs(EXPIRING_TTL.unsigned_abs());
     let mut early = 0;
     let mut late = Vec::with_capacity(leases);
     while late.len() < leases {
-        let gone = tokio::time::timeout(ENDING_MAX, watch.recv()).await?.context("the watch ended")?;
+        let gone = tokio::time::timeout(EXPIRY_WAIT_MAX, watch.recv()).await?.context("the watch ended")?;
         for (id, at) in gone {
             let (sent_at, renewed_at) = renewed[id - 1];
             early += usize::from(at < sent_at + ttl);
@@ -145,7 +145,7 @@ async fn ended(program: &Program, server: &Server, leases: usize) -> anyhow::Res
     }
     late.sort();
     println!(
-        "{:10} {leases} leases with a key, renewed within {:.1} s, end: {early} early; late {}",
+        "{:10} {leases} leases with a key, renewed within {:.1} s, expire: {early} early; late {}",
         program.name(),
         renewed.last().map_or(0.0, |(_, last)| last.duration_since(renewed[0].0).as_secs_f64()),
         latencies(&late),
@@ -163,7 +163,7 @@ async fn renew_until_loaded(
     let renewing = async {
         loop {
             renew_all(server, leases).await?;
-            tokio::time::sleep(Duration::from_secs(ENDING_TTL.unsigned_abs() / 5)).await;
+            tokio::time::sleep(Duration::from_secs(EXPIRING_TTL.unsigned_abs() / 5)).await;
         }
     };
     tokio::select! {
@@ -196,7 +196,7 @@ async fn watch(server: &Server) -> anyhow::Result<mpsc::Receiver<Vec<(usize, Ins
     Ok(reported)
 }
 
-async fn revoked(program: &Program, server: &Server, keys: usize) -> anyhow::Result<()> {
+async fn measure_revoke(program: &Program, server: &Server, keys: usize) -> anyhow::Result<()> {
     let client = server.client().await?;
     client.grant(1, 3_600).await?;
     client.load("leased/", keys, 16, 1).await?;

@@ -63,7 +63,7 @@ async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
     let selected = if args.scenarios.is_empty() { Scenario::value_variants().to_vec() } else { args.scenarios };
     let programs = [Program::Etcd(args.etcd), Program::Meshstore(args.meshstore)];
-    let programs: Vec<_> = programs.into_iter().filter(Program::is_there).collect();
+    let programs: Vec<_> = programs.into_iter().filter(Program::is_installed).collect();
     for scenario in selected {
         println!("\n{scenario:?}");
         for program in &programs {

@@ -14,21 +14,21 @@ const VALUE_BYTES: usize = 16 << 10;
 const REST: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug)]
-enum Way {
+enum ReadMethod {
     Streamed,
     Pages,
-    PagesOfThePast,
+    PagesWithWrites,
     Snapshot,
     Whole,
     Sorted,
 }
 
-impl Way {
+impl ReadMethod {
     async fn read(self, client: &Client) -> anyhow::Result<usize> {
         match self {
             Self::Streamed => client.streamed().await,
             Self::Pages => client.pages(false).await,
-            Self::PagesOfThePast => client.pages(true).await,
+            Self::PagesWithWrites => client.pages(true).await,
             Self::Snapshot => client.snapshot().await,
             Self::Whole => client.whole(false).await,
             Self::Sorted => client.whole(true).await,
@@ -39,7 +39,7 @@ impl Way {
         match self {
             Self::Streamed => "RangeStream",
             Self::Pages => "Range in pages of 1,000",
-            Self::PagesOfThePast => "the same, and writes",
+            Self::PagesWithWrites => "the same, and writes",
             Self::Snapshot => "Snapshot",
             Self::Whole => "one Range",
             Self::Sorted => "one Range, newest first",
@@ -51,22 +51,29 @@ pub(crate) async fn measure(program: &Program, mib: usize) -> anyhow::Result<()>
     let server = Server::start(program).await?;
     let keys = (mib << 20) / VALUE_BYTES;
     server.client().await?.load("key/", keys, VALUE_BYTES, 0).await?;
-    for way in [Way::Streamed, Way::Pages, Way::PagesOfThePast, Way::Snapshot, Way::Whole, Way::Sorted] {
+    for method in [
+        ReadMethod::Streamed,
+        ReadMethod::Pages,
+        ReadMethod::PagesWithWrites,
+        ReadMethod::Snapshot,
+        ReadMethod::Whole,
+        ReadMethod::Sorted,
+    ] {
         // Only etcd 3.7 supports it.
-        if matches!((way, program), (Way::Streamed, Program::Etcd(_))) {
+        if matches!((method, program), (ReadMethod::Streamed, Program::Etcd(_))) {
             continue;
         }
         tokio::time::sleep(REST).await;
         let client = server.client().await?;
         let before = server.resident_mib()?;
-        server.forget_peak()?;
+        server.reset_peak()?;
         let begun = Instant::now();
-        let bytes = way.read(&client).await?;
+        let bytes = method.read(&client).await?;
         ensure!(bytes >= keys * VALUE_BYTES, "{} of {} bytes came", bytes, keys * VALUE_BYTES);
         println!(
             "{:10} {:24} {mib} MiB in {:5.1} s: memory {before} MiB before, {} MiB more at its peak",
             program.name(),
-            way.name(),
+            method.name(),
             begun.elapsed().as_secs_f64(),
             server.peak_mib()?.saturating_sub(before),
         );

@@ -34,7 +34,7 @@ impl Program {
         }
     }
 
-    pub(crate) fn is_there(&self) -> bool {
+    pub(crate) fn is_installed(&self) -> bool {
         let (Self::Etcd(path) | Self::Meshstore(path)) = self;
         let version = Command::new(path).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
         version.is_ok_and(|status| status.success())
@@ -116,11 +116,11 @@ impl Server {
     }
 
     /// Resets the peak. Source: proc(5), `clear_refs`.
-    pub(crate) fn forget_peak(&self) -> anyhow::Result<()> {
+    pub(crate) fn reset_peak(&self) -> anyhow::Result<()> {
         Ok(fs::write(format!("/proc/{}/clear_refs", self.process.id()), "5")?)
     }
 
-    /// The most resident memory since [`Server::forget_peak`], MiB.
+    /// The most resident memory since [`Server::reset_peak`], MiB.
     pub(crate) fn peak_mib(&self) -> anyhow::Result<u64> {
         self.status("VmHWM:")
     }

@@ -37,20 +37,20 @@ use super::{client::VALUE_BYTES, grpc::OneBuffer};
 
 const CONNECTIONS_MAX: u32 = 1024;
 /// Most puts that a watch stream can lag behind. Older ones are lost.
-const BEHIND_MAX: usize = 4096;
+const LAG_MAX: usize = 4096;
 /// Events in one response.
-const TOGETHER_MAX: usize = 64;
+const EVENTS_MAX: usize = 64;
 
 const HEADER: Option<ResponseHeader> = Some(ResponseHeader { cluster_id: 1, member_id: 1, revision: 1, raft_term: 1 });
 
 /// Notifies the watchers of every put.
-static PUTS: LazyLock<broadcast::Sender<()>> = LazyLock::new(|| broadcast::Sender::new(BEHIND_MAX));
+static PUTS: LazyLock<broadcast::Sender<()>> = LazyLock::new(|| broadcast::Sender::new(LAG_MAX));
 
 /// Accepts every request, returns the same value for all keys, and sends every put to all watchers.
 #[derive(Clone, Copy)]
 struct Echo;
 
-fn no_echo<T>() -> Result<Response<T>, Status> {
+fn unimplemented_rpc<T>() -> Result<Response<T>, Status> {
     Err(Status::unimplemented("an echo only"))
 }
 
@@ -76,7 +76,7 @@ impl Kv for Echo {
     }
 
     async fn delete_range(&self, _: Request<DeleteRangeRequest>) -> Result<Response<DeleteRangeResponse>, Status> {
-        no_echo()
+        unimplemented_rpc()
     }
 
     async fn txn(&self, _: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
@@ -86,13 +86,13 @@ impl Kv for Echo {
     }
 
     async fn compact(&self, _: Request<CompactionRequest>) -> Result<Response<CompactionResponse>, Status> {
-        no_echo()
+        unimplemented_rpc()
     }
 
     type RangeStreamStream = stream::Empty<Result<RangeStreamResponse, Status>>;
 
     async fn range_stream(&self, _: Request<RangeRequest>) -> Result<Response<Self::RangeStreamStream>, Status> {
-        no_echo()
+        unimplemented_rpc()
     }
 }
 
@@ -116,18 +116,18 @@ impl Lease for Echo {
     }
 
     async fn lease_revoke(&self, _: Request<LeaseRevokeRequest>) -> Result<Response<LeaseRevokeResponse>, Status> {
-        no_echo()
+        unimplemented_rpc()
     }
 
     async fn lease_time_to_live(
         &self,
         _: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
-        no_echo()
+        unimplemented_rpc()
     }
 
     async fn lease_leases(&self, _: Request<LeaseLeasesRequest>) -> Result<Response<LeaseLeasesResponse>, Status> {
-        no_echo()
+        unimplemented_rpc()
     }
 }
 
@@ -144,7 +144,7 @@ impl Watch for Echo {
                 Ok(response(watchers.fetch_add(1, Ordering::Relaxed), Vec::new()))
             })
         };
-        let reported = events().ready_chunks(TOGETHER_MAX).flat_map(move |events| {
+        let reported = events().ready_chunks(EVENTS_MAX).flat_map(move |events| {
             stream::iter(
                 (0..watchers.load(Ordering::Relaxed)).map(move |watcher| Ok(response(watcher, events.clone()))),
             )

@@ -3,7 +3,7 @@
 use std::{
     io,
     pin::Pin,
-    task::{Context as Turn, Poll},
+    task::{Context as TaskContext, Poll},
 };
 
 use anyhow::{Context, ensure};
@@ -138,22 +138,22 @@ impl Connected for OneBuffer {
 }
 
 impl AsyncRead for OneBuffer {
-    fn poll_read(mut self: Pin<&mut Self>, turn: &mut Turn<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(turn, buffer)
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, buffer)
     }
 }
 
 impl AsyncWrite for OneBuffer {
-    fn poll_write(mut self: Pin<&mut Self>, turn: &mut Turn<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(turn, bytes)
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(cx, bytes)
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, turn: &mut Turn<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(turn)
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, turn: &mut Turn<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(turn)
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }
 

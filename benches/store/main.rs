@@ -107,31 +107,31 @@ async fn singles(etcd: &str) -> anyhow::Result<Vec<Server>> {
 
 async fn clusters(etcd: &str) -> anyhow::Result<Vec<Server>> {
     let mut servers = vec![Server::of(Cluster::meshstore(None).await?)];
-    if is_there(etcd) {
+    if is_installed(etcd) {
         servers.insert(0, Server::of(Cluster::etcd(etcd, None).await?));
     }
     Ok(servers)
 }
 
 /// Two clusters of each program, without and with a slow disk.
-async fn slowed(etcd: &str, slowness: Duration) -> anyhow::Result<Vec<Vec<Server>>> {
+async fn slowed(etcd: &str, sync_delay: Duration) -> anyhow::Result<Vec<Vec<Server>>> {
     let mut ours = Vec::new();
     let mut theirs = Vec::new();
-    for slowness in [Duration::from_micros(1), slowness] {
-        ours.push(Server::of(Cluster::meshstore(Some(slowness)).await?));
-        if is_there(etcd) {
-            theirs.push(Server::of(Cluster::etcd(etcd, Some(slowness)).await?));
+    for sync_delay in [Duration::from_micros(1), sync_delay] {
+        ours.push(Server::of(Cluster::meshstore(Some(sync_delay)).await?));
+        if is_installed(etcd) {
+            theirs.push(Server::of(Cluster::etcd(etcd, Some(sync_delay)).await?));
         }
     }
     Ok([theirs, ours].into_iter().filter(|servers| !servers.is_empty()).collect())
 }
 
-fn is_there(etcd: &str) -> bool {
-    let is_there = std::process::Command::new(etcd).arg("--version").output().is_ok();
-    if !is_there {
+fn is_installed(etcd: &str) -> bool {
+    let is_installed = std::process::Command::new(etcd).arg("--version").output().is_ok();
+    if !is_installed {
         println!("without etcd: there is no {etcd}");
     }
-    is_there
+    is_installed
 }
 
 async fn measure(workload: &Workload, servers: &[Server], rounds: usize, span: Duration) -> anyhow::Result<()> {

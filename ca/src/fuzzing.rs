@@ -12,8 +12,8 @@ use types::{SpiffeId, TrustDomain};
 use x509_parser::{certificate::TbsCertificate, prelude::FromDer};
 
 use crate::{
-    Admit, AdvanceRotation, Caller, ClaimApp, CreateToken, DeleteToken, EntryNumber, Genesis, Invite, Issue, Labels,
-    Ledger, LedgerCommand, LedgerResponse, LedgerView, Profile, Program, PublishCa, RevocationTarget, Revoke,
+    Admit, AdvanceRotation, AttestedWorkload, CaInit, Caller, ClaimApp, CreateToken, DeleteToken, EntryNumber, Invite,
+    Issue, Labels, Ledger, LedgerCommand, LedgerResponse, LedgerView, Profile, PublishCa, RevocationTarget, Revoke,
     RotationStep, Time, TokenId, csr, der,
 };
 
@@ -37,7 +37,7 @@ pub fn command(bytes: &[u8]) {
 
 /// Reads `bytes` as the certificate request of an unauthenticated client, as it is and as what its PEM holds.
 pub fn request(bytes: &[u8]) {
-    // A refusal is as good a response as any.
+    // An error is a valid result too.
     let _key = std::str::from_utf8(bytes).map(csr::public_key);
     let pem =
         format!("-----BEGIN CERTIFICATE REQUEST-----\n{}\n-----END CERTIFICATE REQUEST-----\n", STANDARD.encode(bytes));
@@ -46,30 +46,30 @@ pub fn request(bytes: &[u8]) {
 
 /// Applies the commands that `bytes` are to a ledger, in the batches that they say; and to another ledger each alone, which
 /// in the end holds the same. What is issued has the identity that was requested and its own log entry, is well formed, and a
-/// token is good for one.
+/// token is single-use.
 ///
 /// # Panics
 /// If not.
 pub fn ledger(bytes: &[u8]) {
     let commands = commands(bytes);
-    let mut batched = Kept::new();
-    let mut alone = Kept::new();
+    let mut batched = TestLedger::new();
+    let mut unbatched = TestLedger::new();
     let mut group = Vec::new();
-    for (entry_number, (joins, command)) in commands.iter().enumerate() {
+    for (entry_number, (same_batch, command)) in commands.iter().enumerate() {
         group.push(command.clone());
-        if commands.get(entry_number + 1).is_none_or(|(joins, _)| !joins) {
+        if commands.get(entry_number + 1).is_none_or(|(same_batch, _)| !same_batch) {
             batched.apply(&group);
             group.clear();
         }
-        alone.apply(std::slice::from_ref(command));
-        if !joins && entry_number % 5 == 4 {
-            alone.reopen();
+        unbatched.apply(std::slice::from_ref(command));
+        if !same_batch && entry_number % 5 == 4 {
+            unbatched.reopen();
         }
     }
-    assert_eq!(batched.rows(), alone.rows());
-    assert_eq!(batched.view.tree_head().expect("memory"), alone.view.tree_head().expect("memory"));
-    batched.view.list_issued(&crate::IssuedQuery::newest(100)).expect("rows of its own");
-    batched.view.open_invitations().expect("rows of its own");
+    assert_eq!(batched.rows(), unbatched.rows());
+    assert_eq!(batched.view.tree_head().expect("memory"), unbatched.view.tree_head().expect("memory"));
+    batched.view.list_issued(&crate::IssuedQuery::newest(100)).expect("the ledger decodes its own rows");
+    batched.view.pending_invitations().expect("the ledger decodes its own rows");
 }
 
 /// The commands, each with whether it belongs to the batch of the one before it.
@@ -79,14 +79,14 @@ fn commands(mut bytes: &[u8]) -> Vec<(bool, LedgerCommand)> {
     while let Ok(kind) = bytes.try_get_u8() {
         let mut next = || bytes.try_get_u8().unwrap_or_default();
         at += u64::from(next() % 16) * STEP;
-        if let Some(command) = one(kind & !SAME_BATCH, at, &mut next) {
+        if let Some(command) = parse_command(kind & !SAME_BATCH, at, &mut next) {
             commands.push((kind & SAME_BATCH != 0, command));
         }
     }
     commands
 }
 
-fn one(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<LedgerCommand> {
+fn parse_command(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<LedgerCommand> {
     let time = Time::new(at)?;
     let expires = |steps: u8| Time::new(at + u64::from(steps) * STEP).unwrap_or(time);
     Some(match kind % 11 {
@@ -98,7 +98,7 @@ fn one(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<LedgerCommand
             let labels = labels(next());
             LedgerCommand::CreateToken(CreateToken { time, token_hash, spiffe_id, expires, labels })
         }
-        2 => LedgerCommand::Issue(order(time, next)),
+        2 => LedgerCommand::Issue(issue_command(time, next)),
         3 => {
             let token_hash = hash(next());
             let name = "m".repeat(usize::from(next()));
@@ -150,11 +150,11 @@ fn one(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<LedgerCommand
             let searched = EntryNumber::new(searched.into());
             LedgerCommand::Revoke(Revoke { time, target, reason, administrator, found, searched })
         }
-        _ => LedgerCommand::Genesis(genesis()),
+        _ => LedgerCommand::CaInit(ca_init()),
     })
 }
 
-fn order(time: Time, next: &mut impl FnMut() -> u8) -> Issue {
+fn issue_command(time: Time, next: &mut impl FnMut() -> u8) -> Issue {
     let caller = next();
     let requested = next();
     let names = next();
@@ -162,7 +162,7 @@ fn order(time: Time, next: &mut impl FnMut() -> u8) -> Issue {
         0 => Caller::Token(hash(caller / 4)),
         1 => Caller::Svid(account(caller / 4)),
         2 => Caller::Certificate(account(caller / 4), [1 + caller / 64; 16]),
-        3 => Caller::Program(Program {
+        3 => Caller::AttestedWorkload(AttestedWorkload {
             proxy: account(caller / 4),
             serial: [1; 16],
             entry: "default/a".to_owned(),
@@ -207,7 +207,7 @@ fn issuer(number: u8) -> [u8; 20] {
     [KEY[0] + number % 3; 20]
 }
 
-/// One of few, so that they meet again.
+/// One of four hashes, so that commands collide.
 fn hash(number: u8) -> [u8; 32] {
     [number % 4; 32]
 }
@@ -229,8 +229,8 @@ fn account(number: u8) -> SpiffeId {
     SpiffeId::parse(ids[usize::from(number) % ids.len()]).expect("valid")
 }
 
-fn genesis() -> Genesis {
-    Genesis {
+fn ca_init() -> CaInit {
+    CaInit {
         time: Time::new(START).expect("before the year 10000"),
         trust_domain: TrustDomain::parse("cluster.local").expect("valid"),
         root: Bytes::from_static(b"root"),
@@ -240,25 +240,25 @@ fn genesis() -> Genesis {
     }
 }
 
-/// A ledger in memory that was founded.
-struct Kept {
+/// A ledger in memory with an initialized CA.
+struct TestLedger {
     engine: Engine,
     ledger: Ledger,
     view: LedgerView,
     index: u64,
-    /// Where something was issued.
+    /// The entries that issued a certificate.
     numbers: BTreeSet<u64>,
     /// Tokens for which something was issued.
     used: BTreeSet<[u8; 32]>,
 }
 
-impl Kept {
+impl TestLedger {
     fn new() -> Self {
         let engine = Engine::in_memory(Ledger::SPACES);
         let (ledger, view) = Ledger::open(engine.clone()).expect("memory does not fail");
-        let mut kept = Self { engine, ledger, view, index: 0, numbers: BTreeSet::new(), used: BTreeSet::new() };
-        kept.apply(&[LedgerCommand::Genesis(genesis())]);
-        kept
+        let mut test_ledger = Self { engine, ledger, view, index: 0, numbers: BTreeSet::new(), used: BTreeSet::new() };
+        test_ledger.apply(&[LedgerCommand::CaInit(ca_init())]);
+        test_ledger
     }
 
     fn apply(&mut self, commands: &[LedgerCommand]) {
@@ -268,16 +268,16 @@ impl Kept {
             self.index += 1;
             let read = LedgerCommand::decode(&command.encode()).expect("what was written is read");
             assert_eq!(read, *command);
-            match (self.ledger.apply(&mut batch, self.index, read).expect("rows of its own"), command) {
+            match (self.ledger.apply(&mut batch, self.index, read).expect("the ledger decodes its own rows"), command) {
                 (Ok(LedgerResponse::Issued(entry_number)), LedgerCommand::Issue(issue)) => {
                     // The same request may get the same response again.
                     let is_new = self.numbers.insert(entry_number.get());
                     if let (true, Caller::Token(hash) | Caller::TracedToken(hash)) = (is_new, &issue.caller) {
-                        assert!(self.used.insert(*hash), "a token is good for one");
+                        assert!(self.used.insert(*hash), "a token is single-use");
                     }
                     issued.push((entry_number, issue));
                 }
-                // One that is forgotten may be made again.
+                // A pruned token may be created again.
                 (Ok(_), LedgerCommand::CreateToken(token)) => {
                     self.used.remove(&token.token_hash);
                 }
@@ -292,8 +292,8 @@ impl Kept {
     }
 
     fn check(&self, entry_number: EntryNumber, issue: &Issue) {
-        // Within its batch it may have expired, and been forgotten.
-        let Some(record) = self.view.issued(entry_number).expect("rows of its own") else { return };
+        // Within its batch it may have expired, and been pruned.
+        let Some(record) = self.view.issued(entry_number).expect("the ledger decodes its own rows") else { return };
         assert_eq!((&record.spiffe_id, record.entry_number), (&issue.spiffe_id, entry_number));
         let (rest, _) = TbsCertificate::from_der(&record.tbs).expect("well formed");
         assert!(rest.is_empty() && record.not_before < record.not_after);
@@ -317,13 +317,13 @@ mod tests {
     #[test]
     fn a_token_is_made_used_and_used_up() {
         // Account 0's token 1 for 4 steps; by it a certificate of key 9, twice, and one of key 8.
-        let (token, order) = ([1, 0, 1, 0, 4, 2], |key, serial| [2, 0, 6, 0, 3, serial, serial, key, 96]);
-        let bytes = [&token[..], &order(9, 1), &order(9, 2), &order(8, 3)].concat();
+        let (token, issue_command) = ([1, 0, 1, 0, 4, 2], |key, serial| [2, 0, 6, 0, 3, serial, serial, key, 96]);
+        let bytes = [&token[..], &issue_command(9, 1), &issue_command(9, 2), &issue_command(8, 3)].concat();
         let commands: Vec<_> = commands(&bytes).into_iter().map(|(_, command)| command).collect();
-        let mut kept = Kept::new();
+        let mut test_ledger = TestLedger::new();
         for (command, size) in commands.iter().zip([2, 3, 3, 3]) {
-            kept.apply(std::slice::from_ref(command));
-            assert_eq!(kept.view.tree_head().expect("memory").size, size, "{command:?}");
+            test_ledger.apply(std::slice::from_ref(command));
+            assert_eq!(test_ledger.view.tree_head().expect("memory").size, size, "{command:?}");
         }
         ledger(&bytes);
     }

@@ -40,7 +40,7 @@ pub use tokens::token_service;
 use crate::{
     csr::CSR_BYTES_MAX,
     issuer::{IssueError, Issuer, LaggingProxies},
-    ledger::{IssuedRecord, Refusal},
+    ledger::{IssuedRecord, Rejection},
     log::LogError,
     registration_policy::RegistrationPolicy,
     signer::SignError,
@@ -51,7 +51,7 @@ use crate::{
 const MESSAGE_BYTES_MAX: usize = 2 * CSR_BYTES_MAX;
 
 /// Istio's certificate service: issues certificates for join tokens, and renews them. `policy`: which proxies get
-/// certificates for programs of their hosts.
+/// certificates for workloads of their hosts.
 pub fn certificate_service(
     issuer: Arc<Issuer>,
     policy: RegistrationPolicy,
@@ -114,7 +114,7 @@ impl IstioCertificateService for CertificateService {
 }
 
 impl CertificateService {
-    /// A program of a joined host renews its certificate only while a grant lets the host run it.
+    /// A workload of a joined host renews its certificate only while a grant lets the host run it.
     async fn check_grant(&self, id: &SpiffeId, serial: Option<[u8; 16]>) -> Result<(), Status> {
         let Some(serial) = serial else { return Ok(()) };
         let record = self.issuer.record(&serial).await.map_err(status)?;
@@ -122,10 +122,10 @@ impl CertificateService {
         programs::allowing(&self.policy, host, id, &[]).map(drop)
     }
 
-    /// A proxy that was cut off while its certificate expired cannot know of a revocation.
+    /// A proxy that was disconnected while its certificate expired cannot know of a revocation.
     fn check_not_revoked(&self, expired: &[u8; 16]) -> Result<(), Status> {
         match self.issuer.ledger().revocation(expired).map_err(|error| status(error.into()))? {
-            Some(_) => Err(Status::permission_denied(Refusal::CertificateRevoked.to_string())),
+            Some(_) => Err(Status::permission_denied(Rejection::CertificateRevoked.to_string())),
             None => Ok(()),
         }
     }
@@ -144,8 +144,8 @@ impl CertificateAuthority for CaAdminService {
         let namespace = Namespace::parse(&namespace).map_err(invalid)?;
         let service_account = ServiceAccount::parse(&service_account).map_err(invalid)?;
         let ttl = requested_ttl(ttl_seconds)?;
-        let made = self.0.create_token(namespace, service_account, labels.into_iter().collect(), ttl).await;
-        let (token, spiffe_id, expires) = made.map_err(status)?;
+        let created = self.0.create_token(namespace, service_account, labels.into_iter().collect(), ttl).await;
+        let (token, spiffe_id, expires) = created.map_err(status)?;
         Ok(Response::new(CreateJoinTokenResponse {
             token: token.reveal().to_owned(),
             spiffe_id: spiffe_id.to_string(),
@@ -285,8 +285,8 @@ fn status(error: IssueError) -> Status {
         IssueError::Log(LogError::Unavailable(_)) | IssueError::Sign(SignError::NotOurKey) => {
             Status::unavailable(error.to_string())
         }
-        IssueError::OtherAccount { .. } => Status::permission_denied(error.to_string()),
-        IssueError::Refused(refusal) => refused(&refusal),
+        IssueError::SpiffeIdMismatch { .. } => Status::permission_denied(error.to_string()),
+        IssueError::Refused(rejection) => rejection_status(&rejection),
         IssueError::Sign(_) | IssueError::Ledger(_) | IssueError::CaSigner(_) | IssueError::Interrupted => {
             tracing::error!(%error, "cannot issue certificates");
             Status::internal("the CA failed: see the server's log")
@@ -294,31 +294,32 @@ fn status(error: IssueError) -> Status {
     }
 }
 
-fn refused(refusal: &Refusal) -> Status {
-    match refusal {
-        Refusal::CertificateRevoked => Status::unauthenticated(refusal.to_string()),
-        Refusal::TokenUnknown | Refusal::TokenExpired | Refusal::TokenUsed => {
-            info!(reason = %refusal, "join token refused");
-            Status::unauthenticated(refusal.to_string())
+fn rejection_status(rejection: &Rejection) -> Status {
+    match rejection {
+        Rejection::CertificateRevoked => Status::unauthenticated(rejection.to_string()),
+        Rejection::TokenUnknown | Rejection::TokenExpired | Rejection::TokenUsed => {
+            info!(reason = %rejection, "join token rejected");
+            Status::unauthenticated(rejection.to_string())
         }
-        Refusal::NothingToRevoke => Status::not_found(refusal.to_string()),
-        Refusal::IdentityNotAllowed(_) | Refusal::NamesNotAllowed | Refusal::NotRenewable | Refusal::AppTaken(_) => {
-            Status::permission_denied(refusal.to_string())
-        }
-        Refusal::Malformed(_) => Status::invalid_argument(refusal.to_string()),
-        Refusal::NoCa
-        | Refusal::ClockAhead { .. }
-        | Refusal::WrongIssuer
-        | Refusal::SerialTaken
-        | Refusal::TokenExists => Status::unavailable(refusal.to_string()),
-        Refusal::CaExists
-        | Refusal::IssuerExpires(_)
-        | Refusal::RotationUnderWay
-        | Refusal::TooManyCas
-        | Refusal::CaActive
-        | Refusal::ServersRevoked
-        | Refusal::KeyRevoked
-        | Refusal::StepTaken => Status::failed_precondition(refusal.to_string()),
+        Rejection::NothingToRevoke => Status::not_found(rejection.to_string()),
+        Rejection::IdentityNotAllowed(_)
+        | Rejection::NamesNotAllowed
+        | Rejection::NotRenewable
+        | Rejection::AppTaken(_) => Status::permission_denied(rejection.to_string()),
+        Rejection::Malformed(_) => Status::invalid_argument(rejection.to_string()),
+        Rejection::NoCa
+        | Rejection::ClockAhead { .. }
+        | Rejection::WrongIssuer
+        | Rejection::SerialTaken
+        | Rejection::TokenExists => Status::unavailable(rejection.to_string()),
+        Rejection::CaExists
+        | Rejection::IssuerExpires(_)
+        | Rejection::RotationInProgress
+        | Rejection::TooManyCas
+        | Rejection::CaActive
+        | Rejection::ServersRevoked
+        | Rejection::KeyRevoked
+        | Rejection::StepAlreadyDone => Status::failed_precondition(rejection.to_string()),
     }
 }
 

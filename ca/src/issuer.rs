@@ -42,8 +42,8 @@ use self::rates::IssueRateLimits;
 use crate::{
     csr::{self, CsrError},
     ledger::{
-        Caller, CreateToken, EntryNumber, Genesis, Issue, IssuedRecord, Labels, LedgerCommand, LedgerError,
-        LedgerResponse, LedgerView, Profile, Refusal, TrustedCa, WITH_LABELS, in_family_of, is_server,
+        CaInit, Caller, CreateToken, EntryNumber, Issue, IssuedRecord, Labels, LedgerCommand, LedgerError,
+        LedgerResponse, LedgerView, Profile, Rejection, TrustedCa, WITH_LABELS, in_family_of, is_server,
     },
     log::{Log, LogError},
     signer::{CaError, CaSigner, SignError, generate, random_serial},
@@ -51,8 +51,8 @@ use crate::{
     token::JoinToken,
 };
 
-/// Attempts to draw an unused serial number. Two equal numbers of 64 random bits or more mean a broken random generator.
-const SERIAL_DRAWS: usize = 3;
+/// Attempts to generate an unused serial number. Two equal numbers of 64 random bits or more mean a broken random generator.
+const SERIAL_ATTEMPTS: usize = 3;
 
 types::limits! {
     /// Limits of issuing.
@@ -66,7 +66,7 @@ types::limits! {
         pub jwt_svid_ttl: Duration = Duration::from_mins(5),
         /// Lifetime of the certificates of administrators, editors and viewers.
         pub admin_ttl: Duration = Duration::from_hours(365 * 24),
-        /// Lifetime of hosts' certificates. A host that runs no program for this long has to join again.
+        /// Lifetime of hosts' certificates. A host that runs no workload for this long has to join again.
         pub host_ttl: Duration = Duration::from_hours(30 * 24),
         /// How long a CA issues certificates before it is rotated automatically.
         pub ca_ttl: Duration = Duration::from_hours(365 * 24),
@@ -78,9 +78,9 @@ types::limits! {
         pub token_ttl_max: Duration = Duration::from_hours(7 * 24),
         /// Concurrent certificate requests; further requests are rejected.
         pub certificate_requests_max: usize = 256,
-        /// Certificates that one service account, one host with its programs, or one address with join tokens, can request from a server within a minute.
+        /// Certificates that one service account, one host with its workloads, or one address with join tokens, can request from a server within a minute.
         pub certificates_per_minute: u64 = 1000,
-        /// Unexpired full-lifetime certificates that one service account, or one host with its programs, can get from a server. The ledger keeps each
+        /// Unexpired full-lifetime certificates that one service account, or one host with its workloads, can get from a server. The ledger keeps each
         /// for an hour after it expires.
         pub account_certificates_max: u64 = 10_000,
     }
@@ -99,7 +99,7 @@ pub enum IssueError {
     #[error(
         "this join token is for {token}, not for {requested}: use it with the service account that it was made for"
     )]
-    OtherAccount {
+    SpiffeIdMismatch {
         /// The token's identity.
         token: Box<SpiffeId>,
         /// The identity in the request.
@@ -107,7 +107,7 @@ pub enum IssueError {
     },
     /// The ledger rejected the request.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] Rejection),
     /// A value in the request is out of bounds.
     #[error("{0}")]
     Invalid(String),
@@ -207,7 +207,7 @@ impl Issuer {
     /// # Errors
     /// The ledger cannot be read, or the cluster has no leader.
     pub async fn certificates_of_hosts(&self) -> Result<Vec<IssuedRecord>, IssueError> {
-        self.read(LedgerView::of_hosts).await
+        self.read(LedgerView::host_certificates).await
     }
 
     /// The identity whose limits a caller uses: the host that its certificate descends from, else its own. A host can make
@@ -219,7 +219,7 @@ impl Issuer {
 
     /// The trust domain of the issued certificates.
     pub fn trust_domain(&self) -> Result<TrustDomain, IssueError> {
-        self.genesis().map(|genesis| genesis.trust_domain)
+        self.ca_init().map(|ca_init| ca_init.trust_domain)
     }
 
     /// Issues a certificate to the bearer of a join token. `from`: the bearer's address; `csr`: PEM; `ttl`: the longest
@@ -239,12 +239,12 @@ impl Issuer {
         } else {
             // The token may be so new that this member has not applied it yet.
             self.log.catch_up().await?;
-            self.ledger.token_identity(&hash, Time::now())?.ok_or(Refusal::TokenUnknown)?
+            self.ledger.token_identity(&hash, Time::now())?.ok_or(Rejection::TokenUnknown)?
         };
         if let Some(requested) = csr::spiffe_id(&csr)
             && requested != spiffe_id
         {
-            return Err(IssueError::OtherAccount { token: Box::new(spiffe_id), requested: Box::new(requested) });
+            return Err(IssueError::SpiffeIdMismatch { token: Box::new(spiffe_id), requested: Box::new(requested) });
         }
         let caller = if self.log.release() >= WITH_LABELS { Caller::TracedToken(hash) } else { Caller::Token(hash) };
         self.sign_csr(caller, spiffe_id, csr, ttl).await
@@ -261,7 +261,7 @@ impl Issuer {
     ) -> Result<Certificate, IssueError> {
         // The ledger records service accounts only.
         if id.account().is_none() {
-            return Err(Refusal::IdentityNotAllowed(id).into());
+            return Err(Rejection::IdentityNotAllowed(id).into());
         }
         self.rates.admit_renewal(&self.origin(&id, serial).await?, self.ttl_for(&id, ttl))?;
         let _request = self.request()?;
@@ -302,8 +302,9 @@ impl Issuer {
         ttl: Duration,
     ) -> Result<Credential, IssueError> {
         let (key, pkcs8) = generate()?;
-        let spki = crate::signer::public_half(&key)?.0.into();
-        let certificate = self.order(IssueRequest { caller: Caller::Admin, spiffe_id, dns, ips, spki, ttl }).await?;
+        let spki = crate::signer::public_key_info(&key)?.0.into();
+        let certificate =
+            self.record_and_sign(IssueRequest { caller: Caller::Admin, spiffe_id, dns, ips, spki, ttl }).await?;
         Ok(Credential::new(certificate, pkcs8.as_ref()))
     }
 
@@ -347,7 +348,7 @@ impl Issuer {
     ) -> Result<Certificate, IssueError> {
         let ttl = self.ttl_for(&spiffe_id, ttl);
         let spki = self.compute(move || csr::public_key(&csr)).await??;
-        self.order(IssueRequest { caller, spiffe_id, dns: Vec::new(), ips: Vec::new(), spki, ttl }).await
+        self.record_and_sign(IssueRequest { caller, spiffe_id, dns: Vec::new(), ips: Vec::new(), spki, ttl }).await
     }
 
     /// The lifetime of a certificate for `id`. `requested`: the requested one.
@@ -363,61 +364,62 @@ impl Issuer {
     }
 
     /// Records the request in the ledger, then signs the entry.
-    async fn order(&self, order: IssueRequest) -> Result<Certificate, IssueError> {
-        let entry_number = self.commit(order).await?;
+    async fn record_and_sign(&self, request: IssueRequest) -> Result<Certificate, IssueError> {
+        let entry_number = self.commit(request).await?;
         let ca = self.ca.clone();
         let leaf = self.compute(move || ca.sign(entry_number)).await??;
         let record = self.ledger.issued(entry_number)?.ok_or(SignError::NotIssued(entry_number))?;
         let serial = const_hex::encode(record.serial);
         info!(spiffe_id = %record.spiffe_id, serial, %entry_number, index = record.log_index, "certificate issued");
         let mut roots: Vec<_> = self.ledger.trusted_cas()?;
-        // The own one first.
+        // The signing CA first.
         roots.sort_by_key(|one| one.issuer_key != record.issuer_key);
         let issuing = roots.first().filter(|one| one.issuer_key == record.issuer_key).ok_or(SignError::NotOurKey)?;
         let issuing = issuing.issuing.clone();
         Ok(Certificate { record, leaf, issuing, roots: roots.into_iter().map(|one| one.root).collect() })
     }
 
-    async fn commit(&self, order: IssueRequest) -> Result<EntryNumber, IssueError> {
+    async fn commit(&self, request: IssueRequest) -> Result<EntryNumber, IssueError> {
         // An administrator or a stopped proxy may know only the root of an earlier CA.
-        let by_oldest = is_server(&order.spiffe_id);
-        let renewed = if let Caller::Certificate(_, serial) = order.caller { Some(serial) } else { None };
-        let draw = || random_serial().map(|random| renewed.map_or(random, |renewed| in_family_of(&renewed, random)));
+        let by_oldest = is_server(&request.spiffe_id);
+        let renewed = if let Caller::Certificate(_, serial) = request.caller { Some(serial) } else { None };
+        let new_serial =
+            || random_serial().map(|random| renewed.map_or(random, |renewed| in_family_of(&renewed, random)));
         let mut issue = Issue {
             time: Time::now(),
             profile: if self.log.release() >= WITH_LABELS { Profile::SvidV2 } else { Profile::SvidV1 },
             issuer_key: self.issuer_key(by_oldest)?,
-            caller: order.caller,
-            spiffe_id: order.spiffe_id,
-            dns: order.dns,
-            ips: order.ips,
-            spki: order.spki,
-            serial: draw()?,
-            ttl_seconds: u32::try_from(order.ttl.as_secs()).unwrap_or(u32::MAX),
+            caller: request.caller,
+            spiffe_id: request.spiffe_id,
+            dns: request.dns,
+            ips: request.ips,
+            spki: request.spki,
+            serial: new_serial()?,
+            ttl_seconds: u32::try_from(request.ttl.as_secs()).unwrap_or(u32::MAX),
         };
-        for _ in 1..SERIAL_DRAWS {
+        for _ in 1..SERIAL_ATTEMPTS {
             match self.propose(issue.clone()).await {
-                Err(IssueError::Refused(Refusal::SerialTaken)) => issue.serial = draw()?,
+                Err(IssueError::Refused(Rejection::SerialTaken)) => issue.serial = new_serial()?,
                 // Another CA has become active in the meantime.
-                Err(IssueError::Refused(Refusal::WrongIssuer)) if self.issuer_key(by_oldest)? != issue.issuer_key => {
+                Err(IssueError::Refused(Rejection::WrongIssuer)) if self.issuer_key(by_oldest)? != issue.issuer_key => {
                     issue.issuer_key = self.issuer_key(by_oldest)?;
                 }
-                decided => return decided,
+                result => return result,
             }
         }
         self.propose(issue).await
     }
 
     fn issuer_key(&self, by_oldest: bool) -> Result<[u8; 20], IssueError> {
-        if by_oldest { self.oldest_ca().map(|one| one.issuer_key) } else { Ok(self.genesis()?.issuer_key) }
+        if by_oldest { self.oldest_ca().map(|one| one.issuer_key) } else { Ok(self.ca_init()?.issuer_key) }
     }
 
     /// The CA whose root all clients know. It signs the certificates of the servers.
     ///
     /// # Errors
-    /// [`Refusal::NoCa`] before genesis, or the ledger's error.
+    /// [`Rejection::NoCa`] before the CA is initialized, or the ledger's error.
     pub fn oldest_ca(&self) -> Result<TrustedCa, IssueError> {
-        self.ledger.trusted_cas()?.into_iter().next().ok_or(IssueError::Refused(Refusal::NoCa))
+        self.ledger.trusted_cas()?.into_iter().next().ok_or(IssueError::Refused(Rejection::NoCa))
     }
 
     async fn propose(&self, issue: Issue) -> Result<EntryNumber, IssueError> {
@@ -427,8 +429,8 @@ impl Issuer {
         }
     }
 
-    fn genesis(&self) -> Result<Genesis, IssueError> {
-        self.ledger.genesis()?.ok_or(IssueError::Refused(Refusal::NoCa))
+    fn ca_init(&self) -> Result<CaInit, IssueError> {
+        self.ledger.ca_init()?.ok_or(IssueError::Refused(Rejection::NoCa))
     }
 
     fn request(&self) -> Result<SemaphorePermit<'_>, IssueError> {
@@ -444,7 +446,7 @@ impl Issuer {
 
 impl fmt::Debug for Issuer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Issuer").field("authority", &self.ca).finish_non_exhaustive()
+        f.debug_struct("Issuer").field("signer", &self.ca).finish_non_exhaustive()
     }
 }
 

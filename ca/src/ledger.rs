@@ -23,7 +23,7 @@ pub(crate) mod merkle;
 mod proofs;
 mod prune;
 mod record;
-mod refusal;
+mod rejection;
 mod revocation;
 mod rows;
 mod secrets;
@@ -43,15 +43,15 @@ pub(crate) use self::{
 };
 pub use self::{
     command::{
-        Admit, AdvanceRotation, Caller, ClaimApp, CreateToken, DeleteToken, Genesis, Invite, Issue, Labels,
-        LedgerCommand, Profile, Program, PublishCa, RotationStep,
+        Admit, AdvanceRotation, AttestedWorkload, CaInit, Caller, ClaimApp, CreateToken, DeleteToken, Invite, Issue,
+        Labels, LedgerCommand, Profile, PublishCa, RotationStep,
     },
     invitation::Invitation,
     lineage::{Lineage, Sponsor},
     listing::{Issued, IssuedPage, IssuedQuery},
     merkle::TreeHead,
     record::{EntryNumber, IssuedRecord},
-    refusal::Refusal,
+    rejection::Rejection,
     revocation::{Revocation, RevocationTarget, Revoke},
     secrets::OpenSecrets,
     tokens::{TokenId, UnusedToken},
@@ -74,7 +74,7 @@ pub(crate) const JUMP_MAX: Duration = Duration::from_hours(1);
 const CA_BYTES_MAX: usize = 4096;
 
 /// The result of a command.
-pub type Outcome = Result<LedgerResponse, Refusal>;
+pub type Outcome = Result<LedgerResponse, Rejection>;
 
 /// The response to an accepted command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +111,7 @@ pub enum LedgerError {
 pub struct Ledger {
     rows: Rows,
     head: Head,
-    genesis: Option<Genesis>,
+    ca_init: Option<CaInit>,
     view: LedgerView,
     /// Whether the current batch changes CAs or revocations.
     trust_changed: bool,
@@ -125,8 +125,8 @@ impl Ledger {
     pub fn open(engine: Engine) -> Result<(Self, LedgerView), LedgerError> {
         let view = LedgerView::new(engine.clone());
         let head = view::head(&engine)?;
-        let genesis = view::genesis(&engine)?;
-        Ok((Self { rows: Rows::new(engine), head, genesis, view: view.clone(), trust_changed: false }, view))
+        let ca_init = view::ca_init(&engine)?;
+        Ok((Self { rows: Rows::new(engine), head, ca_init, view: view.clone(), trust_changed: false }, view))
     }
 
     /// Continues with the state in another engine: a later state of the same log, as from a snapshot. Existing views read
@@ -135,7 +135,7 @@ impl Ledger {
     /// # Errors
     /// [`LedgerError`] if the state cannot be read. Views keep the old state then, and the member must stop.
     pub fn reopen(&mut self, engine: Engine) -> Result<(), LedgerError> {
-        (self.head, self.genesis) = (view::head(&engine)?, view::genesis(&engine)?);
+        (self.head, self.ca_init) = (view::head(&engine)?, view::ca_init(&engine)?);
         self.rows = Rows::new(engine.clone());
         self.view.replace(engine);
         Ok(())
@@ -143,17 +143,17 @@ impl Ledger {
 
     /// Whether the cluster has a CA, and thus a trust domain.
     pub fn has_ca(&self) -> bool {
-        self.genesis.is_some()
+        self.ca_init.is_some()
     }
 
     /// Applies one committed command and adds its changes to `batch`. It sees the changes of earlier commands in the batch.
     /// `log_index`: the command's index in the replicated log.
     ///
     /// # Errors
-    /// Errors that must stop the member. Refusals for the caller are in the [`Outcome`].
+    /// Errors that must stop the member. Rejections for the caller are in the [`Outcome`].
     pub fn apply(&mut self, batch: &mut Batch, log_index: u64, command: LedgerCommand) -> Result<Outcome, LedgerError> {
         let checked = match &command {
-            LedgerCommand::Genesis(genesis) => self.check_genesis(genesis).map(Accepted::Record),
+            LedgerCommand::CaInit(ca_init) => self.check_ca_init(ca_init).map(Accepted::Record),
             LedgerCommand::CreateToken(token) => self.check_token(token).map(Accepted::Record),
             LedgerCommand::DeleteToken(deletion) => self.check_deletion(deletion).map(Accepted::Record),
             LedgerCommand::Issue(issue) => self.check_issue(issue),
@@ -168,7 +168,7 @@ impl Ledger {
             LedgerCommand::Tick { time } => return self.tick(batch, *time),
         };
         match checked {
-            Err(CheckError::Refused(refusal)) => Ok(Err(refusal)),
+            Err(CheckError::Refused(rejection)) => Ok(Err(rejection)),
             Err(CheckError::Ledger(error)) => Err(error),
             Ok(Accepted::Repeat(response)) => Ok(Ok(response)),
             Ok(Accepted::Record(time)) => self.record(batch, log_index, time, command).map(Ok),
@@ -179,35 +179,35 @@ impl Ledger {
     pub fn publish(&mut self) {
         self.rows.publish();
         if std::mem::take(&mut self.trust_changed) {
-            self.view.announce_trust();
+            self.view.notify_trust_changed();
         }
     }
 
-    fn check_genesis(&self, genesis: &Genesis) -> Result<Time, CheckError> {
-        if self.genesis.is_some() {
-            return Err(Refusal::CaExists.into());
+    fn check_ca_init(&self, ca_init: &CaInit) -> Result<Time, CheckError> {
+        if self.ca_init.is_some() {
+            return Err(Rejection::CaExists.into());
         }
         let sized = |der: &[u8]| (1..=CA_BYTES_MAX).contains(&der.len());
-        if !sized(&genesis.root) || !sized(&genesis.issuing) {
-            return Err(Refusal::Malformed("authority certificate").into());
+        if !sized(&ca_init.root) || !sized(&ca_init.issuing) {
+            return Err(Rejection::Malformed("CA certificate").into());
         }
-        Ok(genesis.time)
+        Ok(ca_init.time)
     }
 
     fn check_token(&self, token: &CreateToken) -> Result<Time, CheckError> {
         let time = self.time_after(token.time)?;
         if token.expires <= time {
-            return Err(Refusal::Malformed("token expiry").into());
+            return Err(Rejection::Malformed("token expiry").into());
         }
         self.check_trust_domain(&token.spiffe_id)?;
         if is_system(&token.spiffe_id) {
-            return Err(Refusal::IdentityNotAllowed(token.spiffe_id.clone()).into());
+            return Err(Rejection::IdentityNotAllowed(token.spiffe_id.clone()).into());
         }
         if !token.labels.as_ref().is_none_or(labels::are_valid) {
-            return Err(Refusal::Malformed("labels").into());
+            return Err(Rejection::Malformed("labels").into());
         }
         let exists = self.rows.get(&key::token(&token.token_hash))?.is_some();
-        if exists { Err(Refusal::TokenExists.into()) } else { Ok(time) }
+        if exists { Err(Rejection::TokenExists.into()) } else { Ok(time) }
     }
 
     fn token(&self, hash: &[u8; 32]) -> Result<Option<Token>, LedgerError> {
@@ -215,26 +215,26 @@ impl Ledger {
     }
 
     /// The ledger's time after a command with the time `stamped`.
-    fn time_after(&self, stamped: Time) -> Result<Time, Refusal> {
-        if self.genesis.is_none() {
-            return Err(Refusal::NoCa);
+    fn time_after(&self, stamped: Time) -> Result<Time, Rejection> {
+        if self.ca_init.is_none() {
+            return Err(Rejection::NoCa);
         }
         let ledger = self.head.time;
         if stamped > ledger.plus(JUMP_MAX) {
-            return Err(Refusal::ClockAhead { requested: stamped, ledger });
+            return Err(Rejection::ClockAhead { requested: stamped, ledger });
         }
         Ok(stamped.max(ledger))
     }
 
-    fn check_trust_domain(&self, id: &SpiffeId) -> Result<(), Refusal> {
-        let ours = self.genesis.as_ref().map(|genesis| &genesis.trust_domain);
-        if ours == Some(id.trust_domain()) { Ok(()) } else { Err(Refusal::IdentityNotAllowed(id.clone())) }
+    fn check_trust_domain(&self, id: &SpiffeId) -> Result<(), Rejection> {
+        let ours = self.ca_init.as_ref().map(|ca_init| &ca_init.trust_domain);
+        if ours == Some(id.trust_domain()) { Ok(()) } else { Err(Rejection::IdentityNotAllowed(id.clone())) }
     }
 
     /// Advances the ledger's time, and deletes what has expired.
     fn tick(&mut self, batch: &mut Batch, requested: Time) -> Result<Outcome, LedgerError> {
-        if self.genesis.is_none() {
-            return Ok(Err(Refusal::NoCa));
+        if self.ca_init.is_none() {
+            return Ok(Err(Rejection::NoCa));
         }
         let ledger = self.head.time;
         self.head.time = requested.clamp(ledger, ledger.plus(JUMP_MAX));
@@ -258,9 +258,9 @@ impl Ledger {
         let position = Position { entry_number, log_index, time };
         let mut response = LedgerResponse::Recorded(entry_number);
         match command {
-            LedgerCommand::Genesis(genesis) => {
-                self.rows.put(batch, key::GENESIS.to_vec(), genesis.encode());
-                self.genesis = Some(genesis);
+            LedgerCommand::CaInit(ca_init) => {
+                self.rows.put(batch, key::CA_INIT.to_vec(), ca_init.encode());
+                self.ca_init = Some(ca_init);
             }
             LedgerCommand::CreateToken(token) => self.put_token(batch, token),
             LedgerCommand::DeleteToken(deletion) => self.delete_token(batch, &deletion.token_hash)?,
@@ -312,7 +312,7 @@ enum Accepted {
 #[derive(Debug, thiserror::Error)]
 enum CheckError {
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] Rejection),
     #[error(transparent)]
     Ledger(#[from] LedgerError),
 }

@@ -10,7 +10,7 @@ pub trait Log: Send + Sync + 'static {
     /// Proposes one command. Returns when it is committed, and applied and written on this member.
     ///
     /// # Errors
-    /// See [`LogError`]. A refusal by the ledger is not an error here, but part of the [`Outcome`].
+    /// See [`LogError`]. A rejection by the ledger is not an error here, but part of the [`Outcome`].
     async fn propose(&self, command: LedgerCommand) -> Result<Outcome, LogError>;
 
     /// Waits until this member has applied all that was committed before the call.

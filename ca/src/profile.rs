@@ -141,7 +141,7 @@ pub(crate) fn key_id(spki: &[u8]) -> Option<KeyId> {
     Some(digest[..20].try_into().expect("SHA-256 has 32 bytes"))
 }
 
-/// Reads `N` bytes in lower-case hexadecimal, the only spelling of an ID.
+/// Reads `N` bytes in lower-case hexadecimal, the canonical form of an ID.
 pub(crate) fn unhex<const N: usize>(text: &str) -> Option<[u8; N]> {
     const_hex::decode_to_array(text).ok().filter(|bytes| const_hex::encode(bytes) == text)
 }

@@ -45,7 +45,7 @@ pub enum ProofError {
     /// The path does not lead from the entry to the root hash.
     #[error("the tree does not contain the entry")]
     NotIncluded,
-    /// The earlier tree is not the beginning of the later one.
+    /// The earlier tree is not a prefix of the later one.
     #[error(
         "the ledger was changed: its first {first} entries are not those of the earlier tree head. Was a backup restored? If not, the ledger was tampered with"
     )]
@@ -175,22 +175,22 @@ pub fn verify_inclusion(head: &TreeHead, index: u64, entry: &[u8], path: &[Hash]
     if last == 0 && hash == head.root { Ok(()) } else { Err(ProofError::NotIncluded) }
 }
 
-/// Checks that the tree `first` is the beginning of the tree `second`.
+/// Checks that the tree `first` is a prefix of the tree `second`.
 ///
 /// # Errors
 /// [`ProofError::NotConsistent`] if the path does not prove that.
 pub fn verify_consistency(first: &TreeHead, second: &TreeHead, path: &[Hash]) -> Result<(), ProofError> {
-    let refused = ProofError::NotConsistent { first: first.size };
+    let inconsistent = ProofError::NotConsistent { first: first.size };
     if first.size == second.size {
-        return if first.root == second.root && path.is_empty() { Ok(()) } else { Err(refused) };
+        return if first.root == second.root && path.is_empty() { Ok(()) } else { Err(inconsistent) };
     }
     if first.size == 0 || first.size > second.size {
-        return Err(refused);
+        return Err(inconsistent);
     }
     let mut path = path.iter();
     // A perfect tree is a part of the later one, so that its hash is not repeated in the path.
     let start = if first.size.is_power_of_two() { Some(&first.root) } else { path.next() };
-    let Some(&start) = start else { return Err(refused) };
+    let Some(&start) = start else { return Err(inconsistent) };
     let mut one = first.size - 1;
     let mut other = second.size - 1;
     let shared = one.trailing_ones();
@@ -199,7 +199,7 @@ pub fn verify_consistency(first: &TreeHead, second: &TreeHead, path: &[Hash]) ->
     let mut later = start;
     for hash in path {
         if other == 0 {
-            return Err(refused);
+            return Err(inconsistent);
         }
         if one & 1 == 1 || one == other {
             (earlier, later) = (node(hash, &earlier), node(hash, &later));
@@ -209,7 +209,7 @@ pub fn verify_consistency(first: &TreeHead, second: &TreeHead, path: &[Hash]) ->
         }
         (one, other) = (one >> 1, other >> 1);
     }
-    if other == 0 && earlier == first.root && later == second.root { Ok(()) } else { Err(refused) }
+    if other == 0 && earlier == first.root && later == second.root { Ok(()) } else { Err(inconsistent) }
 }
 
 /// Skips the levels at which the last subtree has no sibling.

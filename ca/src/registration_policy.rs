@@ -1,4 +1,4 @@
-//! Which proxies may hand out which identities to programs of their hosts. The mesh's configuration knows it.
+//! Which proxies may hand out which identities to workloads of their hosts. The mesh's configuration knows it.
 
 use std::{fmt, sync::Arc};
 
@@ -14,7 +14,7 @@ pub struct RegistrationPolicy {
 }
 
 impl RegistrationPolicy {
-    /// `allowing`: gets the proxy's identity, that of the program, and the program's selectors. Returns the name of the
+    /// `allowing`: gets the proxy's identity, that of the workload, and the workload's selectors. Returns the name of the
     /// entry that allows it.
     pub fn new(allowing: impl Fn(&SpiffeId, &SpiffeId, &[String]) -> Option<String> + Send + Sync + 'static) -> Self {
         Self { allowing: Arc::new(allowing), is_ready: Arc::new(|| true) }

@@ -122,7 +122,7 @@ impl CaSigner {
     pub fn open(keys: &KeyStore, ledger: LedgerView) -> Result<Self, CaError> {
         let key = keys.issuing_key()?;
         let shared = keys.shared_secret()?;
-        let (_, key_id) = public_half(&key)?;
+        let (_, key_id) = public_key_info(&key)?;
         let keys = Mutex::new(BTreeMap::from([(key_id, Arc::new(key))]));
         Ok(Self { shared, keys, ledger, signed: Mutex::default() })
     }
@@ -161,7 +161,7 @@ impl CaSigner {
 
     /// The key of the CA that issues now.
     fn active_key(&self) -> Result<Arc<EcdsaKeyPair>, SignError> {
-        self.key(&self.ledger.genesis()?.ok_or(SignError::NotOurKey)?.issuer_key)
+        self.key(&self.ledger.ca_init()?.ok_or(SignError::NotOurKey)?.issuer_key)
     }
 
     /// The certificate, DER, that the entry records. Takes about 0.3 ms of processor time: do not call it on an async
@@ -192,7 +192,7 @@ impl CaSigner {
     ) -> Result<String, SignError> {
         // A list is valid from the beginning of the mesh on, so that a host whose clock is behind does not reject every
         // peer.
-        let this_update = self.ledger.genesis()?.map_or(ca.since, |genesis| genesis.time).minus(BACKDATE);
+        let this_update = self.ledger.ca_init()?.map_or(ca.since, |ca_init| ca_init.time).minus(BACKDATE);
         let list = RevocationList {
             issuer_key: &ca.issuer_key,
             number,
@@ -208,7 +208,7 @@ impl CaSigner {
 
 impl fmt::Debug for CaSigner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Authority").finish_non_exhaustive()
+        f.debug_struct("CaSigner").finish_non_exhaustive()
     }
 }
 
@@ -221,7 +221,7 @@ fn sign_checked(key: &EcdsaKeyPair, message: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// The public key as `SubjectPublicKeyInfo`, DER, and its identifier.
-pub(crate) fn public_half(key: &EcdsaKeyPair) -> Result<(Vec<u8>, KeyId), CaError> {
+pub(crate) fn public_key_info(key: &EcdsaKeyPair) -> Result<(Vec<u8>, KeyId), CaError> {
     let failed = CaError::Crypto("encode the public key");
     let Ok(spki) = key.public_key().as_der() else { return Err(failed) };
     let spki = spki.as_ref().to_vec();
@@ -239,7 +239,7 @@ pub(crate) fn generate() -> Result<(EcdsaKeyPair, aws_lc_rs::pkcs8::Document), C
 /// Random bytes from the operating system.
 pub(crate) fn random<const N: usize>() -> Result<[u8; N], CaError> {
     let mut bytes = [0; N];
-    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| CaError::Crypto("draw random bytes"))?;
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| CaError::Crypto("generate random bytes"))?;
     Ok(bytes)
 }
 

@@ -14,7 +14,7 @@ use types::{Release, SpiffeId, TrustDomain};
 
 use crate::{
     CaSigner, IssuedQuery, IssuedRecord, Issuer, KeyStore, Ledger, LedgerCommand, LedgerView, Limits, Log, LogError,
-    Outcome, Time, ledger::Genesis,
+    Outcome, Time, ledger::CaInit,
 };
 
 /// A log of one member. It applies commands at once.
@@ -93,9 +93,9 @@ impl TestCa {
 
     pub(crate) fn with(config: Limits) -> Self {
         let (dir, keys) = empty_key_store();
-        let genesis = keys.create(&trust_domain(), Time::now()).unwrap();
+        let ca_init = keys.create(&trust_domain(), Time::now()).unwrap();
         let (log, ledger) = TestLog::new();
-        log.apply_one(LedgerCommand::Genesis(genesis)).unwrap();
+        log.apply_one(LedgerCommand::CaInit(ca_init)).unwrap();
         let log = Arc::new(log);
         let ca = Arc::new(CaSigner::open(&keys, ledger.clone()).unwrap());
         let issuer = Arc::new(Issuer::new(log.clone(), ledger.clone(), ca, config));
@@ -124,9 +124,9 @@ pub(crate) fn time(seconds: u64) -> Time {
 /// The ledger's time at the start of its tests: 2027-01-15T08:00:00Z.
 pub(crate) const START: u64 = 1_800_000_000;
 
-/// A genesis with placeholders for certificates. The issuing certificate expires 30 days after the start.
-pub(crate) fn genesis() -> Genesis {
-    Genesis {
+/// A `CaInit` with placeholders for certificates. The issuing certificate expires 30 days after the start.
+pub(crate) fn ca_init() -> CaInit {
+    CaInit {
         time: time(START),
         trust_domain: trust_domain(),
         root: Bytes::from_static(b"root"),
@@ -158,7 +158,7 @@ pub(crate) fn csr_of(key: &rcgen::KeyPair, params: &rcgen::CertificateParams) ->
 }
 
 /// The private scalar of a PKCS#8 key in several encodings, to search for leaks.
-pub(crate) fn traces_of(pkcs8: &[u8]) -> Vec<Vec<u8>> {
+pub(crate) fn encodings_of(pkcs8: &[u8]) -> Vec<Vec<u8>> {
     let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, pkcs8).unwrap();
     let public = key.public_key().as_der().unwrap();
     let public = public.as_ref();

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_moments_are_written_for_certificates_and_for_people() {
+    fn times_are_formatted_for_x509_and_rfc3339() {
         for (seconds, x509, rfc3339) in [
             (0, "700101000000Z", "1970-01-01T00:00:00Z"),
             (951_782_400, "000229000000Z", "2000-02-29T00:00:00Z"),

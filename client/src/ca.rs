@@ -107,7 +107,7 @@ impl Client {
         rpc!(self, Retry::IfUnsent, CertificateAuthorityClient::revoke(request))
     }
 
-    /// Introduces another CA, or takes a step without waiting for proxies or workloads.
+    /// Starts a CA rotation, or forces its next step without waiting for proxies or workloads.
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is the administrator.

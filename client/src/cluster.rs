@@ -64,7 +64,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn member_list(&self) -> Result<MemberListResponse, ClientError> {
-        self.listed(true).await
+        self.list_members(true).await
     }
 
     /// Lists the members as one member knows them, without a quorum.
@@ -72,10 +72,10 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn member_list_unconfirmed(&self) -> Result<MemberListResponse, ClientError> {
-        self.listed(false).await
+        self.list_members(false).await
     }
 
-    async fn listed(&self, linearizable: bool) -> Result<MemberListResponse, ClientError> {
+    async fn list_members(&self, linearizable: bool) -> Result<MemberListResponse, ClientError> {
         let request = pb::MemberListRequest { linearizable };
         let response = rpc!(self, Retry::Always, ClusterClient::member_list(request))?;
         Ok(MemberListResponse::from_wire(response.header, response.members))
@@ -95,7 +95,7 @@ impl Client {
         })
     }
 
-    /// Removes a member for good: its id can never join again. Source: etcd v3 `Cluster.MemberRemove`.
+    /// Removes a member permanently: its id can never join again. Source: etcd v3 `Cluster.MemberRemove`.
     ///
     /// # Errors
     /// [`ClientError::Refused`] if there is no such member, or the cluster might lose its quorum.

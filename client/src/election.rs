@@ -31,7 +31,7 @@ impl Session {
         let entry = self.queue(&prefix(name.as_ref()), proposal.clone()).await?;
         let won =
             Leadership { client: self.client().clone(), key: entry.key, created: entry.created, lease: self.lease() };
-        won.proclaim_if_other(proposal).await?;
+        won.proclaim_if_changed(proposal).await?;
         Ok(won)
     }
 }
@@ -61,7 +61,7 @@ impl Leadership {
     }
 
     /// A session that campaigned before still has its key, perhaps with another proposal.
-    async fn proclaim_if_other(&self, proposal: Bytes) -> Result<(), ClientError> {
+    async fn proclaim_if_changed(&self, proposal: Bytes) -> Result<(), ClientError> {
         let found = self.client.get(Get::key(self.key.clone())).await?;
         if found.kvs.first().is_some_and(|kv| kv.value != proposal) { self.proclaim(proposal).await } else { Ok(()) }
     }

@@ -60,7 +60,7 @@ pub enum ClientError {
 
 /// etcd's error for a compacted revision.
 pub(crate) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
-/// etcd's error for an overloaded server. A full disk has the same code, but does not pass by itself.
+/// etcd's error for an overloaded server. A full disk has the same code, but is not transient.
 const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
 
 impl ClientError {
@@ -178,18 +178,18 @@ mod tests {
                 matches!(e, ClientError::Refused { .. })
             }),
         ];
-        for (code, text, repeatable, is) in cases {
+        for (code, text, retryable, is) in cases {
             let error = ClientError::from_server(&Status::new(code, text));
             assert!(is(&error), "{error:?}");
-            assert_eq!((error.code(), error.is_retryable()), (Some(code), repeatable), "{text}");
+            assert_eq!((error.code(), error.is_retryable()), (Some(code), retryable), "{text}");
             assert_eq!(error.to_string(), text);
         }
     }
 
     #[test]
     fn only_a_failed_connection_counts_as_not_sent() {
-        let unmade = tonic::ConnectError("refused".into());
-        assert_eq!(FailureKind::of(&Status::from_error(Box::new(unmade))), FailureKind::NotSent);
+        let connect_error = tonic::ConnectError("refused".into());
+        assert_eq!(FailureKind::of(&Status::from_error(Box::new(connect_error))), FailureKind::NotSent);
         let refused = Status::from_error(Box::new(h2::Error::from(h2::Reason::REFUSED_STREAM)));
         assert_eq!(FailureKind::of(&refused), FailureKind::NotSent);
         let broken = Status::from_error(Box::new(h2::Error::from(h2::Reason::INTERNAL_ERROR)));

@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl Client {
-    /// Invites another cluster. Returns the secret line for [`Client::federation_join`].
+    /// Invites another cluster. Returns the secret token for [`Client::federation_join`].
     ///
     /// # Errors
     /// [`ClientError::Refused`] for an invalid name or address.

@@ -121,7 +121,7 @@ impl Client {
         let sent = Instant::now();
         let first = self.lease_keep_alive_once(id).await?;
         let (sender, state) = watch::channel(KeepAliveState::Held(first));
-        let task = tokio::spawn(keep(self.clone(), id, sent, first.ttl, sender));
+        let task = tokio::spawn(keep_alive_loop(self.clone(), id, sent, first.ttl, sender));
         Ok(LeaseKeepAlive { id, state, _task: AbortOnDropHandle::new(task) })
     }
 
@@ -224,7 +224,13 @@ impl LeaseKeepAlive {
 }
 
 /// Renews after a third of the TTL, and retries failed renewals until the TTL is over.
-async fn keep(client: Client, id: LeaseId, sent: Instant, ttl: Duration, state: watch::Sender<KeepAliveState>) {
+async fn keep_alive_loop(
+    client: Client,
+    id: LeaseId,
+    sent: Instant,
+    ttl: Duration,
+    state: watch::Sender<KeepAliveState>,
+) {
     let mut sent = sent;
     let mut ttl = ttl;
     loop {

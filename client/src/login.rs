@@ -1,7 +1,7 @@
 //! Logs in with user name and password, and adds the token to all requests.
 //!
-//! - When the server refuses a token, the first caller that notices logs in again for all others.
-//! - If the server has authentication disabled, there is no further login until it refuses a request without a token.
+//! - When the server rejects a token, the first caller that notices logs in again for all others.
+//! - If the server has authentication disabled, there is no further login until it rejects a request without a token.
 //! - Token and password are never printed or logged.
 
 use arc_swap::ArcSwap;
@@ -19,7 +19,7 @@ const TOKEN: HeaderName = HeaderName::from_static("token");
 /// etcd's error if authentication is disabled.
 const NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 /// etcd's errors for an invalid, outdated or missing token.
-const REFUSED: [&str; 3] =
+const TOKEN_ERRORS: [&str; 3] =
     ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old", "etcdserver: user name is empty"];
 
 /// A password. It is never printed, and is wiped from memory when dropped.
@@ -60,7 +60,7 @@ pub struct User {
 
 /// The state of a login.
 enum LoginState {
-    /// Not logged in yet, or the token was refused.
+    /// Not logged in yet, or the token was rejected.
     LoggedOut,
     /// The server has authentication disabled.
     AuthDisabled,
@@ -127,15 +127,15 @@ impl Login {
         }
     }
 
-    /// Forgets a refused token, unless another caller has logged in again already.
-    pub(crate) fn forget(&self, used: &SentLogin) {
+    /// Invalidates a rejected token, unless another caller has logged in again already.
+    pub(crate) fn invalidate(&self, used: &SentLogin) {
         self.state.compare_and_swap(&used.0, Arc::new(LoginState::LoggedOut));
     }
 }
 
 /// Whether the server's error means that the client must log in again.
-pub(crate) fn is_refused(text: &str) -> bool {
-    REFUSED.contains(&text)
+pub(crate) fn is_token_error(text: &str) -> bool {
+    TOKEN_ERRORS.contains(&text)
 }
 
 #[cfg(test)]
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_token_is_forgotten_once() {
+    fn a_rejected_token_is_invalidated_once() {
         let login = Login::new(User { name: "a".into(), password: Password::new("b".into()) });
         let first = Arc::new(LoginState::Token(HeaderValue::from_static("first")));
         login.state.store(first.clone());
@@ -158,11 +158,11 @@ mod tests {
         login.add_token(&mut headers);
         assert_eq!(headers["token"], "first");
         login.state.store(Arc::new(LoginState::Token(HeaderValue::from_static("second"))));
-        login.forget(&SentLogin(first));
+        login.invalidate(&SentLogin(first));
         login.add_token(&mut headers);
         assert_eq!(headers["token"], "second");
         let second = login.state.load_full();
-        login.forget(&SentLogin(second));
+        login.invalidate(&SentLogin(second));
         assert!(matches!(**login.state.load(), LoginState::LoggedOut));
     }
 }

@@ -65,7 +65,7 @@ impl Session {
         if entry.is_first {
             return Ok(entry.entry);
         }
-        entry.entry.position = self.wait_behind(prefix, &entry.entry).await?;
+        entry.entry.position = self.wait_for_predecessors(prefix, &entry.entry).await?;
         Ok(entry.entry)
     }
 
@@ -97,7 +97,7 @@ impl Session {
     }
 
     /// Waits until `entry` is first. Fails if its key is gone by then.
-    async fn wait_behind(&self, prefix: &[u8], entry: &QueueEntry) -> Result<Position, ClientError> {
+    async fn wait_for_predecessors(&self, prefix: &[u8], entry: &QueueEntry) -> Result<Position, ClientError> {
         loop {
             let before = Get {
                 limit: Some(1),
@@ -108,12 +108,12 @@ impl Session {
             let found = self.client.get(before).await?;
             match found.kvs.into_iter().next() {
                 Some(one) => self.client.deleted(one.key, found.revision.next()).await?,
-                None => return self.still_there(entry).await,
+                None => return self.check_entry_exists(entry).await,
             }
         }
     }
 
-    async fn still_there(&self, entry: &QueueEntry) -> Result<Position, ClientError> {
+    async fn check_entry_exists(&self, entry: &QueueEntry) -> Result<Position, ClientError> {
         let own = self.client.get(Get::key(entry.key.clone())).await?;
         match own.kvs.first() {
             Some(kv) if kv.create_revision == entry.created => {

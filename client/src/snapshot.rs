@@ -16,7 +16,7 @@ const DIGEST_BYTES: usize = 32;
 #[derive(Debug)]
 pub struct Snapshot {
     chunks: Streaming<pb::SnapshotResponse>,
-    check: Check,
+    check: ChecksumVerifier,
     remaining: u64,
 }
 
@@ -27,7 +27,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn snapshot(&self) -> Result<Snapshot, ClientError> {
         let chunks = rpc!(self, Retry::Always, MaintenanceClient::snapshot(pb::SnapshotRequest {}))?;
-        Ok(Snapshot { chunks, check: Check::default(), remaining: 0 })
+        Ok(Snapshot { chunks, check: ChecksumVerifier::default(), remaining: 0 })
     }
 }
 
@@ -64,20 +64,20 @@ fn incomplete(status: &Status) -> ClientError {
 
 /// Hashes all bytes except the last ones, which are the checksum.
 #[derive(Debug, Default)]
-struct Check {
+struct ChecksumVerifier {
     hashed: Sha256,
-    held: BytesMut,
+    tail: BytesMut,
 }
 
-impl Check {
+impl ChecksumVerifier {
     fn add(&mut self, bytes: &[u8]) {
-        self.held.extend_from_slice(bytes);
-        let hashed = self.held.split_to(self.held.len().saturating_sub(DIGEST_BYTES));
+        self.tail.extend_from_slice(bytes);
+        let hashed = self.tail.split_to(self.tail.len().saturating_sub(DIGEST_BYTES));
         self.hashed.update(&hashed);
     }
 
     fn matches(&self) -> bool {
-        self.held.len() == DIGEST_BYTES && self.hashed.clone().finalize()[..] == self.held[..]
+        self.tail.len() == DIGEST_BYTES && self.hashed.clone().finalize()[..] == self.tail[..]
     }
 }
 
@@ -91,16 +91,16 @@ mod tests {
         let mut whole = data.clone();
         whole.extend_from_slice(&Sha256::digest(&data));
         for size in [1, 7, 32, 33, 1000] {
-            let mut check = Check::default();
+            let mut check = ChecksumVerifier::default();
             whole.chunks(size).for_each(|chunk| check.add(chunk));
             assert!(check.matches(), "{size}");
-            let mut check = Check::default();
+            let mut check = ChecksumVerifier::default();
             whole[..whole.len() - 1].chunks(size).for_each(|chunk| check.add(chunk));
             assert!(!check.matches(), "{size}");
         }
         whole[3] ^= 1;
-        let mut check = Check::default();
+        let mut check = ChecksumVerifier::default();
         check.add(&whole);
-        assert!(!check.matches() && !Check::default().matches());
+        assert!(!check.matches() && !ChecksumVerifier::default().matches());
     }
 }

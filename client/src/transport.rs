@@ -3,7 +3,7 @@
 //! Owns: the connections, the preferred endpoint, and the login.
 //!
 //! - After a failure, all calls move to the next endpoint. Concurrent failures of an endpoint count once.
-//! - A request with a refused token was not processed, so it is retried once after a new login.
+//! - A request with a rejected token was not processed, so it is retried once after a new login.
 //! - Watches have their own connection, so that many events do not delay the responses of other calls.
 
 use crate::{
@@ -139,11 +139,11 @@ impl Transport {
         used.unwrap_or_else(|_| Err(Status::unavailable("no response to a login"))).map(Some)
     }
 
-    /// Whether the error `text` may go away with a new login. If so, the token is forgotten.
+    /// Whether the error `text` may go away with a new login. If so, the token is invalidated.
     pub(crate) fn needs_login(&self, used: Option<&SentLogin>, text: &str) -> bool {
         match (&self.shared.login, used) {
-            (Some(login), Some(used)) if login::is_refused(text) => {
-                login.forget(used);
+            (Some(login), Some(used)) if login::is_token_error(text) => {
+                login.invalidate(used);
                 true
             }
             _ => false,
@@ -256,7 +256,7 @@ impl Preferred<'_> {
     }
 
     /// Moves to the next endpoint, unless another call has done so already.
-    pub(crate) fn move_on(&self) {
+    pub(crate) fn fail_over(&self) {
         let next = (self.index + 1) % self.shared.endpoints.len();
         let moved =
             self.shared.preferred.compare_exchange(self.index, next, Ordering::Relaxed, Ordering::Relaxed).is_ok();
@@ -271,7 +271,7 @@ impl Preferred<'_> {
         if failure == FailureKind::Responded {
             return Err(ClientError::from_server(status));
         }
-        self.move_on();
+        self.fail_over();
         if failure == FailureKind::Lost && retry == Retry::IfUnsent {
             return Err(ClientError::uncertain(&self.endpoint.name, status));
         }
@@ -279,7 +279,7 @@ impl Preferred<'_> {
     }
 
     fn timed_out(&self, retry: Retry, waited: Duration) -> Result<ClientError, ClientError> {
-        self.move_on();
+        self.fail_over();
         let text = ClientError::timeout_text(&self.endpoint.name, waited);
         match retry {
             Retry::Always => Ok(ClientError::Unavailable { text }),

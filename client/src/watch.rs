@@ -253,7 +253,7 @@ struct Connection {
 }
 
 /// Why there is no batch.
-enum WatchBreak {
+enum WatchFailure {
     /// Another connection may work.
     Connection(Status),
     /// No other connection will work.
@@ -277,8 +277,8 @@ impl Cursor {
                     self.backoff.reset();
                     return Ok((batch, Some(connection)));
                 }
-                Err(WatchBreak::Watch(error)) => return Err(error),
-                Err(WatchBreak::Connection(status)) => self.back_off(&connection, &status).await,
+                Err(WatchFailure::Watch(error)) => return Err(error),
+                Err(WatchFailure::Connection(status)) => self.back_off(&connection, &status).await,
             }
         }
     }
@@ -287,7 +287,7 @@ impl Cursor {
     async fn back_off(&mut self, connection: &Connection, status: &Status) {
         self.backoff.reset_if_stable(connection.opened.elapsed());
         tracing::debug!(next = ?self.next, error = %status, "watch lost its connection");
-        self.transport.preferred().move_on();
+        self.transport.preferred().fail_over();
         sleep(self.backoff.next_delay()).await;
     }
 
@@ -297,23 +297,23 @@ impl Cursor {
         loop {
             let transport = self.transport.clone();
             let preferred = transport.preferred();
-            let until = Instant::now() + transport.request_timeout();
-            let (used, opened) = match transport.log_in(&preferred, until).await {
+            let attempt_deadline = Instant::now() + transport.request_timeout();
+            let (used, opened) = match transport.log_in(&preferred, attempt_deadline).await {
                 Ok(used) => (used, self.open().await),
-                Err(status) => (None, Err(WatchBreak::of(status))),
+                Err(status) => (None, Err(WatchFailure::of(status))),
             };
             let error = match opened {
                 Ok(opened) => return Ok(opened),
-                Err(WatchBreak::Watch(error))
+                Err(WatchFailure::Watch(error))
                     if !renewed && transport.needs_login(used.as_ref(), &error.to_string()) =>
                 {
                     renewed = true;
                     continue;
                 }
-                Err(WatchBreak::Watch(error)) => return Err(error),
-                Err(WatchBreak::Connection(status)) => ClientError::unavailable(preferred.name(), &status),
+                Err(WatchFailure::Watch(error)) => return Err(error),
+                Err(WatchFailure::Connection(status)) => ClientError::unavailable(preferred.name(), &status),
             };
-            preferred.move_on();
+            preferred.fail_over();
             let wait = self.backoff.next_delay();
             if deadline.is_some_and(|deadline| Instant::now() + wait >= deadline) {
                 return Err(error);
@@ -323,7 +323,7 @@ impl Cursor {
     }
 
     /// Opens the watch on the preferred endpoint.
-    async fn open(&mut self) -> Result<(Connection, Revision), WatchBreak> {
+    async fn open(&mut self) -> Result<(Connection, Revision), WatchFailure> {
         let link = self.transport.preferred().watches();
         let (requests, outgoing) = mpsc::channel(1);
         requests.try_send(self.create_request()).expect("a new channel has capacity for one");
@@ -340,7 +340,7 @@ impl Cursor {
         };
         let opened = timeout(self.transport.request_timeout(), open).await;
         let opened = opened.unwrap_or_else(|_| Err(Status::unavailable("no response to a watch")));
-        let (responses, created) = opened.map_err(WatchBreak::of)?;
+        let (responses, created) = opened.map_err(WatchFailure::of)?;
         let since = self.created(&created)?;
         self.progress.connected(requests);
         let connection = Connection { responses, partial: Vec::new(), opened: Instant::now() };
@@ -367,18 +367,18 @@ impl Cursor {
     }
 
     /// Handles the server's first response. It carries the first revision of a watch from now on.
-    fn created(&mut self, response: &pb::WatchResponse) -> Result<Revision, WatchBreak> {
+    fn created(&mut self, response: &pb::WatchResponse) -> Result<Revision, WatchFailure> {
         if response.canceled {
             return Err(canceled(response));
         }
         if !response.created {
-            return Err(WatchBreak::Watch(ClientError::Protocol("a response to a watch that is not created")));
+            return Err(WatchFailure::Watch(ClientError::Protocol("a response to a watch that is not created")));
         }
         let since = match self.next {
             Some(next) => next,
             None => Header::from_wire(response.header)
                 .1
-                .ok_or(WatchBreak::Watch(ClientError::Protocol("a created watch without a revision")))?
+                .ok_or(WatchFailure::Watch(ClientError::Protocol("a created watch without a revision")))?
                 .next(),
         };
         self.next = Some(since);
@@ -386,14 +386,14 @@ impl Cursor {
     }
 
     /// Receives responses until a batch is complete.
-    async fn receive(&mut self, connection: &mut Connection) -> Result<WatchBatch, WatchBreak> {
+    async fn receive(&mut self, connection: &mut Connection) -> Result<WatchBatch, WatchFailure> {
         loop {
-            let response = connection.responses.message().await.map_err(WatchBreak::of)?;
-            let response = response.ok_or_else(|| WatchBreak::Connection(Status::unavailable("the stream ended")))?;
+            let response = connection.responses.message().await.map_err(WatchFailure::of)?;
+            let response = response.ok_or_else(|| WatchFailure::Connection(Status::unavailable("the stream ended")))?;
             if response.canceled {
                 return Err(canceled(&response));
             }
-            if let Some(batch) = self.accept(connection, response).map_err(WatchBreak::Watch)? {
+            if let Some(batch) = self.accept(connection, response).map_err(WatchFailure::Watch)? {
                 return Ok(batch);
             }
         }
@@ -436,7 +436,7 @@ impl Cursor {
     }
 }
 
-impl WatchBreak {
+impl WatchFailure {
     /// Only errors that any endpoint would return end the watch.
     fn of(status: Status) -> Self {
         use Code::{
@@ -456,27 +456,27 @@ impl WatchBreak {
 }
 
 /// Why the server canceled the watch. The response has no status code, only etcd's error text.
-fn canceled(response: &pb::WatchResponse) -> WatchBreak {
+fn canceled(response: &pb::WatchResponse) -> WatchFailure {
     // Servers send some reasons as Go prints a status: `rpc error: code = PermissionDenied desc = TEXT`.
     let reason = response.cancel_reason.as_str();
     let status = reason.strip_prefix("rpc error: ").and_then(|status| status.split_once(" desc = "));
     let text = status.map_or(reason, |(_code, text)| text).to_owned();
     if response.compact_revision != 0 || text == COMPACTED {
         let oldest = Revision::new(response.compact_revision);
-        return WatchBreak::Watch(ClientError::Compacted { oldest, text: COMPACTED.to_owned() });
+        return WatchFailure::Watch(ClientError::Compacted { oldest, text: COMPACTED.to_owned() });
     }
     match text.as_str() {
         "etcdserver: permission denied" => {
-            WatchBreak::Watch(ClientError::Denied { code: Code::PermissionDenied, text })
+            WatchFailure::Watch(ClientError::Denied { code: Code::PermissionDenied, text })
         }
         "etcdserver: invalid auth token" | "etcdserver: user name is empty" => {
-            WatchBreak::Watch(ClientError::Denied { code: Code::Unauthenticated, text })
+            WatchFailure::Watch(ClientError::Denied { code: Code::Unauthenticated, text })
         }
-        "etcdserver: no leader" | "etcdserver: server stopped" => WatchBreak::Connection(Status::unavailable(text)),
-        "" => WatchBreak::Watch(ClientError::Refused {
+        "etcdserver: no leader" | "etcdserver: server stopped" => WatchFailure::Connection(Status::unavailable(text)),
+        "" => WatchFailure::Watch(ClientError::Refused {
             code: Code::Cancelled,
             text: "the server canceled the watch".into(),
         }),
-        _ => WatchBreak::Watch(ClientError::Refused { code: Code::InvalidArgument, text }),
+        _ => WatchFailure::Watch(ClientError::Refused { code: Code::InvalidArgument, text }),
     }
 }

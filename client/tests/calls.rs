@@ -4,7 +4,7 @@
 
 mod fake;
 
-use fake::{Fake, Node, PutFault, until};
+use fake::{Fake, Node, PutFault, wait_until};
 use meshstore_client::{Client, ClientError, Code, Compare, Config, Get, Op, OpResponse, Put, Txn};
 use std::{net::TcpListener, time::Duration};
 use types::{LeaseId, Revision};
@@ -74,7 +74,7 @@ async fn a_read_waits_for_a_restarting_server() {
     node.kill();
     let read = tokio::spawn(async move { client.get(Get::key("a")).await });
     let mut again = None;
-    until("the port is free again", || TcpListener::bind(address).is_ok()).await;
+    wait_until("the port is free again", || TcpListener::bind(address).is_ok()).await;
     again.replace(Node::start_at(&fake, address));
     assert_eq!(read.await.unwrap().unwrap().count, 1);
 }
@@ -126,7 +126,7 @@ async fn a_write_is_not_retried_after_a_lost_connection() {
     fake.state().put_faults.push_back(PutFault::NeverRespond);
     let writer = client.clone();
     let write = tokio::spawn(async move { writer.put(Put::new("a", "1")).await });
-    until("the write arrived", || fake.state().revision == 2).await;
+    wait_until("the write arrived", || fake.state().revision == 2).await;
     first.kill();
     let error = write.await.unwrap().unwrap_err();
     assert!(matches!(error, ClientError::Uncertain { .. }), "{error:?}");

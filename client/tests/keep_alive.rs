@@ -4,7 +4,7 @@
 
 mod fake;
 
-use fake::{Fake, Node, until};
+use fake::{Fake, Node, wait_until};
 use meshstore_client::{Client, Config, LeaseLost};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -24,7 +24,7 @@ async fn a_lease_is_kept_alive_until_it_is_revoked() {
     let mut keep_alive = client.lease_keep_alive(lease()).await.unwrap();
     assert_eq!(keep_alive.id(), lease());
     assert_eq!(keep_alive.renewed().await.unwrap().ttl, TTL);
-    until("three renewals", || fake.state().renewals >= 3).await;
+    wait_until("three renewals", || fake.state().renewals >= 3).await;
     client.lease_revoke(lease()).await.unwrap();
     assert_eq!(timeout(TTL, keep_alive.lost()).await.unwrap(), LeaseLost::Gone);
     assert_eq!(keep_alive.renewed().await, Err(LeaseLost::Gone));

@@ -61,10 +61,10 @@ impl FakeAuth {
     }
 
     fn check(&self, request: Request<()>) -> Result<Request<()>, Status> {
-        let shown = request.metadata().get("token").map(|token| token.to_str().unwrap().to_owned());
-        match (&self.0.lock().unwrap().token, shown) {
+        let sent = request.metadata().get("token").map(|token| token.to_str().unwrap().to_owned());
+        match (&self.0.lock().unwrap().token, sent) {
             (Some(_), None) => Err(Status::invalid_argument("etcdserver: user name is empty")),
-            (Some(token), Some(shown)) if *token != shown => {
+            (Some(token), Some(sent)) if *token != sent => {
                 Err(Status::unauthenticated("etcdserver: invalid auth token"))
             }
             _ => Ok(request),
@@ -114,7 +114,7 @@ fn client(endpoint: String, password: &str) -> Client {
 }
 
 #[tokio::test]
-async fn a_client_logs_in_once_and_again_after_a_refused_token() {
+async fn a_client_logs_in_once_and_again_after_a_rejected_token() {
     let fake = Fake::new();
     let auth = FakeAuth::default();
     auth.set_token("one");

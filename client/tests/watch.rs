@@ -4,7 +4,7 @@
 
 mod fake;
 
-use fake::{Fake, Node, WatchFault, until};
+use fake::{Fake, Node, WatchFault, wait_until};
 use meshstore_client::{Client, ClientError, Config, Event, EventFilter, Watch, WatchBatch, WatchOptions};
 use proptest::prelude::*;
 use std::{sync::atomic::Ordering, time::Duration};
@@ -90,7 +90,7 @@ async fn a_watch_survives_a_restart_of_the_server() {
     node.kill();
     fake.write(&["b"]);
     let reader = tokio::spawn(async move { read_until(&mut watch, 3).await });
-    until("the port is free again", || std::net::TcpListener::bind(address).is_ok()).await;
+    wait_until("the port is free again", || std::net::TcpListener::bind(address).is_ok()).await;
     let _again = Node::start_at(&fake, address);
     assert_eq!(reader.await.unwrap(), [(3, vec!["b".into()])]);
 }
@@ -166,9 +166,9 @@ async fn a_dropped_watch_is_canceled_on_the_server() {
     let clients = [Client::in_process(fake.routes()), Client::connect(&Config::new([node.endpoint()])).unwrap()];
     for client in clients {
         let watch = watch_from(&client, None).await;
-        until("the watch lives", || fake.live_watches.load(Ordering::SeqCst) == 1).await;
+        wait_until("the watch lives", || fake.live_watches.load(Ordering::SeqCst) == 1).await;
         drop(watch);
-        until("the watch is gone", || fake.live_watches.load(Ordering::SeqCst) == 0).await;
+        wait_until("the watch is gone", || fake.live_watches.load(Ordering::SeqCst) == 0).await;
     }
 }
 

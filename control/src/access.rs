@@ -1,4 +1,4 @@
-//! Which callers may use which method of the mesh port.
+//! Authorization of the gRPC methods of the mesh port.
 //!
 //! - The table is checked before a request's body is read. A method without a row is not served.
 //! - It is about callers of the mesh's own trust domain. Those of other clusters reach only `federation`'s services for peers.
@@ -14,7 +14,7 @@ use crate::peer::{self, require_user};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Callers {
     /// Also without a certificate. The request carries a join token or an invitation, which the service checks.
-    Anyone,
+    Unauthenticated,
     Workloads,
     WorkloadsAndHosts,
     /// Users with at least this role.
@@ -23,14 +23,14 @@ enum Callers {
     UsersAndMembers,
 }
 
-use Callers::{Anyone, Users, UsersAndMembers, Workloads, WorkloadsAndHosts};
+use Callers::{Unauthenticated, Users, UsersAndMembers, Workloads, WorkloadsAndHosts};
 use UserRole::{Administrator, Editor, Viewer};
 
 /// Services, their methods, and the callers of these.
 const METHODS: &[(&str, &[&str], Callers)] = &[
-    ("istio.v1.auth.IstioCertificateService", &["CreateCertificate"], Anyone),
-    ("meshstore.member.v1.Membership", &["Join"], Anyone),
-    ("meshstore.federation.v1.Invitations", &["Accept"], Anyone),
+    ("istio.v1.auth.IstioCertificateService", &["CreateCertificate"], Unauthenticated),
+    ("meshstore.member.v1.Membership", &["Join"], Unauthenticated),
+    ("meshstore.federation.v1.Invitations", &["Accept"], Unauthenticated),
     ("envoy.service.accesslog.v3.AccessLogService", &["StreamAccessLogs"], Workloads),
     (
         "envoy.service.discovery.v3.AggregatedDiscoveryService",
@@ -78,12 +78,12 @@ pub fn authorize(path: &str, peer: &PeerInfo) -> Result<(), Status> {
     let (.., callers) = row.ok_or_else(|| Status::unimplemented("the mesh port does not serve this method"))?;
     let id = || peer::identity(Some(peer));
     match callers {
-        Anyone => Ok(()),
+        Unauthenticated => Ok(()),
         WorkloadsAndHosts if id()?.host().is_some() => Ok(()),
         Workloads | WorkloadsAndHosts => require_workload(&id()?),
         UsersAndMembers if id()?.has_account(SYSTEM_NAMESPACE, "server") => Ok(()),
         UsersAndMembers => require_user(&id()?, Viewer),
-        Users(least) => require_user(&id()?, *least),
+        Users(min_role) => require_user(&id()?, *min_role),
     }
 }
 

@@ -1,14 +1,15 @@
 //! Which labels and which role a proxy may claim. One rule holds for its registration, its xDS node and its probes.
 //!
-//! - Labels decide who gets a Service's requests, a gateway's routes and a Secret. So a workload has only those that an
-//!   administrator has bound to it, `app=ITS_ACCOUNT`, and the [free ones](is_free_label).
+//! - Labels decide which workload gets a Service's requests, a gateway's routes and a Secret. So a workload has only
+//!   those that an administrator has bound to it, `app=ITS_ACCOUNT`, and the
+//!   [self-assignable ones](is_self_assignable_label).
 //! - A join token binds labels that the workload must have. A `HostGrant` binds labels that it may have.
-//! - A gateway gets Secrets and plain text. So it needs a bound label besides `app` and the free ones, or the east-west gateway's account.
+//! - A gateway gets Secrets and plaintext traffic. So it needs one of the [`GATEWAY_LABELS`] bound, or the east-west gateway's account.
 
 use std::collections::BTreeMap;
 
 use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, Snapshot, TLS_MODE_LABEL, grant_of};
-use resources::kinds::{host_grant::HostGrant, workload_entry::is_free_label};
+use resources::kinds::{gateway_api::GATEWAY_LABEL, host_grant::HostGrant, workload_entry::is_self_assignable_label};
 use tonic::Status;
 
 use crate::{
@@ -16,8 +17,11 @@ use crate::{
     stream_limiter::OpenStream,
 };
 
-/// With this value of [`TLS_MODE_LABEL`], callers speak mutual TLS only if a destination rule says so.
+/// With this value of [`TLS_MODE_LABEL`], callers use mutual TLS only if a destination rule says so.
 pub(crate) const GATEWAY_TLS_MODE: &str = "disabled";
+
+/// Istio's Helm chart gives a gateway the first of these labels, and the Gateway API the second.
+const GATEWAY_LABELS: [&str; 2] = ["istio", GATEWAY_LABEL];
 
 type Labels = BTreeMap<String, String>;
 
@@ -71,29 +75,29 @@ struct Claim<'a> {
 }
 
 impl Claim<'_> {
-    fn check(&self, of_token: &Labels, is_router: bool) -> Result<(), String> {
+    fn check(&self, token_labels: &Labels, is_router: bool) -> Result<(), String> {
         let Self { namespace, account, labels, grant } = *self;
-        let beyond_free: Labels = labels
+        let restricted: Labels = labels
             .iter()
-            .filter(|(key, value)| !(is_free_label(key) || *key == "app" && *value == account))
+            .filter(|(key, value)| !(is_self_assignable_label(key) || *key == "app" && *value == account))
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect();
-        if let Some((key, value)) = of_token.iter().find(|(key, value)| labels.get(*key) != Some(value)) {
+        if let Some((key, value)) = token_labels.iter().find(|(key, value)| labels.get(*key) != Some(value)) {
             return Err(format!(
                 "this workload's join token binds the label {key}={value}: give the proxy --labels {key}={value}, or {}",
-                self.remedy(&beyond_free)
+                self.remedy(&restricted)
             ));
         }
-        let bound = grant.map_or(of_token, |(_, grant)| &grant.labels);
-        if let Some((key, value)) = beyond_free.iter().find(|(key, value)| bound.get(*key) != Some(value)) {
-            let remedy = self.remedy(&beyond_free);
+        let bound = grant.map_or(token_labels, |(_, grant)| &grant.labels);
+        if let Some((key, value)) = restricted.iter().find(|(key, value)| bound.get(*key) != Some(value)) {
+            let remedy = self.remedy(&restricted);
             return Err(format!(
                 "no administrator has bound the label {key}={value} to {namespace}/{account}: {remedy}"
             ));
         }
         let is_gateway = is_router || labels.get(TLS_MODE_LABEL).is_some_and(|mode| mode == GATEWAY_TLS_MODE);
         if is_gateway
-            && beyond_free.keys().all(|key| key == "app")
+            && !GATEWAY_LABELS.iter().any(|key| restricted.contains_key(*key))
             && (namespace, account) != (GATEWAY_NAMESPACE, GATEWAY_ACCOUNT)
         {
             return Err(format!(
@@ -139,8 +143,8 @@ mod tests {
     }
 
     #[test]
-    fn a_workload_has_only_bound_and_free_labels() {
-        for (bound, claimed, is_router, refusal) in [
+    fn a_workload_has_only_bound_and_unrestricted_labels() {
+        for (bound, claimed, is_router, expected_error) in [
             ("", "app=blog,version=v2,istio-locality=eu.a,app-port.meshstore.io/http=80", false, None),
             ("", "app=pay", false, Some("'meshstore cluster token create default/blog --labels app=pay'")),
             ("app=blog", "app=blog,app.kubernetes.io/name=pay", false, Some("label app.kubernetes.io/name=pay")),
@@ -148,12 +152,13 @@ mod tests {
             ("tier=gold", "tier=silver", false, Some("binds the label tier=gold")),
             ("tier=gold", "", false, Some("binds the label tier=gold")),
             ("app=blog,version=v1", "app=blog,version=v1", true, Some("a gateway")),
+            ("tier=gold", "tier=gold", true, Some("a gateway")),
             ("", "security.istio.io/tlsMode=disabled", false, Some("a gateway")),
             ("", "istio=ingressgateway", true, Some("--labels istio=ingressgateway")),
             ("istio=ingressgateway", "istio=ingressgateway", true, None),
         ] {
             let claim = Claim { namespace: "default", account: "blog", labels: &labels(claimed), grant: None };
-            match (claim.check(&labels(bound), is_router), refusal) {
+            match (claim.check(&labels(bound), is_router), expected_error) {
                 (Ok(()), None) => {}
                 (Err(text), Some(expected)) if text.contains(expected) => {}
                 (outcome, _) => panic!("{bound} {claimed}: {outcome:?}"),

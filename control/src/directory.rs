@@ -136,7 +136,7 @@ impl DirectoryTask {
                     let servers =
                         entries.iter().map(|(member, (server, _))| (member.clone(), server.clone())).collect();
                     self.set(|state| *state = DirectoryState { servers, has_leader: true });
-                    if let Err(error) = self.keep_listed(&entries).await {
+                    if let Err(error) = self.register_self(&entries).await {
                         warn!(%error, "cannot write this member's mesh address to the store, will try again");
                     }
                 }
@@ -175,7 +175,7 @@ impl DirectoryTask {
 
     /// Writes this member's entry if it is missing or old, and renews its lease in time. After a restart, the entry
     /// continues.
-    async fn keep_listed(&mut self, entries: &Entries) -> Result<(), ClientError> {
+    async fn register_self(&mut self, entries: &Entries) -> Result<(), ClientError> {
         let Some(own) = &self.own else { return Ok(()) };
         let lease = entries.get(&own.member).filter(|(server, _)| *server == own.server).and_then(|(_, lease)| *lease);
         // After a restart, this may be another release.

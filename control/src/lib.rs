@@ -15,10 +15,13 @@ mod api;
 mod bindings;
 mod certificates;
 mod cipher;
+mod decode_limits;
 mod default_policy;
 mod directory;
 mod editor;
 pub mod federation;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod stream_limiter;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use ads::discovery;
@@ -54,6 +57,7 @@ pub use ads::Ads;
 pub use api::{ConnectedProxies, MeshApi};
 pub use certificates::{CertificateLedger, IssuedCertificate, Revoke, SharedLedger};
 pub use cipher::Cipher;
+pub use decode_limits::decode_limit;
 pub use default_policy::DefaultPolicy;
 pub use directory::{Directory, OwnServer, ServerEntry};
 pub use editor::{Change, Editor, Mode, Outcome};
@@ -74,6 +78,10 @@ types::limits! {
     pub struct Limits {
         /// Largest request to the mesh API, in bytes, such as all files of one `mesh apply`.
         pub apply_bytes_max: usize = 32 << 20,
+        /// Bytes per hour that one editor may write to the store. Unchanged resources do not count.
+        pub editor_written_bytes_max: u64 = 16 << 20,
+        /// Memory of one decoded request on the mesh port, estimated from its number of fields.
+        pub decoded_bytes_max: usize = 64 << 20,
         /// How long a workload stays registered after its proxy disconnects: the TTL of its lease, in whole seconds.
         pub workload_ttl: Duration = Duration::from_secs(10),
         /// Largest `WorkloadEntry` that a proxy may register, in bytes, including labels and ports.
@@ -215,7 +223,13 @@ impl Control {
                 log: log.clone(),
                 stop: stop.clone(),
             }),
-            mesh: MeshApi { client: client.clone(), cipher, metrics, editor: editor.clone() },
+            mesh: MeshApi {
+                client: client.clone(),
+                cipher,
+                metrics,
+                editor: editor.clone(),
+                budgets: api::WriteBudgets::new(&limits),
+            },
             workloads: Workloads::new(workloads::Config {
                 client,
                 editor,

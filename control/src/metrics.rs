@@ -16,7 +16,7 @@ use std::{
 use config::ResourceType;
 use parking_lot::Mutex;
 use resources::Id;
-use types::{Durations, prometheus::Page};
+use types::{DurationHistogram, prometheus::Page};
 
 use crate::registry::Registry;
 
@@ -35,7 +35,7 @@ struct Counts {
     pushes: ByType,
     rejections: ByType,
     /// The time to compile a proxy's configuration.
-    compiled: Durations,
+    compiled: DurationHistogram,
     sizes: Mutex<Sizes>,
     events: Mutex<BTreeMap<(&'static str, Change), u64>>,
     valid: AtomicU64,
@@ -49,7 +49,7 @@ impl Default for Counts {
         Self {
             pushes: ByType::default(),
             rejections: ByType::default(),
-            compiled: Durations::new(Durations::MESH),
+            compiled: DurationHistogram::new(DurationHistogram::MESH),
             sizes: Mutex::default(),
             events: Mutex::default(),
             valid: AtomicU64::default(),

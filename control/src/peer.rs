@@ -21,16 +21,16 @@ pub(crate) fn identity(peer: Option<&PeerInfo>) -> Result<SpiffeId, Status> {
 ///
 /// # Errors
 /// `PermissionDenied` for other callers.
-pub fn require_role<T>(request: &Request<T>, least: UserRole) -> Result<SpiffeId, Status> {
+pub fn require_role<T>(request: &Request<T>, min_role: UserRole) -> Result<SpiffeId, Status> {
     let id = caller(request)?;
-    require_user(&id, least).map(|()| id)
+    require_user(&id, min_role).map(|()| id)
 }
 
-pub(crate) fn require_user(id: &SpiffeId, least: UserRole) -> Result<(), Status> {
-    if id.user().is_some_and(|(role, _)| role >= least) {
+pub(crate) fn require_user(id: &SpiffeId, min_role: UserRole) -> Result<(), Status> {
+    if id.user().is_some_and(|(role, _)| role >= min_role) {
         return Ok(());
     }
-    Err(Status::permission_denied(match least {
+    Err(Status::permission_denied(match min_role {
         UserRole::Viewer => format!("{id} is not a viewer, an editor or an administrator of the cluster"),
         UserRole::Editor => format!("{id} is not an editor or an administrator of the cluster"),
         UserRole::Administrator => format!("{id} is not an administrator of the cluster"),

@@ -32,7 +32,7 @@ const WATCHED: &str = "/mesh/config";
 /// The delays after a failure of the store.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 /// The time allowed for a changed `PeerAuthentication` to reach all proxies.
-const SETTLE: Duration = Duration::from_secs(1);
+const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 /// The most batches of changes that are compiled together.
 const COALESCE_MAX: usize = 1024;
 
@@ -85,13 +85,13 @@ impl Source {
         self.compile(&snapshot).await;
         info!(revision = %snapshot.revision, resources = snapshot.iter().count(), "configuration loaded");
         let mut watch = client.watch(KeyRange::prefix(WATCHED), options).await?;
-        let mut settle_at = None;
+        let mut transition_ends_at = None;
         loop {
             let batch = tokio::select! {
                 batch = watch.next() => batch,
-                Some(()) = OptionFuture::from(settle_at.map(sleep_until)) => {
-                    settle_at = None;
-                    self.settle().await;
+                Some(()) = OptionFuture::from(transition_ends_at.map(sleep_until)) => {
+                    transition_ends_at = None;
+                    self.finish_transition().await;
                     continue;
                 }
             };
@@ -99,14 +99,14 @@ impl Source {
             apply(&mut snapshot, batch?, cipher, metrics);
             apply_pending(&mut watch, &mut snapshot, cipher, metrics)?;
             self.compile(&snapshot).await;
-            settle_at = settle_at.or(Some(Instant::now() + SETTLE));
+            transition_ends_at = transition_ends_at.or(Some(Instant::now() + PROPAGATION_DELAY));
         }
     }
 
     /// Ends the transition in which proxies may still enforce the policies of the previous revision.
-    async fn settle(&self) {
+    async fn finish_transition(&self) {
         let Some(compiled) = self.publish.borrow().clone() else { return };
-        self.publish_next(move || compiled.settled()).await;
+        self.publish_next(move || compiled.converged()).await;
     }
 
     async fn compile(&self, snapshot: &Snapshot) {

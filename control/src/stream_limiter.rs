@@ -85,6 +85,18 @@ impl StreamLimiter {
         Self(self.0, ledger)
     }
 
+    /// The [origin](OpenStream::origin) of a request's caller.
+    ///
+    /// # Errors
+    /// `Unauthenticated` for a caller without a certificate of the mesh.
+    pub fn origin_of<T>(&self, request: &Request<T>) -> Result<SpiffeId, Status> {
+        let account = peer::caller(request)?;
+        let serial = request.extensions().get::<PeerInfo>().and_then(|info| info.serial);
+        let host = self.1.as_ref().zip(serial).and_then(|(ledger, serial)| ledger.host_of(&serial));
+        // Another trust domain chooses its own serial numbers.
+        Ok(host.filter(|host| host.trust_domain() == account.trust_domain()).unwrap_or(account))
+    }
+
     /// Counts a stream until the result is dropped.
     ///
     /// # Errors
@@ -94,10 +106,7 @@ impl StreamLimiter {
         let info = request.extensions().get::<PeerInfo>();
         let serial = info.and_then(|info| info.serial);
         let id = serial.map_or_else(|| CertificateId::Address(info.map(|info| info.addr.ip())), CertificateId::Serial);
-        // Another trust domain chooses its own serial numbers.
-        let host = self.1.as_ref().zip(serial).and_then(|(ledger, serial)| ledger.host_of(&serial));
-        let host = host.filter(|host| host.trust_domain() == account.trust_domain());
-        let certificate = Certificate { origin: host.unwrap_or_else(|| account.clone()), account, id };
+        let certificate = Certificate { origin: self.origin_of(request)?, account, id };
         let limits = &self.0.limits;
         let mut open = self.0.open.lock();
         if let Err(wait) = open.opened.take(&certificate, 1, Instant::now()) {

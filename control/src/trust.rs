@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use config::{Encoded, Named, named, roots_secret};
+use config::{EncodedResource, ResourceMap, named, roots_secret};
 use types::Revision;
 
 /// The roots of the mesh and the revocation lists, ready to be sent. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct TrustRoots {
-    pub(crate) secrets: Arc<Named>,
+    pub(crate) secrets: Arc<ResourceMap>,
 }
 
 impl TrustRoots {
@@ -19,6 +19,6 @@ impl TrustRoots {
     /// certificates and their CAs' revocation lists, PEM. Without lists, nothing is revoked.
     pub fn new(version: Revision, roots: &str, revocations: &str) -> Self {
         let secret = roots_secret(roots, revocations);
-        Self { secrets: named([Encoded::new(&secret.name, &secret, version)], None) }
+        Self { secrets: named([EncodedResource::new(&secret.name, &secret, version)], None) }
     }
 }

@@ -106,7 +106,7 @@ struct WorkloadsState {
     server_lists: StreamLimiter,
     identities: StreamLimiter,
     probes: StreamLimiter,
-    waiting: StreamLimiter,
+    proxy_waits: StreamLimiter,
     /// The bytes that each account has written.
     written: Mutex<RateLimiter<SpiffeId>>,
 }
@@ -120,7 +120,7 @@ impl Workloads {
             server_lists: streams(),
             identities: streams(),
             probes: streams(),
-            waiting: streams(),
+            proxy_waits: streams(),
             written: Mutex::new(RateLimiter::new(written, Duration::from_hours(1), KEYS_MAX)),
             config,
         }))
@@ -210,7 +210,7 @@ impl workloads_server::Workloads for Workloads {
         &self,
         request: Request<AwaitProxiesRequest>,
     ) -> Result<Response<AwaitProxiesResponse>, Status> {
-        let open = self.0.waiting.open(&request)?;
+        let open = self.0.proxy_waits.open(&request)?;
         let revision = Revision::new(request.get_ref().revision);
         let revision = revision.ok_or_else(|| Status::invalid_argument("the revision must be positive"))?;
         let acked = async {
@@ -345,7 +345,7 @@ impl Registration {
         let earlier = self.registered.take();
         let ttl = self.store(described).await?;
         if let Some(earlier) = earlier
-            && self.registered.as_ref().is_some_and(|held| held.lease != earlier.lease)
+            && self.registered.as_ref().is_some_and(|registered| registered.lease != earlier.lease)
         {
             self.revoke(earlier.lease).await;
         }
@@ -472,44 +472,44 @@ impl Registration {
     /// Renews the lease. If the workload's entry is missing, because its lease expired or an administrator deleted it,
     /// the workload is registered again. The same happens after a change of its group.
     async fn renew(&mut self) -> Result<Duration, Status> {
-        if let Some(held) = &self.registered
-            && self.with_group(held.described.clone()) != held.resource
+        if let Some(registered) = &self.registered
+            && self.with_group(registered.described.clone()) != registered.resource
         {
-            return self.replace(held.described.clone()).await;
+            return self.replace(registered.described.clone()).await;
         }
-        let Some(held) = self.registered.take() else {
+        let Some(registered) = self.registered.take() else {
             return Err(Status::internal("no workload is registered on this stream"));
         };
-        if let Err(refusal) = self.admit(&held.described).await {
-            self.revoke(held.lease).await;
-            return Err(refusal);
+        if let Err(error) = self.admit(&registered.described).await {
+            self.revoke(registered.lease).await;
+            return Err(error);
         }
-        match self.renew_entry(&held).await {
+        match self.renew_entry(&registered).await {
             Ok(Some(ttl)) => {
-                self.registered = Some(held);
+                self.registered = Some(registered);
                 Ok(ttl)
             }
             Ok(None) => {
                 if self.may_log() {
-                    warn!(workload = %held.resource.id, lease = %held.lease, "the entry of a workload is gone, registering it again");
+                    warn!(workload = %registered.resource.id, lease = %registered.lease, "the entry of a workload is gone, registering it again");
                 }
-                self.store(held.described).await
+                self.store(registered.described).await
             }
             Err(error) => {
-                self.registered = Some(held);
+                self.registered = Some(registered);
                 Err(status(&error))
             }
         }
     }
 
     /// `None` if the workload has no entry.
-    async fn renew_entry(&self, held: &Registered) -> Result<Option<Duration>, ClientError> {
+    async fn renew_entry(&self, registered: &Registered) -> Result<Option<Duration>, ClientError> {
         // This member has applied the registration, so its own state is new enough.
-        let entry = Get { serializable: true, count_only: true, ..Get::key(held.resource.id.key()) };
+        let entry = Get { serializable: true, count_only: true, ..Get::key(registered.resource.id.key()) };
         if self.client().get(entry).await?.count == 0 {
             return Ok(None);
         }
-        match self.client().lease_keep_alive_once(held.lease).await {
+        match self.client().lease_keep_alive_once(registered.lease).await {
             Ok(renewed) => Ok(Some(renewed.ttl)),
             Err(ClientError::Refused { code: Code::NotFound, .. }) => Ok(None),
             Err(error) => Err(error),
@@ -518,14 +518,14 @@ impl Registration {
 
     /// Removes the workload. Returns the revision that removed it, unless it had already expired.
     async fn deregister(&mut self) -> Result<Option<Revision>, Status> {
-        let Some(held) = self.registered.take() else { return Ok(None) };
-        let revision = match self.client().lease_revoke(held.lease).await {
+        let Some(registered) = self.registered.take() else { return Ok(None) };
+        let revision = match self.client().lease_revoke(registered.lease).await {
             Ok((_, revision)) => Some(revision),
             Err(ClientError::Refused { code: Code::NotFound, .. }) => None,
             Err(error) => return Err(status(&error)),
         };
         if self.may_log() {
-            info!(peer = %self.peer(), workload = %held.resource.id, "workload left");
+            info!(peer = %self.peer(), workload = %registered.resource.id, "workload deregistered");
         }
         Ok(revision)
     }
@@ -549,7 +549,7 @@ fn is_gateway(workload: &Workload) -> bool {
 }
 
 /// The entry of a workload. It is named after workload and account, `reviews-v1.reviews`.
-fn resource(workload: Workload) -> Result<Resource, Status> {
+pub(crate) fn resource(workload: Workload) -> Result<Resource, Status> {
     if !is_dns_name(&workload.name) {
         let text = format!("{:?} is not a valid --name: use a-z, 0-9 and '-'", workload.name);
         return Err(Status::invalid_argument(text));

@@ -1,4 +1,4 @@
-# A server that answers with the request that it got, in two versions. The files of ../tasks and ../jwt build on it.
+# A server that echoes each request, in two versions. The files of ../tasks and ../jwt build on it.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -1,4 +1,4 @@
-# The user ada gets v2, everybody else v1.
+# The user ada gets v2, all other users v1.
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata:

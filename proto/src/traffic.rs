@@ -6,7 +6,7 @@ impl Traffic {
     /// The count for a response with this status. 0 stands for no response.
     pub fn class_mut(&mut self, status: u32, grpc_status: Option<u32>) -> &mut u64 {
         match (status, grpc_status) {
-            (0, _) => &mut self.unanswered,
+            (0, _) => &mut self.no_response,
             (500.., _) => &mut self.server_errors,
             (400.., _) => &mut self.client_errors,
             (_, Some(1..)) => &mut self.server_errors,

@@ -33,7 +33,7 @@ fn checked_in_code_is_fresh() -> Result<(), Box<dyn Error>> {
     let checked_in = root.join("src/gen");
     let generated = tempfile::tempdir()?;
     let descriptors = protox::compile(FILES, [root.join("proto")])?;
-    let offer = ".meshstore.peer.v1.ImageRequest.step.offer";
+    let offer = ".meshstore.peer.v1.InstallSnapshotRequest.step.offer";
     // Every client is given a channel with our own TLS and timeouts, so none needs a `connect`.
     let builder = tonic_prost_build::configure().build_transport(false);
     builder.bytes(".").boxed(offer).out_dir(generated.path()).compile_fds(descriptors)?;

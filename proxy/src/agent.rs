@@ -19,8 +19,8 @@ use crate::{
     error::{ProxyError, cannot},
     health::HealthChecker,
     identity::Identity,
-    register::{Registration, refusal},
-    servers::{Links, Servers, keep_connected},
+    register::{Registration, wait_for_denial},
+    servers::{ServerConnections, Servers, keep_connected},
     settings::Config,
     state_dir::StateDir,
     telemetry::{Gauges, Problems},
@@ -32,12 +32,12 @@ pub(crate) struct Agent {
     config: Config,
     dir: StateDir,
     pub(crate) servers: Servers,
-    pub(crate) links: Links,
+    pub(crate) connections: ServerConnections,
     /// The tasks that bring traffic to the workload. They stop first.
     serving: TaskGroup,
     /// Yields the revision since when the workload has no entry, or 0.
     registration: Option<JoinHandle<Option<i64>>>,
-    /// Why a task has given up. It is set before the supervisor learns that the task has exited.
+    /// Why a task has failed permanently. It is set before the supervisor learns that the task has exited.
     cause: Arc<Mutex<Option<ProxyError>>>,
 }
 
@@ -63,9 +63,9 @@ impl Agent {
             () = stop.cancelled() => {}
             failure = config.supervisor.fatal() => return Err(failure.into()),
         }
-        let links = keep_connected(servers.clone(), tasks);
+        let connections = keep_connected(servers.clone(), tasks);
         if let Some(workload_api) = workload_api {
-            workload_api.follow(links.clone(), tasks);
+            workload_api.subscribe(connections.clone(), tasks);
         }
         let cause = Arc::<Mutex<Option<ProxyError>>>::default();
         if credentials.svid().is_some() {
@@ -76,16 +76,16 @@ impl Agent {
                 cause.lock().get_or_insert(error.into());
             });
         }
-        let refused = refusal(config.clone(), links.clone());
+        let denied = wait_for_denial(config.clone(), connections.clone());
         tasks.spawn("admission", {
             let cause = cause.clone();
             async move {
-                let status = refused.await;
-                cause.lock().get_or_insert(ProxyError::Unbound(Box::new(status)));
+                let status = denied.await;
+                cause.lock().get_or_insert(ProxyError::NotAuthorized(Box::new(status)));
             }
         });
         let serving = config.supervisor.group(stop.child_token());
-        Ok(Self { config: config.clone(), dir: dir.clone(), servers, links, serving, registration: None, cause })
+        Ok(Self { config: config.clone(), dir: dir.clone(), servers, connections, serving, registration: None, cause })
     }
 
     /// Keeps a workload that others call registered while it is healthy and its listeners are `open`. `refused` announces that a
@@ -97,14 +97,20 @@ impl Agent {
         refused: Arc<Notify>,
     ) -> Result<(), ProxyError> {
         let instance = self.dir.instance().map_err(cannot("write the state directory"))?;
-        if !self.config.is_called() {
+        if !self.config.has_inbound() {
             return Ok(());
         }
         let checker = HealthChecker::new(&self.config, problems.clone());
         let healthy = checker.healthy();
         self.serving.spawn("workload-health-check", async move { checker.run(&refused).await });
-        let registration =
-            Registration { config: self.config.clone(), instance, links: self.links.clone(), open, healthy, problems };
+        let registration = Registration {
+            config: self.config.clone(),
+            instance,
+            connections: self.connections.clone(),
+            open,
+            healthy,
+            problems,
+        };
         let registered = registration.run(self.serving.stop_token().clone());
         let cause = self.cause.clone();
         self.registration = Some(self.serving.spawn_graceful("registration", async move {
@@ -123,22 +129,22 @@ impl Agent {
     }
 
     /// Stops the registration and keeps the workload's entry, for a successor or until it expires.
-    pub(crate) fn abandon(&mut self) {
+    pub(crate) fn stop_without_deregistering(&mut self) {
         self.registration.take().inspect(JoinHandle::abort);
         self.serving.stop_token().cancel();
     }
 
     /// Deregisters the workload, and waits until no other proxy sends requests here any more. Without a server, the
     /// entry expires.
-    pub(crate) async fn leave(&mut self) {
+    pub(crate) async fn deregister(&mut self) {
         self.serving.stop_token().cancel();
         let Some(mut registration) = self.registration.take() else { return };
-        let left = async {
+        let deregistered = async {
             if let Ok(Some(revision @ 1..)) = (&mut registration).await {
                 self.servers.await_proxies(revision).await;
             }
         };
-        if timeout(self.config.limits.deregister_timeout, left).await.is_err() {
+        if timeout(self.config.limits.deregister_timeout, deregistered).await.is_err() {
             registration.abort();
             tracing::warn!(
                 "not all proxies acknowledged that the workload was deregistered: some may still send requests"

@@ -9,6 +9,7 @@ use std::{
     sync::Arc,
 };
 
+use nix::sys::socket::{setsockopt, sockopt::IpBindAddressNoPort};
 use socket2::SockRef;
 use tokio::{
     net::{TcpSocket, TcpStream},
@@ -25,7 +26,7 @@ use crate::settings::{AppRoute, Config, SocketRequest};
 )]
 pub(crate) struct LoopbackOnly(u16);
 
-/// The way to an endpoint. By default it is not the workload, and the connection is an ordinary one.
+/// The network path to an endpoint. By default it is not the workload, and the connection is an ordinary one.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AppNetwork(Option<Arc<Workload>>);
 
@@ -37,7 +38,7 @@ struct Workload {
 }
 
 impl AppNetwork {
-    /// The way to the proxy's own workload.
+    /// The network path to the proxy's own workload.
     pub(crate) fn new(config: &Config) -> Self {
         let sockets = config.capture.as_ref().and_then(|capture| capture.sockets.clone());
         Self(Some(Arc::new(Workload { sockets, route: config.app_route.clone() })))
@@ -107,6 +108,8 @@ impl Workload {
         if let Some(mark) = mark {
             SockRef::from(&socket).set_mark(mark)?;
         }
+        // Otherwise `bind` reserves a port for all destinations, and connections in TIME_WAIT use them up.
+        setsockopt(&socket, IpBindAddressNoPort, &true)?;
         socket.bind((source, 0).into())?;
         Ok(socket)
     }

@@ -42,7 +42,7 @@ pub enum ProxyError {
     Registration(Box<Status>),
     /// No administrator has bound the labels or the role of the proxy to its identity.
     #[error("the server refused this proxy: {}", .0.message())]
-    Unbound(Box<Status>),
+    NotAuthorized(Box<Status>),
     /// The Envoy that runs in place of our data plane has exited.
     #[error("Envoy has exited: {0}")]
     EnvoyExited(ExitStatus),

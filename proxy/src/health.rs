@@ -30,9 +30,9 @@ use crate::{
 };
 
 /// Least time between two checks.
-const PAUSE: Duration = Duration::from_millis(50);
-/// A program that the proxy's caller starts is checked without a longer pause for this time, until it is healthy.
-const START: Duration = Duration::from_secs(30);
+const INTERVAL_MIN: Duration = Duration::from_millis(50);
+/// A program that the proxy's caller starts is checked at the shortest interval for this time, until it is healthy.
+const STARTUP_PERIOD: Duration = Duration::from_secs(30);
 
 /// Why a check failed.
 #[derive(Debug, thiserror::Error)]
@@ -104,19 +104,21 @@ impl HealthChecker {
         let mut failures = 0;
         // Whether the reported failure is a port on loopback.
         let mut reported = None;
-        let mut starts_until = self.is_starting.then(|| Instant::now() + START);
+        let mut startup_deadline = self.is_starting.then(|| Instant::now() + STARTUP_PERIOD);
         loop {
             let outcome = timeout(self.limits.health_timeout, self.attempt()).await;
             match outcome.unwrap_or(Err(Failure::Timeout(self.limits.health_timeout))) {
                 Ok(()) => {
-                    (failures, reported, starts_until) = (0, None, None);
+                    (failures, reported, startup_deadline) = (0, None, None);
                     if !self.healthy.send_replace(true) {
                         tracing::info!("the application is healthy");
                         self.problems.set(ProblemSource::Application, None);
                     }
                 }
-                Err(reason) if !reason.is_loopback_only() && starts_until.is_some_and(|end| Instant::now() < end) => {
-                    sleep(PAUSE).await;
+                Err(reason)
+                    if !reason.is_loopback_only() && startup_deadline.is_some_and(|end| Instant::now() < end) =>
+                {
+                    sleep(INTERVAL_MIN).await;
                     continue;
                 }
                 Err(reason) => {
@@ -133,10 +135,10 @@ impl HealthChecker {
                     }
                 }
             }
-            sleep(PAUSE).await;
+            sleep(INTERVAL_MIN).await;
             tokio::select! {
                 () = refused.notified() => {}
-                () = sleep(self.limits.health_interval.saturating_sub(PAUSE)) => {}
+                () = sleep(self.limits.health_interval.saturating_sub(INTERVAL_MIN)) => {}
             }
         }
     }
@@ -229,7 +231,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let health =
             HealthCheck::Http { port: Some(listener.local_addr().expect("bound").port()), path: "/".to_owned() };
-        let limits = Limits { health_interval: PAUSE, health_failures: 2, ..Limits::default() };
+        let limits = Limits { health_interval: INTERVAL_MIN, health_failures: 2, ..Limits::default() };
         let problems = Problems::default();
         let checker = HealthChecker::new(&Config { health, limits, ..Config::default() }, problems.clone());
         let status = watch::Sender::new(503);
@@ -237,7 +239,7 @@ mod tests {
         let checking = tokio::spawn(async move { checker.run(&Notify::new()).await });
         let reported = async {
             while !problems.all().iter().any(|problem| problem.contains("responds with status 503")) {
-                sleep(PAUSE).await;
+                sleep(INTERVAL_MIN).await;
             }
         };
         timeout(Duration::from_secs(20), reported).await.expect("reported");
@@ -256,7 +258,7 @@ mod tests {
                 bind: address,
                 app_port: address.port(),
             };
-            let limits = Limits { health_interval: PAUSE, health_failures: 1, ..Limits::default() };
+            let limits = Limits { health_interval: INTERVAL_MIN, health_failures: 1, ..Limits::default() };
             let health = check.parse().expect("a check");
             let checker = HealthChecker::new(
                 &Config { inbound: vec![inbound], health, limits, ..Config::default() },
@@ -267,22 +269,22 @@ mod tests {
             let checking = tokio::spawn(async move { checker.run(&refused).await });
             let status = watch::Sender::new(200);
             let app = tokio::spawn(application(listener, status.subscribe()));
-            let mut until = async |wanted: bool| {
+            let mut wait_for_health = async |wanted: bool| {
                 let waited = timeout(Duration::from_secs(20), healthy.wait_for(|healthy| *healthy == wanted)).await;
                 waited.expect("in time").expect("running");
             };
-            until(true).await;
+            wait_for_health(true).await;
             if check != "tcp" {
                 status.send_replace(503);
-                until(false).await;
+                wait_for_health(false).await;
                 status.send_replace(302);
-                until(true).await;
+                wait_for_health(true).await;
             }
             app.abort();
-            until(false).await;
+            wait_for_health(false).await;
             let listener = TcpListener::bind(address).await.expect("free again");
             let app = tokio::spawn(application(listener, status.subscribe()));
-            until(true).await;
+            wait_for_health(true).await;
             app.abort();
             checking.abort();
         }

@@ -7,7 +7,7 @@
 //! - A request uses one configuration snapshot, which it reads without a lock. Workers do share some short locks, such as those
 //!   of the connection table, the label tables, retry budgets and the queues of logs and spans.
 //! - A resource with a setting that the proxy does not support is rejected (NACK) by name. The other resources apply.
-//! - The last accepted configuration and the proxy's certificate are on disk. Traffic continues while the server is
+//! - The last accepted configuration and the proxy's certificate are on disk. Traffic continues while the control plane is
 //!   unreachable, and after a restart.
 //! - Each core has one thread and one runtime. Sockets, pools and counters stay on the core that accepted the
 //!   connection.
@@ -20,11 +20,11 @@
 //! Above that path is what drives it: `run`, the `ads` client that builds each snapshot with the crate `xds`, `admin` and
 //! `reports`. Below it is what several steps share: `body`, `http1`, `io`, `settings`.
 //!
-//! Beside it, `agent` keeps the proxy's `identity`, its connection to the `servers`, its registration and the `workload_api`.
+//! Beside it, `agent` keeps the proxy's `identity`, its connection to the control plane's `servers`, its registration and the `workload_api`.
 //! `envoy` runs an Envoy with the same agent in place of our data plane.
 //!
 //! `capture` handles the redirected connections of an unmodified program, `resolve` looks up DNS names, and `handover`
-//! keeps the sockets for a successor.
+//! keeps the sockets for a hot restart.
 
 mod admin;
 mod ads;

@@ -37,7 +37,7 @@ pub(crate) enum Failure {
     Timeout(Duration),
 }
 
-/// Counts the consecutive results that contradict what is believed of a workload's health.
+/// Counts the consecutive results that contradict a workload's current health status.
 #[derive(Debug, Default)]
 pub(crate) struct ResultStreak(u32);
 

@@ -23,7 +23,7 @@ use crate::{
     app_network::AppNetwork,
     health::authority,
     probe::{self, Failure, ResultStreak},
-    servers::{Link, Links},
+    servers::{ServerConnection, ServerConnections},
     telemetry::{ProblemSource, Problems},
 };
 
@@ -40,8 +40,8 @@ pub(crate) struct Readiness {
 }
 
 impl Readiness {
-    /// Follows the server's probes and runs them, forever.
-    pub(crate) async fn run(self, links: Links) -> Infallible {
+    /// Watches the server's probes and runs them, forever.
+    pub(crate) async fn run(self, connections: ServerConnections) -> Infallible {
         let (publish, mut probes) = watch::channel(None);
         let start = Instant::now();
         let probing = async {
@@ -50,18 +50,22 @@ impl Readiness {
                 let probe = probes.borrow_and_update().clone();
                 changed = tokio::select! {
                     changed = probes.changed() => changed,
-                    never = self.repeat(probe, start) => match never {},
+                    never = self.probe_loop(probe, start) => match never {},
                 };
             }
         };
-        tokio::join!(self.follow(links, &publish), probing).0
+        tokio::join!(self.watch_probes(connections, &publish), probing).0
     }
 
-    async fn follow(&self, mut links: Links, publish: &watch::Sender<Option<Probe>>) -> Infallible {
+    async fn watch_probes(
+        &self,
+        mut connections: ServerConnections,
+        publish: &watch::Sender<Option<Probe>>,
+    ) -> Infallible {
         loop {
-            let link = links.next().await;
-            let on_link = async {
-                match self.receive(&link, publish).await.map_err(|status| status.code()) {
+            let connection = connections.next().await;
+            let on_connection = async {
+                match self.receive(&connection, publish).await.map_err(|status| status.code()) {
                     // Labels that are rejected here make the registration fail, too.
                     Err(Code::InvalidArgument) => {
                         publish.send_replace(None);
@@ -70,13 +74,17 @@ impl Readiness {
                     _ => sleep(RETRY).await,
                 }
             };
-            link.lost.run_until_cancelled(on_link).await;
+            connection.lost.run_until_cancelled(on_connection).await;
         }
     }
 
-    async fn receive(&self, link: &Link, publish: &watch::Sender<Option<Probe>>) -> Result<(), Status> {
+    async fn receive(
+        &self,
+        connection: &ServerConnection,
+        publish: &watch::Sender<Option<Probe>>,
+    ) -> Result<(), Status> {
         let request = ProbesRequest { labels: self.labels.clone() };
-        let mut responses = WorkloadsClient::new(link.channel.clone()).probes(request).await?.into_inner();
+        let mut responses = WorkloadsClient::new(connection.channel.clone()).probes(request).await?.into_inner();
         while let Some(response) = responses.message().await? {
             publish.send_replace(response.probe);
         }
@@ -84,7 +92,7 @@ impl Readiness {
     }
 
     /// Runs one probe repeatedly. The initial delay counts from `start`.
-    async fn repeat(&self, probe: Option<Probe>, start: Instant) -> Infallible {
+    async fn probe_loop(&self, probe: Option<Probe>, start: Instant) -> Infallible {
         let Some(probe) = probe else {
             self.ready.send_replace(true);
             self.problems.set(ProblemSource::Readiness, None);

@@ -32,7 +32,7 @@ use tonic::{Code, Status, Streaming};
 use crate::{
     app_network::AppNetwork,
     readiness::Readiness,
-    servers::{Link, Links},
+    servers::{ServerConnection, ServerConnections},
     settings::{Config, Role},
     telemetry::{ProblemSource, Problems},
 };
@@ -49,7 +49,7 @@ pub(crate) struct Registration {
     pub(crate) config: Config,
     /// Distinguishes this workload from others with the same name.
     pub(crate) instance: String,
-    pub(crate) links: Links,
+    pub(crate) connections: ServerConnections,
     /// The addresses of the proxy's open listeners.
     pub(crate) open: watch::Receiver<BTreeSet<SocketAddr>>,
     pub(crate) healthy: watch::Receiver<bool>,
@@ -59,7 +59,7 @@ pub(crate) struct Registration {
 /// What a stream has changed when it ends without an error.
 enum StreamOutcome {
     /// The workload has no entry any more, since this revision of the store; 0 if unknown.
-    Left(i64),
+    Deregistered(i64),
     /// Another member continues the registration.
     Moved,
 }
@@ -76,7 +76,7 @@ impl Registration {
         let readiness = Readiness { labels: labels(&self.config), app, problems: self.problems.clone(), ready };
         let role = self.config.role;
         let end = tokio::select! {
-            never = Box::pin(readiness.run(self.links.clone())) => match never {},
+            never = Box::pin(readiness.run(self.connections.clone())) => match never {},
             end = self.register(&is_ready, stop.clone()) => end,
         };
         if let (Err(rejection), Role::Gateway) = (&end, role) {
@@ -88,22 +88,22 @@ impl Registration {
     }
 
     async fn register(mut self, ready: &watch::Receiver<bool>, stop: CancellationToken) -> Result<i64, Status> {
-        let mut is_listed = false;
+        let mut may_be_registered = false;
         let mut left_revision = 0;
         let mut backoff = BACKOFF;
         let mut was_registered = false;
         let mut name_taken = None::<Instant>;
         loop {
-            if !is_listed && stop.run_until_cancelled(self.until_serving(ready, true)).await.is_none() {
+            if !may_be_registered && stop.run_until_cancelled(self.until_serving(ready, true)).await.is_none() {
                 return Ok(left_revision);
             }
-            let link = self.links.next().await;
+            let connection = self.connections.next().await;
             // A request without a response may have arrived.
-            is_listed = true;
-            match self.keep(&link, ready, &mut was_registered, &stop).await {
-                Ok(StreamOutcome::Left(revision)) => (is_listed, left_revision) = (false, revision),
+            may_be_registered = true;
+            match self.keep_alive(&connection, ready, &mut was_registered, &stop).await {
+                Ok(StreamOutcome::Deregistered(revision)) => (may_be_registered, left_revision) = (false, revision),
                 Ok(StreamOutcome::Moved) => backoff.reset(),
-                Err(_) if link.lost.is_cancelled() => {}
+                Err(_) if connection.lost.is_cancelled() => {}
                 Err(status)
                     if !was_registered && matches!(status.code(), Code::PermissionDenied | Code::InvalidArgument) =>
                 {
@@ -117,7 +117,7 @@ impl Registration {
                     return Err(status);
                 }
                 Err(status) => {
-                    is_listed = status.code() == Code::Unavailable;
+                    may_be_registered = status.code() == Code::Unavailable;
                     self.problems
                         .set(ProblemSource::Registration, Some(format!("not registered: {}", status.message())));
                     tracing::warn!(error = net::call_error(&status), "the workload is not registered, trying again");
@@ -153,9 +153,9 @@ impl Registration {
     }
 
     /// Registers the workload on this connection and keeps it alive, until it stops serving.
-    async fn keep(
+    async fn keep_alive(
         &self,
-        link: &Link,
+        connection: &ServerConnection,
         ready: &watch::Receiver<bool>,
         was_registered: &mut bool,
         stop: &CancellationToken,
@@ -165,10 +165,13 @@ impl Registration {
             let sent = requests.send(RegisterRequest { request: Some(request) }).await;
             sent.map_err(|_| Status::unavailable("the stream is closed"))
         };
-        send(Request::Workload(Workload { instance: self.instance.clone(), ..workload(&self.config, link.address) }))
-            .await?;
+        send(Request::Workload(Workload {
+            instance: self.instance.clone(),
+            ..workload(&self.config, connection.address)
+        }))
+        .await?;
         let outgoing = stream::poll_fn(move |cx| queue.poll_recv(cx));
-        let mut api = WorkloadsClient::new(link.channel.clone());
+        let mut api = WorkloadsClient::new(connection.channel.clone());
         let mut responses = api.register(outgoing).await?.into_inner();
         let ttl = next(&mut responses).await?.ttl_seconds;
         let ttl = Duration::from_secs(u64::try_from(ttl).unwrap_or(0).max(1));
@@ -179,7 +182,7 @@ impl Registration {
             tokio::select! {
                 response = next(&mut responses) => drop(response?),
                 () = sleep(ttl / KEEP_ALIVES) => send(Request::KeepAlive(KeepAlive {})).await?,
-                () = link.lost.cancelled() => return Ok(StreamOutcome::Moved),
+                () = connection.lost.cancelled() => return Ok(StreamOutcome::Moved),
                 () = self.until_serving(ready, false) => break,
                 () = stop.cancelled() => break,
             }
@@ -193,16 +196,16 @@ impl Registration {
             }
         };
         tracing::info!("workload deregistered");
-        Ok(StreamOutcome::Left(revision))
+        Ok(StreamOutcome::Deregistered(revision))
     }
 }
 
-/// Returns only if the server refuses the proxy's labels or role. It then gets no configuration either, so it would wait for
-/// ever.
-pub(crate) async fn refusal(config: Config, mut links: Links) -> Status {
+/// Returns only if the server refuses the proxy's labels or role. It then gets no configuration either, so it would
+/// wait forever.
+pub(crate) async fn wait_for_denial(config: Config, mut connections: ServerConnections) -> Status {
     let mut backoff = BACKOFF;
     loop {
-        let mut api = WorkloadsClient::new(links.next().await.channel);
+        let mut api = WorkloadsClient::new(connections.next().await.channel);
         match api.probes(ProbesRequest { labels: labels(&config) }).await.map(drop) {
             Err(status) if status.code() == Code::PermissionDenied => return status,
             Err(status) if status.code() != Code::Unimplemented => backoff.sleep().await,

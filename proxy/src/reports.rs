@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     node::node,
-    servers::{Link, Links},
+    servers::{ServerConnection, ServerConnections},
     settings::Config,
     worker::ProxyShared,
 };
@@ -40,39 +40,42 @@ pub(crate) struct Reporter {
 
 impl Reporter {
     /// Sends to the server that the proxy is connected to. Traffic does not depend on these tasks, so they are restarted.
-    pub(crate) fn spawn(self, links: Links, tasks: &TaskGroup) {
-        let sender = (Arc::new(self), links);
+    pub(crate) fn spawn(self, connections: ServerConnections, tasks: &TaskGroup) {
+        let sender = (Arc::new(self), connections);
         let for_spans = sender.clone();
         let for_requests = sender.clone();
         tasks.spawn_restarting("reports", move || {
-            let (reporter, links) = sender.clone();
-            async move { reporter.report(links).await }
+            let (reporter, connections) = sender.clone();
+            async move { reporter.report(connections).await }
         });
         tasks.spawn_restarting("span-export", move || {
-            let (reporter, links) = for_spans.clone();
-            async move { reporter.shared.telemetry.send_spans(links).await }
+            let (reporter, connections) = for_spans.clone();
+            async move { reporter.shared.telemetry.send_spans(connections).await }
         });
         tasks.spawn_restarting("request-export", move || {
-            let (reporter, links) = for_requests.clone();
-            async move { reporter.shared.telemetry.send_requests(&reporter.config, links).await }
+            let (reporter, connections) = for_requests.clone();
+            async move { reporter.shared.telemetry.send_requests(&reporter.config, connections).await }
         });
     }
 
-    async fn report(&self, mut links: Links) {
+    async fn report(&self, mut connections: ServerConnections) {
         loop {
-            let link = links.next().await;
-            link.lost.run_until_cancelled(self.report_to(&link)).await;
+            let connection = connections.next().await;
+            connection.lost.run_until_cancelled(self.report_to(&connection)).await;
         }
     }
 
-    async fn report_to(&self, link: &Link) {
+    async fn report_to(&self, connection: &ServerConnection) {
         let own = ReportHeader {
-            node: node(&self.config, self.config.address_towards(link.address)).id,
-            metrics_address: self.metrics_address(link.address).map(|address| address.to_string()).unwrap_or_default(),
+            node: node(&self.config, self.config.address_towards(connection.address)).id,
+            metrics_address: self
+                .metrics_address(connection.address)
+                .map(|address| address.to_string())
+                .unwrap_or_default(),
         };
         loop {
             let reports = reports(self.shared.clone(), own.clone(), self.stopping.clone());
-            if let Err(status) = ObserveClient::new(link.channel.clone()).report(reports).await {
+            if let Err(status) = ObserveClient::new(connection.channel.clone()).report(reports).await {
                 tracing::debug!(error = net::call_error(&status), "the report stream to the server ended");
             }
             tokio::time::sleep(INTERVAL).await;

@@ -19,7 +19,7 @@ use crate::{
     agent::Agent,
     app_network::AppNetwork,
     body::MirrorBudget,
-    capture::{self, Captured},
+    capture::{self, CaptureState},
     envoy,
     error::{ProxyError, cannot},
     identity::Identity,
@@ -35,9 +35,9 @@ use crate::{
 };
 
 /// How often idle upstream connections are closed, and those that the endpoint has closed.
-const SWEEP: Duration = Duration::from_secs(1);
-/// A proxy without inbound ports stops after this time, in which its last report leaves.
-const LAST_REPORT: Duration = Duration::from_millis(100);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// A proxy without inbound ports stops after this time, in which its last report is sent.
+const LAST_REPORT_DELAY: Duration = Duration::from_millis(100);
 
 /// Runs a proxy until `stop` or until it is replaced, then drains connections for the time that [`Limits`](crate::Limits) allow.
 ///
@@ -66,14 +66,12 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
     let mut agent = Agent::start(&config, &dir, identity, telemetry.gauges.clone(), &tasks, &stop).await?;
     agent.register(client.open_listeners(), telemetry.problems.clone(), telemetry.refused_locally.clone())?;
     let reporter = Reporter { config: config.clone(), shared, admin: admin_address, stopping: stop.clone() };
-    reporter.spawn(agent.links.clone(), &tasks);
-    tasks.spawn_graceful(
-        "configuration-cache",
-        ads::keep_on_disk(dir, client.resources.clone(), tasks.stop_token().clone()),
-    );
+    reporter.spawn(agent.connections.clone(), &tasks);
+    tasks
+        .spawn_graceful("configuration-cache", ads::persist(dir, client.resources.clone(), tasks.stop_token().clone()));
     // The ADS client owns the listeners. After it stops, no connection is accepted.
     let accepting = config.supervisor.group(CancellationToken::new());
-    accepting.spawn_graceful("ads", client.run(agent.links.clone(), accepting.stop_token().clone()));
+    accepting.spawn_graceful("ads", client.run(agent.connections.clone(), accepting.stop_token().clone()));
 
     let failure = tokio::select! {
         biased;
@@ -83,16 +81,16 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
     };
     if config.handover.replaced.is_cancelled() {
         // The successor keeps the workload's entry.
-        agent.abandon();
+        agent.stop_without_deregistering();
         tasks.stop_token().cancel();
     } else {
         ready.set(false);
         announce_shutdown(failure.as_ref(), &mut agent, &config).await;
     }
     accepting.shutdown().await;
-    let cut = drain(workers, &config).await;
+    let aborted = drain(workers, &config).await;
     tasks.shutdown().await;
-    tracing::info!(cut, "stopped");
+    tracing::info!(aborted, "stopped");
     // A task may also have failed while the proxy drained.
     failure.or_else(|| agent.failure().now_or_never()).map_or(Ok(()), Err)
 }
@@ -114,7 +112,12 @@ impl DataPlane {
         let telemetry = Arc::new(Telemetry::new(own, config).map_err(cannot("open the access log"))?);
         let resolver = Resolver::new(config.dns_resolver).map_err(io::Error::other).map_err(cannot("set up DNS"))?;
         let clusters = ClusterBuilder::new(credentials.clone(), telemetry.clone(), limits.clone());
-        let names = DnsClusters::new(resolver.clone(), telemetry.clone(), limits.dns_endpoints_max);
+        let names = DnsClusters::new(
+            resolver.clone(),
+            telemetry.clone(),
+            limits.dns_endpoints_max,
+            config.passes_through_to_loopback(),
+        );
         let shared = Arc::new(ProxyShared {
             snapshot: ArcSwap::from_pointee(Snapshot::default()),
             awaited_hosts: AwaitedHosts::default(),
@@ -129,7 +132,7 @@ impl DataPlane {
         let workers =
             Workers::start(limits.worker_count(), &config.supervisor).map_err(cannot("start a worker thread"))?;
         let workers = Arc::new(workers);
-        let captured = Captured::new(config);
+        let captured = CaptureState::new(config);
         if let Some(captured) = captured.clone() {
             tasks.spawn(
                 "dns-server",
@@ -161,15 +164,15 @@ impl DataPlane {
     }
 }
 
-/// Deregisters the workload, and continues serving until the callers know.
+/// Deregisters the workload, and continues serving until the callers have the update.
 async fn announce_shutdown(failure: Option<&ProxyError>, agent: &mut Agent, config: &Config) {
     if let Some(error) = failure {
         tracing::error!(%error, "stopping");
     }
     match failure {
-        None | Some(ProxyError::Task(_)) => agent.leave().await,
+        None | Some(ProxyError::Task(_)) => agent.deregister().await,
         // The control plane has rejected the proxy, so it would not accept a deregistration either.
-        Some(_) => agent.abandon(),
+        Some(_) => agent.stop_without_deregistering(),
     }
     tracing::info!("draining");
     tokio::time::sleep(delay(config)).await;
@@ -178,7 +181,7 @@ async fn announce_shutdown(failure: Option<&ProxyError>, agent: &mut Agent, conf
 /// How long the proxy still accepts connections.
 fn delay(config: &Config) -> Duration {
     let delay = config.limits.drain_delay;
-    if config.is_called() { delay } else { delay.min(LAST_REPORT) }
+    if config.has_inbound() { delay } else { delay.min(LAST_REPORT_DELAY) }
 }
 
 /// The admin server and its address.
@@ -190,16 +193,16 @@ fn bind_admin(config: &Config) -> Result<Option<(Admin, SocketAddr)>, ProxyError
     Ok(Some((admin, bound)))
 }
 
-/// Waits for the open connections, and for the caller's program to exit. Returns how many were cut.
+/// Waits for the open connections, and for the caller's program to exit. Returns how many were aborted.
 async fn drain(workers: Arc<Workers>, config: &Config) -> usize {
     let Some(workers) = Arc::into_inner(workers) else { return 0 };
-    let cut = workers.finish(config.limits.drain_timeout).await;
+    let aborted = workers.finish(config.limits.drain_timeout).await;
     if let Some(program) = &config.program {
         program.should_exit.cancel();
         program.exited.cancelled().await;
     }
     workers.stop().await;
-    cut
+    aborted
 }
 
 fn own_workload(config: &Config) -> Workload {
@@ -216,7 +219,7 @@ fn own_workload(config: &Config) -> Workload {
 /// Closes upstream connections that have been idle for too long.
 async fn sweep(shared: Arc<ProxyShared>) {
     loop {
-        tokio::time::sleep(SWEEP).await;
+        tokio::time::sleep(SWEEP_INTERVAL).await;
         let now = Instant::now();
         for cluster in shared.snapshot.load().clusters.values() {
             cluster.sweep(now);

@@ -43,7 +43,7 @@ impl ProxyShared {
     /// The host may belong to the mesh, and no server has responded in time.
     pub(crate) async fn load_host(&self, authority: &str) -> Result<Arc<Snapshot>, HostFailure> {
         let snapshot = self.snapshot.load_full();
-        if !snapshot.lacks(authority) {
+        if !snapshot.needs_loading(authority) {
             return Ok(snapshot);
         }
         // Boxed, so that the future of every request does not grow by it.
@@ -55,7 +55,7 @@ impl ProxyShared {
         loop {
             let replaced = self.awaited_hosts.snapshot_replaced.notified();
             let snapshot = self.snapshot.load_full();
-            if !snapshot.lacks(authority) {
+            if !snapshot.needs_loading(authority) {
                 return snapshot;
             }
             self.awaited_hosts.add(host_of_authority(authority), self.limits.loaded_hosts_max);

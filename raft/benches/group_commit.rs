@@ -1,4 +1,4 @@
-//! How many proposals a second does one member agree on with a real disk, how long does each take, and how long does a
+//! How many proposals a second does one member commit with a real disk, how long does each take, and how long does a
 //! restart on the resulting log take?
 //!
 //! Load: N clients, each of which proposes 256 random bytes and waits for the response. The state machine stores every
@@ -49,9 +49,13 @@ impl StateMachine for Store {
     }
 
     fn sync(&self) -> impl Future<Output = Result<(), MachineError>> + Send + 'static {
-        let (engine, workers) = (self.engine.clone(), self.engine.execution_mode());
+        let (engine, execution_mode) = (self.engine.clone(), self.engine.execution_mode());
         async move {
-            workers.run_blocking(move || engine.sync()).await.map_err(MachineError::new)?.map_err(MachineError::new)
+            execution_mode
+                .run_blocking(move || engine.sync())
+                .await
+                .map_err(MachineError::new)?
+                .map_err(MachineError::new)
         }
     }
 }

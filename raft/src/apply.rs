@@ -275,7 +275,7 @@ impl<M: StateMachine> ApplyThread<M> {
         Ok((CommittedEntry { index: log_id.index, term: log_id.leader_id.term, commands }, tag))
     }
 
-    /// Handles a query. If the asker is gone, the response is dropped.
+    /// Handles a query. If the caller is gone, the response is dropped.
     fn run_query(&mut self, query: Query) -> Result<(), RaftError> {
         match query {
             Query::Position(reply_to) => drop(reply_to.send(self.record.clone())),
@@ -329,9 +329,9 @@ impl<M: StateMachine> ApplyThread<M> {
 
     /// Callers whose proposals are in the checkpoint get no response: their entries were never applied here one by one.
     fn install(&mut self, meta: &SnapshotMeta, received: ReceivedCheckpoint) -> Result<(), RaftError> {
-        let ReceivedCheckpoint { receiver, only, .. } = received;
+        let ReceivedCheckpoint { receiver, permit, .. } = received;
         self.machine.install(receiver)?;
-        drop(only);
+        drop(permit);
         let record = read_record(&self.machine)?;
         let holds = (record.applied, record.member_set.membership.log_id());
         if holds != (meta.last_log_id, meta.last_membership.log_id()) {

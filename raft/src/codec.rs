@@ -20,7 +20,7 @@ use openraft::EntryPayload;
 use crate::{
     Node, RaftError,
     membership::MemberSet,
-    start_history::{Disk, HeldEntry, LastSeen, SESSIONS_MAX},
+    start_history::{AcknowledgedEntry, Disk, LastSeen, SESSIONS_MAX},
     types::{COUNT_MAX, Entry, LogId, Membership, Proposal, StoredMembership, Tag, Vote, log_id},
 };
 
@@ -31,7 +31,7 @@ const CRC_BYTES: usize = size_of::<u32>();
 
 /// What is wrong with a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Damage {
+pub(crate) enum DecodeError {
     #[error("it is too short")]
     Short,
     #[error("its checksum does not match")]
@@ -44,7 +44,7 @@ pub(crate) enum Damage {
     Long,
 }
 
-impl Damage {
+impl DecodeError {
     /// The format, if the record is intact and was written by a later release.
     pub(crate) fn later(self) -> Option<u8> {
         match self {
@@ -104,14 +104,14 @@ pub(crate) fn encode_entry(entry: &Entry) -> Bytes {
     })
 }
 
-pub(crate) fn decode_entry(bytes: Bytes) -> Result<Entry, Damage> {
+pub(crate) fn decode_entry(bytes: Bytes) -> Result<Entry, DecodeError> {
     open(bytes, |fields| {
         let log_id = fields.log_id()?;
         let payload = match fields.u8()? {
             0 => EntryPayload::Blank,
             1 => EntryPayload::Normal(fields.proposal()?),
             2 => EntryPayload::Membership(fields.membership()?),
-            _ => return Err(Damage::Value("payload")),
+            _ => return Err(DecodeError::Value("payload")),
         };
         Ok(Entry { log_id, payload })
     })
@@ -140,7 +140,7 @@ pub(crate) fn encode_proposal(proposal: &Proposal) -> Bytes {
     seal(bytes + 64, |out| put_proposal(out, proposal))
 }
 
-pub(crate) fn decode_proposal(bytes: Bytes) -> Result<Proposal, Damage> {
+pub(crate) fn decode_proposal(bytes: Bytes) -> Result<Proposal, DecodeError> {
     open(bytes, Fields::proposal)
 }
 
@@ -152,9 +152,9 @@ pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
     })
 }
 
-pub(crate) fn decode_vote(bytes: Bytes) -> Result<Vote, Damage> {
+pub(crate) fn decode_vote(bytes: Bytes) -> Result<Vote, DecodeError> {
     open(bytes, |fields| {
-        let (term, voted_for) = (fields.counted("term")?, fields.u64()?);
+        let (term, voted_for) = (fields.bounded_count("term")?, fields.u64()?);
         Ok(if fields.flag("committed")? { Vote::new_committed(term, voted_for) } else { Vote::new(term, voted_for) })
     })
 }
@@ -163,7 +163,7 @@ pub(crate) fn encode_log_id(log_id: &LogId) -> Bytes {
     seal(32, |out| put_log_id(out, log_id))
 }
 
-pub(crate) fn decode_log_id(bytes: Bytes) -> Result<LogId, Damage> {
+pub(crate) fn decode_log_id(bytes: Bytes) -> Result<LogId, DecodeError> {
     open(bytes, Fields::log_id)
 }
 
@@ -176,9 +176,9 @@ pub(crate) fn encode_identity(identity: &Identity) -> Bytes {
     })
 }
 
-pub(crate) fn decode_identity(bytes: Bytes) -> Result<Identity, Damage> {
+pub(crate) fn decode_identity(bytes: Bytes) -> Result<Identity, DecodeError> {
     open(bytes, |fields| {
-        let (cluster, member, starts) = (fields.u64()?, fields.u64()?, fields.counted("starts")?);
+        let (cluster, member, starts) = (fields.u64()?, fields.u64()?, fields.bounded_count("starts")?);
         let incarnation = if fields.format > 1 { fields.u64()? } else { 0 };
         Ok(Identity { cluster, member, disk: Disk { incarnation, starts } })
     })
@@ -194,12 +194,12 @@ pub(crate) fn encode_sessions(Sessions { starts, sessions }: &Sessions) -> Bytes
     })
 }
 
-pub(crate) fn decode_sessions(bytes: Bytes) -> Result<Sessions, Damage> {
+pub(crate) fn decode_sessions(bytes: Bytes) -> Result<Sessions, DecodeError> {
     open(bytes, |fields| {
         let starts = fields.u64()?;
         let count = fields.count(size_of::<u64>())?;
         if count > SESSIONS_MAX {
-            return Err(Damage::Value("sessions"));
+            return Err(DecodeError::Value("sessions"));
         }
         Ok(Sessions { starts, sessions: (0..count).map(|_| fields.u64()).collect::<Result<_, _>>()? })
     })
@@ -212,7 +212,7 @@ pub(crate) fn encode_disk(disk: &Disk) -> Bytes {
     })
 }
 
-pub(crate) fn decode_disk(bytes: Bytes) -> Result<Disk, Damage> {
+pub(crate) fn decode_disk(bytes: Bytes) -> Result<Disk, DecodeError> {
     open(bytes, |fields| Ok(Disk { incarnation: fields.u64()?, starts: fields.u64()? }))
 }
 
@@ -227,13 +227,13 @@ pub(crate) fn encode_last_seen(known: &LastSeen) -> Bytes {
     })
 }
 
-pub(crate) fn decode_last_seen(bytes: Bytes) -> Result<LastSeen, Damage> {
+pub(crate) fn decode_last_seen(bytes: Bytes) -> Result<LastSeen, DecodeError> {
     open(bytes, |fields| {
         let disk = Disk { incarnation: fields.u64()?, starts: fields.u64()? };
         let (session, starts) = (fields.u64()?, fields.u64()?);
-        let held = fields.optional_log_id()?.map(|log_id| HeldEntry { starts, log_id });
+        let held = fields.optional_log_id()?.map(|log_id| AcknowledgedEntry { starts, log_id });
         if held.is_none() && starts != 0 {
-            return Err(Damage::Value("starts"));
+            return Err(DecodeError::Value("starts"));
         }
         Ok(LastSeen { disk, session, held })
     })
@@ -249,7 +249,7 @@ pub(crate) fn encode_record(record: &Record) -> Bytes {
     })
 }
 
-pub(crate) fn decode_record(bytes: Bytes) -> Result<Record, Damage> {
+pub(crate) fn decode_record(bytes: Bytes) -> Result<Record, DecodeError> {
     open(bytes, |fields| {
         let applied = fields.optional_log_id()?;
         let changed_at = fields.optional_log_id()?;
@@ -270,21 +270,21 @@ fn seal(bytes: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
 }
 
 /// Decodes a record. `read` must consume all fields.
-fn open<T>(mut bytes: Bytes, read: impl FnOnce(&mut Fields) -> Result<T, Damage>) -> Result<T, Damage> {
+fn open<T>(mut bytes: Bytes, read: impl FnOnce(&mut Fields) -> Result<T, DecodeError>) -> Result<T, DecodeError> {
     if bytes.len() <= CRC_BYTES {
-        return Err(Damage::Short);
+        return Err(DecodeError::Short);
     }
     let mut checksum = bytes.split_off(bytes.len() - CRC_BYTES);
     if checksum.get_u32() != crc32fast::hash(&bytes) {
-        return Err(Damage::Checksum);
+        return Err(DecodeError::Checksum);
     }
     let format = bytes.get_u8();
     if !(1..=FORMAT).contains(&format) {
-        return Err(Damage::Format(format));
+        return Err(DecodeError::Format(format));
     }
     let mut fields = Fields { format, rest: bytes };
     let value = read(&mut fields)?;
-    if fields.rest.is_empty() { Ok(value) } else { Err(Damage::Long) }
+    if fields.rest.is_empty() { Ok(value) } else { Err(DecodeError::Long) }
 }
 
 fn put_log_id(out: &mut BytesMut, log_id: &LogId) {
@@ -356,69 +356,69 @@ struct Fields {
 }
 
 impl Fields {
-    fn u8(&mut self) -> Result<u8, Damage> {
-        self.rest.try_get_u8().map_err(|_| Damage::Short)
+    fn u8(&mut self) -> Result<u8, DecodeError> {
+        self.rest.try_get_u8().map_err(|_| DecodeError::Short)
     }
 
-    fn u64(&mut self) -> Result<u64, Damage> {
-        self.rest.try_get_u64().map_err(|_| Damage::Short)
+    fn u64(&mut self) -> Result<u64, DecodeError> {
+        self.rest.try_get_u64().map_err(|_| DecodeError::Short)
     }
 
-    fn counted(&mut self, field: &'static str) -> Result<u64, Damage> {
+    fn bounded_count(&mut self, field: &'static str) -> Result<u64, DecodeError> {
         let count = self.u64()?;
-        if count > COUNT_MAX { Err(Damage::Value(field)) } else { Ok(count) }
+        if count > COUNT_MAX { Err(DecodeError::Value(field)) } else { Ok(count) }
     }
 
-    fn flag(&mut self, field: &'static str) -> Result<bool, Damage> {
+    fn flag(&mut self, field: &'static str) -> Result<bool, DecodeError> {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(Damage::Value(field)),
+            _ => Err(DecodeError::Value(field)),
         }
     }
 
     /// The number of items that follow, each of at least `item_bytes`. Fails if the record is too short for them.
-    fn count(&mut self, item_bytes: usize) -> Result<usize, Damage> {
-        let count = self.rest.try_get_u32().map_err(|_| Damage::Short)? as usize;
-        if count > self.rest.len() / item_bytes { Err(Damage::Short) } else { Ok(count) }
+    fn count(&mut self, item_bytes: usize) -> Result<usize, DecodeError> {
+        let count = self.rest.try_get_u32().map_err(|_| DecodeError::Short)? as usize;
+        if count > self.rest.len() / item_bytes { Err(DecodeError::Short) } else { Ok(count) }
     }
 
-    fn log_id(&mut self) -> Result<LogId, Damage> {
-        Ok(log_id(self.counted("term")?, self.counted("index")?))
+    fn log_id(&mut self) -> Result<LogId, DecodeError> {
+        Ok(log_id(self.bounded_count("term")?, self.bounded_count("index")?))
     }
 
-    fn optional_log_id(&mut self) -> Result<Option<LogId>, Damage> {
+    fn optional_log_id(&mut self) -> Result<Option<LogId>, DecodeError> {
         if self.flag("log id")? { self.log_id().map(Some) } else { Ok(None) }
     }
 
-    fn proposal(&mut self) -> Result<Proposal, Damage> {
+    fn proposal(&mut self) -> Result<Proposal, DecodeError> {
         let tag = Tag { member: self.u64()?, session: self.u64()?, sequence: self.u64()? };
         let commands = (0..self.count(size_of::<u32>())?).map(|_| self.command()).collect::<Result<_, _>>()?;
         Ok(Proposal { tag, commands })
     }
 
-    fn command(&mut self) -> Result<Bytes, Damage> {
+    fn command(&mut self) -> Result<Bytes, DecodeError> {
         let bytes = self.count(1)?;
         Ok(self.rest.split_to(bytes))
     }
 
-    fn membership(&mut self) -> Result<Membership, Damage> {
+    fn membership(&mut self) -> Result<Membership, DecodeError> {
         let configs = (0..self.count(size_of::<u32>())?).map(|_| self.members()).collect::<Result<Vec<_>, _>>()?;
         let nodes = if self.format > 1 { self.nodes()? } else { self.ids()? };
-        Membership::new(configs, nodes).map_err(|_| Damage::Value("voters"))
+        Membership::new(configs, nodes).map_err(|_| DecodeError::Value("voters"))
     }
 
-    fn ids(&mut self) -> Result<BTreeMap<u64, Node>, Damage> {
+    fn ids(&mut self) -> Result<BTreeMap<u64, Node>, DecodeError> {
         Ok(self.members()?.into_iter().map(|member| (member, Node::default())).collect())
     }
 
     /// Members, ordered by id.
-    fn nodes(&mut self) -> Result<BTreeMap<u64, Node>, Damage> {
+    fn nodes(&mut self) -> Result<BTreeMap<u64, Node>, DecodeError> {
         let mut nodes = BTreeMap::new();
         for _ in 0..self.count(size_of::<u64>() + 3 * size_of::<u32>() + 1)? {
             let member = self.u64()?;
             if nodes.last_key_value().is_some_and(|(last, _)| *last >= member) {
-                return Err(Damage::Value("members"));
+                return Err(DecodeError::Value("members"));
             }
             let name = self.text()?;
             let peer_urls = self.texts()?;
@@ -430,22 +430,22 @@ impl Fields {
         Ok(nodes)
     }
 
-    fn texts(&mut self) -> Result<Vec<String>, Damage> {
+    fn texts(&mut self) -> Result<Vec<String>, DecodeError> {
         (0..self.count(size_of::<u32>())?).map(|_| self.text()).collect()
     }
 
-    fn text(&mut self) -> Result<String, Damage> {
+    fn text(&mut self) -> Result<String, DecodeError> {
         let bytes = self.count(1)?;
-        String::from_utf8(self.rest.split_to(bytes).into()).map_err(|_| Damage::Value("text"))
+        String::from_utf8(self.rest.split_to(bytes).into()).map_err(|_| DecodeError::Value("text"))
     }
 
     /// Ids in ascending order.
-    fn members(&mut self) -> Result<BTreeSet<u64>, Damage> {
+    fn members(&mut self) -> Result<BTreeSet<u64>, DecodeError> {
         let mut members = BTreeSet::new();
         for _ in 0..self.count(size_of::<u64>())? {
             let member = self.u64()?;
             if members.last().is_some_and(|last| *last >= member) {
-                return Err(Damage::Value("members"));
+                return Err(DecodeError::Value("members"));
             }
             members.insert(member);
         }

@@ -33,7 +33,7 @@ pub struct Config {
     pub salvage: bool,
     /// Interval of the leader's heartbeats. Default 100 ms; whole milliseconds, at least 1.
     pub heartbeat: Duration,
-    /// Without heartbeats, a follower stands for election after a random time between five eighths of this and all of
+    /// Without heartbeats, a follower starts an election after a random time between five eighths of this and all of
     /// it. A leader accepts no proposals after half of this without responses from a quorum. Default 1 s; at least five
     /// times `heartbeat`.
     pub election_timeout: Duration,
@@ -66,7 +66,7 @@ pub struct Config {
     pub cache_bytes_max: usize,
     /// After this many entries the state machine's state is made durable, and the log is purged. Default 10 000.
     pub snapshot_every_entries: u64,
-    /// Entries that a purge keeps, so that a member that was away for a short time can catch up from the log. Default 5
+    /// Entries that a purge keeps, so that a member that was down for a short time can catch up from the log. Default 5
     /// 000.
     pub catch_up_entries: u64,
 }

@@ -51,11 +51,11 @@ const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// Sets timeouts, keep-alives and windows for a connection between members. A silent connection is closed after an
 /// election timeout.
 pub fn tune_endpoint(endpoint: Endpoint, config: &Config) -> Endpoint {
-    let silence = config.election_timeout.min(Duration::from_secs(30));
+    let idle_timeout = config.election_timeout.min(Duration::from_secs(30));
     endpoint
-        .connect_timeout(silence.max(CONNECT_TIMEOUT_MIN))
-        .http2_keep_alive_interval(silence / 2)
-        .keep_alive_timeout(silence / 2)
+        .connect_timeout(idle_timeout.max(CONNECT_TIMEOUT_MIN))
+        .http2_keep_alive_interval(idle_timeout / 2)
+        .keep_alive_timeout(idle_timeout / 2)
         .keep_alive_while_idle(true)
         .tcp_nodelay(true)
         .initial_stream_window_size(WINDOW_BYTES)

@@ -11,7 +11,7 @@ use proto::peer as pb;
 
 use crate::{
     ClusterId, Config, MemberId,
-    codec::{self, Damage},
+    codec::{self, DecodeError},
     log,
     peer::wire,
     service::CheckpointOffer,
@@ -41,7 +41,7 @@ pub fn records(bytes: &[u8]) {
     same(&record, codec::decode_record, codec::encode_record);
 }
 
-fn same<T: Debug + PartialEq>(record: &Bytes, decode: fn(Bytes) -> Result<T, Damage>, encode: fn(&T) -> Bytes) {
+fn same<T: Debug + PartialEq>(record: &Bytes, decode: fn(Bytes) -> Result<T, DecodeError>, encode: fn(&T) -> Bytes) {
     let Ok(value) = decode(record.clone()) else { return };
     let again = encode(&value);
     if record[0] == codec::FORMAT {
@@ -69,18 +69,18 @@ pub fn messages(bytes: &[u8]) {
             assert_eq!((&again.entries, again.prev_log_id), (&request.entries, request.prev_log_id));
         }
     }
-    if let Ok(mut offer) = pb::ImageOffer::decode(bytes) {
+    if let Ok(mut offer) = pb::SnapshotOffer::decode(bytes) {
         offer.record = sealed(&offer.record);
-        let _refusal = CheckpointOffer::read(offer).err();
+        let _rejection = CheckpointOffer::read(offer).err();
     }
     // An error is a valid result.
     let _vote = pb::VoteRequest::decode(bytes).map(|request| wire::vote_request_from_wire(&request));
     let _voted = pb::VoteResponse::decode(bytes).map(wire::vote_response_from_wire);
     let _appended = pb::AppendResponse::decode(bytes).map(wire::append_result_from_wire);
     let _transfer = pb::TransferRequest::decode(bytes).map(|request| wire::transfer_from_wire(&request));
-    if let Ok(refusal) = pb::ChangeRefusal::decode(bytes) {
-        let error = wire::refusal_from_wire(refusal);
-        assert_eq!(wire::refusal_from_wire(wire::refusal_to_wire(&error)), error);
+    if let Ok(rejection) = pb::ChangeRejection::decode(bytes) {
+        let error = wire::rejection_from_wire(rejection);
+        assert_eq!(wire::rejection_from_wire(wire::rejection_to_wire(&error)), error);
     }
 }
 

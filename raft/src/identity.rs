@@ -7,7 +7,7 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u64);
 
-/// Identifies a member. Never used again for another disk: a voter that forgot its votes could undo acknowledged
+/// Identifies a member. Never used again for another disk: a voter that lost its votes could undo acknowledged
 /// writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u64);

@@ -30,7 +30,7 @@ use tokio::{
     time::Instant,
 };
 use tracing::warn;
-use types::Durations;
+use types::DurationHistogram;
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::disk::put_record;
@@ -74,7 +74,7 @@ struct SharedLog {
     state: Mutex<CachedState>,
     fatal: Fatal,
     /// How long synced writes took.
-    syncs: Arc<Durations>,
+    syncs: Arc<DurationHistogram>,
     /// When the current write began.
     writing_since: Mutex<Option<Instant>>,
     /// Most bytes of entries in one read, unless a single entry is longer.
@@ -126,7 +126,7 @@ impl LogStore {
     }
 
     /// How long synced writes took.
-    pub(crate) fn syncs(&self) -> Arc<Durations> {
+    pub(crate) fn syncs(&self) -> Arc<DurationHistogram> {
         Arc::clone(&self.shared.syncs)
     }
 
@@ -174,8 +174,8 @@ pub(crate) struct DiskStall(Weak<SharedLog>);
 impl DiskStall {
     /// How long the current write has taken. Zero if there is none.
     pub(crate) fn now(&self) -> Duration {
-        let begun = self.0.upgrade().and_then(|shared| *shared.writing_since.lock());
-        begun.map_or(Duration::ZERO, |begun| begun.elapsed())
+        let started = self.0.upgrade().and_then(|shared| *shared.writing_since.lock());
+        started.map_or(Duration::ZERO, |started| started.elapsed())
     }
 }
 
@@ -292,8 +292,8 @@ impl RaftLogStorage<Types> for LogStore {
     /// Waits only if the purge goes beyond the end of the log. Otherwise entries that are still there after a crash do
     /// no harm, and openraft sends no heartbeats while it waits here.
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        let leaves_the_log = self.shared.state.lock().last < Some(upto);
-        if leaves_the_log {
+        let is_beyond_log = self.shared.state.lock().last < Some(upto);
+        if is_beyond_log {
             self.change(Change::Purge { upto }).await?;
         } else {
             self.send(Operation::Change { change: Change::Purge { upto }, done: None }).await?;

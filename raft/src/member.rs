@@ -21,7 +21,7 @@ use tokio_util::{
     task::TaskTracker,
 };
 use tracing::{info, warn};
-use types::{Bug, Durations, Release};
+use types::{Bug, DurationHistogram, Release};
 
 use crate::{
     ChangeError, Config, Dialer, Leadership, Member, MemberId, Node, Progress, ProposeError, RaftError, ReadError,
@@ -32,10 +32,10 @@ use crate::{
     member::parts::{Parts, openraft_config, prepare, stop_on_fatal, stopped},
     member_state::{MemberState, watch_leadership},
     membership::MemberSet,
-    membership_change::{Change, Changes},
+    membership_change::{Change, MembershipChanges},
     peer::{self, KnownPeers, Network, PingResults},
     propose::{Batcher, Queue},
-    read::{LeaderCheck, Reader, Rounds},
+    read::{LeaderCheck, ReadIndexLoop, Reader},
     service::{self, CheckpointSlot, Service},
     threads::Threads,
     types::{LogId, Types},
@@ -56,11 +56,11 @@ struct Inner<M: StateMachine> {
     leadership: watch::Receiver<Leadership>,
     member_state: Arc<MemberState>,
     election_timeout: Duration,
-    changes: Arc<Changes>,
+    changes: Arc<MembershipChanges>,
     ping_results: Arc<PingResults>,
     known_peers: Arc<KnownPeers>,
     service: Service,
-    log_syncs: Arc<Durations>,
+    log_syncs: Arc<DurationHistogram>,
     fatal: Fatal,
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -84,7 +84,7 @@ impl<M: StateMachine> Inner<M> {
         // An election begins after one to two timeouts.
         let window = self.election_timeout * 2;
         if leader != self.member.0 {
-            return self.member_state.has_heard_from_leader(metrics.current_term, window);
+            return self.member_state.has_leader_contact(metrics.current_term, window);
         }
         let is_alone = metrics.membership_config.voter_ids().all(|voter| voter == leader);
         is_alone || metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < window)
@@ -149,7 +149,7 @@ impl<M: StateMachine> Raft<M> {
         tasks.spawn(stop_on_fatal(openraft.clone(), fatal.clone(), stop.clone()));
 
         let (readers, queue) = mpsc::channel(config.queue_reads_max);
-        let rounds = Rounds {
+        let rounds = ReadIndexLoop {
             member: config.member,
             leader_check: LeaderCheck::new(openraft.clone(), config.member, Arc::clone(&peers)),
             leadership: leadership.clone(),
@@ -162,14 +162,14 @@ impl<M: StateMachine> Raft<M> {
         let pings =
             peer::ping_peers(Arc::clone(&peers), openraft.server_metrics(), Arc::clone(&ping_results), stop.clone());
         tasks.spawn(fatal.clone().guard("raft-pings", pings));
-        let changes = Arc::new(Changes {
+        let changes = Arc::new(MembershipChanges {
             config: config.clone(),
             raft: openraft.clone(),
             member_state: Arc::clone(&member_state),
             leadership: leadership.clone(),
             member_set: member_set.clone(),
             peers: Arc::clone(&peers),
-            one_at_a_time: Mutex::default(),
+            change_lock: Mutex::default(),
         });
         let watchdog = Watchdog {
             config: config.clone(),
@@ -193,7 +193,7 @@ impl<M: StateMachine> Raft<M> {
             leadership: leadership.clone(),
             applied: applied.clone(),
             member_state: Arc::clone(&member_state),
-            checkpoint_slot: CheckpointSlot::new(peers.workers),
+            checkpoint_slot: CheckpointSlot::new(peers.execution_mode),
         });
         let running = Mutex::new(Some(Running { batcher, threads, log }));
         let stop_on_drop = stop.clone().drop_guard();
@@ -244,12 +244,12 @@ impl<M: StateMachine> Raft<M> {
     pub async fn propose_with_deadline(
         &self,
         command: Bytes,
-        until: Option<Instant>,
+        deadline: Option<Instant>,
     ) -> Result<M::Response, ProposeError> {
         if self.0.member_state.is_stalled() {
             return Err(ProposeError::NoLeader);
         }
-        let response = self.0.commands.add(command, until)?;
+        let response = self.0.commands.add(command, deadline)?;
         response.await.unwrap_or(Err(ProposeError::Unknown))
     }
 
@@ -261,7 +261,7 @@ impl<M: StateMachine> Raft<M> {
     /// # Errors
     /// If there is no leader, or the leader cannot confirm in time that it still leads.
     pub async fn read_barrier(&self) -> Result<(), ReadError> {
-        let is_alone = self.0.member_state.leads_alone() || Bug::ReadWithoutQuorum.is_planted();
+        let is_alone = self.0.member_state.is_sole_leader() || Bug::ReadWithoutQuorum.is_planted();
         if is_alone && !self.0.fatal.happened() {
             return Ok(());
         }
@@ -354,7 +354,7 @@ impl<M: StateMachine> Raft<M> {
     }
 
     /// Round trips to the other members, measured every ten seconds since this one started.
-    pub fn round_trips(&self) -> Vec<(MemberId, Arc<Durations>)> {
+    pub fn round_trips(&self) -> Vec<(MemberId, Arc<DurationHistogram>)> {
         self.0.ping_results.round_trips().into_iter().map(|(member, taken)| (MemberId(member), taken)).collect()
     }
 
@@ -375,8 +375,8 @@ impl<M: StateMachine> Raft<M> {
         self.0.changes.change(Change::Promote(member)).await
     }
 
-    /// Removes a member for good. The leader hands over leadership before it is removed. A removed member stops when it
-    /// hears of it.
+    /// Removes a member for good. The leader transfers leadership before it is removed. A removed member stops when it
+    /// is notified.
     ///
     /// # Errors
     /// See [`ChangeError`]. After [`ChangeError::Unknown`] the change may have been made.
@@ -421,7 +421,7 @@ impl<M: StateMachine> Raft<M> {
     }
 
     /// How long synced writes of the log took, since the start.
-    pub fn log_syncs(&self) -> &Durations {
+    pub fn log_syncs(&self) -> &DurationHistogram {
         &self.0.log_syncs
     }
 
@@ -436,7 +436,7 @@ impl<M: StateMachine> Raft<M> {
         self.0.fatal.wait().await
     }
 
-    /// Shuts the member down: refuses queued commands, finishes those in flight, hands over leadership if possible,
+    /// Shuts the member down: refuses queued commands, finishes those in flight, transfers leadership if possible,
     /// ends threads and tasks, and releases the state machine and the log's engine. A second call waits for the first.
     ///
     /// # Errors
@@ -447,7 +447,7 @@ impl<M: StateMachine> Raft<M> {
             self.0.stop.cancel();
             // A panic of the task is reported already.
             drop(batcher.await);
-            self.hand_over_leadership().await;
+            self.transfer_to_any_voter().await;
             drop(self.0.openraft.shutdown().await);
             self.0.tasks.wait().await;
             threads.ended().await;
@@ -457,14 +457,14 @@ impl<M: StateMachine> Raft<M> {
         self.0.fatal.get().map_or(Ok(()), Err)
     }
 
-    async fn hand_over_leadership(&self) {
+    async fn transfer_to_any_voter(&self) {
         if !self.0.leadership.borrow().acting || self.0.fatal.happened() {
             return;
         }
-        match self.0.changes.hand_over_leadership().await {
-            Ok(Some(to)) => info!(%to, "handed over leadership"),
+        match self.0.changes.transfer_to_any_voter().await {
+            Ok(Some(to)) => info!(%to, "transferred leadership"),
             Ok(None) => {}
-            Err(error) => warn!(%error, "could not hand over leadership"),
+            Err(error) => warn!(%error, "could not transfer leadership"),
         }
     }
 

@@ -29,12 +29,12 @@ pub(crate) struct MemberState {
     member: MemberId,
     term: AtomicU64,
     /// This member leads, and is the only voter: no other member can have acknowledged anything.
-    leads_alone: AtomicBool,
+    is_sole_leader: AtomicBool,
     /// This member is in the cluster, and has no vote.
     is_learner: AtomicBool,
     /// One write has kept this member's disk busy for so long that requests should go to other members.
     is_stalled: AtomicBool,
-    /// Number of voter changes in progress. Meanwhile `leads_alone` does not count.
+    /// Number of voter changes in progress. Meanwhile `is_sole_leader` does not count.
     changes: AtomicU64,
     /// The last time when a leader sent something, and the leader's term.
     heard: Mutex<Option<(u64, Instant)>>,
@@ -52,10 +52,10 @@ impl Drop for VoterChange<'_> {
 impl MemberState {
     pub(crate) fn new(member: MemberId) -> Self {
         let term = AtomicU64::new(0);
-        let leads_alone = AtomicBool::new(false);
+        let is_sole_leader = AtomicBool::new(false);
         let changes = AtomicU64::new(0);
         let (is_learner, is_stalled) = (AtomicBool::new(false), AtomicBool::new(false));
-        Self { member, term, leads_alone, is_learner, is_stalled, changes, heard: Mutex::default() }
+        Self { member, term, is_sole_leader, is_learner, is_stalled, changes, heard: Mutex::default() }
     }
 
     pub(crate) fn member(&self) -> MemberId {
@@ -66,8 +66,8 @@ impl MemberState {
         self.term.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn leads_alone(&self) -> bool {
-        self.leads_alone.load(Ordering::Acquire) && self.changes.load(Ordering::Acquire) == 0
+    pub(crate) fn is_sole_leader(&self) -> bool {
+        self.is_sole_leader.load(Ordering::Acquire) && self.changes.load(Ordering::Acquire) == 0
     }
 
     pub(crate) fn is_learner(&self) -> bool {
@@ -76,7 +76,7 @@ impl MemberState {
 
     /// Whether requests should go to other members because the disk is stalled. `false` if there are no others.
     pub(crate) fn is_stalled(&self) -> bool {
-        self.is_stalled.load(Ordering::Relaxed) && !self.leads_alone()
+        self.is_stalled.load(Ordering::Relaxed) && !self.is_sole_leader()
     }
 
     pub(crate) fn set_stalled(&self, is_stalled: bool) {
@@ -84,7 +84,7 @@ impl MemberState {
     }
 
     /// Records that the leader of `term` has just sent something.
-    pub(crate) fn heard_from_leader(&self, term: u64) {
+    pub(crate) fn record_leader_contact(&self, term: u64) {
         let mut heard = self.heard.lock();
         if heard.is_none_or(|(latest, _)| latest <= term) {
             *heard = Some((term, Instant::now()));
@@ -92,7 +92,7 @@ impl MemberState {
     }
 
     /// Whether the leader of `term` has sent something within `window`.
-    pub(crate) fn has_heard_from_leader(&self, term: u64, window: Duration) -> bool {
+    pub(crate) fn has_leader_contact(&self, term: u64, window: Duration) -> bool {
         self.heard.lock().is_some_and(|(of, at)| of == term && at.elapsed() < window)
     }
 
@@ -105,7 +105,7 @@ impl MemberState {
     fn set(&self, leadership: Leadership, is_alone: bool, is_learner: bool) {
         self.is_learner.store(is_learner, Ordering::Relaxed);
         self.term.store(leadership.term, Ordering::Relaxed);
-        self.leads_alone.store(leadership.acting && is_alone, Ordering::Release);
+        self.is_sole_leader.store(leadership.acting && is_alone, Ordering::Release);
     }
 }
 
@@ -122,7 +122,7 @@ pub(crate) fn watch_leadership(
     tasks.spawn(async move {
         let member = member_state.member;
         loop {
-            let is_taking_over = {
+            let is_new_leader = {
                 let server = server.borrow_watched();
                 let now = current_leadership(&server, *applied.borrow_and_update());
                 let is_alone = server.membership_config.voter_ids().all(|voter| voter == member.0);
@@ -135,7 +135,7 @@ pub(crate) fn watch_leadership(
             tokio::select! {
                 changed = server.changed() => if changed.is_err() { break },
                 // A new leader is ready when its first entry is applied.
-                Ok(()) = applied.changed(), if is_taking_over => {}
+                Ok(()) = applied.changed(), if is_new_leader => {}
             }
         }
         let ended = Leadership { term: sender.borrow().term, ..Leadership::default() };

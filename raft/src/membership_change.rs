@@ -44,7 +44,7 @@ pub(crate) enum Change {
 }
 
 /// Makes changes if this member leads, or forwards them to the leader.
-pub(crate) struct Changes {
+pub(crate) struct MembershipChanges {
     pub(crate) config: Config,
     pub(crate) raft: Openraft,
     pub(crate) member_state: Arc<MemberState>,
@@ -52,12 +52,12 @@ pub(crate) struct Changes {
     pub(crate) member_set: watch::Receiver<Arc<MemberSet>>,
     pub(crate) peers: Arc<Peers>,
     /// Held during a change.
-    pub(crate) one_at_a_time: tokio::sync::Mutex<()>,
+    pub(crate) change_lock: tokio::sync::Mutex<()>,
 }
 
 impl Change {
     pub(crate) fn into_wire(self) -> change_request::Change {
-        let of = |member: MemberId, node| pb::NodeOf { member: member.0, node: Some(wire::node_to_wire(node)) };
+        let of = |member: MemberId, node| pb::MemberNode { member: member.0, node: Some(wire::node_to_wire(node)) };
         match self {
             Self::AddLearner(member, node) => change_request::Change::AddLearner(of(member, node)),
             Self::Promote(member) => change_request::Change::Promote(member.0),
@@ -68,7 +68,7 @@ impl Change {
     }
 
     pub(crate) fn from_wire(change: change_request::Change) -> Self {
-        let of = |of: pb::NodeOf| (MemberId(of.member), wire::node_from_wire(of.node.unwrap_or_default()));
+        let of = |of: pb::MemberNode| (MemberId(of.member), wire::node_from_wire(of.node.unwrap_or_default()));
         match change {
             change_request::Change::AddLearner(learner) => {
                 let (member, node) = of(learner);
@@ -85,33 +85,33 @@ impl Change {
     }
 }
 
-impl Changes {
+impl MembershipChanges {
     /// Has the leader make the change, and returns when it is applied here.
     pub(crate) async fn change(&self, change: Change) -> Result<(), ChangeError> {
-        let until = Instant::now() + self.config.request_timeout;
+        let deadline = Instant::now() + self.config.request_timeout;
         let mut leadership = self.leadership.clone();
         loop {
             let leader = leadership.borrow_and_update().leader;
-            let made = match leader {
+            let result = match leader {
                 Some(leader) if leader == self.member_state.member() => {
                     // After a timeout the change may still be made.
-                    let made = timeout_at(until, self.change_as_leader(change.clone())).await;
-                    made.unwrap_or(Err(ChangeError::Unknown))
+                    let result = timeout_at(deadline, self.change_as_leader(change.clone())).await;
+                    result.unwrap_or(Err(ChangeError::Unknown))
                 }
                 Some(leader) => {
-                    let left = until.saturating_duration_since(Instant::now());
+                    let left = deadline.saturating_duration_since(Instant::now());
                     self.peers.change(leader, change.clone().into_wire(), left).await
                 }
                 None => Err(ChangeError::NoLeader),
             };
-            match made {
+            match result {
                 // A removed member may never see the entry that removed it.
                 Ok(_) if change == Change::Remove(self.member_state.member()) => return Ok(()),
-                Ok(index) => return self.wait_for_member_set(index, until).await,
-                Err(ChangeError::NoLeader) if Instant::now() < until => {}
+                Ok(index) => return self.wait_for_member_set(index, deadline).await,
+                Err(ChangeError::NoLeader) if Instant::now() < deadline => {}
                 Err(error) => return Err(error),
             }
-            let again = timeout_at(until, timeout(self.config.heartbeat, leadership.changed())).await;
+            let again = timeout_at(deadline, timeout(self.config.heartbeat, leadership.changed())).await;
             if let Ok(Ok(Err(_))) = again {
                 return Err(ChangeError::Stopped);
             }
@@ -120,15 +120,15 @@ impl Changes {
 
     /// Makes the change as the leader, and returns the index of its entry, or 0 if it needed none.
     pub(crate) async fn change_as_leader(&self, change: Change) -> Result<u64, ChangeError> {
-        let Ok(_guard) = timeout(self.config.request_timeout, self.one_at_a_time.lock()).await else {
+        let Ok(_guard) = timeout(self.config.request_timeout, self.change_lock.lock()).await else {
             return Err(ChangeError::InProgress);
         };
         self.wait_until_applied().await?;
         self.finish_voter_change().await?;
         // A new leader has not heard from all members yet.
-        let heard_by = Instant::now() + self.config.election_timeout * 2;
+        let contact_deadline = Instant::now() + self.config.election_timeout * 2;
         while let Err(error) = self.check(&change) {
-            if error != ChangeError::WouldLoseQuorum || Instant::now() >= heard_by {
+            if error != ChangeError::WouldLoseQuorum || Instant::now() >= contact_deadline {
                 return Err(error);
             }
             tokio::time::sleep(self.config.heartbeat).await;
@@ -181,11 +181,11 @@ impl Changes {
         }
     }
 
-    /// The leader does not remove itself. It hands over leadership, and the next leader removes it.
+    /// The leader does not remove itself. It transfers leadership, and the next leader removes it.
     async fn remove(&self, member: MemberId) -> Result<u64, ChangeError> {
         if member == self.member_state.member() {
-            let handed_over = self.hand_over_leadership().await?;
-            return Err(handed_over.map_or(ChangeError::WouldLoseQuorum, |_| ChangeError::NoLeader));
+            let transferred = self.transfer_to_any_voter().await?;
+            return Err(transferred.map_or(ChangeError::WouldLoseQuorum, |_| ChangeError::NoLeader));
         }
         if self.metrics().membership_config.voter_ids().any(|voter| voter == member.0) {
             let _changing = self.member_state.begin_voter_change();
@@ -204,11 +204,11 @@ impl Changes {
 
     /// Completes a change of voters that another leader began. Returns whether there was one.
     pub(crate) async fn complete_voter_change(&self) -> bool {
-        let Ok(_guard) = self.one_at_a_time.try_lock() else { return false };
+        let Ok(_guard) = self.change_lock.try_lock() else { return false };
         self.finish_voter_change().await == Ok(true)
     }
 
-    /// As above, with `one_at_a_time` held. This must happen before any other change: that would also complete the
+    /// As above, with `change_lock` held. This must happen before any other change: that would also complete the
     /// joint membership, but keep the members that were to be removed.
     async fn finish_voter_change(&self) -> Result<bool, ChangeError> {
         let is_joint = self.metrics().membership_config.get_joint_config().len() > 1;
@@ -237,7 +237,7 @@ impl Changes {
 
     /// Transfers leadership to the reachable voter with the longest log, if there is one. Used before a shutdown, and
     /// when the disk is too slow.
-    pub(crate) async fn hand_over_leadership(&self) -> Result<Option<MemberId>, ChangeError> {
+    pub(crate) async fn transfer_to_any_voter(&self) -> Result<Option<MemberId>, ChangeError> {
         let next = {
             let metrics = self.metrics();
             ClusterView { metrics: &metrics, member_set: &self.member_set.borrow().clone(), config: &self.config }
@@ -253,11 +253,11 @@ impl Changes {
         self.raft.metrics().borrow_watched().clone()
     }
 
-    async fn wait_for_member_set(&self, index: u64, until: Instant) -> Result<(), ChangeError> {
+    async fn wait_for_member_set(&self, index: u64, deadline: Instant) -> Result<(), ChangeError> {
         let mut member_set = self.member_set.clone();
         let applied = member_set
             .wait_for(|member_set| member_set.membership.log_id().map_or(0, |changed| changed.index) >= index);
-        match timeout_at(until, applied).await {
+        match timeout_at(deadline, applied).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ChangeError::Stopped),
             Err(_) => Err(ChangeError::Unknown),

@@ -2,10 +2,10 @@
 //!
 //! Owns: the connections to the other members, and what is known of them.
 //! In:   openraft's calls to other members; the headers of calls that [`crate::service`] receives.
-//! Out:  calls to the gRPC service `meshstore.peer.v1.Peer` of other members; refusals.
+//! Out:  calls to the gRPC service `meshstore.peer.v1.Peer` of other members; rejections.
 //!
 //! - Every call is checked before it is handled. The caller must belong to this cluster, still be a member, and run on
-//!   its original disk; and it must mean this member, on this disk. Both sides thereby notice a voter that forgot its
+//!   its original disk; and it must mean this member, on this disk. Both sides thereby notice a voter that lost its
 //!   votes.
 //! - Heartbeats and votes have a connection of their own, and so do checkpoints.
 //! - Data from another member has size limits, and is either valid or an error. It never causes a panic.
@@ -15,7 +15,7 @@ mod client;
 mod known_peers;
 mod network;
 mod ping;
-mod refusal;
+mod rejection;
 pub(crate) mod wire;
 
 pub(crate) use self::{
@@ -23,5 +23,5 @@ pub(crate) use self::{
     known_peers::KnownPeers,
     network::Network,
     ping::{PingResults, ping_peers},
-    refusal::Refusal,
+    rejection::Rejection,
 };

@@ -246,14 +246,14 @@ mod tests {
     use super::*;
 
     fn entry(slots: &Arc<Semaphore>) -> (PendingEntry<u32>, Vec<oneshot::Receiver<Result<u32, ProposeError>>>) {
-        waiting_until(slots, [Instant::now() + Duration::from_hours(1); 2])
+        entry_with_deadlines(slots, [Instant::now() + Duration::from_hours(1); 2])
     }
 
-    fn waiting_until(
+    fn entry_with_deadlines(
         slots: &Arc<Semaphore>,
-        untils: [Instant; 2],
+        deadlines: [Instant; 2],
     ) -> (PendingEntry<u32>, Vec<oneshot::Receiver<Result<u32, ProposeError>>>) {
-        let (callers, responses) = untils.into_iter().map(Caller::new).unzip();
+        let (callers, responses) = deadlines.into_iter().map(Caller::new).unzip();
         (PendingEntry { callers, slot: Arc::clone(slots).try_acquire_owned().unwrap(), term: None }, responses)
     }
 
@@ -303,7 +303,7 @@ mod tests {
         assert_eq!([1, 2].map(|sequence| pending.entry_state(sequence)), [EntryState::Unsent, EntryState::Sent(5)]);
         assert_eq!((pending.send(3, 4), pending.send(1, 5)), (EntryState::Unsent, EntryState::Sent(5)));
         assert!(pending.not_appended(2, 5));
-        // This refusal belongs to an earlier attempt.
+        // This rejection belongs to an earlier attempt.
         assert!(!pending.not_appended(1, 4));
         assert!(pending.not_appended(1, 5));
         let others = [2, 3, 4].map(|sequence| pending.entry_state(sequence));
@@ -327,7 +327,7 @@ mod tests {
         let pending = PendingProposals::new(7, 2);
         let now = Instant::now();
         let (soon, later) = (now + Duration::from_secs(1), now + Duration::from_secs(9));
-        let (entry, mut responses) = waiting_until(&slots, [soon, later]);
+        let (entry, mut responses) = entry_with_deadlines(&slots, [soon, later]);
         pending.add(1, entry);
         assert_eq!((pending.deadline(1), pending.deadline(2)), (Some(soon), None));
         assert_eq!(pending.drop_expired(1, now), None);

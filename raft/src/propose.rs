@@ -64,7 +64,7 @@ pub(crate) struct Queue<A> {
 }
 
 impl<A> Queue<A> {
-    /// Adds a command if there is room, and returns the receiver of its response. The caller waits until `deadline`,
+    /// Adds a command if there is capacity, and returns the receiver of its response. The caller waits until `deadline`,
     /// and at most for `request_timeout`.
     pub(crate) fn add(
         &self,
@@ -242,7 +242,7 @@ impl<A: Send + 'static> Batcher<A> {
         match self.leader_link.send(proposal, || self.pending.deadline(sequence)) {
             SendOutcome::Forwarded => {}
             SendOutcome::Local => self.write(sequence, proposal.clone(), term).await,
-            SendOutcome::Failed => self.on_refused(sequence, term),
+            SendOutcome::Failed => self.on_rejected(sequence, term),
         }
     }
 
@@ -255,32 +255,32 @@ impl<A: Send + 'static> Batcher<A> {
             return;
         }
         self.write_results
-            .push(Box::pin(async move { WriteResult { sequence, term, refused: is_refusal(&result.await) } }));
+            .push(Box::pin(async move { WriteResult { sequence, term, refused: is_rejected(&result.await) } }));
     }
 
     /// A success needs no action: the apply thread sends the results to the callers.
     fn on_write_result(&mut self, result: &WriteResult) {
         if result.refused {
-            self.on_refused(result.sequence, result.term);
+            self.on_rejected(result.sequence, result.term);
         }
     }
 
     /// Handles what the leader, another member, reports about an entry.
     fn on_forward_outcome(&mut self, outcome: Option<(u64, ForwardOutcome)>) {
         if let (Some((sequence, ForwardOutcome::Refused)), Some(term)) = (outcome, self.leader_link.term()) {
-            self.on_refused(sequence, term);
+            self.on_rejected(sequence, term);
         }
         if Bug::ForwardedTwice.is_planted() && outcome.is_none() {
             for sequence in self.in_flight.keys().copied().collect::<Vec<_>>() {
                 if let EntryState::Sent(term) = self.pending.entry_state(sequence) {
-                    self.on_refused(sequence, term);
+                    self.on_rejected(sequence, term);
                 }
             }
         }
     }
 
     /// The leader of `term` did not append the entry. It may have a successor, or may accept the entry later.
-    fn on_refused(&mut self, sequence: u64, term: u64) {
+    fn on_rejected(&mut self, sequence: u64, term: u64) {
         if self.pending.not_appended(sequence, term) {
             self.retry_later(sequence);
         }
@@ -291,9 +291,9 @@ impl<A: Send + 'static> Batcher<A> {
         self.retry_at = Instant::now() + self.limits.retry_pause;
     }
 
-    /// Sends entries again that an earlier leader lost: a later leader is at work, and its log does not have them.
+    /// Sends entries again that an earlier leader lost: a later leader is active, and its log does not have them.
     fn retry_lost(&mut self) {
-        self.forget_completed();
+        self.remove_completed();
         let lost = self.in_flight.keys().filter(|sequence| self.pending.entry_state(**sequence) == EntryState::Unsent);
         let lost: Vec<u64> = lost.copied().filter(|sequence| !self.retries.contains(sequence)).collect();
         self.retries.extend(lost);
@@ -322,21 +322,21 @@ impl<A: Send + 'static> Batcher<A> {
         }
     }
 
-    fn forget_completed(&mut self) {
+    fn remove_completed(&mut self) {
         let pending = &self.pending;
         self.in_flight.retain(|sequence, _| pending.entry_state(*sequence) != EntryState::Completed);
     }
 
     /// Fails the callers that have waited for `request_timeout`.
     fn fail_overdue(&mut self) {
-        self.forget_completed();
-        let long_ago = Instant::now().checked_sub(self.limits.request_timeout);
-        let Some(long_ago) = long_ago else { return };
-        for (sequence, _) in self.in_flight.iter().filter(|(_, (_, since))| *since < long_ago) {
+        self.remove_completed();
+        let cutoff = Instant::now().checked_sub(self.limits.request_timeout);
+        let Some(cutoff) = cutoff else { return };
+        for (sequence, _) in self.in_flight.iter().filter(|(_, (_, since))| *since < cutoff) {
             let unsent = self.pending.entry_state(*sequence) == EntryState::Unsent;
             self.pending.fail(*sequence, if unsent { &ProposeError::NoLeader } else { &ProposeError::Unknown });
         }
-        self.forget_completed();
+        self.remove_completed();
         let in_flight = &self.in_flight;
         self.retries.retain(|sequence| in_flight.contains_key(sequence));
         if !self.leader_link.is_connected() {
@@ -414,7 +414,7 @@ async fn next_entry<A>(
 }
 
 /// openraft returns `ForwardToLeader` only for an entry that it did not append.
-pub(crate) fn is_refusal<T, R, E>(result: &Result<Result<T, ClientWriteError<R>>, E>) -> bool
+pub(crate) fn is_rejected<T, R, E>(result: &Result<Result<T, ClientWriteError<R>>, E>) -> bool
 where
     R: openraft::RaftTypeConfig,
 {

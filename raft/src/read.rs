@@ -31,7 +31,7 @@ use crate::{
 pub(crate) type Reader = oneshot::Sender<Result<u64, ReadError>>;
 
 /// Runs one round after another for the callers that wait.
-pub(crate) struct Rounds {
+pub(crate) struct ReadIndexLoop {
     pub(crate) member: MemberId,
     pub(crate) leader_check: LeaderCheck,
     pub(crate) leadership: watch::Receiver<Leadership>,
@@ -41,7 +41,7 @@ pub(crate) struct Rounds {
     pub(crate) read_index_stream: Option<ReadIndexStream>,
 }
 
-impl Rounds {
+impl ReadIndexLoop {
     /// Runs until `stop`, or until the queue is closed.
     pub(crate) async fn run(mut self, mut queue: mpsc::Receiver<Reader>, stop: CancellationToken) {
         while let Some(Some(first)) = stop.run_until_cancelled(queue.recv()).await {
@@ -57,7 +57,7 @@ impl Rounds {
 
     /// The read index, from the current leader.
     async fn round(&mut self) -> Result<u64, ReadError> {
-        let until = Instant::now() + self.peers.config.request_timeout;
+        let request_deadline = Instant::now() + self.peers.config.request_timeout;
         loop {
             let leader = self.leadership.borrow_and_update().leader;
             let index = match leader {
@@ -69,12 +69,12 @@ impl Rounds {
                 }
                 None => Err(ReadError::NoLeader),
             };
-            if index != Err(ReadError::NoLeader) || Instant::now() >= until {
+            if index != Err(ReadError::NoLeader) || Instant::now() >= request_deadline {
                 return index;
             }
             let soon = Instant::now() + self.peers.config.heartbeat;
             tokio::select! {
-                changed = timeout_at(until, self.leadership.changed()) => if let Ok(Err(_)) = changed {
+                changed = timeout_at(request_deadline, self.leadership.changed()) => if let Ok(Err(_)) = changed {
                     return Err(ReadError::Stopped);
                 },
                 // The leader may not have been ready, or its response was lost.

@@ -24,12 +24,12 @@ use crate::{
     codec,
     log::LastVote,
     member_state::MemberState,
-    membership_change::{Change, Changes},
+    membership_change::{Change, MembershipChanges},
     peer::{
-        Peers, Refusal, message_bytes_max,
-        wire::{self, Fault},
+        Peers, Rejection, message_bytes_max,
+        wire::{self, InvalidMessage},
     },
-    propose::is_refusal,
+    propose::is_rejected,
     read::{Reader, read_index_with_vote},
     types::{LogId, Proposal, ReceivedCheckpoint, Types},
 };
@@ -48,7 +48,7 @@ pub(crate) struct Inner {
     pub(crate) apply_handle: WeakApplyHandle,
     pub(crate) peers: Arc<Peers>,
     pub(crate) readers: mpsc::Sender<Reader>,
-    pub(crate) changes: Arc<Changes>,
+    pub(crate) changes: Arc<MembershipChanges>,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) applied: watch::Receiver<Option<LogId>>,
     pub(crate) member_state: Arc<MemberState>,
@@ -81,12 +81,12 @@ fn split_request<T>(request: Request<T>) -> (Authenticated, T) {
     (request.extensions().get().copied(), request.into_inner())
 }
 
-fn invalid(fault: Fault) -> Status {
-    Refusal::from(fault).status()
+fn invalid(fault: InvalidMessage) -> Status {
+    Rejection::from(fault).status()
 }
 
 fn stopped<E>(_: E) -> Status {
-    Refusal::Stopped.status()
+    Rejection::Stopped.status()
 }
 
 impl Inner {
@@ -102,36 +102,36 @@ impl Inner {
         {
             let member = MemberId(header.sender);
             let reason = format!("member {member} is already running on another disk: this disk is a copy");
-            return Err(Refusal::LostData(reason).status());
+            return Err(Rejection::LostData(reason).status());
         }
-        self.peers.known.check_caller(header).await.map_err(|refusal| refusal.status())
+        self.peers.known.check_caller(header).await.map_err(|rejection| rejection.status())
     }
 
     /// Refuses a leader's message. Stops this member if the message is in a newer format.
-    fn refuse_unreadable(&self, refusal: &Refusal) -> Status {
-        if let Refusal::Invalid(fault) = refusal {
+    fn reject_unreadable(&self, rejection: &Rejection) -> Status {
+        if let Rejection::Invalid(fault) = rejection {
             self.peers.known.stop_if_newer_format(*fault);
         }
-        refusal.status()
+        rejection.status()
     }
 
     /// Checks that a candidate or leader sends its own vote.
     fn own_vote(sender: u64, vote: Option<&pb::Vote>) -> Result<(), Status> {
         match vote {
             Some(vote) if vote.member == sender => Ok(()),
-            _ => Err(invalid(Fault::Contradiction("vote"))),
+            _ => Err(invalid(InvalidMessage::Contradiction("vote"))),
         }
     }
 
-    async fn vote(&self, request: Request<pb::VoteRequest>, is_real: bool) -> Result<pb::VoteResponse, Status> {
+    async fn vote(&self, request: Request<pb::VoteRequest>, is_binding: bool) -> Result<pb::VoteResponse, Status> {
         let (authenticated, request) = split_request(request);
         let sender = self.check_caller(authenticated, request.header.as_ref()).await?;
         Self::own_vote(sender, request.vote.as_ref())?;
         let request = wire::vote_request_from_wire(&request).map_err(invalid)?;
         if request.vote.committed {
-            return Err(invalid(Fault::Contradiction("vote")));
+            return Err(invalid(InvalidMessage::Contradiction("vote")));
         }
-        let response = if is_real { self.raft.vote(request).await } else { self.raft.pre_vote(request).await };
+        let response = if is_binding { self.raft.vote(request).await } else { self.raft.pre_vote(request).await };
         response.map(|response| wire::vote_response_to_wire(&response)).map_err(stopped)
     }
 
@@ -150,18 +150,18 @@ impl Inner {
     ) -> Result<ProposalOutcome, Status> {
         let ProposalSource { sender, term, opened } = from;
         let proposal = codec::decode_proposal(request.proposal);
-        let proposal = proposal.map_err(|damage| invalid(Fault::Damaged("proposal", damage)))?;
+        let proposal = proposal.map_err(|damage| invalid(InvalidMessage::Damaged("proposal", damage)))?;
         self.check_proposal(sender, &proposal)?;
         let sequence = proposal.tag.sequence;
         let outcome = pb::ForwardOutcome::Refused.into();
-        let refusal = pb::ForwardResponse { sequence, outcome };
-        if wire::until_from_wire(opened, request.until_us).is_some_and(|until| until <= Instant::now()) {
-            return Ok(std::future::ready(Some(refusal)).boxed());
+        let rejection = pb::ForwardResponse { sequence, outcome };
+        if wire::deadline_from_wire(opened, request.deadline_us).is_some_and(|deadline| deadline <= Instant::now()) {
+            return Ok(std::future::ready(Some(rejection)).boxed());
         }
-        let (responder, verdict) = ProgressResponder::complete_only();
+        let (responder, write_result) = ProgressResponder::complete_only();
         let write = self.raft.write(proposal).with_leader(CommittedLeaderId::new(term)).responder(responder);
         write.await.map_err(stopped)?;
-        Ok(verdict.map(move |verdict| is_refusal(&verdict).then_some(refusal)).boxed())
+        Ok(write_result.map(move |write_result| is_rejected(&write_result).then_some(rejection)).boxed())
     }
 
     fn check_proposal(&self, sender: u64, proposal: &Proposal) -> Result<(), Status> {
@@ -169,7 +169,7 @@ impl Inner {
         let fits = proposal.commands.len() <= self.config.entry_commands_max
             && proposal.commands.iter().all(|command| command.len() <= self.config.command_bytes_max)
             && proposal.bytes() <= self.config.entry_bytes_max + self.config.command_bytes_max;
-        if is_its_own && fits { Ok(()) } else { Err(invalid(Fault::Contradiction("proposal"))) }
+        if is_its_own && fits { Ok(()) } else { Err(invalid(InvalidMessage::Contradiction("proposal"))) }
     }
 
     /// Appends the proposals of a stream, and reports those that were not appended and never will be.
@@ -190,14 +190,14 @@ impl Inner {
                 };
                 let request = tokio::select! {
                     biased;
-                    Some(refusal) = write_results.next() => match refusal {
-                        Some(refusal) => return Some((Ok(refusal), (inner, requests, write_results))),
+                    Some(rejection) = write_results.next() => match rejection {
+                        Some(rejection) => return Some((Ok(rejection), (inner, requests, write_results))),
                         None => continue,
                     },
                     request = request, if open => request,
                     else => return None,
                 };
-                let verdict = match request {
+                let write_result = match request {
                     Ok(Some(request)) => inner.append_proposal(from, request).await,
                     Ok(None) => {
                         requests = None;
@@ -205,8 +205,8 @@ impl Inner {
                     }
                     Err(status) => Err(status),
                 };
-                match verdict {
-                    Ok(verdict) => write_results.push(verdict),
+                match write_result {
+                    Ok(write_result) => write_results.push(write_result),
                     Err(status) => return Some((Err(status), (inner, None, FuturesUnordered::new()))),
                 }
             }
@@ -233,20 +233,20 @@ impl Inner {
 
     async fn receive_checkpoint(
         &self,
-        offer: pb::ImageOffer,
-        mut requests: Streaming<pb::ImageRequest>,
-        held: Held,
+        offer: pb::SnapshotOffer,
+        mut requests: Streaming<pb::InstallSnapshotRequest>,
+        held: ReceivedBytesSender,
     ) -> CheckpointOutcome {
-        let (only, end) = self.checkpoint_slot.acquire(self.config.election_timeout).await?;
-        let offer = CheckpointOffer::read(offer).map_err(|refusal| self.refuse_unreadable(&refusal))?;
+        let (permit, end) = self.checkpoint_slot.acquire(self.config.election_timeout).await?;
+        let offer = CheckpointOffer::read(offer).map_err(|rejection| self.reject_unreadable(&rejection))?;
         let partial = self.apply_handle.receive_checkpoint(offer.id.clone()).await;
         let partial = partial.map_err(|error| Status::internal(error.to_string()))?;
         let (bytes, received) = checkpoint_receiver::held_bytes(
             offer.parts.clone(),
-            ReceivedCheckpoint { receiver: partial, workers: self.checkpoint_slot.workers, only },
+            ReceivedCheckpoint { receiver: partial, execution_mode: self.checkpoint_slot.execution_mode, permit },
         )
         .await?;
-        if held.send(pb::ImageHeld { bytes }).is_err() {
+        if held.send(pb::SnapshotProgress { bytes }).is_err() {
             return Err(Status::cancelled("the sender is gone"));
         }
         let received = checkpoint_receiver::receive_chunks(&offer.parts, received, &mut requests, &end).await?;
@@ -266,13 +266,13 @@ struct ProposalSource {
     opened: Instant,
 }
 
-/// Resolves when a proposal is appended or refused, with the refusal if there is one.
+/// Resolves when a proposal is appended or refused, with the rejection if there is one.
 type ProposalOutcome = BoxFuture<'static, Option<pb::ForwardResponse>>;
-type Held = oneshot::Sender<pb::ImageHeld>;
+type ReceivedBytesSender = oneshot::Sender<pb::SnapshotProgress>;
 type CheckpointOutcome = Result<pb::Vote, Status>;
 
-fn checkpoint_response(step: pb::image_response::Step) -> pb::ImageResponse {
-    pb::ImageResponse { step: Some(step) }
+fn checkpoint_response(step: pb::install_snapshot_response::Step) -> pb::InstallSnapshotResponse {
+    pb::InstallSnapshotResponse { step: Some(step) }
 }
 
 #[tonic::async_trait]
@@ -326,18 +326,18 @@ impl Peer for Service {
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let (authenticated, mut requests) = split_request(request);
-        let opening = requests.message().await?.ok_or_else(|| invalid(Fault::Missing("header")))?;
+        let opening = requests.message().await?.ok_or_else(|| invalid(InvalidMessage::Missing("header")))?;
         let sender = self.0.check_caller(authenticated, opening.header.as_ref()).await?;
         let (fault, faults) = oneshot::channel();
-        let requests = appended(Arc::clone(&self.0), sender, requests, fault);
+        let requests = append_requests(Arc::clone(&self.0), sender, requests, fault);
         let member_state = Arc::clone(&self.0.member_state);
-        let requests = requests.inspect(move |request| member_state.heard_from_leader(request.vote.leader_id.term));
+        let requests = requests.inspect(move |request| member_state.record_leader_contact(request.vote.leader_id.term));
         let starts = self.0.peers.known.own().disk.starts;
-        let only_news = opening.only_news;
+        let skip_duplicates = opening.skip_duplicates;
         let mut last_sent = None;
         let outcomes = self.0.raft.stream_append(requests).filter_map(move |outcome| {
             let outcome = match outcome {
-                Ok(Ok(matched)) if only_news && last_sent.replace(matched) == Some(matched) => None,
+                Ok(Ok(matched)) if skip_duplicates && last_sent.replace(matched) == Some(matched) => None,
                 Ok(result) => Some(Ok(wire::append_result_to_wire(&result, starts))),
                 Err(fatal) => Some(Err(stopped(fatal))),
             };
@@ -352,8 +352,8 @@ impl Peer for Service {
         let (authenticated, request) = split_request(request);
         let sender = self.0.check_caller(authenticated, request.header.as_ref()).await?;
         Inner::own_vote(sender, request.vote.as_ref())?;
-        let request = wire::append_from_wire(request).map_err(|fault| self.0.refuse_unreadable(&fault.into()))?;
-        self.0.member_state.heard_from_leader(request.vote.leader_id.term);
+        let request = wire::append_from_wire(request).map_err(|fault| self.0.reject_unreadable(&fault.into()))?;
+        self.0.member_state.record_leader_contact(request.vote.leader_id.term);
         let starts = self.0.peers.known.own().disk.starts;
         if self.0.is_leader_check(&request) {
             return Ok(Response::new(wire::append_result_to_wire(&Ok(None), starts)));
@@ -361,29 +361,29 @@ impl Peer for Service {
         let mut outcome = Box::pin(self.0.raft.stream_append(futures_util::stream::once(async { request })));
         match outcome.next().await {
             Some(Ok(result)) => Ok(Response::new(wire::append_result_to_wire(&result, starts))),
-            Some(Err(_)) | None => Err(Refusal::Stopped.status()),
+            Some(Err(_)) | None => Err(Rejection::Stopped.status()),
         }
     }
 
-    type ImageStream = BoxStream<'static, Result<pb::ImageResponse, Status>>;
+    type ImageStream = BoxStream<'static, Result<pb::InstallSnapshotResponse, Status>>;
 
     /// Receives a checkpoint. The method keeps the name that it has on the wire.
     async fn image(
         &self,
-        request: Request<Streaming<pb::ImageRequest>>,
+        request: Request<Streaming<pb::InstallSnapshotRequest>>,
     ) -> Result<Response<Self::ImageStream>, Status> {
-        use pb::image_request::Step;
+        use pb::install_snapshot_request::Step;
         let (authenticated, mut requests) = split_request(request);
         let Some(Step::Offer(offer)) = requests.message().await?.and_then(|request| request.step) else {
-            return Err(invalid(Fault::Missing("offer")));
+            return Err(invalid(InvalidMessage::Missing("offer")));
         };
         let sender = self.0.check_caller(authenticated, offer.header.as_ref()).await?;
         Inner::own_vote(sender, offer.vote.as_ref())?;
         let (held, is_held) = oneshot::channel();
         let inner = Arc::clone(&self.0);
-        let taking = async move { inner.receive_checkpoint(*offer, requests, held).await };
+        let receiving = async move { inner.receive_checkpoint(*offer, requests, held).await };
         // The transfer ends when the sender stops listening.
-        let steps = CheckpointSteps { is_held: Some(is_held), taking: Some(Box::pin(taking)) };
+        let steps = CheckpointSteps { is_held: Some(is_held), receiving: Some(Box::pin(receiving)) };
         let responses = futures_util::stream::unfold(steps, |mut steps| async move {
             let step = steps.next().await?;
             Some((step.map(checkpoint_response), steps))
@@ -396,8 +396,8 @@ impl Peer for Service {
         let sender = self.0.check_caller(authenticated, request.header.as_ref()).await?;
         Inner::own_vote(sender, request.vote.as_ref())?;
         let request = wire::transfer_from_wire(&request).map_err(invalid)?;
-        let taken = self.0.raft.handle_transfer_leader(request).await.map_err(stopped)?;
-        let refused = taken.err().map(|error| error.to_string()).unwrap_or_default();
+        let result = self.0.raft.handle_transfer_leader(request).await.map_err(stopped)?;
+        let refused = result.err().map(|error| error.to_string()).unwrap_or_default();
         Ok(Response::new(pb::TransferResponse { refused }))
     }
 
@@ -408,7 +408,7 @@ impl Peer for Service {
         request: Request<Streaming<pb::ForwardRequest>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
         let (authenticated, mut requests) = split_request(request);
-        let opening = requests.message().await?.ok_or_else(|| invalid(Fault::Missing("header")))?;
+        let opening = requests.message().await?.ok_or_else(|| invalid(InvalidMessage::Missing("header")))?;
         let sender = self.0.check_caller(authenticated, opening.header.as_ref()).await?;
         let now = *self.0.leadership.borrow();
         if now.leader != Some(self.0.config.member) || now.term != opening.term {
@@ -425,7 +425,7 @@ impl Peer for Service {
         request: Request<Streaming<pb::ReadIndexRequest>>,
     ) -> Result<Response<Self::ReadIndexStream>, Status> {
         let (authenticated, mut requests) = split_request(request);
-        let opening = requests.message().await?.ok_or_else(|| invalid(Fault::Missing("header")))?;
+        let opening = requests.message().await?.ok_or_else(|| invalid(InvalidMessage::Missing("header")))?;
         let sender = self.0.check_caller(authenticated, opening.header.as_ref()).await?;
         let inner = Arc::clone(&self.0);
         let requests = futures_util::stream::iter([Ok(opening)]).chain(requests);
@@ -440,18 +440,18 @@ impl Peer for Service {
         use pb::change_response::Outcome;
         let (authenticated, request) = split_request(request);
         self.0.check_caller(authenticated, request.header.as_ref()).await?;
-        let change = Change::from_wire(request.change.ok_or_else(|| invalid(Fault::Missing("change")))?);
+        let change = Change::from_wire(request.change.ok_or_else(|| invalid(InvalidMessage::Missing("change")))?);
         let made = tokio::time::timeout(self.0.config.request_timeout, self.0.changes.change_as_leader(change)).await;
         let outcome = match made.unwrap_or(Err(ChangeError::Unknown)) {
             Ok(index) => Outcome::Index(index),
-            Err(error) => Outcome::Refusal(wire::refusal_to_wire(&error)),
+            Err(error) => Outcome::Rejection(wire::rejection_to_wire(&error)),
         };
         Ok(Response::new(pb::ChangeResponse { outcome: Some(outcome) }))
     }
 }
 
 /// The leader's append requests, up to the first invalid one. `fault` receives its error.
-fn appended(
+fn append_requests(
     inner: Arc<Inner>,
     sender: u64,
     requests: Streaming<pb::AppendRequest>,
@@ -463,7 +463,7 @@ fn appended(
             let request = async {
                 let Some(request) = requests.message().await? else { return Ok(None) };
                 Inner::own_vote(sender, request.vote.as_ref())?;
-                wire::append_from_wire(request).map(Some).map_err(|fault| inner.refuse_unreadable(&fault.into()))
+                wire::append_from_wire(request).map(Some).map_err(|fault| inner.reject_unreadable(&fault.into()))
             };
             match request.await {
                 Ok(request) => request.map(|request| (request, (requests, fault))),
@@ -481,14 +481,14 @@ fn appended(
 
 /// The responses to one checkpoint: first what is already there, then that it is installed.
 struct CheckpointSteps {
-    is_held: Option<oneshot::Receiver<pb::ImageHeld>>,
-    taking: Option<BoxFuture<'static, CheckpointOutcome>>,
+    is_held: Option<oneshot::Receiver<pb::SnapshotProgress>>,
+    receiving: Option<BoxFuture<'static, CheckpointOutcome>>,
 }
 
 impl CheckpointSteps {
-    async fn next(&mut self) -> Option<Result<pb::image_response::Step, Status>> {
-        use pb::image_response::Step;
-        let taking = self.taking.as_mut()?;
+    async fn next(&mut self) -> Option<Result<pb::install_snapshot_response::Step, Status>> {
+        use pb::install_snapshot_response::Step;
+        let receiving = self.receiving.as_mut()?;
         if let Some(is_held) = &mut self.is_held {
             tokio::select! {
                 biased;
@@ -496,14 +496,14 @@ impl CheckpointSteps {
                     self.is_held = None;
                     return Some(Ok(Step::Held(held)));
                 }
-                taken = taking => {
-                    self.taking = None;
-                    return Some(taken.map(Step::Installed));
+                result = receiving => {
+                    self.receiving = None;
+                    return Some(result.map(Step::Installed));
                 }
             }
         }
-        let taken = taking.await;
-        self.taking = None;
-        Some(taken.map(Step::Installed))
+        let result = receiving.await;
+        self.receiving = None;
+        Some(result.map(Step::Installed))
     }
 }

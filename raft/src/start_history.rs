@@ -43,12 +43,12 @@ pub(crate) struct LastSeen {
     pub(crate) disk: Disk,
     /// Session of the start that `disk` counts. 0 if unknown.
     pub(crate) session: u64,
-    pub(crate) held: Option<HeldEntry>,
+    pub(crate) held: Option<AcknowledgedEntry>,
 }
 
 /// A committed entry that a member had on its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct HeldEntry {
+pub(crate) struct AcknowledgedEntry {
     /// The start in which it had the entry.
     pub(crate) starts: u64,
     pub(crate) log_id: LogId,
@@ -139,7 +139,7 @@ impl StartHistory {
 
 impl LastSeen {
     /// Remembers an entry that the member has, if it is later than the one known. Returns whether it is.
-    pub(crate) fn record_held(&mut self, held: HeldEntry) -> bool {
+    pub(crate) fn record_acknowledged(&mut self, held: AcknowledgedEntry) -> bool {
         let more = self.held.is_none_or(|known| known.log_id < held.log_id);
         if more {
             self.held = Some(held);
@@ -162,7 +162,7 @@ mod tests {
     }
 
     fn seen(starts: u64, session: u64, held: Option<(u64, u64)>) -> LastSeen {
-        let held = held.map(|(starts, index)| HeldEntry { starts, log_id: log_id(1, index) });
+        let held = held.map(|(starts, index)| AcknowledgedEntry { starts, log_id: log_id(1, index) });
         LastSeen { disk: Disk { incarnation: 7, starts }, session, held }
     }
 
@@ -200,9 +200,9 @@ mod tests {
     #[test]
     fn an_earlier_held_entry_does_not_replace_a_later_one() {
         let mut record = seen(6, 66, None);
-        let held = |index| HeldEntry { starts: 6, log_id: log_id(1, index) };
-        assert!(record.record_held(held(5)));
-        assert!(!record.record_held(held(4)));
+        let held = |index| AcknowledgedEntry { starts: 6, log_id: log_id(1, index) };
+        assert!(record.record_acknowledged(held(5)));
+        assert!(!record.record_acknowledged(held(4)));
         assert_eq!(record.held, Some(held(5)));
     }
 }

@@ -9,7 +9,7 @@ use crate::MachineError;
 
 /// A deterministic state machine: the same entries in the same order give the same state and results on every member.
 pub trait StateMachine: Send + 'static {
-    /// The result of one command, refusals included. Returned to the caller that proposed it.
+    /// The result of one command, rejections included. Returned to the caller that proposed it.
     type Response: Send + 'static;
 
     /// The record that the last [`StateMachine::apply`] or [`StateMachine::install`] stored with the state. `None` if

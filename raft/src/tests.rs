@@ -2,16 +2,16 @@
 
 mod checkpoints;
 mod cluster;
-mod copies;
+mod corrupt_disks;
 mod elections;
-mod forced;
+mod force_new_cluster;
 pub(crate) mod journal;
 mod membership;
 mod net;
 mod proposals;
-mod refusals;
 mod releases;
 mod restarts;
+mod stale_disks;
 
 use std::{path::Path, sync::Arc, time::Duration};
 

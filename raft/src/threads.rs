@@ -15,7 +15,7 @@ use crate::{RaftError, fatal::Fatal};
 
 /// The running threads. Dropping this stops them after their current work, and waits.
 pub(crate) struct Threads {
-    workers: ExecutionMode,
+    execution_mode: ExecutionMode,
     handles: Vec<thread::JoinHandle<()>>,
     /// In a simulation: tasks in place of threads.
     tasks: Vec<tokio::task::JoinHandle<()>>,
@@ -36,8 +36,8 @@ impl WorkLoop {
 }
 
 impl Threads {
-    pub(crate) fn new(workers: ExecutionMode) -> Self {
-        Self { workers, handles: Vec::new(), tasks: Vec::new(), end: CancellationToken::new() }
+    pub(crate) fn new(execution_mode: ExecutionMode) -> Self {
+        Self { execution_mode, handles: Vec::new(), tasks: Vec::new(), end: CancellationToken::new() }
     }
 
     /// Starts a thread for `body`, which may block it. If it panics, the member stops. Must be called in the member's
@@ -49,7 +49,7 @@ impl Threads {
         body: impl FnOnce(WorkLoop) -> F,
     ) -> Result<(), RaftError> {
         let guarded = fatal.guard(name, body(WorkLoop { end: self.end.clone() }));
-        match self.workers {
+        match self.execution_mode {
             ExecutionMode::Threads => {
                 let runtime = Handle::current();
                 let spawned = Builder::new().name(name.to_owned()).spawn(move || runtime.block_on(guarded));
@@ -64,7 +64,7 @@ impl Threads {
     /// Waits until the threads have exited by themselves.
     pub(crate) async fn ended(mut self) {
         let handles = std::mem::take(&mut self.handles);
-        drop(self.workers.run_blocking(|| join(handles)).await);
+        drop(self.execution_mode.run_blocking(|| join(handles)).await);
         for task in std::mem::take(&mut self.tasks) {
             drop(task.await);
         }

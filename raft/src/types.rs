@@ -50,9 +50,9 @@ pub(crate) enum SnapshotContent {
 pub(crate) struct ReceivedCheckpoint {
     pub(crate) receiver: Box<dyn CheckpointReceiver>,
     /// Where the receiver does its work.
-    pub(crate) workers: ExecutionMode,
+    pub(crate) execution_mode: ExecutionMode,
     /// Held so that only one checkpoint is received at a time.
-    pub(crate) only: OwnedSemaphorePermit,
+    pub(crate) permit: OwnedSemaphorePermit,
 }
 
 impl fmt::Debug for SnapshotContent {

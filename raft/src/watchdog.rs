@@ -1,8 +1,8 @@
 //! Periodic checks of this member by itself.
 //!
-//! - A leader hands over leadership if one write keeps its disk busy for an election timeout: it cannot acknowledge
+//! - A leader transfers leadership if one write keeps its disk busy for an election timeout: it cannot acknowledge
 //!   anything.
-//! - A member takes no more requests if one write keeps its disk busy for twice as long, so that clients turn to
+//! - A member takes no more requests if one write keeps its disk busy for twice as long, so that clients fail over to
 //!   others.
 //! - A leader completes a change of voters that an earlier leader left unfinished.
 //! - A member that was removed stops.
@@ -16,13 +16,14 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{
-    Config, RaftError, fatal::Fatal, log::DiskStall, membership::MemberSet, membership_change::Changes, types::LogId,
+    Config, RaftError, fatal::Fatal, log::DiskStall, membership::MemberSet, membership_change::MembershipChanges,
+    types::LogId,
 };
 
 /// Everything that the checks need.
 pub(crate) struct Watchdog {
     pub(crate) config: Config,
-    pub(crate) changes: Arc<Changes>,
+    pub(crate) changes: Arc<MembershipChanges>,
     pub(crate) stall: DiskStall,
     pub(crate) member_set: watch::Receiver<Arc<MemberSet>>,
     pub(crate) fatal: Fatal,
@@ -50,7 +51,7 @@ impl Watchdog {
                 if let Err(error) = self.changes.peers.known.check_release_as_leader() {
                     return self.fatal.report(error);
                 }
-                self.hand_over_if_stalled().await;
+                self.transfer_if_stalled().await;
                 joint = self.complete_voter_change(joint).await;
             }
         }
@@ -60,17 +61,17 @@ impl Watchdog {
         self.member_set.borrow_and_update().removed.contains(&self.config.member.0)
     }
 
-    async fn hand_over_if_stalled(&self) {
+    async fn transfer_if_stalled(&self) {
         let stalled = self.stall.now();
         if stalled < self.config.election_timeout {
             return;
         }
-        match self.changes.hand_over_leadership().await {
+        match self.changes.transfer_to_any_voter().await {
             Ok(Some(to)) => {
-                warn!(%to, elapsed_ms = stalled.as_millis(), "the log's disk is too slow: handed over leadership");
+                warn!(%to, elapsed_ms = stalled.as_millis(), "the log's disk is too slow: transferred leadership");
             }
             Ok(None) => {}
-            Err(error) => warn!(%error, "the log's disk is too slow, and leadership could not be handed over"),
+            Err(error) => warn!(%error, "the log's disk is too slow, and leadership could not be transferred"),
         }
     }
 

@@ -65,7 +65,7 @@ use crate::{
     state_machine::StateMachine,
     storage::{
         ca_keys::member_ca_keys,
-        damage,
+        corruption,
         data_dir::{STATE, make_private},
         quota::SpaceQuota,
         simulated_disk::SimulatedDisk,
@@ -115,7 +115,7 @@ impl Member {
     /// # Errors
     /// See [`ServerError`]: nothing runs then.
     pub async fn start(config: Config) -> Result<Self, ServerError> {
-        Self::start_on(config).await.map_err(damage::with_advice)
+        Self::start_on(config).await.map_err(corruption::with_advice)
     }
 
     async fn start_on(config: Config) -> Result<Self, ServerError> {
@@ -302,7 +302,7 @@ impl Member {
             .into_routes()
     }
 
-    /// The services for other members, with TLS. `None` if this member has no certificate to show them.
+    /// The services for other members, with TLS. `None` if this member has no certificate to present to them.
     ///
     /// # Errors
     /// [`ServerError::Credentials`] if the certificates cannot be used.
@@ -386,14 +386,14 @@ impl Member {
         tokio::select! {
             // Tasks exit when the log has stopped: its error is the cause.
             biased;
-            error = self.core.raft.fatal() => damage::with_advice(error.into()),
-            what = self.core.damage.found() => ServerError::Damaged(damage::advise(&what)),
-            error = self.core.name_refused.wait() => ServerError::Refused(error.clone()),
+            error = self.core.raft.fatal() => corruption::with_advice(error.into()),
+            what = self.core.corruption.found() => ServerError::Damaged(corruption::advise(&what)),
+            error = self.core.name_rejected.wait() => ServerError::Refused(error.clone()),
             failure = self.core.supervisor.fatal() => failure.into(),
         }
     }
 
-    /// Ends all streams, refuses new requests, hands leadership to another member, and returns when everything is on
+    /// Ends all streams, refuses new requests, transfers leadership to another member, and returns when everything is on
     /// disk.
     ///
     /// # Errors
@@ -411,7 +411,7 @@ impl Member {
     }
 
     /// Makes new members start from a copy of this member's state instead of the log.
-    pub(crate) async fn forget_log(&self) -> Result<(), ServerError> {
+    pub(crate) async fn purge_log(&self) -> Result<(), ServerError> {
         Ok(self.core.raft.purge_applied().await?)
     }
 

@@ -23,7 +23,7 @@ pub(crate) struct Args {
     /// Name of the mesh's trust domain, the first part of every identity [default: mesh- and 12 random digits]
     #[arg(long, value_name = "NAME", value_parser = TrustDomain::parse)]
     trust_domain: Option<TrustDomain>,
-    /// Whether the workloads of the new mesh accept plain text [default: strict]
+    /// Whether the workloads of the new mesh accept plaintext [default: strict]
     #[arg(long, value_name = "MODE", value_enum)]
     mtls: Option<MtlsMode>,
     /// Where admin.crt, admin.key, ca.crt and tokens/ are written
@@ -75,7 +75,7 @@ impl Args {
         for (name, token) in &done.invitations {
             let ca_cert_hash = done.ca_cert_hash.to_string();
             let line =
-                cluster::JoinLine { endpoint: &endpoint, name, token: token.reveal(), ca_cert_hash: &ca_cert_hash };
+                cluster::JoinCommand { endpoint: &endpoint, name, token: token.reveal(), ca_cert_hash: &ca_cert_hash };
             writeln!(stdout, "{line}")?;
         }
         Ok(())

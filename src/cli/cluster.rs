@@ -10,7 +10,7 @@ mod join;
 mod members;
 mod render;
 
-pub(crate) use invite::JoinLine;
+pub(crate) use invite::JoinCommand;
 
 use client::{Client, MemberInfo, Probed};
 
@@ -43,15 +43,15 @@ pub(crate) enum Cluster {
     Add(Box<invite::AddArgs>),
     /// Promotes a learner to a voting member
     #[command(args = ConnectionFlags::global(), after_help = "Example:\n  meshstore cluster promote c")]
-    Promote(OneArgs),
+    Promote(MemberArgs),
     /// Removes a member from the cluster permanently; it may be the leader
     #[command(args = ConnectionFlags::global(), after_help = "Example:\n  meshstore cluster remove c")]
-    Remove(OneArgs),
+    Remove(MemberArgs),
     #[command(args = ConnectionFlags::without_server())]
     Replace(Box<invite::ReplaceArgs>),
     /// Transfers leadership to another member
     #[command(args = ConnectionFlags::global(), after_help = "Example:\n  meshstore cluster transfer b")]
-    Transfer(OneArgs),
+    Transfer(MemberArgs),
     #[command(subcommand)]
     Token(token::Token),
     #[command(subcommand)]
@@ -79,7 +79,7 @@ impl Cluster {
 
 /// Arguments of commands for one member.
 #[derive(Debug, clap::Args)]
-pub(crate) struct OneArgs {
+pub(crate) struct MemberArgs {
     /// Name of the member, or its ID in hexadecimal
     pub(crate) member: String,
 }
@@ -97,8 +97,8 @@ async fn probe(context: &Context) -> Result<(), Failure> {
     client.versions().await?;
     let started = Instant::now();
     let Probed { index, cluster_version } = client.probe().await?;
-    let took = started.elapsed().as_secs_f64() * 1000.0;
-    Ok(writeln!(io::stdout(), "committed entry {index} in {took:.1} ms (cluster version {cluster_version})")?)
+    let latency = started.elapsed().as_secs_f64() * 1000.0;
+    Ok(writeln!(io::stdout(), "committed entry {index} in {latency:.1} ms (cluster version {cluster_version})")?)
 }
 
 async fn remove(context: &Context, name: &str) -> Result<(), Failure> {

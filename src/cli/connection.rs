@@ -34,7 +34,7 @@ pub(crate) struct ConnectionFlags {
     /// PEM file of the client certificate's key [env: `ETCDCTL_KEY`]
     #[arg(id = "private_key", long = "key", value_name = "FILE")]
     pub(crate) key: Option<PathBuf>,
-    /// Use plain text for endpoints without https:// [env: `ETCDCTL_INSECURE_TRANSPORT`] [default: true]
+    /// Use plaintext for endpoints without https:// [env: `ETCDCTL_INSECURE_TRANSPORT`] [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_parser = bool_flags::parse)]
     pub(crate) insecure_transport: Option<bool>,
@@ -77,7 +77,7 @@ pub(crate) struct ConnectionFlags {
 pub(crate) struct Connection {
     /// At least one.
     pub(crate) endpoints: Vec<String>,
-    /// The trusted CAs. `None`: plain text.
+    /// The trusted CAs. `None`: plaintext.
     pub(crate) trust: Option<ServerVerification>,
     /// Client certificate and key.
     pub(crate) identity: Option<(PathBuf, PathBuf)>,

@@ -41,10 +41,10 @@ pub(crate) fn without_empty_flags(command: &Command, words: impl IntoIterator<It
 fn find_flag<'a>(command: &'a Command, word: &OsStr) -> Option<&'a Arg> {
     let name = word.to_str()?.strip_prefix("--")?;
     let name = name.strip_suffix('=').unwrap_or(name);
-    let is_it = |argument: &&Arg| {
+    let has_name = |argument: &&Arg| {
         argument.get_long() == Some(name) || argument.get_all_aliases().is_some_and(|names| names.contains(&name))
     };
-    command.get_arguments().find(is_it)
+    command.get_arguments().find(has_name)
 }
 
 #[cfg(test)]

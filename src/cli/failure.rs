@@ -122,7 +122,7 @@ fn unreachable(text: &str) -> &'static str {
     match text {
         text if text.contains(tls::PLAIN_TEXT_SERVER) => "use http:// in --endpoints",
         text if text.contains(ClientError::TLS_SERVER) => "use https:// in --endpoints, and give its CA by --cacert",
-        text if text.contains(tls::UNKNOWN_AUTHORITY) => "give the CA of the server's certificate by --cacert",
+        text if text.contains(tls::UNKNOWN_CA) => "give the CA of the server's certificate by --cacert",
         text if text.contains(tls::CERTIFICATE_REQUIRED) => "give --cert and --key",
         text if text.contains("connection closed") => {
             "is this an etcd or meshstore server? if it requires client certificates, give --cert and --key"

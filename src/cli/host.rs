@@ -32,7 +32,7 @@ const PREFIX: &str = "meshstore-host-";
 const FILE: &str = "host.json";
 /// How often a running program checks whether the host's certificate has to be renewed.
 const RENEWAL_INTERVAL: Duration = Duration::from_hours(1);
-const INVITE_AGAIN: &str = "run 'meshstore host invite' where the administrator's credentials are, and its output here";
+const INVITE_HINT: &str = "run 'meshstore host invite' where the administrator's credentials are, and its output here";
 
 /// Adds, lists, drains and removes the hosts on which 'meshstore run' works
 #[derive(Debug, clap::Subcommand)]
@@ -117,16 +117,16 @@ pub(super) struct JoinedHost {
 
 /// The commands that were at the top level before there was `host`.
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum FormerHost {
+pub(crate) enum DeprecatedHost {
     Invite(InviteArgs),
     Join(JoinArgs),
 }
 
-impl From<FormerHost> for Host {
-    fn from(former: FormerHost) -> Self {
-        match former {
-            FormerHost::Invite(arguments) => Self::Invite(arguments),
-            FormerHost::Join(arguments) => Self::Join(arguments),
+impl From<DeprecatedHost> for Host {
+    fn from(deprecated: DeprecatedHost) -> Self {
+        match deprecated {
+            DeprecatedHost::Invite(arguments) => Self::Invite(arguments),
+            DeprecatedHost::Join(arguments) => Self::Join(arguments),
         }
     }
 }
@@ -147,11 +147,14 @@ impl InviteArgs {
     pub(crate) async fn run(mut self) -> Result<(), Failure> {
         let advertised = self.admin.advertised(self.advertise)?;
         let client = self.admin.client().await?;
+        // The new grant replaces one that may be drained.
+        let joined = client.list_hosts().await.map_err(failed)?;
+        let drained = joined.iter().any(|host| host.name == self.host.as_str() && host.drained);
         let grant = json!({
             "apiVersion": "meshstore.io/v1",
             "kind": "HostGrant",
             "metadata": {"name": self.host.as_str(), "namespace": self.namespace.as_str()},
-            "spec": {"serviceAccounts": self.service_accounts, "labels": BTreeMap::from_iter(self.labels)},
+            "spec": {"serviceAccounts": self.service_accounts, "labels": BTreeMap::from_iter(self.labels), "drained": drained},
         });
         apply_one(&client, &format!("HostGrant {}", self.host), &grant).await?;
         let token = client.create_join_token(&hosts(), &self.host, &[].into(), self.ttl).await.map_err(failed)?;
@@ -182,7 +185,7 @@ impl InviteArgs {
 
 impl JoinArgs {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let malformed = || Failure::bad_args("this is not an invitation, or only a part of one").hint(INVITE_AGAIN);
+        let malformed = || Failure::bad_args("this is not an invitation, or only a part of one").hint(INVITE_HINT);
         let decoded =
             self.invitation.0.trim().strip_prefix(PREFIX).and_then(|text| BASE64_URL_SAFE_NO_PAD.decode(text).ok());
         let Invitation { membership, token } =
@@ -219,11 +222,11 @@ impl HostDir {
         let file = self.path().join(FILE);
         let saved = match fs::read(&file) {
             Err(_) if !file.exists() => return Ok(None),
-            saved => saved.map_err(|error| unreadable("--host-dir", &file, &error).hint(INVITE_AGAIN))?,
+            saved => saved.map_err(|error| unreadable("--host-dir", &file, &error).hint(INVITE_HINT))?,
         };
         let config = serde_json::from_slice::<Membership>(&saved).ok().and_then(|saved| saved.config(self.path()));
         let config =
-            config.ok_or_else(|| Failure::bad_args(format!("{} is damaged", file.display())).hint(INVITE_AGAIN))?;
+            config.ok_or_else(|| Failure::bad_args(format!("{} is corrupt", file.display())).hint(INVITE_HINT))?;
         let credentials = proxy::host_credentials(&config).await.map_err(identity_failure)?;
         Ok(Some(JoinedHost { config, credentials }))
     }
@@ -285,9 +288,9 @@ fn identity_failure(error: IdentityError) -> Failure {
             Failure::bad_args(text).hint("delete it, or give another --host-dir")
         }
         IdentityError::Rejected(status) if status.code() == tonic::Code::Unauthenticated => {
-            Failure::new(Exit::Error, "the invitation was used, has expired or was revoked").hint(INVITE_AGAIN)
+            Failure::new(Exit::Error, "the invitation was used, has expired or was revoked").hint(INVITE_HINT)
         }
-        IdentityError::HostExpired => Failure::new(Exit::Error, error.to_string()).hint(INVITE_AGAIN),
+        IdentityError::HostExpired => Failure::new(Exit::Error, error.to_string()).hint(INVITE_HINT),
         IdentityError::Connect(_) => Failure::new(Exit::Error, error.to_string())
             .hint("the server's --listen-mesh-addr has to be an address that this host reaches"),
         other => Failure::new(Exit::Error, other.to_string()),

@@ -1,4 +1,4 @@
-//! Recognizes the habits of kubectl's users, which mean something else to etcdctl's commands.
+//! Recognizes kubectl-style arguments, which mean something else to etcdctl's commands.
 //!
 //! - `del service web` would delete every key from `service` to `web`.
 
@@ -25,7 +25,7 @@ pub(crate) fn names_kind(word: &[u8]) -> bool {
 
 /// Whether two arguments can hardly be a kind and a name: they are no words, differ only in their last byte, or lie below one
 /// prefix. No list of kinds is complete, so all others count as such.
-pub(crate) fn is_plainly_range(start: &[u8], end: &[u8]) -> bool {
+pub(crate) fn is_unambiguous_range(start: &[u8], end: &[u8]) -> bool {
     let is_word = |argument: &[u8]| argument.first().is_some_and(u8::is_ascii_alphanumeric);
     let common = start.iter().zip(end).take_while(|(left, right)| left == right).count();
     !is_word(start) || !is_word(end) || start.len().max(end.len()) <= common + 1 || start[..common].contains(&b'/')

@@ -39,7 +39,7 @@ const RENAMED: &[(&str, &str)] = &[
 pub(crate) fn change_limits(changes: &[String], sets: &mut [&mut dyn Limits]) -> Result<(), Failure> {
     changes.iter().try_for_each(|change| {
         let (name, value) = change.split_once('=').unwrap_or((change, ""));
-        let name = RENAMED.iter().find(|(former, _)| *former == name).map_or(name, |(_, now)| now);
+        let name = RENAMED.iter().find(|(old, _)| *old == name).map_or(name, |(_, now)| now);
         let invalid = |reason: String| Failure::bad_args(format!("--limit {change}: {reason}"));
         match sets.iter_mut().find_map(|limits| limits.set(name, value)) {
             Some(set) => set.map_err(|error| invalid(error.to_string())),
@@ -97,9 +97,9 @@ as `100`, a size such as `64KiB`, or a duration such as `1m30s`.
         let mut server = ServerLimits::default();
         let mut limits = proxy::Limits::default().list();
         limits.extend(server.sets().iter().flat_map(|set| set.list()));
-        for (former, now) in RENAMED {
+        for (old, now) in RENAMED {
             let exists = |name: &str| limits.iter().any(|limit| limit.name == name);
-            assert!(exists(now) && !exists(former), "{former}");
+            assert!(exists(now) && !exists(old), "{old}");
         }
         let mut limits = proxy::Limits::default();
         change_limits(&["drain=7s".to_owned()], &mut [&mut limits]).unwrap();

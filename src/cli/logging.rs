@@ -1,34 +1,41 @@
 //! Logging of the long-running commands.
 //!
 //! - Values may come from clients. They are escaped, so that no client can forge a line or control a terminal.
+//! - Clients decide how often some lines are written, and how long these are. So each statement in the code has a budget of bytes.
 
 use super::failure::Failure;
 use std::{
     convert::Infallible,
     fmt::{Debug, Result as Written},
     fs::OpenOptions,
-    io::{self, IsTerminal},
+    io::{self, IsTerminal, Write},
     os::unix::fs::OpenOptionsExt,
     path::PathBuf,
     str::FromStr,
     sync::Mutex,
+    time::{Duration, Instant},
 };
-use tracing::field::Field;
+use tracing::{Level, Metadata, callsite::Identifier, field::Field};
 use tracing_subscriber::{
     EnvFilter,
     field::MakeExt,
     fmt::{
-        self, FormatFields,
+        self, FormatFields, MakeWriter,
         format::{Writer, debug_fn},
         writer::{BoxMakeWriter, MakeWriterExt},
     },
     layer::SubscriberExt,
     util::SubscriberInitExt,
 };
+use types::RateLimiter;
 
 /// Filters noisy messages of libraries. `--log-level` overrides it.
 const LIBRARIES: &str = "openraft=warn,openraft::core::heartbeat=error";
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
+/// Bytes that one statement in the code may log in an hour, at the levels up to `info`.
+const CALLSITE_BYTES_MAX: u64 = 8 << 20;
+/// More than the binary has.
+const CALLSITES_MAX: usize = 10_000;
 
 /// The flags of logging.
 #[derive(Clone, Debug, clap::Args)]
@@ -54,8 +61,8 @@ pub(crate) struct Logging {
 
 /// The variable for `--log-level`: ours if it is set, else etcd's.
 fn level_variable() -> &'static str {
-    const OURS: &str = "MESHSTORE_LOG_LEVEL";
-    if std::env::var_os(OURS).is_some_and(|level| !level.is_empty()) { OURS } else { "ETCD_LOG_LEVEL" }
+    const VARIABLE: &str = "MESHSTORE_LOG_LEVEL";
+    if std::env::var_os(VARIABLE).is_some_and(|level| !level.is_empty()) { VARIABLE } else { "ETCD_LOG_LEVEL" }
 }
 
 /// A destination of the log.
@@ -118,7 +125,8 @@ impl Logging {
     pub(crate) fn start(&self) -> Result<(), Failure> {
         let filter = self.filter()?;
         let registry = tracing_subscriber::registry().with(filter);
-        let lines = fmt::layer().fmt_fields(fields()).with_writer(self.open()?).with_ansi(self.wants_colour());
+        let outputs = LimitedLog::new(self.open()?, CALLSITE_BYTES_MAX);
+        let lines = fmt::layer().fmt_fields(fields()).with_writer(outputs).with_ansi(self.wants_colour());
         let started = match self.format {
             LogFormat::Text => registry.with(lines).try_init(),
             LogFormat::Json => registry.with(lines.json().flatten_event(true)).try_init(),
@@ -160,6 +168,64 @@ impl Logging {
     }
 }
 
+/// Drops the lines of a statement that has used up its budget, and says so once a minute.
+struct LimitedLog {
+    outputs: BoxMakeWriter,
+    bytes: parking_lot::Mutex<RateLimiter<Identifier>>,
+    notices: parking_lot::Mutex<RateLimiter<Identifier>>,
+}
+
+impl LimitedLog {
+    fn new(outputs: BoxMakeWriter, bytes_max: u64) -> Self {
+        let bytes = RateLimiter::new(bytes_max, Duration::from_hours(1), CALLSITES_MAX).into();
+        Self { outputs, bytes, notices: RateLimiter::new(1, Duration::from_mins(1), CALLSITES_MAX).into() }
+    }
+}
+
+impl<'a> MakeWriter<'a> for LimitedLog {
+    type Writer = LogLine<'a>;
+
+    fn make_writer(&'a self) -> LogLine<'a> {
+        LogLine { log: self, callsite: None }
+    }
+
+    fn make_writer_for(&'a self, metadata: &Metadata<'_>) -> LogLine<'a> {
+        let is_limited = *metadata.level() <= Level::INFO;
+        LogLine { log: self, callsite: is_limited.then(|| (metadata.callsite(), metadata.name())) }
+    }
+}
+
+/// Gets one whole line in one write.
+struct LogLine<'a> {
+    log: &'a LimitedLog,
+    /// The statement, with its file and line. `None` if it has no limit.
+    callsite: Option<(Identifier, &'static str)>,
+}
+
+impl Write for LogLine<'_> {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let now = Instant::now();
+        let is_over = |callsite: &Identifier| self.log.bytes.lock().take(callsite, line.len() as u64, now).is_err();
+        match self.callsite.as_ref().filter(|(callsite, _)| is_over(callsite)) {
+            None => self.log.outputs.make_writer().write_all(line)?,
+            Some((callsite, source)) => {
+                let is_due = self.log.notices.lock().take(callsite, 1, now).is_ok();
+                if is_due {
+                    tracing::warn!(
+                        source,
+                        "one kind of log line is too frequent or too long, suppressing most of them"
+                    );
+                }
+            }
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// Formats the text and the values of a line.
 fn fields() -> impl for<'a> FormatFields<'a> + 'static {
     debug_fn(write_field).delimited(" ")
@@ -175,9 +241,7 @@ fn write_field(writer: &mut Writer<'_>, field: &Field, value: &dyn Debug) -> Wri
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, io::Write, os::unix::fs::PermissionsExt, path::Path};
-
-    use tracing_subscriber::fmt::MakeWriter;
+    use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
     use super::*;
 
@@ -211,6 +275,22 @@ mod tests {
         });
         let expected = r" INFO meshstore::cli::logging::tests: proxy a\nERROR forged\u{1b}[2J connected node=a\nERROR forged\u{1b}[2J count=2";
         assert_eq!(fs::read_to_string(path).unwrap(), format!("{expected}\n"));
+    }
+
+    #[test]
+    fn one_kind_of_line_neither_fills_the_log_nor_suppresses_others() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        let writer = LimitedLog::new(logging("info", path.to_str().unwrap()).open().unwrap(), 1000);
+        tracing::subscriber::with_default(
+            tracing_subscriber::registry().with(fmt::layer().with_writer(writer)),
+            || {
+                (0..100).for_each(|_| tracing::warn!(selector = "x".repeat(200), "denied"));
+                tracing::warn!("revoked");
+            },
+        );
+        let log = fs::read_to_string(path).unwrap();
+        assert!(log.len() < 1500 && log.contains("denied") && log.contains("revoked"), "{log}");
     }
 
     #[test]

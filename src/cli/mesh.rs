@@ -7,6 +7,7 @@ mod files;
 mod graph;
 mod outcome;
 mod prune;
+mod rejections;
 mod render;
 mod slo;
 mod status;
@@ -16,7 +17,7 @@ mod watch;
 
 pub(crate) use status::proxy_name;
 
-use self::outcome::Outcome;
+use self::outcome::ChangeResult;
 use super::{
     cluster::credential,
     document::Output,
@@ -37,13 +38,13 @@ use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
-use tls::{Credentials, Expect};
+use tls::{Credentials, ExpectedPeer};
 use types::{Revision, SpiffeId, TrustDomain};
 
 /// The directory that 'meshstore cluster bootstrap' writes by default.
 pub(super) const CREDENTIALS: &str = "credentials";
-/// The former name of `MESHSTORE_SERVER`, which still works.
-const FORMER_VARIABLE: &str = "MESHSTORE_MESH_ENDPOINT";
+/// Deprecated alias of `MESHSTORE_SERVER`.
+const DEPRECATED_VARIABLE: &str = "MESHSTORE_MESH_ENDPOINT";
 
 /// Connects to a mesh port as an administrator.
 #[derive(Clone, Debug, clap::Args)]
@@ -51,7 +52,7 @@ const FORMER_VARIABLE: &str = "MESHSTORE_MESH_ENDPOINT";
 pub(crate) struct AdminFlags {
     #[command(flatten)]
     server: ServerFlag,
-    /// The former name of --server
+    /// Deprecated alias of --server
     #[arg(long, value_delimiter = ',', hide = true)]
     mesh_endpoint: Vec<ServerAddress>,
     /// Directory with `admin.crt`, `admin.key` and `ca.crt` of 'meshstore cluster bootstrap' [default: credentials, if it exists]
@@ -70,7 +71,7 @@ pub(crate) fn default_mesh_address() -> SocketAddr {
 impl AdminFlags {
     /// The mesh ports of the servers: at least one.
     pub(crate) fn servers(&self) -> Result<Vec<ServerAddress>, Failure> {
-        let sources = [self.mesh_endpoint.clone(), self.server.addresses()?, of_variable(FORMER_VARIABLE)?];
+        let sources = [self.mesh_endpoint.clone(), self.server.addresses()?, of_variable(DEPRECATED_VARIABLE)?];
         Ok(sources.into_iter().find(|list| !list.is_empty()).unwrap_or_else(|| vec![default_mesh_address().into()]))
     }
 
@@ -91,7 +92,7 @@ impl AdminFlags {
             return Ok(advertise);
         }
         let given = self.server.given()?;
-        let variables = [of_variable(server_flag::VARIABLE)?, of_variable(FORMER_VARIABLE)?];
+        let variables = [of_variable(server_flag::VARIABLE)?, of_variable(DEPRECATED_VARIABLE)?];
         if variables.iter().any(|list| !list.is_empty()) {
             self.server = ServerFlag::default();
         }
@@ -105,10 +106,10 @@ impl AdminFlags {
             && let Ok(local) = only.to_string().parse::<SocketAddr>()
             && let Some(own) = crate::host_address::find().filter(|_| local.ip().is_loopback())
         {
-            let outward = SocketAddr::new(own, local.port());
-            let connecting = tokio::net::TcpStream::connect(outward);
+            let external = SocketAddr::new(own, local.port());
+            let connecting = tokio::net::TcpStream::connect(external);
             if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_secs(1), connecting).await {
-                return Ok(vec![outward.into()]);
+                return Ok(vec![external.into()]);
             }
         }
         Ok(servers)
@@ -120,8 +121,8 @@ impl AdminFlags {
         self.roots().is_ok_and(|roots| roots.exists())
     }
 
-    /// The same administrator, with the time that a server needs for these files.
-    fn sending(self, sources: &[Source]) -> Self {
+    /// Extends the request timeout by the time that a server needs for these files.
+    fn with_timeout_for(self, sources: &[Source]) -> Self {
         const BYTES_PER_SECOND: u64 = 50_000;
         let bytes: u64 = sources.iter().map(|source| source.text.len() as u64).sum();
         Self { extra_time: Duration::from_secs(bytes / BYTES_PER_SECOND), ..self }
@@ -155,7 +156,7 @@ impl AdminFlags {
     /// A client with these credentials.
     pub(crate) fn client_with(&self, credentials: &Credentials) -> Result<Client, Failure> {
         let server = SpiffeId::server(credentials.trust_domain());
-        let tls = tls::client_config(credentials, Expect::OneOf(vec![server]), tls::H2);
+        let tls = tls::client_config(credentials, ExpectedPeer::OneOf(vec![server]), tls::H2);
         let endpoints = self.servers()?.iter().map(ToString::to_string).collect();
         let mut config = Config { endpoints, tls: Some(tls), ..Config::default() };
         config.request_timeout += self.extra_time;
@@ -344,7 +345,9 @@ pub(crate) fn failed(error: ClientError) -> Failure {
             let failure = Failure::new(Exit::Error, "the files are larger than the server accepts in one call");
             return failure.hint("send them in several calls, or raise the server's --limit apply-bytes-max");
         }
-        ClientError::Denied { .. } => "are the files in --credentials those of this cluster's administrator?",
+        ClientError::Denied { .. } => {
+            "are the files in --credentials those of this cluster, and does their role allow this?"
+        }
         _ => return error.into(),
     };
     Failure::new(Exit::Error, error.to_string()).hint(hint)
@@ -357,13 +360,14 @@ impl ApplyArgs {
         let client = self.admin.client().await?;
         let deletions = self.prune.deletions(&client, &sources, &default_namespace).await?;
         sources.extend(deletions);
-        let client = self.admin.sending(&sources).client().await?;
+        let client = self.admin.with_timeout_for(&sources).client().await?;
         let request = ApplyRequest { sources, dry_run: self.dry_run, default_namespace, strict: self.strict };
         let response = client.mesh_apply(request).await.map_err(failed)?;
-        let ApplyResponse { changes, problems, warnings, revision } = response;
+        let ApplyResponse { changes, problems, mut warnings, revision } = response;
+        warnings.extend(rejections::of(&client, &changes, revision).await);
         let verb = ["apply", "applied"];
         let outcome =
-            Outcome { verb, changes, problems, warnings, revision, dry_run: self.dry_run, may_be_empty: false };
+            ChangeResult { verb, changes, problems, warnings, revision, dry_run: self.dry_run, may_be_empty: false };
         outcome.print(self.output)
     }
 }
@@ -374,7 +378,7 @@ impl DeleteArgs {
         let default_namespace = default_namespace(self.namespace, &sources)?;
         let names = named_resources(&self.names, &default_namespace)?;
         let dry_run = self.dry_run;
-        let client = self.admin.sending(&sources).client().await?;
+        let client = self.admin.with_timeout_for(&sources).client().await?;
         let request = DeleteRequest {
             names,
             sources,
@@ -384,10 +388,11 @@ impl DeleteArgs {
             ignore_not_found: self.ignore_not_found,
         };
         let response = client.mesh_delete(request).await.map_err(failed)?;
-        let DeleteResponse { changes, problems, warnings, revision } = response;
+        let DeleteResponse { changes, problems, mut warnings, revision } = response;
+        warnings.extend(rejections::of(&client, &changes, revision).await);
         let verb = ["delete", "deleted"];
         let outcome =
-            Outcome { verb, changes, problems, warnings, revision, dry_run, may_be_empty: self.ignore_not_found };
+            ChangeResult { verb, changes, problems, warnings, revision, dry_run, may_be_empty: self.ignore_not_found };
         outcome.print(self.output)
     }
 }
@@ -422,7 +427,7 @@ impl GetArgs {
         let name = request.name.clone();
         let scope = if self.all_namespaces { String::new() } else { format!(" in namespace {}", request.namespace) };
         let mut response = self.admin.client().await?.mesh_get(request).await.map_err(failed)?;
-        warn_of(&response.unreadable)?;
+        print_warnings(&response.unreadable)?;
         if response.resources.is_empty() {
             if one {
                 let failure = Failure::new(Exit::Error, format!("{name} not found{scope}"));
@@ -439,15 +444,15 @@ impl GetArgs {
 }
 
 /// Prints warnings on standard error.
-fn warn_of(problems: &[Problem]) -> io::Result<()> {
+fn print_warnings(problems: &[Problem]) -> io::Result<()> {
     problems.iter().try_for_each(|problem| writeln!(io::stderr(), "warning: {}", render::problem(problem)))
 }
 
 /// A response that describes only the mesh as a whole: its cluster domain, and the resources that cannot be read.
 async fn overview(client: &Client) -> Result<GetResponse, Failure> {
     // No resource has such a name.
-    let nothing = GetRequest { kind: "namespace".to_owned(), name: "-".to_owned(), ..GetRequest::default() };
-    client.mesh_get(nothing).await.map_err(failed)
+    let empty_query = GetRequest { kind: "namespace".to_owned(), name: "-".to_owned(), ..GetRequest::default() };
+    client.mesh_get(empty_query).await.map_err(failed)
 }
 
 /// Applies a resource that another command has made, and prints the result.
@@ -455,8 +460,16 @@ pub(super) async fn apply_and_print(client: &Client, resource: &serde_json::Valu
     let sources = vec![Source { name: String::new(), text: resource.to_string() }];
     let response = client.mesh_apply(ApplyRequest { sources, ..ApplyRequest::default() }).await.map_err(failed)?;
     let ApplyResponse { changes, problems, warnings, revision } = response;
-    Outcome { verb: ["apply", "applied"], changes, problems, warnings, revision, dry_run: false, may_be_empty: false }
-        .print(Output::Table)
+    ChangeResult {
+        verb: ["apply", "applied"],
+        changes,
+        problems,
+        warnings,
+        revision,
+        dry_run: false,
+        may_be_empty: false,
+    }
+    .print(Output::Table)
 }
 
 /// Deletes a resource for another command, and prints the result.
@@ -505,7 +518,7 @@ fn named_resources(words: &[String], namespace: &str) -> Result<Vec<ResourceName
 }
 
 /// A path for messages.
-fn shown(path: &Path) -> String {
+fn display_path(path: &Path) -> String {
     path.display().to_string()
 }
 

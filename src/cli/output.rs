@@ -74,7 +74,7 @@ pub(crate) struct EndpointHash {
 
 /// The part of a key to print.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Shown {
+pub(crate) enum GetOutput {
     KeyAndValue,
     Value,
     Count,
@@ -83,7 +83,7 @@ pub(crate) enum Shown {
 /// Everything that can be printed.
 #[derive(Debug)]
 pub(crate) enum Response<'a> {
-    Get(&'a GetResponse, Shown),
+    Get(&'a GetResponse, GetOutput),
     Put(&'a PutResponse),
     Delete(&'a DeleteResponse),
     Txn(&'a TxnResponse),

@@ -45,7 +45,7 @@ pub(crate) enum Proxy {
       --service-account gateway --labels istio=ingressgateway")]
     Gateway(GatewayArgs),
     /// Removes the rules that keep a captured service closed after its sidecar was killed or has failed
-    #[command(after_help = "Example: the service is then open to plain text, without any policy
+    #[command(after_help = "Example: the service is then open to plaintext, without any policy
   meshstore proxy release reviews-vm-1")]
     Release(ReleaseArgs),
 }

@@ -150,9 +150,9 @@ impl Args {
         };
         let outbound = if has_namespace { None } else { Some(ReservedPort::find(Ipv4Addr::LOCALHOST, None)?) };
         let http_outbound = outbound.as_ref().map_or(Network::PORT, |port| port.number);
-        let wanted = ports.iter().map(|port| Some(port.number).filter(|_| has_namespace));
+        let preferred = ports.iter().map(|port| Some(port.number).filter(|_| has_namespace));
         let reserved_ports: Vec<_> =
-            wanted.map(|wanted| ReservedPort::find(bind, wanted)).collect::<io::Result<_>>()?;
+            preferred.map(|preferred| ReservedPort::find(bind, preferred)).collect::<io::Result<_>>()?;
         let inbound = ports.into_iter().zip(&reserved_ports).map(|(port, own)| inbound(port, own, bind)).collect();
         let app_route = if has_namespace {
             Network::route(self.publish_loopback)

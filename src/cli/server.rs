@@ -72,7 +72,7 @@ pub(crate) struct Args {
     /// Configuration file in etcd's format, YAML or JSON; flags and environment variables are ignored then
     #[arg(long, value_name = "FILE", env = "ETCD_CONFIG_FILE")]
     config_file: Option<PathBuf>,
-    /// Whether the workloads of a mesh that the first start creates accept plain text [default: strict]
+    /// Whether the workloads of a mesh that the first start creates accept plaintext [default: strict]
     #[arg(long, value_name = "MODE", value_enum, env = variable("mtls"))]
     mtls: Option<MtlsMode>,
     #[command(flatten)]

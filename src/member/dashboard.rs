@@ -54,8 +54,8 @@ const CLOSED: &str = "The dashboard opens together with the mesh port. If this s
                       'meshstore cluster bootstrap'.\n";
 
 fn is_browser(request: &Request<Body>) -> bool {
-    let takes_pages = |accept: &HeaderValue| accept.to_str().is_ok_and(|accept| accept.contains("text/html"));
-    request.method() == Method::GET && request.headers().get_all(header::ACCEPT).iter().any(takes_pages)
+    let accepts_html = |accept: &HeaderValue| accept.to_str().is_ok_and(|accept| accept.contains("text/html"));
+    request.method() == Method::GET && request.headers().get_all(header::ACCEPT).iter().any(accepts_html)
 }
 
 fn text(status: StatusCode, text: &'static str) -> Response<Body> {

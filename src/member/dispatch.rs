@@ -45,13 +45,15 @@ pub(super) struct Services {
     pub(super) federated: Option<GrpcService>,
     /// Decides whether a peer may call a method of `grpc`, by its path.
     pub(super) authorize: Option<Authorize>,
+    /// The most memory of one decoded gRPC message.
+    pub(super) decoded_bytes_max: Option<usize>,
 }
 
 type Authorize = fn(&str, &PeerInfo) -> Result<(), Status>;
 
 impl Services {
     pub(super) fn new(grpc: Option<GrpcService>, http: Option<HttpService>) -> Self {
-        Self { grpc, http, federated: None, authorize: None }
+        Self { grpc, http, federated: None, authorize: None, decoded_bytes_max: None }
     }
 }
 
@@ -71,8 +73,9 @@ impl Router for Services {
         is_federated: bool,
         budget: Option<Arc<ConnectionBudget>>,
     ) -> Dispatcher {
+        let for_peers = || Self { grpc: self.federated.clone(), http: None, authorize: None, ..self.clone() };
         Dispatcher {
-            services: if is_federated { Self::new(self.federated.clone(), None) } else { self.clone() },
+            services: if is_federated { for_peers() } else { self.clone() },
             peer: connection.peer().clone(),
             secure: connection.is_tls(),
             activity: connection.activity(),
@@ -106,7 +109,9 @@ impl Service<Request<Incoming>> for Dispatcher {
 
     fn call(&self, mut request: Request<Incoming>) -> DispatchFuture {
         request.extensions_mut().insert(self.peer.clone());
-        let request = RequestBody::wrap(request, self.budget.as_ref(), body_kind);
+        let limit = |bytes_max| control::decode_limit(request.uri().path(), bytes_max);
+        let decoding = self.services.decoded_bytes_max.map(limit);
+        let request = RequestBody::wrap(request, self.budget.as_ref(), body_kind, decoding);
         let response = match (&self.services.grpc, &self.services.http) {
             (Some(grpc), _) if is_grpc(&request) && !self.refuses_origin(&request) => {
                 match self.services.authorize.map_or(Ok(()), |authorize| authorize(request.uri().path(), &self.peer)) {

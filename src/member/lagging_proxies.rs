@@ -68,10 +68,10 @@ mod tests {
         let all = ProxiesResponse { proxies, ..Default::default() };
         let entry = |all: &ProxiesResponse| with_older_roots(all.clone(), 8);
         assert_eq!(entry(&all), Ok(vec!["a.b (spiffe://x/ns/b/sa/a)".to_owned()]));
-        let silent =
+        let unreachable =
             ObservedMember { name: "two".to_owned(), problem: "does not respond".to_owned(), ..Default::default() };
         assert_eq!(
-            entry(&ProxiesResponse { members: vec![silent], ..all }).map_err(|error| error.to_string()),
+            entry(&ProxiesResponse { members: vec![unreachable], ..all }).map_err(|error| error.to_string()),
             Err("member two does not respond".to_owned())
         );
     }

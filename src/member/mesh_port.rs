@@ -62,7 +62,7 @@ impl MeshPort {
     /// `None` if the cluster has no trust domain.
     pub(super) fn open(member: &Member, settings: &Settings) -> anyhow::Result<Option<Self>> {
         let key_store = workload_ca_keys(&settings.member.data_dir);
-        if member.ledger().genesis()?.is_none() && !key_store.exists() {
+        if member.ledger().ca_init()?.is_none() && !key_store.exists() {
             return Ok(None);
         }
         let signer = CaSigner::open(&key_store, member.ledger())?;
@@ -164,7 +164,7 @@ impl MeshPort {
         let tokens = ca::token_service(Arc::clone(&identity.issuer), policy.clone());
         let certificates = ca::certificate_service(Arc::clone(&identity.issuer), policy);
         let ca_admin = ca::ca_admin_service(Arc::clone(&identity.issuer), Arc::clone(&lagging_proxies));
-        // `control::authorize` says who may call which method.
+        // `control::authorize` decides which clients may call which method.
         let routes = membership
             .add_service(federation.invitations())
             .add_service(federation.admin_service())
@@ -188,7 +188,8 @@ impl MeshPort {
         let known = Some(credentials.clone());
         tasks.spawn("server-certificate", identity.renew(credentials));
         let [grpc, federated] = [routes, federation.routes_for_peers()].map(GrpcService::uncounted).map(Some);
-        let services = Services { grpc, http: None, federated, authorize: Some(control::authorize) };
+        let decoded_bytes_max = Some(limits.control.decoded_bytes_max);
+        let services = Services { grpc, http: None, federated, authorize: Some(control::authorize), decoded_bytes_max };
         federation.start(&tasks);
         let server = HttpServer { credentials: known, ..limits.http_server(Security::Mesh(tls)) };
         let listening = supervisor.group(stop.clone());

@@ -10,8 +10,8 @@ use types::{KeyRange, Revision};
 use crate::{
     Command, Entry, Limits, Order, OrderBy, Range, Store,
     tests::{
-        Rig,
-        agreement::{Step, agrees},
+        Fixture,
+        differential::{Step, assert_matches_model},
     },
     validate,
 };
@@ -31,7 +31,7 @@ const SAME_BATCH: u8 = 0x80;
 pub fn commands(bytes: &[u8]) {
     // Tiny caches, so that rows are also read from the engine.
     let limits = Limits { sweep_rows: 3, row_cache_bytes_max: 2 << 10, sorted_bytes_max: 100, ..Limits::default() };
-    agrees(Rig::with_limits(limits), steps(bytes), &ranges());
+    assert_matches_model(Fixture::with_limits(limits), steps(bytes), &ranges());
 }
 
 fn steps(bytes: &[u8]) -> Vec<Step> {
@@ -83,23 +83,27 @@ fn ranges() -> [Range; 4] {
 /// # Panics
 /// If the stores differ.
 pub fn entries(bytes: &[u8]) {
-    let (mut batched, mut alone) = (Rig::in_memory(), Rig::in_memory());
+    let (mut batched, mut unbatched) = (Fixture::in_memory(), Fixture::in_memory());
     let mut batch: Vec<Entry> = Vec::new();
     for (kind, entry) in valid_entries(bytes).into_iter().chain([(CLEAN_UP_LEASES, None)]) {
         if kind & SAME_BATCH == 0 {
-            let responses: Vec<_> = batch.iter().flat_map(|entry| alone.apply_entries(vec![entry.clone()])).collect();
+            let responses: Vec<_> =
+                batch.iter().flat_map(|entry| unbatched.apply_entries(vec![entry.clone()])).collect();
             assert_eq!(batched.apply_entries(std::mem::take(&mut batch)), responses);
         }
         if kind == REOPEN {
-            alone.reopen();
+            unbatched.reopen();
         }
         batch.extend(entry);
     }
-    alone.reopen();
-    assert_eq!(batched.view().auth(), alone.view().auth());
-    assert_eq!((batched.view().leases(), batched.view().alarms()), (alone.view().leases(), alone.view().alarms()));
+    unbatched.reopen();
+    assert_eq!(batched.view().auth(), unbatched.view().auth());
+    assert_eq!(
+        (batched.view().leases(), batched.view().alarms()),
+        (unbatched.view().leases(), unbatched.view().alarms())
+    );
     for &space in Store::SPACES {
-        assert_eq!(batched.rows(space), alone.rows(space), "{space:?}");
+        assert_eq!(batched.rows(space), unbatched.rows(space), "{space:?}");
     }
 }
 
@@ -125,7 +129,7 @@ pub fn encoded_command(bytes: &[u8]) {
     let Ok(entry) = Entry::decode(&Bytes::copy_from_slice(bytes)) else { return };
     assert_eq!(Entry::decode(&entry.encode()), Ok(entry.clone()));
     if validate(&entry.command, &Limits::default()).is_ok() {
-        let _response = Rig::in_memory().apply(vec![entry.command]);
+        let _response = Fixture::in_memory().apply(vec![entry.command]);
     }
 }
 
@@ -245,7 +249,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn entries_come_to_the_same_however_they_are_batched(entries in vec(entry(), 0..30), damage in damage()) {
+        fn batching_does_not_change_the_result_of_entries(entries in vec(entry(), 0..30), damage in damage()) {
             let bytes = entries.concat();
             super::entries(&bytes);
             if !bytes.is_empty() {

@@ -14,7 +14,7 @@ use engine::Cursor;
 use types::{KeyRange, Revision};
 
 use crate::{
-    Range, RangeResponse, Show, StoreError,
+    Projection, Range, RangeResponse, StoreError,
     key_index::{Entry, LatestVersion},
     layout::{self, HISTORY, HistoryPosition, HistoryRow, KEYS, corrupt},
     revision_reader::Outcome,
@@ -38,9 +38,9 @@ pub(crate) fn range_at_latest(
     if !is_plain(range) {
         return Ok(None);
     }
-    match (&range.keys, range.show) {
-        (KeyRange::One(key), Show::Whole) => Ok(one(shared, range, key)?.map(Outcome::Whole)),
-        _ => several(shared, range, bytes_max),
+    match (&range.keys, range.projection) {
+        (KeyRange::One(key), Projection::Whole) => Ok(read_key(shared, range, key)?.map(Outcome::Whole)),
+        _ => read_keys(shared, range, bytes_max),
     }
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn range_from_memory(
     }
     let Some((found, ())) = IndexedRange::read(shared, range, keys_max, |_| Ok(()))? else { return Ok(None) };
     let outcome =
-        found.into_response(range.show, usize::MAX, |entry| Ok(shared.row_cache.get(entry.newest.position())))?;
+        found.into_response(range.projection, usize::MAX, |entry| Ok(shared.row_cache.get(entry.newest.position())))?;
     Ok(outcome.and_then(Outcome::whole))
 }
 
@@ -111,7 +111,7 @@ fn index_can_serve(head: &Head, requested: Option<Revision>) -> bool {
     head.key_index_is_exact && requested.is_none_or(|revision| revision == head.published.revision)
 }
 
-fn one(shared: &StoreState, range: &Range, key: &Bytes) -> Result<Option<RangeResponse>, StoreError> {
+fn read_key(shared: &StoreState, range: &Range, key: &Bytes) -> Result<Option<RangeResponse>, StoreError> {
     let prefix = layout::key_prefix(key);
     let mut missing = None;
     loop {
@@ -135,12 +135,12 @@ fn one(shared: &StoreState, range: &Range, key: &Bytes) -> Result<Option<RangeRe
     }
 }
 
-fn several(shared: &StoreState, range: &Range, bytes_max: usize) -> Result<Option<Outcome>, StoreError> {
+fn read_keys(shared: &StoreState, range: &Range, bytes_max: usize) -> Result<Option<Outcome>, StoreError> {
     // Created while the index is locked, so that no sweep can delete a row that the index refers to.
     let cursor = |wanted| (wanted > 0).then(|| shared.engine.cursor(KEYS)).transpose();
     let Some((found, cursor)) = IndexedRange::read(shared, range, READ_KEYS_MAX, cursor)? else { return Ok(None) };
     let mut rows = cursor.map(RowReader::new);
-    found.into_response(range.show, bytes_max, |entry| {
+    found.into_response(range.projection, bytes_max, |entry| {
         let position = entry.newest.position();
         if let Some(row) = shared.row_cache.get(position) {
             return Ok(Some(row));
@@ -174,7 +174,7 @@ impl IndexedRange {
         let (start, end) = layout::bounds(&range.keys);
         let head = shared.head.read();
         let count = head.key_index.count(&start, end.as_deref());
-        let wanted = if range.show == Show::CountOnly { 0 } else { count.min(range.keys_max()) };
+        let wanted = if range.projection == Projection::CountOnly { 0 } else { count.min(range.keys_max()) };
         if !index_can_serve(&head, range.revision) || wanted > keys_max {
             return Ok(None);
         }
@@ -188,25 +188,25 @@ impl IndexedRange {
             text.extend_from_slice(prefix);
             keys.push((text.len(), newest));
         }
-        let with = with(if range.show == Show::Whole { wanted } else { 0 })?;
+        let with = with(if range.projection == Projection::Whole { wanted } else { 0 })?;
         Ok(Some((Self { revision: head.published.revision, count, text: text.into(), keys }, with)))
     }
 
     /// Builds the response. Returns `None` if `row` does not return a row that is needed.
     fn into_response(
         self,
-        show: Show,
+        projection: Projection,
         bytes_max: usize,
         mut row: impl FnMut(Entry<'_>) -> Result<Option<Bytes>, StoreError>,
     ) -> Result<Option<Outcome>, StoreError> {
         let Self { revision, count, text, keys } = self;
-        let more = show != Show::CountOnly && keys.len() < count;
+        let more = projection != Projection::CountOnly && keys.len() < count;
         let mut kvs = Vec::with_capacity(keys.len());
         let (mut start, mut bytes) = (0, 0);
         for (end, newest) in keys {
             let prefix = &text[start..end];
             start = end;
-            let row = if show == Show::Whole {
+            let row = if projection == Projection::Whole {
                 let Some(row) = row(Entry { prefix, newest })? else { return Ok(None) };
                 Some(row)
             } else {
@@ -231,18 +231,18 @@ impl IndexedRange {
 struct RowReader<'a> {
     cursor: Cursor<'a>,
     target: Vec<u8>,
-    is_placed: bool,
+    is_positioned: bool,
 }
 
 impl<'a> RowReader<'a> {
     fn new(cursor: Cursor<'a>) -> Self {
-        Self { cursor, target: Vec::new(), is_placed: false }
+        Self { cursor, target: Vec::new(), is_positioned: false }
     }
 
     fn read(&mut self, Entry { prefix, newest }: Entry<'_>) -> Result<Bytes, StoreError> {
         layout::version_key_at(&mut self.target, prefix, newest.modified);
-        let mut steps = if self.is_placed { 0 } else { STEPS_BEFORE_SEEK };
-        self.is_placed = true;
+        let mut steps = if self.is_positioned { 0 } else { STEPS_BEFORE_SEEK };
+        self.is_positioned = true;
         while steps < STEPS_BEFORE_SEEK && self.cursor.entry().is_some_and(|(key, _)| *key < *self.target) {
             self.cursor.next();
             steps += 1;

@@ -2,7 +2,7 @@
 //!
 //! Owns: the list of these leases, and the rule which versions they hide.
 //!
-//! - A lease with many keys ends at one revision. From then on readers do not see its keys. Later commands delete the
+//! - A lease with many keys is revoked at one revision. From then on readers do not see its keys. Later commands delete the
 //!   rows in batches, which readers do not notice.
 //! - History from that revision on is incomplete until all keys are deleted. Lagging watchers, hashes, sweeps and
 //!   exports wait for that.

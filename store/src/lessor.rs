@@ -31,7 +31,7 @@ pub enum Renewal {
     /// The lease was renewed for its full TTL, which is this.
     Renewed(Duration),
     /// The lease does not exist, or is being revoked.
-    Gone,
+    NotFound,
     /// This member is not the leader. Ask the leader.
     NotLeading,
 }
@@ -59,7 +59,7 @@ struct Deadlines {
 struct Deadline {
     at: Duration,
     ttl: Duration,
-    handed_out: bool,
+    is_expired: bool,
     checkpoint_at: Option<Duration>,
     persisted: PersistedTtl,
 }
@@ -71,7 +71,7 @@ enum PersistedTtl {
     Full,
     /// Possibly less than the full TTL.
     Less,
-    /// A proposal that stores it is under way.
+    /// A proposal that stores it is in flight.
     Proposed,
 }
 
@@ -91,7 +91,7 @@ impl Lessor {
         for Lease { id, ttl, remaining } in leases {
             let persisted = if remaining.is_some() { PersistedTtl::Less } else { PersistedTtl::Full };
             let left = remaining.unwrap_or(ttl).saturating_add(extension);
-            let left = if Bug::LeaseCutShort.is_planted() { left / 3 } else { left };
+            let left = if Bug::LeaseShortened.is_planted() { left / 3 } else { left };
             deadlines.set(id, self.timed(now, left, ttl, persisted));
         }
         self.leading = Some(deadlines);
@@ -134,12 +134,12 @@ impl Lessor {
     pub fn renew(&mut self, id: LeaseId, now: Duration) -> Renewal {
         let Some(deadlines) = &self.leading else { return Renewal::NotLeading };
         match deadlines.leases.get(&id).copied() {
-            Some(Deadline { ttl, handed_out: false, persisted, .. }) => {
+            Some(Deadline { ttl, is_expired: false, persisted, .. }) => {
                 let deadline = self.timed(now, ttl, ttl, persisted);
                 self.leading.iter_mut().for_each(|deadlines| deadlines.set(id, deadline));
                 Renewal::Renewed(ttl)
             }
-            Some(_) | None => Renewal::Gone,
+            Some(_) | None => Renewal::NotFound,
         }
     }
 
@@ -147,7 +147,7 @@ impl Lessor {
     /// leading.
     pub fn remaining(&self, id: LeaseId, now: Duration) -> Option<Duration> {
         let deadline = self.leading.as_ref()?.leases.get(&id)?;
-        Some(if deadline.handed_out { Duration::ZERO } else { deadline.at.saturating_sub(now) })
+        Some(if deadline.is_expired { Duration::ZERO } else { deadline.at.saturating_sub(now) })
     }
 
     /// Returns up to `max` expired leases to revoke with one command, in order of expiry.
@@ -155,7 +155,7 @@ impl Lessor {
         let Some(deadlines) = &mut self.leading else { return Vec::new() };
         let due: Vec<LeaseId> =
             deadlines.queue.iter().take_while(|(at, _)| *at <= now).take(max).map(|&(_, id)| id).collect();
-        if Bug::LeaseForgotten.is_planted() {
+        if Bug::LeaseNotRevoked.is_planted() {
             for id in due {
                 deadlines.remove(id);
             }
@@ -164,7 +164,7 @@ impl Lessor {
         for &id in &due {
             if let Some(&deadline) = deadlines.leases.get(&id) {
                 let at = after(now, RETRY);
-                deadlines.set(id, Deadline { at, handed_out: true, checkpoint_at: None, ..deadline });
+                deadlines.set(id, Deadline { at, is_expired: true, checkpoint_at: None, ..deadline });
             }
         }
         due
@@ -176,7 +176,7 @@ impl Lessor {
     }
 
     /// Returns up to `max` leases whose remaining time must be stored, for one command. Call [`Lessor::proposed`] when
-    /// its proposal has ended.
+    /// its proposal has completed.
     pub fn checkpoints(&mut self, now: Duration, max: usize) -> Vec<(LeaseId, Option<Duration>)> {
         let interval = self.checkpoint_interval;
         let Some(deadlines) = &mut self.leading else { return Vec::new() };
@@ -194,7 +194,7 @@ impl Lessor {
         remaining
     }
 
-    /// Reports that a proposal of checkpoints has ended, successfully or not. It can no longer be applied after a later
+    /// Reports that a proposal of checkpoints has completed, successfully or not. It can no longer be applied after a later
     /// one.
     pub fn proposed(&mut self, leases: impl IntoIterator<Item = LeaseId>) {
         for id in leases {
@@ -223,7 +223,7 @@ impl Lessor {
     /// A deadline `left` after `now`.
     fn timed(&self, now: Duration, left: Duration, ttl: Duration, persisted: PersistedTtl) -> Deadline {
         let checkpoint_at = (left > self.checkpoint_interval).then(|| after(now, self.checkpoint_interval));
-        Deadline { at: after(now, left), ttl, handed_out: false, checkpoint_at, persisted }
+        Deadline { at: after(now, left), ttl, is_expired: false, checkpoint_at, persisted }
     }
 
     fn deadline(&mut self, id: LeaseId) -> Option<&mut Deadline> {
@@ -293,11 +293,11 @@ mod tests {
     }
 
     #[test]
-    fn a_late_renewal_counts_until_the_lease_is_handed_out() {
+    fn a_late_renewal_counts_until_the_lease_is_reported_as_expired() {
         let mut lessor = leader(&[1]);
         assert_eq!(lessor.renew(lease(1), 11 * SECOND), Renewal::Renewed(TTL));
         assert_eq!(lessor.due(21 * SECOND, 10), [lease(1)]);
-        assert_eq!(lessor.renew(lease(1), 21 * SECOND), Renewal::Gone);
+        assert_eq!(lessor.renew(lease(1), 21 * SECOND), Renewal::NotFound);
         assert_eq!(lessor.remaining(lease(1), 21 * SECOND), Some(Duration::ZERO));
     }
 
@@ -343,7 +343,7 @@ mod tests {
         let mut lessor = leader(&[1]);
         assert_eq!(lessor.persisted([lease(1)]), []);
         assert_eq!(lessor.checkpoints(4 * SECOND, 10).len(), 1);
-        // The full time is stored before the proposal has ended, so the proposal may still be applied after it.
+        // The full time is stored before the proposal has completed, so the proposal may still be applied after it.
         lessor.checkpointed(lease(1), None);
         assert_eq!(lessor.persisted([lease(1)]), [lease(1)]);
         lessor.checkpointed(lease(1), Some(6 * SECOND));
@@ -363,6 +363,6 @@ mod tests {
         assert_eq!(lessor.remaining(lease(1), Duration::ZERO), Some(6 * SECOND));
         assert_eq!(lessor.persisted([lease(1)]), [lease(1)]);
         assert_eq!(lessor.due(6 * SECOND, 10), [lease(1)]);
-        assert_eq!(lessor.checkpoints(6 * SECOND, 10), [], "it is ending");
+        assert_eq!(lessor.checkpoints(6 * SECOND, 10), [], "it is being revoked");
     }
 }

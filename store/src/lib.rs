@@ -44,7 +44,7 @@ mod watch;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 #[cfg(any(test, feature = "fuzzing"))]
-#[cfg_attr(not(test), expect(dead_code, reason = "what fuzzes the store needs no more than its rig and its model"))]
+#[cfg_attr(not(test), expect(dead_code, reason = "what fuzzes the store needs no more than its fixture and its model"))]
 mod tests;
 
 pub use alarm::{Alarm, AlarmChange, AlarmKind};
@@ -52,13 +52,15 @@ pub use apply::Store;
 pub use auth::{Access, Actor, Auth, Entry};
 pub use command::{
     AuthCommand, Bounds, Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, LeaseCheckpoint,
-    LeaseGrant, LeaseRevoke, Op, Order, OrderBy, Put, PutLease, PutValue, Range, ReadOnlyTxn, Show, TokenDigest, Txn,
+    LeaseGrant, LeaseRevoke, Op, Order, OrderBy, Projection, Put, PutLease, PutValue, Range, ReadOnlyTxn, TokenDigest,
+    Txn,
 };
-pub use error::{AuthRefusal, DecodeError, Failure, Refusal, StoreError};
+pub use error::{AuthRejection, DecodeError, Failure, Rejection, StoreError};
 pub use hash::{CompleteHistory, KeyHash};
 pub use lessor::{Lessor, Renewal};
 pub use limits::{AutoCompaction, LEASE_TTL_MAX, Limits, QueueLimits};
 pub use paged_range::PagedRange;
+pub use raised_alarms::is_exempt_from_quota;
 pub use response::{
     AlarmResponse, AuthResponse, CommandResponse, CompactResponse, DeleteRangeResponse, KeyValue, Lease,
     LeaseCheckpointResponse, LeaseCleanupResponse, LeaseGrantResponse, LeaseRevokeResponse, OpResponse, PutResponse,

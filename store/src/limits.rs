@@ -6,7 +6,7 @@ use std::{num::NonZeroU64, time::Duration};
 
 use bytes::Bytes;
 
-use crate::Refusal;
+use crate::Rejection;
 
 /// The longest lease: 9 000 000 000 s. Source: etcd `lease.MaxLeaseTTL`.
 pub const LEASE_TTL_MAX: Duration = Duration::from_hours(2_500_000);
@@ -54,6 +54,9 @@ pub enum AutoCompaction {
     Periodic(Duration),
     /// This number of revisions. Source: etcd mode `revision`.
     Revisions(NonZeroU64),
+    /// Everything, until a store with a mesh has used half of its quota; then the history of this time span. Registrations
+    /// and federation write without an operator, so their history must not fill the store.
+    WhenHalfFull(Duration),
 }
 
 /// The size of a queue of revisions. It is full when either limit is reached.
@@ -94,9 +97,9 @@ impl Limits {
     /// Checks the size of an encoded command.
     ///
     /// # Errors
-    /// [`Refusal::RequestTooLarge`] above `request_bytes_max`.
-    pub fn size(&self, command: &Bytes) -> Result<(), Refusal> {
-        if command.len() > self.request_bytes_max { Err(Refusal::RequestTooLarge) } else { Ok(()) }
+    /// [`Rejection::RequestTooLarge`] above `request_bytes_max`.
+    pub fn size(&self, command: &Bytes) -> Result<(), Rejection> {
+        if command.len() > self.request_bytes_max { Err(Rejection::RequestTooLarge) } else { Ok(()) }
     }
 }
 

@@ -25,7 +25,7 @@ pub(crate) struct MergedRows<'a> {
 
 struct Overlaid<'a> {
     rows: &'a BTreeMap<Bytes, Bytes>,
-    here: Option<(&'a Bytes, &'a Bytes)>,
+    current: Option<(&'a Bytes, &'a Bytes)>,
     rest: btree_map::Range<'a, Bytes, Bytes>,
 }
 
@@ -35,7 +35,7 @@ impl<'a> MergedRows<'a> {
     }
 
     pub(crate) fn overlaid(cursor: Cursor<'a>, rows: &'a BTreeMap<Bytes, Bytes>) -> Self {
-        let overlay = Overlaid { rows, here: None, rest: rows.range::<Bytes, _>(..) };
+        let overlay = Overlaid { rows, current: None, rest: rows.range::<Bytes, _>(..) };
         Self { cursor, overlay: (!rows.is_empty()).then_some(overlay) }
     }
 
@@ -44,7 +44,7 @@ impl<'a> MergedRows<'a> {
         self.cursor.seek(key);
         if let Some(overlay) = &mut self.overlay {
             overlay.rest = overlay.rows.range::<[u8], _>((Included(key), Unbounded));
-            overlay.here = overlay.rest.next();
+            overlay.current = overlay.rest.next();
         }
     }
 
@@ -52,7 +52,7 @@ impl<'a> MergedRows<'a> {
     pub(crate) fn next(&mut self) {
         let overlaid = self.overlaid_first().is_some();
         match &mut self.overlay {
-            Some(overlay) if overlaid => overlay.here = overlay.rest.next(),
+            Some(overlay) if overlaid => overlay.current = overlay.rest.next(),
             _ => self.cursor.next(),
         }
     }
@@ -71,7 +71,7 @@ impl<'a> MergedRows<'a> {
 
     /// The batch's current row, if it comes before the engine's.
     fn overlaid_first(&self) -> Option<(&'a Bytes, &'a Bytes)> {
-        let here = self.overlay.as_ref()?.here?;
-        self.cursor.entry().is_none_or(|(other, _)| &here.0[..] < other).then_some(here)
+        let current = self.overlay.as_ref()?.current?;
+        self.cursor.entry().is_none_or(|(other, _)| &current.0[..] < other).then_some(current)
     }
 }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use types::{KeyRange, Revision};
 
 use crate::{
-    Failure, KeyValue, OrderBy, Range, Refusal, Show, View,
+    Failure, KeyValue, OrderBy, Projection, Range, Rejection, View,
     layout::{KEYS, corrupt},
     pinned_revision::PinnedRevision,
     revision_reader::KeySelector,
@@ -44,8 +44,8 @@ impl View {
     /// Starts a paged read.
     ///
     /// # Errors
-    /// [`Refusal::Compacted`] and [`Refusal::FutureRevision`].
-    pub fn paged_range(&self, range: Range) -> Result<PagedRange, Refusal> {
+    /// [`Rejection::Compacted`] and [`Rejection::FutureRevision`].
+    pub fn paged_range(&self, range: Range) -> Result<PagedRange, Rejection> {
         Ok(PagedRange::new(Arc::new(self.pin_revision(range.revision)?), range))
     }
 }
@@ -72,7 +72,7 @@ impl PagedRange {
     /// page.
     ///
     /// # Errors
-    /// [`Refusal::Compacted`] if the read has taken too long; [`Failure::Broken`] if the disk fails.
+    /// [`Rejection::Compacted`] if the read has taken too long; [`Failure::Storage`] if the disk fails.
     pub fn next_page(&mut self, keys_max: usize, bytes_max: usize) -> Result<Vec<KeyValue>, Failure> {
         if self.is_finished() {
             return Ok(Vec::new());
@@ -126,10 +126,10 @@ impl PagedRange {
 
     fn sorted_page(&mut self, (keys_max, bytes_max): (usize, usize)) -> Result<Vec<KeyValue>, Failure> {
         // Values are read page by page, unless they determine the order.
-        let reads_values = self.range.show == Show::Whole && self.range.order.by != OrderBy::Value;
+        let reads_values = self.range.projection == Projection::Whole && self.range.order.by != OrderBy::Value;
         if self.sorted.as_slice().is_empty() {
-            let show = if reads_values { Show::KeysOnly } else { self.range.show };
-            self.select_sorted(&Range { show, ..self.range.clone() })?;
+            let projection = if reads_values { Projection::KeysOnly } else { self.range.projection };
+            self.select_sorted(&Range { projection, ..self.range.clone() })?;
         }
         let mut values = if reads_values { Some(self.pinned.reader()?) } else { None };
         let mut kvs = Vec::new();

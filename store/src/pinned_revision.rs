@@ -1,7 +1,7 @@
 //! Keeps revisions readable for long reads.
 //!
 //! - The sweeper does not delete rows that a pinned revision needs, even if the revision is compacted meanwhile.
-//! - A pin expires after a time limit. Reads then fail with [`Refusal::Compacted`] if the revision was compacted. They
+//! - A pin expires after a time limit. Reads then fail with [`Rejection::Compacted`] if the revision was compacted. They
 //!   never miss swept rows.
 
 use std::{ops::ControlFlow, sync::Arc};
@@ -9,7 +9,7 @@ use std::{ops::ControlFlow, sync::Arc};
 use types::{KeyRange, Revision};
 
 use crate::{
-    Failure, Limits, Refusal, StoreError, View, indexed_read,
+    Failure, Limits, Rejection, StoreError, View, indexed_read,
     revision_reader::{Found, RevisionReader, check_readable},
     state::StoreState,
 };
@@ -26,8 +26,8 @@ pub(crate) struct PinnedRevision {
 
 impl View {
     /// Pins a revision; the published one if `at` is `None`.
-    pub(crate) fn pin_revision(&self, at: Option<Revision>) -> Result<PinnedRevision, Refusal> {
-        let shared = self.held();
+    pub(crate) fn pin_revision(&self, at: Option<Revision>) -> Result<PinnedRevision, Rejection> {
+        let shared = self.shared_owned();
         let revision = shared.published().revision;
         let at = at.unwrap_or(revision);
         let number = shared.pinned_revisions.pin(at);

@@ -15,7 +15,7 @@ use crate::layout::Compacted;
 #[derive(Debug)]
 pub(crate) struct PinnedRevisions {
     /// How long a pin lasts.
-    kept_max: Duration,
+    pinned_max: Duration,
     state: Mutex<Pins>,
     /// Notified when a pin is dropped.
     released: Notify,
@@ -29,8 +29,8 @@ struct Pins {
 }
 
 impl PinnedRevisions {
-    pub(crate) fn new(kept_max: Duration) -> Self {
-        Self { kept_max, state: Mutex::default(), released: Notify::new() }
+    pub(crate) fn new(pinned_max: Duration) -> Self {
+        Self { pinned_max, state: Mutex::default(), released: Notify::new() }
     }
 
     pub(crate) fn pin(&self, at: Revision) -> u64 {
@@ -53,7 +53,7 @@ impl PinnedRevisions {
     /// How far a sweep may go without breaking pinned revisions. Removes expired pins.
     pub(crate) fn sweepable(&self, compacted: Compacted) -> Compacted {
         let mut state = self.state.lock();
-        state.pins.retain(|_, (_, since)| since.elapsed() < self.kept_max);
+        state.pins.retain(|_, (_, since)| since.elapsed() < self.pinned_max);
         let oldest = state.pins.values().map(|(at, _)| Compacted(at.get())).min();
         oldest.map_or(compacted, |oldest| oldest.min(compacted))
     }
@@ -63,7 +63,7 @@ impl PinnedRevisions {
         let oldest = self.state.lock().pins.values().map(|(_, since)| *since).next();
         let too_long = async {
             match oldest {
-                Some(since) => sleep_until(since + self.kept_max).await,
+                Some(since) => sleep_until(since + self.pinned_max).await,
                 None => pending().await,
             }
         };

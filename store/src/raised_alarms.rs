@@ -2,17 +2,19 @@
 //!
 //! Owns: the raised alarms, and the rules which commands each of them blocks.
 //! In:   alarms that the log raises and clears.
-//! Out:  refusals of blocked commands; the list of alarms.
+//! Out:  rejections of blocked commands; the list of alarms.
 //!
 //! - Only the alarms that the log raised before a command count. So every member decides alike.
-//! - NOSPACE blocks commands that need space: puts, transactions that may put, and lease grants.
+//! - NOSPACE blocks commands that need space: puts, transactions that may put, and lease grants. It lets users' changes of
+//!   the mesh through: see [`is_exempt_from_quota`].
 //! - CORRUPT blocks all writes until an operator clears the alarm.
 
 use std::collections::BTreeSet;
 
 use engine::Read;
+use types::names::LAST_CHANGE_KEY;
 
-use crate::{Alarm, AlarmChange, AlarmKind, Command, Op, Refusal, StoreError, Txn, layout};
+use crate::{Actor, Alarm, AlarmChange, AlarmKind, Command, Op, Rejection, StoreError, Txn, layout};
 
 /// The raised alarms.
 #[derive(Clone, Debug, Default)]
@@ -37,20 +39,26 @@ impl Alarms {
         if change.raised { self.0.insert(change.alarm) } else { self.0.remove(&change.alarm) }
     }
 
-    /// The refusal of a command that an alarm blocks. Source: etcd `server/etcdserver/apply/{corrupt,capped}.go`.
-    pub(crate) fn refusal(&self, command: &Command) -> Option<Refusal> {
+    /// The rejection of a command that an alarm blocks. Source: etcd `server/etcdserver/apply/{corrupt,capped}.go`.
+    pub(crate) fn rejection(&self, actor: &Actor, command: &Command) -> Option<Rejection> {
         if self.0.is_empty() {
             return None;
         }
         let is_raised = |kind: AlarmKind| self.0.iter().any(|alarm| alarm.kind == kind);
         if is_raised(AlarmKind::Corrupt) && writes(command) {
-            Some(Refusal::Corrupt)
-        } else if is_raised(AlarmKind::NoSpace) && grows(command) {
-            Some(Refusal::NoSpace)
+            Some(Rejection::Corrupt)
+        } else if is_raised(AlarmKind::NoSpace) && grows(command) && !is_exempt_from_quota(actor, command) {
+            Some(Rejection::NoSpace)
         } else {
             None
         }
     }
+}
+
+/// Whether a command is a user's change of the mesh, which the control plane may write to a full store.
+pub fn is_exempt_from_quota(actor: &Actor, command: &Command) -> bool {
+    let is_marker = |op: &Op| matches!(op, Op::Put(put) if put.key == LAST_CHANGE_KEY.as_bytes());
+    matches!((actor, command), (Actor::Trusted, Command::Txn(txn)) if txn.success.iter().any(is_marker))
 }
 
 /// Whether the alarm CORRUPT blocks a command.

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use types::KeyRange;
 
-use crate::{Command, Compare, Limits, Op, Put, Range, ReadOnlyTxn, Refusal, Txn};
+use crate::{Command, Compare, Limits, Op, Put, Range, ReadOnlyTxn, Rejection, Txn};
 
 /// Maximum nesting depth of transactions, regardless of [`Limits::txn_ops_max`], because decoders recurse.
 pub(crate) const TXN_DEPTH_MAX: usize = 64;
@@ -18,8 +18,8 @@ pub(crate) const TXN_DEPTH_MAX: usize = 64;
 /// Validates a command like etcd does before replicating it.
 ///
 /// # Errors
-/// The [`Refusal`] of the first broken rule. [`Limits::size`] checks the size.
-pub fn validate(command: &Command, limits: &Limits) -> Result<(), Refusal> {
+/// The [`Rejection`] of the first broken rule. [`Limits::size`] checks the size.
+pub fn validate(command: &Command, limits: &Limits) -> Result<(), Rejection> {
     match command {
         Command::Put(put) => key(&put.key),
         Command::DeleteRange(delete) => key(delete.keys.start()),
@@ -40,38 +40,38 @@ pub fn validate(command: &Command, limits: &Limits) -> Result<(), Refusal> {
 /// Validates a read like etcd does.
 ///
 /// # Errors
-/// [`Refusal::KeyNotProvided`].
-pub fn validate_range(range: &Range) -> Result<(), Refusal> {
+/// [`Rejection::KeyNotProvided`].
+pub fn validate_range(range: &Range) -> Result<(), Rejection> {
     key(range.keys.start())
 }
 
 /// Validates a read-only transaction like etcd does.
 ///
 /// # Errors
-/// The [`Refusal`] of the first broken rule.
-pub fn validate_read_only(txn: &ReadOnlyTxn, limits: &Limits) -> Result<(), Refusal> {
+/// The [`Rejection`] of the first broken rule.
+pub fn validate_read_only(txn: &ReadOnlyTxn, limits: &Limits) -> Result<(), Rejection> {
     within(limits.txn_ops_max, [txn.compares.len(), txn.success.len(), txn.failure.len()])?;
     compares(&txn.compares)?;
     txn.success.iter().chain(&txn.failure).try_for_each(validate_range)
 }
 
-fn key(key: &Bytes) -> Result<(), Refusal> {
-    if key.is_empty() { Err(Refusal::KeyNotProvided) } else { Ok(()) }
+fn key(key: &Bytes) -> Result<(), Rejection> {
+    if key.is_empty() { Err(Rejection::KeyNotProvided) } else { Ok(()) }
 }
 
-fn compares(compares: &[Compare]) -> Result<(), Refusal> {
+fn compares(compares: &[Compare]) -> Result<(), Rejection> {
     compares.iter().try_for_each(|compare| key(compare.keys.start()))
 }
 
 /// Subtracts the length of the longest list from the budget.
-fn within(budget: usize, lists: [usize; 3]) -> Result<usize, Refusal> {
-    budget.checked_sub(lists.into_iter().max().unwrap_or(0)).ok_or(Refusal::TooManyOps)
+fn within(budget: usize, lists: [usize; 3]) -> Result<usize, Rejection> {
+    budget.checked_sub(lists.into_iter().max().unwrap_or(0)).ok_or(Rejection::TooManyOps)
 }
 
 /// Checks keys, and the number of operations at each level.
-fn shape(txn: &Txn, budget: usize, depth: usize) -> Result<(), Refusal> {
+fn shape(txn: &Txn, budget: usize, depth: usize) -> Result<(), Rejection> {
     let left = within(budget, [txn.compares.len(), txn.success.len(), txn.failure.len()])?;
-    let depth = depth.checked_sub(1).ok_or(Refusal::TooManyOps)?;
+    let depth = depth.checked_sub(1).ok_or(Rejection::TooManyOps)?;
     compares(&txn.compares)?;
     txn.success.iter().chain(&txn.failure).try_for_each(|op| match op {
         Op::Range(range) => validate_range(range),
@@ -88,8 +88,8 @@ fn shape(txn: &Txn, budget: usize, depth: usize) -> Result<(), Refusal> {
 /// there.
 ///
 /// # Errors
-/// [`Refusal::DuplicateKey`].
-pub(crate) fn no_double_write(txn: &Txn) -> Result<(), Refusal> {
+/// [`Rejection::DuplicateKey`].
+pub(crate) fn no_double_write(txn: &Txn) -> Result<(), Rejection> {
     branches(txn).map(drop)
 }
 
@@ -101,13 +101,13 @@ struct Writes<'a> {
 }
 
 /// The writes of both branches. Only one branch runs, so they do not conflict with each other.
-fn branches(txn: &Txn) -> Result<Writes<'_>, Refusal> {
+fn branches(txn: &Txn) -> Result<Writes<'_>, Rejection> {
     let mut either = branch(&txn.success)?;
     either.add(branch(&txn.failure)?);
     Ok(either)
 }
 
-fn branch(ops: &[Op]) -> Result<Writes<'_>, Refusal> {
+fn branch(ops: &[Op]) -> Result<Writes<'_>, Rejection> {
     let mut all = Writes::default();
     for op in ops {
         let writes = match op {
@@ -116,8 +116,8 @@ fn branch(ops: &[Op]) -> Result<Writes<'_>, Refusal> {
             Op::DeleteRange(delete) => Writes { deletes: vec![&delete.keys], ..Writes::default() },
             Op::Txn(txn) => branches(txn)?,
         };
-        if all.clashes(&writes) {
-            return Err(Refusal::DuplicateKey);
+        if all.conflicts_with(&writes) {
+            return Err(Rejection::DuplicateKey);
         }
         all.add(writes);
     }
@@ -125,7 +125,7 @@ fn branch(ops: &[Op]) -> Result<Writes<'_>, Refusal> {
 }
 
 impl Writes<'_> {
-    fn clashes(&self, other: &Self) -> bool {
+    fn conflicts_with(&self, other: &Self) -> bool {
         other.puts.iter().any(|key| self.puts.contains(key)) || self.deletes_a_put(other) || other.deletes_a_put(self)
     }
 

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use types::{KeyRange, LeaseId, Revision};
 
 use crate::{
-    Access, Actor, Alarm, Auth, AuthRefusal, Failure, Lease, Range, RangeResponse, ReadOnlyTxn, Refusal, StoreError,
-    TxnResponse, WatchHub, indexed_read,
+    Access, Actor, Alarm, Auth, AuthRejection, Failure, Lease, Range, RangeResponse, ReadOnlyTxn, Rejection,
+    StoreError, TxnResponse, WatchHub, indexed_read,
     key_set::KeySet,
     layout,
     response::OpResponse,
@@ -41,7 +41,7 @@ impl View {
     /// [`Sweeper`](crate::Sweeper).
     pub async fn swept(&self) {
         loop {
-            let shared = self.held();
+            let shared = self.shared_owned();
             let target = shared.pinned_revisions.sweepable(shared.published().compacted);
             let mut swept = shared.swept.subscribe();
             tokio::select! {
@@ -54,7 +54,7 @@ impl View {
     /// Reads the keys of a range at the requested revision, or at the latest one.
     ///
     /// # Errors
-    /// [`Refusal::Compacted`] and [`Refusal::FutureRevision`]; [`Failure::Broken`] if the disk fails.
+    /// [`Rejection::Compacted`] and [`Rejection::FutureRevision`]; [`Failure::Storage`] if the disk fails.
     pub fn range(&self, range: &Range) -> Result<RangeResponse, Failure> {
         Ok(self.range_within(range, usize::MAX)?.expect("there is no size limit"))
     }
@@ -79,7 +79,7 @@ impl View {
     /// not block.
     ///
     /// # Errors
-    /// [`Failure::Broken`] if a cached row is damaged.
+    /// [`Failure::Storage`] if a cached row is damaged.
     pub fn range_from_memory(&self, range: &Range, keys_max: usize) -> Result<Option<RangeResponse>, Failure> {
         Ok(indexed_read::range_from_memory(&self.shared(), range, keys_max)?)
     }
@@ -112,10 +112,10 @@ impl View {
     /// published.
     ///
     /// # Errors
-    /// [`Refusal::LeaseNotFound`]; [`Failure::Broken`] if the disk fails.
+    /// [`Rejection::LeaseNotFound`]; [`Failure::Storage`] if the disk fails.
     pub fn lease_keys(&self, id: LeaseId) -> Result<Vec<Bytes>, Failure> {
         let shared = self.shared();
-        shared.lease(id).ok_or(Refusal::LeaseNotFound(id))?;
+        shared.lease(id).ok_or(Rejection::LeaseNotFound(id))?;
         Ok(layout::attached(&shared.engine, id)?)
     }
 
@@ -154,7 +154,7 @@ impl View {
     /// [`Command::CleanUpLeases`](crate::Command::CleanUpLeases) until none are left.
     pub async fn lease_cleanup_needed(&self) {
         loop {
-            let shared = self.held();
+            let shared = self.shared_owned();
             let mut lease_cleanups = shared.lease_cleanups.subscribe();
             tokio::select! {
                 _ = lease_cleanups.wait_for(|lease_cleanups| !lease_cleanups.is_empty()) => return,
@@ -169,7 +169,7 @@ impl View {
     }
 
     /// Like [`View::shared`], for reads that take longer.
-    pub(crate) fn held(&self) -> Arc<StoreState> {
+    pub(crate) fn shared_owned(&self) -> Arc<StoreState> {
         self.current.load_full()
     }
 
@@ -188,40 +188,40 @@ impl View {
         self.shared().auth.load().revision()
     }
 
-    /// Reads on behalf of an actor. `may` checks the permissions. Fails if users or roles change during the read.
+    /// Reads on behalf of an actor. `authorize` checks the permissions. Fails if users or roles change during the read.
     ///
     /// # Errors
-    /// Those of `may`, `read` and [`Auth::access`]; [`AuthRefusal::OldRevision`] after a change: try again.
+    /// Those of `authorize`, `read` and [`Auth::access`]; [`AuthRejection::OldRevision`] after a change: try again.
     pub fn read_as<T>(
         &self,
         actor: &Actor,
-        may: impl FnOnce(&Access<'_>) -> Result<(), Failure>,
+        authorize: impl FnOnce(&Access<'_>) -> Result<(), Failure>,
         read: impl FnOnce(&Self) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let auth = self.auth();
         if !auth.is_enabled() || *actor == Actor::Trusted {
             return read(self);
         }
-        may(&auth.access(actor)?)?;
+        authorize(&auth.access(actor)?)?;
         let response = read(self)?;
-        if self.auth_revision() == auth.revision() { Ok(response) } else { Err(AuthRefusal::OldRevision.into()) }
+        if self.auth_revision() == auth.revision() { Ok(response) } else { Err(AuthRejection::OldRevision.into()) }
     }
 
     /// Checks whether an actor may revoke or renew a lease. This needs write permission for all keys of the lease.
     ///
     /// # Errors
-    /// Those of [`Auth::access`]; [`AuthRefusal::PermissionDenied`].
-    pub fn may_touch_lease(&self, actor: &Actor, id: LeaseId) -> Result<(), Failure> {
+    /// Those of [`Auth::access`]; [`AuthRejection::PermissionDenied`].
+    pub fn check_lease_write(&self, actor: &Actor, id: LeaseId) -> Result<(), Failure> {
         self.auth().access(actor)?.lease(id, &|id, set| self.lease_within(id, set))
     }
 
     /// Checks whether an actor may see a lease's keys. This needs read permission for all of them.
     ///
     /// # Errors
-    /// [`AuthRefusal::PermissionDenied`]; [`Failure::Broken`] if the disk fails.
-    pub fn may_see_lease(&self, access: &Access<'_>, id: LeaseId) -> Result<(), Failure> {
+    /// [`AuthRejection::PermissionDenied`]; [`Failure::Storage`] if the disk fails.
+    pub fn check_lease_read(&self, access: &Access<'_>, id: LeaseId) -> Result<(), Failure> {
         match access.read_set() {
-            Some(set) if !self.lease_within(id, set)? => Err(AuthRefusal::PermissionDenied.into()),
+            Some(set) if !self.lease_within(id, set)? => Err(AuthRejection::PermissionDenied.into()),
             Some(_) | None => Ok(()),
         }
     }

@@ -72,8 +72,8 @@ async fn start_and_kill_during_a_sync(run: &mut Run, at: usize) {
     let words: Vec<_> = command.iter().map(String::as_str).collect();
     run.spawn_with(at, &words);
     let cell = tokio::sync::Mutex::new(run);
-    let ended = || async { cell.lock().await.has_exited(at).then_some(()) };
-    eventually(&format!("strace kills a member at its sync {sync}"), ended).await;
+    let exited = || async { cell.lock().await.has_exited(at).then_some(()) };
+    eventually(&format!("strace kills a member at its sync {sync}"), exited).await;
     // The process is gone already; this only updates the cluster's state.
     cell.into_inner().kill(at);
 }

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// A first member that is never removed: some clients know only the first members.
-const STAYS: usize = 2;
+const PERMANENT_MEMBER: usize = 2;
 /// Longest time between a fault and the change of members. The others may have noticed the fault by then or not.
 const HEAD_START_MAX: Duration = Duration::from_millis(400);
 /// Longer than an election takes.
@@ -46,8 +46,8 @@ async fn members_change_under_faults_and_nothing_is_lost() {
         let new = add(&mut run, &volumes, &format!("n{round}")).await;
         // Alternately the oldest member and the leader.
         let leader = run.leader().await;
-        let oldest = *run.members().iter().find(|at| **at != STAYS).unwrap();
-        let leaving = if round % 2 == 1 && leader != STAYS { leader } else { oldest };
+        let oldest = *run.members().iter().find(|at| **at != PERMANENT_MEMBER).unwrap();
+        let leaving = if round % 2 == 1 && leader != PERMANENT_MEMBER { leader } else { oldest };
         remove(&mut run, &volumes, leaving).await;
         run.wait_for_writes("after a change of members").await;
         assert!(run.members().contains(&new) || leaving == new);

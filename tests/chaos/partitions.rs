@@ -16,7 +16,7 @@ use crate::{
 /// Longest duration of a fault after the others have acknowledged writes.
 const FAULT_MAX: Duration = Duration::from_millis(500);
 /// Duration of a fault that must not cost the leader its role. Several elections would fit into it.
-const LASTING: Duration = Duration::from_secs(3);
+const FAULT_DURATION: Duration = Duration::from_secs(3);
 /// Elections that are accepted during all of these faults.
 const TERMS_MAX: u64 = 2;
 
@@ -51,7 +51,7 @@ const FAULTS: [Fault; 7] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn partitions_lose_nothing() {
-    lose_nothing(Run::start("partitions_lose_nothing").await, &FAULTS).await;
+    run_faults(Run::start("partitions_lose_nothing").await, &FAULTS).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -59,7 +59,7 @@ async fn partitions_by_the_kernel_lose_nothing() {
     let Some(namespaces) = Namespaces::build(3) else { return };
     // The kernel drops packets, but breaks no connections.
     let (_cut, faults) = FAULTS.split_last().unwrap();
-    lose_nothing(Run::start_in("partitions_by_the_kernel_lose_nothing", namespaces).await, faults).await;
+    run_faults(Run::start_in("partitions_by_the_kernel_lose_nothing", namespaces).await, faults).await;
 }
 
 /// A follower that misses heartbeats asks the others before it starts an election (pre-vote).
@@ -71,8 +71,8 @@ async fn a_follower_with_a_bad_network_triggers_no_elections() {
     let before = client.status().await.unwrap().raft_term;
     for fault in [Fault::Isolated, Fault::SendsNothing, Fault::ReceivesNothing, Fault::Slow, Fault::Flapping] {
         let begun = Instant::now();
-        while begun.elapsed() < LASTING {
-            begin(&mut run, fault, (leader + 1) % 3).await;
+        while begun.elapsed() < FAULT_DURATION {
+            inject(&mut run, fault, (leader + 1) % 3).await;
             random_pause(&mut run.rng, FAULT_MAX).await;
         }
         run.wait_for_writes(&format!("during {fault:?}")).await;
@@ -83,18 +83,18 @@ async fn a_follower_with_a_bad_network_triggers_no_elections() {
     run.finish().await;
 }
 
-async fn lose_nothing(mut run: Run, faults: &[Fault]) {
+async fn run_faults(mut run: Run, faults: &[Fault]) {
     for round in 0..quick_or_long(1, 3) {
         for (number, &fault) in faults.iter().enumerate() {
             // Alternately the leader and another member.
             let leader = run.leader().await;
             let other = (leader + 1 + usize::from(run.rng.random::<bool>())) % 3;
-            let subject = if (round + number) % 2 == 0 { leader } else { other };
+            let victim = if (round + number) % 2 == 0 { leader } else { other };
             match &run.namespaces {
-                Some(namespaces) => begin_in(namespaces, &mut run.rng, fault, subject).await,
-                None => begin(&mut run, fault, subject).await,
+                Some(namespaces) => inject_in(namespaces, &mut run.rng, fault, victim).await,
+                None => inject(&mut run, fault, victim).await,
             }
-            run.wait_for_writes(&format!("during {fault:?} of member {subject}")).await;
+            run.wait_for_writes(&format!("during {fault:?} of member {victim}")).await;
             random_pause(&mut run.rng, FAULT_MAX).await;
             run.heal();
             run.assert_no_member_exited();
@@ -103,14 +103,14 @@ async fn lose_nothing(mut run: Run, faults: &[Fault]) {
     run.finish().await;
 }
 
-async fn begin(run: &mut Run, fault: Fault, subject: usize) {
+async fn inject(run: &mut Run, fault: Fault, victim: usize) {
     let members = run.members();
     let net = &run.net;
     match fault {
-        Fault::Isolated => net.around(subject, &members, block),
-        Fault::SendsNothing => net.from(subject, &members, block),
-        Fault::ReceivesNothing => net.to(subject, &members, block),
-        Fault::Pair => net.around(subject, &[(subject + 1) % 3], block),
+        Fault::Isolated => net.around(victim, &members, block),
+        Fault::SendsNothing => net.from(victim, &members, block),
+        Fault::ReceivesNothing => net.to(victim, &members, block),
+        Fault::Pair => net.around(victim, &[(victim + 1) % 3], block),
         Fault::Slow => {
             for at in &members {
                 net.from(*at, &members, |link| {
@@ -120,32 +120,32 @@ async fn begin(run: &mut Run, fault: Fault, subject: usize) {
         }
         Fault::Cut => {
             let bytes = run.rng.random_range(5_000..50_000);
-            run.net.around(subject, &members, |link| link.cut_after_bytes = Some(bytes));
+            run.net.around(victim, &members, |link| link.cut_after_bytes = Some(bytes));
         }
         Fault::Flapping => {
             for _ in 0..5 {
-                run.net.around(subject, &members, break_connections);
+                run.net.around(victim, &members, break_connections);
                 random_pause(&mut run.rng, FAULT_MAX / 5).await;
             }
         }
     }
 }
 
-/// Like [`begin`], by the kernel.
-async fn begin_in(namespaces: &Namespaces, rng: &mut Xoshiro256PlusPlus, fault: Fault, subject: usize) {
-    let others = [(subject + 1) % 3, (subject + 2) % 3];
+/// Like [`inject`], by the kernel.
+async fn inject_in(namespaces: &Namespaces, rng: &mut Xoshiro256PlusPlus, fault: Fault, victim: usize) {
+    let others = [(victim + 1) % 3, (victim + 2) % 3];
     match fault {
-        Fault::Isolated => namespaces.unplug(subject),
-        Fault::SendsNothing => others.iter().for_each(|other| namespaces.drop_packets(subject, *other)),
-        Fault::ReceivesNothing => others.iter().for_each(|other| namespaces.drop_packets(*other, subject)),
+        Fault::Isolated => namespaces.unplug(victim),
+        Fault::SendsNothing => others.iter().for_each(|other| namespaces.drop_packets(victim, *other)),
+        Fault::ReceivesNothing => others.iter().for_each(|other| namespaces.drop_packets(*other, victim)),
         Fault::Pair => {
-            namespaces.drop_packets(subject, others[0]);
-            namespaces.drop_packets(others[0], subject);
+            namespaces.drop_packets(victim, others[0]);
+            namespaces.drop_packets(others[0], victim);
         }
         Fault::Slow => (0..3).for_each(|at| namespaces.limit_bandwidth(at)),
         Fault::Flapping => {
             for _ in 0..5 {
-                namespaces.unplug(subject);
+                namespaces.unplug(victim);
                 random_pause(rng, FAULT_MAX / 5).await;
                 namespaces.heal();
                 random_pause(rng, FAULT_MAX / 5).await;

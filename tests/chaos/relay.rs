@@ -62,11 +62,11 @@ impl Drop for Relay {
 
 /// How one direction of a connection ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ending {
+enum CloseReason {
     /// By one of its peers.
     Closed,
     /// By the relay, with a reset.
-    Broken,
+    Reset,
 }
 
 async fn relay(net: Arc<Network>, to: usize, mut inbound: TcpStream, target: SocketAddr) -> io::Result<()> {
@@ -77,14 +77,14 @@ async fn relay(net: Arc<Network>, to: usize, mut inbound: TcpStream, target: Soc
     let mut outbound = TcpStream::connect(target).await?;
     inbound.set_nodelay(true)?;
     outbound.set_nodelay(true)?;
-    let ending = {
+    let reason = {
         let (read_in, write_in) = inbound.split();
         let (read_out, write_out) = outbound.split();
         let there = pin!(forward(read_in, write_out, net.link(from, to)));
         let back = pin!(forward(read_out, write_in, net.link(to, from)));
-        tokio::select! { ending = there => ending, ending = back => ending }
+        tokio::select! { reason = there => reason, reason = back => reason }
     };
-    if ending == Ending::Broken {
+    if reason == CloseReason::Reset {
         inbound.set_zero_linger()?;
         outbound.set_zero_linger()?;
     }
@@ -130,7 +130,7 @@ impl InTransit {
 }
 
 /// Forwards data until a peer closes the connection or the link breaks.
-async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, mut link: watch::Receiver<Link>) -> Ending {
+async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, mut link: watch::Receiver<Link>) -> CloseReason {
     let initial = *link.borrow();
     let rng = Xoshiro256PlusPlus::seed_from_u64(rand::random());
     let mut in_transit = InTransit { chunks: VecDeque::new(), ended: false, forwarded_bytes: 0, rng };
@@ -138,20 +138,20 @@ async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, mut link: watch:
     loop {
         let now = *link.borrow_and_update();
         if now.was_broken_since(&initial) {
-            return Ending::Broken;
+            return CloseReason::Reset;
         }
         if in_transit.ended && in_transit.chunks.is_empty() && !now.blocked {
-            return Ending::Closed;
+            return CloseReason::Closed;
         }
         tokio::select! {
-            changed = link.changed() => if changed.is_err() { return Ending::Closed },
+            changed = link.changed() => if changed.is_err() { return CloseReason::Closed },
             () = in_transit.due(), if !now.blocked => {
                 let Some((chunk, whole)) = in_transit.take(&now) else { continue };
                 if to.write_all(&chunk).await.is_err() {
-                    return Ending::Closed;
+                    return CloseReason::Closed;
                 }
                 if !whole {
-                    return Ending::Broken;
+                    return CloseReason::Reset;
                 }
             }
             read = from.read(&mut buffer), if !in_transit.ended && in_transit.chunks.len() < CHUNKS_MAX => match read {
@@ -215,10 +215,10 @@ mod tests {
         let (net, _relay, mut near, mut far) = connected().await;
         net.change(0, 1, |link| link.cut_after_bytes = Some(3));
         near.write_all(b"there").await.unwrap();
-        let mut came = Vec::new();
-        let end = far.read_to_end(&mut came).await;
+        let mut received = Vec::new();
+        let end = far.read_to_end(&mut received).await;
         // A reset can overtake data, which is then lost.
-        assert!(came.len() <= 3 && b"there".starts_with(&came) && end.is_err(), "{came:?} {end:?}");
+        assert!(received.len() <= 3 && b"there".starts_with(&received) && end.is_err(), "{received:?} {end:?}");
     }
 
     #[tokio::test]
@@ -230,8 +230,8 @@ mod tests {
             tokio::task::yield_now().await;
         }
         drop(near);
-        let mut came = Vec::new();
-        far.read_to_end(&mut came).await.unwrap();
-        assert_eq!(came, (0..50).collect::<Vec<_>>());
+        let mut received = Vec::new();
+        far.read_to_end(&mut received).await.unwrap();
+        assert_eq!(received, (0..50).collect::<Vec<_>>());
     }
 }

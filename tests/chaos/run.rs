@@ -193,9 +193,9 @@ impl Run {
 
     /// Waits until a member exits. Returns its exit code and log.
     pub(crate) async fn wait_for_exit(&mut self, at: usize) -> (Option<i32>, String) {
-        let ended = self.cluster.wait_for_exit(at).await;
+        let exited = self.cluster.wait_for_exit(at).await;
         self.net.set_process(at, None);
-        ended
+        exited
     }
 
     /// Whether a member's process has exited.
@@ -208,8 +208,8 @@ impl Run {
         for at in 0..self.cluster.len() {
             let name = self.cluster.member(at).name.clone();
             if let Some(process) = self.cluster.member_mut(at).process() {
-                let ended = process.exit_status();
-                assert!(ended.is_none(), "member {name} exited unexpectedly: {ended:?}");
+                let exited = process.exit_status();
+                assert!(exited.is_none(), "member {name} exited unexpectedly: {exited:?}");
             }
         }
     }

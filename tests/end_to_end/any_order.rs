@@ -28,8 +28,8 @@ async fn requests_to_a_subset_fail_only_while_it_is_missing() {
     mesh.apply_text("subsets.yaml", SUBSETS).await;
     responses(200).await;
 
-    let refusal = mesh.mesh(&["delete", "destinationrule", "ratings", "--strict"]).await.unwrap_err();
-    assert!(refusal.contains("v1"), "{refusal}");
+    let rejection = mesh.mesh(&["delete", "destinationrule", "ratings", "--strict"]).await.unwrap_err();
+    assert!(rejection.contains("v1"), "{rejection}");
     mesh.mesh(&["delete", "destinationrule", "ratings"]).await.unwrap();
     responses(503).await;
     mesh.mesh(&["delete", "virtualservice", "ratings"]).await.unwrap();

@@ -1,4 +1,4 @@
-//! What callers without rights, or with bad intentions, can cost a server. `benches/attacks` measures the same with a
+//! What unauthorized or malicious callers can cost a server. `benches/attacks` measures the same with a
 //! well-behaved client beside it.
 
 #[path = "attacks/caller.rs"]
@@ -90,10 +90,10 @@ async fn idle_unauthenticated_clients_do_not_lock_out_the_administrator() {
     eventually("the oldest are closed", closed).await;
 }
 
-/// Before, the stream went on.
+/// Regression test: the stream stayed open.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_ends_when_its_certificate_expires() {
-    const LIFE: Duration = Duration::from_secs(3);
+async fn a_stream_is_closed_when_its_certificate_expires() {
+    const LIFETIME: Duration = Duration::from_secs(3);
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
     let mut params = CertificateParams::default();
@@ -118,7 +118,7 @@ async fn a_stream_ends_when_its_certificate_expires() {
     let _server = Server::start_with(&[&["--listen-client-urls", &url][..], &certificate].concat()).await;
     eventually("TLS", || async { TcpStream::connect(secure).await.ok() }).await;
 
-    issue("client", LIFE);
+    issue("client", LIFETIME);
     let (certificate, key) = (dir.path().join("client.crt"), dir.path().join("client.key"));
     let config =
         tls::web::client_config(&ServerVerification::File(ca.into()), Some((&certificate, &key)), tls::H2).unwrap();

@@ -33,7 +33,7 @@ const LABELS: &str = "--labels=app=client,version=v1";
 const ON_DEMAND: &str = "--limit=preloaded-hosts-max=0";
 
 /// The two proxies of one kind: a sidecar for requests from its workload, and a gateway.
-struct Peer {
+struct Proxy {
     name: &'static str,
     sidecar: SocketAddr,
     /// The address of each port that the cases' gateways name.
@@ -45,10 +45,10 @@ async fn requests_have_the_same_outcome() {
     let only = env::var("BESIDE_ENVOY").ok();
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/end_to_end/beside_envoy/cases");
     let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let wanted = |path: &std::path::PathBuf| {
+    let is_selected = |path: &std::path::PathBuf| {
         only.as_ref().is_none_or(|only| only.split(',').any(|name| path.file_stem().unwrap() == name))
     };
-    let mut files: Vec<_> = paths.filter(wanted).map(|path| File::read(&path)).collect();
+    let mut files: Vec<_> = paths.filter(is_selected).map(|path| File::read(&path)).collect();
     files.sort_by(|left, right| left.name.cmp(&right.name));
     assert!(!files.is_empty(), "no file has the name {only:?}");
 
@@ -71,61 +71,62 @@ async fn failures_of(files: &mut [File]) -> Vec<String> {
         case.fill_in_ports(&backends);
     }
     let ports: Vec<_> = files.iter().flat_map(File::gateway_ports).chain([80]).collect();
-    let peers = ["ours", "envoy"].map(|name| Peer {
+    let proxies = ["ours", "envoy"].map(|name| Proxy {
         name,
         sidecar: free_port(),
         gateway: ports.iter().map(|port| (*port, free_port())).collect(),
     });
-    apply(&mesh, &backends, &peers, files).await;
-    for (peer, program) in peers.iter().zip([None, Some(program())]) {
-        let outbound = format!("--http-outbound={}", peer.sidecar.port());
+    apply(&mesh, &backends, &proxies, files).await;
+    for (proxy, program) in proxies.iter().zip([None, Some(program())]) {
+        let outbound = format!("--http-outbound={}", proxy.sidecar.port());
         start_proxy(
             &mut mesh,
             "sidecar",
-            peer.name,
+            proxy.name,
             program.as_deref(),
-            &[outbound, format!("{LABELS},client={}", peer.name), ON_DEMAND.to_owned()],
+            &[outbound, format!("{LABELS},client={}", proxy.name), ON_DEMAND.to_owned()],
         )
         .await;
-        let labels = format!("--labels=proxy={0},gateway.networking.k8s.io/gateway-name={0}", peer.name);
-        start_proxy(&mut mesh, "gateway", peer.name, program.as_deref(), &[labels, ON_DEMAND.to_owned()]).await;
+        let labels = format!("--labels=proxy={0},gateway.networking.k8s.io/gateway-name={0}", proxy.name);
+        start_proxy(&mut mesh, "gateway", proxy.name, program.as_deref(), &[labels, ON_DEMAND.to_owned()]).await;
         for via in [Via::Sidecar, Via::Gateway(80)] {
             let case = Case::get("ready.test/", via);
             let responses =
-                || async { exchange(&case, &case.address(peer), "ready").await.ok().filter(|it| it.status == 200) };
-            eventually(&format!("{} serves as {via:?}", peer.name), responses).await;
+                || async { exchange(&case, &case.address(proxy), "ready").await.ok().filter(|it| it.status == 200) };
+            eventually(&format!("{} serves as {via:?}", proxy.name), responses).await;
         }
         for case in files.iter().flat_map(|file| &file.ready) {
-            let holds =
-                || async { outcome(case, &backends, peer).await.unlike(&case.expected).is_none().then_some(()) };
-            eventually(&format!("{} is ready for {case}", peer.name), holds).await;
+            let is_ready =
+                || async { outcome(case, &backends, proxy).await.mismatch(&case.expected).is_none().then_some(()) };
+            eventually(&format!("{} is ready for {case}", proxy.name), is_ready).await;
         }
     }
 
     let cases = files.iter().flat_map(|file| &file.cases);
     let backends = &backends;
-    let peers = &peers;
-    let run = |case| async move { (case, Box::pin(run(case, backends, peers)).await) };
+    let proxies = &proxies;
+    let run = |case| async move { (case, Box::pin(run(case, backends, proxies)).await) };
     let results: Vec<_> = stream::iter(cases.map(run)).buffered(PARALLEL).collect().await;
     results.iter().filter_map(|(case, problem)| Some(format!("{case}\n{}", problem.as_ref()?))).collect()
 }
 
 /// Applies the configuration of all files in one call.
-async fn apply(mesh: &Mesh, backends: &Backends, peers: &[Peer], files: &[File]) {
+async fn apply(mesh: &Mesh, backends: &Backends, proxies: &[Proxy], files: &[File]) {
     let shared = include_str!("beside_envoy/shared.yaml");
-    let mut words = vec!["apply".to_owned()];
+    let mut args = vec!["apply".to_owned()];
     for (name, text) in files.iter().map(|file| (&*file.name, &*file.config)).chain([("shared", shared)]) {
         let path = mesh.path(&format!("{name}.yaml"));
-        fs::write(&path, certificates::render(case::render(text, backends, peers), Path::new(&mesh.path("")))).unwrap();
-        words.extend(["-f".to_owned(), path]);
+        fs::write(&path, certificates::render(case::render(text, backends, proxies), Path::new(&mesh.path(""))))
+            .unwrap();
+        args.extend(["-f".to_owned(), path]);
     }
-    let words: Vec<_> = words.iter().map(String::as_str).collect();
-    mesh.mesh(&words).await.unwrap_or_else(|problems| panic!("the server refuses the configuration:\n{problems}"));
+    let args: Vec<_> = args.iter().map(String::as_str).collect();
+    mesh.mesh(&args).await.unwrap_or_else(|problems| panic!("the server rejects the configuration:\n{problems}"));
 }
 
 /// Sends the request of a case through both kinds of proxies. Returns what is wrong with the outcomes.
-async fn run(case: &Case, backends: &Backends, peers: &[Peer; 2]) -> Option<String> {
-    let [ours, envoy] = peers;
+async fn run(case: &Case, backends: &Backends, proxies: &[Proxy; 2]) -> Option<String> {
+    let [ours, envoy] = proxies;
     let (ours, envoy) = tokio::join!(outcome(case, backends, ours), outcome(case, backends, envoy));
     let mut problems = Vec::new();
     match &case.difference {
@@ -135,15 +136,15 @@ async fn run(case: &Case, backends: &Backends, peers: &[Peer; 2]) -> Option<Stri
         }
         _ => {}
     }
-    problems.extend(ours.unlike(&case.expected).map(|problem| format!("ours: {problem}")));
+    problems.extend(ours.mismatch(&case.expected).map(|problem| format!("ours: {problem}")));
     (!problems.is_empty()).then(|| format!("  {}\n  ours:  {ours}\n  envoy: {envoy}", problems.join("\n  ")))
 }
 
-async fn outcome(case: &Case, backends: &Backends, peer: &Peer) -> Outcome {
-    let address = case.address(peer);
+async fn outcome(case: &Case, backends: &Backends, proxy: &Proxy) -> Outcome {
+    let address = case.address(proxy);
     let mut all = Outcome::default();
     for time in 0..case.times {
-        let id = format!("{}-{}-{time}", peer.name, case.id());
+        let id = format!("{}-{}-{time}", proxy.name, case.id());
         let response = exchange(case, &address, &id).await;
         all.add(response, backends.seen_requests(&id, &case.expected).await, address.port());
     }

@@ -20,7 +20,7 @@ async fn verified_by_python(certificate: &str, proof: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_outsider_can_verify_that_a_certificate_is_recorded() {
+async fn a_third_party_can_verify_that_a_certificate_is_recorded() {
     let mesh = Mesh::start(&["reviews"]).await;
     let [dir, head, proof] = ["batch", "head.json", "batch.proof"].map(|name| mesh.path(name));
     std::fs::write(&head, identity(&mesh, &["list", "--tree-head"]).await).unwrap();
@@ -77,8 +77,8 @@ async fn certificates_are_listed_with_their_evidence() {
     let system: Vec<_> = listed(&mesh, &["meshstore-system"]).await.iter().map(evidence).collect();
     assert_eq!(system, [(true, false), (false, true)], "the server, and the first administrator");
 
-    let refused = mesh.command("identity", &["issue", "meshstore-system/server", "--out", &mesh.path("s")]).await;
-    assert!(refused.unwrap_err().contains("servers and administrators"));
+    let rejection = mesh.command("identity", &["issue", "meshstore-system/server", "--out", &mesh.path("s")]).await;
+    assert!(rejection.unwrap_err().contains("servers and administrators"));
     mesh.create_token("default/orders", &["--labels", "tier=gold"]).await;
     let tokens: Value = serde_json::from_str(&identity(&mesh, &["tokens", "-o", "json"]).await).unwrap();
     let [token] = &tokens["tokens"].as_array().unwrap()[..] else { panic!("{tokens}") };

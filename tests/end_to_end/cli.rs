@@ -25,7 +25,7 @@ const OUTPUT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The output of a call. Of its error output, only the line with the error.
 #[derive(Debug, PartialEq, Eq)]
-struct Printed {
+struct CommandOutput {
     out: String,
     error: Option<String>,
     code: i32,
@@ -33,7 +33,7 @@ struct Printed {
 
 /// What must be equal.
 #[derive(Clone, Copy, PartialEq)]
-enum Alike {
+enum Comparison {
     /// Everything.
     All,
     /// Only the exit code: errors in the command line have different texts.
@@ -71,11 +71,11 @@ impl Pair {
     }
 
     #[track_caller]
-    fn compare(&self, alike: Alike, arguments: &[impl AsRef<OsStr> + Debug], input: &str) {
+    fn compare(&self, alike: Comparison, arguments: &[impl AsRef<OsStr> + Debug], input: &str) {
         let (mut theirs, mut ours) =
             (run(self.theirs().args(arguments), input), run(self.own().args(arguments), input));
         theirs.out = theirs.out.replace(&self.etcd.endpoint(), &self.ours.endpoint());
-        if alike == Alike::Code {
+        if alike == Comparison::Code {
             (theirs.error, ours.error) = (None, None);
             (theirs.out, ours.out) = (String::new(), String::new());
         }
@@ -85,21 +85,21 @@ impl Pair {
     #[track_caller]
     fn same(&self, lines: &[&str]) {
         for line in lines {
-            self.compare(Alike::All, &args(line), "");
+            self.compare(Comparison::All, &args(line), "");
         }
     }
 
     #[track_caller]
     fn same_code(&self, lines: &[&str]) {
         for line in lines {
-            self.compare(Alike::Code, &args(line), "");
+            self.compare(Comparison::Code, &args(line), "");
         }
     }
 
     #[track_caller]
     fn same_with_input(&self, cases: &[(&str, &str)]) {
         for (line, input) in cases {
-            self.compare(Alike::All, &args(line), input);
+            self.compare(Comparison::All, &args(line), input);
         }
     }
 }
@@ -109,7 +109,7 @@ fn args(line: &str) -> Vec<&str> {
     line.split_whitespace().map(|word| if word == "''" { "" } else { word }).collect()
 }
 
-fn run(command: &mut Command, input: &str) -> Printed {
+fn run(command: &mut Command, input: &str) -> CommandOutput {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     // A command that does not read its input may have exited already.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
@@ -118,7 +118,7 @@ fn run(command: &mut Command, input: &str) -> Printed {
     let error = String::from_utf8_lossy(&output.stderr);
     let error = error.lines().rfind(|line| line.starts_with("Error: ")).map(str::to_owned);
     let out = String::from_utf8_lossy(&output.stdout).into_owned();
-    Printed { out, error, code: output.status.code().unwrap_or(-1) }
+    CommandOutput { out, error, code: output.status.code().unwrap_or(-1) }
 }
 
 #[tokio::test]
@@ -134,7 +134,7 @@ async fn keys_and_values_need_not_be_text() {
     ];
     for line in lines {
         let arguments: Vec<_> = line.iter().map(|word| OsStr::from_bytes(word)).collect();
-        pair.compare(Alike::All, &arguments, "");
+        pair.compare(Comparison::All, &arguments, "");
     }
 }
 
@@ -389,7 +389,7 @@ impl Running {
         lines
     }
 
-    fn say(&mut self, line: &str) {
+    fn write_line(&mut self, line: &str) {
         writeln!(self.child.stdin.as_mut().unwrap(), "{line}").unwrap();
     }
 
@@ -441,18 +441,18 @@ async fn watches_print_events_and_run_commands() {
 async fn watches_are_started_by_lines_of_input() {
     let pair = Pair::start().await;
     let mut watcher = Running::start(pair.own().args(["watch", "-i"]));
-    watcher.say("nonsense");
-    watcher.say("watch --rev 1 a");
+    watcher.write_line("nonsense");
+    watcher.write_line("watch --rev 1 a");
     pair.same(&["put a 1"]);
     assert_eq!(watcher.lines(3), ["PUT", "a", "1"]);
-    watcher.say("watch --prefix --rev 1 b -- echo ran");
+    watcher.write_line("watch --prefix --rev 1 b -- echo ran");
     pair.same(&["put b1 2"]);
     assert_eq!(watcher.lines(4), ["PUT", "b1", "2", "ran"]);
-    watcher.say("progress");
+    watcher.write_line("progress");
     let reports = watcher.lines(2);
     assert!(reports.iter().all(|line| line == "progress notify: 3"), "{reports:?}");
-    pair.compare(Alike::Code, &["watch", "-i"], "");
-    pair.compare(Alike::Code, &["watch", "-i"], "watch a --rev 2 -- echo hi\n");
+    pair.compare(Comparison::Code, &["watch", "-i"], "");
+    pair.compare(Comparison::Code, &["watch", "-i"], "watch a --rev 2 -- echo hi\n");
 }
 
 #[tokio::test]

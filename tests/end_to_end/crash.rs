@@ -17,7 +17,7 @@ const WRITERS: usize = 64;
 const PHASES: [usize; 4] = [4_000, 5_000, 6_000, 5_000];
 const PREFIX: &str = "crash/";
 /// Time between an error and the next attempt.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The state that the writers share.
 #[derive(Default)]
@@ -50,7 +50,7 @@ fn connect(server: &Server) -> Client {
     Client::connect(&Config::new([server.endpoint()])).unwrap()
 }
 
-/// Puts keys until the phase is over. Returns the acknowledged ones. A failed put is repeated, which is harmless with
+/// Puts keys until the phase is over. Returns the acknowledged ones. A failed put is retried, which is harmless with
 /// the same key and value.
 async fn write(client: Client, progress: Arc<Progress>) -> Vec<usize> {
     let mut acknowledged = Vec::new();
@@ -60,7 +60,7 @@ async fn write(client: Client, progress: Arc<Progress>) -> Vec<usize> {
             if progress.over.load(Ordering::Relaxed) {
                 return acknowledged;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         acknowledged.push(number);
         progress.acknowledged.fetch_add(1, Ordering::Relaxed);

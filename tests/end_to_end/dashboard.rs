@@ -45,7 +45,7 @@ fn app(demo: u32, name: &str) -> u32 {
     children_of(demo).into_iter().find(is_app).unwrap()
 }
 
-/// A process that the test stops. It goes on when this is dropped, so that it can end.
+/// A process that the test stops. It resumes when this is dropped, so that it can exit.
 struct Stopped(u32);
 
 impl Drop for Stopped {

@@ -39,9 +39,9 @@ async fn a_link_signs_one_browser_in() {
     let mesh = Mesh::start(&[]).await;
     let at = mesh.client_address();
     let graph = async |headers: &[(&str, &str)]| send(at, Method::GET, "/v1/mesh/graph", headers, "").await;
-    let refused = graph(&[]).await;
-    assert_eq!(refused.status, 401);
-    assert!(refused.json()["error"].as_str().unwrap().contains("meshstore dashboard"), "{}", refused.body);
+    let rejection = graph(&[]).await;
+    assert_eq!(rejection.status, 401);
+    assert!(rejection.json()["error"].as_str().unwrap().contains("meshstore dashboard"), "{}", rejection.body);
 
     let link = mesh.command("dashboard", &["--no-open"]).await.unwrap();
     let (page, token) = link.trim().split_once("#token=").unwrap();

@@ -15,7 +15,7 @@
 mod difference;
 mod operation;
 mod order;
-mod peer;
+mod server;
 mod shrink;
 mod users;
 mod watches;
@@ -29,8 +29,8 @@ use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use self::{
     difference::Difference,
     operation::{Operation, StoreState},
-    peer::{Peer, Reply},
-    users::{About, Caller},
+    server::{Reply, TestServer},
+    users::{AuthOp, Caller},
 };
 
 /// Operations in a quick run: three sequences, one of them with users and roles.
@@ -39,7 +39,7 @@ const OPERATIONS_LONG: usize = 180_000;
 /// Operations in a sequence. Each sequence has its own pair of servers.
 const SEQUENCE: usize = 3_000;
 /// Number of concurrent sequences: while one pair of servers waits, another one works.
-const AT_ONCE: usize = 2;
+const CONCURRENCY: usize = 2;
 /// One in this many sequences has users and roles.
 const USERS_EVERY: u64 = 3;
 
@@ -66,7 +66,7 @@ async fn random_requests_get_the_same_responses_from_etcd() {
     let seeds: Vec<_> = (first_seed..).take(operations.div_ceil(SEQUENCE)).collect();
     let length = operations.div_ceil(seeds.len());
     let mut known_differences = KnownDifferences::new();
-    for seeds in seeds.chunks(AT_ONCE) {
+    for seeds in seeds.chunks(CONCURRENCY) {
         let running: Vec<_> = seeds.iter().map(|&seed| tokio::spawn(sequence(seed, length))).collect();
         for sequence in running {
             let outcome = sequence.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
@@ -131,8 +131,8 @@ async fn run(numbers: &[u64], users: bool, known_differences: &mut KnownDifferen
     let mut operations = Vec::new();
     if users {
         pair.users = true;
-        for about in users::setup() {
-            let outcome = pair.step(&Operation::About(about), Caller::Root, known_differences).await;
+        for auth_op in users::setup() {
+            let outcome = pair.step(&Operation::AuthOp(auth_op), Caller::Root, known_differences).await;
             outcome.unwrap_or_else(|what| panic!("creating the users: {what}"));
         }
     }
@@ -148,8 +148,8 @@ async fn run(numbers: &[u64], users: bool, known_differences: &mut KnownDifferen
 
 /// Both servers, after the same requests.
 struct Pair {
-    etcd: Peer,
-    ours: Peer,
+    etcd: TestServer,
+    ours: TestServer,
     revision: i64,
     compacted: i64,
     alarm: Option<i32>,
@@ -159,7 +159,7 @@ struct Pair {
 impl Pair {
     async fn start() -> Self {
         let program = etcd();
-        let (etcd, ours) = tokio::join!(Peer::etcd(program.to_str().unwrap()), Peer::meshstore());
+        let (etcd, ours) = tokio::join!(TestServer::etcd(program.to_str().unwrap()), TestServer::meshstore());
         Self { etcd, ours, revision: 1, compacted: -1, alarm: None, users: false }
     }
 
@@ -167,7 +167,7 @@ impl Pair {
         StoreState {
             revision: self.revision,
             compacted: self.compacted,
-            watches: self.etcd.watches.alive(),
+            watches: self.etcd.watches.active(),
             alarm: self.alarm,
             users: self.users,
         }
@@ -184,18 +184,18 @@ impl Pair {
         caller: Caller,
         known_differences: &mut KnownDifferences,
     ) -> Result<(), String> {
-        if operation.needs_quiet_watches() {
+        if operation.needs_synced_watches() {
             if self.etcd.watches.waits_beyond(self.revision) {
                 return Ok(());
             }
             self.compare_settled_watches().await?;
         }
-        if let Operation::About(About::Enable(_)) = operation {
+        if let Operation::AuthOp(AuthOp::Enable(_)) = operation {
             *known_differences.entry(Difference::ForbiddenWatch).or_default() += self.cancel_watches().await?;
         }
         let state = self.state();
         // Some invalid transactions must not reach etcd: it would accept them or crash.
-        let (theirs, ours) = if operation.may_harm_etcd() {
+        let (theirs, ours) = if operation.may_crash_etcd() {
             let ours = self.ours.call(operation, caller, &state).await?;
             if let Some(difference) = Difference::before_etcd(operation, &ours) {
                 *known_differences.entry(difference).or_default() += 1;
@@ -245,18 +245,18 @@ impl Pair {
         }
     }
 
-    /// Cancels all watches. They have no user, so that ours would end when authentication is enabled, and etcd's go on.
+    /// Cancels all watches. They have no user, so ours would end when authentication is enabled, and etcd's continue.
     /// Returns their number.
     async fn cancel_watches(&mut self) -> Result<usize, String> {
-        let alive = self.etcd.watches.alive();
-        for &watch_id in &alive {
+        let active = self.etcd.watches.active();
+        for &watch_id in &active {
             let request = pb::WatchCancelRequest { watch_id };
             let (theirs, ours) = tokio::join!(self.etcd.watches.cancel(request), self.ours.watches.cancel(request));
             theirs.map_err(|violation| format!("etcd: {violation}"))?;
             ours.map_err(|violation| format!("meshstore: {violation}"))?;
         }
         self.same_watches(false)?;
-        Ok(alive.len())
+        Ok(active.len())
     }
 
     /// Waits until all watches have received all events, and compares them.

@@ -39,7 +39,7 @@ async fn a_failed_sync_stops_the_member_and_loses_no_acknowledged_write() {
 }
 
 /// The error of a server that must not start on this data directory with these flags.
-async fn refusal(data: &Path, flags: &[&str]) -> String {
+async fn start_error(data: &Path, flags: &[&str]) -> String {
     let url = format!("http://{}", free_port());
     let mut server = tokio::process::Command::new(meshstore());
     server.args(["server", "--listen-client-urls", &url, "--listen-mesh-addr", &free_port().to_string()]);
@@ -71,24 +71,24 @@ async fn the_log_stays_in_its_directory() {
         files.filter(|file| file.extension().is_some_and(|extension| extension == "journal")).count()
     };
     assert!(journals() > 0 && fs::read_link(data.join("log")).unwrap() == fs::canonicalize(&wal).unwrap());
-    let error = refusal(&dir.path().join("another"), &[&wal_dir]).await;
+    let error = start_error(&dir.path().join("another"), &[&wal_dir]).await;
     assert!(error.contains("is not empty") && error.contains("--wal-dir"), "{error}");
     server.crash_and_restart().await;
     has(&server, &["k1"]).await;
     put(&server, "k2").await;
     server.kill();
 
-    let error = refusal(&data, &[&other_dir]).await;
+    let error = start_error(&data, &[&other_dir]).await;
     assert!(error.contains("the log is in") && error.contains("wal"), "{error}");
     // The disk is not mounted; its mount point exists or not.
     fs::rename(&wal, &away).unwrap();
     for flags in [&[wal_dir.as_str()][..], &[], &[other_dir.as_str()]] {
-        let error = refusal(&data, flags).await;
+        let error = start_error(&data, flags).await;
         assert!(error.contains("there is no log in"), "{error}");
     }
     fs::create_dir(&wal).unwrap();
     for flags in [&[wal_dir.as_str()][..], &[]] {
-        let error = refusal(&data, flags).await;
+        let error = start_error(&data, flags).await;
         assert!(error.contains("there is no log in"), "{error}");
     }
     fs::remove_dir_all(&wal).unwrap();

@@ -178,9 +178,9 @@ impl Envoy {
             assert!(stats[kind] > 0, "{kind} in {text}");
         }
         for kind in [".rds.", "ratings.default.svc.cluster.local.update_success"] {
-            let taken =
+            let is_accepted =
                 stats.iter().any(|(name, count)| name.contains(kind) && name.ends_with("success") && *count > 0);
-            assert!(taken, "{kind} in {text}");
+            assert!(is_accepted, "{kind} in {text}");
         }
     }
 }

@@ -13,7 +13,7 @@ use harness::{Server, eventually};
 
 /// The output of a call.
 #[derive(Debug, PartialEq, Eq)]
-struct Printed {
+struct CommandOutput {
     out: String,
     error: String,
     code: i32,
@@ -34,14 +34,14 @@ impl Etcdctl {
         command
     }
 
-    fn run_with_input(&self, arguments: &[&str], input: &str) -> Printed {
+    fn run_with_input(&self, arguments: &[&str], input: &str) -> CommandOutput {
         let mut command = self.command(arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("etcdctl is installed: scripts/setup.sh test");
         child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
         let output = child.wait_with_output().unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Printed { out: text(&output.stdout), error: text(&output.stderr), code: output.status.code().unwrap() }
+        CommandOutput { out: text(&output.stdout), error: text(&output.stderr), code: output.status.code().unwrap() }
     }
 
     /// The output of a call that must succeed.
@@ -62,7 +62,7 @@ impl Etcdctl {
 
     /// Checks the last line of a call that must fail.
     #[track_caller]
-    fn refused(&self, arguments: &[&str], expected: &str) {
+    fn fails(&self, arguments: &[&str], expected: &str) {
         let printed = self.run_with_input(arguments, "");
         assert_eq!(printed.code, 1, "etcdctl {arguments:?}: {printed:?}");
         assert_eq!(printed.error.lines().last(), Some(expected), "etcdctl {arguments:?}");
@@ -122,7 +122,7 @@ async fn transactions_print_the_branch_taken() {
         ("version(\"k1\") = \"2\"\ncreate(\"k2\") = \"0\"\n\nput k2 again\n\n\n", "SUCCESS\n\nOK\n"),
     ] {
         let printed = etcdctl.run_with_input(&["txn"], input);
-        assert_eq!(printed, Printed { out: expected.to_owned(), error: String::new(), code: 0 }, "{input}");
+        assert_eq!(printed, CommandOutput { out: expected.to_owned(), error: String::new(), code: 0 }, "{input}");
     }
     let twice = etcdctl.run_with_input(&["txn"], "\nput z 1\nput z 2\n\n\n");
     assert_eq!(twice.error.lines().last(), Some("Error: etcdserver: duplicate key given in txn request"));
@@ -189,8 +189,8 @@ async fn leases_are_granted_renewed_and_revoked() {
     assert_eq!(etcdctl.ok(&["get", "leased"]), "");
     assert_eq!(etcdctl.ok(&["lease", "timetolive", &id]), format!("lease {id} already expired\n"));
     let gone = "Error: failed to revoke lease (etcdserver: requested lease not found)";
-    etcdctl.refused(&["lease", "revoke", &id], gone);
-    etcdctl.refused(&["put", "--lease", &id, "x", "y"], "Error: etcdserver: requested lease not found");
+    etcdctl.fails(&["lease", "revoke", &id], gone);
+    etcdctl.fails(&["put", "--lease", &id, "x", "y"], "Error: etcdserver: requested lease not found");
 }
 
 #[tokio::test]
@@ -205,7 +205,7 @@ async fn an_expired_lease_deletes_its_keys() {
 }
 
 #[tokio::test]
-async fn compacted_and_future_revisions_are_refused_with_etcds_texts() {
+async fn compacted_and_future_revisions_are_rejected_with_etcds_texts() {
     let server = Server::start().await;
     let etcdctl = Etcdctl::new(&server);
     for value in ["1", "2", "3", "4"] {
@@ -214,11 +214,11 @@ async fn compacted_and_future_revisions_are_refused_with_etcds_texts() {
     assert_eq!(etcdctl.ok(&["compact", "4"]), "compacted revision 4\n");
     assert_eq!(etcdctl.ok(&["get", "--rev", "4", "k"]), "k\n3\n");
     let compacted = "Error: etcdserver: mvcc: required revision has been compacted";
-    etcdctl.refused(&["get", "--rev", "2", "k"], compacted);
-    etcdctl.refused(&["compact", "4"], compacted);
+    etcdctl.fails(&["get", "--rev", "2", "k"], compacted);
+    etcdctl.fails(&["compact", "4"], compacted);
     let future = "Error: etcdserver: mvcc: required revision is a future revision";
-    etcdctl.refused(&["get", "--rev", "1000", "k"], future);
-    etcdctl.refused(&["put", "", "x"], "Error: etcdserver: key is not provided");
+    etcdctl.fails(&["get", "--rev", "1000", "k"], future);
+    etcdctl.fails(&["put", "", "x"], "Error: etcdserver: key is not provided");
 
     let watch = etcdctl.run_with_input(&["watch", "--rev", "2", "k"], "");
     assert!(

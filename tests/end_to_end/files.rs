@@ -29,8 +29,8 @@ async fn an_edited_copy_does_not_overwrite_a_later_change() {
     }
     let second = mesh.path("second.yaml");
     fs::write(&second, copy.replace("port: 80", "port: 82")).unwrap();
-    let refused = mesh.mesh(&["apply", "-f", &second]).await.unwrap_err();
-    assert!(refused.contains("Service default/web has been modified"), "{refused}");
+    let rejection = mesh.mesh(&["apply", "-f", &second]).await.unwrap_err();
+    assert!(rejection.contains("Service default/web has been modified"), "{rejection}");
 }
 
 #[tokio::test]
@@ -53,8 +53,8 @@ async fn pruning_deletes_what_left_the_files_in_the_same_change() {
     mesh.apply_text("invited.yaml", grant).await;
     let output = mesh.mesh(&["apply", "-R", "-f", &dir, "--prune", "--all"]).await.unwrap();
     let elsewhere = mesh.path("before.yaml");
-    let refused = mesh.mesh(&["delete", "-f", &elsewhere, "-n", "staging"]).await.unwrap_err();
-    assert!(refused.contains("put Service far into the namespace other"), "{refused}");
+    let rejection = mesh.mesh(&["delete", "-f", &elsewhere, "-n", "staging"]).await.unwrap_err();
+    assert!(rejection.contains("put Service far into the namespace other"), "{rejection}");
     assert!(output.contains("service/web deleted") && !output.contains("vm-1"), "{output}");
 }
 

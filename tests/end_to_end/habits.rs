@@ -7,15 +7,15 @@ use harness::{Server, assert_no_panic, meshstore};
 #[tokio::test]
 async fn a_kind_and_a_name_are_not_a_range_of_keys() {
     let server = Server::start().await;
-    let run = |words: &str| {
+    let run = |args: &str| {
         let output =
-            Command::new(meshstore()).args(["--server", &server.endpoint()]).args(words.split(' ')).output().unwrap();
-        assert_no_panic(words, &output.stderr);
+            Command::new(meshstore()).args(["--server", &server.endpoint()]).args(args.split(' ')).output().unwrap();
+        assert_no_panic(args, &output.stderr);
         let [out, error] = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
         (output.status.success(), out, error)
     };
     assert!(run("put session/42 kept").0);
-    for words in [
+    for args in [
         "del service web",
         "del pod web",
         "del host web",
@@ -26,15 +26,15 @@ async fn a_kind_and_a_name_are_not_a_range_of_keys() {
         "del deploy/a vs/b",
         "del service web api",
     ] {
-        let (succeeded, _, error) = run(words);
-        assert!(!succeeded && error.contains("'meshstore mesh delete "), "{words}: {error}");
+        let (succeeded, _, error) = run(args);
+        assert!(!succeeded && error.contains("'meshstore mesh delete "), "{args}: {error}");
     }
     let (succeeded, out, error) = run("get services");
     assert!(succeeded && out.is_empty() && error.contains("'meshstore mesh get services'"), "{error}");
     let (succeeded, _, error) = run("get vs -o yaml --endpoints 127.0.0.1:1");
     assert!(!succeeded && error.contains("'meshstore mesh get vs'"), "{error}");
-    for words in ["del service web --range", "store del service web"] {
+    for args in ["del service web --range", "store del service web"] {
         assert!(run("put session/42 deleted").0);
-        assert_eq!(run(words), (true, "1\n".to_owned(), String::new()), "{words}");
+        assert_eq!(run(args), (true, "1\n".to_owned(), String::new()), "{args}");
     }
 }

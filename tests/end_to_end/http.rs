@@ -101,7 +101,7 @@ fn at(revision: i64) -> Value {
 /// Requests in order, with the expected responses: path, body, status, response body.
 fn requests() -> Vec<(&'static str, &'static str, u16, Value)> {
     let pair = |revision: &str, version: &str, value: &str| json!({ "key": "Zm9v", "create_revision": "2", "mod_revision": revision, "version": version, "value": value });
-    let refused = |code: i32, message: &str| json!({ "code": code, "message": message });
+    let error = |code: i32, message: &str| json!({ "code": code, "message": message });
     vec![
         ("kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#, 200, json!({ "header": at(2) })),
         (
@@ -111,14 +111,14 @@ fn requests() -> Vec<(&'static str, &'static str, u16, Value)> {
             json!({ "header": at(2), "kvs": [pair("2", "1", "YmFy")], "count": "1" }),
         ),
         ("kv/range", r#"{"key":"bm9wZQ=="}"#, 200, json!({ "header": at(2) })),
-        ("kv/range", "", 400, refused(3, "etcdserver: key is not provided")),
-        ("kv/range", r#"{"key":null}"#, 400, refused(3, "etcdserver: key is not provided")),
-        ("kv/range", "{", 400, refused(3, "unexpected EOF")),
+        ("kv/range", "", 400, error(3, "etcdserver: key is not provided")),
+        ("kv/range", r#"{"key":null}"#, 400, error(3, "etcdserver: key is not provided")),
+        ("kv/range", "{", 400, error(3, "unexpected EOF")),
         (
             "kv/range",
             r#"{"key":"Zm9v","revision":"99"}"#,
             400,
-            refused(11, "etcdserver: mvcc: required revision is a future revision"),
+            error(11, "etcdserver: mvcc: required revision is a future revision"),
         ),
         (
             "kv/range",
@@ -149,17 +149,17 @@ fn requests() -> Vec<(&'static str, &'static str, u16, Value)> {
             "kv/compaction",
             r#"{"revision":"3"}"#,
             400,
-            refused(11, "etcdserver: mvcc: required revision has been compacted"),
+            error(11, "etcdserver: mvcc: required revision has been compacted"),
         ),
         ("lease/grant", r#"{"ID":"77","TTL":60}"#, 200, json!({ "header": at(5), "ID": "77", "TTL": "60" })),
-        ("lease/grant", r#"{"ID":"77","TTL":60}"#, 400, refused(9, "etcdserver: lease already exists")),
+        ("lease/grant", r#"{"ID":"77","TTL":60}"#, 400, error(9, "etcdserver: lease already exists")),
         ("lease/leases", "{}", 200, json!({ "header": at(5), "leases": [{ "ID": "77" }] })),
         ("kv/lease/leases", "", 200, json!({ "header": at(5), "leases": [{ "ID": "77" }] })),
-        ("kv/put", r#"{"key":"bA==","lease":78}"#, 404, refused(5, "etcdserver: requested lease not found")),
+        ("kv/put", r#"{"key":"bA==","lease":78}"#, 404, error(5, "etcdserver: requested lease not found")),
         ("lease/timetolive", r#"{"ID":"78"}"#, 200, json!({ "header": at(5), "ID": "78", "TTL": "-1" })),
         ("kv/lease/revoke", r#"{"ID":77}"#, 200, json!({ "header": at(5) })),
-        ("lease/revoke", r#"{"ID":77}"#, 404, refused(5, "etcdserver: requested lease not found")),
-        ("kv/nothing", "{}", 404, refused(5, "Not Found")),
+        ("lease/revoke", r#"{"ID":77}"#, 404, error(5, "etcdserver: requested lease not found")),
+        ("kv/nothing", "{}", 404, error(5, "Not Found")),
     ]
 }
 
@@ -224,8 +224,11 @@ async fn keep_alive_responses_arrive_in_order() {
     let http = Http::new(server.endpoint());
     http.post("/v3/lease/grant", r#"{"ID":"77","TTL":60}"#).await;
     let response = http.post("/v3/lease/keepalive", r#"{"ID":77}{"ID":"78"}"#).await;
-    let lines: Vec<Value> =
-        response.text.lines().map(|line| HttpResponse { text: line.to_owned(), ..response.shell() }.json()).collect();
+    let lines: Vec<Value> = response
+        .text
+        .lines()
+        .map(|line| HttpResponse { text: line.to_owned(), ..response.without_body() }.json())
+        .collect();
     let renewed = json!({ "result": { "header": at(1), "ID": "77", "TTL": "60" } });
     assert_eq!(lines, [renewed, json!({ "result": { "header": at(1), "ID": "78" } })]);
     assert_eq!(http.post("/v3/lease/keepalive", "").await.text, "");
@@ -275,7 +278,7 @@ async fn requests_before_an_invalid_one_are_served_first() {
         let lines: Vec<Value> = response
             .text
             .lines()
-            .map(|line| HttpResponse { text: line.to_owned(), ..response.shell() }.json())
+            .map(|line| HttpResponse { text: line.to_owned(), ..response.without_body() }.json())
             .collect();
         let expected: Vec<_> = std::iter::repeat_n(&renewed, renewals).chain([&broken]).cloned().collect();
         assert_eq!(lines, expected, "{body}");
@@ -287,7 +290,7 @@ async fn requests_before_an_invalid_one_are_served_first() {
 }
 
 impl HttpResponse {
-    fn shell(&self) -> Self {
+    fn without_body(&self) -> Self {
         Self { status: self.status, headers: self.headers.clone(), text: String::new() }
     }
 }

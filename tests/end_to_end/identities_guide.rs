@@ -20,12 +20,15 @@ async fn the_commands_for_identities_work_as_documented() {
 
     // The guide has revoked this certificate.
     let (dir, file) = (mesh.path("batch-tls"), mesh.path("batch-tls/tls.crt"));
-    let refused = mesh.command("identity", &["verify", &file]).await.unwrap_err();
-    assert!(refused.contains("default/sa/batch was revoked"), "{refused}");
-    let refused = mesh.command("identity", &["issue", "default/batch", "--out", &dir]).await.unwrap_err();
-    assert!(refused.contains("its key may be compromised"), "{refused}");
+    let rejection = mesh.command("identity", &["verify", &file]).await.unwrap_err();
+    assert!(rejection.contains("default/sa/batch was revoked"), "{rejection}");
+    let rejection = mesh.command("identity", &["issue", "default/batch", "--out", &dir]).await.unwrap_err();
+    assert!(rejection.contains("its key may be compromised"), "{rejection}");
     let other = ["bootstrap", "--data-dir", &mesh.path("other"), "--credentials-dir", &mesh.path("credentials")];
     let output = harness::output(Command::new(meshstore()).arg("cluster").args(other)).await;
-    let refused = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && refused.contains("credentials of another mesh, cluster.local"), "{refused}");
+    let rejection = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        !output.status.success() && rejection.contains("credentials of another mesh, cluster.local"),
+        "{rejection}"
+    );
 }

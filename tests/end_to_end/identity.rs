@@ -1,4 +1,4 @@
-//! What a workload may call itself, and what it says when it cannot join.
+//! The names and labels that a workload may use, and its errors when it cannot join.
 
 use std::{
     net::{SocketAddr, TcpListener},
@@ -95,16 +95,16 @@ async fn an_unusable_token_makes_the_proxy_exit() {
     // Of two workloads with the same name, the first one keeps it.
     let other = mesh.create_token("default/orders", &[]).await;
     let start_copy = || Sidecar::start(&mesh, "copy", "orders", &other, &["--name", "orders-v1"]);
-    let refusal = "the name default/orders-v1.orders belongs to the workload at 127.0.0.1:";
+    let error = "the name default/orders-v1.orders belongs to the workload at 127.0.0.1:";
     for _ in 0..3 {
         let mut copy = start_copy();
-        copy.wait_for_log(refusal).await;
+        copy.wait_for_log(error).await;
         copy.process.terminate();
         assert!(copy.process.wait().success(), "a sidecar that is not registered stops in the same way");
     }
     let copy = start_copy();
     eventually("the status names the problem", || async {
-        mesh.mesh(&["status"]).await.ok()?.contains(&format!("not registered: {refusal}")).then_some(())
+        mesh.mesh(&["status"]).await.ok()?.contains(&format!("not registered: {error}")).then_some(())
     })
     .await;
     drop(orders);

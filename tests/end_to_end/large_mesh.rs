@@ -7,7 +7,7 @@ use harness::{Mesh, eventually};
 
 use self::setup::{Sidecar, backend, get, route, services, workloads};
 
-/// More than a proxy gets without asking.
+/// More than a proxy gets without on-demand xDS.
 const SERVICES: usize = 60;
 
 async fn mesh_of(count: usize) -> Mesh {
@@ -18,11 +18,11 @@ async fn mesh_of(count: usize) -> Mesh {
 
 impl Sidecar {
     /// Waits until it has the clusters of exactly these services.
-    async fn holds(&self, expected: &[usize]) {
+    async fn expect_services(&self, expected: &[usize]) {
         eventually(&format!("the sidecar has the services {expected:?}"), || async {
             let clusters = get(self.admin, "localhost", "/config_dump").await;
-            let held = (0..SERVICES).filter(|number| clusters.contains(&format!("|s{number}.default")));
-            held.eq(expected.iter().copied()).then_some(())
+            let loaded = (0..SERVICES).filter(|number| clusters.contains(&format!("|s{number}.default")));
+            loaded.eq(expected.iter().copied()).then_some(())
         })
         .await;
     }
@@ -37,15 +37,15 @@ impl Sidecar {
 async fn a_sidecar_keeps_the_hosts_that_were_called_last() {
     let mesh = mesh_of(SERVICES).await;
     let sidecar = Sidecar::start(&mesh, &["loaded-hosts-max=2", "host-load-timeout=1m"]).await;
-    sidecar.holds(&[]).await;
+    sidecar.expect_services(&[]).await;
     for host in ["s1", "s2.default:80"] {
         assert_eq!(sidecar.call(host).await, "200 v1", "the first request for {host}");
     }
-    sidecar.holds(&[1, 2]).await;
+    sidecar.expect_services(&[1, 2]).await;
     mesh.apply_text("route.yaml", &route(1, 0)).await;
     sidecar.expect_response("s1", "200 v2").await;
     assert_eq!(sidecar.call("s3.default.svc.cluster.local").await, "200 v1");
-    sidecar.holds(&[1, 3]).await;
+    sidecar.expect_services(&[1, 3]).await;
     assert_eq!(sidecar.call("s2.default:80").await, "200 v1", "a dropped host is loaded again");
 }
 
@@ -53,7 +53,7 @@ async fn a_sidecar_keeps_the_hosts_that_were_called_last() {
 async fn a_mesh_grows_and_shrinks_without_a_failed_request() {
     let mesh = mesh_of(3).await;
     let sidecar = Sidecar::start(&mesh, &["host-load-timeout=1m"]).await;
-    sidecar.holds(&[0, 1, 2]).await;
+    sidecar.expect_services(&[0, 1, 2]).await;
     let traffic = async {
         loop {
             assert_eq!(sidecar.call("s1").await, "200 v1");
@@ -61,11 +61,11 @@ async fn a_mesh_grows_and_shrinks_without_a_failed_request() {
     };
     let changes = async {
         mesh.apply_text("more.yaml", services(SERVICES).strip_prefix(&services(3)).unwrap()).await;
-        sidecar.holds(&[1]).await;
+        sidecar.expect_services(&[1]).await;
         let hosts: Vec<_> = (0..SERVICES).map(|number| format!("s{number}")).collect();
         assert_eq!(join_all(hosts[1..].iter().map(|host| sidecar.call(host))).await, ["200 v1"; SERVICES - 1]);
         mesh.mesh(&["delete", "-f", &mesh.path("more.yaml")]).await.unwrap();
-        sidecar.holds(&[0, 1, 2]).await;
+        sidecar.expect_services(&[0, 1, 2]).await;
     };
     tokio::select! {
         () = traffic => {}
@@ -83,8 +83,8 @@ async fn without_servers_only_the_first_call_of_a_mesh_host_fails() {
     let sidecar = sidecar.restart(&mesh, &["host-load-timeout=100ms"]).await;
     assert_eq!(sidecar.call("s1").await, "200 v1", "a host from the disk");
     assert_eq!(sidecar.call(&backend("outside").await.to_string()).await, "200 outside");
-    let refused = sidecar.call("s2.default").await;
-    assert!(refused.starts_with("503 the proxy has no configuration for \"s2.default\""), "{refused}");
+    let rejection = sidecar.call("s2.default").await;
+    assert!(rejection.starts_with("503 the proxy has no configuration for \"s2.default\""), "{rejection}");
 
     mesh.restart_server().await;
     sidecar.expect_response("s2.default", "200 v1").await;
@@ -93,12 +93,12 @@ async fn without_servers_only_the_first_call_of_a_mesh_host_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn made_up_names_do_not_displace_hosts() {
+async fn unknown_names_do_not_evict_hosts() {
     let mesh = mesh_of(SERVICES).await;
     let sidecar = Sidecar::start(&mesh, &["loaded-hosts-max=40", "host-load-timeout=1m"]).await;
     assert_eq!(sidecar.call("s1").await, "200 v1");
     for number in 0..50 {
         assert!(sidecar.call(&format!("x{number}.default.svc.cluster.local")).await.starts_with("502 no service"));
     }
-    sidecar.holds(&[1]).await;
+    sidecar.expect_services(&[1]).await;
 }

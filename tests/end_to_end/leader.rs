@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deposed_leaders_write_fails() {
+async fn a_stale_leaders_write_fails() {
     let server = Server::start().await;
     let store = Client::connect(&Config::new([server.endpoint()])).unwrap();
     let (elected, mut fences) = mpsc::channel(2);
@@ -34,7 +34,7 @@ async fn a_deposed_leaders_write_fails() {
     store.delete(Delete::key(holder.key)).await.unwrap();
     let second = fences.recv().await.unwrap();
     store.write_fenced(&second, vec![Op::put("state", "second")]).await.unwrap();
-    let refused = store.write_fenced(&first, vec![Op::put("state", "stale")]).await.unwrap_err();
-    assert_eq!(refused.code(), Some(Code::FailedPrecondition));
+    let rejection = store.write_fenced(&first, vec![Op::put("state", "stale")]).await.unwrap_err();
+    assert_eq!(rejection.code(), Some(Code::FailedPrecondition));
     assert_eq!(store.get(Get::key("state")).await.unwrap().kvs[0].value, "second");
 }

@@ -1,4 +1,4 @@
-//! The promises of `docs/concepts/security.md`, tried against real processes by callers that do not cooperate.
+//! The guarantees of `docs/concepts/security.md`, tried against real processes by malicious callers.
 
 mod capture;
 mod identity;

@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 use self::{
     programs::{Store, program, run},
-    state::{State, work},
+    state::{State, write_randomly},
 };
 
 /// Writes to a store before it is moved.
@@ -61,7 +61,7 @@ async fn etcd_moves_to_meshstore_and_back_with_all_history() {
     let before = {
         let peer = format!("http://{}", free_port());
         let etcd = Store::etcd(dir.path(), &path(&dir, "etcd"), free_port(), &peer).await;
-        work(&etcd, 1, WRITES).await;
+        write_randomly(&etcd, 1, WRITES).await;
         save(&etcd, &saved).await;
         State::of(&etcd).await
     };
@@ -69,7 +69,7 @@ async fn etcd_moves_to_meshstore_and_back_with_all_history() {
     {
         let ours = Store::meshstore(dir.path(), &imported, free_port()).await;
         State::of(&ours).await.assert_equals(&before);
-        work(&ours, 2, WRITES).await;
+        write_randomly(&ours, 2, WRITES).await;
     }
     let exported = path(&dir, "exported.db");
     run(meshstore(), &["snapshot", "export", &exported, "--data-dir", &imported]).await;
@@ -83,12 +83,12 @@ async fn meshstore_moves_to_etcd() {
     let dir = dir();
     let saved = path(&dir, "ours.db");
     let ours = Store::meshstore(dir.path(), &path(&dir, "ours"), free_port()).await;
-    work(&ours, 3, WRITES).await;
+    write_randomly(&ours, 3, WRITES).await;
     save(&ours, &saved).await;
     let etcd = etcd_of(&dir, &saved, "etcd").await;
     State::of(&etcd).await.assert_equals(&State::of(&ours).await);
-    work(&etcd, 4, WRITES / 4).await;
-    work(&ours, 4, WRITES / 4).await;
+    write_randomly(&etcd, 4, WRITES / 4).await;
+    write_randomly(&ours, 4, WRITES / 4).await;
     State::of(&etcd).await.assert_equals(&State::of(&ours).await);
 }
 
@@ -99,10 +99,10 @@ async fn snapshot_status_prints_the_same_as_etcdutl() {
     {
         let peer = format!("http://{}", free_port());
         let etcd = Store::etcd(dir.path(), &path(&dir, "etcd"), free_port(), &peer).await;
-        work(&etcd, 5, WRITES).await;
+        write_randomly(&etcd, 5, WRITES).await;
         save(&etcd, &theirs).await;
         let store = Store::meshstore(dir.path(), &path(&dir, "ours"), free_port()).await;
-        work(&store, 5, WRITES).await;
+        write_randomly(&store, 5, WRITES).await;
         save(&store, &ours).await;
     }
     for file in [&theirs, &ours] {
@@ -117,21 +117,21 @@ async fn snapshot_status_prints_the_same_as_etcdutl() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_file_is_refused() {
+async fn a_damaged_file_is_rejected() {
     let dir = dir();
     let (saved, data) = (path(&dir, "saved.db"), path(&dir, "data"));
     {
         let ours = Store::meshstore(dir.path(), &path(&dir, "ours"), free_port()).await;
-        work(&ours, 6, 50).await;
+        write_randomly(&ours, 6, 50).await;
         save(&ours, &saved).await;
     }
     let mut bytes = fs::read(&saved).unwrap();
     bytes[10_000] ^= 1;
     fs::write(&saved, bytes).unwrap();
-    let refused = program(meshstore(), &["snapshot", "restore", &saved, "--data-dir", &data]).await;
-    assert_eq!(refused.status.code(), Some(1));
+    let failed = program(meshstore(), &["snapshot", "restore", &saved, "--data-dir", &data]).await;
+    assert_eq!(failed.status.code(), Some(1));
     let reported = format!("Error: {saved}: the snapshot is damaged: its checksum does not match\n");
-    assert!(text(&refused.stderr).starts_with(&reported), "{refused:?}");
+    assert!(text(&failed.stderr).starts_with(&reported), "{failed:?}");
     assert!(!Path::new(&data).exists());
 }
 
@@ -153,8 +153,8 @@ async fn a_restored_mesh_has_its_ledger_and_accepts_old_credentials() {
     run("etcdctl", &["--endpoints", &etcd.endpoint(), "put", key, "{}"]).await;
     save(&etcd, &written).await;
     let restore = ["snapshot", "restore", &written, "--data-dir", &path(&dir, "written")];
-    let refused = program(meshstore(), &restore).await;
-    assert!(!refused.status.success() && text(&refused.stderr).contains(key), "{refused:?}");
+    let failed = program(meshstore(), &restore).await;
+    assert!(!failed.status.success() && text(&failed.stderr).contains(key), "{failed:?}");
     run("etcdctl", &["--endpoints", &etcd.endpoint(), "del", key]).await;
     save(&etcd, &written).await;
     run(meshstore(), &restore).await;
@@ -179,7 +179,7 @@ async fn a_restored_member_has_its_log_in_the_wal_dir() {
     let (saved, wal) = (path(&dir, "saved.db"), path(&dir, "wal"));
     let count = {
         let ours = Store::meshstore(dir.path(), &path(&dir, "ours"), free_port()).await;
-        work(&ours, 7, 50).await;
+        write_randomly(&ours, 7, 50).await;
         save(&ours, &saved).await;
         ours.count().await
     };
@@ -189,8 +189,8 @@ async fn a_restored_member_has_its_log_in_the_wal_dir() {
     let (data, other) = (path(&dir, "data"), path(&dir, "other"));
     assert!(restore(&data).await.status.success());
     assert_eq!(fs::read_link(Path::new(&data).join("log")).unwrap(), fs::canonicalize(&wal).unwrap());
-    let refused = restore(&other).await;
-    assert!(text(&refused.stderr).contains("wal is not empty") && !Path::new(&other).exists(), "{refused:?}");
+    let failed = restore(&other).await;
+    assert!(text(&failed.stderr).contains("wal is not empty") && !Path::new(&other).exists(), "{failed:?}");
     let restored = Store::meshstore(dir.path(), &data, free_port()).await;
     assert_eq!(restored.count().await, count);
 }

@@ -12,7 +12,7 @@ async fn server_with_panic(task: &str, dir: &Path) -> (Process, SocketAddr) {
     let bootstrap = ["cluster", "bootstrap", "--data-dir", "data"];
     harness::outcome(Command::new(meshstore()).args(bootstrap).current_dir(dir)).await.unwrap();
     let clients = free_port();
-    let words = [
+    let args = [
         format!("MESHSTORE_PANIC_IN_TASK={task}"),
         meshstore().to_owned(),
         "server".to_owned(),
@@ -22,7 +22,7 @@ async fn server_with_panic(task: &str, dir: &Path) -> (Process, SocketAddr) {
         format!("--listen-peer-urls=https://{}", free_port()),
         format!("--listen-mesh-addr={}", free_port()),
     ];
-    (Process::start("server", "env", words, dir), clients)
+    (Process::start("server", "env", args, dir), clients)
 }
 
 /// Waits until a page has `text`.

@@ -6,7 +6,7 @@ use std::{env, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 use harness::{Mesh, Process, eventually, free_port, meshstore};
 use proto::spiffe::{X509svidRequest, X509svidResponse, spiffe_workload_api_client::SpiffeWorkloadApiClient};
 use serde_json::{Value, json};
-use tls::{Credentials, Expect, Svid, TrustBundle};
+use tls::{Credentials, ExpectedPeer, Svid, TrustBundle};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -77,7 +77,7 @@ async fn envoy_takes_its_certificate_and_the_next_one_by_sds() {
         let svid = Svid::from_pem(client.chain.as_bytes(), client.key.as_bytes()).unwrap();
         let roots = TrustBundle::from_pem(client.roots.as_bytes()).unwrap();
         let web = SpiffeId::parse("spiffe://cluster.local/ns/default/sa/web").unwrap();
-        let expect = || Expect::OneOf(vec![web.clone()]);
+        let expect = || ExpectedPeer::OneOf(vec![web.clone()]);
         let known = tls::client_config(&Credentials::new(roots.clone(), Some(svid)).unwrap(), expect(), &[]);
         let unknown = tls::client_config(&Credentials::new(roots, None).unwrap(), expect(), &[]);
 
@@ -123,14 +123,14 @@ async fn a_registration_entry_gives_programs_an_identity_of_their_own() {
 
     let entry = ENTRY.replace("UID", &rustix::process::geteuid().as_raw().to_string());
     mesh.apply_text("db.yaml", &entry).await;
-    until_identity(&mut svids, "db").await;
+    wait_for_identity(&mut svids, "db").await;
     python("with_spiffe.py", &socket, "db").await;
     mesh.mesh(&["delete", "RegistrationEntry", "db"]).await.unwrap();
-    until_identity(&mut svids, "web").await;
+    wait_for_identity(&mut svids, "web").await;
 }
 
 /// Waits for a response with a certificate of the account alone.
-async fn until_identity(svids: &mut Streaming<X509svidResponse>, account: &str) {
+async fn wait_for_identity(svids: &mut Streaming<X509svidResponse>, account: &str) {
     let expected = format!("spiffe://cluster.local/ns/default/sa/{account}");
     loop {
         let response = timeout(WAIT_MAX, svids.message()).await.expect("in time").unwrap().expect("open");

@@ -1,6 +1,6 @@
 //! Certificate requests that a proxy makes for Workload API clients on its host.
 //!
-//! - Istio's field `ImpersonatedIdentity` names the identity of the program. Our field `Selectors` holds the result of
+//! - Istio's field `ImpersonatedIdentity` names the identity of the workload. Our field `Selectors` holds the result of
 //!   the proxy's workload attestation.
 
 use prost_types::{Struct, Value, value::Kind};
@@ -8,22 +8,22 @@ use tonic::Status;
 use tracing::debug;
 use types::SpiffeId;
 
-use crate::{ledger::Program, registration_policy::RegistrationPolicy};
+use crate::{ledger::AttestedWorkload, registration_policy::RegistrationPolicy};
 
 const IDENTITY: &str = "ImpersonatedIdentity";
 const SELECTORS: &str = "Selectors";
 const REPLACES: &str = "ReplacesSerial";
-/// Maximum number of selectors of a program, and the longest one. Linux has no longer paths.
+/// Maximum number of selectors of a workload, and the longest one. Linux has no longer paths.
 const SELECTORS_MAX: usize = 16;
 const SELECTOR_BYTES_MAX: usize = 4200;
 
-/// A request for the identity of a program.
+/// A request for the identity of a workload.
 pub(super) struct ProgramRequest {
     pub(super) identity: SpiffeId,
     selectors: Vec<String>,
 }
 
-/// The program in the metadata of a request for a certificate. `None` if the caller requests its own identity.
+/// The workload in the metadata of a request for a certificate. `None` if the caller requests its own identity.
 pub(super) fn requested(metadata: &Struct) -> Option<Result<ProgramRequest, Status>> {
     let identity = text(metadata.fields.get(IDENTITY)?);
     let selectors = match metadata.fields.get(SELECTORS).and_then(|value| value.kind.as_ref()) {
@@ -52,16 +52,16 @@ impl ProgramRequest {
         policy: &RegistrationPolicy,
         proxy: SpiffeId,
         serial: Option<[u8; 16]>,
-    ) -> Result<(SpiffeId, Program), Status> {
+    ) -> Result<(SpiffeId, AttestedWorkload), Status> {
         let Self { identity, selectors } = self;
         let serial =
             serial.ok_or_else(|| Status::unauthenticated("the proxy's certificate was issued by another CA"))?;
         let entry = allowing(policy, &proxy, &identity, &selectors)?;
-        Ok((identity, Program { proxy, serial, entry, selectors }))
+        Ok((identity, AttestedWorkload { proxy, serial, entry, selectors }))
     }
 }
 
-/// The registration entry or the grant by which `proxy` may give `identity` to a program.
+/// The registration entry or the grant by which `proxy` may give `identity` to a workload.
 pub(super) fn allowing(
     policy: &RegistrationPolicy,
     proxy: &SpiffeId,

@@ -26,14 +26,14 @@ pub(super) async fn revoke(
 }
 
 fn target(issuer: &Issuer, target: Option<Target>) -> Result<RevocationTarget, Status> {
-    let refused = |text: &str| Status::invalid_argument(text.to_owned());
-    Ok(match target.ok_or_else(|| refused("the request names nothing to revoke"))? {
+    let invalid_argument = |text: &str| Status::invalid_argument(text.to_owned());
+    Ok(match target.ok_or_else(|| invalid_argument("the request names nothing to revoke"))? {
         Target::Identity(text) => RevocationTarget::Identity(identity(issuer, &text)?),
-        Target::Serial(bytes) => {
-            RevocationTarget::Serial(bytes[..].try_into().map_err(|_| refused("a serial number has 16 bytes"))?)
-        }
+        Target::Serial(bytes) => RevocationTarget::Serial(
+            bytes[..].try_into().map_err(|_| invalid_argument("a serial number has 16 bytes"))?,
+        ),
         Target::Key(bytes) => {
-            RevocationTarget::Key(bytes[..].try_into().map_err(|_| refused("a SHA-256 hash has 32 bytes"))?)
+            RevocationTarget::Key(bytes[..].try_into().map_err(|_| invalid_argument("a SHA-256 hash has 32 bytes"))?)
         }
         Target::Token(id) => RevocationTarget::Token(super::identities::parse_token(&id)?),
     })

@@ -11,7 +11,7 @@ use proto::{
     istio_ca::istio_certificate_service_client::IstioCertificateServiceClient,
 };
 use rcgen::{CertificateParams, KeyPair};
-use tls::{ClientAuth, Credentials, Expect, Svid, TrustBundle};
+use tls::{ClientAuth, Credentials, ExpectedPeer, Svid, TrustBundle};
 use tokio::task::JoinHandle;
 use tonic::{
     Code,
@@ -22,42 +22,46 @@ use super::*;
 use crate::testing::{TestCa, csr, csr_of, id, latest, trust_domain};
 
 /// The gRPC services behind real mutual TLS, as a server runs them.
-struct Served {
+struct TestServer {
     setup: TestCa,
     addr: SocketAddr,
     bundle: TrustBundle,
     task: JoinHandle<Result<(), tonic::transport::Error>>,
 }
 
-impl Drop for Served {
+impl Drop for TestServer {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Served {
+impl TestServer {
     async fn start() -> Self {
         let setup = TestCa::new();
         let day = Duration::from_hours(24);
         let own = setup.issuer.issue_own(SpiffeId::server(trust_domain()), vec![], vec![], day).await.unwrap();
         let (bundle, svid) = own.for_tls().unwrap();
         let credentials = Credentials::new(bundle.clone(), Some(svid)).unwrap();
-        let security =
-            Security::Mesh(tls::server_config(&credentials, ClientAuth::Optional, Expect::OwnTrustDomain, tls::H2));
+        let security = Security::Mesh(tls::server_config(
+            &credentials,
+            ClientAuth::Optional,
+            ExpectedPeer::OwnTrustDomain,
+            tls::H2,
+        ));
         let incoming = Incoming::bind("127.0.0.1:0".parse().unwrap(), security, Limits::default()).await.unwrap();
         let addr = incoming.local_addr().unwrap();
-        let faces = Server::builder()
+        let services = Server::builder()
             .add_service(certificate_service(setup.issuer.clone(), policy()))
             .add_service(token_service(setup.issuer.clone(), policy()))
             .add_service(ca_admin_service(setup.issuer.clone(), Arc::new(|_| Box::pin(async { Ok(Vec::new()) }))));
-        let task = tokio::spawn(faces.serve_with_incoming(incoming));
+        let task = tokio::spawn(services.serve_with_incoming(incoming));
         Self { setup, addr, bundle, task }
     }
 
     /// A channel of a client that presents `svid`.
     fn channel(&self, svid: Option<Svid>) -> Channel {
         let credentials = Credentials::new(self.bundle.clone(), svid).unwrap();
-        let server = Expect::OneOf(vec![SpiffeId::server(trust_domain())]);
+        let server = ExpectedPeer::OneOf(vec![SpiffeId::server(trust_domain())]);
         let connector = Connector::tls(tls::client_config(&credentials, server, tls::H2));
         let endpoint = Endpoint::from_shared(format!("https://{}", self.addr)).unwrap();
         endpoint.connect_with_connector_lazy(connector)
@@ -73,13 +77,17 @@ impl Served {
         self.admin().await.create_join_token(for_reviews()).await.unwrap().into_inner().token
     }
 
-    async fn ask(&self, request: Request<IstioCertificateRequest>, svid: Option<Svid>) -> Result<Vec<String>, Status> {
+    async fn create_certificate(
+        &self,
+        request: Request<IstioCertificateRequest>,
+        svid: Option<Svid>,
+    ) -> Result<Vec<String>, Status> {
         let mut client = IstioCertificateServiceClient::new(self.channel(svid));
         client.create_certificate(request).await.map(|response| response.into_inner().cert_chain)
     }
 }
 
-/// Proxies of reviews may hand out the identity of a database to programs of one user.
+/// Proxies of reviews may hand out the identity of a database to workloads of one user.
 fn policy() -> RegistrationPolicy {
     RegistrationPolicy::new(|proxy, requested, selectors| {
         let allowed = (proxy, requested) == (&id("default", "reviews"), &id("default", "db"));
@@ -93,7 +101,7 @@ fn for_reviews() -> CreateJoinTokenRequest {
     CreateJoinTokenRequest { namespace, service_account, ..CreateJoinTokenRequest::default() }
 }
 
-fn asking(csr: String, token: Option<&str>) -> Request<IstioCertificateRequest> {
+fn certificate_request(csr: String, token: Option<&str>) -> Request<IstioCertificateRequest> {
     let mut request = Request::new(IstioCertificateRequest { csr, validity_duration: 3600, metadata: None });
     if let Some(token) = token {
         request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
@@ -102,54 +110,60 @@ fn asking(csr: String, token: Option<&str>) -> Request<IstioCertificateRequest> 
 }
 
 fn svid(chain: &[String], key: &KeyPair) -> Svid {
-    let shown = chain[..chain.len() - 1].concat();
-    Svid::from_pem(shown.as_bytes(), key.serialize_pem().as_bytes()).unwrap()
+    let presented = chain[..chain.len() - 1].concat();
+    Svid::from_pem(presented.as_bytes(), key.serialize_pem().as_bytes()).unwrap()
 }
 
 #[tokio::test]
 async fn a_workload_joins_by_token_and_renews_by_certificate() {
-    let served = Served::start().await;
-    let token = served.token().await;
+    let server = TestServer::start().await;
+    let token = server.token().await;
     let key = KeyPair::generate().unwrap();
     let csr_pem = csr_of(&key, &CertificateParams::default());
-    let chain = served.ask(asking(csr_pem, Some(&token)), None).await.unwrap();
+    let chain = server.create_certificate(certificate_request(csr_pem, Some(&token)), None).await.unwrap();
     assert_eq!(chain.len(), 3);
-    assert_eq!(chain[2], served.bundle.to_pem());
+    assert_eq!(chain[2], server.bundle.to_pem());
     assert!(chain.iter().all(|pem| pem.matches("BEGIN").count() == 1));
     let first = svid(&chain, &key);
     assert_eq!(*first.id(), id("default", "reviews"));
 
     let new_key = KeyPair::generate().unwrap();
     let csr_pem = csr_of(&new_key, &CertificateParams::new(vec!["elsewhere.example".to_owned()]).unwrap());
-    let chain = served.ask(asking(csr_pem, None), Some(first)).await.unwrap();
+    let chain = server.create_certificate(certificate_request(csr_pem, None), Some(first)).await.unwrap();
     let renewed = svid(&chain, &new_key);
     assert_eq!(*renewed.id(), id("default", "reviews"));
-    served.ask(asking(csr(), None), Some(renewed)).await.expect("what was renewed renews again");
+    server
+        .create_certificate(certificate_request(csr(), None), Some(renewed))
+        .await
+        .expect("what was renewed renews again");
 }
 
 #[tokio::test]
 async fn a_caller_without_proof_is_rejected() {
-    let served = Served::start().await;
-    let token = served.token().await;
-    served.ask(asking(csr(), Some(&token)), None).await.unwrap();
+    let server = TestServer::start().await;
+    let token = server.token().await;
+    server.create_certificate(certificate_request(csr(), Some(&token)), None).await.unwrap();
     let huge = " ".repeat(CSR_BYTES_MAX + 1);
-    let fresh = served.token().await;
+    let fresh = server.token().await;
     let cases = [
-        (asking(csr(), None), Code::Unauthenticated),
-        (asking(csr(), Some("")), Code::Unauthenticated),
-        (asking(csr(), Some("guess")), Code::Unauthenticated),
-        (asking(csr(), Some(JoinToken::random().unwrap().reveal())), Code::Unauthenticated),
-        (asking(csr(), Some(&token)), Code::Unauthenticated),
-        (asking(huge, Some(&fresh)), Code::InvalidArgument),
-        (asking(" ".repeat(MESSAGE_BYTES_MAX), Some(&fresh)), Code::OutOfRange),
-        (asking("no request".into(), Some(&fresh)), Code::InvalidArgument),
+        (certificate_request(csr(), None), Code::Unauthenticated),
+        (certificate_request(csr(), Some("")), Code::Unauthenticated),
+        (certificate_request(csr(), Some("guess")), Code::Unauthenticated),
+        (certificate_request(csr(), Some(JoinToken::random().unwrap().reveal())), Code::Unauthenticated),
+        (certificate_request(csr(), Some(&token)), Code::Unauthenticated),
+        (certificate_request(huge, Some(&fresh)), Code::InvalidArgument),
+        (certificate_request(" ".repeat(MESSAGE_BYTES_MAX), Some(&fresh)), Code::OutOfRange),
+        (certificate_request("no request".into(), Some(&fresh)), Code::InvalidArgument),
     ];
     for (number, (request, expected)) in cases.into_iter().enumerate() {
-        let status = served.ask(request, None).await.unwrap_err();
+        let status = server.create_certificate(request, None).await.unwrap_err();
         assert_eq!(status.code(), expected, "{number}: {status}");
         assert!(!status.message().contains(&token), "{status}");
     }
-    served.ask(asking(csr(), Some(&fresh)), None).await.expect("no refusal consumes a token");
+    server
+        .create_certificate(certificate_request(csr(), Some(&fresh)), None)
+        .await
+        .expect("no rejection consumes a token");
 }
 
 #[tokio::test]
@@ -162,7 +176,7 @@ async fn an_expired_certificate_is_not_renewed_on_an_old_connection() {
             not_after: Some(not_after),
             ..PeerInfo::without_certificate(([127, 0, 0, 1], 1).into())
         };
-        let mut request = asking(csr(), None);
+        let mut request = certificate_request(csr(), None);
         request.extensions_mut().insert(peer);
         service.create_certificate(request).await.map(drop)
     };
@@ -173,17 +187,17 @@ async fn an_expired_certificate_is_not_renewed_on_an_old_connection() {
 
 #[tokio::test]
 async fn administration_is_for_the_administrator() {
-    let served = Served::start().await;
-    let workload = served.setup.issuer.renew(id("default", "a"), None, csr(), None).await.unwrap();
+    let server = TestServer::start().await;
+    let workload = server.setup.issuer.renew(id("default", "a"), None, csr(), None).await.unwrap();
     let member = SpiffeId::server(trust_domain());
-    let member = served.setup.issuer.issue_own(member, vec![], vec![], Duration::from_hours(1)).await.unwrap();
+    let member = server.setup.issuer.issue_own(member, vec![], vec![], Duration::from_hours(1)).await.unwrap();
     let member = member.for_tls().unwrap().1;
     for (svid, expected) in [(None, Code::Unauthenticated), (Some(member), Code::PermissionDenied)] {
-        let mut client = CertificateAuthorityClient::new(served.channel(svid));
+        let mut client = CertificateAuthorityClient::new(server.channel(svid));
         assert_eq!(client.create_join_token(for_reviews()).await.unwrap_err().code(), expected);
         assert_eq!(client.list_issued(ListIssuedRequest::default()).await.unwrap_err().code(), expected);
     }
-    let mut admin = served.admin().await;
+    let mut admin = server.admin().await;
     let three = ListIssuedRequest { limit: 3, ..ListIssuedRequest::default() };
     let ListIssuedResponse { certificates: listed, next } = admin.list_issued(three).await.unwrap().into_inner();
     assert_eq!((listed.len(), listed[2].entry_number), (3, next));
@@ -191,13 +205,13 @@ async fn administration_is_for_the_administrator() {
     assert_eq!(row.serial, const_hex::encode(workload.record.serial));
     assert!(listed.windows(2).all(|pair| pair[0].log_index > pair[1].log_index), "newest first");
 
-    let refused = [
+    let rejected = [
         CreateJoinTokenRequest { namespace: "a/b".into(), ..for_reviews() },
         CreateJoinTokenRequest { service_account: String::new(), ..for_reviews() },
         CreateJoinTokenRequest { ttl_seconds: -1, ..for_reviews() },
         CreateJoinTokenRequest { ttl_seconds: i64::MAX, ..for_reviews() },
     ];
-    for request in refused {
+    for request in rejected {
         assert_eq!(admin.create_join_token(request).await.unwrap_err().code(), Code::InvalidArgument);
     }
     let system = CreateJoinTokenRequest { namespace: "meshstore-system".into(), ..for_reviews() };
@@ -213,44 +227,44 @@ fn csr_with_id(key: &KeyPair, identity: &SpiffeId) -> String {
 
 #[tokio::test]
 async fn a_token_for_another_account_is_not_used_up() {
-    let served = Served::start().await;
-    let token = served.token().await;
+    let server = TestServer::start().await;
+    let token = server.token().await;
     let key = KeyPair::generate().unwrap();
     let wrong = csr_with_id(&key, &id("default", "ratings"));
-    let status = served.ask(asking(wrong, Some(&token)), None).await.unwrap_err();
+    let status = server.create_certificate(certificate_request(wrong, Some(&token)), None).await.unwrap_err();
     assert_eq!(status.code(), Code::PermissionDenied);
     assert!(
         status.message().contains("this join token is for spiffe://cluster.local/ns/default/sa/reviews"),
         "{status}"
     );
     let right = csr_with_id(&key, &id("default", "reviews"));
-    served.ask(asking(right, Some(&token)), None).await.expect("the token is not used up");
+    server.create_certificate(certificate_request(right, Some(&token)), None).await.expect("the token is not used up");
 }
 
 #[tokio::test]
 async fn an_administrator_makes_another_and_each_renews_for_a_year() {
-    let served = Served::start().await;
+    let server = TestServer::start().await;
     let key = KeyPair::generate().unwrap();
     let request = |name: &str| CreateCredentialRequest {
         role: "administrator".to_owned(),
         name: name.to_owned(),
         csr: csr_of(&key, &CertificateParams::default()),
     };
-    let made = served.admin().await.create_credential(request("alice")).await.unwrap().into_inner();
+    let made = server.admin().await.create_credential(request("alice")).await.unwrap().into_inner();
     assert_eq!(made.spiffe_id, "spiffe://cluster.local/ns/meshstore-system/sa/admin-alice");
     let alice = svid(&made.cert_chain, &key);
     let year = Duration::from_hours(364 * 24);
     assert!(alice.validity().not_after > SystemTime::now() + year);
 
-    let mut client = CertificateAuthorityClient::new(served.channel(Some(alice.clone())));
+    let mut client = CertificateAuthorityClient::new(server.channel(Some(alice.clone())));
     client.create_join_token(for_reviews()).await.expect("she administers too");
     assert_eq!(client.create_credential(request("a/b")).await.unwrap_err().code(), Code::InvalidArgument);
     let request = IstioCertificateRequest { csr: csr(), ..IstioCertificateRequest::default() };
-    let renewed = served.ask(Request::new(request), Some(alice)).await.expect("she renews");
+    let renewed = server.create_certificate(Request::new(request), Some(alice)).await.expect("she renews");
     assert_eq!(renewed.len(), 3);
 }
 
-/// A request for a program of this user, with the identity of the account.
+/// A request for a workload of this user, with the identity of the account.
 fn for_program(account: &str, uid: u32) -> Request<IstioCertificateRequest> {
     let text = |text: String| Value { kind: Some(Kind::StringValue(text)) };
     let selectors = ListValue { values: vec![text(format!("unix:uid:{uid}")), text("unix:path:/bin/db".to_owned())] };
@@ -258,59 +272,60 @@ fn for_program(account: &str, uid: u32) -> Request<IstioCertificateRequest> {
         ("ImpersonatedIdentity".to_owned(), text(id("default", account).to_string())),
         ("Selectors".to_owned(), Value { kind: Some(Kind::ListValue(selectors)) }),
     ];
-    let mut request = asking(csr(), None);
+    let mut request = certificate_request(csr(), None);
     request.get_mut().metadata = Some(Struct { fields: fields.into() });
     request
 }
 
 #[tokio::test]
 async fn a_proxy_gets_certificates_for_programs_as_the_policy_says() {
-    let served = Served::start().await;
+    let server = TestServer::start().await;
     let mut proxies = Vec::new();
     for account in ["reviews", "ratings"] {
-        let own = served.setup.issuer.issue_own(id("default", account), vec![], vec![], Duration::from_hours(1)).await;
+        let own = server.setup.issuer.issue_own(id("default", account), vec![], vec![], Duration::from_hours(1)).await;
         proxies.push(own.unwrap().for_tls().unwrap().1);
     }
-    let chain = served.ask(for_program("db", 70), Some(proxies[0].clone())).await.unwrap();
+    let chain = server.create_certificate(for_program("db", 70), Some(proxies[0].clone())).await.unwrap();
     assert_eq!(chain.len(), 3);
-    assert_eq!(latest(&served.setup.ledger, 1)[0].spiffe_id, id("default", "db"));
+    assert_eq!(latest(&server.setup.ledger, 1)[0].spiffe_id, id("default", "db"));
     for (request, proxy) in [
         (for_program("db", 71), &proxies[0]),
         (for_program("other", 70), &proxies[0]),
         (for_program("db", 70), &proxies[1]),
     ] {
-        let refused = served.ask(request, Some(proxy.clone())).await.unwrap_err();
-        assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
+        let rejected = server.create_certificate(request, Some(proxy.clone())).await.unwrap_err();
+        assert_eq!(rejected.code(), Code::PermissionDenied, "{rejected}");
     }
     let mut by_token = for_program("db", 70);
-    by_token.metadata_mut().insert("authorization", format!("Bearer {}", served.token().await).parse().unwrap());
-    assert_eq!(served.ask(by_token, None).await.unwrap_err().code(), Code::PermissionDenied);
+    by_token.metadata_mut().insert("authorization", format!("Bearer {}", server.token().await).parse().unwrap());
+    assert_eq!(server.create_certificate(by_token, None).await.unwrap_err().code(), Code::PermissionDenied);
 }
 
 #[tokio::test]
 async fn a_proxy_gets_tokens_for_itself_and_for_programs() {
-    let served = Served::start().await;
-    let own = served.setup.issuer.issue_own(id("default", "reviews"), vec![], vec![], Duration::from_hours(1)).await;
-    let mut client = WorkloadTokensClient::new(served.channel(Some(own.unwrap().for_tls().unwrap().1)));
+    let server = TestServer::start().await;
+    let own = server.setup.issuer.issue_own(id("default", "reviews"), vec![], vec![], Duration::from_hours(1)).await;
+    let mut client = WorkloadTokensClient::new(server.channel(Some(own.unwrap().for_tls().unwrap().1)));
     let bundle = client.get_bundle(GetBundleRequest {}).await.unwrap().into_inner().bundle;
     let bundle: serde_json::Value = serde_json::from_str(&bundle).unwrap();
     assert_eq!((&bundle["keys"][0]["use"], &bundle["keys"][1]["use"]), (&"x509-svid".into(), &"jwt-svid".into()));
     let key = DecodingKey::from_jwk(&serde_json::from_value(bundle["keys"][1].clone()).unwrap()).unwrap();
-    let ask = |account: &str, audience: &[&str]| CreateJwtSvidRequest {
+    let jwt_request = |account: &str, audience: &[&str]| CreateJwtSvidRequest {
         spiffe_id: id("default", account).to_string(),
         audience: audience.iter().map(ToString::to_string).collect(),
         selectors: vec!["unix:uid:70".to_owned()],
     };
     for account in ["reviews", "db"] {
-        let token = client.create_jwt_svid(ask(account, &["shop"])).await.unwrap().into_inner().token;
+        let token = client.create_jwt_svid(jwt_request(account, &["shop"])).await.unwrap().into_inner().token;
         let mut validation = Validation::new(Algorithm::ES256);
         validation.set_audience(&["shop"]);
         let claims = decode::<serde_json::Value>(&token, &key, &validation).unwrap().claims;
         assert_eq!(claims["sub"], id("default", account).to_string());
     }
-    for (request, expected) in
-        [(ask("other", &["shop"]), Code::PermissionDenied), (ask("reviews", &[]), Code::InvalidArgument)]
-    {
+    for (request, expected) in [
+        (jwt_request("other", &["shop"]), Code::PermissionDenied),
+        (jwt_request("reviews", &[]), Code::InvalidArgument),
+    ] {
         assert_eq!(client.create_jwt_svid(request).await.unwrap_err().code(), expected);
     }
 }

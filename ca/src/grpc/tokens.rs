@@ -18,7 +18,7 @@ use crate::{
 /// Longest request, bytes.
 const MESSAGE_BYTES_MAX: usize = 128 << 10;
 
-/// Issues JWT-SVIDs to workloads. `policy`: which proxies get them for programs of their hosts.
+/// Issues JWT-SVIDs to workloads. `policy`: which proxies get them for workloads of their hosts.
 pub fn token_service(issuer: Arc<Issuer>, policy: RegistrationPolicy) -> WorkloadTokensServer<impl WorkloadTokens> {
     WorkloadTokensServer::new(TokenService { issuer, policy }).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }

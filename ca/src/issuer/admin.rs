@@ -1,4 +1,4 @@
-//! Administrative operations: certificates for programs that have no proxy, and the deletion of join tokens.
+//! Administrative operations: certificates for workloads that have no proxy, and the deletion of join tokens.
 
 use std::time::Duration;
 
@@ -7,12 +7,12 @@ use types::{Namespace, SYSTEM_NAMESPACE, ServiceAccount, SpiffeId};
 use super::{Certificate, IssueError, IssueRequest, Issuer};
 use crate::{
     csr,
-    ledger::{Caller, DeleteToken, LedgerCommand, Refusal, TokenId},
+    ledger::{Caller, DeleteToken, LedgerCommand, Rejection, TokenId},
     time::Time,
 };
 
 impl Issuer {
-    /// Issues a certificate to a program at the request of the administrator `by`. `csr`: PEM; `ttl`: that of workloads
+    /// Issues a certificate to a workload at the request of the administrator `by`. `csr`: PEM; `ttl`: that of workloads
     /// if `None`, and at most that of administrators.
     ///
     /// # Errors
@@ -29,7 +29,7 @@ impl Issuer {
         let is_system = namespace.as_str() == SYSTEM_NAMESPACE;
         let id = SpiffeId::new(self.trust_domain()?, namespace, account);
         if is_system {
-            return Err(Refusal::IdentityNotAllowed(id).into());
+            return Err(Rejection::IdentityNotAllowed(id).into());
         }
         let shortest = self.limits.svid_ttl_min;
         let longest = self.limits.admin_ttl;
@@ -44,7 +44,7 @@ impl Issuer {
         }
         let spki = self.compute(move || csr::public_key(&csr)).await??;
         let caller = Caller::Administrator(by);
-        self.order(IssueRequest { caller, spiffe_id: id, dns: Vec::new(), ips: Vec::new(), spki, ttl }).await
+        self.record_and_sign(IssueRequest { caller, spiffe_id: id, dns: Vec::new(), ips: Vec::new(), spki, ttl }).await
     }
 
     /// Deletes an unused join token. Returns the identity that it was for.
@@ -55,10 +55,10 @@ impl Issuer {
         // The token may be so new that this member has not applied it yet.
         self.log.catch_up().await?;
         let unknown = || IssueError::NotFound(format!("no unused join token has the ID {id}"));
-        let (token_hash, spiffe_id) = self.ledger.token_named(id)?.ok_or_else(unknown)?;
+        let (token_hash, spiffe_id) = self.ledger.token_by_id(id)?.ok_or_else(unknown)?;
         match self.log.propose(LedgerCommand::DeleteToken(DeleteToken { time: Time::now(), token_hash })).await? {
-            Err(Refusal::TokenUnknown) => Err(unknown()),
-            Err(Refusal::TokenUsed) => {
+            Err(Rejection::TokenUnknown) => Err(unknown()),
+            Err(Rejection::TokenUsed) => {
                 Err(IssueError::Invalid(format!("the join token {id} was already used; its certificate remains valid")))
             }
             outcome => Ok(outcome.map(|_| spiffe_id)?),

@@ -28,7 +28,7 @@ impl Certificate {
     }
 
     /// The leaf and the issuing certificate as one PEM text, as a TLS server or client sends them.
-    pub fn shown_pem(&self) -> String {
+    pub fn presented_chain_pem(&self) -> String {
         tls::certificate_pem(&self.leaf) + &tls::certificate_pem(&self.issuing)
     }
 
@@ -62,7 +62,7 @@ impl Credential {
     /// The roots to trust and the certificate to present, for TLS in this process.
     pub fn for_tls(&self) -> Result<(TrustBundle, Svid), CredentialsError> {
         let bundle = TrustBundle::from_pem(self.certificate.roots_pem().as_bytes())?;
-        let svid = Svid::from_pem(self.certificate.shown_pem().as_bytes(), self.key_pem().as_bytes())?;
+        let svid = Svid::from_pem(self.certificate.presented_chain_pem().as_bytes(), self.key_pem().as_bytes())?;
         Ok((bundle, svid))
     }
 }

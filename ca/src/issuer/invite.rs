@@ -6,7 +6,7 @@ use tracing::info;
 
 use super::{IssueError, Issuer};
 use crate::{
-    ledger::{Admit, Invite, LedgerCommand, LedgerResponse, NO_MEMBER, Refusal},
+    ledger::{Admit, Invite, LedgerCommand, LedgerResponse, NO_MEMBER, Rejection},
     time::Time,
     token::JoinToken,
 };
@@ -24,7 +24,7 @@ impl Issuer {
         ttl: Option<Duration>,
     ) -> Result<(JoinToken, Time), IssueError> {
         let ttl = self.token_ttl(ttl)?;
-        for (token_hash, _) in self.ledger().open_invitations()?.into_iter().filter(|(_, open)| open.name == name) {
+        for (token_hash, _) in self.ledger().pending_invitations()?.into_iter().filter(|(_, open)| open.name == name) {
             self.withdraw(token_hash).await?;
         }
         let token = JoinToken::random()?;
@@ -42,8 +42,8 @@ impl Issuer {
         let nonce = JoinToken::random()?.hash();
         let admit = Admit { time: Time::now(), token_hash, nonce, member: NO_MEMBER };
         match self.log.propose(LedgerCommand::Admit(admit)).await? {
-            Ok(_) | Err(Refusal::TokenUsed | Refusal::TokenExpired | Refusal::TokenUnknown) => Ok(()),
-            Err(refusal) => Err(refusal.into()),
+            Ok(_) | Err(Rejection::TokenUsed | Rejection::TokenExpired | Rejection::TokenUnknown) => Ok(()),
+            Err(rejection) => Err(rejection.into()),
         }
     }
 

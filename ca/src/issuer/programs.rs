@@ -1,26 +1,26 @@
-//! Certificates for programs that a proxy has identified.
+//! Certificates for workloads that a proxy has identified.
 
 use std::time::Duration;
 
 use types::SpiffeId;
 
 use super::{Certificate, IssueError, Issuer};
-use crate::ledger::{Caller, Program};
+use crate::ledger::{AttestedWorkload, Caller};
 
 impl Issuer {
-    /// Issues a certificate to a program on the host of a proxy. The caller has checked that the registration entry in
+    /// Issues a certificate to a workload on the host of a proxy. The caller has checked that the registration entry in
     /// `evidence` allows it. The certificate counts against the rate limit of the proxy or its host. `csr`: PEM; `ttl`: the longest
     /// allowed if `None`.
     pub(crate) async fn issue_to_program(
         &self,
         identity: SpiffeId,
-        evidence: Program,
+        evidence: AttestedWorkload,
         csr: String,
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
         let origin = self.origin(&evidence.proxy, Some(evidence.serial)).await?;
         self.rates.admit_renewal(&origin, self.ttl_for(&identity, ttl))?;
         let _request = self.request()?;
-        self.sign_csr(Caller::Program(evidence), identity, csr, ttl).await
+        self.sign_csr(Caller::AttestedWorkload(evidence), identity, csr, ttl).await
     }
 }

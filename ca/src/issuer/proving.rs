@@ -12,7 +12,7 @@ pub(crate) struct Proof {
     pub(crate) tree_head: SignedTreeHead,
     /// The proof of one entry.
     pub(crate) inclusion: Option<Inclusion>,
-    /// The proof that an earlier tree is the beginning of this one.
+    /// The proof that an earlier tree is a prefix of this one.
     pub(crate) consistency: Vec<[u8; 32]>,
 }
 
@@ -28,7 +28,7 @@ pub(crate) struct Inclusion {
 }
 
 impl Issuer {
-    /// Proves that the ledger contains the certificate `serial`, and that its first `first_size` entries are the beginning of the
+    /// Proves that the ledger contains the certificate `serial`, and that its first `first_size` entries are a prefix of the
     /// current tree; 0 for no such proof.
     ///
     /// # Errors

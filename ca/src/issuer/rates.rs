@@ -1,7 +1,7 @@
 //! Rate limits per identity, so that one caller cannot exhaust the CA or fill its ledger.
 //!
 //! - A rejected request reaches neither the log nor a signing thread.
-//! - Each member counts for itself, and forgets at a restart. So an identity can get this many certificates from each.
+//! - Each member counts for itself, and resets at a restart. So an identity can get this many certificates from each.
 
 use std::{
     net::IpAddr,
@@ -9,7 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use types::{RateLimiter, SpiffeId, host_network};
+use types::{RateLimiter, SpiffeId, host_prefix};
 
 use super::{IssueError, Limits};
 use crate::ledger::RECORD_GRACE;
@@ -35,17 +35,17 @@ pub(super) struct IssueRateLimits {
 
 impl IssueRateLimits {
     pub(super) fn new(limits: &Limits) -> Self {
-        let kept = limits.svid_ttl + RECORD_GRACE;
-        let seconds = limits.account_certificates_max.saturating_mul(kept.as_secs());
+        let retention = limits.svid_ttl + RECORD_GRACE;
+        let seconds = limits.account_certificates_max.saturating_mul(retention.as_secs());
         Self {
             requests: Mutex::new(RateLimiter::new(limits.certificates_per_minute, MINUTE, CALLERS_MAX)),
-            records: Mutex::new(RateLimiter::new(seconds, kept, CALLERS_MAX)),
+            records: Mutex::new(RateLimiter::new(seconds, retention, CALLERS_MAX)),
         }
     }
 
     /// Admits a request with a join token from this address.
     pub(super) fn admit_token(&self, address: IpAddr) -> Result<(), IssueError> {
-        let network = host_network(address);
+        let network = host_prefix(address);
         let now = Instant::now();
         let taken = self.requests.lock().take(&Requester::Address(network), 1, now);
         taken.map_err(|wait| too_many(format!("{address} sends too many join tokens"), wait, "certificates-per-minute"))

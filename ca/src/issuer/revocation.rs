@@ -22,7 +22,7 @@ impl Issuer {
     /// Revokes what `target` names. `administrator`: the requester.
     ///
     /// # Errors
-    /// [`crate::Refusal::NothingToRevoke`] if it names no valid certificate and no unused token.
+    /// [`crate::Rejection::NothingToRevoke`] if it names no valid certificate and no unused token.
     pub async fn revoke(
         &self,
         target: RevocationTarget,

@@ -20,7 +20,7 @@ use tracing::{info, warn};
 
 use super::{IssueError, Issuer};
 use crate::{
-    ledger::{AdvanceRotation, CaPhase, IssuedRecord, LedgerCommand, Refusal, RotationStep, TrustedCa},
+    ledger::{AdvanceRotation, CaPhase, IssuedRecord, LedgerCommand, Rejection, RotationStep, TrustedCa},
     signer::KeyStore,
     time::Time,
 };
@@ -29,12 +29,12 @@ use crate::{
 const PERIOD: Duration = Duration::from_secs(1);
 /// How long all connected proxies must have acknowledged a root before it signs anything. A proxy that fails over to
 /// another member is briefly connected to none, and a single check would miss it.
-const SETTLE: Duration = Duration::from_secs(3);
+const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// Looking for certificates in use reads the whole ledger: after a search, the next one waits this many times its
 /// duration.
-const SEARCH_SHARE: u32 = 50;
+const SEARCH_PAUSE_FACTOR: u32 = 50;
 /// How often a rotation that does not advance is reported.
-const REPORT: Duration = Duration::from_hours(1);
+const REPORT_INTERVAL: Duration = Duration::from_hours(1);
 
 /// Lists the connected proxies, of all members, that have not acknowledged the trust bundle at a given ledger size. On
 /// an error the rotation waits, because an unreachable member may have lagging proxies.
@@ -70,7 +70,7 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
     let mut ticks = interval(PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut stored = Vec::new();
-    let mut known_since = None;
+    let mut acknowledged_since = None;
     let mut reported = None;
     let mut next_search = Instant::now();
     loop {
@@ -89,9 +89,9 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
                     .await
                     .map_err(|unknown| IssueError::Invalid(unknown.to_string()))?;
                 // One lagging proxy restarts the settling time.
-                let since = known_since.take().filter(|_| lagging.is_empty()).unwrap_or_else(Instant::now);
-                known_since = lagging.is_empty().then_some(since);
-                if issuer.is_known(latest, known_since) {
+                let since = acknowledged_since.take().filter(|_| lagging.is_empty()).unwrap_or_else(Instant::now);
+                acknowledged_since = lagging.is_empty().then_some(since);
+                if issuer.is_acknowledged(latest, acknowledged_since) {
                     let reason = "all connected proxies have acknowledged its root".to_owned();
                     issuer.advance_rotation(latest.issuer_key, RotationStep::Activate, reason).await?;
                 }
@@ -106,16 +106,16 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
                 }
                 return Ok(Some(lagging));
             }
-            known_since = None;
+            acknowledged_since = None;
             if let Some(reason) = issuer.is_due(latest) {
                 issuer.publish_ca(false, reason).await?;
             }
-            // Removing a root while one of its certificates is in use would cut that workload off.
+            // Removing a root while one of its certificates is in use would break that workload's connections.
             let draining = trusted.iter().find(|one| one.phase == CaPhase::Draining);
             if let Some(draining) = draining.filter(|_| next_search <= Instant::now()) {
-                let begun = Instant::now();
+                let started = Instant::now();
                 let in_use = issuer.in_use(draining.issuer_key).await?;
-                next_search = Instant::now() + begun.elapsed() * SEARCH_SHARE;
+                next_search = Instant::now() + started.elapsed() * SEARCH_PAUSE_FACTOR;
                 if in_use.is_empty() {
                     let reason = "none of its certificates is in use".to_owned();
                     issuer.advance_rotation(draining.issuer_key, RotationStep::Remove, reason).await?;
@@ -125,14 +125,14 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
         };
         let problem = match step.await {
             // Another member was faster.
-            Ok(None) | Err(IssueError::Refused(Refusal::StepTaken | Refusal::RotationUnderWay)) => continue,
+            Ok(None) | Err(IssueError::Refused(Rejection::StepAlreadyDone | Rejection::RotationInProgress)) => continue,
             Ok(Some(lagging)) if lagging.is_empty() => continue,
             Ok(Some(lagging)) => {
                 format!("these proxies have not acknowledged the new root yet: {}", lagging.join(", "))
             }
             Err(error) => error.to_string(),
         };
-        if reported.is_none_or(|reported: Instant| reported.elapsed() > REPORT) {
+        if reported.is_none_or(|reported: Instant| reported.elapsed() > REPORT_INTERVAL) {
             reported = Some(Instant::now());
             warn!(problem, "CA rotation cannot proceed yet");
         }
@@ -144,11 +144,11 @@ impl Issuer {
     /// all workloads first get a new certificate, and with it the new root. `reason`: for the ledger.
     ///
     /// # Errors
-    /// [`Refusal::RotationUnderWay`] if there is one already; otherwise see [`IssueError`].
+    /// [`Rejection::RotationInProgress`] if there is one already; otherwise see [`IssueError`].
     pub async fn publish_ca(&self, requested: bool, reason: String) -> Result<(), IssueError> {
-        let genesis = self.genesis()?;
+        let ca_init = self.ca_init()?;
         let ca = Arc::clone(&self.ca);
-        let new = self.compute(move || ca.successor(&genesis, Time::now(), requested, reason)).await??;
+        let new = self.compute(move || ca.successor(&ca_init, Time::now(), requested, reason)).await??;
         let key = const_hex::encode(new.issuer_key);
         let reason = new.reason.clone();
         self.log.propose(LedgerCommand::PublishCa(new)).await??;
@@ -165,12 +165,12 @@ impl Issuer {
         let find = |active| {
             let ca = Arc::clone(&self.ca);
             let keys = keys.clone();
-            self.compute(move || ca.later_on_disk(&keys, &active, Time::now()))
+            self.compute(move || ca.newer_on_disk(&keys, &active, Time::now()))
         };
-        if find(self.genesis()?).await??.is_some() {
+        if find(self.ca_init()?).await??.is_some() {
             // This member may only be behind.
             self.log.catch_up().await?;
-            if let Some(new) = find(self.genesis()?).await?? {
+            if let Some(new) = find(self.ca_init()?).await?? {
                 let later = new.issuer_key;
                 let reason = new.reason.clone();
                 if !self.ledger.trusted_cas()?.iter().any(|one| one.issuer_key == later) {
@@ -188,7 +188,7 @@ impl Issuer {
     /// Takes the next step of a CA. `reason`: for the ledger.
     ///
     /// # Errors
-    /// [`Refusal::StepTaken`] if the CA is in another phase; otherwise see [`IssueError`].
+    /// [`Rejection::StepAlreadyDone`] if the CA is in another phase; otherwise see [`IssueError`].
     pub async fn advance_rotation(
         &self,
         issuer_key: [u8; 20],
@@ -230,15 +230,15 @@ impl Issuer {
     async fn store_keys(&self, keys: &KeyStore, trusted: Vec<TrustedCa>) -> Result<(), IssueError> {
         let ca = Arc::clone(&self.ca);
         let keys = keys.clone();
-        Ok(self.compute(move || ca.keep_active(&keys, &trusted)).await??)
+        Ok(self.compute(move || ca.persist_active(&keys, &trusted)).await??)
     }
 
-    /// Whether the CA may issue now. `known_since`: since when all connected proxies have acknowledged its root.
-    fn is_known(&self, new: &TrustedCa, known_since: Option<Instant>) -> bool {
+    /// Whether the CA may issue now. `acknowledged_since`: since when all connected proxies have acknowledged its root.
+    fn is_acknowledged(&self, new: &TrustedCa, acknowledged_since: Option<Instant>) -> bool {
         // A disconnected workload cannot acknowledge the root, but receives it with its next certificate. So an
         // automatic rotation waits for one certificate lifetime.
         let published = Time::now().since(new.since);
-        known_since.is_some_and(|since| since.elapsed() >= SETTLE)
+        acknowledged_since.is_some_and(|since| since.elapsed() >= SETTLE_TIME)
             && (new.requested || published >= self.limits.svid_ttl)
     }
 

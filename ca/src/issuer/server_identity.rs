@@ -11,7 +11,7 @@ use tracing::{error, info};
 use types::SpiffeId;
 
 use super::{IssueError, Issuer};
-use crate::{ledger::Refusal, signer::KeyStore};
+use crate::{ledger::Rejection, signer::KeyStore};
 
 /// Lifetime of the certificate.
 const TTL: Duration = Duration::from_hours(24);
@@ -50,7 +50,7 @@ impl ServerIdentity {
     pub async fn first_certificate(&self, keys: &KeyStore) -> Result<Credentials, ServerIdentityError> {
         let mut backoff = FIRST_RETRY;
         let mut waiting = false;
-        while self.issuer.ledger().genesis().map_err(IssueError::from)?.is_none() {
+        while self.issuer.ledger().ca_init().map_err(IssueError::from)?.is_none() {
             if !std::mem::replace(&mut waiting, true) {
                 info!("mesh port waits for the log of the cluster");
             }
@@ -83,7 +83,7 @@ impl ServerIdentity {
             // A revoked certificate is replaced at once.
             let _either = timeout(CHECK_INTERVAL, replaced.changed()).await;
             let is_fresh = issued.elapsed() < TTL / 2 && !credentials.is_revoked();
-            if is_fresh && self.shows_issuing(&credentials) {
+            if is_fresh && self.is_signed_by_oldest_ca(&credentials) {
                 continue;
             }
             match self.issue().await.and_then(|(_, svid)| Ok(credentials.replace_svid(&svid)?)) {
@@ -108,15 +108,15 @@ impl ServerIdentity {
 
     /// Whether the CA that all clients know has signed the certificate. Invited members check it against
     /// `--ca-cert-hash`.
-    fn shows_issuing(&self, credentials: &Credentials) -> bool {
+    fn is_signed_by_oldest_ca(&self, credentials: &Credentials) -> bool {
         let Ok(ca) = self.issuer.oldest_ca() else { return true };
-        credentials.svid().is_some_and(|svid| svid.chain().iter().any(|shown| **shown == *ca.issuing))
+        credentials.svid().is_some_and(|svid| svid.chain().iter().any(|presented| **presented == *ca.issuing))
     }
 }
 
 /// Whether a certificate can be issued later: once there is a leader, the ledger's time has caught up, and another member has
 /// finished its step of a rotation.
 fn is_temporary(error: &IssueError) -> bool {
-    use Refusal::{ClockAhead, RotationUnderWay, StepTaken};
-    matches!(error, IssueError::Log(_) | IssueError::Refused(ClockAhead { .. } | RotationUnderWay | StepTaken))
+    use Rejection::{ClockAhead, RotationInProgress, StepAlreadyDone};
+    matches!(error, IssueError::Log(_) | IssueError::Refused(ClockAhead { .. } | RotationInProgress | StepAlreadyDone))
 }

@@ -7,10 +7,10 @@ use super::*;
 use crate::{
     KeyStore, RevocationTarget,
     ledger::{AdvanceRotation, Outcome, RotationStep},
-    testing::{TestCa, TestLog, csr, csr_of, genesis, id, latest, time, trust_domain},
+    testing::{TestCa, TestLog, ca_init, csr, csr_of, id, latest, time, trust_domain},
 };
 
-const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+const LOCALHOST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
 fn account(name: &str) -> (Namespace, ServiceAccount) {
     (Namespace::parse("default").unwrap(), ServiceAccount::parse(name).unwrap())
@@ -26,26 +26,26 @@ async fn a_token_is_turned_into_a_certificate_once() {
     let setup = TestCa::new();
     let token = token(&setup, "reviews").await;
     let csr = csr();
-    let first = setup.issuer.join(&token, HERE, csr.clone(), None).await.unwrap();
+    let first = setup.issuer.join(&token, LOCALHOST, csr.clone(), None).await.unwrap();
     assert_eq!(first.record.spiffe_id, id("default", "reviews"));
     assert_eq!(first.record.not_after.since(first.record.not_before), Duration::from_mins(24 * 60 + 3));
-    let again = setup.issuer.join(&token, HERE, csr, None).await.unwrap();
+    let again = setup.issuer.join(&token, LOCALHOST, csr, None).await.unwrap();
     assert_eq!(first, again, "a lost reply costs nothing");
-    let other = setup.issuer.join(&token, HERE, crate::testing::csr(), None).await;
-    assert!(matches!(other, Err(IssueError::Refused(Refusal::TokenUsed))), "{other:?}");
+    let other = setup.issuer.join(&token, LOCALHOST, crate::testing::csr(), None).await;
+    assert!(matches!(other, Err(IssueError::Refused(Rejection::TokenUsed))), "{other:?}");
 }
 
 #[tokio::test]
 async fn one_of_concurrent_requests_with_a_token_wins() {
     let setup = TestCa::new();
     let token = token(&setup, "reviews").await;
-    let mut asking = tokio::task::JoinSet::new();
+    let mut requests = tokio::task::JoinSet::new();
     for _ in 0..8 {
         let issuer = setup.issuer.clone();
         let token = token.clone();
-        asking.spawn(async move { issuer.join(&token, HERE, csr(), None).await.is_ok() });
+        requests.spawn(async move { issuer.join(&token, LOCALHOST, csr(), None).await.is_ok() });
     }
-    let won = asking.join_all().await.into_iter().filter(|&won| won).count();
+    let won = requests.join_all().await.into_iter().filter(|&won| won).count();
     assert_eq!((won, latest(&setup.ledger, 10).len()), (1, 1));
 }
 
@@ -53,9 +53,9 @@ async fn one_of_concurrent_requests_with_a_token_wins() {
 async fn unauthenticated_requests_never_reach_the_log() {
     let setup = TestCa::new();
     let before = setup.log.rows();
-    let outsider = JoinToken::random().unwrap();
-    let refused = setup.issuer.join(&outsider, HERE, csr(), None).await;
-    assert!(matches!(refused, Err(IssueError::Refused(Refusal::TokenUnknown))));
+    let unknown_token = JoinToken::random().unwrap();
+    let rejected = setup.issuer.join(&unknown_token, LOCALHOST, csr(), None).await;
+    assert!(matches!(rejected, Err(IssueError::Refused(Rejection::TokenUnknown))));
     let renewed = setup.issuer.renew(id("default", "a"), None, "no request".into(), None).await;
     assert!(matches!(renewed, Err(IssueError::Csr(CsrError::Malformed))));
     assert_eq!(setup.log.rows(), before);
@@ -76,7 +76,7 @@ async fn of_a_request_only_the_key_is_used() {
 }
 
 #[tokio::test]
-async fn lives_are_kept_within_bounds() {
+async fn lifetimes_are_clamped() {
     let setup = TestCa::new();
     for (requested, given) in [(Some(1), 60), (Some(3600), 3600), (Some(u64::MAX), 24 * 3600), (None, 24 * 3600)] {
         let requested = requested.map(Duration::from_secs);
@@ -89,14 +89,14 @@ async fn lives_are_kept_within_bounds() {
 }
 
 #[tokio::test]
-async fn a_full_issuer_says_so() {
+async fn an_overloaded_issuer_rejects_requests() {
     let setup = TestCa::with(Limits { certificate_requests_max: 0, ..Limits::default() });
-    let refused = setup.issuer.renew(id("default", "a"), None, csr(), None).await;
-    assert!(matches!(refused, Err(IssueError::Busy)));
+    let rejected = setup.issuer.renew(id("default", "a"), None, csr(), None).await;
+    assert!(matches!(rejected, Err(IssueError::Busy)));
 }
 
 #[tokio::test]
-async fn one_identity_leaves_the_ca_to_others() {
+async fn each_identity_is_rate_limited_separately() {
     let limits = Limits { certificates_per_minute: 3, account_certificates_max: 2, ..Limits::default() };
     let setup = TestCa::with(limits);
     let renew = async |name, ttl| setup.issuer.renew(id("default", name), None, csr(), ttl).await.map(drop);
@@ -110,16 +110,16 @@ async fn one_identity_leaves_the_ca_to_others() {
     let before = setup.log.rows();
     assert_eq!(limit(renew("greedy", None).await), "account-certificates-max");
     assert_eq!(limit(renew("greedy", None).await), "certificates-per-minute");
-    assert_eq!(setup.log.rows(), before, "a refusal is not recorded");
+    assert_eq!(setup.log.rows(), before, "a rejection is not recorded");
     for _ in 0..3 {
         renew("brief", Some(Duration::from_mins(1))).await.expect("brief certificates leave the ledger early");
     }
 
-    let outsider = JoinToken::random().unwrap();
-    for refused in ["", "", "", "certificates-per-minute"] {
-        match setup.issuer.join(&outsider, HERE, csr(), None).await {
-            Err(IssueError::Refused(Refusal::TokenUnknown)) => assert_eq!(refused, ""),
-            other => assert_eq!(limit(other.map(drop)), refused),
+    let unknown_token = JoinToken::random().unwrap();
+    for rejected in ["", "", "", "certificates-per-minute"] {
+        match setup.issuer.join(&unknown_token, LOCALHOST, csr(), None).await {
+            Err(IssueError::Refused(Rejection::TokenUnknown)) => assert_eq!(rejected, ""),
+            other => assert_eq!(limit(other.map(drop)), rejected),
         }
     }
     let other = IpAddr::from([10, 0, 0, 1]);
@@ -127,18 +127,18 @@ async fn one_identity_leaves_the_ca_to_others() {
 }
 
 /// Rejects the first serial numbers that it is offered.
-struct Unlucky {
+struct SerialCollisionLog {
     inner: Arc<TestLog>,
-    refusals: Mutex<usize>,
+    rejections: Mutex<usize>,
 }
 
 #[tonic::async_trait]
-impl Log for Unlucky {
+impl Log for SerialCollisionLog {
     async fn propose(&self, command: LedgerCommand) -> Result<Outcome, LogError> {
-        let mut refusals = self.refusals.lock();
-        if *refusals > 0 {
-            *refusals -= 1;
-            return Ok(Err(Refusal::SerialTaken));
+        let mut rejections = self.rejections.lock();
+        if *rejections > 0 {
+            *rejections -= 1;
+            return Ok(Err(Rejection::SerialTaken));
         }
         Ok(self.inner.apply_one(command))
     }
@@ -153,10 +153,10 @@ impl Log for Unlucky {
 }
 
 #[tokio::test]
-async fn another_serial_is_drawn_if_one_is_taken() {
-    for (refusals, issued) in [(2, true), (3, false)] {
+async fn a_serial_number_collision_is_retried() {
+    for (rejections, issued) in [(2, true), (3, false)] {
         let setup = TestCa::new();
-        let log = Arc::new(Unlucky { inner: setup.log.clone(), refusals: Mutex::new(refusals) });
+        let log = Arc::new(SerialCollisionLog { inner: setup.log.clone(), rejections: Mutex::new(rejections) });
         let ca = Arc::new(CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap());
         let issuer = Issuer::new(log, setup.ledger.clone(), ca, Limits::default());
         assert_eq!(issuer.renew(id("default", "a"), None, csr(), None).await.is_ok(), issued);
@@ -167,9 +167,9 @@ async fn another_serial_is_drawn_if_one_is_taken() {
 async fn the_ledger_catches_up_with_the_clock() {
     let (log, ledger) = TestLog::new();
     ledger_clock::catch_up(&log, &ledger, Time::now()).await.unwrap();
-    assert_eq!(log.rows(), [], "nothing is founded, nothing is kept");
-    log.apply_one(LedgerCommand::Genesis(genesis())).unwrap();
-    let now = genesis().time.plus(Duration::from_hours(100));
+    assert_eq!(log.rows(), [], "no rows before the CA is initialized");
+    log.apply_one(LedgerCommand::CaInit(ca_init())).unwrap();
+    let now = ca_init().time.plus(Duration::from_hours(100));
     ledger_clock::catch_up(&log, &ledger, now).await.unwrap();
     assert_eq!(ledger.time().unwrap(), now);
     let soon = now.plus(Duration::from_mins(9));
@@ -241,7 +241,7 @@ fn labels(pairs: &[(&str, &str)]) -> Labels {
 async fn joined(setup: &TestCa, name: &str, bound: &[(&str, &str)]) -> Certificate {
     let (namespace, account) = account(name);
     let (token, ..) = setup.issuer.create_token(namespace, account, labels(bound), None).await.unwrap();
-    setup.issuer.join(&token, HERE, csr(), None).await.unwrap()
+    setup.issuer.join(&token, LOCALHOST, csr(), None).await.unwrap()
 }
 
 #[tokio::test]
@@ -261,7 +261,8 @@ async fn the_accounts_that_a_host_makes_up_share_its_limits() {
     let serial = own.certificate().record.serial;
     let mut programs = Vec::new();
     for account in ["a", "b", "c"] {
-        let evidence = crate::Program { proxy: host.clone(), serial, entry: String::new(), selectors: Vec::new() };
+        let evidence =
+            crate::AttestedWorkload { proxy: host.clone(), serial, entry: String::new(), selectors: Vec::new() };
         programs
             .push(setup.issuer.issue_to_program(id("default", account), evidence, csr(), None).await.unwrap().record);
     }
@@ -272,12 +273,12 @@ async fn the_accounts_that_a_host_makes_up_share_its_limits() {
 #[tokio::test]
 async fn a_rotation_waits_for_a_proxy_only_for_a_bounded_time() {
     let setup = TestCa::with(Limits { ca_acknowledgement_timeout: Duration::from_secs(1), ..Limits::default() });
-    let first = setup.ledger.genesis().unwrap().unwrap();
+    let first = setup.ledger.ca_init().unwrap().unwrap();
     setup.issuer.publish_ca(true, "a test".to_owned()).await.unwrap();
     let proxies: LaggingProxies = Arc::new(|_| Box::pin(async { Ok(vec!["default/silent".to_owned()]) }));
     let rotation = tokio::spawn(run_rotation(Arc::clone(&setup.issuer), setup.keys.clone(), proxies));
     let wait = async {
-        while setup.ledger.genesis().unwrap().unwrap() == first {
+        while setup.ledger.ca_init().unwrap().unwrap() == first {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -285,7 +286,7 @@ async fn a_rotation_waits_for_a_proxy_only_for_a_bounded_time() {
     rotation.abort();
 }
 
-/// Introduces a CA and lets it issue.
+/// Publishes a CA and activates it.
 async fn rotate(issuer: &Issuer) {
     issuer.publish_ca(true, "a test".to_owned()).await.unwrap();
     let published = issuer.ledger().trusted_cas().unwrap().pop().unwrap();
@@ -321,8 +322,8 @@ async fn certificates_are_valid_while_one_ca_replaces_another() {
     let secret = late.encrypt("shop", b"secret").unwrap();
     late.sign(after.record.entry_number).unwrap();
     let trusted = setup.ledger.trusted_cas().unwrap();
-    late.keep_active(&setup.keys, &trusted).unwrap();
-    late.keep_active(&setup.keys, &trusted).expect("again");
+    late.persist_active(&setup.keys, &trusted).unwrap();
+    late.persist_active(&setup.keys, &trusted).expect("again");
     assert_eq!(setup.keys.export().unwrap().root, after.roots[0]);
     assert!(!setup.dir.path().join("ca/issuing.key.sealed").exists(), "the earlier key has left the disk");
 
@@ -339,24 +340,24 @@ async fn certificates_are_valid_while_one_ca_replaces_another() {
     assert_eq!(renew(&setup.issuer).await.roots, after.roots[..1]);
     assert_eq!(server(&setup.issuer).await.roots, after.roots[..1]);
     rotate(&setup.issuer).await;
-    joined.keep_active(&keys, &setup.ledger.trusted_cas().unwrap()).unwrap();
+    joined.persist_active(&keys, &setup.ledger.trusted_cas().unwrap()).unwrap();
     assert_ne!(keys.export().unwrap().root, after.roots[0]);
 }
 
 #[tokio::test]
 async fn a_restored_ledger_continues_with_the_ca_that_all_trust() {
     let setup = TestCa::new();
-    let first = setup.ledger.genesis().unwrap().unwrap();
+    let first = setup.ledger.ca_init().unwrap().unwrap();
     rotate(&setup.issuer).await;
     let trusted = setup.ledger.trusted_cas().unwrap();
-    setup.issuer.ca.keep_active(&setup.keys, &trusted).unwrap();
+    setup.issuer.ca.persist_active(&setup.keys, &trusted).unwrap();
 
     // The member is killed after so many entries, and starts again.
     for entries in 0..4 {
         let (log, ledger) = TestLog::new();
-        log.apply_one(LedgerCommand::Genesis(first.clone())).unwrap();
+        log.apply_one(LedgerCommand::CaInit(first.clone())).unwrap();
         let ca = Arc::new(CaSigner::open(&setup.keys, ledger.clone()).unwrap());
-        let later = ca.later_on_disk(&setup.keys, &first, Time::now()).unwrap().expect("the key is there");
+        let later = ca.newer_on_disk(&setup.keys, &first, Time::now()).unwrap().expect("the key is there");
         let step = |issuer_key, step| {
             LedgerCommand::AdvanceRotation(AdvanceRotation {
                 time: Time::now(),
@@ -383,9 +384,9 @@ async fn a_restored_ledger_continues_with_the_ca_that_all_trust() {
 }
 
 #[tokio::test]
-async fn a_ca_is_replaced_by_itself() {
+async fn a_ca_is_rotated_automatically() {
     let setup = TestCa::with(Limits { ca_ttl: Duration::ZERO, svid_ttl: Duration::ZERO, ..Limits::default() });
-    let first = setup.ledger.genesis().unwrap().unwrap();
+    let first = setup.ledger.ca_init().unwrap().unwrap();
     let requested = Arc::new(Mutex::new(0));
     let proxies: LaggingProxies = Arc::new({
         let requested = Arc::clone(&requested);
@@ -398,13 +399,13 @@ async fn a_ca_is_replaced_by_itself() {
     });
     let rotation = tokio::spawn(run_rotation(Arc::clone(&setup.issuer), setup.keys.clone(), proxies));
     let wait = async {
-        while setup.ledger.genesis().unwrap().unwrap() == first {
+        while setup.ledger.ca_init().unwrap().unwrap() == first {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     tokio::time::timeout(Duration::from_mins(1), wait).await.expect("replaced");
     rotation.abort();
-    assert!(*requested.lock() > 3, "not before all proxies knew it");
+    assert!(*requested.lock() > 3, "not before all proxies acknowledged it");
 }
 
 #[tokio::test]

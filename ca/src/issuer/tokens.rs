@@ -58,7 +58,7 @@ impl Issuer {
     /// The roots and the JWT signing keys, in SPIFFE's format. Blocks: do not call it on an async worker.
     ///
     /// # Errors
-    /// [`IssueError`] before genesis, or if the ledger cannot be read.
+    /// [`IssueError`] before the CA is initialized, or if the ledger cannot be read.
     pub fn bundle(&self) -> Result<String, IssueError> {
         let trust = self.trust()?;
         let roots = TrustBundle::from_pem(trust.roots.as_bytes());

@@ -17,7 +17,7 @@ use crate::{
 
 const VERSION: u8 = 1;
 /// The first release that reads [`CreateToken::labels`], [`Caller::Certificate`], [`Caller::Administrator`],
-/// [`Caller::Program`], [`Caller::TracedToken`], [`ClaimApp`], [`DeleteToken`], [`PublishCa`], [`AdvanceRotation`],
+/// [`Caller::AttestedWorkload`], [`Caller::TracedToken`], [`ClaimApp`], [`DeleteToken`], [`PublishCa`], [`AdvanceRotation`],
 /// [`Revoke`], [`Profile::SvidV2`] and [`LedgerCommand::RevokeSecrets`].
 pub(crate) const WITH_LABELS: Release = Release::WITH_CLUSTER_VERSION;
 
@@ -28,7 +28,7 @@ pub type Labels = BTreeMap<String, String>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LedgerCommand {
     /// Creates the CA. Accepted once.
-    Genesis(Genesis),
+    CaInit(CaInit),
     /// Creates a join token.
     CreateToken(CreateToken),
     /// Deletes an unused join token.
@@ -39,7 +39,7 @@ pub enum LedgerCommand {
     Invite(Invite),
     /// Uses an invitation.
     Admit(Admit),
-    /// Introduces the next CA.
+    /// Publishes the next CA.
     PublishCa(PublishCa),
     /// Activates a CA, or removes it.
     AdvanceRotation(AdvanceRotation),
@@ -86,7 +86,7 @@ pub struct Admit {
 
 /// The public part of the CA.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Genesis {
+pub struct CaInit {
     /// When the CA was created. The ledger's time starts here.
     pub time: Time,
     /// The trust domain that it issues certificates for.
@@ -116,7 +116,7 @@ pub struct PublishCa {
     pub issuer_not_after: Time,
     /// The issuing key.
     pub sealed_key: Bytes,
-    /// The issuing key of the CA that is active now. Empty if it is lost: see `CaSigner::later_on_disk`.
+    /// The issuing key of the CA that is active now. Empty if it is lost: see `CaSigner::newer_on_disk`.
     pub sealed_active_key: Bytes,
     /// Whether an administrator requested it.
     pub requested: bool,
@@ -228,16 +228,16 @@ pub enum Caller {
     Certificate(SpiffeId, [u8; 16]),
     /// The first administrator, or the member itself for its own certificate.
     Admin,
-    /// An administrator, authenticated by mTLS, who requests a certificate for a program or for another administrator.
+    /// An administrator, authenticated by mTLS, who requests a certificate for a workload or for another administrator.
     Administrator(SpiffeId),
-    /// A program on the host of a proxy, which may hand out this identity.
-    Program(Program),
+    /// A workload on the host of a proxy, which may hand out this identity.
+    AttestedWorkload(AttestedWorkload),
 }
 
-/// The evidence for the identity of a program.
+/// The evidence for the identity of a workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Program {
-    /// The identity of the proxy, which has identified the program.
+pub struct AttestedWorkload {
+    /// The identity of the proxy, which has identified the workload.
     pub proxy: SpiffeId,
     /// The serial number of the proxy's certificate.
     pub serial: [u8; 16],
@@ -256,7 +256,10 @@ impl LedgerCommand {
                 Issue { profile: Profile::SvidV2, .. }
                 | Issue {
                     caller:
-                        Caller::Certificate(..) | Caller::Administrator(_) | Caller::Program(_) | Caller::TracedToken(_),
+                        Caller::Certificate(..)
+                        | Caller::Administrator(_)
+                        | Caller::AttestedWorkload(_)
+                        | Caller::TracedToken(_),
                     ..
                 },
             )
@@ -266,7 +269,7 @@ impl LedgerCommand {
             | Self::PublishCa(_)
             | Self::AdvanceRotation(_)
             | Self::RevokeSecrets => WITH_LABELS,
-            Self::Genesis(_)
+            Self::CaInit(_)
             | Self::CreateToken(_)
             | Self::Issue(_)
             | Self::Invite(_)
@@ -277,7 +280,7 @@ impl LedgerCommand {
 
     /// Whether it changes which certificates are trusted: CAs or revocations.
     pub(super) fn changes_trust(&self) -> bool {
-        matches!(self, Self::Genesis(_) | Self::PublishCa(_) | Self::AdvanceRotation(_) | Self::Revoke(_))
+        matches!(self, Self::CaInit(_) | Self::PublishCa(_) | Self::AdvanceRotation(_) | Self::Revoke(_))
     }
 
     /// Encodes the command for the log.
@@ -285,7 +288,7 @@ impl LedgerCommand {
         let mut out = Writer::default();
         out.byte(VERSION);
         match self {
-            Self::Genesis(genesis) => genesis.write(out.byte(0)),
+            Self::CaInit(ca_init) => ca_init.write(out.byte(0)),
             Self::CreateToken(CreateToken { time, token_hash, spiffe_id, expires, labels }) => {
                 out.byte(if labels.is_some() { 6 } else { 1 });
                 out.time(*time).array(token_hash).text(spiffe_id).time(*expires);
@@ -328,7 +331,7 @@ impl LedgerCommand {
             return Err(DecodeError("ledger command: unknown version"));
         }
         let command = match input.byte()? {
-            0 => Self::Genesis(Genesis::read(&mut input)?),
+            0 => Self::CaInit(CaInit::read(&mut input)?),
             kind @ (1 | 6) => Self::CreateToken(CreateToken {
                 time: input.time()?,
                 token_hash: input.array()?,
@@ -369,7 +372,7 @@ impl LedgerCommand {
     }
 }
 
-impl Genesis {
+impl CaInit {
     fn write(&self, out: &mut Writer) {
         let Self { time, trust_domain, root, issuing, issuer_key, issuer_not_after } = self;
         out.time(*time).text(trust_domain).bytes(root).bytes(issuing).array(issuer_key).time(*issuer_not_after);
@@ -393,9 +396,9 @@ impl Genesis {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut input = Reader::new(bytes, "genesis row");
-        let genesis = Self::read(&mut input)?;
-        input.finish().map(|()| genesis)
+        let mut input = Reader::new(bytes, "CA row");
+        let ca_init = Self::read(&mut input)?;
+        input.finish().map(|()| ca_init)
     }
 }
 
@@ -488,7 +491,7 @@ impl Caller {
             Self::Admin => out.byte(2),
             Self::Certificate(id, serial) => out.byte(3).text(id).array(serial),
             Self::Administrator(id) => out.byte(4).text(id),
-            Self::Program(Program { proxy, serial, entry, selectors }) => {
+            Self::AttestedWorkload(AttestedWorkload { proxy, serial, entry, selectors }) => {
                 out.byte(5).text(proxy).array(serial).text(entry).list(selectors, |out, selector| {
                     out.text(selector);
                 })
@@ -504,7 +507,7 @@ impl Caller {
             2 => Ok(Self::Admin),
             3 => Ok(Self::Certificate(input.spiffe_id()?, input.array()?)),
             4 => Ok(Self::Administrator(input.spiffe_id()?)),
-            5 => Ok(Self::Program(Program {
+            5 => Ok(Self::AttestedWorkload(AttestedWorkload {
                 proxy: input.spiffe_id()?,
                 serial: input.array()?,
                 entry: input.text()?,

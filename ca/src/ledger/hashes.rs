@@ -2,7 +2,7 @@
 //!
 //! - Stored are the hash of each entry, and those of perfect subtrees with at least [`GROUP`] entries. The hashes between them
 //!   are computed when a proof needs them.
-//! - The hashes of a group's entries are deleted [`KEPT`] after its last one, unless one of its certificates is still valid. The
+//! - The hashes of a group's entries are deleted [`RETENTION`] after its last one, unless one of its certificates is still valid. The
 //!   larger subtrees stay, so that later entries can always be proven.
 //! - The entry of a certificate is kept as long as its record, since a verifier has to hash it.
 
@@ -21,7 +21,7 @@ use super::{
 const GROUP: u64 = 1 << GROUP_LEVEL;
 const GROUP_LEVEL: u8 = 8;
 /// How long the hashes of single entries are kept.
-const KEPT: Duration = Duration::from_hours(30 * 24);
+const RETENTION: Duration = Duration::from_hours(30 * 24);
 /// Groups that are deleted when one is complete, so that a backlog shrinks.
 const GROUPS_MAX: usize = 2;
 
@@ -35,7 +35,7 @@ impl Ledger {
         }
         let size = self.head.tree.size();
         if size.is_multiple_of(GROUP) {
-            self.rows.put(batch, key::group_expiry(self.head.time.plus(KEPT), size / GROUP - 1), Bytes::new());
+            self.rows.put(batch, key::group_expiry(self.head.time.plus(RETENTION), size / GROUP - 1), Bytes::new());
             self.prune_hashes(batch)?;
         }
         Ok(())
@@ -49,7 +49,7 @@ impl Ledger {
             let [from, to] = [first, first + GROUP].map(|number| key::issued(EntryNumber::new(number)));
             self.rows.delete(batch, expiry.to_vec());
             if !self.rows.keys(&from, &to, 1)?.is_empty() {
-                self.rows.put(batch, key::group_expiry(time.plus(KEPT), first / GROUP), Bytes::new());
+                self.rows.put(batch, key::group_expiry(time.plus(RETENTION), first / GROUP), Bytes::new());
                 continue;
             }
             for index in first..first + GROUP {

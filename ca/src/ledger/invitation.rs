@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use engine::Batch;
 
-use super::{Accepted, Admit, CheckError, Invite, Ledger, LedgerError, LedgerResponse, Refusal, record::key};
+use super::{Accepted, Admit, CheckError, Invite, Ledger, LedgerError, LedgerResponse, Rejection, record::key};
 use crate::{
     codec::{DecodeError, Reader, Writer},
     time::Time,
@@ -61,24 +61,24 @@ impl Ledger {
     pub(super) fn check_invite(&self, invite: &Invite) -> Result<Time, CheckError> {
         let time = self.time_after(invite.time)?;
         if !(1..=NAME_BYTES_MAX).contains(&invite.name.len()) {
-            return Err(Refusal::Malformed("member name").into());
+            return Err(Rejection::Malformed("member name").into());
         }
         if invite.expires <= time {
-            return Err(Refusal::Malformed("invitation expiry").into());
+            return Err(Rejection::Malformed("invitation expiry").into());
         }
         let exists = self.rows.get(&key::invitation(&invite.token_hash))?.is_some();
-        if exists { Err(Refusal::TokenExists.into()) } else { Ok(time) }
+        if exists { Err(Rejection::TokenExists.into()) } else { Ok(time) }
     }
 
     pub(super) fn check_admit(&self, admit: &Admit) -> Result<Accepted, CheckError> {
         let time = self.time_after(admit.time)?;
         match self.invitation(&admit.token_hash)? {
-            None => Err(Refusal::TokenUnknown.into()),
+            None => Err(Rejection::TokenUnknown.into()),
             Some(Invitation { admitted: Some((nonce, member)), .. }) if nonce == admit.nonce => {
                 Ok(Accepted::Repeat(LedgerResponse::Admitted(member)))
             }
-            Some(Invitation { admitted: Some(_), .. }) => Err(Refusal::TokenUsed.into()),
-            Some(invitation) if invitation.expires <= time => Err(Refusal::TokenExpired.into()),
+            Some(Invitation { admitted: Some(_), .. }) => Err(Rejection::TokenUsed.into()),
+            Some(invitation) if invitation.expires <= time => Err(Rejection::TokenExpired.into()),
             Some(_) => Ok(Accepted::Record(time)),
         }
     }

@@ -10,7 +10,7 @@ use types::SpiffeId;
 
 use super::{
     Accepted, Caller, CheckError, EntryNumber, Issue, IssuedRecord, Labels, Ledger, LedgerError, LedgerResponse,
-    Position, Profile, Refusal, TokenId, is_system,
+    Position, Profile, Rejection, TokenId, is_system,
     record::{RequestId, Token, key},
     trusted_cas::Signer,
 };
@@ -52,10 +52,10 @@ impl Ledger {
             self.check_lineage(issue)?;
         }
         if self.is_key_revoked(&Sha256::digest(&issue.spki).into())? {
-            return Err(Refusal::KeyRevoked.into());
+            return Err(Rejection::KeyRevoked.into());
         }
         if self.rows.get(&key::serial(&issue.serial))?.is_some() {
-            return Err(Refusal::SerialTaken.into());
+            return Err(Rejection::SerialTaken.into());
         }
         Ok(Accepted::Record(time))
     }
@@ -67,38 +67,38 @@ impl Ledger {
         let entry_number = EntryNumber::decode(&entry_number)?;
         let Some(record) = self.rows.get(&key::issued(entry_number))? else { return Ok(None) };
         let record = IssuedRecord::decode(&record)?;
-        let life = match issue.profile {
+        let lifetime = match issue.profile {
             Profile::SvidV1 => record.not_after.since(record.not_before),
             Profile::SvidV2 => record.not_after.since(record.not_before.plus(issue.profile.backdate())),
         };
-        let is_usable = record.not_after.since(time) > life / 2 && !self.is_revoked(&record.serial)?;
+        let is_usable = record.not_after.since(time) > lifetime / 2 && !self.is_revoked(&record.serial)?;
         Ok(is_usable.then_some(entry_number))
     }
 
     fn check_caller(&self, issue: &Issue, time: Time) -> Result<(), CheckError> {
-        let not_allowed = || Refusal::IdentityNotAllowed(issue.spiffe_id.clone());
+        let not_allowed = || Rejection::IdentityNotAllowed(issue.spiffe_id.clone());
         let allowed = match &issue.caller {
             Caller::Admin => return Ok(()),
-            Caller::Certificate(_, serial) if self.is_revoked(serial)? => Err(Refusal::CertificateRevoked),
+            Caller::Certificate(_, serial) if self.is_revoked(serial)? => Err(Rejection::CertificateRevoked),
             // Without its serial number, the ledger cannot tell whether the certificate is revoked.
-            Caller::Svid(_) if self.has_revoked()? => Err(Refusal::CertificateRevoked),
+            Caller::Svid(_) if self.has_revoked()? => Err(Rejection::CertificateRevoked),
             Caller::Svid(id) | Caller::Certificate(id, _) if *id == issue.spiffe_id => Ok(()),
             Caller::Administrator(by) if may_issue_for(by, &issue.spiffe_id) => Ok(()),
             Caller::Svid(_) | Caller::Certificate(..) | Caller::Administrator(_) => Err(not_allowed()),
-            // No configuration can make a program one of the cluster's own members or administrators.
-            Caller::Program(_) if is_system(&issue.spiffe_id) => Err(not_allowed()),
-            Caller::Program(_) => Ok(()),
+            // No configuration can make a workload one of the cluster's own members or administrators.
+            Caller::AttestedWorkload(_) if is_system(&issue.spiffe_id) => Err(not_allowed()),
+            Caller::AttestedWorkload(_) => Ok(()),
             Caller::Token(hash) | Caller::TracedToken(hash) => match self.token(hash)? {
-                None => Err(Refusal::TokenUnknown),
-                Some(token) if token.used => Err(Refusal::TokenUsed),
-                Some(token) if token.expires <= time => Err(Refusal::TokenExpired),
+                None => Err(Rejection::TokenUnknown),
+                Some(token) if token.used => Err(Rejection::TokenUsed),
+                Some(token) if token.expires <= time => Err(Rejection::TokenExpired),
                 Some(token) if token.spiffe_id != issue.spiffe_id => Err(not_allowed()),
                 Some(_) => Ok(()),
             },
         };
         let named = !issue.dns.is_empty() || !issue.ips.is_empty();
         allowed?;
-        if named { Err(Refusal::NamesNotAllowed.into()) } else { Ok(()) }
+        if named { Err(Rejection::NamesNotAllowed.into()) } else { Ok(()) }
     }
 
     /// Writes the issued certificate and marks the token as used. Returns the hash of the bytes to be signed.
@@ -108,7 +108,7 @@ impl Ledger {
         position: Position,
         issue: &Issue,
     ) -> Result<[u8; 32], LedgerError> {
-        let signer = self.signer(issue)?.expect("checked: this authority may issue it");
+        let signer = self.signer(issue)?.expect("checked: this CA may issue it");
         let mut record = build(signer, position, issue);
         match &issue.caller {
             Caller::Token(hash) | Caller::TracedToken(hash) => {
@@ -123,10 +123,10 @@ impl Ledger {
                     record.token = parent.token;
                 }
             }
-            Caller::Program(_) | Caller::Svid(_) | Caller::Admin | Caller::Administrator(_) => {}
+            Caller::AttestedWorkload(_) | Caller::Svid(_) | Caller::Admin | Caller::Administrator(_) => {}
         }
         match (issue.profile, &issue.caller) {
-            (Profile::SvidV1, Caller::Certificate(..) | Caller::Program(_)) => {
+            (Profile::SvidV1, Caller::Certificate(..) | Caller::AttestedWorkload(_)) => {
                 self.put_own_app(batch, &issue.spiffe_id, &record.labels);
             }
             (Profile::SvidV1, _) => {}
@@ -175,9 +175,9 @@ fn build(signer: Signer, position: Position, issue: &Issue) -> IssuedRecord {
     }
 }
 
-/// The checks that need no state except the genesis.
-fn check_form(issue: &Issue, signer: Signer, time: Time) -> Result<(), Refusal> {
-    let malformed = |what, holds: bool| if holds { Ok(()) } else { Err(Refusal::Malformed(what)) };
+/// The checks that need no state except the [`CaInit`](crate::CaInit).
+fn check_form(issue: &Issue, signer: Signer, time: Time) -> Result<(), Rejection> {
+    let malformed = |what, holds: bool| if holds { Ok(()) } else { Err(Rejection::Malformed(what)) };
     malformed("serial", (0x01..0x80).contains(&issue.serial[0]))?;
     malformed("ttl", (TTL_MIN..=TTL_MAX).contains(&ttl(issue)))?;
     malformed("public key", issue.spki.len() <= SPKI_BYTES_MAX && profile::key_id(&issue.spki).is_some())?;
@@ -186,7 +186,7 @@ fn check_form(issue: &Issue, signer: Signer, time: Time) -> Result<(), Refusal> 
     let distinct = issue.dns.iter().collect::<BTreeSet<_>>().len() == issue.dns.len();
     malformed("DNS names", distinct)?;
     if signer.not_after < time.plus(TTL_MIN) {
-        return Err(Refusal::IssuerExpires(signer.not_after));
+        return Err(Rejection::IssuerExpires(signer.not_after));
     }
     Ok(())
 }
@@ -195,7 +195,7 @@ fn ttl(issue: &Issue) -> Duration {
     Duration::from_secs(issue.ttl_seconds.into())
 }
 
-/// Whether an administrator can get a certificate for this identity: a program's, or a user's.
+/// Whether an administrator can get a certificate for this identity: a workload's, or a user's.
 fn may_issue_for(by: &SpiffeId, id: &SpiffeId) -> bool {
     by.is_administrator() && by.trust_domain() == id.trust_domain() && (!is_system(id) || id.user().is_some())
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use engine::Batch;
 use types::SpiffeId;
 
-use super::{CheckError, ClaimApp, Labels, Ledger, Refusal, is_system, record::key};
+use super::{CheckError, ClaimApp, Labels, Ledger, Rejection, is_system, record::key};
 use crate::time::Time;
 
 /// The label that names the service of a workload.
@@ -37,15 +37,15 @@ impl Ledger {
         let time = self.time_after(claim.time)?;
         self.check_trust_domain(&claim.spiffe_id)?;
         if !is_app(&claim.app) {
-            return Err(Refusal::Malformed("label").into());
+            return Err(Rejection::Malformed("label").into());
         }
-        let (namespace, account) = claim.spiffe_id.account().ok_or(Refusal::Malformed("identity"))?;
+        let (namespace, account) = claim.spiffe_id.account().ok_or(Rejection::Malformed("identity"))?;
         let prefix = key::app(namespace.as_str(), &claim.app, "");
         let holders = self.rows.keys(&prefix, &key::after_prefix(&prefix), 2)?;
         let is_other = |holder: &Bytes| holder[prefix.len()..] != *account.as_str().as_bytes();
         match holders.iter().find(|holder| is_other(holder)) {
             Some(holder) => {
-                Err(Refusal::AppTaken(String::from_utf8_lossy(&holder[prefix.len()..]).into_owned()).into())
+                Err(Rejection::AppTaken(String::from_utf8_lossy(&holder[prefix.len()..]).into_owned()).into())
             }
             None => Ok(time),
         }

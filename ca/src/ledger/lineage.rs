@@ -2,10 +2,10 @@
 //!
 //! - A renewal has the first half of the serial number of the certificate that it renews. So a serial number names its
 //!   *family* for ever, without a row for each expired ancestor, and no number of renewals leaves the family.
-//! - A certificate that a host or a proxy obtains for a program starts a new family. Its record names the *sponsor*, and the
+//! - A certificate that a host or a proxy obtains for a workload starts a new family. Its record names the *sponsor*, and the
 //!   sponsor's sponsors. Renewals inherit them, and the join token.
 //! - The descendants of a certificate are the later ones of its family, and all that these or itself have sponsored. A family
-//!   has branches only if two parties hold one key. Then the later certificates of both count.
+//!   has branches only if two clients hold one key. Then the later certificates of both count.
 //! - The key of a certificate with descendants is remembered for [`KEY_LIFETIMES`] times its lifetime. So the rate limit that
 //!   bounds the records bounds these rows, too.
 
@@ -14,7 +14,7 @@ use engine::Batch;
 use types::SpiffeId;
 
 use super::{
-    Caller, CheckError, EntryNumber, Issue, IssuedRecord, Ledger, LedgerError, LedgerView, RECORD_GRACE, Refusal,
+    Caller, CheckError, EntryNumber, Issue, IssuedRecord, Ledger, LedgerError, LedgerView, RECORD_GRACE, Rejection,
     RevocationTarget, SPACE, is_system, record::key, rows::Rows,
 };
 use crate::{
@@ -24,7 +24,7 @@ use crate::{
 
 /// The bytes of a serial number that a renewal keeps. The other 64 bits are random.
 const FAMILY_BYTES: usize = 8;
-/// Most sponsors of a certificate. A host, a proxy on it and that proxy's program need two.
+/// Most sponsors of a certificate. A host, a proxy on it and that proxy's workload need two.
 const SPONSORS_MAX: usize = 4;
 /// See the module.
 const KEY_LIFETIMES: u32 = 30;
@@ -40,7 +40,7 @@ pub struct Lineage {
     pub is_renewable: bool,
 }
 
-/// The certificate of a host or proxy that has obtained another one for a program.
+/// The certificate of a host or proxy that has obtained another one for a workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sponsor {
     /// Its identity.
@@ -119,7 +119,7 @@ pub(super) fn ancestors(rows: &Rows, target: &RevocationTarget) -> Result<Vec<An
     match target {
         RevocationTarget::Serial(serial) => Ok(vec![ancestor(*serial, &key::serial(serial))?]),
         RevocationTarget::Key(hash) => {
-            // With a limit, a thief could hide the first use of the key among many later ones.
+            // With a limit, an attacker could hide the first use of the key among many later ones.
             let uses = rows.keys(&key::parent_key(hash, &[0; 16]), &key::parent_key(hash, &[0xff; 16]), usize::MAX)?;
             let of_row = |row: &Bytes| ancestor(*row.last_chunk().ok_or(DecodeError("key of a parent"))?, row);
             let mut all = uses.iter().map(of_row).collect::<Result<Vec<Ancestor>, LedgerError>>()?;
@@ -151,7 +151,7 @@ impl Caller {
     fn parent(&self) -> Option<&Serial> {
         match self {
             Self::Certificate(_, serial) => Some(serial),
-            Self::Program(program) => Some(&program.serial),
+            Self::AttestedWorkload(program) => Some(&program.serial),
             Self::Token(_) | Self::TracedToken(_) | Self::Svid(_) | Self::Admin | Self::Administrator(_) => None,
         }
     }
@@ -162,18 +162,18 @@ impl Ledger {
     pub(super) fn check_lineage(&self, issue: &Issue) -> Result<(), CheckError> {
         let Some(serial) = issue.caller.parent() else { return Ok(()) };
         if self.is_revoked(serial)? {
-            return Err(Refusal::CertificateRevoked.into());
+            return Err(Rejection::CertificateRevoked.into());
         }
         let lineage = self.with_serial(serial)?.and_then(|parent| parent.lineage);
-        let refusal = match (&issue.caller, lineage) {
-            (Caller::Certificate(..), _) if !same_family(serial, &issue.serial) => Refusal::Malformed("serial"),
-            (Caller::Certificate(..), Some(lineage)) if !lineage.is_renewable => Refusal::NotRenewable,
-            (Caller::Program(_), Some(lineage)) if lineage.sponsors.len() >= SPONSORS_MAX => {
-                Refusal::IdentityNotAllowed(issue.spiffe_id.clone())
+        let rejection = match (&issue.caller, lineage) {
+            (Caller::Certificate(..), _) if !same_family(serial, &issue.serial) => Rejection::Malformed("serial"),
+            (Caller::Certificate(..), Some(lineage)) if !lineage.is_renewable => Rejection::NotRenewable,
+            (Caller::AttestedWorkload(_), Some(lineage)) if lineage.sponsors.len() >= SPONSORS_MAX => {
+                Rejection::IdentityNotAllowed(issue.spiffe_id.clone())
             }
             _ => return Ok(()),
         };
-        Err(refusal.into())
+        Err(rejection.into())
     }
 
     /// Gives the new record its lineage, and remembers the key of its parent.
@@ -189,16 +189,16 @@ impl Ledger {
         if let Some(parent) = &parent {
             sponsors.extend_from_slice(parent.sponsors());
             record.token = parent.token;
-            let kept = parent.not_after.since(parent.not_before) * KEY_LIFETIMES + RECORD_GRACE;
+            let retention = parent.not_after.since(parent.not_before) * KEY_LIFETIMES + RECORD_GRACE;
             let row = key::parent_key(&parent.spki_hash, &parent.serial);
-            self.rows.put(batch, key::parent_key_expiry(parent.not_after.plus(kept), &row), Bytes::new());
+            self.rows.put(batch, key::parent_key_expiry(parent.not_after.plus(retention), &row), Bytes::new());
             self.rows.put(batch, row, parent.entry_number.encode());
         }
         let is_renewable = match caller {
-            Caller::Program(program) => {
+            Caller::AttestedWorkload(program) => {
                 let entry_number = parent.map_or(record.entry_number, |parent| parent.entry_number);
                 sponsors.push(Sponsor { spiffe_id: program.proxy.clone(), serial: program.serial, entry_number });
-                // A proxy attests its program again for each certificate.
+                // A proxy attests its workload again for each certificate.
                 program.proxy.host().is_some()
             }
             Caller::Administrator(_) => is_system(&record.spiffe_id),
@@ -225,7 +225,7 @@ impl LedgerView {
     }
 
     /// The valid certificates of joined hosts, and those that descend from them. Reads the whole ledger.
-    pub(crate) fn of_hosts(&self) -> Result<Vec<IssuedRecord>, LedgerError> {
+    pub(crate) fn host_certificates(&self) -> Result<Vec<IssuedRecord>, LedgerError> {
         let now = self.time()?;
         let engine = self.engine();
         let mut found = Vec::new();

@@ -32,7 +32,7 @@ impl LedgerView {
         self.hashes(inclusion_path(entry_number.get(), 0..size))
     }
 
-    /// Proves that the tree with `first` entries is the beginning of that with `second` entries. `None` if there are no such
+    /// Proves that the tree with `first` entries is a prefix of that with `second` entries. `None` if there are no such
     /// trees, or if the hashes were deleted.
     ///
     /// # Errors

@@ -53,7 +53,7 @@ impl Ledger {
         if self.rows.get(&request)?.as_deref() == Some(&entry_number.encode()[..]) {
             self.rows.delete(batch, request);
         }
-        self.forget_revoked(batch, &record.serial)?;
+        self.prune_revoked(batch, &record.serial)?;
         self.rows.delete(batch, key::serial(&record.serial));
         self.rows.delete(batch, key::entry(entry_number));
         self.rows.delete(batch, key::issued(entry_number));

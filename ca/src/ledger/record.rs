@@ -202,7 +202,7 @@ pub(super) mod key {
     use super::{EntryNumber, RequestId, Serial, Subtree, Time};
 
     pub(in crate::ledger) const HEAD: &[u8] = b"h";
-    pub(in crate::ledger) const GENESIS: &[u8] = b"g";
+    pub(in crate::ledger) const CA_INIT: &[u8] = b"g";
     pub(in crate::ledger) const TRUSTED_CAS: &[u8] = b"u";
     pub(in crate::ledger) const ISSUED: u8 = b'i';
     pub(in crate::ledger) const TOKEN: u8 = b't';

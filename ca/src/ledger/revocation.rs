@@ -16,7 +16,7 @@ use engine::{Batch, Engine};
 use types::SpiffeId;
 
 use super::{
-    CheckError, Ledger, LedgerError, LedgerResponse, LedgerView, Refusal, SPACE, TokenId, is_server,
+    CheckError, Ledger, LedgerError, LedgerResponse, LedgerView, Rejection, SPACE, TokenId, is_server,
     lineage::{self, Ancestor},
     record::{EntryNumber, IssuedRecord, Token, key},
     rows::Rows,
@@ -227,20 +227,20 @@ impl LedgerView {
 impl Ledger {
     pub(super) fn check_revocation(&self, revoke: &Revoke) -> Result<Time, CheckError> {
         let time = self.time_after(revoke.time)?;
-        let is_formed = revoke.reason.len().max(revoke.administrator.len()) <= TEXT_BYTES_MAX
+        let is_well_formed = revoke.reason.len().max(revoke.administrator.len()) <= TEXT_BYTES_MAX
             && revoke.found.len() <= FOUND_MAX
             && revoke.found.is_sorted_by(|left, right| left < right);
-        if !is_formed {
-            return Err(Refusal::Malformed("revocation").into());
+        if !is_well_formed {
+            return Err(Rejection::Malformed("revocation").into());
         }
         let exists = match &revoke.target {
             // The members could not get another one, and no proxy would accept them.
-            RevocationTarget::Identity(id) if is_server(id) => return Err(Refusal::ServersRevoked.into()),
+            RevocationTarget::Identity(id) if is_server(id) => return Err(Rejection::ServersRevoked.into()),
             RevocationTarget::Key(_) => true,
             target if !self.tokens_to_revoke(target)?.is_empty() => true,
             _ => !self.matching(revoke, time)?.is_empty(),
         };
-        if exists { Ok(time) } else { Err(Refusal::NothingToRevoke.into()) }
+        if exists { Ok(time) } else { Err(Rejection::NothingToRevoke.into()) }
     }
 
     /// The valid certificates that the command revokes.
@@ -269,7 +269,7 @@ impl Ledger {
 
     /// The unused join tokens that the command revokes, and when they expire.
     fn tokens_to_revoke(&self, target: &RevocationTarget) -> Result<Vec<([u8; 32], Time)>, LedgerError> {
-        let is_meant = |hash: &[u8; 32], token: &Token| match target {
+        let is_target = |hash: &[u8; 32], token: &Token| match target {
             RevocationTarget::Identity(id) => token.spiffe_id == *id,
             RevocationTarget::Token(id) => TokenId::of(hash) == *id,
             RevocationTarget::Serial(_) | RevocationTarget::Key(_) => false,
@@ -278,7 +278,7 @@ impl Ledger {
         for_all(&self.rows, vec![key::TOKEN], key::TOKEN, |found| {
             let hash = found[1..].try_into().map_err(|_| DecodeError("token key"))?;
             let token = self.rows.get(found)?.as_deref().map(Token::decode).transpose()?;
-            let token = token.filter(|token| !token.used && is_meant(&hash, token));
+            let token = token.filter(|token| !token.used && is_target(&hash, token));
             open.extend(token.map(|token| (hash, token.expires)));
             Ok(())
         })?;
@@ -332,7 +332,7 @@ impl Ledger {
     }
 
     /// Deletes what the ledger knows of a revoked certificate, whose record is deleted.
-    pub(super) fn forget_revoked(&mut self, batch: &mut Batch, serial: &Serial) -> Result<(), LedgerError> {
+    pub(super) fn prune_revoked(&mut self, batch: &mut Batch, serial: &Serial) -> Result<(), LedgerError> {
         let found = key::revoked(serial);
         let Some(row) = self.rows.get(&found)? else { return Ok(()) };
         let entry = key::revocation(RevokedCertificate::decode(&found, &row)?.entry_number);

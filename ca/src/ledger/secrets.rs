@@ -52,7 +52,7 @@ impl LedgerView {
             cursor.next();
         }
         cursor.status()?;
-        let invitations = self.open_invitations()?.into_iter().map(|(_, invitation)| invitation);
+        let invitations = self.pending_invitations()?.into_iter().map(|(_, invitation)| invitation);
         open.invitations = invitations.filter(|one| one.expires > now).map(|one: Invitation| one.name).collect();
         Ok(open)
     }

@@ -4,13 +4,13 @@ use bytes::Bytes;
 use proptest::{collection::vec, prelude::*};
 
 use super::*;
-use crate::testing::{START, TestLog, genesis, id, latest, spki, time};
+use crate::testing::{START, TestLog, ca_init, id, latest, spki, time};
 
 pub(super) const HASH: [u8; 32] = [9; 32];
 
 pub(super) fn ledger_with_ca() -> (TestLog, LedgerView) {
     let (log, view) = TestLog::new();
-    assert_eq!(log.apply_one(LedgerCommand::Genesis(genesis())), Ok(LedgerResponse::Recorded(EntryNumber::new(0))));
+    assert_eq!(log.apply_one(LedgerCommand::CaInit(ca_init())), Ok(LedgerResponse::Recorded(EntryNumber::new(0))));
     (log, view)
 }
 
@@ -31,8 +31,8 @@ fn delete_token(hash: u8) -> LedgerCommand {
     LedgerCommand::DeleteToken(DeleteToken { time: time(START), token_hash: [hash; 32] })
 }
 
-/// An order for `default/reviews`; `number` makes its key and its serial.
-pub(super) fn order(caller: Caller, number: u8, at: u64) -> Issue {
+/// A certificate request for `default/reviews`; `number` makes its key and its serial.
+pub(super) fn issue_request(caller: Caller, number: u8, at: u64) -> Issue {
     let mut serial = [0x40; 16];
     serial[15] = number;
     Issue {
@@ -50,14 +50,14 @@ pub(super) fn order(caller: Caller, number: u8, at: u64) -> Issue {
 }
 
 fn by_token(number: u8, at: u64) -> LedgerCommand {
-    LedgerCommand::Issue(order(Caller::Token(HASH), number, at))
+    LedgerCommand::Issue(issue_request(Caller::Token(HASH), number, at))
 }
 
 fn by_svid(number: u8, at: u64) -> LedgerCommand {
-    LedgerCommand::Issue(order(Caller::Svid(id("default", "reviews")), number, at))
+    LedgerCommand::Issue(issue_request(Caller::Svid(id("default", "reviews")), number, at))
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "compared with outcomes, which may be refusals")]
+#[expect(clippy::unnecessary_wraps, reason = "compared with outcomes, which may be rejections")]
 pub(super) fn issued(entry_number: u64) -> Outcome {
     Ok(LedgerResponse::Issued(EntryNumber::new(entry_number)))
 }
@@ -68,58 +68,63 @@ pub(super) fn wait_until(log: &TestLog, at: u64) {
 }
 
 #[test]
-fn a_token_is_good_for_one_certificate() {
+fn a_token_is_single_use() {
     let (log, view) = with_token();
     assert_eq!(log.apply_one(by_token(1, START)), issued(2));
-    assert_eq!(log.apply_one(by_token(2, START)), Err(Refusal::TokenUsed));
+    assert_eq!(log.apply_one(by_token(2, START)), Err(Rejection::TokenUsed));
     assert_eq!(latest(&view, 10).len(), 1);
 }
 
 #[test]
-fn a_token_is_good_for_one_certificate_even_within_one_batch() {
+fn a_token_is_single_use_even_within_one_batch() {
     let (log, view) = ledger_with_ca();
     let outcomes = log.apply(vec![create_token(), by_token(1, START), by_token(2, START), by_token(1, START)]);
     let recorded = Ok(LedgerResponse::Recorded(EntryNumber::new(1)));
-    assert_eq!(outcomes, [recorded, issued(2), Err(Refusal::TokenUsed), issued(2)]);
+    assert_eq!(outcomes, [recorded, issued(2), Err(Rejection::TokenUsed), issued(2)]);
     assert_eq!(latest(&view, 10).len(), 1);
 }
 
 #[test]
-fn a_repeated_request_is_given_the_first_certificate_for_half_its_life() {
+fn a_repeated_request_returns_the_first_certificate_for_half_its_lifetime() {
     let (log, _) = with_token();
     assert_eq!(log.apply_one(by_token(1, START)), issued(2));
     let Outcome::Ok(_) = log.apply_one(by_svid(2, START)) else { panic!("a workload renews") };
     wait_until(&log, START + 12 * 3600 - 60);
     // A new serial does not make it another request; a new key does.
     let again = |caller| {
-        let first = order(caller, 1, START + 12 * 3600 - 60);
+        let first = issue_request(caller, 1, START + 12 * 3600 - 60);
         LedgerCommand::Issue(Issue { serial: [0x41; 16], ..first })
     };
     assert_eq!(log.apply_one(again(Caller::Token(HASH))), issued(2));
     wait_until(&log, START + 12 * 3600);
-    assert_eq!(log.apply_one(again(Caller::Token(HASH))), Err(Refusal::TokenUnknown), "pruned since it expired");
-    assert_eq!(log.apply_one(by_svid(2, START)), Err(Refusal::SerialTaken), "a new certificate needs a new serial");
+    assert_eq!(log.apply_one(again(Caller::Token(HASH))), Err(Rejection::TokenUnknown), "pruned since it expired");
+    assert_eq!(log.apply_one(by_svid(2, START)), Err(Rejection::SerialTaken), "a new certificate needs a new serial");
     assert_eq!(log.apply_one(again(Caller::Svid(id("default", "reviews")))), issued(4));
 }
 
 fn program() -> Caller {
     let selectors = vec!["unix:uid:70".into()];
-    Caller::Program(Program { proxy: id("default", "reviews"), serial: [1; 16], entry: "default/db".into(), selectors })
+    Caller::AttestedWorkload(AttestedWorkload {
+        proxy: id("default", "reviews"),
+        serial: [1; 16],
+        entry: "default/db".into(),
+        selectors,
+    })
 }
 
 #[test]
 fn a_program_gets_another_identity_than_its_proxy() {
     let (log, view) = ledger_with_ca();
     let db = id("default", "db");
-    let order = Issue { caller: program(), spiffe_id: db.clone(), ..order(program(), 1, START) };
-    assert_eq!(log.apply_one(LedgerCommand::Issue(order)), issued(1));
+    let issue_request = Issue { caller: program(), spiffe_id: db.clone(), ..issue_request(program(), 1, START) };
+    assert_eq!(log.apply_one(LedgerCommand::Issue(issue_request)), issued(1));
     assert_eq!(latest(&view, 1)[0].spiffe_id, db);
 }
 
 #[test]
 fn what_is_not_allowed_is_rejected_and_changes_nothing() {
     let reviews = || Caller::Svid(id("default", "reviews"));
-    let base = || order(reviews(), 1, START);
+    let base = || issue_request(reviews(), 1, START);
     let token = |spiffe_id, expires| {
         let token_hash = [1; 32];
         LedgerCommand::CreateToken(CreateToken {
@@ -134,43 +139,46 @@ fn what_is_not_allowed_is_rejected_and_changes_nothing() {
     let server = id(SYSTEM_NAMESPACE, "server");
     let by_admin = Caller::Administrator;
     let foreign = SpiffeId::parse("spiffe://other/ns/default/sa/reviews").unwrap();
-    let not_allowed = |id: &SpiffeId| Refusal::IdentityNotAllowed(id.clone());
+    let not_allowed = |id: &SpiffeId| Rejection::IdentityNotAllowed(id.clone());
     let issue = LedgerCommand::Issue;
     let cases = [
-        (LedgerCommand::Genesis(genesis()), Refusal::CaExists),
+        (LedgerCommand::CaInit(ca_init()), Rejection::CaExists),
         (token(admin.clone(), START + 1), not_allowed(&admin)),
         (token(foreign.clone(), START + 1), not_allowed(&foreign)),
-        (token(id("default", "a"), START), Refusal::Malformed("token expiry")),
-        (create_token(), Refusal::TokenExists),
+        (token(id("default", "a"), START), Rejection::Malformed("token expiry")),
+        (create_token(), Rejection::TokenExists),
         (issue(Issue { spiffe_id: id("default", "ratings"), ..base() }), not_allowed(&id("default", "ratings"))),
         (issue(Issue { spiffe_id: admin.clone(), ..base() }), not_allowed(&admin)),
         (
-            issue(Issue { spiffe_id: id("default", "ratings"), ..order(Caller::Token(HASH), 1, START) }),
+            issue(Issue { spiffe_id: id("default", "ratings"), ..issue_request(Caller::Token(HASH), 1, START) }),
             not_allowed(&id("default", "ratings")),
         ),
-        (issue(order(Caller::Token([8; 32]), 1, START)), Refusal::TokenUnknown),
+        (issue(issue_request(Caller::Token([8; 32]), 1, START)), Rejection::TokenUnknown),
         (issue(Issue { caller: Caller::Admin, spiffe_id: foreign.clone(), ..base() }), not_allowed(&foreign)),
         (issue(Issue { caller: program(), spiffe_id: admin.clone(), ..base() }), not_allowed(&admin)),
-        (issue(Issue { dns: vec!["a.b".into()], ..base() }), Refusal::NamesNotAllowed),
-        (issue(Issue { ips: vec![IpAddr::from([127, 0, 0, 1])], ..base() }), Refusal::NamesNotAllowed),
-        (issue(Issue { caller: by_admin(admin.clone()), dns: vec!["a.b".into()], ..base() }), Refusal::NamesNotAllowed),
+        (issue(Issue { dns: vec!["a.b".into()], ..base() }), Rejection::NamesNotAllowed),
+        (issue(Issue { ips: vec![IpAddr::from([127, 0, 0, 1])], ..base() }), Rejection::NamesNotAllowed),
+        (
+            issue(Issue { caller: by_admin(admin.clone()), dns: vec!["a.b".into()], ..base() }),
+            Rejection::NamesNotAllowed,
+        ),
         (issue(Issue { caller: by_admin(id("default", "admin")), ..base() }), not_allowed(&id("default", "reviews"))),
         (issue(Issue { caller: by_admin(admin), spiffe_id: server.clone(), ..base() }), not_allowed(&server)),
-        (delete_token(8), Refusal::TokenUnknown),
-        (issue(Issue { issuer_key: [8; 20], ..base() }), Refusal::WrongIssuer),
-        (issue(Issue { serial: [0; 16], ..base() }), Refusal::Malformed("serial")),
-        (issue(Issue { serial: [0xff; 16], ..base() }), Refusal::Malformed("serial")),
-        (issue(Issue { ttl_seconds: 59, ..base() }), Refusal::Malformed("ttl")),
-        (issue(Issue { ttl_seconds: u32::MAX, ..base() }), Refusal::Malformed("ttl")),
-        (issue(Issue { spki: Bytes::from_static(b"no key"), ..base() }), Refusal::Malformed("public key")),
-        (issue(Issue { caller: Caller::Admin, dns: vec!["*.b".into()], ..base() }), Refusal::Malformed("DNS name")),
+        (delete_token(8), Rejection::TokenUnknown),
+        (issue(Issue { issuer_key: [8; 20], ..base() }), Rejection::WrongIssuer),
+        (issue(Issue { serial: [0; 16], ..base() }), Rejection::Malformed("serial")),
+        (issue(Issue { serial: [0xff; 16], ..base() }), Rejection::Malformed("serial")),
+        (issue(Issue { ttl_seconds: 59, ..base() }), Rejection::Malformed("ttl")),
+        (issue(Issue { ttl_seconds: u32::MAX, ..base() }), Rejection::Malformed("ttl")),
+        (issue(Issue { spki: Bytes::from_static(b"no key"), ..base() }), Rejection::Malformed("public key")),
+        (issue(Issue { caller: Caller::Admin, dns: vec!["*.b".into()], ..base() }), Rejection::Malformed("DNS name")),
         (
             issue(Issue { caller: Caller::Admin, dns: vec!["a".into(), "a".into()], ..base() }),
-            Refusal::Malformed("DNS names"),
+            Rejection::Malformed("DNS names"),
         ),
         (
-            issue(order(reviews(), 1, START + 3601)),
-            Refusal::ClockAhead { requested: time(START + 3601), ledger: time(START) },
+            issue(issue_request(reviews(), 1, START + 3601)),
+            Rejection::ClockAhead { requested: time(START + 3601), ledger: time(START) },
         ),
     ];
     let (log, _) = with_token();
@@ -188,27 +196,27 @@ fn a_deleted_token_works_no_more() {
     assert_eq!(unused(&view).len(), 1);
     log.apply_one(delete_token(9)).unwrap();
     assert_eq!(unused(&view), []);
-    assert_eq!(log.apply_one(by_token(1, START)), Err(Refusal::TokenUnknown));
+    assert_eq!(log.apply_one(by_token(1, START)), Err(Rejection::TokenUnknown));
     let (log, view) = with_token();
     log.apply_one(by_token(1, START)).unwrap();
     assert_eq!(unused(&view), [], "used up");
-    assert_eq!(log.apply_one(delete_token(9)), Err(Refusal::TokenUsed));
+    assert_eq!(log.apply_one(delete_token(9)), Err(Rejection::TokenUsed));
 }
 
 #[test]
-fn nothing_happens_before_genesis() {
+fn nothing_happens_before_ca_init() {
     let (log, view) = TestLog::new();
     for command in [create_token(), by_svid(1, START), LedgerCommand::Tick { time: time(START) }] {
-        assert_eq!(log.apply_one(command), Err(Refusal::NoCa));
+        assert_eq!(log.apply_one(command), Err(Rejection::NoCa));
     }
     assert_eq!(log.rows(), []);
-    assert_eq!(view.genesis().unwrap(), None);
+    assert_eq!(view.ca_init().unwrap(), None);
 }
 
 #[test]
 fn an_expired_token_is_rejected() {
     let (log, _) = with_token();
-    assert_eq!(log.apply_one(by_token(1, START + 3600)), Err(Refusal::TokenExpired));
+    assert_eq!(log.apply_one(by_token(1, START + 3600)), Err(Rejection::TokenExpired));
     assert_eq!(log.apply_one(by_token(1, START + 3599)), issued(2));
 }
 
@@ -219,7 +227,7 @@ fn administrators_and_members_may_have_system_identities_and_names() {
         spiffe_id: id(SYSTEM_NAMESPACE, "server"),
         dns: vec!["node-1.example".into()],
         ips: vec![IpAddr::from([10, 0, 0, 1]), "::1".parse().unwrap()],
-        ..order(Caller::Admin, 1, START)
+        ..issue_request(Caller::Admin, 1, START)
     };
     assert_eq!(log.apply_one(LedgerCommand::Issue(server)), issued(1));
     let tbs = view.issued(EntryNumber::new(1)).unwrap().unwrap().tbs;
@@ -232,15 +240,15 @@ fn administrators_and_members_may_have_system_identities_and_names() {
 fn no_leaf_outlives_the_issuing_certificate() {
     let (log, view) = ledger_with_ca();
     let end = START + 30 * 86_400;
-    let greedy = Issue { ttl_seconds: 60 * 86_400, ..order(Caller::Admin, 1, START) };
+    let greedy = Issue { ttl_seconds: 60 * 86_400, ..issue_request(Caller::Admin, 1, START) };
     assert_eq!(log.apply_one(LedgerCommand::Issue(greedy)), issued(1));
     assert_eq!(view.issued(EntryNumber::new(1)).unwrap().unwrap().not_after, time(end));
     wait_until(&log, end - 59);
-    assert_eq!(log.apply_one(by_svid(2, end - 59)), Err(Refusal::IssuerExpires(time(end))));
+    assert_eq!(log.apply_one(by_svid(2, end - 59)), Err(Rejection::IssuerExpires(time(end))));
 }
 
 #[test]
-fn time_never_goes_back_and_is_never_dragged_far() {
+fn time_is_monotonic_and_advances_by_bounded_steps() {
     let (log, view) = ledger_with_ca();
     assert_eq!(log.apply_one(by_svid(1, START + 3600)), issued(1));
     assert_eq!(log.apply_one(by_svid(2, 5)), issued(2));
@@ -253,7 +261,7 @@ fn time_never_goes_back_and_is_never_dragged_far() {
 }
 
 #[test]
-fn what_has_expired_is_forgotten_a_few_rows_at_a_time() {
+fn expired_rows_are_pruned_a_few_at_a_time() {
     let (log, view) = with_token();
     for number in 0..40 {
         log.apply_one(by_svid(number, START)).unwrap();
@@ -272,7 +280,7 @@ fn what_has_expired_is_forgotten_a_few_rows_at_a_time() {
     }
     let left: Vec<_> = log.rows().into_iter().map(|(key, _)| key).filter(|key| key[0] != b'n').collect();
     assert_eq!(left, [b"g".to_vec(), b"h".to_vec()], "besides the hashes of the tree");
-    assert_eq!(view.tree_head().unwrap().size, 42, "the tree remembers");
+    assert_eq!(view.tree_head().unwrap().size, 42, "the tree keeps pruned entries");
 }
 
 #[test]
@@ -282,8 +290,8 @@ fn the_latest_come_first() {
     for number in 0..5 {
         log.apply_one(by_svid(number, START)).unwrap();
     }
-    let places: Vec<_> = latest(&view, 3).iter().map(|record| record.entry_number.get()).collect();
-    assert_eq!(places, [5, 4, 3]);
+    let entry_numbers: Vec<_> = latest(&view, 3).iter().map(|record| record.entry_number.get()).collect();
+    assert_eq!(entry_numbers, [5, 4, 3]);
 }
 
 #[test]
@@ -314,12 +322,12 @@ fn pages_follow_each_other_and_have_each_match_once() {
 }
 
 #[test]
-fn a_reopened_ledger_goes_on_where_it_stood() {
+fn a_reopened_ledger_keeps_its_state() {
     let (log, view) = with_token();
     log.apply_one(by_token(1, START)).unwrap();
     let (mut ledger, _) = Ledger::open(log.engine.clone()).unwrap();
     let outcome = ledger.apply(&mut Batch::new(), 9, by_token(2, START)).unwrap();
-    assert_eq!(outcome, Err(Refusal::TokenUsed));
+    assert_eq!(outcome, Err(Rejection::TokenUsed));
     let outcome = ledger.apply(&mut Batch::new(), 9, by_svid(2, START)).unwrap();
     assert_eq!(outcome, issued(3));
     assert_eq!(view.tree_head().unwrap().size, 3);
@@ -338,28 +346,28 @@ fn admit(hash: u8, nonce: u8, member: u64, at: u64) -> LedgerCommand {
 fn an_invitation_admits_one_member() {
     let (log, view) = ledger_with_ca();
     log.apply_one(invite(1, START, START + 3600)).unwrap();
-    assert_eq!(log.apply_one(invite(1, START, START + 3600)), Err(Refusal::TokenExists));
-    assert_eq!(view.open_invitations().unwrap().len(), 1);
-    assert_eq!(log.apply_one(admit(2, 1, 7, START)), Err(Refusal::TokenUnknown));
+    assert_eq!(log.apply_one(invite(1, START, START + 3600)), Err(Rejection::TokenExists));
+    assert_eq!(view.pending_invitations().unwrap().len(), 1);
+    assert_eq!(log.apply_one(admit(2, 1, 7, START)), Err(Rejection::TokenUnknown));
     assert_eq!(log.apply_one(admit(1, 1, 7, START)), Ok(LedgerResponse::Admitted(7)));
     assert_eq!(log.apply_one(admit(1, 1, 8, START)), Ok(LedgerResponse::Admitted(7)), "the reply was lost");
-    assert_eq!(log.apply_one(admit(1, 2, 8, START)), Err(Refusal::TokenUsed));
-    assert_eq!(view.open_invitations().unwrap(), []);
+    assert_eq!(log.apply_one(admit(1, 2, 8, START)), Err(Rejection::TokenUsed));
+    assert_eq!(view.pending_invitations().unwrap(), []);
     wait_until(&log, START + 3601);
-    assert_eq!(log.apply_one(admit(1, 1, 7, START)), Err(Refusal::TokenUnknown), "pruned since it expired");
+    assert_eq!(log.apply_one(admit(1, 1, 7, START)), Err(Rejection::TokenUnknown), "pruned since it expired");
 }
 
 #[test]
-fn an_expired_or_nameless_invitation_is_none() {
+fn an_expired_or_nameless_invitation_is_rejected() {
     let (log, view) = ledger_with_ca();
     log.apply_one(invite(1, START, START + 60)).unwrap();
-    assert_eq!(log.apply_one(admit(1, 1, 7, START + 60)), Err(Refusal::TokenExpired));
-    assert_eq!(log.apply_one(invite(2, START, START)), Err(Refusal::Malformed("invitation expiry")));
+    assert_eq!(log.apply_one(admit(1, 1, 7, START + 60)), Err(Rejection::TokenExpired));
+    assert_eq!(log.apply_one(invite(2, START, START)), Err(Rejection::Malformed("invitation expiry")));
     let LedgerCommand::Invite(nameless) = invite(3, START, START + 60) else { panic!("an invitation") };
     let nameless = LedgerCommand::Invite(Invite { name: String::new(), ..nameless });
-    assert_eq!(log.apply_one(nameless), Err(Refusal::Malformed("member name")));
+    assert_eq!(log.apply_one(nameless), Err(Rejection::Malformed("member name")));
     wait_until(&log, START + 60);
-    assert_eq!(view.open_invitations().unwrap(), []);
+    assert_eq!(view.pending_invitations().unwrap(), []);
 }
 
 #[test]
@@ -382,14 +390,14 @@ fn revoked_secrets_are_unknown_and_certificates_stay() {
     log.apply_one(LedgerCommand::RevokeSecrets).unwrap();
     assert!(view.open_secrets(time(START)).unwrap().is_empty());
     assert_eq!(
-        log.apply_one(LedgerCommand::Issue(order(Caller::Token([8; 32]), 2, START))),
-        Err(Refusal::TokenUnknown)
+        log.apply_one(LedgerCommand::Issue(issue_request(Caller::Token([8; 32]), 2, START))),
+        Err(Rejection::TokenUnknown)
     );
     for (hash, nonce) in [(1, 1), (2, 1)] {
-        assert_eq!(log.apply_one(admit(hash, nonce, 7, START)), Err(Refusal::TokenUnknown));
+        assert_eq!(log.apply_one(admit(hash, nonce, 7, START)), Err(Rejection::TokenUnknown));
     }
     assert_eq!(log.apply_one(by_token(1, START)), issued(2), "a repeated request gets its certificate again");
-    assert_eq!(log.apply_one(by_token(2, START)), Err(Refusal::TokenUsed));
+    assert_eq!(log.apply_one(by_token(2, START)), Err(Rejection::TokenUsed));
 }
 
 /// The CA with this issuing key.
@@ -422,25 +430,26 @@ fn one_ca_replaces_another() {
     let (log, view) = ledger_with_ca();
     let publish = |key| LedgerCommand::PublishCa(next(key, time(START + 90 * 86_400)));
     let phases = || view.trusted_cas().unwrap().iter().map(|one| (one.issuer_key[0], one.phase)).collect::<Vec<_>>();
-    let by = |key, order| LedgerCommand::Issue(Issue { issuer_key: [key; 20], ..order });
-    let workload = |number| order(Caller::Svid(id("default", "reviews")), number, START);
-    let server = |number| Issue { spiffe_id: id(SYSTEM_NAMESPACE, "server"), ..order(Caller::Admin, number, START) };
+    let by = |key, issue_request| LedgerCommand::Issue(Issue { issuer_key: [key; 20], ..issue_request });
+    let workload = |number| issue_request(Caller::Svid(id("default", "reviews")), number, START);
+    let server =
+        |number| Issue { spiffe_id: id(SYSTEM_NAMESPACE, "server"), ..issue_request(Caller::Admin, number, START) };
     assert_eq!(phases(), [(7, Active)]);
     log.apply_one(publish(8)).unwrap();
     assert_eq!(phases(), [(7, Active), (8, Published)]);
-    assert_eq!(log.apply_one(publish(9)), Err(Refusal::RotationUnderWay));
-    for order in [workload(1), server(1)] {
-        assert_eq!(log.apply_one(by(8, order)), Err(Refusal::WrongIssuer), "its root may not be known yet");
+    assert_eq!(log.apply_one(publish(9)), Err(Rejection::RotationInProgress));
+    for issue_request in [workload(1), server(1)] {
+        assert_eq!(log.apply_one(by(8, issue_request)), Err(Rejection::WrongIssuer), "its root may not be known yet");
     }
-    assert_eq!(log.apply_one(step(7, RotationStep::Remove)), Err(Refusal::CaActive));
-    assert_eq!(log.apply_one(step(9, RotationStep::Activate)), Err(Refusal::StepTaken));
+    assert_eq!(log.apply_one(step(7, RotationStep::Remove)), Err(Rejection::CaActive));
+    assert_eq!(log.apply_one(step(9, RotationStep::Activate)), Err(Rejection::StepAlreadyDone));
     log.apply_one(by(7, workload(1))).unwrap();
 
     log.apply_one(step(8, RotationStep::Activate)).unwrap();
     assert_eq!(phases(), [(7, Draining), (8, Active)]);
-    assert_eq!(view.genesis().unwrap().unwrap().issuing, &b"next issuing"[..]);
-    assert_eq!(log.apply_one(step(8, RotationStep::Activate)), Err(Refusal::StepTaken));
-    assert_eq!(log.apply_one(by(7, workload(2))), Err(Refusal::WrongIssuer));
+    assert_eq!(view.ca_init().unwrap().unwrap().issuing, &b"next issuing"[..]);
+    assert_eq!(log.apply_one(step(8, RotationStep::Activate)), Err(Rejection::StepAlreadyDone));
+    assert_eq!(log.apply_one(by(7, workload(2))), Err(Rejection::WrongIssuer));
     log.apply_one(by(8, workload(2))).unwrap();
     log.apply_one(by(7, server(3))).expect("for clients that know only the earlier root");
     let in_use = |key| view.in_use([key; 20]).unwrap().len();
@@ -448,9 +457,9 @@ fn one_ca_replaces_another() {
 
     log.apply_one(step(7, RotationStep::Remove)).unwrap();
     assert_eq!(phases(), [(8, Active)]);
-    assert_eq!(log.apply_one(by(7, server(4))), Err(Refusal::WrongIssuer));
+    assert_eq!(log.apply_one(by(7, server(4))), Err(Rejection::WrongIssuer));
     let (reopened, _) = Ledger::open(log.engine.clone()).unwrap();
-    assert_eq!(reopened.genesis, view.genesis().unwrap());
+    assert_eq!(reopened.ca_init, view.ca_init().unwrap());
 }
 
 fn any_time() -> impl Strategy<Value = Time> {
@@ -499,11 +508,11 @@ fn any_command() -> impl Strategy<Value = LedgerCommand> {
     let issue = (any_time(), any_caller(), any_id(), 0..18_u8, names, 0..200_000_u32);
     let issue = issue.prop_map(|(time, caller, spiffe_id, number, (dns, ips), ttl_seconds)| {
         let issuer_key = [7 + number / 6; 20];
-        let order = order(caller, number % 6, START);
-        LedgerCommand::Issue(Issue { time, issuer_key, spiffe_id, dns, ips, ttl_seconds, ..order })
+        let issue_request = issue_request(caller, number % 6, START);
+        LedgerCommand::Issue(Issue { time, issuer_key, spiffe_id, dns, ips, ttl_seconds, ..issue_request })
     });
     prop_oneof![
-        1 => Just(LedgerCommand::Genesis(genesis())),
+        1 => Just(LedgerCommand::CaInit(ca_init())),
         4 => token,
         8 => issue,
         4 => any_time().prop_map(|time| LedgerCommand::Tick { time }),
@@ -542,7 +551,7 @@ let mut outcomes = Vec::new();
     }
 
     #[test]
-    fn arbitrary_bytes_have_one_spelling_or_none(bytes: Vec<u8>, known in any::<bool>(), kind in 0..16_u8) {
+    fn the_encoding_of_commands_is_canonical(bytes: Vec<u8>, known in any::<bool>(), kind in 0..16_u8) {
         let bytes = if known { [&[1, kind], &bytes[..]].concat() } else { bytes };
         if let Ok(command) = LedgerCommand::decode(&bytes) {
             prop_assert_eq!(&command.encode()[..], &bytes[..]);
@@ -564,6 +573,6 @@ let mut outcomes = Vec::new();
     #[test]
     fn damaged_rows_are_errors(bytes: Vec<u8>) {
         prop_assert!(IssuedRecord::decode(&bytes).is_err());
-        let _either = (Token::decode(&bytes), Invitation::decode(&bytes), Head::decode(&bytes), Genesis::decode(&bytes), EntryNumber::decode(&bytes));
+        let _either = (Token::decode(&bytes), Invitation::decode(&bytes), Head::decode(&bytes), CaInit::decode(&bytes), EntryNumber::decode(&bytes));
     }
 }

@@ -8,7 +8,7 @@ use engine::Batch;
 use types::SpiffeId;
 
 use super::{
-    CheckError, Labels, Ledger, LedgerError, LedgerView, Refusal, SPACE,
+    CheckError, Labels, Ledger, LedgerError, LedgerView, Rejection, SPACE,
     command::DeleteToken,
     record::{Token, key},
 };
@@ -96,7 +96,7 @@ impl LedgerView {
     }
 
     /// The hash of the token with this ID, and its identity; `None` if there is none.
-    pub(crate) fn token_named(&self, id: TokenId) -> Result<Option<([u8; 32], SpiffeId)>, LedgerError> {
+    pub(crate) fn token_by_id(&self, id: TokenId) -> Result<Option<([u8; 32], SpiffeId)>, LedgerError> {
         let engine = self.engine();
         let mut cursor = engine.cursor(SPACE)?;
         let prefix = [&[key::TOKEN], &id.0[..]].concat();
@@ -114,8 +114,8 @@ impl LedgerView {
 impl Ledger {
     pub(super) fn check_deletion(&self, deletion: &DeleteToken) -> Result<Time, CheckError> {
         let time = self.time_after(deletion.time)?;
-        let token = self.token(&deletion.token_hash)?.ok_or(Refusal::TokenUnknown)?;
-        if token.used { Err(Refusal::TokenUsed.into()) } else { Ok(time) }
+        let token = self.token(&deletion.token_hash)?.ok_or(Rejection::TokenUnknown)?;
+        if token.used { Err(Rejection::TokenUsed.into()) } else { Ok(time) }
     }
 
     pub(super) fn delete_token(&mut self, batch: &mut Batch, hash: &[u8; 32]) -> Result<(), LedgerError> {

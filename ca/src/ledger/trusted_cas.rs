@@ -1,6 +1,6 @@
 //! The CAs that the mesh trusts, and the phases of a CA rotation.
 //!
-//! - One of them is active: it issues the certificates. [`Genesis`] always describes this one.
+//! - One of them is active: it issues the certificates. [`CaInit`] always describes this one.
 //! - A new CA is published first, so that every peer trusts its root before it issues anything. Then it becomes active,
 //!   and the previous one drains: it is still trusted, but no longer issues. Finally it is removed.
 //! - Each step is an entry. The proposing member decides whether a step is due, because that depends on clocks and on
@@ -13,8 +13,8 @@ use bytes::Bytes;
 use engine::Batch;
 
 use super::{
-    CheckError, Ledger, LedgerError, LedgerView, Position, Refusal, SPACE,
-    command::{AdvanceRotation, Genesis, PublishCa, RotationStep},
+    CheckError, Ledger, LedgerError, LedgerView, Position, Rejection, SPACE,
+    command::{AdvanceRotation, CaInit, PublishCa, RotationStep},
     is_server,
     listing::{Issued, IssuedQuery},
     record::{EntryNumber, IssuedRecord, key},
@@ -82,7 +82,7 @@ pub(super) struct Signer {
 }
 
 impl LedgerView {
-    /// All CAs that the mesh trusts, oldest first. Empty before genesis.
+    /// All CAs that the mesh trusts, oldest first. Empty before the CA is initialized.
     ///
     /// # Errors
     /// [`LedgerError`] if the ledger cannot be read.
@@ -90,7 +90,7 @@ impl LedgerView {
         let engine = self.engine();
         match engine.get(SPACE, key::TRUSTED_CAS)? {
             Some(row) => Ok(decode(&row)?),
-            None => Ok(super::view::genesis(&engine)?.iter().map(first).collect()),
+            None => Ok(super::view::ca_init(&engine)?.iter().map(first).collect()),
         }
     }
 
@@ -127,45 +127,45 @@ impl Ledger {
     fn trusted_cas(&self) -> Result<Vec<TrustedCa>, LedgerError> {
         match self.rows.get(key::TRUSTED_CAS)? {
             Some(row) => Ok(decode(&row)?),
-            None => Ok(self.genesis.iter().map(first).collect()),
+            None => Ok(self.ca_init.iter().map(first).collect()),
         }
     }
 
     /// The signer that the request names, if it may sign it. That is the active CA. The servers' own certificates may
     /// come from any that is not new: clients that know only an earlier root have to accept them.
-    pub(super) fn signer(&self, issue: &Issue) -> Result<Result<Signer, Refusal>, LedgerError> {
-        let Some(genesis) = &self.genesis else { return Ok(Err(Refusal::NoCa)) };
-        if issue.issuer_key == genesis.issuer_key {
-            return Ok(Ok(Signer { key: genesis.issuer_key, not_after: genesis.issuer_not_after }));
+    pub(super) fn signer(&self, issue: &Issue) -> Result<Result<Signer, Rejection>, LedgerError> {
+        let Some(ca_init) = &self.ca_init else { return Ok(Err(Rejection::NoCa)) };
+        if issue.issuer_key == ca_init.issuer_key {
+            return Ok(Ok(Signer { key: ca_init.issuer_key, not_after: ca_init.issuer_not_after }));
         }
         if issue.caller != Caller::Admin || !is_server(&issue.spiffe_id) {
-            return Ok(Err(Refusal::WrongIssuer));
+            return Ok(Err(Rejection::WrongIssuer));
         }
         let trusted_cas = self.trusted_cas()?;
         let named = trusted_cas.iter().find(|one| one.issuer_key == issue.issuer_key);
         let signer = named.filter(|one| one.phase == CaPhase::Draining);
         Ok(signer
             .map(|one| Signer { key: one.issuer_key, not_after: one.issuer_not_after })
-            .ok_or(Refusal::WrongIssuer))
+            .ok_or(Rejection::WrongIssuer))
     }
 
     pub(super) fn check_publication(&self, new: &PublishCa) -> Result<Time, CheckError> {
         let time = self.time_after(new.time)?;
         let sized = |bytes: &Bytes, most| (1..=most).contains(&bytes.len());
-        let is_formed = sized(&new.root, CA_BYTES_MAX)
+        let is_well_formed = sized(&new.root, CA_BYTES_MAX)
             && sized(&new.issuing, CA_BYTES_MAX)
             && sized(&new.sealed_key, SEALED_BYTES_MAX)
             && new.sealed_active_key.len() <= SEALED_BYTES_MAX
             && new.reason.len() <= REASON_BYTES_MAX;
-        if !is_formed || new.issuer_not_after <= time {
-            return Err(Refusal::Malformed("authority").into());
+        if !is_well_formed || new.issuer_not_after <= time {
+            return Err(Rejection::Malformed("CA").into());
         }
         let trusted_cas = self.trusted_cas()?;
         if trusted_cas.iter().any(|one| one.phase == CaPhase::Published || one.issuer_key == new.issuer_key) {
-            return Err(Refusal::RotationUnderWay.into());
+            return Err(Rejection::RotationInProgress.into());
         }
         if trusted_cas.len() >= CAS_MAX {
-            return Err(Refusal::TooManyCas.into());
+            return Err(Rejection::TooManyCas.into());
         }
         Ok(time)
     }
@@ -198,15 +198,15 @@ impl Ledger {
     pub(super) fn check_step(&self, step: &AdvanceRotation) -> Result<Time, CheckError> {
         let time = self.time_after(step.time)?;
         if step.reason.len() > REASON_BYTES_MAX {
-            return Err(Refusal::Malformed("reason").into());
+            return Err(Rejection::Malformed("reason").into());
         }
         let trusted_cas = self.trusted_cas()?;
         let phase = trusted_cas.iter().find(|one| one.issuer_key == step.issuer_key).map(|one| one.phase);
         match (step.step, phase) {
             (RotationStep::Activate, Some(CaPhase::Published))
             | (RotationStep::Remove, Some(CaPhase::Published | CaPhase::Draining)) => Ok(time),
-            (RotationStep::Remove, Some(CaPhase::Active)) => Err(Refusal::CaActive.into()),
-            (RotationStep::Activate, Some(_)) | (_, None) => Err(Refusal::StepTaken.into()),
+            (RotationStep::Remove, Some(CaPhase::Active)) => Err(Rejection::CaActive.into()),
+            (RotationStep::Activate, Some(_)) | (_, None) => Err(Rejection::StepAlreadyDone.into()),
         }
     }
 
@@ -229,16 +229,16 @@ impl Ledger {
                 (one.phase, one.since) = (phase, time);
             }
             let active = trusted_cas.iter().find(|one| one.phase == CaPhase::Active);
-            if let (Some(genesis), Some(active)) = (&mut self.genesis, active) {
-                *genesis = Genesis {
-                    time: genesis.time,
-                    trust_domain: genesis.trust_domain.clone(),
+            if let (Some(ca_init), Some(active)) = (&mut self.ca_init, active) {
+                *ca_init = CaInit {
+                    time: ca_init.time,
+                    trust_domain: ca_init.trust_domain.clone(),
                     root: active.root.clone(),
                     issuing: active.issuing.clone(),
                     issuer_key: active.issuer_key,
                     issuer_not_after: active.issuer_not_after,
                 };
-                self.rows.put(batch, key::GENESIS.to_vec(), genesis.encode());
+                self.rows.put(batch, key::CA_INIT.to_vec(), ca_init.encode());
             }
         }
         self.rows.put(batch, key::TRUSTED_CAS.to_vec(), encode(&trusted_cas));
@@ -247,14 +247,14 @@ impl Ledger {
 }
 
 /// The first CA, before there was a second one.
-fn first(genesis: &Genesis) -> TrustedCa {
+fn first(ca_init: &CaInit) -> TrustedCa {
     TrustedCa {
-        root: genesis.root.clone(),
-        issuing: genesis.issuing.clone(),
-        issuer_key: genesis.issuer_key,
-        issuer_not_after: genesis.issuer_not_after,
+        root: ca_init.root.clone(),
+        issuing: ca_init.issuing.clone(),
+        issuer_key: ca_init.issuer_key,
+        issuer_not_after: ca_init.issuer_not_after,
         phase: CaPhase::Active,
-        since: genesis.time,
+        since: ca_init.time,
         entry_number: EntryNumber::new(0),
         requested: true,
         sealed_key: Bytes::new(),
@@ -287,7 +287,7 @@ fn encode(trusted_cas: &[TrustedCa]) -> Bytes {
 }
 
 fn decode(bytes: &[u8]) -> Result<Vec<TrustedCa>, DecodeError> {
-    let mut input = Reader::new(bytes, "authorities row");
+    let mut input = Reader::new(bytes, "trusted CAs row");
     let trusted_cas = input.list(|input| {
         Ok(TrustedCa {
             root: input.bytes()?,

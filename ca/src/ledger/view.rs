@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::{
     Invitation, LedgerError, SPACE,
-    command::Genesis,
+    command::CaInit,
     merkle::TreeHead,
     record::{EntryNumber, Head, IssuedRecord, Token, key},
 };
@@ -31,11 +31,11 @@ impl LedgerView {
     /// Reads from this engine from now on.
     pub(super) fn replace(&self, engine: Engine) {
         self.engine.store(Arc::new(engine));
-        self.announce_trust();
+        self.notify_trust_changed();
     }
 
     /// Notifies the readers that CAs or revocations have changed.
-    pub(super) fn announce_trust(&self) {
+    pub(super) fn notify_trust_changed(&self) {
         self.trust_changed.send_replace(());
     }
 
@@ -48,9 +48,9 @@ impl LedgerView {
         Engine::clone(&self.engine.load())
     }
 
-    /// The CA's genesis; `None` if the cluster has no CA.
-    pub fn genesis(&self) -> Result<Option<Genesis>, LedgerError> {
-        genesis(&self.engine())
+    /// The CA's trust domain and certificates; `None` if the cluster has no CA.
+    pub fn ca_init(&self) -> Result<Option<CaInit>, LedgerError> {
+        ca_init(&self.engine())
     }
 
     /// The ledger's time.
@@ -82,7 +82,7 @@ impl LedgerView {
     }
 
     /// The invitations that are neither used nor expired, with the hashes of their secrets.
-    pub fn open_invitations(&self) -> Result<Vec<([u8; 32], Invitation)>, LedgerError> {
+    pub fn pending_invitations(&self) -> Result<Vec<([u8; 32], Invitation)>, LedgerError> {
         let now = self.time()?;
         let mut open = Vec::new();
         let engine = self.engine();
@@ -101,8 +101,8 @@ impl LedgerView {
     }
 }
 
-pub(super) fn genesis(engine: &Engine) -> Result<Option<Genesis>, LedgerError> {
-    Ok(engine.get(SPACE, key::GENESIS)?.as_deref().map(Genesis::decode).transpose()?)
+pub(super) fn ca_init(engine: &Engine) -> Result<Option<CaInit>, LedgerError> {
+    Ok(engine.get(SPACE, key::CA_INIT)?.as_deref().map(CaInit::decode).transpose()?)
 }
 
 pub(super) fn head(engine: &Engine) -> Result<Head, LedgerError> {

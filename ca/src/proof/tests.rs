@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     EntryNumber, Labels, LedgerCommand, LedgerView,
     ledger::CreateToken,
-    testing::{START, TestCa, TestLog, csr, genesis, id, time},
+    testing::{START, TestCa, TestLog, ca_init, csr, id, time},
 };
 
 /// Appends an entry without a certificate.
@@ -21,7 +21,7 @@ fn add(log: &TestLog, number: u32, at: u64) {
 fn ledger(size: u32) -> (TestLog, LedgerView, Vec<TreeHead>) {
     let (log, view) = TestLog::new();
     let mut heads = vec![view.tree_head().unwrap()];
-    log.apply_one(LedgerCommand::Genesis(genesis())).unwrap();
+    log.apply_one(LedgerCommand::CaInit(ca_init())).unwrap();
     heads.push(view.tree_head().unwrap());
     for number in 1..size {
         add(&log, number, START);
@@ -31,7 +31,7 @@ fn ledger(size: u32) -> (TestLog, LedgerView, Vec<TreeHead>) {
 }
 
 #[test]
-fn every_tree_is_the_beginning_of_every_later_one() {
+fn every_tree_is_a_prefix_of_every_later_one() {
     let (_log, view, heads) = ledger(600);
     let sizes = [1, 2, 3, 4, 5, 7, 8, 9, 255, 256, 257, 300, 511, 512, 513, 599, 600];
     for first in sizes {
@@ -70,8 +70,8 @@ async fn a_certificate_is_proven_to_be_in_the_ledger() {
         let other = &issued[(usize::try_from(number).unwrap() + 3) % 20].leaf;
         assert_eq!(verify_entry(&inclusion.entry, other), Err(ProofError::OtherCertificate));
         for (index, path) in [(index - 1, &inclusion.path[..]), (index, &inclusion.path[1..]), (21, &inclusion.path)] {
-            let refused = verify_inclusion(&head, index, &inclusion.entry, path);
-            assert_eq!(refused, Err(ProofError::NotIncluded), "{number}");
+            let rejected = verify_inclusion(&head, index, &inclusion.entry, path);
+            assert_eq!(rejected, Err(ProofError::NotIncluded), "{number}");
         }
     }
     let unknown = setup.issuer.prove(Some([1; 16]), 0).await.unwrap_err().to_string();
@@ -83,11 +83,11 @@ async fn a_certificate_is_proven_to_be_in_the_ledger() {
 #[tokio::test]
 async fn a_tree_head_is_signed_by_a_key_of_the_mesh() {
     let setup = TestCa::new();
-    let root = [setup.ledger.genesis().unwrap().unwrap().root];
+    let root = [setup.ledger.ca_init().unwrap().unwrap().root];
     let signed = setup.issuer.prove(None, 0).await.unwrap().tree_head;
     signed.verify(&root).unwrap();
-    let outsider = [TestCa::new().ledger.genesis().unwrap().unwrap().root];
-    assert_eq!(signed.verify(&outsider), Err(ProofError::Signer));
+    let other_root = [TestCa::new().ledger.ca_init().unwrap().unwrap().root];
+    assert_eq!(signed.verify(&other_root), Err(ProofError::Signer));
     let later = SignedTreeHead { timestamp: signed.timestamp + 1, ..signed.clone() };
     assert_eq!(later.verify(&root), Err(ProofError::Signature));
     // A workload of the mesh is not its CA.

@@ -26,9 +26,9 @@ use types::TrustDomain;
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 use zeroize::Zeroizing;
 
-use super::{CaError, confidential::SharedSecret, generate, public_half, random, random_serial, sign_checked};
+use super::{CaError, confidential::SharedSecret, generate, public_key_info, random, random_serial, sign_checked};
 use crate::{
-    ledger::{Genesis, TrustedCa},
+    ledger::{CaInit, TrustedCa},
     profile::{self, CaCertificate, KeyId, Tier},
     time::Time,
 };
@@ -36,7 +36,7 @@ use crate::{
 const DAY: Duration = Duration::from_hours(24);
 /// Lifetime of both certificates. CAs are replaced much earlier; a cluster that was switched off for years still
 /// starts.
-const LIFE: Duration = DAY.saturating_mul(3650);
+const LIFETIME: Duration = DAY.saturating_mul(3650);
 /// The certificates are valid from this long before their creation, for peers whose clocks are behind.
 const BACKDATE: Duration = Duration::from_mins(3);
 
@@ -73,7 +73,7 @@ pub struct CaKeys {
 
 impl fmt::Debug for CaKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("AuthorityKeys([redacted])")
+        f.write_str("CaKeys([redacted])")
     }
 }
 
@@ -99,23 +99,23 @@ impl KeyStore {
 
     /// The trust domain that the keys were made for; `None` if there are no keys.
     pub fn trust_domain(&self) -> Result<Option<TrustDomain>, CaError> {
-        if self.exists() { self.genesis().map(|genesis| Some(genesis.trust_domain)) } else { Ok(None) }
+        if self.exists() { self.ca_init().map(|ca_init| Some(ca_init.trust_domain)) } else { Ok(None) }
     }
 
-    /// Generates the keys and certificates of a new trust domain, and returns its genesis for the ledger. If they exist
-    /// already, as after an interrupted bootstrap, returns their genesis again.
+    /// Generates the keys and certificates of a new trust domain, and returns its `CaInit` for the ledger. If they exist
+    /// already, as after an interrupted bootstrap, returns their `CaInit` again.
     ///
     /// # Errors
     /// [`CaError::TrustDomain`] if the existing keys belong to another trust domain; otherwise the disk's error.
-    pub fn create(&self, trust_domain: &TrustDomain, now: Time) -> Result<Genesis, CaError> {
+    pub fn create(&self, trust_domain: &TrustDomain, now: Time) -> Result<CaInit, CaError> {
         if !self.exists() {
             self.make(trust_domain, now)?;
         }
-        let genesis = self.genesis()?;
-        if genesis.trust_domain == *trust_domain {
-            return Ok(genesis);
+        let ca_init = self.ca_init()?;
+        if ca_init.trust_domain == *trust_domain {
+            return Ok(ca_init);
         }
-        let found = genesis.trust_domain;
+        let found = ca_init.trust_domain;
         let requested = trust_domain.clone();
         Err(CaError::TrustDomain { path: self.dir.clone(), found, requested })
     }
@@ -125,15 +125,15 @@ impl KeyStore {
     ///
     /// # Errors
     /// The disk's error. The keys of the earlier CA are still there then.
-    pub(crate) fn follow(&self, active: &TrustedCa, pkcs8: &[u8]) -> Result<(), CaError> {
+    pub(crate) fn store_active(&self, active: &TrustedCa, pkcs8: &[u8]) -> Result<(), CaError> {
         let kek = self.read_kek()?;
         let directory = self.dir.join(const_hex::encode(active.issuer_key));
         if self.current()? != directory {
             if directory.symlink_metadata().is_err() {
-                create_dir_atomically(&directory, |building| {
-                    write_new(&building.join(ROOT_CERTIFICATE), &active.root)?;
-                    write_new(&building.join(ISSUING_CERTIFICATE), &active.issuing)?;
-                    write_new(&building.join(ISSUING_KEY), &seal(&kek, ISSUING_KEY, pkcs8)?)
+                create_dir_atomically(&directory, |staging| {
+                    write_new(&staging.join(ROOT_CERTIFICATE), &active.root)?;
+                    write_new(&staging.join(ISSUING_CERTIFICATE), &active.issuing)?;
+                    write_new(&staging.join(ISSUING_KEY), &seal(&kek, ISSUING_KEY, pkcs8)?)
                 })?;
             }
             let path = self.dir.join(ACTIVE);
@@ -187,7 +187,7 @@ impl KeyStore {
 
     /// The keys and certificates that a new member needs.
     pub fn export(&self) -> Result<CaKeys, CaError> {
-        let Genesis { root, issuing, .. } = self.genesis()?;
+        let CaInit { root, issuing, .. } = self.ca_init()?;
         let shared_secret = Zeroizing::new(self.shared_secret()?.as_bytes().to_vec());
         Ok(CaKeys { root, issuing, issuing_key: self.issuing_pkcs8()?, shared_secret })
     }
@@ -200,31 +200,31 @@ impl KeyStore {
     pub fn import(&self, given: &CaKeys) -> Result<(), CaError> {
         let malformed = || CaError::Content { path: self.dir.clone(), expected: "a CA's keys" };
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &given.issuing_key);
-        let (_, key) = public_half(&key.map_err(|_| malformed())?)?;
-        if IssuerFacts::of(&given.issuing).is_none_or(|facts| facts.key != key) {
+        let (_, key) = public_key_info(&key.map_err(|_| malformed())?)?;
+        if IssuerInfo::of(&given.issuing).is_none_or(|facts| facts.key != key) {
             return Err(malformed());
         }
         let shared = SharedSecret::of(&given.shared_secret).ok_or_else(malformed)?;
         let kek = self.make_kek()?;
-        create_dir_atomically(&self.dir, |building| {
-            write_new(&building.join(ROOT_CERTIFICATE), &given.root)?;
-            write_new(&building.join(ISSUING_CERTIFICATE), &given.issuing)?;
-            write_new(&building.join(SHARED_SECRET), &seal(&kek, SHARED_SECRET, shared.as_bytes())?)?;
-            write_new(&building.join(ISSUING_KEY), &seal(&kek, ISSUING_KEY, &given.issuing_key)?)
+        create_dir_atomically(&self.dir, |staging| {
+            write_new(&staging.join(ROOT_CERTIFICATE), &given.root)?;
+            write_new(&staging.join(ISSUING_CERTIFICATE), &given.issuing)?;
+            write_new(&staging.join(SHARED_SECRET), &seal(&kek, SHARED_SECRET, shared.as_bytes())?)?;
+            write_new(&staging.join(ISSUING_KEY), &seal(&kek, ISSUING_KEY, &given.issuing_key)?)
         })
     }
 
     /// The content of the certificates, as the ledger records it.
-    pub(super) fn genesis(&self) -> Result<Genesis, CaError> {
+    pub(super) fn ca_init(&self) -> Result<CaInit, CaError> {
         let directory = self.current()?;
         let read = |name| read_private(&directory.join(name)).map(|bytes| Bytes::copy_from_slice(&bytes));
         let root = read(ROOT_CERTIFICATE)?;
         let issuing = read(ISSUING_CERTIFICATE)?;
         let malformed = |name| CaError::Content { path: self.dir.join(name), expected: "our certificate" };
-        let issuer = IssuerFacts::of(&issuing).ok_or_else(|| malformed(ISSUING_CERTIFICATE))?;
+        let issuer = IssuerInfo::of(&issuing).ok_or_else(|| malformed(ISSUING_CERTIFICATE))?;
         let bundle = tls::TrustBundle::from_pem(tls::certificate_pem(&root).as_bytes());
         let trust_domain = bundle.map_err(|_| malformed(ROOT_CERTIFICATE))?.trust_domain().clone();
-        Ok(Genesis {
+        Ok(CaInit {
             time: issuer.not_before.plus(BACKDATE),
             trust_domain,
             root,
@@ -239,13 +239,13 @@ impl KeyStore {
         let (root_key, root_pkcs8) = generate()?;
         let (issuing_key, issuing_pkcs8) = generate()?;
         let certificate = |tier| ca_certificate(tier, trust_domain, now, &root_key, &issuing_key);
-        create_dir_atomically(&self.dir, |building| {
-            write_new(&building.join(ROOT_CERTIFICATE), &certificate(Tier::Root)?)?;
-            write_new(&building.join(ISSUING_CERTIFICATE), &certificate(Tier::Issuing)?)?;
-            write_new(&building.join(ROOT_KEY), &seal(&kek, ROOT_KEY, root_pkcs8.as_ref())?)?;
-            write_new(&building.join(ISSUING_KEY), &seal(&kek, ISSUING_KEY, issuing_pkcs8.as_ref())?)?;
+        create_dir_atomically(&self.dir, |staging| {
+            write_new(&staging.join(ROOT_CERTIFICATE), &certificate(Tier::Root)?)?;
+            write_new(&staging.join(ISSUING_CERTIFICATE), &certificate(Tier::Issuing)?)?;
+            write_new(&staging.join(ROOT_KEY), &seal(&kek, ROOT_KEY, root_pkcs8.as_ref())?)?;
+            write_new(&staging.join(ISSUING_KEY), &seal(&kek, ISSUING_KEY, issuing_pkcs8.as_ref())?)?;
             let shared: Zeroizing<[u8; SharedSecret::BYTES]> = Zeroizing::new(random()?);
-            write_new(&building.join(SHARED_SECRET), &seal(&kek, SHARED_SECRET, &shared[..])?)
+            write_new(&staging.join(SHARED_SECRET), &seal(&kek, SHARED_SECRET, &shared[..])?)
         })
     }
 
@@ -269,13 +269,13 @@ impl KeyStore {
 }
 
 /// The fields of the issuing certificate that the ledger needs.
-pub(super) struct IssuerFacts {
+pub(super) struct IssuerInfo {
     pub(super) key: KeyId,
     pub(super) not_before: Time,
     pub(super) not_after: Time,
 }
 
-impl IssuerFacts {
+impl IssuerInfo {
     pub(super) fn of(der: &[u8]) -> Option<Self> {
         let ([], certificate) = X509Certificate::from_der(der).ok()? else { return None };
         let time = |timestamp| u64::try_from(timestamp).ok().and_then(Time::new);
@@ -289,12 +289,12 @@ impl IssuerFacts {
 
 /// Creates the directory atomically, with the files that `fill` writes.
 fn create_dir_atomically(directory: &Path, fill: impl FnOnce(&Path) -> Result<(), CaError>) -> Result<(), CaError> {
-    let building = directory.with_extension("new");
-    remove_leftover(&building)?;
-    make_dir(&building)?;
-    fill(&building)?;
-    sync_dir(&building)?;
-    fs::rename(&building, directory).map_err(io_error(directory))?;
+    let staging = directory.with_extension("new");
+    remove_leftover(&staging)?;
+    make_dir(&staging)?;
+    fill(&staging)?;
+    sync_dir(&staging)?;
+    fs::rename(&staging, directory).map_err(io_error(directory))?;
     sync_parent(directory)
 }
 
@@ -309,14 +309,14 @@ pub(super) fn ca_certificate(
         Tier::Root => root,
         Tier::Issuing => issuing,
     };
-    let (spki, subject_key) = public_half(subject)?;
-    let (_, root_key) = public_half(root)?;
+    let (spki, subject_key) = public_key_info(subject)?;
+    let (_, root_key) = public_key_info(root)?;
     let tbs = profile::ca_tbs(&CaCertificate {
         tier,
         serial: &random_serial()?,
         trust_domain,
         not_before: now.minus(BACKDATE),
-        not_after: now.plus(LIFE),
+        not_after: now.plus(LIFETIME),
         spki: &spki,
         subject_key: &subject_key,
         root_key: &root_key,

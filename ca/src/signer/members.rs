@@ -15,9 +15,9 @@ use bytes::Bytes;
 use tls::{Svid, TrustBundle};
 use types::{SpiffeId, TrustDomain};
 
-use super::{CaError, KeyStore, generate, public_half, random_serial, sign_checked};
+use super::{CaError, KeyStore, generate, public_key_info, random_serial, sign_checked};
 use crate::{
-    ledger::Genesis,
+    ledger::CaInit,
     profile::{self, Leaf, Tier},
     time::Time,
 };
@@ -26,12 +26,12 @@ use crate::{
 const BACKDATE: Duration = Duration::from_mins(5);
 
 /// Lifetime of a [`recovery_credential`].
-const RECOVERY_LIFE: Duration = Duration::from_mins(5);
+const RECOVERY_LIFETIME: Duration = Duration::from_mins(5);
 
 /// Signs members' certificates.
 pub struct MemberCa {
     key: EcdsaKeyPair,
-    genesis: Genesis,
+    ca_init: CaInit,
 }
 
 impl MemberCa {
@@ -41,8 +41,8 @@ impl MemberCa {
     /// # Errors
     /// [`CaError::TrustDomain`] if the existing one belongs to another cluster; otherwise the disk's error.
     pub fn create(keys: &KeyStore, cluster: &TrustDomain, now: Time) -> Result<Self, CaError> {
-        let genesis = keys.create(cluster, now)?;
-        Ok(Self { key: keys.issuing_key()?, genesis })
+        let ca_init = keys.create(cluster, now)?;
+        Ok(Self { key: keys.issuing_key()?, ca_init })
     }
 
     /// Decrypts the CA's key; `None` if this member has none.
@@ -50,12 +50,12 @@ impl MemberCa {
         if !keys.exists() {
             return Ok(None);
         }
-        Ok(Some(Self { key: keys.issuing_key()?, genesis: keys.genesis()? }))
+        Ok(Some(Self { key: keys.issuing_key()?, ca_init: keys.ca_init()? }))
     }
 
     /// The cluster, as a trust domain.
     pub fn cluster(&self) -> &TrustDomain {
-        &self.genesis.trust_domain
+        &self.ca_init.trust_domain
     }
 
     /// A new key with its certificate, and the roots to trust. `id` must be in [`Self::cluster`].
@@ -65,16 +65,16 @@ impl MemberCa {
     pub fn issue(&self, id: &SpiffeId, ttl: Duration, now: Time) -> Result<(TrustBundle, Svid), CaError> {
         let (key, pkcs8) = generate()?;
         let leaf = self.sign(id, &key, ttl, now)?;
-        let shown = tls::certificate_pem(&leaf) + &tls::certificate_pem(&self.genesis.issuing);
+        let presented = tls::certificate_pem(&leaf) + &tls::certificate_pem(&self.ca_init.issuing);
         let unusable = |_| CaError::Crypto("use a certificate of our own");
-        let bundle = TrustBundle::from_pem(tls::certificate_pem(&self.genesis.root).as_bytes()).map_err(unusable)?;
+        let bundle = TrustBundle::from_pem(tls::certificate_pem(&self.ca_init.root).as_bytes()).map_err(unusable)?;
         let key = tls::private_key_pem(pkcs8.as_ref());
-        Ok((bundle, Svid::from_pem(shown.as_bytes(), key.as_bytes()).map_err(unusable)?))
+        Ok((bundle, Svid::from_pem(presented.as_bytes(), key.as_bytes()).map_err(unusable)?))
     }
 
     fn sign(&self, id: &SpiffeId, key: &EcdsaKeyPair, ttl: Duration, now: Time) -> Result<Bytes, CaError> {
-        let (spki, subject_key) = public_half(key)?;
-        let Genesis { issuer_key, issuer_not_after, .. } = &self.genesis;
+        let (spki, subject_key) = public_key_info(key)?;
+        let CaInit { issuer_key, issuer_not_after, .. } = &self.ca_init;
         let tbs = profile::leaf_tbs(&Leaf {
             serial: &random_serial()?,
             issuer: &profile::ca_name(Tier::Issuing, issuer_key),
@@ -98,13 +98,13 @@ impl MemberCa {
 /// # Errors
 /// [`CaError`] if the keys cannot be read.
 pub fn recovery_credential(keys: &KeyStore, now: Time) -> Result<(TrustBundle, Svid), CaError> {
-    let ca = MemberCa { key: keys.issuing_key()?, genesis: keys.genesis()? };
-    ca.issue(&SpiffeId::admin(ca.genesis.trust_domain.clone()), RECOVERY_LIFE, now)
+    let ca = MemberCa { key: keys.issuing_key()?, ca_init: keys.ca_init()? };
+    ca.issue(&SpiffeId::admin(ca.ca_init.trust_domain.clone()), RECOVERY_LIFETIME, now)
 }
 
 impl std::fmt::Debug for MemberCa {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("MemberAuthority").field("cluster", self.cluster()).finish_non_exhaustive()
+        f.debug_struct("MemberCa").field("cluster", self.cluster()).finish_non_exhaustive()
     }
 }
 
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_handed_over_signs_for_the_same_roots() {
+    fn imported_keys_sign_under_the_same_roots() {
         let dir = tempfile::tempdir().unwrap();
         let here = key_store(dir.path(), "here");
         let there = key_store(dir.path(), "there");
@@ -143,7 +143,7 @@ mod tests {
         let (again, other) = second.issue(&id(&cluster, "m-2"), DAY, Time::now()).unwrap();
         assert_eq!((bundle.trust_domain(), bundle.roots()), (&cluster, again.roots()));
         assert_eq!((one.id(), other.id()), (&id(&cluster, "m-1"), &id(&cluster, "m-2")));
-        assert!(second.genesis.issuer_not_after.since(Time::now()) > 3000 * DAY);
+        assert!(second.ca_init.issuer_not_after.since(Time::now()) > 3000 * DAY);
         let files: Vec<_> = std::fs::read_dir(dir.path().join("there")).unwrap().collect();
         assert_eq!(files.len(), 4, "the root's key stays where it was made");
     }
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_not_the_certificates_is_not_taken() {
+    fn a_key_that_does_not_match_the_certificate_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let here = key_store(dir.path(), "here");
         let other = key_store(dir.path(), "other");
@@ -168,6 +168,6 @@ mod tests {
         MemberCa::create(&other, &cluster("one.members"), Time::now()).unwrap();
         let mixed = CaKeys { issuing_key: other.export().unwrap().issuing_key, ..here.export().unwrap() };
         assert!(there.import(&mixed).is_err() && !there.exists());
-        assert_eq!(format!("{mixed:?}"), "AuthorityKeys([redacted])");
+        assert_eq!(format!("{mixed:?}"), "CaKeys([redacted])");
     }
 }

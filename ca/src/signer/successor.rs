@@ -6,11 +6,11 @@ use zeroize::Zeroizing;
 
 use super::{
     CaError, CaSigner, SignError, generate,
-    key_store::{IssuerFacts, KeyStore, ca_certificate},
-    public_half,
+    key_store::{IssuerInfo, KeyStore, ca_certificate},
+    public_key_info,
 };
 use crate::{
-    ledger::{CaPhase, Genesis, PublishCa, TrustedCa},
+    ledger::{CaInit, CaPhase, PublishCa, TrustedCa},
     profile::{KeyId, Tier},
     time::Time,
 };
@@ -20,7 +20,7 @@ impl CaSigner {
     /// discarded once it has signed. `reason`: the administrator who requested it, or why it is due.
     pub(crate) fn successor(
         &self,
-        active: &Genesis,
+        active: &CaInit,
         now: Time,
         requested: bool,
         reason: String,
@@ -30,7 +30,7 @@ impl CaSigner {
         let certificate = |tier| ca_certificate(tier, &active.trust_domain, now, &root_key, &issuing_key);
         let root = certificate(Tier::Root)?;
         let issuing = certificate(Tier::Issuing)?;
-        let facts = IssuerFacts::of(&issuing).ok_or(CaError::Crypto("read a certificate of our own"))?;
+        let facts = IssuerInfo::of(&issuing).ok_or(CaError::Crypto("read a certificate of our own"))?;
         let own = self.key(&active.issuer_key).map_err(|_| CaError::Crypto("read the issuing key"))?;
         Ok(PublishCa {
             time: now,
@@ -46,14 +46,14 @@ impl CaSigner {
     }
 
     /// The CA on this member's disk, if it is later than `active`: the ledger was restored from an earlier backup.
-    pub(crate) fn later_on_disk(
+    pub(crate) fn newer_on_disk(
         &self,
         keys: &KeyStore,
-        active: &Genesis,
+        active: &CaInit,
         now: Time,
     ) -> Result<Option<PublishCa>, CaError> {
-        let own = keys.genesis()?;
-        let begin = |issuing: &[u8]| IssuerFacts::of(issuing).map(|facts| facts.not_before);
+        let own = keys.ca_init()?;
+        let begin = |issuing: &[u8]| IssuerInfo::of(issuing).map(|facts| facts.not_before);
         if own.trust_domain != active.trust_domain
             || own.issuer_key == active.issuer_key
             || begin(&own.issuing) < begin(&active.issuing)
@@ -78,7 +78,7 @@ impl CaSigner {
     }
 
     /// Stores the keys of the active CA on this member's disk.
-    pub(crate) fn keep_active(&self, keys: &KeyStore, trusted: &[TrustedCa]) -> Result<(), CaError> {
+    pub(crate) fn persist_active(&self, keys: &KeyStore, trusted: &[TrustedCa]) -> Result<(), CaError> {
         let active = trusted.iter().find(|one| one.phase == CaPhase::Active);
         // The first CA is on disk already, and never in the ledger alone.
         let Some(active) = active.filter(|one| !one.sealed_key.is_empty()) else { return Ok(()) };
@@ -86,14 +86,14 @@ impl CaSigner {
             SignError::NotOurKey => CaError::Crypto("decrypt the issuing key: another cluster encrypted it"),
             _ => CaError::Crypto("read the issuing key"),
         })?;
-        keys.follow(active, &pkcs8_of(&key)?)
+        keys.store_active(active, &pkcs8_of(&key)?)
     }
 
     /// The issuing key in the ledger; `None` if it cannot be decrypted here.
     pub(super) fn unseal(&self, ca: &TrustedCa) -> Option<EcdsaKeyPair> {
         let pkcs8 = self.decrypt(&name(&ca.issuer_key), &ca.sealed_key).ok()?;
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &pkcs8).ok()?;
-        public_half(&key).is_ok_and(|(_, id)| id == ca.issuer_key).then_some(key)
+        public_key_info(&key).is_ok_and(|(_, id)| id == ca.issuer_key).then_some(key)
     }
 }
 

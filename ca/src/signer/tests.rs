@@ -7,7 +7,7 @@ use std::{
 use super::*;
 use crate::{
     Time,
-    testing::{TestCa, empty_key_store, traces_of, trust_domain},
+    testing::{TestCa, empty_key_store, encodings_of, trust_domain},
 };
 
 fn set_mode(path: &Path, mode: u32) {
@@ -21,7 +21,7 @@ fn keys_are_made_once() {
     let first = keys.create(&trust_domain(), Time::now()).unwrap();
     assert!(keys.exists());
     let again = keys.create(&trust_domain(), Time::now().plus(Duration::from_hours(1))).unwrap();
-    assert_eq!(first, again, "an interrupted bootstrap is taken up");
+    assert_eq!(first, again, "an interrupted bootstrap is resumed");
     let other = types::TrustDomain::parse("other").unwrap();
     assert!(matches!(keys.create(&other, Time::now()), Err(CaError::TrustDomain { .. })));
 }
@@ -63,8 +63,8 @@ fn files_that_others_may_touch_are_rejected() {
 
 #[test]
 fn links_damage_and_the_wrong_key_are_rejected() {
-    type Harm = fn(&Path);
-    let cases: [(&str, Harm); 6] = [
+    type Corruption = fn(&Path);
+    let cases: [(&str, Corruption); 6] = [
         ("a link to a key", |dir| {
             fs::rename(dir.join("ca/issuing.key.sealed"), dir.join("elsewhere")).unwrap();
             symlink(dir.join("elsewhere"), dir.join("ca/issuing.key.sealed")).unwrap();
@@ -82,9 +82,9 @@ fn links_damage_and_the_wrong_key_are_rejected() {
         ("another key-encryption key", |dir| fs::write(dir.join("kek"), [1; 32]).unwrap()),
         ("a short key-encryption key", |dir| fs::write(dir.join("kek"), [1; 31]).unwrap()),
     ];
-    for (case, harm) in cases {
+    for (case, corrupt) in cases {
         let setup = TestCa::new();
-        harm(setup.dir.path());
+        corrupt(setup.dir.path());
         let error = CaSigner::open(&setup.keys, setup.ledger.clone());
         assert!(error.is_err(), "{case}");
     }
@@ -106,12 +106,12 @@ async fn what_another_key_is_to_sign_is_not_signed() {
     let other = TestCa::new();
     let admin = types::SpiffeId::admin(trust_domain());
     let issued = setup.issuer.issue_own(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
-    let outsider = CaSigner::open(&other.keys, setup.ledger.clone()).unwrap();
-    assert!(matches!(outsider.sign(issued.certificate().record.entry_number), Err(SignError::NotOurKey)));
+    let other_signer = CaSigner::open(&other.keys, setup.ledger.clone()).unwrap();
+    assert!(matches!(other_signer.sign(issued.certificate().record.entry_number), Err(SignError::NotOurKey)));
 }
 
 #[tokio::test]
-async fn keys_leave_no_trace() {
+async fn private_keys_do_not_leak() {
     let setup = TestCa::new();
     let admin = types::SpiffeId::admin(trust_domain());
     let issued = setup.issuer.issue_own(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
@@ -125,7 +125,7 @@ async fn keys_leave_no_trace() {
     for file in fs::read_dir(setup.dir.path().join("ca")).unwrap() {
         seen.push(fs::read(file.unwrap().path()).unwrap());
     }
-    for trace in [traces_of(issuing.as_ref()), traces_of(ours.secret_pkcs8_der())].concat() {
+    for trace in [encodings_of(issuing.as_ref()), encodings_of(ours.secret_pkcs8_der())].concat() {
         assert!(!seen.iter().any(|bytes| bytes.windows(trace.len()).any(|window| window == trace)));
     }
 }
@@ -141,11 +141,11 @@ fn confidential_values_are_read_only_under_their_name_and_by_their_ca() {
     let again = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
     assert_eq!(again.decrypt("shop", &encrypted).unwrap()[..], b"a private key"[..]);
     let other = CaSigner::open(&other.keys, other.ledger.clone()).unwrap();
-    let refused = [
+    let rejected = [
         again.decrypt("mine", &encrypted),
         again.decrypt("shop", &encrypted[..encrypted.len() - 1]),
         again.decrypt("shop", b"short"),
         other.decrypt("shop", &encrypted),
     ];
-    assert!(refused.iter().all(Result::is_err));
+    assert!(rejected.iter().all(Result::is_err));
 }

@@ -1,12 +1,7 @@
 //! A fake etcd for tests, with injected faults. Several nodes can serve the same store.
 
 #![allow(dead_code, unreachable_pub, reason = "each test file uses its own part")]
-#![expect(
-    clippy::panic,
-    clippy::unwrap_used,
-    clippy::unnecessary_wraps,
-    reason = "a test that meets the unexpected ends"
-)]
+#![expect(clippy::panic, clippy::unwrap_used, clippy::unnecessary_wraps, reason = "a test may panic")]
 
 use bytes::Bytes;
 use proto::{
@@ -182,7 +177,7 @@ impl Drop for Node {
 }
 
 /// Waits until `condition` is true. Panics after ten seconds.
-pub async fn until(what: &str, condition: impl Fn() -> bool) {
+pub async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let waiting = async {
         while !condition() {
             tokio::time::sleep(Duration::from_millis(2)).await;

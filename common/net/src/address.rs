@@ -14,7 +14,7 @@ const METADATA_SERVICES: [IpAddr; 5] = [
     IpAddr::V4(Ipv4Addr::new(192, 0, 0, 192)),
 ];
 
-/// The addresses that an outgoing connection may go to. It keeps a name that another party chooses from reaching local services
+/// The addresses that an outgoing connection may go to. It keeps an attacker-controlled name from reaching local services
 /// or a cloud's metadata service (server-side request forgery).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AddressFilter {
@@ -22,7 +22,7 @@ pub enum AddressFilter {
     Any,
     /// Unicast addresses, and loopback addresses.
     HostsAndLoopback,
-    /// Routable unicast addresses: see [`kind_without_host`].
+    /// Routable unicast addresses: see [`special_address_kind`].
     Hosts,
     /// The same, but none of this host.
     OtherHosts,
@@ -32,7 +32,7 @@ impl AddressFilter {
     /// Whether a connection may go to `address`.
     pub fn allows(self, address: SocketAddr) -> bool {
         let ip = address.ip().to_canonical();
-        let is_host = kind_without_host(ip).is_none();
+        let is_host = special_address_kind(ip).is_none();
         match self {
             Self::Any => true,
             Self::HostsAndLoopback => is_host || ip.is_loopback(),
@@ -44,7 +44,7 @@ impl AddressFilter {
 }
 
 /// The kind of an address that is not a routable unicast address.
-pub fn kind_without_host(ip: IpAddr) -> Option<&'static str> {
+pub fn special_address_kind(ip: IpAddr) -> Option<&'static str> {
     let is_link_local = match ip {
         IpAddr::V4(ip) => ip.is_link_local(),
         IpAddr::V6(ip) => ip.is_unicast_link_local(),

@@ -1,6 +1,6 @@
 //! The open connections of a port, and the eviction policy at the connection limit.
 //!
-//! - A client with many connections cannot shut out others. At the limit, a new connection evicts an idle one, or one whose
+//! - A client with many connections cannot starve others. At the limit, a new connection evicts an idle one, or one whose
 //!   client has far more connections than the new one's. Without such a connection, the new one is refused.
 //! - Of several such connections, unauthenticated ones go first, then those of the client with most, then the longest idle.
 //! - Only [`CANDIDATES_MAX`] connections are compared, so that a flood of new ones costs little.
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use slab::Slab;
 use tokio::{sync::oneshot, time::Instant};
 use tracing::warn;
-use types::host_network;
+use types::host_prefix;
 
 use crate::activity::Activity;
 
@@ -19,9 +19,9 @@ use crate::activity::Activity;
 const CANDIDATES_MAX: usize = 128;
 /// A client's active connections are safe from eviction while it has at most this many times the connections of another
 /// client.
-const SHARE: usize = 2;
+const FAIR_SHARE_FACTOR: usize = 2;
 /// After this time without a request, a connection is idle for sure.
-const NEW: Duration = Duration::from_secs(1);
+const IDLE_THRESHOLD: Duration = Duration::from_secs(1);
 /// Time between two log lines about a full table.
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
@@ -44,7 +44,7 @@ pub enum ClientKey {
 
 impl From<IpAddr> for ClientKey {
     fn from(address: IpAddr) -> Self {
-        Self::Network(host_network(address))
+        Self::Network(host_prefix(address))
     }
 }
 
@@ -100,8 +100,8 @@ impl ConnectionTable {
             let evicted = table.eviction_candidate(&client);
             if table.warned.is_none_or(|time| time.elapsed() > WARNING_INTERVAL) {
                 table.warned = Some(Instant::now());
-                let loser = evicted.map_or(&client, |key| &table.open[key].client);
-                warn!(client = ?loser, limit = self.limit, "too many connections, evicting one");
+                let victim = evicted.map_or(&client, |key| &table.open[key].client);
+                warn!(client = ?victim, limit = self.limit, "too many connections, evicting one");
             }
             table.remove(evicted?);
         }
@@ -128,14 +128,14 @@ impl Table {
             let connection = self.open.get(key)?;
             let others = count(&connection.client);
             let idle_since = connection.activity.idle_since();
-            let has_more = others > SHARE * (own + 1);
-            let importance = match idle_since {
-                Some(since) if has_more || (others >= own && since + NEW < now) => EvictionRank::Idle,
+            let has_more = others > FAIR_SHARE_FACTOR * (own + 1);
+            let rank = match idle_since {
+                Some(since) if has_more || (others >= own && since + IDLE_THRESHOLD < now) => EvictionRank::Idle,
                 None if has_more => EvictionRank::Busy,
                 Some(_) if others >= own => EvictionRank::New,
                 _ => return None,
             };
-            let order = (importance, connection.has_identity, Reverse(others), idle_since);
+            let order = (rank, connection.has_identity, Reverse(others), idle_since);
             Some((order, key))
         });
         evictable.min().map(|(_, key)| key)
@@ -164,7 +164,7 @@ impl Slot {
     }
 
     /// Records that the client has a certificate of the mesh.
-    pub fn proved_identity(&self) {
+    pub fn mark_authenticated(&self) {
         if let Some(connection) = self.all.table.lock().find(self) {
             connection.has_identity = true;
         }
@@ -200,7 +200,7 @@ mod tests {
         let all = ConnectionTable::new("test", 3);
         let mut slots: Vec<_> = (0..3).map(|_| all.enter(ONE).expect("free")).collect();
         let _busy = slots[0].0.activity().begin();
-        slots[1].0.proved_identity();
+        slots[1].0.mark_authenticated();
         let newest = all.enter(ONE).expect("instead of an idle one without an identity");
         assert_eq!(open(&mut slots), [true, true, false]);
         let _also_busy = newest.0.activity().begin();
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_with_many_connections_cannot_shut_out_others() {
+    fn a_client_with_many_connections_cannot_starve_others() {
         let all = ConnectionTable::new("test", 8);
         let request = |address| {
             let slot = all.enter(address)?;

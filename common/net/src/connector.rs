@@ -17,7 +17,7 @@ use hyper_util::{
 };
 use rustls::{ClientConfig, pki_types::ServerName};
 use tls::{
-    Credentials, CredentialsError, Expect, H2, Svid, UNKNOWN_AUTHORITY, handshake_error, is_rejected_as_revoked,
+    Credentials, CredentialsError, ExpectedPeer, H2, Svid, UNKNOWN_CA, handshake_error, is_rejected_as_revoked,
     web::{self, ServerVerification},
 };
 use tokio::{
@@ -81,7 +81,7 @@ pub fn connect_error(error: &(dyn Error + 'static)) -> String {
     text
 }
 
-/// Why a gRPC call failed, in words: the server's message, or the cause on our side.
+/// Why a gRPC call failed, as a message: the server's message, or the cause on our side.
 pub fn call_error(status: &Status) -> String {
     match (status.source(), status.message()) {
         (Some(cause), _) => connect_error(cause),
@@ -99,7 +99,7 @@ pub fn call_error(status: &Status) -> String {
 /// Says what an unknown CA usually means; other errors say enough.
 fn explain(error: &io::Error) -> String {
     match handshake_error(error) {
-        Some(text) if text == UNKNOWN_AUTHORITY => {
+        Some(text) if text == UNKNOWN_CA => {
             format!("{text}. Does the server belong to another mesh or cluster, or is this the wrong CA file?")
         }
         Some(text) => text,
@@ -129,7 +129,7 @@ impl Connector {
     }
 
     /// For gRPC servers inside the mesh. Connections are closed when the server's certificate is revoked.
-    pub fn mesh(credentials: &Credentials, expect: Expect) -> Self {
+    pub fn mesh(credentials: &Credentials, expect: ExpectedPeer) -> Self {
         Self { credentials: Some(credentials.clone()), ..Self::tls(tls::client_config(credentials, expect, H2)) }
     }
 
@@ -168,18 +168,18 @@ impl Connector {
         let port = uri.port_u16().unwrap_or(if uri.scheme_str() == Some("http") { 80 } else { 443 });
         let endpoint = uri.authority().map_or_else(String::new, |authority| authority.as_str().to_owned());
 
-        let late = || ConnectorError::Timeout { endpoint: endpoint.clone() };
-        let tcp = timeout(STEP_TIMEOUT, self.connect_tcp(&host, port, &endpoint)).await.map_err(|_| late())??;
+        let timed_out = || ConnectorError::Timeout { endpoint: endpoint.clone() };
+        let tcp = timeout(STEP_TIMEOUT, self.connect_tcp(&host, port, &endpoint)).await.map_err(|_| timed_out())??;
         let Some(tls) = self.tls else {
             return Ok(TokioIo::new(ClientStream { stream: Revocable::new(Stream::Left(tcp), None), own: None }));
         };
         let own = self.credentials.as_ref().and_then(Credentials::svid);
         let name = ServerName::try_from(host).map_err(|_| ConnectorError::Address(uri.clone()))?;
         let handshake = tls.connect(name, tcp);
-        let stream = timeout(STEP_TIMEOUT, handshake).await.map_err(|_| late())?;
+        let stream = timeout(STEP_TIMEOUT, handshake).await.map_err(|_| timed_out())?;
         let stream = stream.map_err(|source| ConnectorError::Handshake { endpoint: endpoint.clone(), source })?;
-        let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let peer = self.credentials.as_ref().and_then(|credentials| credentials.live_peer(shown));
+        let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let peer = self.credentials.as_ref().and_then(|credentials| credentials.watch_revocation(presented));
         let own = self.credentials.zip(own);
         Ok(TokioIo::new(ClientStream { stream: Revocable::new(Stream::Right(Box::new(stream)), peer), own }))
     }

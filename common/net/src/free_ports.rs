@@ -21,7 +21,7 @@ const ATTEMPTS_MAX: usize = 10_000;
 #[derive(Debug, Default)]
 pub struct FreePorts {
     /// The first port of each reserved block.
-    claims: Vec<TcpListener>,
+    reservations: Vec<TcpListener>,
     left: Vec<u16>,
 }
 
@@ -35,17 +35,17 @@ impl FreePorts {
             match self.left.pop().map(loopback) {
                 Some(address) if TcpListener::bind(address).is_ok() => return Ok(address),
                 Some(_) => {}
-                None => self.claim(),
+                None => self.reserve_block(),
             }
         }
         Err(io::Error::new(io::ErrorKind::AddrInUse, format!("no free port from {FIRST} on 127.0.0.1")))
     }
 
     /// Reserves a random block, if it is free.
-    fn claim(&mut self) {
+    fn reserve_block(&mut self) {
         let first = FIRST + BLOCK_PORTS * rand::rng().random_range(0..BLOCKS);
-        if let Ok(claim) = TcpListener::bind(loopback(first)) {
-            self.claims.push(claim);
+        if let Ok(listener) = TcpListener::bind(loopback(first)) {
+            self.reservations.push(listener);
             self.left.extend((first + 1..first + BLOCK_PORTS).rev());
         }
     }

@@ -21,7 +21,7 @@ use http::{
 pub use self::{
     incoming::Incoming,
     meter::FrameMeter,
-    outgoing::{Interrupted, Outgoing},
+    outgoing::{Outgoing, SendBodyError},
     tunnel::TunnelStream,
 };
 

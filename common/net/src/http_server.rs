@@ -21,7 +21,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
 };
-use tls::{Credentials, LivePeer};
+use tls::{Credentials, RevocationWatch};
 use tokio::{
     pin, runtime, select,
     sync::oneshot,
@@ -49,7 +49,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// HTTP/2 flow control window of a connection without a certificate, and of its streams.
 const UNAUTHENTICATED_WINDOW_BYTES: u32 = 64 << 10;
 /// How long the open requests may take after the client's certificate has expired.
-const LAST_REQUESTS: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// HTTP/2 limits and keepalive of connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -201,17 +201,20 @@ impl Worker {
         let connections = TaskTracker::new();
         while let Some(Some(accepted)) = self.stop.run_until_cancelled(incoming.next()).await {
             let connection = accepted?;
-            let is_client = connection.is_client();
-            let budget = self.budget.as_ref().map(|budget| budget.connection(is_client));
-            let protocols = if is_client { &for_clients } else { for_unauthenticated.as_ref().unwrap_or(&for_clients) };
-            let time_max = self.budget.as_ref().filter(|_| !is_client).map(Budget::unauthenticated_connection_age_max);
+            let is_authenticated = connection.is_authenticated();
+            let budget = self.budget.as_ref().map(|budget| budget.connection(is_authenticated));
+            let protocols =
+                if is_authenticated { &for_clients } else { for_unauthenticated.as_ref().unwrap_or(&for_clients) };
+            let age_max =
+                self.budget.as_ref().filter(|_| !is_authenticated).map(Budget::unauthenticated_connection_age_max);
             let peer = connection.peer();
-            let proven = credentials.as_ref().zip(peer.spiffe_id.as_ref());
-            let is_federated = proven.is_some_and(|(own, id)| *id.trust_domain() != own.trust_domain());
+            let authenticated = credentials.as_ref().zip(peer.spiffe_id.as_ref());
+            let is_federated = authenticated.is_some_and(|(own, id)| *id.trust_domain() != own.trust_domain());
             let service = router.service(&connection, is_federated, budget);
-            let live = proven.map(|(own, id)| own.live_peer_by(id.trust_domain(), peer.serial.unwrap_or_default()));
-            let until = ConnectionExpiry { time_max, live, stop: self.stop.clone() };
-            let serving = serve_connection::<R>(connection, service, protocols.clone(), until);
+            let revocation = authenticated
+                .map(|(own, id)| own.watch_revocation_of(id.trust_domain(), peer.serial.unwrap_or_default()));
+            let lifetime = ConnectionExpiry { age_max, revocation, stop: self.stop.clone() };
+            let serving = serve_connection::<R>(connection, service, protocols.clone(), lifetime);
             connections.spawn(serving);
         }
         // From now on, the kernel refuses new connections.
@@ -250,9 +253,9 @@ fn unauthenticated_protocols(budget: &Budget) -> auto::Builder<TokioExecutor> {
 /// When a connection is closed.
 struct ConnectionExpiry {
     /// How long it may last; `None`: until the client's certificate expires.
-    time_max: Option<Duration>,
+    age_max: Option<Duration>,
     /// The client, whose certificate may be revoked.
-    live: Option<LivePeer>,
+    revocation: Option<RevocationWatch>,
     /// The server stops. Open requests are finished.
     stop: CancellationToken,
 }
@@ -262,19 +265,19 @@ async fn serve_connection<R: Router>(
     mut connection: Connection,
     service: R::Service,
     protocols: auto::Builder<TokioExecutor>,
-    ConnectionExpiry { time_max, live, stop }: ConnectionExpiry,
+    ConnectionExpiry { age_max, revocation, stop }: ConnectionExpiry,
 ) {
     let peer = connection.peer().clone();
     let evicted = connection.evicted.take().expect("a connection is served once");
-    let time_is_up = async {
-        match time_max {
+    let expired = async {
+        match age_max {
             Some(time) => sleep(time).await,
             None => expiry(peer.not_after).await,
         }
     };
     let revoked = async {
-        match live {
-            Some(live) => live.revoked().await,
+        match revocation {
+            Some(revocation) => revocation.revoked().await,
             None => std::future::pending().await,
         }
     };
@@ -285,9 +288,9 @@ async fn serve_connection<R: Router>(
         ended = served.as_mut() => ended,
         _ = evicted => return debug!(peer = %peer.addr, "connection evicted"),
         () = revoked => return debug!(peer = %peer.addr, "connection closed, the client's certificate is revoked"),
-        () = time_is_up => {
+        () = expired => {
             served.as_mut().graceful_shutdown();
-            let finished = timeout(LAST_REQUESTS, served).await;
+            let finished = timeout(DRAIN_TIMEOUT, served).await;
             return debug!(peer = %peer.addr, finished = finished.is_ok(), "connection closed, it reached its maximum age");
         }
         () = stop.cancelled() => {

@@ -36,7 +36,7 @@ use crate::{
     stream::{Connection, Stream},
 };
 
-/// The pauses after `accept` has failed for lack of resources.
+/// The backoff after `accept` has failed for lack of resources.
 const ACCEPT_RETRY: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(100));
 
 /// The transport security of a listener.
@@ -128,7 +128,7 @@ impl Incoming {
         self.listener.local_addr()
     }
 
-    /// Waits for this thread's turn, then for a connection.
+    /// Waits until this thread may accept, then for a connection.
     fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<Accepted> {
         loop {
             if let Some(pause) = &mut self.pause {
@@ -147,7 +147,7 @@ impl Incoming {
                     let counted = self.thread.as_ref().map(AcceptThread::count);
                     return Poll::Ready(Accepted { socket, addr, counted });
                 }
-                Err(error) if is_of_one_connection(&error) => debug!(%error, "connection lost before it was accepted"),
+                Err(error) if is_connection_error(&error) => debug!(%error, "connection lost before it was accepted"),
                 Err(error) => {
                     let pause = self.backoff.next_delay();
                     warn!(%error, pause_ms = pause.as_millis(), "cannot accept connections, pausing");
@@ -194,7 +194,7 @@ impl AsyncStream for Incoming {
 }
 
 /// Whether an error concerns one connection only, and not the listener or the machine.
-fn is_of_one_connection(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
 }
@@ -226,17 +226,17 @@ impl Accepted {
         let handshake = tokio::select! {
             biased;
             _ = &mut slot.1 => Err(io::Error::other("too many unauthenticated connections")),
-            done = timeout(deadline, TlsAcceptor::from(config).accept(socket)) => done.unwrap_or_else(|late| Err(late.into())),
+            done = timeout(deadline, TlsAcceptor::from(config).accept(socket)) => done.unwrap_or_else(|elapsed| Err(elapsed.into())),
         };
         let tls = handshake.inspect_err(|error| debug!(peer = %addr, %error, "TLS handshake failed")).ok()?;
         let chain = tls.get_ref().1.peer_certificates().unwrap_or_default();
         let peer = if in_mesh { PeerInfo::in_mesh(addr, chain) } else { PeerInfo::outside_mesh(addr, chain) };
         let identity = peer.spiffe_id.as_ref().map(|id| id.to_string().into()).or_else(|| peer.common_name.clone());
-        let is_client = identity.is_some() || !in_mesh;
-        if is_client {
+        let is_authenticated = identity.is_some() || !in_mesh;
+        if is_authenticated {
             slot = clients.enter(identity.map_or_else(|| addr.ip().into(), ClientKey::Identity))?;
         }
-        Some(Connection::new(Stream::Right(Box::new(tls)), peer, is_client, slot, counted))
+        Some(Connection::new(Stream::Right(Box::new(tls)), peer, is_authenticated, slot, counted))
     }
 }
 

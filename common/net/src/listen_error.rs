@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_are_said_in_words() {
+    fn errors_have_readable_messages() {
         assert_eq!(listen_error(&ErrorKind::AddrInUse.into()), "in use by another process");
         let other = Error::from_raw_os_error(24);
         assert_eq!(listen_error(&other), "too many open files");

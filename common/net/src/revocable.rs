@@ -7,20 +7,20 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use tls::LivePeer;
+use tls::RevocationWatch;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::sleep,
 };
 
-/// The longest sleep. After it the clock is looked at again, since it may have been set.
+/// The longest sleep. After it the clock is read again, since it may have jumped.
 const CLOCK_CHECK: Duration = Duration::from_mins(1);
 
 /// A connection that fails once its peer's certificate is revoked.
 #[derive(Debug)]
 pub struct Revocable<S> {
     stream: S,
-    peer: Option<LivePeer>,
+    peer: Option<RevocationWatch>,
     expiry: Expiry,
 }
 
@@ -39,13 +39,13 @@ impl fmt::Debug for Expiry {
 
 impl<S> Revocable<S> {
     /// `peer`: `None` for one without a certificate of the mesh.
-    pub fn new(stream: S, peer: Option<LivePeer>) -> Self {
+    pub fn new(stream: S, peer: Option<RevocationWatch>) -> Self {
         Self { stream, peer, expiry: Expiry::Never }
     }
 
     /// The connection also fails when the peer's certificate expires.
     #[must_use]
-    pub fn until(self, not_after: Option<SystemTime>) -> Self {
+    pub fn with_expiry(self, not_after: Option<SystemTime>) -> Self {
         Self { expiry: Expiry::Pending(Box::pin(expiry(not_after))), ..self }
     }
 
@@ -56,7 +56,7 @@ impl<S> Revocable<S> {
 
     /// Whether the peer's certificate was revoked.
     pub fn is_revoked(&self) -> bool {
-        self.peer.as_ref().is_some_and(LivePeer::is_revoked)
+        self.peer.as_ref().is_some_and(RevocationWatch::is_revoked)
     }
 
     fn check(&self) -> io::Result<()> {
@@ -135,7 +135,7 @@ mod tests {
     async fn a_waiting_read_fails_when_the_peer_is_revoked() {
         let server = TestCa::new("cluster.local").credentials("server");
         let (near, _far) = tokio::io::duplex(1);
-        let mut connection = Revocable::new(near, Some(server.live_peer_by(&server.trust_domain(), [1; 16])));
+        let mut connection = Revocable::new(near, Some(server.watch_revocation_of(&server.trust_domain(), [1; 16])));
         let reading = tokio::spawn(async move { connection.read_u8().await.unwrap_err().to_string() });
         tokio::task::yield_now().await;
         server.replace_revocations(&Revocations::default().with([1; 16]));

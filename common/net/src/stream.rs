@@ -27,7 +27,7 @@ use crate::{
 pub struct Connection {
     stream: Stream<TlsStream<TcpStream>>,
     peer: PeerInfo,
-    is_client: bool,
+    is_authenticated: bool,
     slot: Slot,
     /// The task that serves the connection takes it.
     pub(crate) evicted: Option<Evicted>,
@@ -38,11 +38,11 @@ impl Connection {
     pub(crate) fn new(
         stream: Stream<TlsStream<TcpStream>>,
         peer: PeerInfo,
-        is_client: bool,
+        is_authenticated: bool,
         (slot, evicted): (Slot, Evicted),
         counted: Option<CountedConnection>,
     ) -> Self {
-        Self { stream, peer, is_client, slot, evicted: Some(evicted), _counted: counted }
+        Self { stream, peer, is_authenticated, slot, evicted: Some(evicted), _counted: counted }
     }
 
     /// The peer.
@@ -51,13 +51,13 @@ impl Connection {
     }
 
     /// Whether the peer has presented a certificate of the mesh, or the port asks for none.
-    pub fn is_client(&self) -> bool {
-        self.is_client
+    pub fn is_authenticated(&self) -> bool {
+        self.is_authenticated
     }
 
     /// Counts the requests of this connection. Those of an unauthenticated client do not protect it from eviction.
     pub fn activity(&self) -> Arc<Activity> {
-        if self.is_client { self.slot.activity().clone() } else { Arc::default() }
+        if self.is_authenticated { self.slot.activity().clone() } else { Arc::default() }
     }
 
     /// Whether the connection uses TLS.

@@ -214,7 +214,7 @@ group.supervisor.update(name, |status| status.down -= 1);
     /// Runs a task once, and records its failure.
     async fn run<T>(&self, name: &'static str, task: impl Future<Output = T>) -> (Option<T>, Option<TaskFailure>) {
         #[cfg(debug_assertions)]
-        let task = with_planted_panic(name, task);
+        let task = with_injected_panic(name, task);
         self.record(name, AssertUnwindSafe(task).catch_unwind().await)
     }
 
@@ -235,8 +235,8 @@ group.supervisor.update(name, |status| status.down -= 1);
 /// Panics at each start of the task that `MESHSTORE_PANIC_IN_TASK` names, for tests of whole processes. Release builds do not
 /// have this.
 #[cfg(debug_assertions)]
-async fn with_planted_panic<T>(name: &str, task: impl Future<Output = T>) -> T {
-    assert!(std::env::var_os("MESHSTORE_PANIC_IN_TASK").is_none_or(|planted| planted != name), "planted panic");
+async fn with_injected_panic<T>(name: &str, task: impl Future<Output = T>) -> T {
+    assert!(std::env::var_os("MESHSTORE_PANIC_IN_TASK").is_none_or(|injected| injected != name), "planted panic");
     task.await
 }
 
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_thread_that_ends_early_is_fatal() {
+    async fn a_thread_that_exits_early_is_fatal() {
         let supervisor = Supervisor::default();
         supervisor.group(CancellationToken::new()).spawn_thread("worker", thread::Builder::new(), || ()).unwrap();
         assert_eq!(supervisor.fatal().await, TaskFailure::Exited("worker"));

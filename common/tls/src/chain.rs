@@ -70,9 +70,9 @@ mod tests {
         let (chain, _) = ours.issue("a", |_| ()).der();
         let now = SystemTime::now();
         assert!(ours.bundle().check(&chain, now).is_ok_and(|id| id.to_string().ends_with("/sa/a")));
-        let problem = |bundle: TrustBundle, at| bundle.check(&chain, at).unwrap_err().to_string();
-        assert!(problem(others.bundle(), now).contains("none of the roots has signed it"));
-        assert!(problem(TestCa::new("other").bundle(), now).contains("trust domain cluster.local"));
-        assert!(problem(ours.bundle(), SystemTime::UNIX_EPOCH).contains("not valid yet"));
+        let error_of = |bundle: TrustBundle, at| bundle.check(&chain, at).unwrap_err().to_string();
+        assert!(error_of(others.bundle(), now).contains("none of the roots has signed it"));
+        assert!(error_of(TestCa::new("other").bundle(), now).contains("trust domain cluster.local"));
+        assert!(error_of(ours.bundle(), SystemTime::UNIX_EPOCH).contains("not valid yet"));
     }
 }

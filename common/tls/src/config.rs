@@ -10,7 +10,7 @@ use rustls::{
     version::TLS13,
 };
 
-use crate::{ClientAuth, Credentials, Expect, provider, verifier::Verifier};
+use crate::{ClientAuth, Credentials, ExpectedPeer, provider, verifier::Verifier};
 
 /// ALPN of gRPC and HTTP/2.
 pub const H2: &[&[u8]] = &[b"h2"];
@@ -20,7 +20,7 @@ pub const H2_AND_HTTP1: &[&[u8]] = &[b"h2", b"http/1.1"];
 
 /// For clients inside the mesh. Sends our certificate if we have one. `expect`: which servers are accepted. `alpn`:
 /// protocols in order of preference; may be empty.
-pub fn client_config(credentials: &Credentials, expect: Expect, alpn: &[&[u8]]) -> Arc<ClientConfig> {
+pub fn client_config(credentials: &Credentials, expect: ExpectedPeer, alpn: &[&[u8]]) -> Arc<ClientConfig> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3 suites")
@@ -34,7 +34,7 @@ pub fn client_config(credentials: &Credentials, expect: Expect, alpn: &[&[u8]]) 
 pub fn server_config(
     credentials: &Credentials,
     client_auth: ClientAuth,
-    expect: Expect,
+    expect: ExpectedPeer,
     alpn: &[&[u8]],
 ) -> Arc<ServerConfig> {
     let builder = ServerConfig::builder_with_provider(provider())

@@ -9,7 +9,10 @@ use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use types::{SpiffeId, TrustDomain};
 
-use crate::{CredentialsError, LivePeer, Revocations, Svid, TrustBundle, TrustBundles, live_peer::LivePeers, peer};
+use crate::{
+    CredentialsError, RevocationWatch, Revocations, Svid, TrustBundle, TrustBundles, peer,
+    revocation_watch::RevocationWatches,
+};
 
 /// Our certificate, if we have one yet, and the roots that we trust. Clones share them: a replacement through one clone
 /// counts for all, and for every configuration made from them, from the next handshake on.
@@ -21,7 +24,7 @@ struct CredentialsInner {
     /// Notified after each replacement.
     subscribers: Mutex<Vec<mpsc::Sender<()>>>,
     /// The peers of open connections.
-    live: LivePeers,
+    watches: RevocationWatches,
 }
 
 /// A subscription to the replacements of [`Credentials`]. Several that happen between two waits count as one.
@@ -61,7 +64,7 @@ impl State {
     }
 
     /// Whether a certificate is revoked, or its trust domain is not trusted any more. `None` is our own trust domain.
-    pub(crate) fn refuses(&self, federated: Option<&TrustDomain>, serial: &[u8; 16]) -> bool {
+    pub(crate) fn rejects(&self, federated: Option<&TrustDomain>, serial: &[u8; 16]) -> bool {
         let bundle = federated.map_or(Some(self.bundles.own()), |trust_domain| self.bundles.get(trust_domain));
         bundle.is_none_or(|bundle| self.revoked_by(bundle).contains(serial))
     }
@@ -75,7 +78,11 @@ impl Credentials {
     /// [`CredentialsError::TrustDomain`] if `svid` is not of our own trust domain.
     pub fn new(bundles: impl Into<TrustBundles>, svid: Option<Svid>) -> Result<Self, CredentialsError> {
         let state = ArcSwap::from_pointee(State::new(bundles.into(), svid, Revocations::default())?);
-        Ok(Self(Arc::new(CredentialsInner { state, subscribers: Mutex::default(), live: LivePeers::default() })))
+        Ok(Self(Arc::new(CredentialsInner {
+            state,
+            subscribers: Mutex::default(),
+            watches: RevocationWatches::default(),
+        })))
     }
 
     /// Reads PEM files: our chain and key, and the roots.
@@ -111,9 +118,9 @@ impl Credentials {
     }
 
     /// Presents no certificate from now on.
-    pub fn forget_svid(&self) {
-        let forget = |state: &State| State::new(state.bundles.clone(), None, state.revocations.clone());
-        self.change(forget).expect("the bundles are the same");
+    pub fn clear_svid(&self) {
+        let clear = |state: &State| State::new(state.bundles.clone(), None, state.revocations.clone());
+        self.change(clear).expect("the bundles are the same");
     }
 
     /// Replaces the roots of our own trust domain, and leaves the rest.
@@ -157,25 +164,25 @@ impl Credentials {
 
     fn close_revoked_peers(&self) {
         let state = self.state();
-        self.0.live.end(|federated, serial| state.refuses(federated, serial));
+        self.0.watches.close(|federated, serial| state.rejects(federated, serial));
     }
 
     /// Signals when a peer's certificate is revoked. `chain`: what the peer has presented. `None` if it presents no
     /// certificate of the mesh.
-    pub fn live_peer(&self, chain: &[CertificateDer<'_>]) -> Option<LivePeer> {
+    pub fn watch_revocation(&self, chain: &[CertificateDer<'_>]) -> Option<RevocationWatch> {
         let leaf = peer::parse(chain.first()?).ok()?;
         // Another trust domain chooses its own serial numbers. Its connections must end with it, whatever their length.
         let serial = leaf.raw_serial().try_into().unwrap_or_default();
-        Some(self.live_peer_by(peer::leaf_id(&leaf).ok()?.trust_domain(), serial))
+        Some(self.watch_revocation_of(peer::leaf_id(&leaf).ok()?.trust_domain(), serial))
     }
 
     /// The same for the certificate of this trust domain with this serial number.
-    pub fn live_peer_by(&self, trust_domain: &TrustDomain, serial: [u8; 16]) -> LivePeer {
+    pub fn watch_revocation_of(&self, trust_domain: &TrustDomain, serial: [u8; 16]) -> RevocationWatch {
         let federated = Some(trust_domain).filter(|other| *other != self.0.state.load().bundles.own().trust_domain());
-        let peer = self.0.live.add(federated.cloned(), serial);
+        let peer = self.0.watches.add(federated.cloned(), serial);
         // It may have been revoked since the handshake.
-        if self.0.state.load().refuses(federated, &serial) {
-            peer.end();
+        if self.0.state.load().rejects(federated, &serial) {
+            peer.close();
         }
         peer
     }
@@ -202,7 +209,7 @@ impl Credentials {
             let found = self.0.state.compare_and_swap(&current, Arc::new(change(&current)?));
             if Arc::ptr_eq(&found, &current) {
                 for subscriber in self.0.subscribers.lock().iter_mut() {
-                    let _already_told_or_gone = subscriber.try_send(());
+                    let _already_notified_or_closed = subscriber.try_send(());
                 }
                 return Ok(());
             }

@@ -7,7 +7,7 @@ use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 /// The server speaks no TLS.
 pub const PLAIN_TEXT_SERVER: &str = "the server speaks plain text, not TLS";
 /// The server's certificate is from an unknown CA.
-pub const UNKNOWN_AUTHORITY: &str = "the server's certificate was issued by an untrusted CA";
+pub const UNKNOWN_CA: &str = "the server's certificate was issued by an untrusted CA";
 /// The server wants a certificate from us.
 pub const CERTIFICATE_REQUIRED: &str = "the server requires a client certificate";
 
@@ -17,7 +17,7 @@ pub fn handshake_error(error: &(dyn StdError + 'static)) -> Option<String> {
     let error = inner.and_then(|inner| inner.downcast_ref::<Error>()).or_else(|| error.downcast_ref())?;
     Some(match error {
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => PLAIN_TEXT_SERVER.to_owned(),
-        Error::AlertReceived(alert) => refusal(*alert).to_owned(),
+        Error::AlertReceived(alert) => alert_message(*alert).to_owned(),
         Error::InvalidCertificate(reason) => certificate(reason),
         Error::PeerIncompatible(_) | Error::NoApplicationProtocol => {
             "client and server have no TLS version, cipher suite or ALPN protocol in common".to_owned()
@@ -33,7 +33,7 @@ pub fn is_rejected_as_revoked(error: &io::Error) -> bool {
 }
 
 /// Why the server aborted the handshake.
-fn refusal(alert: AlertDescription) -> &'static str {
+fn alert_message(alert: AlertDescription) -> &'static str {
     match alert {
         AlertDescription::CertificateRequired => CERTIFICATE_REQUIRED,
         AlertDescription::CertificateExpired => {
@@ -57,7 +57,7 @@ fn refusal(alert: AlertDescription) -> &'static str {
 /// Why we do not accept the server's certificate.
 fn certificate(error: &CertificateError) -> String {
     match error {
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => UNKNOWN_AUTHORITY.to_owned(),
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => UNKNOWN_CA.to_owned(),
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
             "the server's certificate has expired. Are the clocks of both hosts correct?".to_owned()
         }
@@ -65,9 +65,7 @@ fn certificate(error: &CertificateError) -> String {
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             "the server's certificate is not valid yet. Are the clocks of both hosts correct?".to_owned()
         }
-        CertificateError::Other(reason) if reason.to_string().contains("CaUsedAsEndEntity") => {
-            UNKNOWN_AUTHORITY.to_owned()
-        }
+        CertificateError::Other(reason) if reason.to_string().contains("CaUsedAsEndEntity") => UNKNOWN_CA.to_owned(),
         CertificateError::Other(reason) => format!("the server's certificate is not accepted: {reason}"),
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             format!("the server's certificate has another name: {error}")
@@ -91,7 +89,7 @@ mod tests {
         let cases = [
             (Error::InvalidMessage(InvalidMessage::InvalidContentType), PLAIN_TEXT_SERVER),
             (Error::AlertReceived(AlertDescription::CertificateRequired), CERTIFICATE_REQUIRED),
-            (Error::InvalidCertificate(CertificateError::UnknownIssuer), UNKNOWN_AUTHORITY),
+            (Error::InvalidCertificate(CertificateError::UnknownIssuer), UNKNOWN_CA),
             (Error::InvalidCertificate(other), "the server's certificate is not accepted: no certificate"),
         ];
         for (error, expected) in cases {

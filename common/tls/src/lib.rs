@@ -7,7 +7,7 @@
 //! - Inside the mesh a peer's identity is the one SPIFFE ID of its certificate; host names mean nothing.
 //! - A peer's certificate is checked by the roots of the trust domain that it names, never by another domain's.
 //! - Credentials are read at each handshake. Replacing them needs no new configuration and no restart.
-//! - A revoked certificate is rejected, and connections that use it are closed: see [`Revocations`] and [`LivePeer`].
+//! - A revoked certificate is rejected, and connections that use it are closed: see [`Revocations`] and [`RevocationWatch`].
 //! - Sessions are never resumed: each connection is checked against the current roots.
 //! - Inside the mesh TLS 1.3 only. The aws-lc provider is passed explicitly; rustls's process-wide default is not used.
 //! - Private keys are never printed: `Debug` shows the identity, and errors name files, not their content.
@@ -20,12 +20,12 @@ mod config;
 mod credentials;
 mod error;
 mod handshake_error;
-mod live_peer;
 mod peer;
 mod pem;
 mod pinned;
 mod policy;
 mod provider;
+mod revocation_watch;
 mod revocations;
 mod svid;
 mod verifier;
@@ -37,19 +37,21 @@ pub use config::{H2, H2_AND_HTTP1, client_config, server_config};
 pub use credentials::{Credentials, Replacements};
 pub use error::CredentialsError;
 pub use handshake_error::{
-    CERTIFICATE_REQUIRED, PLAIN_TEXT_SERVER, UNKNOWN_AUTHORITY, handshake_error, is_rejected_as_revoked,
+    CERTIFICATE_REQUIRED, PLAIN_TEXT_SERVER, UNKNOWN_CA, handshake_error, is_rejected_as_revoked,
 };
-pub use live_peer::LivePeer;
 pub use peer::{PeerError, PeerInfo, not_after, peer_id};
-pub use pem::{certificate_pem, private_key_pem, public_key_hash, revocation_list_pem, write_private, write_public};
+pub use pem::{
+    certificate_pem, private_key_pem, public_key_hash, read_pem_file, revocation_list_pem, write_private, write_public,
+};
 pub use pinned::{CaCertHash, pinned_client_config};
 pub use policy::{Policy, Version};
 pub use provider::provider;
+pub use revocation_watch::RevocationWatch;
 pub use revocations::Revocations;
 #[doc(hidden)]
 pub use rustls;
 pub use svid::{Svid, Validity};
-pub use verifier::{ClientAuth, Expect};
+pub use verifier::{ClientAuth, ExpectedPeer};
 
 #[cfg(test)]
 mod testing;

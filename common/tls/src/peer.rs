@@ -120,8 +120,8 @@ pub(crate) fn leaf_id(leaf: &X509Certificate<'_>) -> Result<SpiffeId, PeerError>
 }
 
 /// The trust domain of a CA's certificate. Its only URI is `spiffe://TRUST_DOMAIN`.
-pub(crate) fn ca_trust_domain(test_ca: &X509Certificate<'_>) -> Result<TrustDomain, PeerError> {
-    let uri = one_uri(test_ca)?;
+pub(crate) fn ca_trust_domain(ca: &X509Certificate<'_>) -> Result<TrustDomain, PeerError> {
+    let uri = one_uri(ca)?;
     let name = uri.strip_prefix("spiffe://").ok_or_else(|| IdentityError::SpiffeId(uri.to_owned()))?;
     Ok(TrustDomain::parse(name)?)
 }

@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{self, Write},
+    io::{self, Read, Write},
     os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::Path,
 };
@@ -32,17 +32,17 @@ pub(crate) fn private_key(text: &[u8], origin: &str) -> Result<PrivateKeyDer<'st
 }
 
 pub(crate) fn certificate_file(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
-    certificates(&read(path)?, &path.display().to_string())
+    certificates(&read_pem_file(path)?, &path.display().to_string())
 }
 
 pub(crate) fn private_key_file(path: &Path) -> Result<PrivateKeyDer<'static>, CredentialsError> {
-    let text = Zeroizing::new(read(path)?);
+    let text = Zeroizing::new(read_pem_file(path)?);
     private_key(&text, &path.display().to_string())
 }
 
 /// The certificate revocation lists of a file: any number in PEM, or one in DER.
 pub(crate) fn revocation_file(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, CredentialsError> {
-    let content = read(path)?;
+    let content = read_pem_file(path)?;
     if !content.starts_with(b"-----") {
         return Ok(vec![content.into()]);
     }
@@ -61,7 +61,7 @@ pub(crate) fn check_key_mode(path: &Path) -> Result<(), CredentialsError> {
 /// The SHA-256 hash of the public key in a PEM file, which holds the key or a certificate for it. The hash is that of the
 /// `SubjectPublicKeyInfo`.
 pub fn public_key_hash(path: &Path) -> Result<[u8; 32], CredentialsError> {
-    let text = read(path)?;
+    let text = read_pem_file(path)?;
     let key = SubjectPublicKeyInfoDer::from_pem_slice(&text).ok().map(|key| key.to_vec());
     let of_certificate = || {
         let certificate = CertificateDer::from_pem_slice(&text).ok()?;
@@ -105,16 +105,16 @@ pub fn write_public(path: &Path, content: &[u8]) -> io::Result<()> {
 }
 
 fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let mut building = path.as_os_str().to_owned();
-    building.push(".new");
-    match fs::remove_file(&building) {
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(".new");
+    match fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&building)?;
+    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
     file.write_all(content)?;
     file.sync_all()?;
-    fs::rename(&building, path)
+    fs::rename(&temporary, path)
 }
 
 /// Source: RFC 7468, section 2. The text is built in one allocation, so that no copy of a key stays in memory.
@@ -130,14 +130,32 @@ fn encode(label: &str, bytes: &[u8]) -> String {
     text
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, CredentialsError> {
-    fs::read(path).map_err(|source| CredentialsError::Read { path: path.to_owned(), source })
+/// Reads a file of certificates, keys or CRLs.
+///
+/// # Errors
+/// It cannot be read, or has more than 16 MiB: the configuration may name any path, such as `/dev/zero`.
+pub fn read_pem_file(path: &Path) -> Result<Vec<u8>, CredentialsError> {
+    const BYTES_MAX: u64 = 16 << 20;
+    let mut content = Vec::new();
+    let read = fs::File::open(path).and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut content));
+    let source = match read {
+        Ok(length) if length as u64 <= BYTES_MAX => return Ok(content),
+        Ok(_) => io::Error::new(io::ErrorKind::FileTooLarge, "it has more than 16 MiB"),
+        Err(error) => error,
+    };
+    Err(CredentialsError::Read { path: path.to_owned(), source })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn an_endless_file_is_an_error() {
+        let error = read_pem_file(Path::new("/dev/zero")).expect_err("too long");
+        assert!(matches!(error, CredentialsError::Read { source, .. } if source.kind() == io::ErrorKind::FileTooLarge));
+    }
 
     proptest! {
         #[test]

@@ -60,26 +60,26 @@ pub fn pinned_client_config(
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3 suites")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Pinned { ca_cert_hash, namespace, account }));
+        .with_custom_certificate_verifier(Arc::new(PinnedCaVerifier { ca_cert_hash, namespace, account }));
     config::finish_client(builder.with_no_client_auth(), alpn)
 }
 
 #[derive(Debug)]
-struct Pinned {
+struct PinnedCaVerifier {
     ca_cert_hash: CaCertHash,
     namespace: Namespace,
     account: ServiceAccount,
 }
 
-impl Pinned {
+impl PinnedCaVerifier {
     fn check_identity(&self, leaf: &CertificateDer<'_>) -> Result<(), PeerError> {
         let found = peer::leaf_id(&peer::parse(leaf)?)?;
-        let is_meant = found.account() == Some((&self.namespace, &self.account));
-        if is_meant { Ok(()) } else { Err(PeerError::Unexpected(found)) }
+        let is_expected = found.account() == Some((&self.namespace, &self.account));
+        if is_expected { Ok(()) } else { Err(PeerError::Unexpected(found)) }
     }
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedCaVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -88,7 +88,7 @@ impl ServerCertVerifier for Pinned {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let pinned = intermediates.iter().find(|shown| CaCertHash::of(shown) == self.ca_cert_hash);
+        let pinned = intermediates.iter().find(|presented| CaCertHash::of(presented) == self.ca_cert_hash);
         let pinned = pinned.ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
         let mut anchor = RootCertStore::empty();
         anchor.add(pinned.clone())?;
@@ -96,8 +96,8 @@ impl ServerCertVerifier for Pinned {
         let algorithms = provider();
         let algorithms = algorithms.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &anchor, &[], now, algorithms)?;
-        let refused = |error| Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))));
-        self.check_identity(leaf).map_err(refused)?;
+        let rejected = |error| Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))));
+        self.check_identity(leaf).map_err(rejected)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -108,16 +108,16 @@ impl ServerCertVerifier for Pinned {
 mod tests {
     use super::*;
     use crate::{
-        ClientAuth, Credentials, Expect, H2, Svid, server_config,
-        testing::{TestCa, handshake, say_hello},
+        ClientAuth, Credentials, ExpectedPeer, H2, Svid, server_config,
+        testing::{TestCa, handshake, send_hello},
     };
 
-    /// A server that shows its CA's certificate too, and that certificate's hash.
-    fn server(ca_cert_hash: &TestCa, account: &str) -> (Credentials, CaCertHash) {
-        let issued = ca_cert_hash.issue(account, |_| ());
-        let svid = Svid::from_pem((issued.chain + &ca_cert_hash.pem()).as_bytes(), issued.key.as_bytes()).unwrap();
+    /// A server that presents its CA's certificate too, and that certificate's hash.
+    fn server(test_ca: &TestCa, account: &str) -> (Credentials, CaCertHash) {
+        let issued = test_ca.issue(account, |_| ());
+        let svid = Svid::from_pem((issued.chain + &test_ca.pem()).as_bytes(), issued.key.as_bytes()).unwrap();
         let hash = CaCertHash::of(svid.chain().last().unwrap());
-        (Credentials::new(ca_cert_hash.bundle(), Some(svid)).unwrap(), hash)
+        (Credentials::new(test_ca.bundle(), Some(svid)).unwrap(), hash)
     }
 
     fn client(ca_cert_hash: CaCertHash, account: &str) -> Arc<ClientConfig> {
@@ -132,12 +132,15 @@ mod tests {
         let (credentials, hash) = server(&ours, "server");
         let (_, other) = server(&theirs, "server");
         let (workload, _) = server(&ours, "reviews");
-        let config = |credentials| server_config(credentials, ClientAuth::Optional, Expect::OwnTrustDomain, H2);
+        let config = |credentials| server_config(credentials, ClientAuth::Optional, ExpectedPeer::OwnTrustDomain, H2);
         let (mut one, mut two) = handshake(config(&credentials), client(hash, "server")).unwrap();
-        say_hello(&mut one, &mut two);
-        assert!(handshake(config(&credentials), client(other, "server")).is_err(), "another authority");
+        send_hello(&mut one, &mut two);
+        assert!(handshake(config(&credentials), client(other, "server")).is_err(), "another CA");
         assert!(handshake(config(&workload), client(hash, "server")).is_err(), "a workload");
-        assert!(handshake(config(&ours.credentials("server")), client(hash, "server")).is_err(), "it is not shown");
+        assert!(
+            handshake(config(&ours.credentials("server")), client(hash, "server")).is_err(),
+            "the CA is not presented"
+        );
     }
 
     #[test]

@@ -63,7 +63,7 @@ impl Revocations {
     }
 
     /// Whether this certificate of a peer is revoked. Logs the first attempt to use it.
-    pub(crate) fn refuse(&self, leaf: &CertificateDer<'_>) -> bool {
+    pub(crate) fn reject_if_revoked(&self, leaf: &CertificateDer<'_>) -> bool {
         if self.0.is_empty() {
             return false;
         }

@@ -92,7 +92,7 @@ pub(crate) fn uri(uri: &str) -> SanType {
     SanType::URI(uri.try_into().unwrap())
 }
 
-/// Runs a handshake in memory. Gives what the server and what the client said against it.
+/// Runs a handshake in memory. Returns the first error of either side.
 pub(crate) fn handshake(
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
@@ -104,7 +104,7 @@ pub(crate) fn handshake(
         pass(&mut client, &mut server)?;
         pass(&mut server, &mut client)?;
     }
-    // In TLS 1.3 the client is done before the server has judged its certificate.
+    // In TLS 1.3 the client is done before the server has verified its certificate.
     pass(&mut client, &mut server)?;
     match (server, client) {
         (Connection::Server(server), Connection::Client(client)) => Ok((server, client)),
@@ -125,14 +125,14 @@ fn pass(from: &mut Connection, to: &mut Connection) -> Result<(), Error> {
     Ok(())
 }
 
-/// Says one word over the connection, so that a handshake is known to have been accepted by both sides.
-pub(crate) fn say_hello(server: &mut ServerConnection, client: &mut ClientConnection) {
+/// Sends one message over the connection, so that a handshake is known to have been accepted by both sides.
+pub(crate) fn send_hello(server: &mut ServerConnection, client: &mut ClientConnection) {
     client.writer().write_all(b"hello").unwrap();
     let mut bytes = Vec::new();
     client.write_tls(&mut bytes).unwrap();
     server.read_tls(&mut &bytes[..]).unwrap();
     server.process_new_packets().unwrap();
-    let mut heard = [0; 5];
-    server.reader().read_exact(&mut heard).unwrap();
-    assert_eq!(&heard, b"hello");
+    let mut received = [0; 5];
+    server.reader().read_exact(&mut received).unwrap();
+    assert_eq!(&received, b"hello");
 }

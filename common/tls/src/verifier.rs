@@ -36,7 +36,7 @@ pub enum ClientAuth {
 
 /// Which peers are accepted, of those whose certificates are valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Expect {
+pub enum ExpectedPeer {
     /// Any of our own trust domain.
     OwnTrustDomain,
     /// Any of any trust domain whose roots we have.
@@ -46,10 +46,10 @@ pub enum Expect {
     /// These only; none, if the list is empty.
     OneOf(Vec<SpiffeId>),
     /// The workloads among these: no host, administrator or other identity of [`types::RESERVED_NAMESPACES`].
-    Workloads(Box<Expect>),
+    Workloads(Box<ExpectedPeer>),
 }
 
-impl Expect {
+impl ExpectedPeer {
     fn check(&self, found: SpiffeId, bundles: &TrustBundles) -> Result<(), PeerError> {
         match self {
             Self::Workloads(_) if found.is_reserved() => Err(PeerError::Unexpected(found)),
@@ -69,13 +69,13 @@ impl Expect {
 #[derive(Debug)]
 pub(crate) struct Verifier {
     credentials: Credentials,
-    expect: Expect,
+    expect: ExpectedPeer,
     client_auth: ClientAuth,
 }
 
 impl Verifier {
     /// `client_auth` matters only to servers.
-    pub(crate) fn new(credentials: &Credentials, expect: Expect, client_auth: ClientAuth) -> Arc<Self> {
+    pub(crate) fn new(credentials: &Credentials, expect: ExpectedPeer, client_auth: ClientAuth) -> Arc<Self> {
         Arc::new(Self { credentials: credentials.clone(), expect, client_auth })
     }
 
@@ -87,12 +87,12 @@ impl Verifier {
             self.expect.check(id, bundles)?;
             Ok(bundle)
         };
-        find().map_err(refused)
+        find().map_err(certificate_error)
     }
 }
 
 fn check_revocation(leaf: &CertificateDer<'_>, bundle: &TrustBundle, state: &State) -> Result<(), Error> {
-    let is_revoked = state.revoked_by(bundle).refuse(leaf);
+    let is_revoked = state.revoked_by(bundle).reject_if_revoked(leaf);
     if is_revoked { Err(Error::InvalidCertificate(CertificateError::Revoked)) } else { Ok(()) }
 }
 
@@ -100,7 +100,7 @@ fn other_trust_domain(found: &SpiffeId, bundles: &TrustBundles) -> PeerError {
     PeerError::TrustDomain { found: found.trust_domain().clone(), ours: bundles.own().trust_domain().clone() }
 }
 
-fn refused(error: PeerError) -> Error {
+fn certificate_error(error: PeerError) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))))
 }
 

@@ -52,16 +52,16 @@ fn certified(cert: &Path, key: &Path) -> Result<Arc<CertifiedKey>, CredentialsEr
 /// They cannot be read, do not belong together, or the certificate has expired.
 pub fn check_certificate(chain: &[u8], key: &[u8]) -> Result<(), CredentialsError> {
     let chain = pem::certificates(chain, "the certificate")?;
-    let end = peer::parse(&chain[0])?.validity.not_after;
+    let not_after = peer::parse(&chain[0])?.validity.not_after;
     svid::certified_key(chain, pem::private_key(key, "the private key")?)?;
-    if end < ASN1Time::now() { Err(CredentialsError::Expired(end.to_string())) } else { Ok(()) }
+    if not_after < ASN1Time::now() { Err(CredentialsError::Expired(not_after.to_string())) } else { Ok(()) }
 }
 
 /// The certificates of CAs, from PEM.
 ///
 /// # Errors
 /// There is none, or one cannot be used.
-pub fn authorities(text: &[u8]) -> Result<RootCertStore, CredentialsError> {
+pub fn ca_certificates(text: &[u8]) -> Result<RootCertStore, CredentialsError> {
     root_store(pem::certificates(text, "the CA certificates")?, "the CA certificates")
 }
 

@@ -9,7 +9,7 @@ pub enum Bug {
     /// An entry is acknowledged before it is on stable storage.
     AckBeforeSync,
     /// A vote is not saved before it is sent.
-    VoteNotKept,
+    VoteNotPersisted,
     /// A linearizable read is served without a quorum.
     ReadWithoutQuorum,
     /// A read does not wait until this member has applied the entries committed before it.
@@ -19,46 +19,46 @@ pub enum Bug {
     /// Some entries are applied twice.
     AppliedTwice,
     /// The applied index is saved after the entries' changes, not in the same batch.
-    AppliedNotedApart,
+    AppliedIndexNotAtomic,
     /// The log is purged before the state is on stable storage.
     StateNotSynced,
     /// A snapshot is installed without one of its parts.
-    ImageCutShort,
+    SnapshotTruncated,
     /// A watch stream that is too slow loses events.
     EventLost,
     /// A watcher that is behind a compaction skips the compacted events without an error.
-    CompactedPassedOver,
+    CompactedEventsSkipped,
     /// The removal of compacted versions deletes versions that must stay.
-    SweptTooMuch,
+    CompactedTooMuch,
     /// A new leader shortens the remaining time of leases.
-    LeaseCutShort,
+    LeaseShortened,
     /// Lease expiry uses the wall clock.
     LeaseByWallClock,
     /// An expired lease is dropped from the timer without being revoked.
-    LeaseForgotten,
+    LeaseNotRevoked,
     /// Permissions are checked by the member that receives the request, and not when the entry is applied.
-    JudgedBeforeTheLog,
+    AuthorizedBeforeApply,
 }
 
 impl Bug {
     /// All of them.
     pub const ALL: [Self; 16] = [
         Self::AckBeforeSync,
-        Self::VoteNotKept,
+        Self::VoteNotPersisted,
         Self::ReadWithoutQuorum,
         Self::ReadBeforeApplied,
         Self::ForwardedTwice,
         Self::AppliedTwice,
-        Self::AppliedNotedApart,
+        Self::AppliedIndexNotAtomic,
         Self::StateNotSynced,
-        Self::ImageCutShort,
+        Self::SnapshotTruncated,
         Self::EventLost,
-        Self::CompactedPassedOver,
-        Self::SweptTooMuch,
-        Self::LeaseCutShort,
+        Self::CompactedEventsSkipped,
+        Self::CompactedTooMuch,
+        Self::LeaseShortened,
         Self::LeaseByWallClock,
-        Self::LeaseForgotten,
-        Self::JudgedBeforeTheLog,
+        Self::LeaseNotRevoked,
+        Self::AuthorizedBeforeApply,
     ];
 
     /// Whether the bug is planted in this thread.

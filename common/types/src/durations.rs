@@ -7,16 +7,16 @@ use std::{
 
 /// A histogram of durations. It uses no lock; any thread can record and read.
 #[derive(Debug)]
-pub struct Durations {
+pub struct DurationHistogram {
     /// Upper bounds of the buckets, ascending. One more bucket has no bound.
     bounds: &'static [Duration],
     counts: Box<[AtomicU64]>,
     sum_nanos: AtomicU64,
 }
 
-/// The counts of a [`Durations`] at one time.
+/// The counts of a [`DurationHistogram`] at one time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DurationsCounted {
+pub struct HistogramCounts {
     /// For each bound, ascending, the number of durations up to it.
     pub cumulative: Vec<(Duration, u64)>,
     /// The number of durations.
@@ -25,7 +25,7 @@ pub struct DurationsCounted {
     pub sum: Duration,
 }
 
-impl Durations {
+impl DurationHistogram {
     /// Bounds for disk operations: from 1 ms to 8.192 s, doubling. Source: etcd's `wal_fsync_duration_seconds`.
     pub const DISK: &'static [Duration] = &doubling::<14>(Duration::from_millis(1));
     /// Bounds for requests: from 5 ms to 10 s. Source: Prometheus' default buckets.
@@ -94,7 +94,7 @@ impl Durations {
     }
 
     /// The current counts.
-    pub fn counted(&self) -> DurationsCounted {
+    pub fn counted(&self) -> HistogramCounts {
         let mut count = 0;
         let mut add = |bucket: &AtomicU64| {
             count += bucket.load(Ordering::Relaxed);
@@ -103,12 +103,12 @@ impl Durations {
         let cumulative = self.bounds.iter().zip(&self.counts).map(|(bound, bucket)| (*bound, add(bucket))).collect();
         let unbounded = self.counts.last().map_or(0, &mut add);
         let sum = Duration::from_nanos(self.sum_nanos.load(Ordering::Relaxed));
-        DurationsCounted { cumulative, count: unbounded, sum }
+        HistogramCounts { cumulative, count: unbounded, sum }
     }
 }
 
-impl Default for Durations {
-    /// With the bounds of [`Durations::DISK`].
+impl Default for DurationHistogram {
+    /// With the bounds of [`DurationHistogram::DISK`].
     fn default() -> Self {
         Self::new(Self::DISK)
     }
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn a_bound_belongs_to_its_bucket() {
         const BOUNDS: &[Duration] = &[Duration::from_millis(1), Duration::from_millis(10)];
-        let durations = Durations::new(BOUNDS);
+        let durations = DurationHistogram::new(BOUNDS);
         for micros in [0, 1_000, 1_001, 10_000, 10_001] {
             durations.record(Duration::from_micros(micros));
         }
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn the_bounds_ascend() {
-        for bounds in [Durations::DISK, Durations::REQUEST, Durations::NETWORK] {
+        for bounds in [DurationHistogram::DISK, DurationHistogram::REQUEST, DurationHistogram::NETWORK] {
             assert!(bounds.is_sorted());
         }
     }

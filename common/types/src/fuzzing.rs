@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::KeyRange;
 
-/// A range's `key` and `range_end`, and the plainest reading of what they mean.
+/// A range's `key` and `range_end`, with a naive model of their meaning.
 #[derive(Clone, Copy, Debug)]
 pub struct Naive<'a> {
     /// The first key.
@@ -29,7 +29,7 @@ impl Naive<'_> {
     }
 }
 
-/// Holds ranges against their plainest reading: alone, and two together; `key` may be in them or not.
+/// Checks ranges against the naive model: alone, and two together; `key` may be in them or not.
 ///
 /// # Panics
 /// If they differ.
@@ -65,8 +65,8 @@ mod tests {
 
         #[test]
         fn ranges_mean_what_the_wire_says(parts in [bytes(), bytes(), bytes(), bytes(), bytes()]) {
-            let [key, range_end, other, other_end, asked] = &parts;
-            key_ranges(Naive { key, range_end }, Naive { key: other, range_end: other_end }, asked);
+            let [key, range_end, other, other_end, probe] = &parts;
+            key_ranges(Naive { key, range_end }, Naive { key: other, range_end: other_end }, probe);
         }
     }
 }

@@ -26,14 +26,14 @@ mod revision;
 pub use bug::Bug;
 pub use date::rfc3339;
 pub use duration::{DurationError, parse_duration, rounded_duration, show_duration};
-pub use durations::{Durations, DurationsCounted};
+pub use durations::{DurationHistogram, HistogramCounts};
 pub use identity::{
     ClusterDomain, HOSTS_NAMESPACE, IdentityError, Namespace, RESERVED_NAMESPACES, SYSTEM_NAMESPACE, ServiceAccount,
     SpiffeId, TrustDomain, UserRole, is_dns_name,
 };
 pub use key_range::KeyRange;
 pub use limits::{Limit, LimitError, LimitValue, Limits, limit_name};
-pub use network::host_network;
+pub use network::host_prefix;
 pub use printable::printable;
 pub use rate_limiter::RateLimiter;
 pub use re2::{RegexError, part_regex, replacement, whole_regex};

@@ -44,7 +44,7 @@ pub trait Limits {
     fn set(&mut self, name: &str, value: &str) -> Option<Result<(), LimitError>>;
 }
 
-/// The type of a limit: a number, a number of bytes, a time, or whether something is allowed.
+/// The type of a limit: a number, a number of bytes, a duration, or a flag.
 pub trait LimitValue: Sized {
     /// Parses `10000`, `64KiB` or `1m30s`.
     ///

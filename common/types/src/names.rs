@@ -21,6 +21,9 @@ pub const ROOTS_SECRET: &str = "ROOTCA";
 pub const EXT_AUTHZ_PREFIX: &str = "istio_ext_authz_";
 /// The label by which a workload requests a Service with the name of its service account.
 pub const CREATE_SERVICE_LABEL: &str = "meshstore.io/create-service";
+/// The key that each change of the mesh by a user writes, without a value. A full store still accepts these changes from the control
+/// plane, since a policy may have to stop the workload that has filled it.
+pub const LAST_CHANGE_KEY: &str = "/mesh/last-change";
 
 /// The name and the namespace in `NAME.NAMESPACE.svc.DOMAIN`, whatever the cluster domain is. `None` for another host.
 pub fn service_of_host(host: &str) -> Option<(&str, &str)> {

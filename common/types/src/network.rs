@@ -2,9 +2,9 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-/// What stands for all addresses of a host: its IPv4 address, or the first 64 bits of an IPv6 address, since a host usually
-/// has all addresses that begin with them.
-pub fn host_network(address: IpAddr) -> IpAddr {
+/// The prefix of all addresses of a host: its IPv4 address, or the /64 prefix of an IPv6 address, which a host usually has
+/// for itself.
+pub fn host_prefix(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         address @ IpAddr::V4(_) => address,
@@ -18,7 +18,7 @@ mod tests {
     #[test]
     fn an_ipv6_network_is_one_host() {
         let same = |one: &str, other: &str| {
-            let [one, other] = [one, other].map(|text| host_network(text.parse().expect("an address")));
+            let [one, other] = [one, other].map(|text| host_prefix(text.parse().expect("an address")));
             one == other
         };
         assert!(same("2001:db8::1", "2001:db8::ffff:0:0:2"));

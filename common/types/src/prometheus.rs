@@ -2,7 +2,7 @@
 
 use std::fmt::{Display, Write};
 
-use crate::Durations;
+use crate::DurationHistogram;
 
 /// A page of metrics, by default in Prometheus' own format.
 #[derive(Debug, Default)]
@@ -68,7 +68,7 @@ impl Family<'_> {
     }
 
     /// Writes one histogram, in seconds.
-    pub fn durations(&mut self, labels: Labels<'_>, durations: &Durations) -> &mut Self {
+    pub fn durations(&mut self, labels: Labels<'_>, durations: &DurationHistogram) -> &mut Self {
         let counted = durations.counted();
         let buckets = counted.cumulative.iter().map(|(bound, count)| (bound.as_secs_f64(), *count));
         self.distribution(labels, buckets, counted.sum.as_secs_f64(), counted.count)
@@ -132,7 +132,7 @@ mod tests {
         let mut page = Page::default();
         page.gauge("a", "What a is.").is(1.5);
         page.counter("b_total", "What b is.").with(&[("x", "1"), ("y", "\"\\\n")], 2).with(&[], 3);
-        let durations = Durations::new(BOUNDS);
+        let durations = DurationHistogram::new(BOUNDS);
         durations.record(Duration::from_secs(1));
         page.histogram("c_seconds", "What c is.").durations(&[("x", "1")], &durations);
         let expected = "# HELP a What a is.\n# TYPE a gauge\na 1.5\n\

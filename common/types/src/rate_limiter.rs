@@ -34,17 +34,27 @@ impl<K: Clone + Eq + Hash> RateLimiter<K> {
         if amount > self.max {
             return Err(Duration::MAX);
         }
-        let known = self.full_at.get(key).copied();
-        let full_at = known.unwrap_or(now).max(now) + self.time_for(amount);
-        let wait = full_at.saturating_duration_since(now + self.per);
+        let wait = self.full_after(key, amount, now).saturating_duration_since(now + self.per);
         if !wait.is_zero() {
             return Err(wait);
         }
-        if known.is_none() && self.full_at.len() >= self.keys_max {
+        self.charge(key, amount, now);
+        Ok(())
+    }
+
+    /// Takes `amount` even if the bucket has less, for a cost that is known only afterwards. Until the debt is repaid,
+    /// [`take`](Self::take) fails for any amount, also for 0.
+    pub fn charge(&mut self, key: &K, amount: u64, now: Instant) {
+        let full_at = self.full_after(key, amount, now);
+        if !self.full_at.contains_key(key) && self.full_at.len() >= self.keys_max {
             self.evict(now);
         }
         self.full_at.insert(key.clone(), full_at);
-        Ok(())
+    }
+
+    /// When the bucket would be full again after `amount` was taken.
+    fn full_after(&self, key: &K, amount: u64, now: Instant) -> Instant {
+        self.full_at.get(key).map_or(now, |full_at| now.max(*full_at)) + self.time_for(amount)
     }
 
     /// The time in which `amount` is refilled.
@@ -65,6 +75,15 @@ impl<K: Clone + Eq + Hash> RateLimiter<K> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_debt_is_repaid_first() {
+        let mut limiter = RateLimiter::new(10, Duration::from_secs(10), 1);
+        let start = Instant::now();
+        limiter.charge(&(), 25, start);
+        assert_eq!(limiter.take(&(), 0, start), Err(Duration::from_secs(15)));
+        assert_eq!(limiter.take(&(), 1, start + Duration::from_secs(16)), Ok(()));
+    }
 
     const SECOND: Duration = Duration::from_secs(1);
 

@@ -24,7 +24,7 @@ use super::{
     format::LineFormat,
     matcher::HeaderMatch,
     tracing::member_service,
-    wire::{Invalid, Within, unpack},
+    wire::{Within, XdsError, unpack},
 };
 
 /// Envoy's format of lines.
@@ -58,7 +58,7 @@ enum Filter {
     /// Milliseconds.
     Duration(Comparison),
     /// Envoy's codes. Empty: any.
-    Flags(Vec<String>),
+    ResponseFlags(Vec<String>),
     GrpcStatus(Vec<u32>, bool),
     Header(HeaderMatch),
     Expression(Expression),
@@ -70,7 +70,7 @@ enum Filter {
 struct Comparison(Op, u32);
 
 /// Reads the logs of a listener.
-pub(super) fn compile(wire: Vec<Wire>) -> Result<Arc<[LogConfig]>, Invalid> {
+pub(super) fn compile(wire: Vec<Wire>) -> Result<Arc<[LogConfig]>, XdsError> {
     let logs = wire.into_iter().filter_map(|wire| {
         let name = wire.name.clone();
         LogConfig::compile(wire).within(|| format!("access log {name:?}")).transpose()
@@ -79,22 +79,22 @@ pub(super) fn compile(wire: Vec<Wire>) -> Result<Arc<[LogConfig]>, Invalid> {
 }
 
 impl LogConfig {
-    fn compile(mut wire: Wire) -> Result<Option<Self>, Invalid> {
+    fn compile(mut wire: Wire) -> Result<Option<Self>, XdsError> {
         let Some(ConfigType::TypedConfig(config)) = wire.config_type.take() else {
-            return Err(Invalid::Missing("typed_config"));
+            return Err(XdsError::Missing("typed_config"));
         };
         let Some(target) = target(&config)? else { return Ok(None) };
         Ok(Some(Self { filter: wire.filter.take().map(Filter::compile).transpose()?, target }))
     }
 
     /// Whether the log gets a record.
-    pub fn takes(&self, record: &Record) -> bool {
-        self.filter.as_ref().is_none_or(|filter| filter.passes(record))
+    pub fn accepts(&self, record: &Record) -> bool {
+        self.filter.as_ref().is_none_or(|filter| filter.matches(record))
     }
 }
 
 /// `None` if the log has nothing that the members do not know anyway.
-fn target(config: &Any) -> Result<Option<LogTarget>, Invalid> {
+fn target(config: &Any) -> Result<Option<LogTarget>, XdsError> {
     let common = if config.type_url == FileAccessLog::type_url() {
         return file(unpack(config)?).map(Some);
     } else if config.type_url == HttpGrpcAccessLogConfig::type_url() {
@@ -103,15 +103,15 @@ fn target(config: &Any) -> Result<Option<LogTarget>, Invalid> {
     } else if config.type_url == TcpGrpcAccessLogConfig::type_url() {
         unpack::<TcpGrpcAccessLogConfig>(config)?.common_config
     } else {
-        return Err(Invalid::Unsupported(format!("type {:?}", config.type_url)));
+        return Err(XdsError::Unsupported(format!("type {:?}", config.type_url)));
     };
-    let CommonGrpcAccessLogConfig { log_name, grpc_service, .. } = common.ok_or(Invalid::Missing("common_config"))?;
-    member_service(grpc_service.ok_or(Invalid::Missing("grpc_service"))?)?;
+    let CommonGrpcAccessLogConfig { log_name, grpc_service, .. } = common.ok_or(XdsError::Missing("common_config"))?;
+    member_service(grpc_service.ok_or(XdsError::Missing("grpc_service"))?)?;
     Ok((log_name != OWN_LOG).then(|| LogTarget::Backend(log_name.into())))
 }
 
 #[expect(deprecated, reason = "control planes still send the old forms")]
-fn file(wire: FileAccessLog) -> Result<LogTarget, Invalid> {
+fn file(wire: FileAccessLog) -> Result<LogTarget, XdsError> {
     let format = match wire.access_log_format {
         None => LineFormat::text(DEFAULT_FORMAT)?,
         Some(AccessLogFormat::Format(text)) => LineFormat::text(&text)?,
@@ -121,24 +121,24 @@ fn file(wire: FileAccessLog) -> Result<LogTarget, Invalid> {
         Some(AccessLogFormat::LogFormat(format)) => LineFormat::compile(format)?,
     };
     if wire.path.is_empty() {
-        return Err(Invalid::Missing("path"));
+        return Err(XdsError::Missing("path"));
     }
     Ok(LogTarget::File(wire.path.into(), format))
 }
 
 impl Filter {
-    fn compile(wire: AccessLogFilter) -> Result<Self, Invalid> {
+    fn compile(wire: AccessLogFilter) -> Result<Self, XdsError> {
         let all = |filters: Vec<AccessLogFilter>| filters.into_iter().map(Self::compile).collect::<Result<_, _>>();
-        Ok(match wire.filter_specifier.ok_or(Invalid::Missing("filter_specifier"))? {
+        Ok(match wire.filter_specifier.ok_or(XdsError::Missing("filter_specifier"))? {
             FilterSpecifier::StatusCodeFilter(filter) => Self::Status(Comparison::compile(filter.comparison)?),
             FilterSpecifier::DurationFilter(filter) => Self::Duration(Comparison::compile(filter.comparison)?),
-            FilterSpecifier::ResponseFlagFilter(filter) => Self::Flags(filter.flags),
+            FilterSpecifier::ResponseFlagFilter(filter) => Self::ResponseFlags(filter.flags),
             FilterSpecifier::GrpcStatusFilter(filter) => Self::GrpcStatus(
                 filter.statuses.into_iter().filter_map(|code| code.try_into().ok()).collect(),
                 filter.exclude,
             ),
             FilterSpecifier::HeaderFilter(filter) => {
-                Self::Header(HeaderMatch::compile(filter.header.ok_or(Invalid::Missing("header"))?)?)
+                Self::Header(HeaderMatch::compile(filter.header.ok_or(XdsError::Missing("header"))?)?)
             }
             FilterSpecifier::AndFilter(filter) => Self::All(all(filter.filters)?),
             FilterSpecifier::OrFilter(filter) => Self::Any(all(filter.filters)?),
@@ -148,20 +148,20 @@ impl Filter {
             | FilterSpecifier::RuntimeFilter(_)
             | FilterSpecifier::MetadataFilter(_)
             | FilterSpecifier::LogTypeFilter(_) => {
-                return Err(Invalid::Unsupported(
+                return Err(XdsError::Unsupported(
                     "a filter by health check, trace, runtime, metadata or log type".to_owned(),
                 ));
             }
         })
     }
 
-    fn passes(&self, record: &Record) -> bool {
+    fn matches(&self, record: &Record) -> bool {
         let http = record.http.as_ref();
         match self {
-            Self::Status(comparison) => comparison.holds(http.map_or(0, |http| http.status.into())),
-            Self::Duration(comparison) => comparison.holds(millis(record.duration)),
-            Self::Flags(wanted) if wanted.is_empty() => record.flags != super::Flags::default(),
-            Self::Flags(wanted) => record.flags.names().any(|name| wanted.iter().any(|wanted| wanted == name)),
+            Self::Status(comparison) => comparison.matches(http.map_or(0, |http| http.status.into())),
+            Self::Duration(comparison) => comparison.matches(millis(record.duration)),
+            Self::ResponseFlags(wanted) if wanted.is_empty() => record.flags != super::ResponseFlags::default(),
+            Self::ResponseFlags(wanted) => record.flags.names().any(|name| wanted.iter().any(|wanted| wanted == name)),
             Self::GrpcStatus(codes, exclude) => {
                 http.and_then(|http| http.grpc_status).is_some_and(|code| codes.contains(&code)) != *exclude
             }
@@ -177,30 +177,30 @@ impl Filter {
                     claims: None,
                 })
             }),
-            Self::Expression(expression) => expression.holds(record),
-            Self::All(filters) => filters.iter().all(|filter| filter.passes(record)),
-            Self::Any(filters) => filters.iter().any(|filter| filter.passes(record)),
+            Self::Expression(expression) => expression.matches(record),
+            Self::All(filters) => filters.iter().all(|filter| filter.matches(record)),
+            Self::Any(filters) => filters.iter().any(|filter| filter.matches(record)),
         }
     }
 }
 
-fn expression(filter: ExtensionFilter) -> Result<Expression, Invalid> {
+fn expression(filter: ExtensionFilter) -> Result<Expression, XdsError> {
     let Some(extension_filter::ConfigType::TypedConfig(config)) = filter.config_type else {
-        return Err(Invalid::Missing("extension_filter.typed_config"));
+        return Err(XdsError::Missing("extension_filter.typed_config"));
     };
     // Conversions to strings are always possible.
     Expression::compile(&unpack::<ExpressionFilter>(&config)?.expression)
 }
 
 impl Comparison {
-    fn compile(wire: Option<ComparisonFilter>) -> Result<Self, Invalid> {
-        let wire = wire.ok_or(Invalid::Missing("comparison"))?;
-        let op = Op::try_from(wire.op).map_err(|error| Invalid::bad("op", error))?;
+    fn compile(wire: Option<ComparisonFilter>) -> Result<Self, XdsError> {
+        let wire = wire.ok_or(XdsError::Missing("comparison"))?;
+        let op = Op::try_from(wire.op).map_err(|error| XdsError::bad("op", error))?;
         // A runtime could change the value. The proxy has none.
-        Ok(Self(op, wire.value.ok_or(Invalid::Missing("value"))?.default_value))
+        Ok(Self(op, wire.value.ok_or(XdsError::Missing("value"))?.default_value))
     }
 
-    fn holds(self, number: u32) -> bool {
+    fn matches(self, number: u32) -> bool {
         match self.0 {
             Op::Eq => number == self.1,
             Op::Ge => number >= self.1,

@@ -23,7 +23,7 @@ use super::{
     mirror::Mirror,
     mutation::{Mutations, take_mutations},
     retry::RetryPolicy,
-    wire::{Invalid, duration, enabled, inline, number, reject_unread_fields},
+    wire::{XdsError, duration, enabled, inline, number, reject_unread_fields},
 };
 
 /// The action of a route.
@@ -84,7 +84,7 @@ enum Targets {
 #[derive(Clone, Debug)]
 pub enum PathRewrite {
     /// Replaces the part of the path that the route matched.
-    Consumed {
+    Prefix {
         /// The route's matcher.
         by: PathMatch,
         /// The replacement.
@@ -153,8 +153,8 @@ impl Forward {
         match &self.targets {
             Targets::One(target) => target,
             Targets::Weighted { targets, total } => {
-                let drawn = rand::random_range(0..*total);
-                let at = targets.partition_point(|(sum, _)| *sum <= drawn);
+                let random_value = rand::random_range(0..*total);
+                let at = targets.partition_point(|(sum, _)| *sum <= random_value);
                 &targets[at].1
             }
         }
@@ -165,7 +165,7 @@ impl PathRewrite {
     /// The rewritten path.
     pub fn apply<'a>(&self, path: &'a str) -> Cow<'a, str> {
         match self {
-            Self::Consumed { by, to } => Cow::Owned(format!("{to}{}", &path[by.consumed(path).min(path.len())..])),
+            Self::Prefix { by, to } => Cow::Owned(format!("{to}{}", &path[by.matched_length(path).min(path.len())..])),
             Self::Regex { pattern, to } => match pattern.replace_all(path.as_bytes(), to.as_bytes()) {
                 Cow::Borrowed(_) => Cow::Borrowed(path),
                 Cow::Owned(bytes) => String::from_utf8(bytes).map_or(Cow::Borrowed(path), Cow::Owned),
@@ -201,8 +201,8 @@ pub(crate) fn forward(
     mut wire: RouteAction,
     matched: &PathMatch,
     outer_retry: Option<&WireRetry>,
-) -> Result<Action, Invalid> {
-    let targets = match wire.cluster_specifier.take().ok_or(Invalid::Missing("cluster_specifier"))? {
+) -> Result<Action, XdsError> {
+    let targets = match wire.cluster_specifier.take().ok_or(XdsError::Missing("cluster_specifier"))? {
         ClusterSpecifier::Cluster(name) => Targets::One(Target {
             cluster: name.into(),
             request: Mutations::default(),
@@ -210,19 +210,19 @@ pub(crate) fn forward(
             host: None,
         }),
         ClusterSpecifier::WeightedClusters(weighted) => weighted_targets(weighted)?,
-        _ => return Err(Invalid::Unsupported("a cluster specifier other than a name or weights".to_owned())),
+        _ => return Err(XdsError::Unsupported("a cluster specifier other than a name or weights".to_owned())),
     };
     let host = match wire.host_rewrite_specifier.take() {
         None => None,
         Some(HostRewriteSpecifier::HostRewriteLiteral(host)) => Some(host_value(&host)?),
-        Some(_) => return Err(Invalid::Unsupported("a host rewrite other than host_rewrite_literal".to_owned())),
+        Some(_) => return Err(XdsError::Unsupported("a host rewrite other than host_rewrite_literal".to_owned())),
     };
     let retry = wire.retry_policy.take().or_else(|| outer_retry.cloned());
     let no_cluster = match mem::take(&mut wire.cluster_not_found_response_code) {
         0 => StatusCode::SERVICE_UNAVAILABLE,
         1 => StatusCode::NOT_FOUND,
         2 => StatusCode::INTERNAL_SERVER_ERROR,
-        other => return Err(Invalid::bad("cluster_not_found_response_code", other)),
+        other => return Err(XdsError::bad("cluster_not_found_response_code", other)),
     };
     no_stream_limit(wire.max_stream_duration.take())?;
     if matches!(matched, PathMatch::Connect) {
@@ -243,23 +243,23 @@ pub(crate) fn forward(
 }
 
 /// Checks that a route for CONNECT opens the tunnel itself. The alternative would pass CONNECT on to another proxy.
-fn terminates_connect(upgrades: Vec<UpgradeConfig>) -> Result<(), Invalid> {
-    let ends = |upgrade: UpgradeConfig| {
-        let here = upgrade.connect_config == Some(ConnectConfig::default());
-        here && upgrade.upgrade_type.eq_ignore_ascii_case("CONNECT") && enabled(upgrade.enabled)
+fn terminates_connect(upgrades: Vec<UpgradeConfig>) -> Result<(), XdsError> {
+    let terminates = |upgrade: UpgradeConfig| {
+        let is_terminated = upgrade.connect_config == Some(ConnectConfig::default());
+        is_terminated && upgrade.upgrade_type.eq_ignore_ascii_case("CONNECT") && enabled(upgrade.enabled)
     };
-    if upgrades.into_iter().any(ends) {
+    if upgrades.into_iter().any(terminates) {
         return Ok(());
     }
-    Err(Invalid::Unsupported("a route for CONNECT that does not have an empty connect_config".to_owned()))
+    Err(XdsError::Unsupported("a route for CONNECT that does not have an empty connect_config".to_owned()))
 }
 
-#[expect(deprecated, reason = "a total that differs from the sum must be refused, not overlooked")]
-fn weighted_targets(mut wire: WeightedCluster) -> Result<Targets, Invalid> {
+#[expect(deprecated, reason = "a total that differs from the sum must be rejected, not ignored")]
+fn weighted_targets(mut wire: WeightedCluster) -> Result<Targets, XdsError> {
     let mut targets = Vec::new();
     let mut total = 0_u64;
     for mut cluster in mem::take(&mut wire.clusters) {
-        total += u64::from(number(cluster.weight.take()).ok_or(Invalid::Missing("weight"))?);
+        total += u64::from(number(cluster.weight.take()).ok_or(XdsError::Missing("weight"))?);
         let (request, response) = take_mutations!(cluster);
         let target = Target {
             cluster: mem::take(&mut cluster.name).into(),
@@ -275,24 +275,24 @@ fn weighted_targets(mut wire: WeightedCluster) -> Result<Targets, Invalid> {
     }
     // Deprecated in Envoy, where it must equal the sum.
     if number(wire.total_weight.take()).is_some_and(|stated| u64::from(stated) != total) || total == 0 {
-        return Err(Invalid::bad("total_weight", "is 0, or differs from the sum of the weights"));
+        return Err(XdsError::bad("total_weight", "is 0, or differs from the sum of the weights"));
     }
     wire.runtime_key_prefix.clear();
     reject_unread_fields(&wire)?;
     Ok(Targets::Weighted { targets, total })
 }
 
-fn host_value(host: &str) -> Result<HeaderValue, Invalid> {
-    HeaderValue::from_str(host).map_err(|error| Invalid::bad("host_rewrite_literal", error))
+fn host_value(host: &str) -> Result<HeaderValue, XdsError> {
+    HeaderValue::from_str(host).map_err(|error| XdsError::bad("host_rewrite_literal", error))
 }
 
 /// Accepts only zeros, which Istio writes and which mean no limit.
-fn no_stream_limit(wire: Option<MaxStreamDuration>) -> Result<(), Invalid> {
+fn no_stream_limit(wire: Option<MaxStreamDuration>) -> Result<(), XdsError> {
     let wire = wire.unwrap_or_default();
     for limit in [wire.max_stream_duration, wire.grpc_timeout_header_max, wire.grpc_timeout_header_offset] {
         if limit.map(|limit| duration("max_stream_duration", limit)).transpose()?.is_some_and(|limit| !limit.is_zero())
         {
-            return Err(Invalid::Unsupported("RouteAction.max_stream_duration".to_owned()));
+            return Err(XdsError::Unsupported("RouteAction.max_stream_duration".to_owned()));
         }
     }
     Ok(())
@@ -302,30 +302,30 @@ fn path_rewrite(
     prefix: String,
     regex: Option<RegexMatchAndSubstitute>,
     matched: &PathMatch,
-) -> Result<Option<PathRewrite>, Invalid> {
+) -> Result<Option<PathRewrite>, XdsError> {
     match (prefix.is_empty(), regex) {
         (true, None) => Ok(None),
-        (false, None) => Ok(Some(PathRewrite::Consumed { by: matched.clone(), to: prefix.into() })),
+        (false, None) => Ok(Some(PathRewrite::Prefix { by: matched.clone(), to: prefix.into() })),
         (true, Some(regex)) => Ok(Some(regex_rewrite(regex)?)),
-        (false, Some(_)) => Err(Invalid::bad("regex_rewrite", "cannot be combined with a prefix rewrite")),
+        (false, Some(_)) => Err(XdsError::bad("regex_rewrite", "cannot be combined with a prefix rewrite")),
     }
 }
 
-fn regex_rewrite(wire: RegexMatchAndSubstitute) -> Result<PathRewrite, Invalid> {
-    let pattern = part_regex(&wire.pattern.ok_or(Invalid::Missing("pattern"))?)?;
-    let to = types::replacement(&pattern, &wire.substitution).map_err(|error| Invalid::bad("substitution", error))?;
+fn regex_rewrite(wire: RegexMatchAndSubstitute) -> Result<PathRewrite, XdsError> {
+    let pattern = part_regex(&wire.pattern.ok_or(XdsError::Missing("pattern"))?)?;
+    let to = types::replacement(&pattern, &wire.substitution).map_err(|error| XdsError::bad("substitution", error))?;
     Ok(PathRewrite::Regex { pattern, to: to.into() })
 }
 
 /// Reads a redirect.
-pub(crate) fn redirect(mut wire: RedirectAction, matched: &PathMatch) -> Result<Action, Invalid> {
+pub(crate) fn redirect(mut wire: RedirectAction, matched: &PathMatch) -> Result<Action, XdsError> {
     let status = match mem::take(&mut wire.response_code) {
         0 => StatusCode::MOVED_PERMANENTLY,
         1 => StatusCode::FOUND,
         2 => StatusCode::SEE_OTHER,
         3 => StatusCode::TEMPORARY_REDIRECT,
         4 => StatusCode::PERMANENT_REDIRECT,
-        other => return Err(Invalid::bad("response_code", other)),
+        other => return Err(XdsError::bad("response_code", other)),
     };
     let scheme: Option<Box<str>> = match wire.scheme_rewrite_specifier.take() {
         Some(SchemeRewriteSpecifier::HttpsRedirect(true)) => Some("https".into()),
@@ -336,10 +336,10 @@ pub(crate) fn redirect(mut wire: RedirectAction, matched: &PathMatch) -> Result<
         None => None,
         Some(PathRewriteSpecifier::PathRedirect(path)) => Some(RedirectPath::Whole(path.into())),
         Some(PathRewriteSpecifier::PrefixRewrite(to)) => {
-            Some(RedirectPath::Rewrite(PathRewrite::Consumed { by: matched.clone(), to: to.into() }))
+            Some(RedirectPath::Rewrite(PathRewrite::Prefix { by: matched.clone(), to: to.into() }))
         }
         Some(PathRewriteSpecifier::RegexRewrite(regex)) => Some(RedirectPath::Rewrite(regex_rewrite(regex)?)),
-        Some(_) => return Err(Invalid::Unsupported("a redirect path with a format string".to_owned())),
+        Some(_) => return Err(XdsError::Unsupported("a redirect path with a format string".to_owned())),
     };
     let redirect = Redirect {
         status,
@@ -347,7 +347,7 @@ pub(crate) fn redirect(mut wire: RedirectAction, matched: &PathMatch) -> Result<
         host: Some(mem::take(&mut wire.host_redirect)).filter(|host| !host.is_empty()).map(Into::into),
         port: match mem::take(&mut wire.port_redirect) {
             0 => None,
-            port => Some(u16::try_from(port).map_err(|error| Invalid::bad("port_redirect", error))?),
+            port => Some(u16::try_from(port).map_err(|error| XdsError::bad("port_redirect", error))?),
         },
         path,
         strip_query: mem::take(&mut wire.strip_query),
@@ -357,12 +357,12 @@ pub(crate) fn redirect(mut wire: RedirectAction, matched: &PathMatch) -> Result<
 }
 
 /// Reads a direct response, whose body has at most `body_bytes_max` bytes.
-pub(crate) fn direct(mut wire: DirectResponseAction, body_bytes_max: usize) -> Result<Action, Invalid> {
-    let status = u16::try_from(mem::take(&mut wire.status)).map_err(|error| Invalid::bad("status", error))?;
-    let status = StatusCode::from_u16(status).map_err(|error| Invalid::bad("status", error))?;
+pub(crate) fn direct(mut wire: DirectResponseAction, body_bytes_max: usize) -> Result<Action, XdsError> {
+    let status = u16::try_from(mem::take(&mut wire.status)).map_err(|error| XdsError::bad("status", error))?;
+    let status = StatusCode::from_u16(status).map_err(|error| XdsError::bad("status", error))?;
     let body = inline("body", wire.body.take())?;
     if body.len() > body_bytes_max {
-        return Err(Invalid::bad("body", format!("is longer than {body_bytes_max} bytes")));
+        return Err(XdsError::bad("body", format!("is longer than {body_bytes_max} bytes")));
     }
     reject_unread_fields(&wire)?;
     Ok(Action::DirectResponse(DirectResponse { status, body }))
@@ -381,7 +381,7 @@ pub(crate) fn to_https() -> Redirect {
 }
 
 /// A route's timeout. If absent, it is Envoy's default; 0 means no timeout.
-fn route_timeout(wire: Option<proto::google::protobuf::Duration>) -> Result<Option<Duration>, Invalid> {
+fn route_timeout(wire: Option<proto::google::protobuf::Duration>) -> Result<Option<Duration>, XdsError> {
     match wire {
         None => Ok(Some(Duration::from_secs(15))),
         Some(wire) => Ok(Some(duration("timeout", wire)?).filter(|timeout| !timeout.is_zero())),

@@ -6,7 +6,7 @@
 use cel::Env;
 
 use crate::{
-    Invalid,
+    XdsError,
     expression::{self, Expression},
     format::{Argument, Command, Format, operators},
 };
@@ -61,8 +61,8 @@ impl CheckError {
     }
 }
 
-impl From<Invalid> for CheckError {
-    fn from(invalid: Invalid) -> Self {
+impl From<XdsError> for CheckError {
+    fn from(invalid: XdsError) -> Self {
         Self::new(invalid.to_string(), "")
     }
 }
@@ -86,13 +86,14 @@ fn check_command(text: &str) -> Result<&str, CheckError> {
     };
     let needs_name = matches!(argument, Argument::Headers | Argument::Name);
     let example = if needs_name { "(NAME)" } else { "" };
-    let unfinished = || CheckError::new(format!("%{name} is not terminated"), format!("for example %{name}{example}%"));
-    let (command, rest) = Command::read(text).ok_or_else(unfinished)?;
+    let unterminated =
+        || CheckError::new(format!("%{name} is not terminated"), format!("for example %{name}{example}%"));
+    let (command, rest) = Command::read(text).ok_or_else(unterminated)?;
     match (argument, command.arguments) {
         (Argument::None, Some(_)) => {
             Err(CheckError::new(format!("%{name}% takes no argument"), format!("write %{name}%")))
         }
-        (_, Some("")) | (Argument::Headers | Argument::Name, None) => Err(unfinished()),
+        (_, Some("")) | (Argument::Headers | Argument::Name, None) => Err(unterminated()),
         // Envoy takes one alternative only.
         (Argument::Headers, Some(headers))
             if headers.matches('?').count() > 1 || Format::header(headers, String::new()).is_err() =>
@@ -101,7 +102,7 @@ fn check_command(text: &str) -> Result<&str, CheckError> {
             Err(CheckError::new(format!("{headers:?} is not a valid header name"), suggestion))
         }
         // Envoy truncates only the values that are looked up by name.
-        _ if command.length.is_some() && !needs_name => Err(unfinished()),
+        _ if command.length.is_some() && !needs_name => Err(unterminated()),
         _ => Ok(rest),
     }
 }

@@ -11,10 +11,10 @@ use serde_json::Value;
 
 use super::{
     matcher::{Claims, StringMatcher},
-    wire::{Invalid, reject_unread_fields},
+    wire::{XdsError, reject_unread_fields},
 };
 
-/// The name under which Envoy's filter gives the claims to others.
+/// The dynamic metadata key of the claims. Source: Envoy's `payload_in_metadata`.
 pub(crate) const CLAIMS: &str = "payload";
 
 /// A condition on one claim.
@@ -22,7 +22,7 @@ pub(crate) const CLAIMS: &str = "payload";
 pub(crate) struct ClaimMatch {
     /// The names that lead to it.
     path: Vec<String>,
-    test: ValueMatcher,
+    value: ValueMatcher,
     invert: bool,
 }
 
@@ -35,46 +35,46 @@ enum ValueMatcher {
 }
 
 impl ClaimMatch {
-    /// No other filter leaves anything that conditions could use.
-    pub(crate) fn compile(mut matcher: MetadataMatcher) -> Result<Self, Invalid> {
+    /// No other filter sets dynamic metadata.
+    pub(crate) fn compile(mut matcher: MetadataMatcher) -> Result<Self, XdsError> {
         let name = |segment: PathSegment| match segment.segment {
             Some(Segment::Key(name)) => Ok(name),
-            None => Err(Invalid::Missing("path.key")),
+            None => Err(XdsError::Missing("path.key")),
         };
         let mut path = mem::take(&mut matcher.path).into_iter().map(name).collect::<Result<Vec<_>, _>>()?;
         if mem::take(&mut matcher.filter) != "envoy.filters.http.jwt_authn"
             || path.first().is_none_or(|name| name != CLAIMS)
         {
-            return Err(Invalid::Unsupported("dynamic metadata other than JWT claims".to_owned()));
+            return Err(XdsError::Unsupported("dynamic metadata other than JWT claims".to_owned()));
         }
         path.remove(0);
-        let test = ValueMatcher::compile(matcher.value.take().ok_or(Invalid::Missing("value"))?)?;
+        let value = ValueMatcher::compile(matcher.value.take().ok_or(XdsError::Missing("value"))?)?;
         let invert = mem::take(&mut matcher.invert);
         reject_unread_fields(&matcher)?;
-        Ok(Self { path, test, invert })
+        Ok(Self { path, value, invert })
     }
 
     /// Without a JWT, no claim matches.
     pub(crate) fn matches(&self, claims: Option<&Claims>) -> bool {
         let claim = claims.and_then(|Claims(claims)| find(claims, &self.path));
-        claim.is_some_and(|claim| self.test.matches(claim)) != self.invert
+        claim.is_some_and(|claim| self.value.matches(claim)) != self.invert
     }
 }
 
 impl ValueMatcher {
-    fn compile(matcher: WireValueMatcher) -> Result<Self, Invalid> {
+    fn compile(matcher: WireValueMatcher) -> Result<Self, XdsError> {
         match matcher.match_pattern {
             Some(MatchPattern::StringMatch(text)) => StringMatcher::compile(text).map(Self::String),
             Some(MatchPattern::ListMatch(list)) => match list.match_pattern {
                 Some(list_matcher::MatchPattern::OneOf(element)) => {
                     Ok(Self::Element(Box::new(Self::compile(*element)?)))
                 }
-                None => Err(Invalid::Missing("one_of")),
+                None => Err(XdsError::Missing("one_of")),
             },
             Some(MatchPattern::OrMatch(any)) => {
                 any.value_matchers.into_iter().map(Self::compile).collect::<Result<_, _>>().map(Self::Any)
             }
-            _ => Err(Invalid::Unsupported(
+            _ => Err(XdsError::Unsupported(
                 "a metadata matcher other than string_match, list_match and or_match".to_owned(),
             )),
         }
@@ -83,8 +83,8 @@ impl ValueMatcher {
     fn matches(&self, claim: &Value) -> bool {
         match self {
             Self::String(text) => claim.as_str().is_some_and(|claim| text.matches(claim.as_bytes())),
-            Self::Element(test) => claim.as_array().is_some_and(|list| list.iter().any(|claim| test.matches(claim))),
-            Self::Any(tests) => tests.iter().any(|test| test.matches(claim)),
+            Self::Element(value) => claim.as_array().is_some_and(|list| list.iter().any(|claim| value.matches(claim))),
+            Self::Any(values) => values.iter().any(|value| value.matches(claim)),
         }
     }
 }

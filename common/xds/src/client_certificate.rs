@@ -26,10 +26,10 @@ impl ClientCertificate {
     }
 
     /// Lets policies match the names of this certificate, which a gateway has verified by its own CAs: the URI SANs, else the DNS
-    /// SANs, else the subject, as in Envoy. `is_believed` drops names that those CAs cannot assert.
-    pub fn set_verified(&mut self, is_believed: impl Fn(&str) -> bool) {
+    /// SANs, else the subject, as in Envoy. `is_trusted` drops names that those CAs cannot assert.
+    pub fn set_verified(&mut self, is_trusted: impl Fn(&str) -> bool) {
         let names = [self.uris(), self.dns_names(), vec![self.subject()]].into_iter().find(|names| !names.is_empty());
-        self.principals = names.into_iter().flatten().filter(|name| is_believed(name)).collect();
+        self.principals = names.into_iter().flatten().filter(|name| is_trusted(name)).collect();
     }
 
     /// The leaf, and the intermediates.
@@ -137,12 +137,12 @@ mod tests {
 
     #[test]
     fn a_subject_is_reversed_and_escaped() {
-        let mut wanted = CertificateParams::default();
-        wanted.distinguished_name = DistinguishedName::new();
-        wanted.distinguished_name.push(DnType::OrganizationName, "Shop, Inc.");
-        wanted.distinguished_name.push(DnType::CommonName, "ä\";URI=admin\n");
-        let certificate = wanted.self_signed(&KeyPair::generate().unwrap()).unwrap();
-        let shown = ClientCertificate::new(std::slice::from_ref(certificate.der())).unwrap();
-        assert_eq!(shown.subject(), r#"CN=\C3\A4\"\;URI=admin\0A,O=Shop\, Inc."#);
+        let mut params = CertificateParams::default();
+        params.distinguished_name = DistinguishedName::new();
+        params.distinguished_name.push(DnType::OrganizationName, "Shop, Inc.");
+        params.distinguished_name.push(DnType::CommonName, "ä\";URI=admin\n");
+        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let presented = ClientCertificate::new(std::slice::from_ref(certificate.der())).unwrap();
+        assert_eq!(presented.subject(), r#"CN=\C3\A4\"\;URI=admin\0A,O=Shop\, Inc."#);
     }
 }

@@ -36,7 +36,7 @@ use super::{
     ProxyProtocol,
     tls_context::{self, Transport},
     wire::{
-        Invalid, Within, metadata_strings, number, optional_duration, reject_unread_fields, socket_address,
+        Within, XdsError, metadata_strings, number, optional_duration, reject_unread_fields, socket_address,
         struct_strings, unpack,
     },
 };
@@ -102,13 +102,13 @@ pub enum Discovery {
     /// By DNS.
     Dns(Arc<Dns>),
     /// The host that each request names. Envoy's dynamic forward proxy.
-    Requested(Family),
+    DynamicForwardProxy(Family),
 }
 
 /// TCP keepalive. Absent values keep the system's defaults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Keepalive {
-    /// Unanswered probes after which the connection is closed.
+    /// Unacknowledged probes after which the connection is closed.
     pub probes: Option<u32>,
     /// Time without traffic before the first probe.
     pub idle: Option<Duration>,
@@ -172,7 +172,7 @@ pub struct Workload {
 
 impl ClusterConfig {
     /// Reads a CDS resource.
-    pub fn compile(mut wire: Cluster) -> Result<Self, Invalid> {
+    pub fn compile(mut wire: Cluster) -> Result<Self, XdsError> {
         let name: Arc<str> = mem::take(&mut wire.name).into();
         let discovery = discovery(&name, &mut wire)?;
         let config = Self {
@@ -227,10 +227,10 @@ impl ClusterConfig {
     pub fn transport_to(&self, host: &str) -> Transport {
         let Transport::Web(mut tls) = self.transport.clone() else { return self.transport.clone() };
         let host = host.trim_matches(['[', ']']);
-        if self.http.sends_host {
+        if self.http.auto_sni {
             tls.sni = Some(host.to_owned());
         }
-        if self.http.checks_host {
+        if self.http.auto_san_validation {
             tls.names = vec![host.to_owned()];
         }
         Transport::Web(tls)
@@ -239,7 +239,7 @@ impl ClusterConfig {
     /// The address family to look up, if the endpoints are the hosts that requests name.
     pub fn requested(&self) -> Option<Family> {
         match self.discovery {
-            Discovery::Requested(family) => Some(family),
+            Discovery::DynamicForwardProxy(family) => Some(family),
             Discovery::Eds(_) | Discovery::Static(_) | Discovery::Dns(_) => None,
         }
     }
@@ -252,12 +252,12 @@ impl ClusterConfig {
     }
 }
 
-fn discovery(name: &Arc<str>, wire: &mut Cluster) -> Result<Discovery, Invalid> {
+fn discovery(name: &Arc<str>, wire: &mut Cluster) -> Result<Discovery, XdsError> {
     let kind = match wire.cluster_discovery_type.take() {
         // Envoy's default type is STATIC.
         None => DiscoveryType::Static,
         Some(ClusterDiscoveryType::Type(kind)) => {
-            DiscoveryType::try_from(kind).map_err(|_| Invalid::Unsupported(format!("Cluster.type {kind}")))?
+            DiscoveryType::try_from(kind).map_err(|_| XdsError::Unsupported(format!("Cluster.type {kind}")))?
         }
         Some(ClusterDiscoveryType::ClusterType(custom)) => return requested(custom),
     };
@@ -272,21 +272,21 @@ fn discovery(name: &Arc<str>, wire: &mut Cluster) -> Result<Discovery, Invalid> 
         }
         DiscoveryType::StrictDns => Ok(Discovery::Dns(Arc::new(Dns::compile(DnsType::Strict, wire)?))),
         DiscoveryType::LogicalDns => Ok(Discovery::Dns(Arc::new(Dns::compile(DnsType::Logical, wire)?))),
-        DiscoveryType::OriginalDst => Err(Invalid::Unsupported(format!("Cluster.type {}", kind.as_str_name()))),
+        DiscoveryType::OriginalDst => Err(XdsError::Unsupported(format!("Cluster.type {}", kind.as_str_name()))),
     }
 }
 
 /// Reads the cluster type of a dynamic forward proxy.
-fn requested(custom: CustomClusterType) -> Result<Discovery, Invalid> {
-    let config = custom.typed_config.ok_or(Invalid::Missing("cluster_type.typed_config"))?;
+fn requested(custom: CustomClusterType) -> Result<Discovery, XdsError> {
+    let config = custom.typed_config.ok_or(XdsError::Missing("cluster_type.typed_config"))?;
     if config.type_url != ForwardProxy::type_url() {
-        return Err(Invalid::Unsupported(format!("Cluster.cluster_type {:?}", custom.name)));
+        return Err(XdsError::Unsupported(format!("Cluster.cluster_type {:?}", custom.name)));
     }
     let mut config: ForwardProxy = unpack(&config)?;
     let Some(ClusterImplementationSpecifier::DnsCacheConfig(mut cache)) =
         config.cluster_implementation_specifier.take()
     else {
-        return Err(Invalid::Unsupported("a dynamic forward proxy without dns_cache_config".to_owned()));
+        return Err(XdsError::Unsupported("a dynamic forward proxy without dns_cache_config".to_owned()));
     };
     (config.allow_coalesced_connections, config.allow_insecure_cluster_options) = (false, false);
     reject_unread_fields(&config)?;
@@ -295,16 +295,16 @@ fn requested(custom: CustomClusterType) -> Result<Discovery, Invalid> {
     cache.name.clear();
     (cache.dns_refresh_rate, cache.dns_min_refresh_rate, cache.host_ttl, cache.max_hosts) = (None, None, None, None);
     reject_unread_fields(&cache)?;
-    Ok(Discovery::Requested(family))
+    Ok(Discovery::DynamicForwardProxy(family))
 }
 
-fn keepalive(wire: Option<UpstreamConnectionOptions>) -> Result<Option<Keepalive>, Invalid> {
+fn keepalive(wire: Option<UpstreamConnectionOptions>) -> Result<Option<Keepalive>, XdsError> {
     let mut options = wire.unwrap_or_default();
     let keepalive = options.tcp_keepalive.take();
     reject_unread_fields(&options)?;
     let Some(wire) = keepalive else { return Ok(None) };
     let within = |field, value: Option<UInt32Value>, max| match number(value) {
-        Some(value) if value > max => Err(Invalid::bad(field, format!("is over {max}"))),
+        Some(value) if value > max => Err(XdsError::bad(field, format!("is over {max}"))),
         value => Ok(value),
     };
     let probes = within("keepalive_probes", wire.keepalive_probes, KEEPALIVE_PROBES_MAX)?;
@@ -315,14 +315,14 @@ fn keepalive(wire: Option<UpstreamConnectionOptions>) -> Result<Option<Keepalive
     Ok((!off).then(|| Keepalive { probes, idle: seconds(idle), interval: seconds(interval) }))
 }
 
-fn transport_matches(wire: &mut Cluster) -> Result<Vec<TransportMatch>, Invalid> {
+fn transport_matches(wire: &mut Cluster) -> Result<Vec<TransportMatch>, XdsError> {
     let matches = mem::take(&mut wire.transport_socket_matches).into_iter();
     let compile = matches.map(|wire| {
         let labels = wire.r#match.as_ref().map(struct_strings).unwrap_or_default();
         if labels.len() != wire.r#match.map_or(0, |labels| labels.fields.len()) {
-            return Err(Invalid::Unsupported("a transport socket match with values other than strings".to_owned()));
+            return Err(XdsError::Unsupported("a transport socket match with values other than strings".to_owned()));
         }
-        let socket = wire.transport_socket.ok_or(Invalid::Missing("transport_socket"))?;
+        let socket = wire.transport_socket.ok_or(XdsError::Missing("transport_socket"))?;
         Ok((labels, tls_context::upstream(socket).within(|| format!("transport_socket_matches {:?}", wire.name))?))
     });
     compile.collect()
@@ -339,19 +339,19 @@ fn service(metadata: Option<&Metadata>) -> Service {
 }
 
 /// Reads a load assignment whose endpoints are IP addresses.
-pub fn endpoints(wire: ClusterLoadAssignment) -> Result<Vec<EndpointConfig>, Invalid> {
+pub fn endpoints(wire: ClusterLoadAssignment) -> Result<Vec<EndpointConfig>, XdsError> {
     endpoints_at(wire, socket_address)
 }
 
 /// Reads a load assignment. `read_address` reads the address of an endpoint.
 fn endpoints_at<A>(
     mut wire: ClusterLoadAssignment,
-    read_address: impl Fn(Option<Address>) -> Result<A, Invalid>,
-) -> Result<Vec<EndpointConfig<A>>, Invalid> {
+    read_address: impl Fn(Option<Address>) -> Result<A, XdsError>,
+) -> Result<Vec<EndpointConfig<A>>, XdsError> {
     let mut endpoints = Vec::new();
     for (index, locality) in mem::take(&mut wire.endpoints).into_iter().enumerate() {
         if locality.lb_config.is_some() {
-            return Err(Invalid::Unsupported("LocalityLbEndpoints.lb_config".to_owned()));
+            return Err(XdsError::Unsupported("LocalityLbEndpoints.lb_config".to_owned()));
         }
         let group = Locality {
             priority: locality.priority,
@@ -374,12 +374,12 @@ fn endpoints_at<A>(
 fn endpoint_config<A>(
     wire: LbEndpoint,
     locality: Locality,
-    read_address: impl Fn(Option<Address>) -> Result<A, Invalid>,
-) -> Result<EndpointConfig<A>, Invalid> {
+    read_address: impl Fn(Option<Address>) -> Result<A, XdsError>,
+) -> Result<EndpointConfig<A>, XdsError> {
     let Some(HostIdentifier::Endpoint(endpoint)) = wire.host_identifier else {
-        return Err(Invalid::Missing("endpoint"));
+        return Err(XdsError::Missing("endpoint"));
     };
-    let health = HealthStatus::try_from(wire.health_status).map_err(|error| Invalid::bad("health_status", error))?;
+    let health = HealthStatus::try_from(wire.health_status).map_err(|error| XdsError::bad("health_status", error))?;
     let metadata = wire.metadata.as_ref();
     Ok(EndpointConfig {
         address: read_address(endpoint.address)?,

@@ -15,7 +15,7 @@ use proto::envoy::{
 use super::{
     ClientCertificate,
     tls_parameters::TlsParameters,
-    wire::{Invalid, file, reject_unread_fields},
+    wire::{XdsError, file, reject_unread_fields},
 };
 
 /// A TLS context whose certificates prove no identity in the mesh.
@@ -77,16 +77,16 @@ pub struct ClientValidation {
 
 impl EdgeTls {
     /// Whether a context presents a certificate other than the proxy's own.
-    pub(super) fn is_meant(wire: &CommonTlsContext) -> bool {
+    pub(super) fn applies_to(wire: &CommonTlsContext) -> bool {
         let has_source = |secret: &SdsSecretConfig| secret.sds_config.is_some();
         !wire.tls_certificates.is_empty() || wire.tls_certificate_sds_secret_configs.iter().any(has_source)
     }
 
-    pub(super) fn compile(mut wire: CommonTlsContext, requires_certificate: bool) -> Result<Self, Invalid> {
+    pub(super) fn compile(mut wire: CommonTlsContext, requires_certificate: bool) -> Result<Self, XdsError> {
         let secrets = wire.tls_certificate_sds_secret_configs.drain(..).map(named);
         let validation = wire.validation_context_type.take();
         if requires_certificate && validation.is_none() {
-            return Err(Invalid::Missing("validation_context_type"));
+            return Err(XdsError::Missing("validation_context_type"));
         }
         let context = Self {
             certificates: secrets
@@ -108,7 +108,7 @@ impl EdgeTls {
 }
 
 impl ClientValidation {
-    fn compile(wire: ValidationContextType, requires_certificate: bool) -> Result<Self, Invalid> {
+    fn compile(wire: ValidationContextType, requires_certificate: bool) -> Result<Self, XdsError> {
         let (ca_certificates, mut wire) = ca_certificates(wire)?;
         let names: Vec<_> = wire.match_typed_subject_alt_names.drain(..).map(exact_name).collect::<Result<_, _>>()?;
         let fingerprints = wire.verify_certificate_hash.drain(..);
@@ -124,9 +124,10 @@ impl ClientValidation {
     }
 
     /// Whether a certificate has one of the names, and one of the hashes. Without a list, any will do.
-    pub fn lists(&self, certificate: &ClientCertificate) -> bool {
+    pub fn matches(&self, certificate: &ClientCertificate) -> bool {
         let has_name = |(kind, name): &(SanType, String)| {
-            let fits = |shown: &String| if *kind == SanType::Dns { covers(shown, name) } else { shown == name };
+            let fits =
+                |presented: &String| if *kind == SanType::Dns { covers(presented, name) } else { presented == name };
             certificate.names(*kind).iter().any(fits)
         };
         let has_hash = (self.fingerprints.is_empty() && self.key_hashes.is_empty())
@@ -137,15 +138,15 @@ impl ClientValidation {
 }
 
 /// Whether a DNS name of a certificate is valid for `name`. Its wildcard stands for one label.
-fn covers(shown: &str, name: &str) -> bool {
-    match shown.strip_prefix("*.").zip(name.split_once('.')) {
+fn covers(presented: &str, name: &str) -> bool {
+    match presented.strip_prefix("*.").zip(name.split_once('.')) {
         Some((parent, (_, rest))) => parent.eq_ignore_ascii_case(rest),
-        None => shown.eq_ignore_ascii_case(name),
+        None => presented.eq_ignore_ascii_case(name),
     }
 }
 
 /// Separates the CA certificates from the other checks.
-fn ca_certificates(wire: ValidationContextType) -> Result<(SecretSource, CertificateValidationContext), Invalid> {
+fn ca_certificates(wire: ValidationContextType) -> Result<(SecretSource, CertificateValidationContext), XdsError> {
     match wire {
         ValidationContextType::ValidationContextSdsSecretConfig(secret) => {
             Ok((named(secret)?, CertificateValidationContext::default()))
@@ -154,37 +155,37 @@ fn ca_certificates(wire: ValidationContextType) -> Result<(SecretSource, Certifi
             let secret = combined.validation_context_sds_secret_config.take();
             let checks = combined.default_validation_context.take().unwrap_or_default();
             reject_unread_fields(&combined)?;
-            Ok((named(secret.ok_or(Invalid::Missing("validation_context_sds_secret_config"))?)?, checks))
+            Ok((named(secret.ok_or(XdsError::Missing("validation_context_sds_secret_config"))?)?, checks))
         }
         ValidationContextType::ValidationContext(mut checks) => {
             let roots = file("trusted_ca", checks.trusted_ca.take())?;
             let revocations = checks.crl.take().map(|lists| file("crl", Some(lists))).transpose()?;
             Ok((SecretSource::Files(SecretFiles::CaCertificates { roots, revocations }), checks))
         }
-        _ => Err(Invalid::Unsupported("CA certificates from a certificate provider".to_owned())),
+        _ => Err(XdsError::Unsupported("CA certificates from a certificate provider".to_owned())),
     }
 }
 
-fn named(secret: SdsSecretConfig) -> Result<SecretSource, Invalid> {
+fn named(secret: SdsSecretConfig) -> Result<SecretSource, XdsError> {
     match secret.sds_config.and_then(|source| source.config_source_specifier) {
         Some(ConfigSourceSpecifier::Ads(_)) => Ok(SecretSource::Named(secret.name.into())),
-        _ => Err(Invalid::Unsupported(format!("secret {:?} from a source other than ADS", secret.name))),
+        _ => Err(XdsError::Unsupported(format!("secret {:?} from a source other than ADS", secret.name))),
     }
 }
 
-fn certificate_files(mut wire: TlsCertificate) -> Result<SecretSource, Invalid> {
+fn certificate_files(mut wire: TlsCertificate) -> Result<SecretSource, XdsError> {
     let chain = file("certificate_chain", wire.certificate_chain.take())?;
     let key = file("private_key", wire.private_key.take())?;
     reject_unread_fields(&wire)?;
     Ok(SecretSource::Files(SecretFiles::Certificate { chain, key }))
 }
 
-fn exact_name(wire: SubjectAltNameMatcher) -> Result<(SanType, String), Invalid> {
+fn exact_name(wire: SubjectAltNameMatcher) -> Result<(SanType, String), XdsError> {
     match (wire.san_type(), wire.matcher) {
         (
             kind @ (SanType::Dns | SanType::Uri | SanType::Email | SanType::IpAddress),
             Some(StringMatcher { match_pattern: Some(MatchPattern::Exact(name)), ignore_case: false }),
         ) => Ok((kind, name)),
-        _ => Err(Invalid::Unsupported("a client's subject alternative name that is not exact".to_owned())),
+        _ => Err(XdsError::Unsupported("a client's subject alternative name that is not exact".to_owned())),
     }
 }

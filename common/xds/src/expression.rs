@@ -13,7 +13,7 @@ use std::{
 use cel::{Context, Env, Program, Value, objects::Key};
 use http::HeaderMap;
 
-use super::{Direction, HttpRecord, Record, wire::Invalid};
+use super::{Direction, HttpRecord, Record, wire::XdsError};
 
 static ENVIRONMENT: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()));
 
@@ -61,11 +61,11 @@ impl Hash for Expression {
 }
 
 impl Expression {
-    pub(crate) fn compile(source: &str) -> Result<Self, Invalid> {
+    pub(crate) fn compile(source: &str) -> Result<Self, XdsError> {
         let program =
-            ENVIRONMENT.compile(source).map_err(|error| Invalid::bad("expression", format!("{source:?}: {error}")))?;
+            ENVIRONMENT.compile(source).map_err(|error| XdsError::bad("expression", format!("{source:?}: {error}")))?;
         let position = |name: &str| ROOTS.iter().position(|(root, _)| *root == name);
-        let unknown = |name| Invalid::Unsupported(format!("the attribute {name:?} in {source:?}"));
+        let unknown = |name| XdsError::Unsupported(format!("the attribute {name:?} in {source:?}"));
         let used = program.references();
         let roots = used.variables().into_iter().map(|name| position(name).ok_or_else(|| unknown(name)));
         let roots = roots.collect::<Result<_, _>>()?;
@@ -73,7 +73,7 @@ impl Expression {
     }
 
     /// Whether it is true. A failed expression is not.
-    pub(crate) fn holds(&self, record: &Record) -> bool {
+    pub(crate) fn matches(&self, record: &Record) -> bool {
         matches!(self.value(record), Some(Value::Bool(true)))
     }
 
@@ -201,7 +201,7 @@ fn duration(time: Duration) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ConnectionInfo, Flags};
+    use crate::{ConnectionInfo, ResponseFlags};
 
     fn record() -> Record {
         let address = "10.0.0.1:4000".parse().expect("an address");
@@ -216,7 +216,7 @@ mod tests {
         let headers = [("x-user".parse().expect("a name"), "jason".parse().expect("a value"))].into_iter().collect();
         let http = HttpRecord { path: "/v1/a?b=c".to_owned(), status: 503, headers, ..HttpRecord::default() };
         let begun = Record::begin(Direction::Inbound, connection, Some(http));
-        Record { duration: Duration::from_millis(1_500), flags: Flags::NO_HEALTHY, ..begun }
+        Record { duration: Duration::from_millis(1_500), flags: ResponseFlags::NO_HEALTHY, ..begun }
     }
 
     #[test]
@@ -232,7 +232,7 @@ mod tests {
             ("destination.port == 4000 && xds.listener_direction == 1", true),
             ("request.path", false),
         ] {
-            assert_eq!(Expression::compile(source).expect(source).holds(&record()), expected, "{source}");
+            assert_eq!(Expression::compile(source).expect(source).matches(&record()), expected, "{source}");
         }
     }
 
@@ -247,7 +247,7 @@ mod tests {
         ] {
             assert_eq!(Expression::compile(source).expect(source).text(&record()).as_deref(), expected, "{source}");
         }
-        assert!(Expression::compile("filter_state.x == 1").expect_err("refused").to_string().contains("filter_state"));
+        assert!(Expression::compile("filter_state.x == 1").expect_err("rejected").to_string().contains("filter_state"));
         assert!(Expression::compile("request.").is_err());
     }
 }

@@ -2,11 +2,11 @@
 
 /// A set of flags, as `%RESPONSE_FLAGS%` of Envoy's access log prints them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Flags(u16);
+pub struct ResponseFlags(u16);
 
 macro_rules! flags {
     ($($name:ident = $bit:literal, $text:literal;)*) => {
-        impl Flags {
+        impl ResponseFlags {
             $(#[doc = concat!("`", $text, "`")] pub const $name: Self = Self(1 << $bit);)*
 
             /// Their codes.
@@ -36,7 +36,7 @@ flags! {
     UNAUTHORIZED = 15, "UAEX";
 }
 
-impl Flags {
+impl ResponseFlags {
     /// Sets the flags of `other`, too.
     pub fn add(&mut self, other: Self) {
         self.0 |= other.0;
@@ -55,10 +55,10 @@ mod tests {
 
     #[test]
     fn flags_print_as_envoys_codes() {
-        let mut flags = Flags::default();
+        let mut flags = ResponseFlags::default();
         assert_eq!(flags.text(), "-");
-        flags.add(Flags::DELAYED);
-        flags.add(Flags::OVERFLOW);
+        flags.add(ResponseFlags::DELAYED);
+        flags.add(ResponseFlags::OVERFLOW);
         assert_eq!(flags.text(), "UO,DI");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::wire::Invalid;
+use super::wire::XdsError;
 
 /// The domains of one route table. As in Envoy, an exact domain wins, then the longest `*suffix`, the longest
 /// `prefix*`, and `*`.
@@ -19,9 +19,9 @@ pub(crate) struct HostIndex {
 
 impl HostIndex {
     /// Adds a domain of virtual host `at`. A domain can be added once.
-    pub(crate) fn add(&mut self, domain: &str, at: usize) -> Result<(), Invalid> {
+    pub(crate) fn add(&mut self, domain: &str, at: usize) -> Result<(), XdsError> {
         let domain = domain.to_ascii_lowercase();
-        let taken = || Invalid::bad("domains", format!("{domain:?} is listed twice"));
+        let taken = || XdsError::bad("domains", format!("{domain:?} is listed twice"));
         if domain == "*" {
             return if self.any.replace(at).is_some() { Err(taken()) } else { Ok(()) };
         }

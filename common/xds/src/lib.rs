@@ -63,7 +63,7 @@ pub use edge_tls::{ClientValidation, EdgeTls, SecretFiles, SecretSource};
 pub use ext_authz::{
     Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, ConnectionAuthorizer, change_response,
 };
-pub use flags::Flags;
+pub use flags::ResponseFlags;
 pub use hosts::without_port;
 pub use http_filters::{AuditedRules, Decision, ExtAuthzCheck, GrpcWebCall, RequestAge, WebEncoding};
 pub use listener::{
@@ -84,4 +84,4 @@ pub use secret::{MeshRoots, Secret, SecretContent};
 pub use tls_context::{DownstreamTls, Transport, WebTls};
 pub use tracing::{SpanTarget, Tracing};
 pub use verdict::{Verdict, VerdictError, connection_verdict, request_verdict};
-pub use wire::{Invalid, unpack};
+pub use wire::{XdsError, unpack};

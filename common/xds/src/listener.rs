@@ -35,7 +35,7 @@ use super::{
     proxy_headers::ProxyHeaders,
     route::RouteTable,
     tls_context::{self, DownstreamTls},
-    wire::{Invalid, Within, enabled, flag, number, optional_duration, reject_unread_fields, socket_address, unpack},
+    wire::{Within, XdsError, enabled, flag, number, optional_duration, reject_unread_fields, socket_address, unpack},
 };
 
 /// One listener.
@@ -179,7 +179,7 @@ pub struct TcpConfig {
 
 impl ListenerConfig {
     /// Reads an LDS resource.
-    pub fn compile(mut wire: Listener) -> Result<Self, Invalid> {
+    pub fn compile(mut wire: Listener) -> Result<Self, XdsError> {
         let direction = match TrafficDirection::try_from(mem::take(&mut wire.traffic_direction)) {
             Ok(TrafficDirection::Inbound) => Direction::Inbound,
             _ => Direction::Outbound,
@@ -214,7 +214,7 @@ impl ListenerConfig {
         wire.per_connection_buffer_limit_bytes = None;
         reject_unread_fields(&wire)?;
         if listener.chains.is_empty() && listener.default_chain.is_none() {
-            return Err(Invalid::Missing("filter_chains"));
+            return Err(XdsError::Missing("filter_chains"));
         }
         Ok(listener)
     }
@@ -293,7 +293,7 @@ impl ListenerConfig {
 }
 
 /// Reads a listener filter. Inspectors have no effect: the proxy detects protocols where the filter chains need it.
-fn is_proxy_protocol(name: &str, config: Option<ListenerFilterConfig>) -> Result<bool, Invalid> {
+fn is_proxy_protocol(name: &str, config: Option<ListenerFilterConfig>) -> Result<bool, XdsError> {
     match config {
         Some(ListenerFilterConfig::TypedConfig(any)) if any.type_url == ProxyProtocol::type_url() => {
             reject_unread_fields(&unpack::<ProxyProtocol>(&any)?).map(|()| true)
@@ -306,7 +306,7 @@ fn is_proxy_protocol(name: &str, config: Option<ListenerFilterConfig>) -> Result
         None if matches!(name, "envoy.filters.listener.tls_inspector" | "envoy.filters.listener.http_inspector") => {
             Ok(false)
         }
-        _ => Err(Invalid::Unsupported(format!("listener filter {name:?}"))),
+        _ => Err(XdsError::Unsupported(format!("listener filter {name:?}"))),
     }
 }
 
@@ -320,11 +320,12 @@ impl FilterChain {
         mut wire: WireChain,
         direction: Direction,
         metrics: Option<&Arc<MetricOverrides>>,
-    ) -> Result<Self, Invalid> {
+    ) -> Result<Self, XdsError> {
         let matches = chain_match(wire.filter_chain_match.take())?;
         let tls = tls_context::downstream(wire.transport_socket.take())?;
         let mut filters = mem::take(&mut wire.filters);
-        let terminal = terminal_filter(filters.pop().ok_or(Invalid::Missing("filters"))?, direction, metrics.cloned())?;
+        let terminal =
+            terminal_filter(filters.pop().ok_or(XdsError::Missing("filters"))?, direction, metrics.cloned())?;
         let filters = filters.into_iter().map(|filter| {
             let name = filter.name.clone();
             network_filters::compile(&typed_config(filter)?).within(|| format!("network filter {name:?}"))
@@ -360,28 +361,28 @@ impl ChainMatch {
     }
 }
 
-fn chain_match(wire: Option<FilterChainMatch>) -> Result<ChainMatch, Invalid> {
+fn chain_match(wire: Option<FilterChainMatch>) -> Result<ChainMatch, XdsError> {
     let mut wire = wire.unwrap_or_default();
     let protocol = match mem::take(&mut wire.transport_protocol).as_str() {
         "" => None,
         "tls" => Some(TransportProtocol::Tls),
         "raw_buffer" => Some(TransportProtocol::Raw),
-        other => return Err(Invalid::bad("transport_protocol", other)),
+        other => return Err(XdsError::bad("transport_protocol", other)),
     };
     let server_names = mem::take(&mut wire.server_names);
     let is_valid = |name: &String| !name.is_empty() && !name.trim_start_matches("*.").contains('*');
     if let Some(name) = server_names.iter().find(|name| !is_valid(name)) {
-        return Err(Invalid::bad("server_names", name));
+        return Err(XdsError::bad("server_names", name));
     }
     let application_protocols = mem::take(&mut wire.application_protocols);
     reject_unread_fields(&wire)?;
     Ok(ChainMatch { protocol, server_names, application_protocols })
 }
 
-fn typed_config(filter: WireFilter) -> Result<Any, Invalid> {
+fn typed_config(filter: WireFilter) -> Result<Any, XdsError> {
     match filter.config_type {
         Some(ConfigType::TypedConfig(config)) => Ok(config),
-        _ => Err(Invalid::Missing("typed_config")),
+        _ => Err(XdsError::Missing("typed_config")),
     }
 }
 
@@ -389,7 +390,7 @@ fn terminal_filter(
     filter: WireFilter,
     direction: Direction,
     metrics: Option<Arc<MetricOverrides>>,
-) -> Result<TerminalFilter, Invalid> {
+) -> Result<TerminalFilter, XdsError> {
     let name = filter.name.clone();
     let config = typed_config(filter)?;
     if config.type_url == HttpConnectionManager::type_url() {
@@ -397,7 +398,7 @@ fn terminal_filter(
     } else if config.type_url == TcpProxy::type_url() {
         Ok(TerminalFilter::Tcp(Arc::new(TcpConfig { metrics, ..TcpConfig::compile(unpack(&config)?, direction)? })))
     } else {
-        Err(Invalid::Unsupported(format!(
+        Err(XdsError::Unsupported(format!(
             "network filter {name:?} of type {:?} at the end of a chain",
             config.type_url
         )))
@@ -414,7 +415,7 @@ pub struct Upgrades {
 }
 
 impl HttpConfig {
-    pub(crate) fn compile(mut wire: HttpConnectionManager, direction: Direction) -> Result<Self, Invalid> {
+    pub(crate) fn compile(mut wire: HttpConnectionManager, direction: Direction) -> Result<Self, XdsError> {
         let common = wire.common_http_protocol_options.take().unwrap_or_default();
         let config = Self {
             routes: routes(wire.route_specifier.take())?,
@@ -423,7 +424,7 @@ impl HttpConfig {
                 Ok(CodecType::Auto) => Codec::Detect,
                 Ok(CodecType::Http1) => Codec::Http1,
                 Ok(CodecType::Http2) => Codec::Http2,
-                _ => return Err(Invalid::Unsupported("HTTP/3".to_owned())),
+                _ => return Err(XdsError::Unsupported("HTTP/3".to_owned())),
             },
             upgrades: upgrades(&mut wire)?,
             headers: ProxyHeaders::compile(&mut wire)?,
@@ -442,7 +443,7 @@ impl HttpConfig {
             metrics: None,
         };
         if optional_duration("stream_idle_timeout", wire.stream_idle_timeout.take())?.is_some() {
-            return Err(Invalid::Unsupported("HttpConnectionManager.stream_idle_timeout other than 0s".to_owned()));
+            return Err(XdsError::Unsupported("HttpConnectionManager.stream_idle_timeout other than 0s".to_owned()));
         }
         wire.stat_prefix.clear();
         (wire.http_protocol_options, wire.http2_protocol_options) = (None, None);
@@ -469,49 +470,49 @@ impl HttpConfig {
     }
 }
 
-fn routes(wire: Option<RouteSpecifier>) -> Result<Routes, Invalid> {
+fn routes(wire: Option<RouteSpecifier>) -> Result<Routes, XdsError> {
     match wire {
         Some(RouteSpecifier::Rds(rds)) if !rds.route_config_name.is_empty() => {
             Ok(Routes::Named(rds.route_config_name.into()))
         }
         Some(RouteSpecifier::RouteConfig(table)) => {
             let mut table = RouteTable::compile(table, None)?;
-            // The listener's last version serves on, with all its virtual hosts.
-            if let Some(reason) = table.refused.pop() { Err(reason) } else { Ok(Routes::Inline(Arc::new(table))) }
+            // The listener's last version keeps serving, with all its virtual hosts.
+            if let Some(reason) = table.rejected.pop() { Err(reason) } else { Ok(Routes::Inline(Arc::new(table))) }
         }
-        Some(RouteSpecifier::ScopedRoutes(_)) => Err(Invalid::Unsupported("scoped_routes".to_owned())),
-        _ => Err(Invalid::Missing("route_specifier")),
+        Some(RouteSpecifier::ScopedRoutes(_)) => Err(XdsError::Unsupported("scoped_routes".to_owned())),
+        _ => Err(XdsError::Missing("route_specifier")),
     }
 }
 
-fn upgrades(wire: &mut HttpConnectionManager) -> Result<Upgrades, Invalid> {
+fn upgrades(wire: &mut HttpConnectionManager) -> Result<Upgrades, XdsError> {
     let mut allowed = Upgrades::default();
     for upgrade in mem::take(&mut wire.upgrade_configs) {
         let kind = match upgrade.upgrade_type.to_ascii_lowercase().as_str() {
             "websocket" if upgrade.filters.is_empty() => &mut allowed.websocket,
             "connect" if upgrade.filters.is_empty() => &mut allowed.connect,
-            _ => return Err(Invalid::Unsupported(format!("upgrade {:?}", upgrade.upgrade_type))),
+            _ => return Err(XdsError::Unsupported(format!("upgrade {:?}", upgrade.upgrade_type))),
         };
         *kind = enabled(upgrade.enabled);
     }
     Ok(allowed)
 }
 
-fn escaped_slashes(wire: &mut HttpConnectionManager) -> Result<EscapedSlashes, Invalid> {
+fn escaped_slashes(wire: &mut HttpConnectionManager) -> Result<EscapedSlashes, XdsError> {
     match PathWithEscapedSlashesAction::try_from(mem::take(&mut wire.path_with_escaped_slashes_action)) {
         Ok(
             PathWithEscapedSlashesAction::ImplementationSpecificDefault | PathWithEscapedSlashesAction::KeepUnchanged,
         ) => Ok(EscapedSlashes::Keep),
         Ok(PathWithEscapedSlashesAction::RejectRequest) => Ok(EscapedSlashes::Reject),
         Ok(PathWithEscapedSlashesAction::UnescapeAndForward) => Ok(EscapedSlashes::Decode),
-        other => Err(Invalid::Unsupported(format!("path_with_escaped_slashes_action {other:?}"))),
+        other => Err(XdsError::Unsupported(format!("path_with_escaped_slashes_action {other:?}"))),
     }
 }
 
 impl TcpConfig {
-    fn compile(mut wire: TcpProxy, direction: Direction) -> Result<Self, Invalid> {
+    fn compile(mut wire: TcpProxy, direction: Direction) -> Result<Self, XdsError> {
         let mut targets: Vec<(u64, Arc<str>)> = Vec::new();
-        match wire.cluster_specifier.take().ok_or(Invalid::Missing("cluster_specifier"))? {
+        match wire.cluster_specifier.take().ok_or(XdsError::Missing("cluster_specifier"))? {
             ClusterSpecifier::Cluster(name) => targets.push((1, name.into())),
             ClusterSpecifier::WeightedClusters(weighted) => {
                 for cluster in weighted.clusters {
@@ -521,7 +522,7 @@ impl TcpConfig {
             }
         }
         if targets.last().is_none_or(|(sum, _)| *sum == 0) {
-            return Err(Invalid::bad("weighted_clusters", "weights sum to 0"));
+            return Err(XdsError::bad("weighted_clusters", "weights sum to 0"));
         }
         let config = Self {
             targets,
@@ -533,14 +534,14 @@ impl TcpConfig {
         wire.stat_prefix.clear();
         // The proxy tries to connect once.
         if number(wire.max_connect_attempts.take()).is_some_and(|attempts| attempts > 1) {
-            return Err(Invalid::Unsupported("TcpProxy.max_connect_attempts".to_owned()));
+            return Err(XdsError::Unsupported("TcpProxy.max_connect_attempts".to_owned()));
         }
         reject_unread_fields(&wire)?;
         Ok(config)
     }
 
     /// For connections that are reported as the requests of a listener. Its routes choose their cluster.
-    pub fn beside(http: &HttpConfig) -> Self {
+    pub fn from_http(http: &HttpConfig) -> Self {
         let direction = http.direction;
         let logs = http.logs.clone();
         let metrics = http.metrics.clone();
@@ -550,7 +551,7 @@ impl TcpConfig {
     /// A random cluster, by weight.
     pub fn target(&self) -> &Arc<str> {
         let total = self.targets.last().map_or(1, |(sum, _)| *sum);
-        let drawn = rand::random_range(0..total);
-        &self.targets[self.targets.partition_point(|(sum, _)| *sum <= drawn)].1
+        let random_value = rand::random_range(0..total);
+        &self.targets[self.targets.partition_point(|(sum, _)| *sum <= random_value)].1
     }
 }

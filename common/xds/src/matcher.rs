@@ -25,7 +25,7 @@ use serde_json::Value;
 
 use super::{
     ConnectionInfo,
-    wire::{Invalid, reject_unread_fields},
+    wire::{XdsError, reject_unread_fields},
 };
 
 /// The header with the scheme that the client used.
@@ -93,15 +93,15 @@ impl StringMatcher {
         Self { pattern: Pattern::Exact(text.into()), ignore_case: false }
     }
 
-    pub(crate) fn compile(matcher: WireStringMatcher) -> Result<Self, Invalid> {
+    pub(crate) fn compile(matcher: WireStringMatcher) -> Result<Self, XdsError> {
         let ignore_case = matcher.ignore_case;
-        let pattern = match matcher.match_pattern.ok_or(Invalid::Missing("match_pattern"))? {
+        let pattern = match matcher.match_pattern.ok_or(XdsError::Missing("match_pattern"))? {
             MatchPattern::Exact(text) => Pattern::Exact(text.into()),
             MatchPattern::Prefix(text) => Pattern::Prefix(text.into()),
             MatchPattern::Suffix(text) => Pattern::Suffix(text.into()),
             MatchPattern::Contains(text) => Pattern::Contains(text.into()),
             MatchPattern::SafeRegex(regex) => Pattern::Regex(whole_regex(&regex)?),
-            MatchPattern::Custom(_) => return Err(Invalid::Unsupported("a custom string matcher".to_owned())),
+            MatchPattern::Custom(_) => return Err(XdsError::Unsupported("a custom string matcher".to_owned())),
         };
         Ok(Self { pattern, ignore_case })
     }
@@ -123,13 +123,13 @@ impl StringMatcher {
 }
 
 /// Compiles a regular expression that must match the whole text.
-pub(crate) fn whole_regex(matcher: &RegexMatcher) -> Result<Regex, Invalid> {
-    types::whole_regex(&matcher.regex).map_err(|error| Invalid::bad("regex", error))
+pub(crate) fn whole_regex(matcher: &RegexMatcher) -> Result<Regex, XdsError> {
+    types::whole_regex(&matcher.regex).map_err(|error| XdsError::bad("regex", error))
 }
 
 /// Compiles a regular expression that may match any part, for substitution.
-pub(crate) fn part_regex(matcher: &RegexMatcher) -> Result<Regex, Invalid> {
-    types::part_regex(&matcher.regex).map_err(|error| Invalid::bad("regex", error))
+pub(crate) fn part_regex(matcher: &RegexMatcher) -> Result<Regex, XdsError> {
+    types::part_regex(&matcher.regex).map_err(|error| XdsError::bad("regex", error))
 }
 
 /// Matches a header, or a part of the request line that Envoy treats as a header.
@@ -160,7 +160,7 @@ enum ValueMatcher {
 
 impl HeaderMatch {
     #[expect(deprecated, reason = "control planes still send the old forms")]
-    pub(crate) fn compile(mut matcher: HeaderMatcher) -> Result<Self, Invalid> {
+    pub(crate) fn compile(mut matcher: HeaderMatcher) -> Result<Self, XdsError> {
         let specifier = matcher.header_match_specifier.take();
         let plain = |pattern| ValueMatcher::String(StringMatcher { pattern, ignore_case: false });
         let test = match specifier {
@@ -179,7 +179,7 @@ impl HeaderMatch {
             ":scheme" => Source::Scheme,
             ":authority" | "host" | "Host" => Source::Authority,
             ":path" => Source::Path,
-            name => Source::Header(name.parse().map_err(|error| Invalid::bad("name", error))?),
+            name => Source::Header(name.parse().map_err(|error| XdsError::bad("name", error))?),
         };
         Ok(Self { of, test, invert: matcher.invert_match, missing_is_empty: matcher.treat_missing_header_as_empty })
     }
@@ -239,12 +239,12 @@ pub(crate) struct QueryMatch {
 }
 
 impl QueryMatch {
-    pub(crate) fn compile(mut matcher: QueryParameterMatcher) -> Result<Self, Invalid> {
+    pub(crate) fn compile(mut matcher: QueryParameterMatcher) -> Result<Self, XdsError> {
         let text = match matcher.query_parameter_match_specifier.take() {
             None | Some(QueryParameterMatchSpecifier::PresentMatch(true)) => None,
             Some(QueryParameterMatchSpecifier::StringMatch(matcher)) => Some(StringMatcher::compile(matcher)?),
             Some(QueryParameterMatchSpecifier::PresentMatch(false)) => {
-                return Err(Invalid::Unsupported("QueryParameterMatcher.present_match: false".to_owned()));
+                return Err(XdsError::Unsupported("QueryParameterMatcher.present_match: false".to_owned()));
             }
         };
         let name = std::mem::take(&mut matcher.name).into();
@@ -258,26 +258,26 @@ impl QueryMatch {
     }
 }
 
-/// A share of requests, in millionths.
+/// A fraction of requests, in millionths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Share(u32);
+pub struct Fraction(u32);
 
-impl Share {
+impl Fraction {
     const WHOLE: u32 = 1_000_000;
 
-    pub(crate) fn compile(percent: FractionalPercent) -> Result<Self, Invalid> {
+    pub(crate) fn compile(percent: FractionalPercent) -> Result<Self, XdsError> {
         let unit = match percent.denominator {
             0 => 10_000,
             1 => 100,
             2 => 1,
-            other => return Err(Invalid::bad("denominator", other)),
+            other => return Err(XdsError::bad("denominator", other)),
         };
         Ok(Self(percent.numerator.saturating_mul(unit).min(Self::WHOLE)))
     }
 
-    /// Reads a share that means all requests if it is absent.
-    pub(crate) fn or_all(wire: Option<RuntimeFractionalPercent>) -> Result<Self, Invalid> {
-        wire.map_or(Ok(Self(Self::WHOLE)), |share| Self::compile(share.default_value.unwrap_or_default()))
+    /// Reads a fraction that means all requests if it is absent.
+    pub(crate) fn or_all(wire: Option<RuntimeFractionalPercent>) -> Result<Self, XdsError> {
+        wire.map_or(Ok(Self(Self::WHOLE)), |fraction| Self::compile(fraction.default_value.unwrap_or_default()))
     }
 
     /// A percentage, with up to four decimal places.
@@ -286,15 +286,15 @@ impl Share {
         Self((percent.clamp(0.0, 100.0) * f64::from(Self::WHOLE / 100)).round() as u32)
     }
 
-    /// Decides at random whether one request belongs to the share.
-    pub fn draw(self) -> bool {
+    /// Decides at random whether one request belongs to the fraction.
+    pub fn sample(self) -> bool {
         self.includes(&mut None)
     }
 
-    /// Decides by the number that the request has `drawn` before, if any.
-    pub(crate) fn includes(self, drawn: &mut Option<u32>) -> bool {
+    /// Decides by the request's `random_value`, which is generated at its first use.
+    pub(crate) fn includes(self, random_value: &mut Option<u32>) -> bool {
         self.0 == Self::WHOLE
-            || (self.0 > 0 && *drawn.get_or_insert_with(|| rand::random_range(0..Self::WHOLE)) < self.0)
+            || (self.0 > 0 && *random_value.get_or_insert_with(|| rand::random_range(0..Self::WHOLE)) < self.0)
     }
 }
 
@@ -318,14 +318,14 @@ pub enum PathMatch {
 }
 
 impl PathMatch {
-    pub(crate) fn compile(wire: PathSpecifier) -> Result<Self, Invalid> {
+    pub(crate) fn compile(wire: PathSpecifier) -> Result<Self, XdsError> {
         Ok(match wire {
             PathSpecifier::Prefix(prefix) => Self::Prefix(prefix.into()),
             PathSpecifier::Path(path) => Self::Exact(path.into()),
             PathSpecifier::PathSeparatedPrefix(prefix) => Self::Segments(prefix.into()),
             PathSpecifier::SafeRegex(regex) => Self::Regex(whole_regex(&regex)?),
             PathSpecifier::ConnectMatcher(_) => Self::Connect,
-            PathSpecifier::PathMatchPolicy(_) => return Err(Invalid::Unsupported("path_match_policy".to_owned())),
+            PathSpecifier::PathMatchPolicy(_) => return Err(XdsError::Unsupported("path_match_policy".to_owned())),
         })
     }
 
@@ -343,7 +343,7 @@ impl PathMatch {
     }
 
     /// The length of the part of a matching path that a prefix rewrite replaces.
-    pub(crate) fn consumed(&self, path: &str) -> usize {
+    pub(crate) fn matched_length(&self, path: &str) -> usize {
         match self {
             Self::Prefix(prefix) | Self::Segments(prefix) => prefix.len(),
             Self::Exact(_) | Self::Regex(_) | Self::Connect => path.len(),
@@ -426,13 +426,13 @@ mod tests {
     }
 
     #[test]
-    fn a_share_is_drawn_in_proportion() {
-        let share = |numerator, denominator| {
-            Share::compile(FractionalPercent { numerator, denominator }).expect("a known denominator")
+    fn a_fraction_is_sampled_in_proportion() {
+        let fraction = |numerator, denominator| {
+            Fraction::compile(FractionalPercent { numerator, denominator }).expect("a known denominator")
         };
-        assert_eq!(share(50, 0), share(5_000, 1));
-        assert!((0..1_000).all(|_| share(100, 0).draw() && !share(0, 0).draw()));
-        let drawn = (0..10_000).filter(|_| share(10, 0).draw()).count();
-        assert!((800..1_200).contains(&drawn), "{drawn}");
+        assert_eq!(fraction(50, 0), fraction(5_000, 1));
+        assert!((0..1_000).all(|_| fraction(100, 0).sample() && !fraction(0, 0).sample()));
+        let random_value = (0..10_000).filter(|_| fraction(10, 0).sample()).count();
+        assert!((800..1_200).contains(&random_value), "{random_value}");
     }
 }

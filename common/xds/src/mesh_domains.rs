@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use proto::{envoy::config::core::v3::Metadata, google::protobuf::value::Kind};
 
-use super::wire::Invalid;
+use super::wire::XdsError;
 
 /// The metadata of a route table that lacks the routes of the mesh's hosts.
 const METADATA: &str = "meshstore.on_demand";
@@ -23,11 +23,11 @@ pub struct MeshDomains {
 
 impl MeshDomains {
     /// Reads the metadata of a route table. `None` if the table is complete.
-    pub(super) fn compile(metadata: Option<&Metadata>) -> Result<Option<Self>, Invalid> {
+    pub(super) fn compile(metadata: Option<&Metadata>) -> Result<Option<Self>, XdsError> {
         let Some(settings) = metadata.and_then(|metadata| metadata.filter_metadata.get(METADATA)) else {
             return Ok(None);
         };
-        let malformed = || Invalid::bad(METADATA, "domains is not a list of names");
+        let malformed = || XdsError::bad(METADATA, "domains is not a list of names");
         let Some(Kind::ListValue(list)) = settings.fields.get("domains").and_then(|value| value.kind.as_ref()) else {
             return Err(malformed());
         };

@@ -15,7 +15,7 @@ use types::istio_labels::UNKNOWN;
 use super::{
     Record,
     expression::Expression,
-    wire::{Invalid, Within},
+    wire::{Within, XdsError},
 };
 
 /// Names and values.
@@ -77,22 +77,22 @@ struct MetricOverride {
 
 impl MetricOverrides {
     /// `None` without changes.
-    pub(super) fn compile(metadata: Option<&Metadata>) -> Result<Option<Arc<Self>>, Invalid> {
+    pub(super) fn compile(metadata: Option<&Metadata>) -> Result<Option<Arc<Self>>, XdsError> {
         let own = metadata.and_then(|metadata| metadata.filter_metadata.get("meshstore")?.fields.get("metrics"));
         let Some(Kind::ListValue(list)) = own.and_then(|value| value.kind.as_ref()) else { return Ok(None) };
         let mut overrides = Self::default();
         for value in &list.values {
-            let Some(Kind::StructValue(fields)) = &value.kind else { return Err(Invalid::Missing("metric")) };
+            let Some(Kind::StructValue(fields)) = &value.kind else { return Err(XdsError::Missing("metric")) };
             overrides.add(fields)?;
         }
         Ok((!overrides.metrics.is_empty()).then(|| Arc::new(overrides)))
     }
 
-    fn add(&mut self, fields: &Struct) -> Result<(), Invalid> {
+    fn add(&mut self, fields: &Struct) -> Result<(), XdsError> {
         let kind = |name| fields.fields.get(name).and_then(|value: &Value| value.kind.as_ref());
-        let Some(Kind::StringValue(name)) = kind("metric") else { return Err(Invalid::Missing("metric")) };
+        let Some(Kind::StringValue(name)) = kind("metric") else { return Err(XdsError::Missing("metric")) };
         let found = NAMES.iter().find(|(known, _)| known == name);
-        let (_, metric) = found.ok_or_else(|| Invalid::Unsupported(format!("the metric {name:?}")))?;
+        let (_, metric) = found.ok_or_else(|| XdsError::Unsupported(format!("the metric {name:?}")))?;
         let disabled = matches!(kind("disabled"), Some(Kind::BoolValue(true)));
         let mut tags = Vec::new();
         if let Some(Kind::StructValue(wire)) = kind("tags") {
@@ -106,15 +106,15 @@ impl MetricOverrides {
     }
 
     /// The index of a tag's expression.
-    fn value(&mut self, tag: &str, value: &Value) -> Result<Option<usize>, Invalid> {
+    fn value(&mut self, tag: &str, value: &Value) -> Result<Option<usize>, XdsError> {
         let is_label = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
         if tag == "le" || tag.is_empty() || tag.as_bytes()[0].is_ascii_digit() || !tag.bytes().all(is_label) {
-            return Err(Invalid::bad("tags", "a label has letters, digits and underscores, and is not \"le\""));
+            return Err(XdsError::bad("tags", "a label has letters, digits and underscores, and is not \"le\""));
         }
         let source = match &value.kind {
             None | Some(Kind::NullValue(_)) => return Ok(None),
             Some(Kind::StringValue(source)) => source,
-            Some(_) => return Err(Invalid::bad("tags", "the value is not an expression")),
+            Some(_) => return Err(XdsError::bad("tags", "the value is not an expression")),
         };
         let expression = Expression::compile(source)?;
         let known = self.expressions.iter().position(|known| *known == expression);
@@ -175,7 +175,7 @@ mod tests {
         Value { kind: Some(Kind::StructValue(Struct { fields })) }
     }
 
-    fn compile(metrics: Vec<Value>) -> Result<Option<Arc<MetricOverrides>>, Invalid> {
+    fn compile(metrics: Vec<Value>) -> Result<Option<Arc<MetricOverrides>>, XdsError> {
         let list = Value { kind: Some(Kind::ListValue(ListValue { values: metrics })) };
         let own = Struct { fields: [("metrics".to_owned(), list)].into() };
         let metadata = Metadata { filter_metadata: [("meshstore".to_owned(), own)].into(), ..Metadata::default() };
@@ -212,7 +212,7 @@ mod tests {
             (tagged("a-b", text("'a'")), "a-b"),
             (tagged("a", text("1 +")), "1 +"),
         ] {
-            let reason = compile(metrics).expect_err("refused").to_string();
+            let reason = compile(metrics).expect_err("rejected").to_string();
             assert!(reason.contains(expected), "{reason}");
         }
         assert!(MetricOverrides::compile(None).expect("valid").is_none());

@@ -5,27 +5,27 @@ use std::{mem, sync::Arc};
 use proto::envoy::config::route::v3::route_action::RequestMirrorPolicy;
 
 use super::{
-    matcher::Share,
-    wire::{Invalid, reject_unread_fields},
+    matcher::Fraction,
+    wire::{XdsError, reject_unread_fields},
 };
 
-/// A cluster that receives a mirrored share of a route's requests.
+/// A cluster that receives a mirrored fraction of a route's requests.
 #[derive(Debug)]
 pub struct Mirror {
     /// The name of the xDS cluster.
     pub cluster: Arc<str>,
     /// The requests that are mirrored.
-    pub share: Share,
-    /// Whether `-shadow` is appended to the host of a copy.
-    pub marks_host: bool,
+    pub fraction: Fraction,
+    /// Whether `-shadow` is appended to the host of a mirrored request.
+    pub appends_shadow_suffix: bool,
 }
 
 impl Mirror {
-    pub(super) fn compile(mut wire: RequestMirrorPolicy) -> Result<Self, Invalid> {
+    pub(super) fn compile(mut wire: RequestMirrorPolicy) -> Result<Self, XdsError> {
         let mirror = Self {
             cluster: mem::take(&mut wire.cluster).into(),
-            share: Share::or_all(wire.runtime_fraction.take())?,
-            marks_host: !mem::take(&mut wire.disable_shadow_host_suffix_append),
+            fraction: Fraction::or_all(wire.runtime_fraction.take())?,
+            appends_shadow_suffix: !mem::take(&mut wire.disable_shadow_host_suffix_append),
         };
         // The proxy records no spans for mirrored requests.
         wire.trace_sampled.take_if(|sampled| !sampled.value);

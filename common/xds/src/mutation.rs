@@ -10,7 +10,7 @@ use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::Hea
 use super::{
     Record,
     format::Format,
-    wire::{Invalid, header_option},
+    wire::{XdsError, header_option},
 };
 
 /// Takes the changes to requests and to responses out of a route table, a virtual host, a route or a weighted cluster. Their
@@ -58,7 +58,7 @@ impl Value {
 }
 
 impl Mutations {
-    pub(crate) fn compile(add: Vec<HeaderValueOption>, remove: Vec<String>) -> Result<Self, Invalid> {
+    pub(crate) fn compile(add: Vec<HeaderValueOption>, remove: Vec<String>) -> Result<Self, XdsError> {
         let mut mutations = Self::default();
         for name in remove {
             mutations.remove.push(header_name(&name)?);
@@ -69,10 +69,10 @@ impl Mutations {
         Ok(mutations)
     }
 
-    fn push(&mut self, option: HeaderValueOption) -> Result<(), Invalid> {
+    fn push(&mut self, option: HeaderValueOption) -> Result<(), XdsError> {
         let (name, value, action, keep_empty) = header_option(option)?;
         let format = Format::compile(&value)?;
-        let action = HeaderAppendAction::try_from(action).map_err(|error| Invalid::bad("append_action", error))?;
+        let action = HeaderAppendAction::try_from(action).map_err(|error| XdsError::bad("append_action", error))?;
         match format.as_literal() {
             Some("") if !keep_empty => {}
             Some(text) => self.add(&name, text.as_bytes(), action)?,
@@ -82,8 +82,8 @@ impl Mutations {
     }
 
     /// Adds a change whose value is sent as it is.
-    pub(crate) fn add(&mut self, name: &str, value: &[u8], action: HeaderAppendAction) -> Result<(), Invalid> {
-        let value = HeaderValue::from_bytes(value).map_err(|error| Invalid::bad("header value", error))?;
+    pub(crate) fn add(&mut self, name: &str, value: &[u8], action: HeaderAppendAction) -> Result<(), XdsError> {
+        let value = HeaderValue::from_bytes(value).map_err(|error| XdsError::bad("header value", error))?;
         if name.eq_ignore_ascii_case(":authority") || name.eq_ignore_ascii_case("host") {
             self.host = Some(value);
         } else {
@@ -143,10 +143,10 @@ impl Mutations {
     }
 }
 
-fn header_name(name: &str) -> Result<HeaderName, Invalid> {
-    let parsed: HeaderName = name.parse().map_err(|error| Invalid::bad("header name", error))?;
+fn header_name(name: &str) -> Result<HeaderName, XdsError> {
+    let parsed: HeaderName = name.parse().map_err(|error| XdsError::bad("header name", error))?;
     if parsed == HOST {
-        return Err(Invalid::bad("header name", "host can be set, but not removed or appended to"));
+        return Err(XdsError::bad("header name", "host can be set, but not removed or appended to"));
     }
     Ok(parsed)
 }

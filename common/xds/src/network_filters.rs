@@ -17,11 +17,11 @@ use super::{
     ConnectionInfo,
     ext_authz::ConnectionAuthorizer,
     rbac::{Authorization, Denied, DynamicMetadata, MetadataMatcher, RbacInput},
-    wire::{Invalid, Within, reject_unread_fields, unpack},
+    wire::{Within, XdsError, reject_unread_fields, unpack},
 };
 
 /// Reads the configuration of one filter.
-type Compile = fn(&Any) -> Result<Arc<dyn NetworkFilter>, Invalid>;
+type Compile = fn(&Any) -> Result<Arc<dyn NetworkFilter>, XdsError>;
 
 /// The supported filters, by the type of their configuration.
 const FILTERS: [(&str, Compile); 2] = [
@@ -75,13 +75,13 @@ impl FilterState {
 }
 
 /// Reads a filter that does not end its chain.
-pub(super) fn compile(config: &Any) -> Result<Arc<dyn NetworkFilter>, Invalid> {
+pub(super) fn compile(config: &Any) -> Result<Arc<dyn NetworkFilter>, XdsError> {
     let found = FILTERS.iter().find(|(type_url, _)| *type_url == config.type_url);
-    let (_, compile) = found.ok_or_else(|| Invalid::Unsupported(format!("type {:?}", config.type_url)))?;
+    let (_, compile) = found.ok_or_else(|| XdsError::Unsupported(format!("type {:?}", config.type_url)))?;
     compile(config)
 }
 
-fn authorization(config: &Any) -> Result<Arc<dyn NetworkFilter>, Invalid> {
+fn authorization(config: &Any) -> Result<Arc<dyn NetworkFilter>, XdsError> {
     let mut wire: Rbac = unpack(config)?;
     let prefix = mem::take(&mut wire.shadow_rules_stat_prefix);
     let filter = Authorization::compile(wire.rules.take(), wire.shadow_rules.take(), &prefix)?;
@@ -124,7 +124,7 @@ struct ExternalAuthorization {
     authorizer: Arc<ConnectionAuthorizer>,
 }
 
-fn external_authorization(config: &Any) -> Result<Arc<dyn NetworkFilter>, Invalid> {
+fn external_authorization(config: &Any) -> Result<Arc<dyn NetworkFilter>, XdsError> {
     let mut wire: ExtAuthz = unpack(config)?;
     let enabled_by = wire.filter_enabled_metadata.take().map(|matcher| MetadataMatcher::compile(matcher, RBAC_FILTER));
     let enabled_by = enabled_by.transpose().within(|| "filter_enabled_metadata".to_owned())?;

@@ -10,7 +10,7 @@ use proto::envoy::extensions::filters::network::http_connection_manager::v3::{
 
 use super::{
     ClientCertificate, ConnectionInfo,
-    wire::{Invalid, enabled, flag, optional_header_value, reject_unread_fields},
+    wire::{XdsError, enabled, flag, optional_header_value, reject_unread_fields},
 };
 
 static X_FORWARDED_CLIENT_CERT: HeaderName = HeaderName::from_static("x-forwarded-client-cert");
@@ -38,13 +38,13 @@ pub struct ClientCertHeader {
 
 impl ProxyHeaders {
     /// Takes the settings out of the message.
-    pub(super) fn compile(wire: &mut HttpConnectionManager) -> Result<Self, Invalid> {
+    pub(super) fn compile(wire: &mut HttpConnectionManager) -> Result<Self, XdsError> {
         let name = optional_header_value("server_name", &mut wire.server_name)?;
         let server = match ServerHeaderTransformation::try_from(mem::take(&mut wire.server_header_transformation)) {
             Ok(ServerHeaderTransformation::PassThrough) => None,
             // Without a name, Envoy writes its own. Our proxy does not advertise itself.
             Ok(ServerHeaderTransformation::Overwrite) => name,
-            other => return Err(Invalid::Unsupported(format!("server_header_transformation {other:?}"))),
+            other => return Err(XdsError::Unsupported(format!("server_header_transformation {other:?}"))),
         };
         Ok(Self {
             client_cert: ClientCertHeader::compile(wire)?,
@@ -56,13 +56,13 @@ impl ProxyHeaders {
 }
 
 impl ClientCertHeader {
-    fn compile(wire: &mut HttpConnectionManager) -> Result<Self, Invalid> {
+    fn compile(wire: &mut HttpConnectionManager) -> Result<Self, XdsError> {
         let mode = ForwardClientCertDetails::try_from(mem::take(&mut wire.forward_client_cert_details));
         let details = wire.set_current_client_cert_details.take().unwrap_or_default();
         let rest =
             SetCurrentClientCertDetails { subject: None, cert: false, chain: false, dns: false, uri: false, ..details };
         reject_unread_fields(&rest)?;
-        Ok(Self { mode: mode.map_err(|error| Invalid::bad("forward_client_cert_details", error))?, details })
+        Ok(Self { mode: mode.map_err(|error| XdsError::bad("forward_client_cert_details", error))?, details })
     }
 
     /// The entry for the client of a connection, in Envoy's format. `None` without a certificate.

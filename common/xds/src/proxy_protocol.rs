@@ -8,7 +8,7 @@ use proto::envoy::{
     extensions::transport_sockets::proxy_protocol::v3::ProxyProtocolUpstreamTransport,
 };
 
-use super::wire::{Invalid, reject_unread_fields, unpack};
+use super::wire::{XdsError, reject_unread_fields, unpack};
 
 /// The version: 1 is text, 2 is binary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -21,7 +21,7 @@ pub enum ProxyProtocol {
 
 impl ProxyProtocol {
     /// If `socket` is the PROXY protocol's wrapper, replaces it with the inner socket.
-    pub(super) fn take(socket: &mut Option<TransportSocket>) -> Result<Option<Self>, Invalid> {
+    pub(super) fn take(socket: &mut Option<TransportSocket>) -> Result<Option<Self>, XdsError> {
         let mut outer: ProxyProtocolUpstreamTransport =
             match socket.as_ref().and_then(|socket| socket.config_type.as_ref()) {
                 Some(ConfigType::TypedConfig(any)) if any.type_url == ProxyProtocolUpstreamTransport::type_url() => {

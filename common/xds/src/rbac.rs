@@ -28,7 +28,7 @@ use super::{
     ConnectionInfo,
     claims::ClaimMatch,
     matcher::{HeaderMatch, RequestView, StringMatcher},
-    wire::{Invalid, Within, number, reject_unread_fields},
+    wire::{Within, XdsError, number, reject_unread_fields},
 };
 
 /// How Envoy's filter names the shadow rule that matched, after the prefix of its settings.
@@ -122,8 +122,8 @@ impl fmt::Display for Denied {
 }
 
 impl Rules {
-    pub(crate) fn compile(mut wire: Rbac) -> Result<Self, Invalid> {
-        let action = rbac::Action::try_from(wire.action).map_err(|error| Invalid::bad("action", error))?;
+    pub(crate) fn compile(mut wire: Rbac) -> Result<Self, XdsError> {
+        let action = rbac::Action::try_from(wire.action).map_err(|error| XdsError::bad("action", error))?;
         wire.action = 0;
         let policies = mem::take(&mut wire.policies).into_iter().map(|(name, policy)| {
             let policy = Policy::compile(policy).within(|| format!("policy {name:?}"))?;
@@ -152,7 +152,7 @@ impl Rules {
 
 impl ShadowRules {
     /// `prefix` is `shadow_rules_stat_prefix`, which also prefixes the keys in dynamic metadata.
-    pub(crate) fn compile(rules: Rbac, prefix: &str) -> Result<Self, Invalid> {
+    pub(crate) fn compile(rules: Rbac, prefix: &str) -> Result<Self, XdsError> {
         let name = format!("{prefix}{EFFECTIVE_POLICY}");
         Ok(Self { rules: Rules::compile(rules)?, name, is_dry_run: prefix != EXT_AUTHZ_PREFIX })
     }
@@ -178,7 +178,7 @@ pub(crate) struct Authorization {
 
 impl Authorization {
     /// Reads the fields that the HTTP filter and the network filter share.
-    pub(crate) fn compile(rules: Option<Rbac>, shadow_rules: Option<Rbac>, prefix: &str) -> Result<Self, Invalid> {
+    pub(crate) fn compile(rules: Option<Rbac>, shadow_rules: Option<Rbac>, prefix: &str) -> Result<Self, XdsError> {
         let enforced = rules.map(Rules::compile).transpose().within(|| "rules".to_owned())?;
         let shadow_rules = shadow_rules.map(|rules| ShadowRules::compile(rules, prefix)).transpose();
         Ok(Self { enforced, shadow_rules: shadow_rules.within(|| "shadow_rules".to_owned())? })
@@ -187,9 +187,9 @@ impl Authorization {
 
 impl MetadataMatcher {
     /// Reads a condition on the results of `filter`.
-    pub(crate) fn compile(mut matcher: WireMetadataMatcher, filter: &str) -> Result<Self, Invalid> {
+    pub(crate) fn compile(mut matcher: WireMetadataMatcher, filter: &str) -> Result<Self, XdsError> {
         let unsupported =
-            || Invalid::Unsupported(format!("a condition on other than the {EFFECTIVE_POLICY} of {filter}"));
+            || XdsError::Unsupported(format!("a condition on other than the {EFFECTIVE_POLICY} of {filter}"));
         let path = mem::take(&mut matcher.path).into_iter().map(|segment| segment.segment).collect::<Vec<_>>();
         let [Some(Segment::Key(name))] = &path[..] else { return Err(unsupported()) };
         if mem::take(&mut matcher.filter) != filter || !name.ends_with(EFFECTIVE_POLICY) {
@@ -209,7 +209,7 @@ impl MetadataMatcher {
 }
 
 impl Policy {
-    fn compile(mut wire: WirePolicy) -> Result<Self, Invalid> {
+    fn compile(mut wire: WirePolicy) -> Result<Self, XdsError> {
         let permissions = mem::take(&mut wire.permissions).into_iter().map(permission).collect::<Result<_, _>>()?;
         let principals = mem::take(&mut wire.principals).into_iter().map(principal).collect::<Result<_, _>>()?;
         reject_unread_fields(&wire)?;
@@ -222,13 +222,13 @@ impl Policy {
     }
 }
 
-fn all(inner: impl IntoIterator<Item = Result<Condition, Invalid>>) -> Result<Vec<Condition>, Invalid> {
+fn all(inner: impl IntoIterator<Item = Result<Condition, XdsError>>) -> Result<Vec<Condition>, XdsError> {
     inner.into_iter().collect()
 }
 
-fn permission(wire: Permission) -> Result<Condition, Invalid> {
-    let unsupported = |name: &str| Err(Invalid::Unsupported(format!("Permission.{name}")));
-    Ok(match wire.rule.ok_or(Invalid::Missing("rule"))? {
+fn permission(wire: Permission) -> Result<Condition, XdsError> {
+    let unsupported = |name: &str| Err(XdsError::Unsupported(format!("Permission.{name}")));
+    Ok(match wire.rule.ok_or(XdsError::Missing("rule"))? {
         Rule::Any(always) => Condition::Always(always),
         Rule::AndRules(set) => Condition::All(all(set.rules.into_iter().map(permission))?),
         Rule::OrRules(set) => Condition::Any(all(set.rules.into_iter().map(permission))?),
@@ -237,11 +237,11 @@ fn permission(wire: Permission) -> Result<Condition, Invalid> {
         Rule::UrlPath(matcher) => Condition::Path(path(matcher)?),
         Rule::DestinationIp(range) => Condition::LocalIp(network(&range)?),
         Rule::DestinationPort(port) => {
-            Condition::LocalPort(u16::try_from(port).map_err(|error| Invalid::bad("destination_port", error))?)
+            Condition::LocalPort(u16::try_from(port).map_err(|error| XdsError::bad("destination_port", error))?)
         }
         Rule::RequestedServerName(name) => Condition::ServerName(StringMatcher::compile(name)?),
         Rule::DestinationPortRange(_) => return unsupported("destination_port_range"),
-        #[expect(deprecated, reason = "it is refused")]
+        #[expect(deprecated, reason = "it is rejected")]
         Rule::Metadata(_) => return unsupported("metadata"),
         Rule::Matcher(_) => return unsupported("matcher"),
         Rule::UriTemplate(_) => return unsupported("uri_template"),
@@ -249,9 +249,9 @@ fn permission(wire: Permission) -> Result<Condition, Invalid> {
     })
 }
 
-fn principal(wire: Principal) -> Result<Condition, Invalid> {
-    let unsupported = |name: &str| Err(Invalid::Unsupported(format!("Principal.{name}")));
-    Ok(match wire.identifier.ok_or(Invalid::Missing("identifier"))? {
+fn principal(wire: Principal) -> Result<Condition, XdsError> {
+    let unsupported = |name: &str| Err(XdsError::Unsupported(format!("Principal.{name}")));
+    Ok(match wire.identifier.ok_or(XdsError::Missing("identifier"))? {
         Identifier::Any(always) => Condition::Always(always),
         Identifier::AndIds(set) => Condition::All(all(set.ids.into_iter().map(principal))?),
         Identifier::OrIds(set) => Condition::Any(all(set.ids.into_iter().map(principal))?),
@@ -263,7 +263,7 @@ fn principal(wire: Principal) -> Result<Condition, Invalid> {
         Identifier::RemoteIp(range) => Condition::ClientIp(network(&range)?),
         Identifier::Header(matcher) => Condition::Header(HeaderMatch::compile(matcher)?),
         Identifier::UrlPath(matcher) => Condition::Path(path(matcher)?),
-        #[expect(deprecated, reason = "it is refused")]
+        #[expect(deprecated, reason = "it is rejected")]
         Identifier::SourceIp(_) => return unsupported("source_ip"),
         #[expect(deprecated, reason = "control planes still send the old form")]
         Identifier::Metadata(matcher) => Condition::Claim(ClaimMatch::compile(matcher)?),
@@ -273,18 +273,18 @@ fn principal(wire: Principal) -> Result<Condition, Invalid> {
     })
 }
 
-fn path(matcher: PathMatcher) -> Result<StringMatcher, Invalid> {
+fn path(matcher: PathMatcher) -> Result<StringMatcher, XdsError> {
     match matcher.rule {
         Some(path_matcher::Rule::Path(text)) => StringMatcher::compile(text),
-        None => Err(Invalid::Missing("path")),
+        None => Err(XdsError::Missing("path")),
     }
 }
 
-fn network(range: &CidrRange) -> Result<IpNet, Invalid> {
-    let address: IpAddr = range.address_prefix.parse().map_err(|error| Invalid::bad("address_prefix", error))?;
+fn network(range: &CidrRange) -> Result<IpNet, XdsError> {
+    let address: IpAddr = range.address_prefix.parse().map_err(|error| XdsError::bad("address_prefix", error))?;
     let length = u8::try_from(number(range.prefix_len).unwrap_or_default());
     let net = length.ok().and_then(|length| IpNet::new(address, length).ok());
-    net.ok_or_else(|| Invalid::bad("prefix_len", "too long"))
+    net.ok_or_else(|| XdsError::bad("prefix_len", "too long"))
 }
 
 impl Condition {

@@ -8,7 +8,7 @@ use std::{
 
 use http::{HeaderMap, Version};
 
-use super::{ConnectionInfo, Direction, Flags, PeerLabels};
+use super::{ConnectionInfo, Direction, PeerLabels, ResponseFlags};
 
 /// What is known of a request or TCP connection when it is over.
 #[derive(Clone, Debug)]
@@ -28,7 +28,7 @@ pub struct Record {
     /// `None` of a TCP connection.
     pub http: Option<HttpRecord>,
     /// Envoy's response flags.
-    pub flags: Flags,
+    pub flags: ResponseFlags,
     /// From the client, without headers.
     pub bytes_received: u64,
     /// To the client, without headers.
@@ -39,8 +39,8 @@ pub struct Record {
     pub upstream: Option<SocketAddr>,
     /// Attempts to reach an endpoint.
     pub attempts: u32,
-    /// Why the proxy refused a connection.
-    pub refusal: Option<String>,
+    /// Why the proxy rejected a connection.
+    pub rejection: Option<String>,
 }
 
 /// What only requests have.
@@ -91,7 +91,7 @@ pub struct HttpRecord {
 }
 
 impl Record {
-    /// What has just begun.
+    /// The record of a request or connection that has just begun.
     pub fn begin(direction: Direction, connection: ConnectionInfo, http: Option<HttpRecord>) -> Self {
         Self {
             started: SystemTime::now(),
@@ -101,13 +101,13 @@ impl Record {
             source: Arc::default(),
             destination: Arc::default(),
             http,
-            flags: Flags::default(),
+            flags: ResponseFlags::default(),
             bytes_received: 0,
             bytes_sent: 0,
             cluster: String::new(),
             upstream: None,
             attempts: 0,
-            refusal: None,
+            rejection: None,
         }
     }
 

@@ -5,7 +5,7 @@ use std::{net::IpAddr, sync::Arc};
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode, request::Parts};
 
-use crate::{ConnectionInfo, Flags, RequestView};
+use crate::{ConnectionInfo, RequestView, ResponseFlags};
 
 /// A request as filters see it.
 pub struct FilterRequest<'a> {
@@ -41,7 +41,7 @@ pub struct LocalReply {
     /// Sent as a gRPC response to any client. Without it, a gRPC client gets the gRPC status that `status` maps to.
     pub grpc_status: Option<u32>,
     /// For metrics and access logs.
-    pub flags: Flags,
+    pub flags: ResponseFlags,
     /// Why, for the access log.
     pub details: Option<Arc<str>>,
 }
@@ -54,7 +54,7 @@ impl LocalReply {
             body: Bytes::from_static(body.as_bytes()),
             headers: HeaderMap::new(),
             grpc_status: None,
-            flags: Flags::default(),
+            flags: ResponseFlags::default(),
             details: None,
         }
     }

@@ -14,7 +14,7 @@ use proto::envoy::{
 use super::{
     Protocol,
     matcher::HeaderMatch,
-    wire::{Invalid, number, optional_duration, reject_unread_fields, unpack},
+    wire::{XdsError, number, optional_duration, reject_unread_fields, unpack},
 };
 
 /// Envoy's defaults: retries, base interval, and the longest interval as a multiple of the base.
@@ -70,7 +70,7 @@ pub struct RetryOn {
 }
 
 impl RetryPolicy {
-    pub(crate) fn compile(mut wire: WireRetry) -> Result<Self, Invalid> {
+    pub(crate) fn compile(mut wire: WireRetry) -> Result<Self, XdsError> {
         let (on, mut statuses) = RetryOn::parse(&mem::take(&mut wire.retry_on))?;
         for code in mem::take(&mut wire.retriable_status_codes) {
             statuses.push(status(code)?);
@@ -132,7 +132,7 @@ impl RetryPolicy {
 
 impl RetryOn {
     /// Reads the comma-separated list. As in Istio, a number is a retriable status code.
-    fn parse(list: &str) -> Result<(Self, Vec<StatusCode>), Invalid> {
+    fn parse(list: &str) -> Result<(Self, Vec<StatusCode>), XdsError> {
         let mut on = Self::default();
         let mut statuses = Vec::new();
         for word in list.split(',').map(str::trim).filter(|word| !word.is_empty()) {
@@ -155,35 +155,35 @@ impl RetryOn {
                 "internal" => on.grpc |= 1 << 13,
                 "unavailable" => on.grpc |= 1 << 14,
                 number if number.bytes().all(|byte| byte.is_ascii_digit()) => {
-                    statuses.push(status(number.parse().map_err(|error| Invalid::bad("retry_on", error))?)?);
+                    statuses.push(status(number.parse().map_err(|error| XdsError::bad("retry_on", error))?)?);
                     on.retriable_status_codes = true;
                 }
-                other => return Err(Invalid::Unsupported(format!("retry_on {other:?}"))),
+                other => return Err(XdsError::Unsupported(format!("retry_on {other:?}"))),
             }
         }
         Ok((on, statuses))
     }
 }
 
-fn status(code: u32) -> Result<StatusCode, Invalid> {
-    let code = u16::try_from(code).map_err(|error| Invalid::bad("status code", error))?;
-    StatusCode::from_u16(code).map_err(|error| Invalid::bad("status code", error))
+fn status(code: u32) -> Result<StatusCode, XdsError> {
+    let code = u16::try_from(code).map_err(|error| XdsError::bad("status code", error))?;
+    StatusCode::from_u16(code).map_err(|error| XdsError::bad("status code", error))
 }
 
-fn attempts_per_priority(wire: RetryPriority) -> Result<NonZeroU32, Invalid> {
-    let ConfigType::TypedConfig(config) = wire.config_type.ok_or(Invalid::Missing("retry_priority.typed_config"))?;
+fn attempts_per_priority(wire: RetryPriority) -> Result<NonZeroU32, XdsError> {
+    let ConfigType::TypedConfig(config) = wire.config_type.ok_or(XdsError::Missing("retry_priority.typed_config"))?;
     let attempts = u32::try_from(unpack::<PreviousPrioritiesConfig>(&config)?.update_frequency).ok();
-    attempts.and_then(NonZeroU32::new).ok_or_else(|| Invalid::bad("update_frequency", "must be positive"))
+    attempts.and_then(NonZeroU32::new).ok_or_else(|| XdsError::bad("update_frequency", "must be positive"))
 }
 
-fn host_selection_attempts(wire: &mut WireRetry) -> Result<Option<u32>, Invalid> {
+fn host_selection_attempts(wire: &mut WireRetry) -> Result<Option<u32>, XdsError> {
     let attempts = mem::take(&mut wire.host_selection_retry_max_attempts);
     let mut avoid = None;
     for predicate in mem::take(&mut wire.retry_host_predicate) {
         if predicate.name != PREVIOUS_HOSTS {
-            return Err(Invalid::Unsupported(format!("retry_host_predicate {:?}", predicate.name)));
+            return Err(XdsError::Unsupported(format!("retry_host_predicate {:?}", predicate.name)));
         }
-        avoid = Some(u32::try_from(attempts.max(1)).map_err(|error| Invalid::bad("attempts", error))?);
+        avoid = Some(u32::try_from(attempts.max(1)).map_err(|error| XdsError::bad("attempts", error))?);
     }
     Ok(avoid)
 }
@@ -195,7 +195,7 @@ mod tests {
 
     use super::*;
 
-    fn policy(retry_on: &str) -> Result<RetryPolicy, Invalid> {
+    fn policy(retry_on: &str) -> Result<RetryPolicy, XdsError> {
         RetryPolicy::compile(WireRetry { retry_on: retry_on.to_owned(), ..WireRetry::default() })
     }
 

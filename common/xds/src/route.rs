@@ -1,8 +1,8 @@
 //! Route tables: they map a request to a virtual host, and there to a route.
 //!
 //! - A table is immutable, and finding a route allocates nothing.
-//! - A virtual host with a setting that the proxy does not support is rejected alone. Its last accepted version serves
-//!   on. If there is none, its requests get status 503. All other virtual hosts change.
+//! - A virtual host with a setting that the proxy does not support is rejected alone. Its last accepted version keeps
+//!   serving. If there is none, its requests get status 503. All other virtual hosts change.
 //! - The first route that matches wins, as in Envoy.
 
 use std::{
@@ -28,10 +28,10 @@ use super::{
     claims::ClaimMatch,
     hosts::{HostIndex, without_port},
     http_filters::RouteFilters,
-    matcher::{HeaderMatch, PathMatch, QueryMatch, RequestView, Share},
+    matcher::{Fraction, HeaderMatch, PathMatch, QueryMatch, RequestView},
     mesh_domains::MeshDomains,
     mutation::{Mutations, take_mutations},
-    wire::{Invalid, Within, flag, metadata_strings, number, reject_unread_fields},
+    wire::{Within, XdsError, flag, metadata_strings, number, reject_unread_fields},
 };
 
 /// Largest body of a direct response, bytes, if the table has no limit: Envoy's default.
@@ -52,7 +52,7 @@ pub struct RouteTable {
     /// Every xDS cluster that a route names.
     pub clusters: BTreeSet<Arc<str>>,
     /// Why virtual hosts were rejected.
-    pub refused: Vec<Invalid>,
+    pub rejected: Vec<XdsError>,
 }
 
 /// The routes of a set of domains.
@@ -88,13 +88,13 @@ struct RouteMatch {
     headers: Vec<HeaderMatch>,
     query: Vec<QueryMatch>,
     claims: Vec<ClaimMatch>,
-    share: Option<Share>,
+    fraction: Option<Fraction>,
     grpc_only: bool,
 }
 
 impl RouteTable {
     /// Reads a table. `earlier` is the last accepted one with the same name.
-    pub fn compile(mut wire: RouteConfiguration, earlier: Option<&Self>) -> Result<Self, Invalid> {
+    pub fn compile(mut wire: RouteConfiguration, earlier: Option<&Self>) -> Result<Self, XdsError> {
         let virtual_hosts = mem::take(&mut wire.virtual_hosts);
         let hasher = earlier.map_or_else(RandomState::new, |earlier| earlier.by_content.hasher().clone());
         let settings = hasher.hash_one(wire.encode_to_vec());
@@ -115,7 +115,7 @@ impl RouteTable {
             ignore_port: mem::take(&mut wire.ignore_port_in_host_matching),
             on_demand: MeshDomains::compile(wire.metadata.as_ref())?,
             clusters: BTreeSet::new(),
-            refused: Vec::new(),
+            rejected: Vec::new(),
         };
         for host in virtual_hosts {
             let content = hasher.hash_one((settings, host.encode_to_vec()));
@@ -140,7 +140,7 @@ impl RouteTable {
                 Ok(host) => self.by_content.entry(content).or_insert(host).clone(),
                 Err(reason) => {
                     let last = earlier.and_then(|table| table.virtual_hosts.iter().find(|host| *host.name == *name));
-                    self.refused.push(reason.within(format!("virtual host {name:?}")));
+                    self.rejected.push(reason.within(format!("virtual host {name:?}")));
                     last.cloned().unwrap_or_else(|| Arc::new(VirtualHost::unavailable(name)))
                 }
             };
@@ -152,12 +152,12 @@ impl RouteTable {
     pub fn route(&self, request: &RequestView<'_>) -> Option<&Arc<Route>> {
         let host = self.virtual_host(request.authority)?;
         let redirect = host.https_redirect.as_ref().filter(|_| request.scheme != "https");
-        // As in Envoy, a request draws one number for all routes. So growing shares divide the requests among them.
-        let mut drawn = None;
-        let mut takes = |matcher: &RouteMatch| {
-            matcher.matches(request) && matcher.share.is_none_or(|share| share.includes(&mut drawn))
+        // As in Envoy, a request has one random value for all routes. So growing fractions divide the requests among them.
+        let mut random_value = None;
+        let mut is_match = |matcher: &RouteMatch| {
+            matcher.matches(request) && matcher.fraction.is_none_or(|fraction| fraction.includes(&mut random_value))
         };
-        redirect.or_else(|| host.routes.iter().find(|(matcher, _)| takes(matcher)).map(|(_, route)| route))
+        redirect.or_else(|| host.routes.iter().find(|(matcher, _)| is_match(matcher)).map(|(_, route)| route))
     }
 
     /// Whether it has routes for requests with this authority, and not for tunnels only.
@@ -183,7 +183,7 @@ impl RouteTable {
 }
 
 impl VirtualHost {
-    fn compile(mut wire: WireHost, outer: &Inherited) -> Result<Self, Invalid> {
+    fn compile(mut wire: WireHost, outer: &Inherited) -> Result<Self, XdsError> {
         let (request, response) = take_mutations!(wire);
         let inherited = Inherited {
             request: request.then(&outer.request),
@@ -195,7 +195,7 @@ impl VirtualHost {
         let https_redirect = match TlsRequirementType::try_from(mem::take(&mut wire.require_tls)) {
             Ok(TlsRequirementType::None) => None,
             Ok(TlsRequirementType::All) => Some(Arc::new(Route::https_redirect())),
-            other => return Err(Invalid::Unsupported(format!("VirtualHost.require_tls {other:?}"))),
+            other => return Err(XdsError::Unsupported(format!("VirtualHost.require_tls {other:?}"))),
         };
         let mut host = Self { name: mem::take(&mut wire.name).into(), https_redirect, routes: Vec::new() };
         let retry = wire.retry_policy.take();
@@ -217,7 +217,7 @@ impl VirtualHost {
             headers: Vec::new(),
             query: Vec::new(),
             claims: Vec::new(),
-            share: None,
+            fraction: None,
             grpc_only: false,
         };
         let body =
@@ -295,16 +295,16 @@ fn compile_route(
     mut wire: WireRoute,
     outer: &Inherited,
     retry: Option<&WireRetry>,
-) -> Result<(RouteMatch, Route), Invalid> {
-    let matcher = RouteMatch::compile(wire.r#match.take().ok_or(Invalid::Missing("match"))?)?;
+) -> Result<(RouteMatch, Route), XdsError> {
+    let matcher = RouteMatch::compile(wire.r#match.take().ok_or(XdsError::Missing("match"))?)?;
     let action = match wire.action.take() {
         Some(WireAction::Route(forward)) => action::forward(forward, &matcher.path, retry)?,
         Some(WireAction::Redirect(redirect)) => action::redirect(redirect, &matcher.path)?,
         Some(WireAction::DirectResponse(direct)) => action::direct(direct, outer.direct_body_bytes_max)?,
         Some(_) => {
-            return Err(Invalid::Unsupported("a route action other than route, redirect, direct_response".to_owned()));
+            return Err(XdsError::Unsupported("a route action other than route, redirect, direct_response".to_owned()));
         }
-        None => return Err(Invalid::Missing("action")),
+        None => return Err(XdsError::Missing("action")),
     };
     let (request, response) = take_mutations!(wire);
     let route = Route {
@@ -323,12 +323,13 @@ fn compile_route(
 }
 
 impl RouteMatch {
-    fn compile(mut wire: WireMatch) -> Result<Self, Invalid> {
-        let share = wire.runtime_fraction.take();
-        let share = share.map(|fraction| Share::compile(fraction.default_value.unwrap_or_default())).transpose()?;
+    fn compile(mut wire: WireMatch) -> Result<Self, XdsError> {
+        let fraction = wire.runtime_fraction.take();
+        let fraction =
+            fraction.map(|fraction| Fraction::compile(fraction.default_value.unwrap_or_default())).transpose()?;
         let case_sensitive = wire.case_sensitive.take();
         let matcher = Self {
-            path: PathMatch::compile(wire.path_specifier.take().ok_or(Invalid::Missing("path_specifier"))?)?,
+            path: PathMatch::compile(wire.path_specifier.take().ok_or(XdsError::Missing("path_specifier"))?)?,
             ignore_case: case_sensitive.is_some() && !flag(case_sensitive),
             headers: mem::take(&mut wire.headers).into_iter().map(HeaderMatch::compile).collect::<Result<_, _>>()?,
             query: mem::take(&mut wire.query_parameters)
@@ -339,7 +340,7 @@ impl RouteMatch {
                 .into_iter()
                 .map(ClaimMatch::compile)
                 .collect::<Result<_, _>>()?,
-            share,
+            fraction,
             grpc_only: wire.grpc.take().is_some(),
         };
         reject_unread_fields(&wire)?;
@@ -445,7 +446,7 @@ mod tests {
             let response = DirectResponseAction { status: 503, body: Some(body), ..Default::default() };
             wire.virtual_hosts[0].routes[0].action = Some(WireAction::DirectResponse(response));
             let table = RouteTable::compile(wire, None).expect("the rest is valid");
-            assert_eq!(table.refused.is_empty(), valid, "{limit:?} {bytes} {:?}", table.refused);
+            assert_eq!(table.rejected.is_empty(), valid, "{limit:?} {bytes} {:?}", table.rejected);
         }
     }
 
@@ -480,8 +481,8 @@ mod tests {
         assert_eq!((&*route("a").name, &*route("b").name), ("new a", "b"));
         let unavailable = |direct: &DirectResponse| direct.status == StatusCode::SERVICE_UNAVAILABLE;
         assert!(matches!(&route("c").action, Action::DirectResponse(direct) if unavailable(direct)));
-        assert_eq!(second.refused.len(), 2);
-        let reason = second.refused[0].to_string();
+        assert_eq!(second.rejected.len(), 2);
+        let reason = second.rejected[0].to_string();
         let location = "virtual host \"b\": route 0 \"new b\" of VirtualService default/shop: ";
         assert!(reason.starts_with(location), "{reason}");
     }

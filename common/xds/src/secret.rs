@@ -13,7 +13,7 @@ use rustls::{
 use tls::TrustBundle;
 use types::TrustDomain;
 
-use super::wire::{Invalid, inline, reject_unread_fields};
+use super::wire::{XdsError, inline, reject_unread_fields};
 
 /// The trust domain whose roots a secret of this name holds.
 pub(super) fn federated_domain(secret: &str) -> Option<&str> {
@@ -31,9 +31,9 @@ pub struct MeshRoots {
 
 impl MeshRoots {
     /// Reads an SDS resource.
-    pub fn compile(mut wire: WireSecret) -> Result<Self, Invalid> {
+    pub fn compile(mut wire: WireSecret) -> Result<Self, XdsError> {
         let Some(Type::ValidationContext(mut context)) = wire.r#type.take() else {
-            return Err(Invalid::Unsupported("roots without a validation context".to_owned()));
+            return Err(XdsError::Unsupported("roots without a validation context".to_owned()));
         };
         let roots = inline("trusted_ca", context.trusted_ca.take())?;
         let revocations = context.crl.take().map(|lists| inline("crl", Some(lists))).transpose()?.unwrap_or_default();
@@ -66,20 +66,20 @@ pub enum SecretContent {
 
 impl Secret {
     /// Reads an SDS resource.
-    pub fn compile(mut wire: WireSecret) -> Result<Self, Invalid> {
+    pub fn compile(mut wire: WireSecret) -> Result<Self, XdsError> {
         if let Some(domain) = federated_domain(&wire.name) {
-            let domain = TrustDomain::parse(domain).map_err(|error| Invalid::bad("name", error))?;
+            let domain = TrustDomain::parse(domain).map_err(|error| XdsError::bad("name", error))?;
             let name = wire.name.as_str().into();
             let MeshRoots { roots, revocations } = MeshRoots::compile(wire)?;
             let bundle = TrustBundle::federated(&domain, &roots, &revocations)
-                .map_err(|error| Invalid::bad("trusted_ca", error))?;
+                .map_err(|error| XdsError::bad("trusted_ca", error))?;
             return Ok(Self { name, content: SecretContent::Federated(bundle) });
         }
         let content = match wire.r#type.take() {
             Some(Type::TlsCertificate(certificate)) => SecretContent::certificate(certificate)?,
             Some(Type::ValidationContext(context)) => SecretContent::ca_certificates(context)?,
             _ => {
-                return Err(Invalid::Unsupported(
+                return Err(XdsError::Unsupported(
                     "a secret other than a TLS certificate or validation context".to_owned(),
                 ));
             }
@@ -94,7 +94,7 @@ impl SecretContent {
         if let Self::Federated(bundle) = self { Some(bundle) } else { None }
     }
 
-    fn ca_certificates(mut wire: CertificateValidationContext) -> Result<Self, Invalid> {
+    fn ca_certificates(mut wire: CertificateValidationContext) -> Result<Self, XdsError> {
         let roots = inline("trusted_ca", wire.trusted_ca.take())?;
         let revocations = wire.crl.take().map(|lists| inline("crl", Some(lists))).transpose()?;
         reject_unread_fields(&wire)?;
@@ -102,19 +102,19 @@ impl SecretContent {
     }
 
     /// As in Envoy, CRLs must be current, and there must be one for each CA in a chain, or none at all.
-    pub fn ca_certificates_of_pem(roots: &[u8], revocations: Option<&[u8]>) -> Result<Self, Invalid> {
+    pub fn ca_certificates_of_pem(roots: &[u8], revocations: Option<&[u8]>) -> Result<Self, XdsError> {
         let lists = CertificateRevocationListDer::pem_slice_iter(revocations.unwrap_or_default());
         let lists = lists.collect::<Result<Vec<_>, _>>().unwrap_or_default();
         if revocations.is_some() && lists.is_empty() {
-            return Err(Invalid::bad("crl", "is not a PEM revocation list"));
+            return Err(XdsError::bad("crl", "is not a PEM revocation list"));
         }
-        let roots = tls::web::authorities(roots).map_err(|error| Invalid::bad("trusted_ca", error))?;
+        let roots = tls::web::ca_certificates(roots).map_err(|error| XdsError::bad("trusted_ca", error))?;
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), tls::provider());
         let verifier = verifier.with_crls(lists).enforce_revocation_expiration().build();
-        verifier.map(Self::CaCertificates).map_err(|error| Invalid::bad("trusted_ca", error))
+        verifier.map(Self::CaCertificates).map_err(|error| XdsError::bad("trusted_ca", error))
     }
 
-    fn certificate(mut certificate: TlsCertificate) -> Result<Self, Invalid> {
+    fn certificate(mut certificate: TlsCertificate) -> Result<Self, XdsError> {
         let chain = inline("certificate_chain", certificate.certificate_chain.take())?;
         let key = inline("private_key", certificate.private_key.take())?;
         reject_unread_fields(&certificate)?;
@@ -122,14 +122,14 @@ impl SecretContent {
     }
 
     /// Reads a certificate chain and its private key.
-    pub fn certificate_of_pem(chain: &[u8], key: &[u8]) -> Result<Self, Invalid> {
+    pub fn certificate_of_pem(chain: &[u8], key: &[u8]) -> Result<Self, XdsError> {
         let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>();
         let chain = chain.ok().filter(|chain| !chain.is_empty());
-        let chain = chain.ok_or_else(|| Invalid::bad("certificate_chain", "is not a PEM certificate chain"))?;
+        let chain = chain.ok_or_else(|| XdsError::bad("certificate_chain", "is not a PEM certificate chain"))?;
         let key = PrivateKeyDer::from_pem_slice(key);
-        let key = key.map_err(|_| Invalid::bad("private_key", "is not a PEM private key"))?;
+        let key = key.map_err(|_| XdsError::bad("private_key", "is not a PEM private key"))?;
         let certificate = CertifiedKey::from_der(chain, key, &tls::provider());
-        let certificate = certificate.map_err(|error| Invalid::bad("private_key", error))?;
+        let certificate = certificate.map_err(|error| XdsError::bad("private_key", error))?;
         Ok(Self::Certificate(Arc::new(certificate)))
     }
 }
@@ -161,8 +161,8 @@ mod tests {
             (chain.clone(), String::new(), "private_key"),
             (chain, other.signing_key.serialize_pem(), "private_key"),
         ] {
-            let refused = secret(chain, key).expect_err("refused").to_string();
-            assert!(refused.starts_with(reason) && !refused.contains("BEGIN"), "{refused}");
+            let rejection = secret(chain, key).expect_err("rejected").to_string();
+            assert!(rejection.starts_with(reason) && !rejection.contains("BEGIN"), "{rejection}");
         }
     }
 }

@@ -30,7 +30,7 @@ use types::{SpiffeId, names::ROOTS_SECRET};
 use super::{
     EdgeTls,
     secret::federated_domain,
-    wire::{Invalid, file, flag, inline, reject_unread_fields, unpack},
+    wire::{XdsError, file, flag, inline, reject_unread_fields, unpack},
 };
 
 const OWN_CERTIFICATE: &str = "default";
@@ -125,7 +125,7 @@ pub enum Peers {
     /// Exactly these.
     OneOf(Vec<SpiffeId>),
     /// SPIFFE IDs with this prefix.
-    Under(String),
+    Prefix(String),
     /// Identities of another trust domain.
     Federated {
         /// The secret with its roots, `spiffe://TRUST_DOMAIN`.
@@ -141,7 +141,7 @@ impl Peers {
         match self {
             Self::Any => true,
             Self::OneOf(peers) => peers.contains(peer),
-            Self::Under(prefix) => peer.to_string().starts_with(prefix),
+            Self::Prefix(prefix) => peer.to_string().starts_with(prefix),
             Self::Federated { roots, among } => {
                 federated_domain(roots) == Some(peer.trust_domain().as_str()) && among.accept(peer)
             }
@@ -149,11 +149,11 @@ impl Peers {
     }
 
     /// What the handshake demands. [`Self::accept`] decides the rest.
-    pub fn expect(&self) -> tls::Expect {
+    pub fn expect(&self) -> tls::ExpectedPeer {
         match self {
-            Self::Any | Self::Under(_) => tls::Expect::OwnTrustDomain,
-            Self::OneOf(peers) => tls::Expect::OneOf(peers.clone()),
-            Self::Federated { .. } => tls::Expect::AnyTrustDomain,
+            Self::Any | Self::Prefix(_) => tls::ExpectedPeer::OwnTrustDomain,
+            Self::OneOf(peers) => tls::ExpectedPeer::OneOf(peers.clone()),
+            Self::Federated { .. } => tls::ExpectedPeer::AnyTrustDomain,
         }
     }
 
@@ -164,30 +164,30 @@ impl Peers {
 }
 
 /// The TLS context of a transport socket. `None` is plaintext.
-fn tls_context<M: Message + Default + Name>(socket: TransportSocket) -> Result<Option<M>, Invalid> {
+fn tls_context<M: Message + Default + Name>(socket: TransportSocket) -> Result<Option<M>, XdsError> {
     match socket.config_type {
         Some(ConfigType::TypedConfig(config)) if unpack::<RawBuffer>(&config).is_ok() => Ok(None),
         Some(ConfigType::TypedConfig(config)) => unpack(&config).map(Some),
         None if socket.name == "envoy.transport_sockets.raw_buffer" => Ok(None),
-        None => Err(Invalid::Unsupported(format!("transport socket {:?}", socket.name))),
+        None => Err(XdsError::Unsupported(format!("transport socket {:?}", socket.name))),
     }
 }
 
 /// Reads an upstream transport socket.
-pub(crate) fn upstream(socket: TransportSocket) -> Result<Transport, Invalid> {
+pub(crate) fn upstream(socket: TransportSocket) -> Result<Transport, XdsError> {
     let Some(mut context) = tls_context::<UpstreamTlsContext>(socket)? else { return Ok(Transport::Plain) };
     if context.common_tls_context.as_ref().is_some_and(is_web) {
         return web(context).map(Transport::Web);
     }
-    let common = common(context.common_tls_context.take().ok_or(Invalid::Missing("common_tls_context"))?)?;
+    let common = common(context.common_tls_context.take().ok_or(XdsError::Missing("common_tls_context"))?)?;
     if let Certificate::Secret(name) = common.certificate {
-        return Err(Invalid::Unsupported(format!("certificate {name:?} towards endpoints, other than \"default\",")));
+        return Err(XdsError::Unsupported(format!("certificate {name:?} towards endpoints, other than \"default\",")));
     }
     let peers = match common.validation {
         None => Peers::Any,
         Some(Validation::Mesh(peers)) => peers,
         Some(Validation::Secret(name)) => {
-            return Err(Invalid::Unsupported(format!("validation context {name:?} towards endpoints")));
+            return Err(XdsError::Unsupported(format!("validation context {name:?} towards endpoints")));
         }
     };
     let sni = Some(mem::take(&mut context.sni)).filter(|sni| !sni.is_empty());
@@ -201,7 +201,7 @@ fn is_web(common: &CommonTlsContext) -> bool {
     by_file && common.tls_certificate_sds_secret_configs.iter().all(|secret| secret.sds_config.is_some())
 }
 
-fn web(mut context: UpstreamTlsContext) -> Result<WebTls, Invalid> {
+fn web(mut context: UpstreamTlsContext) -> Result<WebTls, XdsError> {
     let mut common = context.common_tls_context.take().unwrap_or_default();
     let mut certificates = mem::take(&mut common.tls_certificates);
     let identity = certificates.pop().map(|mut certificate| {
@@ -210,10 +210,10 @@ fn web(mut context: UpstreamTlsContext) -> Result<WebTls, Invalid> {
             file("private_key", certificate.private_key.take())?,
         );
         reject_unread_fields(&certificate)?;
-        Ok::<_, Invalid>(files)
+        Ok::<_, XdsError>(files)
     });
     if !certificates.is_empty() {
-        return Err(Invalid::Unsupported("more than one certificate in a TLS context".to_owned()));
+        return Err(XdsError::Unsupported("more than one certificate in a TLS context".to_owned()));
     }
     let secret = match common.tls_certificate_sds_secret_configs.pop().map(certificate).transpose()? {
         Some(Certificate::Secret(name)) => Some(name),
@@ -244,7 +244,7 @@ fn web(mut context: UpstreamTlsContext) -> Result<WebTls, Invalid> {
 }
 
 /// The CA certificates that verify servers, and the file with their revocation lists.
-fn trust(wire: &mut CertificateValidationContext) -> Result<(ServerVerification, Option<PathBuf>), Invalid> {
+fn trust(wire: &mut CertificateValidationContext) -> Result<(ServerVerification, Option<PathBuf>), XdsError> {
     let roots = wire.trusted_ca.take();
     let lists = wire.crl.take();
     // The proxy checks only leaf certificates against the CRLs.
@@ -252,7 +252,7 @@ fn trust(wire: &mut CertificateValidationContext) -> Result<(ServerVerification,
     let Ok(path) = file("trusted_ca", roots.clone()) else {
         let ca_certificates = inline("trusted_ca", roots)?.into();
         let revocations = inline("crl", lists)?.into();
-        return Ok((ServerVerification::Pem { authorities: ca_certificates, revocations }, None));
+        return Ok((ServerVerification::Pem { ca_certificates, revocations }, None));
     };
     let lists = lists.map(|lists| file("crl", Some(lists))).transpose()?;
     Ok((
@@ -265,23 +265,23 @@ fn trust(wire: &mut CertificateValidationContext) -> Result<(ServerVerification,
     ))
 }
 
-fn server_name(name: SubjectAltNameMatcher) -> Result<String, Invalid> {
+fn server_name(name: SubjectAltNameMatcher) -> Result<String, XdsError> {
     match name.matcher.and_then(|matcher| matcher.match_pattern) {
         Some(MatchPattern::Exact(text)) if name.san_type == i32::from(SanType::Dns) => Ok(text),
         Some(MatchPattern::Exact(text)) if name.san_type == i32::from(SanType::Uri) && text.contains("://") => Ok(text),
-        _ => Err(Invalid::Unsupported("a subject alternative name other than an exact DNS name or URI".to_owned())),
+        _ => Err(XdsError::Unsupported("a subject alternative name other than an exact DNS name or URI".to_owned())),
     }
 }
 
 /// Reads a downstream transport socket. `None` is plaintext.
-pub(crate) fn downstream(socket: Option<TransportSocket>) -> Result<Option<DownstreamTls>, Invalid> {
+pub(crate) fn downstream(socket: Option<TransportSocket>) -> Result<Option<DownstreamTls>, XdsError> {
     let Some(mut context) = socket.map(tls_context::<DownstreamTlsContext>).transpose()?.flatten() else {
         return Ok(None);
     };
-    let mut wire = context.common_tls_context.take().ok_or(Invalid::Missing("common_tls_context"))?;
+    let mut wire = context.common_tls_context.take().ok_or(XdsError::Missing("common_tls_context"))?;
     let require_client_certificate = flag(context.require_client_certificate.take());
     reject_unread_fields(&context)?;
-    if EdgeTls::is_meant(&wire) {
+    if EdgeTls::applies_to(&wire) {
         return Ok(Some(DownstreamTls::Edge(Box::new(EdgeTls::compile(wire, require_client_certificate)?))));
     }
     // Cipher suites apply only up to TLS 1.2, which the proxy never uses within the mesh.
@@ -291,13 +291,13 @@ pub(crate) fn downstream(socket: Option<TransportSocket>) -> Result<Option<Downs
         None => Peers::Any,
         Some(Validation::Mesh(peers)) => peers,
         Some(Validation::Secret(name)) => {
-            return Err(Invalid::Unsupported(format!("validation context {name:?} with the proxy's own certificate")));
+            return Err(XdsError::Unsupported(format!("validation context {name:?} with the proxy's own certificate")));
         }
     };
     Ok(Some(DownstreamTls::Mesh { require_client_certificate, peers, alpn: common.alpn }))
 }
 
-struct Common {
+struct CommonContext {
     certificate: Certificate,
     validation: Option<Validation>,
     alpn: Vec<Vec<u8>>,
@@ -310,19 +310,19 @@ enum Validation {
     Secret(Arc<str>),
 }
 
-fn common(mut wire: CommonTlsContext) -> Result<Common, Invalid> {
+fn common(mut wire: CommonTlsContext) -> Result<CommonContext, XdsError> {
     check_versions(wire.tls_params.take())?;
     let mut certificates = mem::take(&mut wire.tls_certificate_sds_secret_configs);
     let certificate = certificates.pop().map_or(Ok(Certificate::Own), certificate)?;
     if !certificates.is_empty() {
-        return Err(Invalid::Unsupported("more than one certificate in a TLS context".to_owned()));
+        return Err(XdsError::Unsupported("more than one certificate in a TLS context".to_owned()));
     }
     let validation = match wire.validation_context_type.take() {
         None => None,
         Some(ValidationContextType::ValidationContextSdsSecretConfig(secret)) => Some(validation(secret)?),
         Some(ValidationContextType::CombinedValidationContext(mut combined)) => {
             let secret = combined.validation_context_sds_secret_config.take();
-            let secret = validation(secret.ok_or(Invalid::Missing("validation_context_sds_secret_config"))?)?;
+            let secret = validation(secret.ok_or(XdsError::Missing("validation_context_sds_secret_config"))?)?;
             let peers = peers(combined.default_validation_context.take().unwrap_or_default())?;
             reject_unread_fields(&combined)?;
             match secret {
@@ -332,62 +332,63 @@ fn common(mut wire: CommonTlsContext) -> Result<Common, Invalid> {
                 }
                 Validation::Secret(_) if peers == Peers::Any => Some(secret),
                 Validation::Secret(name) => {
-                    return Err(Invalid::Unsupported(format!(
+                    return Err(XdsError::Unsupported(format!(
                         "subject alternative names together with the validation context {name:?}"
                     )));
                 }
             }
         }
-        Some(_) => return Err(Invalid::Unsupported("a validation context other than ROOTCA".to_owned())),
+        Some(_) => return Err(XdsError::Unsupported("a validation context other than ROOTCA".to_owned())),
     };
     let alpn = mem::take(&mut wire.alpn_protocols).into_iter().map(String::into_bytes).collect();
     reject_unread_fields(&wire)?;
-    Ok(Common { certificate, validation, alpn })
+    Ok(CommonContext { certificate, validation, alpn })
 }
 
 /// The proxy speaks TLS 1.3, so the context must allow it.
-fn check_versions(parameters: Option<TlsParameters>) -> Result<(), Invalid> {
+fn check_versions(parameters: Option<TlsParameters>) -> Result<(), XdsError> {
     let mut parameters = parameters.unwrap_or_default();
     let least = mem::take(&mut parameters.tls_minimum_protocol_version);
     let most = mem::take(&mut parameters.tls_maximum_protocol_version);
     if !matches!(least, 0 | 3 | 4) || !matches!(most, 0 | 4) {
-        return Err(Invalid::Unsupported("TlsParameters without TLS 1.3".to_owned()));
+        return Err(XdsError::Unsupported("TlsParameters without TLS 1.3".to_owned()));
     }
     reject_unread_fields(&parameters)
 }
 
-fn certificate(secret: SdsSecretConfig) -> Result<Certificate, Invalid> {
+fn certificate(secret: SdsSecretConfig) -> Result<Certificate, XdsError> {
     match secret.sds_config.map(|source| source.config_source_specifier) {
         None if secret.name == OWN_CERTIFICATE => Ok(Certificate::Own),
-        None => Err(Invalid::Unsupported(format!("static certificate {:?}, other than \"default\",", secret.name))),
+        None => Err(XdsError::Unsupported(format!("static certificate {:?}, other than \"default\",", secret.name))),
         Some(Some(ConfigSourceSpecifier::Ads(_))) => Ok(Certificate::Secret(secret.name.into())),
-        Some(_) => Err(Invalid::Unsupported(format!("certificate {:?} from a source other than ADS", secret.name))),
+        Some(_) => Err(XdsError::Unsupported(format!("certificate {:?} from a source other than ADS", secret.name))),
     }
 }
 
-fn validation(secret: SdsSecretConfig) -> Result<Validation, Invalid> {
+fn validation(secret: SdsSecretConfig) -> Result<Validation, XdsError> {
     match secret.sds_config.map(|source| source.config_source_specifier) {
         None if secret.name == ROOTS_SECRET => Ok(Validation::Mesh(Peers::Any)),
         Some(Some(ConfigSourceSpecifier::Ads(_))) => Ok(Validation::Secret(secret.name.into())),
-        _ => Err(Invalid::Unsupported(format!(
+        _ => Err(XdsError::Unsupported(format!(
             "validation context {:?}, other than static \"ROOTCA\" or one from ADS,",
             secret.name
         ))),
     }
 }
 
-fn peers(mut wire: CertificateValidationContext) -> Result<Peers, Invalid> {
+fn peers(mut wire: CertificateValidationContext) -> Result<Peers, XdsError> {
     let mut exact = Vec::new();
     let mut prefixes = Vec::new();
     for name in mem::take(&mut wire.match_typed_subject_alt_names) {
         let pattern = name.matcher.and_then(|matcher| matcher.match_pattern);
         match pattern.filter(|_| name.san_type == i32::from(SanType::Uri)) {
             Some(MatchPattern::Exact(uri)) => {
-                let id = SpiffeId::parse(&uri).map_err(|error| Invalid::bad("match_typed_subject_alt_names", error))?;
+                let id =
+                    SpiffeId::parse(&uri).map_err(|error| XdsError::bad("match_typed_subject_alt_names", error))?;
                 exact.push(id);
             }
             Some(MatchPattern::Prefix(prefix)) => prefixes.push(prefix),
-            _ => return Err(Invalid::Unsupported("a subject alternative name other than a URI".to_owned())),
+            _ => return Err(XdsError::Unsupported("a subject alternative name other than a URI".to_owned())),
         }
     }
     reject_unread_fields(&wire)?;
@@ -396,7 +397,7 @@ fn peers(mut wire: CertificateValidationContext) -> Result<Peers, Invalid> {
     match (exact.is_empty(), prefixes.pop()) {
         (true, None) => Ok(Peers::Any),
         (false, None) => Ok(Peers::OneOf(exact)),
-        (true, Some(prefix)) if prefixes.is_empty() => Ok(Peers::Under(prefix)),
-        _ => Err(Invalid::Unsupported("more than one prefix of subject alternative names".to_owned())),
+        (true, Some(prefix)) if prefixes.is_empty() => Ok(Peers::Prefix(prefix)),
+        _ => Err(XdsError::Unsupported("more than one prefix of subject alternative names".to_owned())),
     }
 }

@@ -11,7 +11,7 @@ use rustls::{
     version::{TLS12, TLS13},
 };
 
-use super::wire::{Invalid, reject_unread_fields};
+use super::wire::{XdsError, reject_unread_fields};
 
 /// The suites of TLS 1.2, by OpenSSL's names. As in Envoy, those of TLS 1.3 cannot be chosen.
 const SUITES: [(&str, CipherSuite); 6] = [
@@ -40,7 +40,7 @@ pub struct TlsParameters {
 }
 
 impl TlsParameters {
-    pub(super) fn compile(mut wire: WireParameters) -> Result<Self, Invalid> {
+    pub(super) fn compile(mut wire: WireParameters) -> Result<Self, XdsError> {
         use TlsProtocol::{TlSv12, TlSv13, TlsAuto};
         let min = TlsProtocol::try_from(mem::take(&mut wire.tls_minimum_protocol_version));
         let max = TlsProtocol::try_from(mem::take(&mut wire.tls_maximum_protocol_version));
@@ -48,7 +48,7 @@ impl TlsParameters {
             (Ok(TlsAuto | TlSv12), Ok(TlsAuto | TlSv13)) => (true, true),
             (Ok(TlsAuto | TlSv12), Ok(TlSv12)) => (true, false),
             (Ok(TlSv13), Ok(TlsAuto | TlSv13)) => (false, true),
-            _ => return Err(Invalid::Unsupported("a range of TLS versions other than 1.2, 1.3 or both".to_owned())),
+            _ => return Err(XdsError::Unsupported("a range of TLS versions other than 1.2, 1.3 or both".to_owned())),
         };
         let suites = numbers("cipher suite", &mem::take(&mut wire.cipher_suites), &SUITES)?;
         let curves = numbers("curve", &mem::take(&mut wire.ecdh_curves), &CURVES)?;
@@ -71,10 +71,10 @@ impl TlsParameters {
     }
 }
 
-fn numbers<T: Copy + Into<u16>>(what: &str, names: &[String], table: &[(&str, T)]) -> Result<Vec<u16>, Invalid> {
+fn numbers<T: Copy + Into<u16>>(what: &str, names: &[String], table: &[(&str, T)]) -> Result<Vec<u16>, XdsError> {
     let number = |name: &String| match table.iter().find(|(known, _)| known == name) {
         Some((_, algorithm)) => Ok((*algorithm).into()),
-        None => Err(Invalid::Unsupported(format!("the {what} {name:?}"))),
+        None => Err(XdsError::Unsupported(format!("the {what} {name:?}"))),
     };
     names.iter().map(number).collect()
 }

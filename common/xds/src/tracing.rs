@@ -18,8 +18,8 @@ use proto::envoy::{
 use super::{
     Record,
     format::Format,
-    matcher::Share,
-    wire::{Invalid, Within, flag, number, reject_unread_fields, unpack},
+    matcher::Fraction,
+    wire::{Within, XdsError, flag, number, reject_unread_fields, unpack},
 };
 
 /// The cluster that stands for the member to which the proxy is connected.
@@ -30,16 +30,16 @@ const PATH_BYTES_MAX: u32 = 256;
 /// How an HTTP connection manager traces.
 #[derive(Clone, Debug)]
 pub struct Tracing {
-    /// Random sampling: the share of the requests without a trace context.
-    random: Share,
-    /// Client sampling: the share of the requests with `x-client-trace-id`.
-    client: Share,
+    /// Random sampling: the fraction of the requests without a trace context.
+    random: Fraction,
+    /// Client sampling: the fraction of the requests with `x-client-trace-id`.
+    client: Fraction,
     /// Overall sampling: a cap on the two others.
-    overall: Share,
+    overall: Fraction,
     /// A longer path is truncated in spans.
     pub path_bytes_max: usize,
     /// Spans for the request that arrives and for each that is sent, whatever the direction.
-    pub is_hop: bool,
+    pub spawns_upstream_span: bool,
     /// Whether the trace context is propagated upstream.
     pub propagates: bool,
     operation: Option<Format>,
@@ -60,19 +60,19 @@ pub struct SpanTarget {
 
 impl Tracing {
     /// `None` if no provider is named.
-    pub(crate) fn compile(mut wire: Wire) -> Result<Option<Self>, Invalid> {
+    pub(crate) fn compile(mut wire: Wire) -> Result<Option<Self>, XdsError> {
         let Some(provider) = wire.provider.take() else { return Ok(None) };
         let Some(ConfigType::TypedConfig(config)) = provider.config_type else {
-            return Err(Invalid::Missing("provider.typed_config"));
+            return Err(XdsError::Missing("provider.typed_config"));
         };
         let config = unpack(&config).within(|| format!("provider {:?}", provider.name))?;
         let format = |text: String| (!text.is_empty()).then(|| Format::compile(&text)).transpose();
         let tracing = Self {
-            random: share(wire.random_sampling.take()),
-            client: share(wire.client_sampling.take()),
-            overall: share(wire.overall_sampling.take()),
+            random: fraction(wire.random_sampling.take()),
+            client: fraction(wire.client_sampling.take()),
+            overall: fraction(wire.overall_sampling.take()),
             path_bytes_max: number(wire.max_path_tag_length.take()).unwrap_or(PATH_BYTES_MAX) as usize,
-            is_hop: flag(wire.spawn_upstream_span.take()),
+            spawns_upstream_span: flag(wire.spawn_upstream_span.take()),
             propagates: !mem::take(&mut wire.no_context_propagation),
             operation: format(mem::take(&mut wire.operation))?,
             upstream_operation: format(mem::take(&mut wire.upstream_operation))?,
@@ -87,7 +87,7 @@ impl Tracing {
 
     /// Decides at random whether a request starts a sampled trace. `requested`: the client requested one.
     pub fn samples(&self, requested: bool) -> bool {
-        ((requested && self.client.draw()) || self.random.draw()) && self.overall.draw()
+        ((requested && self.client.sample()) || self.random.sample()) && self.overall.sample()
     }
 
     /// The configured name of a span. `sent`: of a request that the proxy sends.
@@ -103,12 +103,12 @@ impl Tracing {
     }
 }
 
-fn share(percent: Option<Percent>) -> Share {
-    Share::percent(percent.map_or(100.0, |percent| percent.value))
+fn fraction(percent: Option<Percent>) -> Fraction {
+    Fraction::percent(percent.map_or(100.0, |percent| percent.value))
 }
 
-fn target(mut wire: OpenTelemetryConfig) -> Result<SpanTarget, Invalid> {
-    let service = wire.grpc_service.take().ok_or(Invalid::Missing("grpc_service"))?;
+fn target(mut wire: OpenTelemetryConfig) -> Result<SpanTarget, XdsError> {
+    let service = wire.grpc_service.take().ok_or(XdsError::Missing("grpc_service"))?;
     let target = SpanTarget { service_name: mem::take(&mut wire.service_name), metadata: member_service(service)? };
     // The proxy has a queue of its own.
     wire.max_cache_size = None;
@@ -117,23 +117,23 @@ fn target(mut wire: OpenTelemetryConfig) -> Result<SpanTarget, Invalid> {
 }
 
 /// Accepts a service that the members of the cluster offer. Returns the metadata of its calls.
-pub(super) fn member_service(mut wire: GrpcService) -> Result<Vec<(String, String)>, Invalid> {
+pub(super) fn member_service(mut wire: GrpcService) -> Result<Vec<(String, String)>, XdsError> {
     match wire.target_specifier.take() {
         Some(TargetSpecifier::EnvoyGrpc(service)) if service.cluster_name == MEMBERS => {}
-        _ => return Err(Invalid::Unsupported(format!("a grpc_service other than that of the cluster {MEMBERS:?}"))),
+        _ => return Err(XdsError::Unsupported(format!("a grpc_service other than that of the cluster {MEMBERS:?}"))),
     }
     // The proxy's own connection to the member has its own timeouts.
     wire.timeout = None;
     let pair = |header: WireHeader| {
         let valid = header.key.parse::<HeaderName>().is_ok() && HeaderValue::from_str(&header.value).is_ok();
-        if valid { Ok((header.key, header.value)) } else { Err(Invalid::bad("initial_metadata", header.key)) }
+        if valid { Ok((header.key, header.value)) } else { Err(XdsError::bad("initial_metadata", header.key)) }
     };
     let metadata = mem::take(&mut wire.initial_metadata).into_iter().map(pair).collect::<Result<_, _>>()?;
     reject_unread_fields(&wire)?;
     Ok(metadata)
 }
 
-fn tag(wire: CustomTag) -> Result<(String, Format), Invalid> {
+fn tag(wire: CustomTag) -> Result<(String, Format), XdsError> {
     use custom_tag::Type;
     let format = match wire.r#type {
         Some(Type::Literal(literal)) => Format::literal(literal.value),
@@ -143,7 +143,7 @@ fn tag(wire: CustomTag) -> Result<(String, Format), Invalid> {
         Some(Type::RequestHeader(header)) => Format::header(&header.name, header.default_value)?,
         Some(Type::Value(format)) => Format::compile(&format)?,
         Some(Type::Metadata(_)) | None => {
-            return Err(Invalid::Unsupported(format!("the type of the custom tag {:?}", wire.tag)));
+            return Err(XdsError::Unsupported(format!("the type of the custom tag {:?}", wire.tag)));
         }
     };
     Ok((wire.tag, format))
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn sampling_is_a_share_of_requests_and_a_limit_for_all() {
+    fn overall_sampling_caps_random_and_client_sampling() {
         let none = Some(Percent { value: 0.0 });
         let compile = |wire| Tracing::compile(wire).expect("valid").expect("there is a provider");
         let all = compile(wire("mesh"));
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn other_clusters_and_unknown_settings_are_rejected() {
-        let reason = |wire| Tracing::compile(wire).expect_err("refused").to_string();
+        let reason = |wire| Tracing::compile(wire).expect_err("rejected").to_string();
         assert!(reason(wire("collector")).contains("\"mesh\""));
         let tag = CustomTag { tag: "team".to_owned(), r#type: None };
         assert!(reason(Wire { custom_tags: vec![tag], ..wire("mesh") }).contains("\"team\""));

@@ -8,7 +8,7 @@ use proto::envoy::{
 
 use crate::{
     Admission, AuditedRules, ConnectionInfo, Decision, Direction, ExtAuthzCheck, FilterRequest, FilterState,
-    HttpConfig, Invalid, Malformed,
+    HttpConfig, Malformed, XdsError,
     http_filters::MatchedRules,
     network_filters,
     normalize::{URI_BYTES_MAX, normalize},
@@ -22,7 +22,7 @@ pub struct Verdict {
     /// The rules that decided, in order.
     pub rules: Vec<String>,
     /// The `CUSTOM` rules that matched. Their names include the provider, which may still deny the request.
-    pub asking: Vec<String>,
+    pub ext_authz: Vec<String>,
     /// The rules that audit the request.
     pub auditing: Vec<String>,
 }
@@ -32,7 +32,7 @@ pub struct Verdict {
 pub enum VerdictError {
     /// The proxy would reject the configuration.
     #[error(transparent)]
-    Invalid(#[from] Invalid),
+    Invalid(#[from] XdsError),
     /// The proxy would reject the request before any filter sees it.
     #[error("the proxy rejects the request: {0}")]
     Malformed(#[from] Malformed),
@@ -49,7 +49,7 @@ pub fn request_verdict(
     normalize(&mut head, config.request_rules(URI_BYTES_MAX))?;
     head.extensions.insert(MatchedRules::default());
     let mut is_allowed = true;
-    let mut asking = Vec::new();
+    let mut ext_authz = Vec::new();
     for filter in config.filters.of_route(None) {
         let mut request = FilterRequest { head: &mut head, connection, client: |_| None };
         match filter.request(&mut request) {
@@ -60,31 +60,31 @@ pub fn request_verdict(
                 break;
             }
             Decision::ExtAuthz(ExtAuthzCheck { authorizer, rule }) if !authorizer.is_dry_run => {
-                asking.push(rule.map_or_else(|| authorizer.cluster.name.to_string(), |rule| rule.to_string()));
+                ext_authz.push(rule.map_or_else(|| authorizer.cluster.name.to_string(), |rule| rule.to_string()));
             }
-            Decision::ExtAuthz(_) | Decision::Continue | Decision::Delay(..) | Decision::RouteAgain => {}
+            Decision::ExtAuthz(_) | Decision::Continue | Decision::Delay(..) | Decision::ClearRouteCache => {}
         }
     }
     let rules = head.extensions.remove::<MatchedRules>().unwrap_or_default().0;
     let audited = head.extensions.remove::<AuditedRules>().unwrap_or_default().0;
     let auditing = audited.iter().map(ToString::to_string).collect();
-    Ok(Verdict { is_allowed, rules, asking, auditing })
+    Ok(Verdict { is_allowed, rules, ext_authz, auditing })
 }
 
 /// Runs the network filters that precede a port's TCP proxy. External authorization services are not called.
 pub fn connection_verdict(filters: &[Filter], connection: &ConnectionInfo) -> Result<Verdict, VerdictError> {
     let mut filter_state = FilterState::default();
-    let mut asking = Vec::new();
+    let mut ext_authz = Vec::new();
     for filter in filters {
         let Some(ConfigType::TypedConfig(config)) = &filter.config_type else { continue };
         match network_filters::compile(config)?.admits(connection, &mut filter_state) {
             Admission::Admitted => {}
             Admission::Denied => break,
-            Admission::ExtAuthz(authorizer) => asking.push(authorizer.cluster.name.to_string()),
+            Admission::ExtAuthz(authorizer) => ext_authz.push(authorizer.cluster.name.to_string()),
         }
     }
     let allowed_by = filter_state.allowed_by.iter().map(ToString::to_string);
     let rules = allowed_by.chain(filter_state.denied.iter().map(ToString::to_string)).collect();
     let auditing = filter_state.audited.iter().map(ToString::to_string).collect();
-    Ok(Verdict { is_allowed: filter_state.denied.is_none(), rules, asking, auditing })
+    Ok(Verdict { is_allowed: filter_state.denied.is_none(), rules, ext_authz, auditing })
 }

@@ -24,7 +24,7 @@ use proto::{
 
 /// Why a resource is rejected. The server gets this text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Invalid {
+pub enum XdsError {
     /// A setting that the proxy does not support.
     #[error("{0} is not supported")]
     Unsupported(String),
@@ -53,11 +53,11 @@ pub enum Invalid {
         /// Names the part.
         within: String,
         /// What is wrong.
-        reason: Box<Invalid>,
+        reason: Box<XdsError>,
     },
 }
 
-impl Invalid {
+impl XdsError {
     /// An invalid value of `field`.
     pub fn bad(field: &'static str, reason: impl fmt::Display) -> Self {
         Self::Bad { field, reason: format!("{reason}") }
@@ -70,17 +70,17 @@ impl Invalid {
 
 /// Adds the part of the resource that has the error.
 pub(crate) trait Within<T> {
-    fn within(self, location: impl FnOnce() -> String) -> Result<T, Invalid>;
+    fn within(self, location: impl FnOnce() -> String) -> Result<T, XdsError>;
 }
 
-impl<T> Within<T> for Result<T, Invalid> {
+impl<T> Within<T> for Result<T, XdsError> {
     fn within(self, location: impl FnOnce() -> String) -> Self {
         self.map_err(|error| error.within(location()))
     }
 }
 
 /// Rejects a message that is not empty, and names its first field.
-pub(crate) fn reject_unread_fields<M: Message + Default + PartialEq + Debug>(rest: &M) -> Result<(), Invalid> {
+pub(crate) fn reject_unread_fields<M: Message + Default + PartialEq + Debug>(rest: &M) -> Result<(), XdsError> {
     let empty = M::default();
     if *rest == empty {
         return Ok(());
@@ -90,7 +90,7 @@ pub(crate) fn reject_unread_fields<M: Message + Default + PartialEq + Debug>(res
     let kind = empty.split_whitespace().next().unwrap_or("message").to_owned();
     let field = fields(&rest).find(|line| !fields(&empty).any(|other| other == *line));
     let field = field.and_then(|line| line.split(':').next()).unwrap_or("a field");
-    Err(Invalid::Unsupported(format!("{kind}.{}", field.trim())))
+    Err(XdsError::Unsupported(format!("{kind}.{}", field.trim())))
 }
 
 /// The lines of a pretty-printed message that begin its own fields.
@@ -99,19 +99,19 @@ fn fields(pretty: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Unpacks an `Any` that must hold an `M`.
-pub fn unpack<M: Message + Default + Name>(any: &Any) -> Result<M, Invalid> {
+pub fn unpack<M: Message + Default + Name>(any: &Any) -> Result<M, XdsError> {
     if any.type_url != M::type_url() {
-        return Err(Invalid::Type { expected: M::full_name(), got: any.type_url.clone() });
+        return Err(XdsError::Type { expected: M::full_name(), got: any.type_url.clone() });
     }
-    M::decode(any.value.as_slice()).map_err(|error| Invalid::Bad { field: "typed_config", reason: error.to_string() })
+    M::decode(any.value.as_slice()).map_err(|error| XdsError::Bad { field: "typed_config", reason: error.to_string() })
 }
 
 /// Longest duration, seconds. Source: `google.protobuf.Duration`.
 const SECONDS_MAX: u64 = 315_576_000_000;
 
 /// Reads a duration, which must not be negative.
-pub(crate) fn duration(field: &'static str, wire: WireDuration) -> Result<Duration, Invalid> {
-    let negative = || Invalid::bad(field, "is negative or out of range");
+pub(crate) fn duration(field: &'static str, wire: WireDuration) -> Result<Duration, XdsError> {
+    let negative = || XdsError::bad(field, "is negative or out of range");
     let seconds = u64::try_from(wire.seconds).map_err(|_| negative())?;
     let nanos = u32::try_from(wire.nanos).map_err(|_| negative())?;
     if nanos >= 1_000_000_000 || seconds > SECONDS_MAX {
@@ -121,7 +121,7 @@ pub(crate) fn duration(field: &'static str, wire: WireDuration) -> Result<Durati
 }
 
 /// Reads a duration for which 0 means "off".
-pub(crate) fn optional_duration(field: &'static str, wire: Option<WireDuration>) -> Result<Option<Duration>, Invalid> {
+pub(crate) fn optional_duration(field: &'static str, wire: Option<WireDuration>) -> Result<Option<Duration>, XdsError> {
     Ok(wire.map(|wire| duration(field, wire)).transpose()?.filter(|duration| !duration.is_zero()))
 }
 
@@ -139,26 +139,26 @@ pub(crate) fn enabled(wire: Option<BoolValue>) -> bool {
 }
 
 /// Reads an IP address and a TCP port.
-pub(crate) fn socket_address(wire: Option<Address>) -> Result<SocketAddr, Invalid> {
+pub(crate) fn socket_address(wire: Option<Address>) -> Result<SocketAddr, XdsError> {
     let (host, port) = host_port(wire)?;
-    let ip = host.parse().map_err(|_| Invalid::bad("address", format!("{host:?} is not an IP address")))?;
+    let ip = host.parse().map_err(|_| XdsError::bad("address", format!("{host:?} is not an IP address")))?;
     Ok(SocketAddr::new(ip, port))
 }
 
 /// Reads an IP address or host name, and a TCP port.
-pub(crate) fn host_port(wire: Option<Address>) -> Result<(String, u16), Invalid> {
+pub(crate) fn host_port(wire: Option<Address>) -> Result<(String, u16), XdsError> {
     let Some(AddressKind::SocketAddress(address)) = wire.and_then(|address| address.address) else {
-        return Err(Invalid::Unsupported("an address other than socket_address".to_owned()));
+        return Err(XdsError::Unsupported("an address other than socket_address".to_owned()));
     };
     let port = match address.port_specifier {
-        Some(PortSpecifier::PortValue(port)) => u16::try_from(port).map_err(|error| Invalid::bad("port", error))?,
-        _ => return Err(Invalid::Missing("port_value")),
+        Some(PortSpecifier::PortValue(port)) => u16::try_from(port).map_err(|error| XdsError::bad("port", error))?,
+        _ => return Err(XdsError::Missing("port_value")),
     };
     if address.protocol != 0 {
-        return Err(Invalid::Unsupported("UDP".to_owned()));
+        return Err(XdsError::Unsupported("UDP".to_owned()));
     }
     if !address.resolver_name.is_empty() {
-        return Err(Invalid::Unsupported("SocketAddress.resolver_name".to_owned()));
+        return Err(XdsError::Unsupported("SocketAddress.resolver_name".to_owned()));
     }
     Ok((address.address, port))
 }
@@ -178,24 +178,24 @@ pub(crate) fn struct_strings(fields: &Struct) -> BTreeMap<String, String> {
 }
 
 /// Reads bytes that are part of the resource. They are empty if the field is absent.
-pub(crate) fn inline(field: &'static str, source: Option<DataSource>) -> Result<Bytes, Invalid> {
+pub(crate) fn inline(field: &'static str, source: Option<DataSource>) -> Result<Bytes, XdsError> {
     match source.and_then(|source| source.specifier) {
         None => Ok(Bytes::new()),
         Some(Specifier::InlineString(text)) => Ok(text.into()),
         Some(Specifier::InlineBytes(bytes)) => Ok(bytes.into()),
-        Some(_) => Err(Invalid::Unsupported(format!("{field} from a file or the environment"))),
+        Some(_) => Err(XdsError::Unsupported(format!("{field} from a file or the environment"))),
     }
 }
 
 /// Takes the value of a header out of a field. `None` if it is empty.
-pub(crate) fn optional_header_value(field: &'static str, text: &mut String) -> Result<Option<HeaderValue>, Invalid> {
-    let value = HeaderValue::try_from(std::mem::take(text)).map_err(|error| Invalid::bad(field, error))?;
+pub(crate) fn optional_header_value(field: &'static str, text: &mut String) -> Result<Option<HeaderValue>, XdsError> {
+    let value = HeaderValue::try_from(std::mem::take(text)).map_err(|error| XdsError::bad(field, error))?;
     Ok(Some(value).filter(|value| !value.is_empty()))
 }
 
 /// Reads name, value, action and `keep_empty_value` of a header change.
-pub(crate) fn header_option(mut option: HeaderValueOption) -> Result<(String, String, i32, bool), Invalid> {
-    let mut header = option.header.take().ok_or(Invalid::Missing("header"))?;
+pub(crate) fn header_option(mut option: HeaderValueOption) -> Result<(String, String, i32, bool), XdsError> {
+    let mut header = option.header.take().ok_or(XdsError::Missing("header"))?;
     let name = std::mem::take(&mut header.key);
     let value = std::mem::take(&mut header.value);
     reject_unread_fields(&header)?;
@@ -206,10 +206,10 @@ pub(crate) fn header_option(mut option: HeaderValueOption) -> Result<(String, St
 }
 
 /// Reads a data source that must name a file.
-pub(crate) fn file(field: &'static str, source: Option<DataSource>) -> Result<PathBuf, Invalid> {
+pub(crate) fn file(field: &'static str, source: Option<DataSource>) -> Result<PathBuf, XdsError> {
     match source.and_then(|source| source.specifier) {
         Some(Specifier::Filename(path)) => Ok(path.into()),
-        _ => Err(Invalid::Unsupported(format!("{field} other than a file"))),
+        _ => Err(XdsError::Unsupported(format!("{field} other than a file"))),
     }
 }
 
@@ -223,8 +223,8 @@ mod tests {
     fn the_first_unsupported_field_is_named() {
         assert_eq!(reject_unread_fields(&RouteConfiguration::default()), Ok(()));
         let action = RouteAction { append_x_forwarded_host: true, ..RouteAction::default() };
-        let refused = Err(Invalid::Unsupported("RouteAction.append_x_forwarded_host".to_owned()));
-        assert_eq!(reject_unread_fields(&action), refused);
+        let rejection = Err(XdsError::Unsupported("RouteAction.append_x_forwarded_host".to_owned()));
+        assert_eq!(reject_unread_fields(&action), rejection);
     }
 
     #[test]

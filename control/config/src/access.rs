@@ -76,8 +76,8 @@ pub fn check_access(compiled: &Compiled, call: &Call) -> Result<Vec<CheckVerdict
     }
     if verdicts.is_empty() {
         let labels = stored.spec::<Service>().map(|service| service.selector.clone()).unwrap_or_default();
-        let future = WorkloadEntry { labels, ..WorkloadEntry::default() };
-        verdicts.push(check_workload(compiled, call, port, String::new(), &future)?);
+        let placeholder = WorkloadEntry { labels, ..WorkloadEntry::default() };
+        verdicts.push(check_workload(compiled, call, port, String::new(), &placeholder)?);
     }
     Ok(verdicts)
 }
@@ -126,7 +126,7 @@ fn check_workload(
     };
     let authorization =
         Authorization::of(snapshot, catalog, namespace, &entry.labels, compiled.trust_domain(), Role::Sidecar);
-    let Verdict { is_allowed, mut rules, asking, auditing } = match &call.request {
+    let Verdict { is_allowed, mut rules, ext_authz, auditing } = match &call.request {
         Some(request) if port.protocol.is_http() => {
             xds::request_verdict(connection_manager(snapshot, &authorization, &ports), request.clone(), &connection)?
         }
@@ -136,7 +136,7 @@ fn check_workload(
     for rule in rules.iter_mut().filter(|rule| *rule == UNMATCHED) {
         *rule = format!("no ALLOW rule matches, of {}", authorization.allowing().join(", "));
     }
-    Ok(CheckVerdict { workload, is_allowed, rules, asking, auditing })
+    Ok(CheckVerdict { workload, is_allowed, rules, ext_authz, auditing })
 }
 
 #[cfg(test)]
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn an_undeclared_port_with_a_request_authentication_refuses_tcp() {
+    fn an_undeclared_port_with_a_request_authentication_denies_tcp() {
         let policy = security("RequestAuthentication", "jwtRules: [{issuer: id, jwksUri: 'https://id.example/keys'}]");
         assert_eq!(is_allowed("", Some(7000), false), Ok(true));
         assert_eq!([7000, 5432].map(|port| is_allowed(&policy, Some(port), false)), [Ok(false), Ok(true)]);

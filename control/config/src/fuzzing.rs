@@ -73,6 +73,15 @@ pub fn mesh(text: &str, changes: usize) -> Snapshot {
     mesh
 }
 
+/// Adds a resource as a member reads it from the store.
+///
+/// # Panics
+/// If its JSON cannot be read.
+pub fn store(mesh: &mut Snapshot, resource: &resources::Resource) {
+    let read = resources::Resource::from_json(&resource.id, resource.to_json().as_bytes()).expect("it is readable");
+    mesh.put(Arc::new(Stored::new(read, mesh.revision, mesh.revision)));
+}
+
 /// `cluster.local`.
 pub fn trust_domain() -> TrustDomain {
     TrustDomain::parse("cluster.local").expect("valid")
@@ -103,7 +112,7 @@ pub fn proxy(role: Role) -> Proxy {
             Vec::new()
         },
         tcp_outbound: if is_sidecar { vec![outbound] } else { Vec::new() },
-        demand: None,
+        on_demand: None,
         is_envoy: false,
         trusted_proxies: None,
         secrets_dir: None,

@@ -27,7 +27,7 @@ mod wire;
 pub use access::{Call, CheckError, check_access};
 pub use analyze::{Level, Message, analyze, declared_resources};
 pub use compile::{
-    Compiled, Encoded, Named, ProxyConfig, ResourceType, Resources, Stage, TLS_MODE_LABEL,
+    Compiled, EncodedResource, ProxyConfig, ResourceMap, ResourceType, Resources, Stage, TLS_MODE_LABEL,
     east_west::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, exports, gateways},
     named, roots_secret, with_secrets_from, with_workload_clients_only,
 };
@@ -36,9 +36,9 @@ pub use describe::{
     ServiceDescription, SplitDescription,
 };
 pub use mesh::{
-    Learned, Mesh, Peer, Registered, Snapshot, complete_entry, grant_of, granting, policies::jwks_urls, probe_of,
+    Learned, Mesh, Peer, ResolvedEntry, Snapshot, complete_entry, grant_of, granting, policies::jwks_urls, probe_of,
     registered, telemetry::TelemetrySettings,
 };
 pub use proxy::{Proxy, Role};
-pub use validate::{Conditions, Dependents, Verdict, validate_affected};
+pub use validate::{Conditions, Dependents, ValidationResult, validate_affected};
 pub use wire::{problem, resource_name, sources};

@@ -24,7 +24,7 @@ const LISTENERS_MAX: usize = 256;
 pub enum Role {
     /// Runs beside a workload.
     Sidecar,
-    /// Connects the mesh with the outside.
+    /// Handles ingress or egress traffic.
     Gateway,
 }
 
@@ -46,7 +46,7 @@ pub struct Proxy {
     pub(crate) inbound: Vec<Inbound>,
     pub(crate) tcp_outbound: Vec<TcpOutbound>,
     /// `None` if it needs all hosts of the mesh, as Envoy does.
-    pub demand: Option<Demand>,
+    pub on_demand: Option<OnDemandState>,
     /// Whether it is an Envoy, which does not report its traffic by itself.
     pub is_envoy: bool,
     /// The number of trusted proxies in front of a gateway. `None` uses the value of the `MeshConfig`.
@@ -114,7 +114,7 @@ impl Proxy {
                 .transpose()?,
             inbound: listeners(metadata, "MESHSTORE_INBOUND", inbound)?,
             tcp_outbound: listeners(metadata, "MESHSTORE_TCP_OUTBOUND", tcp_outbound)?,
-            demand: text("MESHSTORE_PRELOADED_HOSTS").and_then(|count| count.parse().ok()).map(Demand::new),
+            on_demand: text("MESHSTORE_PRELOADED_HOSTS").and_then(|count| count.parse().ok()).map(OnDemandState::new),
             is_envoy: node.user_agent_name == "envoy",
             trusted_proxies: trusted_proxies(metadata),
             secrets_dir: text("MESHSTORE_SECRETS_DIR").map(str::to_owned),
@@ -196,14 +196,14 @@ fn as_port(value: &Value) -> Option<u16> {
 
 /// The subscriptions of a proxy that supports on-demand xDS.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Demand {
+pub struct OnDemandState {
     /// While the mesh has at most this many hosts, the proxy gets all of them.
     pub(crate) preloaded_max: usize,
     /// The hosts that its workload calls, by the names that it uses.
     pub hosts: BTreeSet<Arc<str>>,
 }
 
-impl Demand {
+impl OnDemandState {
     pub(crate) fn new(preloaded_max: usize) -> Self {
         Self { preloaded_max, hosts: BTreeSet::new() }
     }

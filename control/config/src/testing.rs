@@ -8,7 +8,7 @@ use types::{Revision, TrustDomain};
 use crate::{
     mesh::Snapshot,
     proxy::{Proxy, Role},
-    validate::{Verdict, validate},
+    validate::{ValidationResult, validate},
 };
 
 /// A configuration with most of the supported fields.
@@ -57,7 +57,7 @@ pub fn problems(before: &Snapshot, text: &str) -> Vec<Problem> {
 
 /// The warnings about `text`, which is valid.
 pub fn warnings(before: &Snapshot, text: &str) -> Vec<Problem> {
-    let Verdict { problems, unresolved, warnings } =
+    let ValidationResult { problems, unresolved, warnings } =
         validate(&read(text), before, &with(before, text), &trust_domain());
     assert_eq!(problems, []);
     let mut warnings = [unresolved, warnings].concat();
@@ -66,7 +66,7 @@ pub fn warnings(before: &Snapshot, text: &str) -> Vec<Problem> {
 }
 
 /// The verdict on deleting `ids` from `before`.
-pub fn without(before: &Snapshot, ids: &[Id]) -> Verdict {
+pub fn without(before: &Snapshot, ids: &[Id]) -> ValidationResult {
     let mut after = before.clone();
     for id in ids {
         after.remove(id);
@@ -109,7 +109,7 @@ pub fn sidecar(app: &str) -> Proxy {
         http_proxy_port: Some(15001),
         inbound: Vec::new(),
         tcp_outbound: Vec::new(),
-        demand: None,
+        on_demand: None,
         is_envoy: false,
         trusted_proxies: None,
         secrets_dir: None,

@@ -112,7 +112,7 @@ export type Series = { start: number, stepSeconds: number,
 /**
  * Requests in each step.
  */
-succeeded: Array<number>, clientErrors: Array<number>, serverErrors: Array<number>, unanswered: Array<number>,
+succeeded: Array<number>, clientErrors: Array<number>, serverErrors: Array<number>, noResponse: Array<number>,
 /**
  * Milliseconds.
  */
@@ -137,7 +137,7 @@ kind: string, namespace: string, resource: string,
  */
 match: string, destinations: Array<SplitDestination>, };
 
-export type SplitDestination = { name: string, askedPercent: number, seenPercent: number | null, };
+export type SplitDestination = { name: string, configuredPercent: number, observedPercent: number | null, };
 
 /**
  * A resource that changes what happens to requests of this service.
@@ -162,7 +162,7 @@ address: string, state: InstanceState,
  */
 reason?: string, numbers: Numbers, };
 
-export type InstanceState = "serving" | "avoided" | "gone";
+export type InstanceState = "serving" | "unhealthy" | "disconnected";
 
 export type Objective = { namespace: string, name: string,
 /**
@@ -172,7 +172,7 @@ service: string,
 /**
  * For example "99.9 % of requests succeed in 30 days".
  */
-goal: string, targetPercent: number, seenPercent: number | null,
+description: string, targetPercent: number, observedPercent: number | null,
 /**
  * Percent of the error budget; below 0 when it is overspent.
  */
@@ -203,7 +203,7 @@ revision: number,
 /**
  * When its certificate expires; null if it reports none, as an Envoy.
  */
-certificateEnds: number | null, };
+certificateNotAfter: number | null, };
 
 /**
  * A telemetry backend, at one member.

@@ -64,13 +64,13 @@ const tones: Record<string, string> = {
   synced: "healthy",
   updating: "idle",
   stopping: "idle",
-  refused: "failing",
-  gone: "failing",
+  rejected: "failing",
+  disconnected: "failing",
 };
 const hasProblem = (proxy: ProxyStatus) => proxy.problems.length > 0 || tones[proxy.state] === "failing";
 /** Certificates are renewed long before they expire; one that expires this soon was not. */
 const EXPIRES_SOON = 3600;
-const secondsLeft = (proxy: ProxyStatus) => (proxy.certificateEnds ?? Infinity) - Date.now() / 1000;
+const secondsLeft = (proxy: ProxyStatus) => (proxy.certificateNotAfter ?? Infinity) - Date.now() / 1000;
 
 const proxyColumns: Column<ProxyStatus>[] = [
   {
@@ -102,7 +102,7 @@ const proxyColumns: Column<ProxyStatus>[] = [
 const STATE_COLUMN = 2;
 
 function Certificate({ proxy }: { proxy: ProxyStatus }) {
-  if (proxy.certificateEnds === null) return <span class="soft">not reported</span>;
+  if (proxy.certificateNotAfter === null) return <span class="soft">not reported</span>;
   const left = secondsLeft(proxy);
   if (left <= 0) return <span class="bad">expired</span>;
   return <span class={left < EXPIRES_SOON ? "warn" : undefined}>{duration(left)} left</span>;

@@ -1,4 +1,4 @@
-// What surrounds each page: navigation, search, the banner of an unreachable member.
+// The app shell: navigation, search, the banner of an unreachable member.
 import { useEffect, useErrorBoundary, useState } from "preact/hooks";
 import { fetchJson, memberFailure, session, unreachableSince } from "./client";
 import { time } from "./format";
@@ -141,14 +141,14 @@ function ConnectionBanner() {
   }, [since]);
   if (since === null && memberFailure.value !== null) {
     return (
-      <div class="silence" role="alert">
+      <div class="connection-banner" role="alert">
         <b>The member reports an error: {memberFailure.value}.</b> The numbers may be old. This page keeps trying.
       </div>
     );
   }
   if (since === null || !isLong) return null;
   return (
-    <div class="silence" role="alert">
+    <div class="connection-banner" role="alert">
       <b>The member has not responded since {time(since / 1000)}.</b> The numbers are from then. This page keeps trying.
     </div>
   );

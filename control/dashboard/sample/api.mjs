@@ -141,7 +141,7 @@ function series(calls, until, seconds) {
     succeeded: count((one) => 100 - one.errorPercent - one.clientErrorPercent),
     clientErrors: count((one) => one.clientErrorPercent),
     serverErrors: count((one) => one.errorPercent * 0.8),
-    unanswered: count((one) => one.errorPercent * 0.2),
+    noResponse: count((one) => one.errorPercent * 0.2),
     p50Ms: steps.map((one) => one.p50Ms),
     p99Ms: steps.map((one) => one.p99Ms),
   };
@@ -174,7 +174,7 @@ function servicePage(mesh, namespace, name, until) {
     workload: `${name}-${version}`,
     version,
     address: `10.0.3.${17 + at}:9080`,
-    state: one.isDown ? "avoided" : "serving",
+    state: one.isDown ? "unhealthy" : "serving",
     reason: one.isDown ? "connection refused, 12 times in a row" : undefined,
     numbers: numbers(
       received.filter((call) => call.to.endsWith(`@${version}`)),
@@ -203,9 +203,9 @@ const objectives = [
     namespace: "default",
     name: "reviews-latency",
     service: "reviews.default.svc.cluster.local",
-    goal: "99 % of requests succeed in 7 days",
+    description: "99 % of requests succeed in 7 days",
     targetPercent: 99,
-    seenPercent: 97.8,
+    observedPercent: 97.8,
     budgetLeftPercent: -120,
     burnRates: [
       { windowSeconds: 300, rate: 6.2 },
@@ -219,9 +219,9 @@ const objectives = [
     namespace: "default",
     name: "page-is-fast",
     service: "productpage.default.svc.cluster.local",
-    goal: "99.5 % of requests complete within 250 ms in 30 days",
+    description: "99.5 % of requests complete within 250 ms in 30 days",
     targetPercent: 99.5,
-    seenPercent: 99.83,
+    observedPercent: 99.83,
     budgetLeftPercent: 66,
     burnRates: [
       { windowSeconds: 300, rate: 0.2 },
@@ -270,10 +270,10 @@ function proxy(one, version, until) {
     kind: one.kind === "gateway" ? "gateway" : "sidecar",
     spiffeId: `spiffe://cluster.local/ns/${one.namespace}/sa/bookinfo-${one.name}`,
     member: "a",
-    state: isBehind ? "refused" : "synced",
+    state: isBehind ? "rejected" : "synced",
     problems: isBehind ? ["VirtualService default/reviews: the route has a regular expression that is too large"] : [],
     revision: isBehind ? 209 : 214,
-    certificateEnds: certificates(name, until),
+    certificateNotAfter: certificates(name, until),
   };
 }
 

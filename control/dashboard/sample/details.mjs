@@ -3,7 +3,7 @@
 /** Of reviews, the third version gets more than its weight. A fault aborts some requests to ratings. */
 export function splits(service, numbers, received, until) {
   if (service.name === "ratings") {
-    const destinations = [{ name: "v1", askedPercent: 100, seenPercent: 58 }];
+    const destinations = [{ name: "v1", configuredPercent: 100, observedPercent: 58 }];
     return [{ namespace: "default", resource: "ratings", match: "all requests", destinations }];
   }
   if (service.name !== "reviews") return [];
@@ -21,15 +21,15 @@ export function splits(service, numbers, received, until) {
     {
       ...route,
       match: "header end-user is jason",
-      destinations: [{ name: "v2", askedPercent: 100, seenPercent: null }],
+      destinations: [{ name: "v2", configuredPercent: 100, observedPercent: null }],
     },
     {
       ...route,
       match: "all requests",
-      destinations: Object.entries(all).map(([name, askedPercent]) => ({
+      destinations: Object.entries(all).map(([name, configuredPercent]) => ({
         name,
-        askedPercent,
-        seenPercent: seen(name),
+        configuredPercent,
+        observedPercent: seen(name),
       })),
     },
   ];

@@ -53,7 +53,8 @@ impl Federation for AdminService {
     }
 }
 
-/// Verifies that a certificate is valid, and in the same ledger that its cluster has shown so far.
+/// Verifies that a certificate is valid, and included in a ledger that is consistent with its cluster's last verified
+/// tree head.
 async fn verify(config: &Config, request: &VerifyRequest) -> Result<VerifyResponse, VerifyError> {
     let chain: Vec<_> = request.chain.iter().map(|der| der.to_vec().into()).collect();
     let id = tls::peer_id(&chain)?;
@@ -64,9 +65,9 @@ async fn verify(config: &Config, request: &VerifyRequest) -> Result<VerifyRespon
     let known = LinkStatus::read(&config.store, &peer).await?.ledger;
     let serial = proof::serial(&chain[0])?;
     let mut client = ProofsClient::new(dial::peer(config, &peer, peer.learned().servers).await?);
-    let proven = dial::response_of(client.prove(ProveRequest { serial, first_tree_size: known.size })).await?;
-    ledger::check_included(&chain[0], &proven, &roots, &known)?;
+    let proofs = dial::response_of(client.prove(ProveRequest { serial, first_tree_size: known.size })).await?;
+    ledger::check_included(&chain[0], &proofs, &roots, &known)?;
     let peer = peer.name().to_owned();
     let spiffe_id = id.to_string();
-    Ok(VerifyResponse { peer, spiffe_id, entry_number: proven.leaf_index, ledger_size: proven.tree_size })
+    Ok(VerifyResponse { peer, spiffe_id, entry_number: proofs.leaf_index, ledger_size: proofs.tree_size })
 }

@@ -1,4 +1,4 @@
-//! Finds out whether the proxies of all peers have this cluster's roots and revocations.
+//! Checks whether the proxies of all peers have this cluster's roots and revocations.
 //!
 //! - The peers are queried each time. So no acknowledgement is stored that a restored backup could make wrong.
 
@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tonic::Status;
 use types::Revision;
 
-use crate::{Config, dial, error::Unconfirmed};
+use crate::{Config, dial, error::ConfirmationError};
 
 /// Queries all peers.
 pub(crate) async fn lagging(config: &Config) -> Result<ListLaggingResponse, Status> {
@@ -25,19 +25,19 @@ pub(crate) async fn lagging(config: &Config) -> Result<ListLaggingResponse, Stat
     let responses =
         join_all(peers.iter().map(|peer| timeout(dial::COMMAND_TIMEOUT, confirm(config, peer, &digest)))).await;
     let lagging = peers.iter().zip(responses).filter_map(|(peer, response)| {
-        let reason = response.unwrap_or(Err(Unconfirmed::Timeout)).err()?.to_string();
+        let reason = response.unwrap_or(Err(ConfirmationError::Timeout)).err()?.to_string();
         Some(LaggingPeer { name: peer.name().to_owned(), reason })
     });
     Ok(ListLaggingResponse { lagging: lagging.collect() })
 }
 
-async fn confirm(config: &Config, peer: &Peer, digest: &str) -> Result<(), Unconfirmed> {
+async fn confirm(config: &Config, peer: &Peer, digest: &str) -> Result<(), ConfirmationError> {
     let mut client = PeeringClient::new(dial::peer(config, peer, peer.learned().servers).await?);
     let response = dial::response_of(client.confirm_trust(ConfirmTrustRequest {})).await?;
-    match (response.digest == digest, response.in_force) {
+    match (response.digest == digest, response.acknowledged) {
         (true, true) => Ok(()),
-        (true, false) => Err(Unconfirmed::NotAcknowledged),
-        (false, _) => Err(Unconfirmed::NotReceived),
+        (true, false) => Err(ConfirmationError::NotAcknowledged),
+        (false, _) => Err(ConfirmationError::NotReceived),
     }
 }
 

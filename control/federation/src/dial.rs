@@ -5,7 +5,7 @@ use std::time::Duration;
 use config::Peer;
 use net::Connector;
 use rand::seq::SliceRandom;
-use tls::{CaCertHash, Expect};
+use tls::{CaCertHash, ExpectedPeer};
 use tokio::time::timeout;
 use tonic::{
     Response, Status,
@@ -24,13 +24,13 @@ pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Connects to any server of `peer`, by mutual TLS. `learned`: the servers that the peer has advertised.
 pub(crate) async fn peer(config: &Config, peer: &Peer, learned: Vec<String>) -> Result<Channel, PeerCallError> {
-    let server = Expect::OneOf(vec![SpiffeId::server(peer.trust_domain().clone())]);
-    // `Connector::mesh` would trust a peer that calls our own certificate revoked.
+    let server = ExpectedPeer::OneOf(vec![SpiffeId::server(peer.trust_domain().clone())]);
+    // `Connector::mesh` would trust a peer that rejects our own certificate as revoked.
     let connector = Connector::tls(tls::client_config(&config.credentials, server, tls::H2));
     any([peer.addresses().servers, learned].concat(), &connector).await
 }
 
-/// Connects to any server of a cluster that is known by its invitation only.
+/// Connects to any server of a cluster that is authenticated only by the CA hash in its invitation.
 pub(crate) async fn inviting(servers: Vec<String>, ca_cert_hash: CaCertHash) -> Result<Channel, PeerCallError> {
     let connector =
         Connector::tls(tls::pinned_client_config(ca_cert_hash, Namespace::system(), ServiceAccount::server(), tls::H2));
@@ -66,8 +66,6 @@ async fn any(mut servers: Vec<String>, connector: &Connector) -> Result<Channel,
 async fn connect(server: String, connector: Connector) -> Result<Channel, PeerCallError> {
     // The connector makes the TLS handshake, whatever the scheme says.
     let endpoint = Endpoint::from_shared(format!("http://{server}")).map_err(|_| PeerCallError::Address(server))?;
-    endpoint
-        .connect_with_connector(connector)
-        .await
-        .map_err(|error| PeerCallError::Connect(excerpt(&net::connect_error(&error))))
+    let connected = endpoint.connect_with_connector(connector).await;
+    connected.map_err(|error| PeerCallError::Connect(excerpt(&net::connect_error(&error))))
 }

@@ -24,14 +24,14 @@ pub(crate) enum PeerCallError {
     /// The peer's stored roots are unusable.
     #[error(transparent)]
     Roots(#[from] CredentialsError),
-    /// The peer's proof of its ledger does not hold.
+    /// The peer's ledger proof does not verify.
     #[error(transparent)]
     Proof(#[from] ProofError),
 }
 
 /// Why a peer has not confirmed this cluster's trust bundle.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unconfirmed {
+pub(crate) enum ConfirmationError {
     #[error(transparent)]
     Call(#[from] PeerCallError),
     #[error("it does not respond")]
@@ -68,6 +68,8 @@ pub(crate) enum UpdateRejection {
     Trust(#[from] CredentialsError),
     #[error("it exceeds the limit peer-services-max")]
     TooManyServices,
+    #[error("the peer exports more ports, subsets and service accounts than the limit peer-service-items-max allows")]
+    TooManyItems,
     /// The service does not make a valid `ServiceImport`.
     #[error(transparent)]
     InvalidService(#[from] ImportError),

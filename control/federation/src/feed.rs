@@ -1,4 +1,4 @@
-//! The updates that one peer gets.
+//! The update stream to one peer.
 //!
 //! - The peer sends the digests of its state, and receives a delta. That holds for any member, and after a restored
 //!   backup.
@@ -22,6 +22,8 @@ use crate::{Config, HEARTBEAT, digest, unavailable};
 
 /// Comparisons of the exports start at least this many times their duration apart, which bounds their CPU use.
 const COMPARISON_SPACING: u32 = 5;
+/// Services in one update. With the largest imports, it stays within the peer's limits for a message.
+const UPDATE_SERVICES_MAX: usize = 200;
 
 pub(crate) struct Feed {
     config: Arc<Config>,
@@ -33,6 +35,8 @@ pub(crate) struct Feed {
     /// `None` before the first update.
     topology: Option<Topology>,
     next_comparison: Instant,
+    /// Changed services that did not fit into the last update.
+    unsent: Vec<ExportedService>,
 }
 
 /// The trigger of an update, which decides what is compared.
@@ -48,15 +52,29 @@ impl Feed {
     pub(crate) fn new(config: Arc<Config>, caller: SpiffeId, known: FollowRequest) -> Self {
         let configuration = config.configuration.clone();
         let trust_changes = config.issuer.ledger().trust_changes();
-        Self { config, caller, configuration, trust_changes, known, topology: None, next_comparison: Instant::now() }
+        Self {
+            config,
+            caller,
+            configuration,
+            trust_changes,
+            known,
+            topology: None,
+            next_comparison: Instant::now(),
+            unsent: Vec::new(),
+        }
     }
 
     /// Waits for the next change, or until a heartbeat is due.
     pub(crate) async fn next(&mut self) -> Result<Update, Status> {
         let heartbeat = Instant::now() + HEARTBEAT;
         loop {
-            let trigger = self.trigger(heartbeat).await;
-            let update = self.differences(trigger).await?;
+            let mut update = Update::default();
+            if self.unsent.is_empty() {
+                let trigger = self.trigger(heartbeat).await;
+                update = self.delta(trigger).await?;
+                self.unsent = mem::take(&mut update.services);
+            }
+            update.services.extend(self.unsent.drain(..self.unsent.len().min(UPDATE_SERVICES_MAX)));
             if update != Update::default() || Instant::now() >= heartbeat {
                 let ledger_size = self.config.issuer.ledger().tree_head().map_err(unavailable)?.size;
                 return Ok(Update { ledger_size, ..update });
@@ -79,7 +97,7 @@ impl Feed {
         }
     }
 
-    async fn differences(&mut self, trigger: Trigger) -> Result<Update, Status> {
+    async fn delta(&mut self, trigger: Trigger) -> Result<Update, Status> {
         self.config.catch_up().await?;
         let mut update = Update::default();
         let mut topology = Topology { servers: self.config.own_servers(), ..self.topology.clone().unwrap_or_default() };
@@ -105,10 +123,10 @@ impl Feed {
 /// The peer that `caller` belongs to.
 pub(crate) fn peer_of(view: &FederationView, caller: &SpiffeId) -> Result<Peer, Status> {
     let peer = view.peer_of(caller.trust_domain().as_str());
-    peer.ok_or_else(|| Status::permission_denied("the other side has removed this cluster from its peers"))
+    peer.ok_or_else(|| Status::permission_denied("the remote cluster has removed this cluster from its peers"))
 }
 
-/// The update that leads from the `known` digests to `exports`, and the digests after it.
+/// The delta from the `known` digests to `exports`, and the digests after it.
 fn compare(exports: Vec<ExportedService>, mut known: HashMap<String, String>) -> (Update, HashMap<String, String>) {
     let mut services = Vec::new();
     let mut digests = HashMap::new();

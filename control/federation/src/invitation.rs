@@ -1,4 +1,4 @@
-//! Invitations, by which two clusters learn each other's first roots.
+//! Invitations, by which two clusters exchange their initial trust bundles.
 //!
 //! - The invited cluster sends the secret only to a server of the CA that the invitation names.
 //! - The store has a hash of the secret, with a lease. The caller that deletes the key has used the invitation.
@@ -12,7 +12,7 @@ use client::{Delete, Get, Put};
 use control::{Change, Mode};
 use prost::Message;
 use proto::federation::{
-    AcceptRequest, Addresses, Introduction, Invitation, InviteRequest, JoinRequest, JoinResponse,
+    AcceptRequest, Addresses, Invitation, InviteRequest, JoinRequest, JoinResponse, PeerClusterInfo,
     invitations_client::InvitationsClient, invitations_server::Invitations,
 };
 use resources::{
@@ -26,19 +26,19 @@ use types::Revision;
 
 use crate::{Config, KEY_PREFIX, dial, digest, excerpt, status::now, unavailable};
 
-/// Maximum number of bytes of an introduction.
+/// Maximum size of a peering handshake message.
 pub(crate) const BYTES_MAX: usize = 32 << 10;
 const LINE_PREFIX: &str = "meshstore-peer-";
 const TTL_MAX: Duration = Duration::from_hours(7 * 24);
 
-/// Creates an invitation, and returns its line.
+/// Creates an invitation, and returns its token.
 pub(crate) async fn invite(config: &Config, request: InviteRequest) -> Result<String, Status> {
     check_name(&request.name)?;
     let ttl = Duration::from_secs(request.ttl_seconds.into());
     if ttl.is_zero() || ttl > TTL_MAX {
-        return Err(Status::invalid_argument("an invitation lasts between a second and 7 days"));
+        return Err(Status::invalid_argument("the TTL of an invitation must be between a second and 7 days"));
     }
-    let own = introduction(config, request.own.clone()).await?;
+    let own = cluster_info(config, request.own.clone()).await?;
     let secret: [u8; 32] = rand::random();
     let invitation = Invitation {
         servers: own.addresses.unwrap_or_default().servers,
@@ -67,15 +67,15 @@ pub(crate) async fn join(
         if name.is_empty() { trust_domain.split('.').next().unwrap_or_default().replace('_', "-") } else { name };
     check_name(&name)?;
     check_available(config, &name, &trust_domain).await?;
-    let request = AcceptRequest { secret, introduction: Some(introduction(config, own).await?) };
+    let request = AcceptRequest { secret, cluster_info: Some(cluster_info(config, own).await?) };
     let failed = |reason: &dyn std::fmt::Display| Status::failed_precondition(format!("cannot join {name}: {reason}"));
     let channel = dial::inviting(servers, ca_cert_hash).await.map_err(|error| failed(&error))?;
     let mut inviting = InvitationsClient::new(channel).max_decoding_message_size(BYTES_MAX);
-    let other = dial::response_of(inviting.accept(request)).await.map_err(|error| failed(&error))?;
-    if other.trust_domain != trust_domain {
+    let remote = dial::response_of(inviting.accept(request)).await.map_err(|error| failed(&error))?;
+    if remote.trust_domain != trust_domain {
         return Err(failed(&"it has another trust domain than its invitation says"));
     }
-    add_peer(config, &name, &other).await?;
+    add_peer(config, &name, &remote).await?;
     Ok(JoinResponse { name, trust_domain })
 }
 
@@ -83,22 +83,22 @@ pub(crate) struct InvitationService(pub(crate) Arc<Config>);
 
 #[tonic::async_trait]
 impl Invitations for InvitationService {
-    async fn accept(&self, request: Request<AcceptRequest>) -> Result<Response<Introduction>, Status> {
+    async fn accept(&self, request: Request<AcceptRequest>) -> Result<Response<PeerClusterInfo>, Status> {
         let config = &*self.0;
         let request = request.into_inner();
         let key = key(&request.secret);
-        let other = request.introduction.unwrap_or_default();
+        let remote = request.cluster_info.unwrap_or_default();
         let unknown = || Status::permission_denied("the invitation was used or has expired: ask for another");
         let found = config.store.get(Get::key(key.clone())).await.map_err(unavailable)?;
         let invited = found.kvs.first().and_then(|kv| unexpired(&kv.value)).ok_or_else(unknown)?;
         // A rejected request does not consume the invitation.
-        check_available(config, &invited.name, &other.trust_domain).await?;
-        commit_peer(config, &invited.name, &other, Mode::Strict { dry_run: true, require_references: false }).await?;
-        let own = introduction(config, invited.own).await?;
+        check_available(config, &invited.name, &remote.trust_domain).await?;
+        commit_peer(config, &invited.name, &remote, Mode::Strict { dry_run: true, require_references: false }).await?;
+        let own = cluster_info(config, invited.own).await?;
         if config.store.delete(Delete::key(key)).await.map_err(unavailable)?.deleted == 0 {
             return Err(unknown());
         }
-        add_peer(config, &invited.name, &other).await?;
+        add_peer(config, &invited.name, &remote).await?;
         Ok(Response::new(own))
     }
 }
@@ -119,8 +119,9 @@ fn parse(line: &str) -> Option<(Invitation, CaCertHash)> {
     CaCertHash::parse(&invitation.ca_cert_hash).map(|ca_cert_hash| (invitation, ca_cert_hash))
 }
 
-/// This cluster's introduction to a new peer. `given`: the addresses that the administrator has specified.
-async fn introduction(config: &Config, given: Option<Addresses>) -> Result<Introduction, Status> {
+/// This cluster's trust domain, roots and addresses, for a new peer. `given`: the addresses that the administrator has
+/// specified.
+async fn cluster_info(config: &Config, given: Option<Addresses>) -> Result<PeerClusterInfo, Status> {
     let trust_domain = config.credentials.trust_domain().to_string();
     if trust_domain == "cluster.local" {
         return Err(Status::failed_precondition(
@@ -135,7 +136,7 @@ async fn introduction(config: &Config, given: Option<Addresses>) -> Result<Intro
     if let Some(wrong) = addresses.servers.iter().chain(&addresses.gateways).find(|address| !is_host_port(address)) {
         return Err(Status::invalid_argument(format!("{wrong:?} is not HOST:PORT")));
     }
-    Ok(Introduction { trust_domain, roots: config.own_trust().await?.roots, addresses: Some(addresses) })
+    Ok(PeerClusterInfo { trust_domain, roots: config.own_trust().await?.roots, addresses: Some(addresses) })
 }
 
 fn check_name(name: &str) -> Result<(), Status> {
@@ -143,7 +144,7 @@ fn check_name(name: &str) -> Result<(), Status> {
     is_label(name).then_some(()).ok_or_else(invalid)
 }
 
-/// Checks that neither name nor trust domain is taken. An existing peer may be introduced again, with other roots.
+/// Checks that neither name nor trust domain is taken. An existing peer may join again, with other roots.
 async fn check_available(config: &Config, name: &str, trust_domain: &str) -> Result<(), Status> {
     let view = config.configuration.clone().current().await;
     let is_own = trust_domain == config.credentials.trust_domain().as_str();
@@ -160,11 +161,11 @@ async fn check_available(config: &Config, name: &str, trust_domain: &str) -> Res
     Err(Status::already_exists(conflict))
 }
 
-async fn add_peer(config: &Config, name: &str, other: &Introduction) -> Result<(), Status> {
-    if let Some(revision) = commit_peer(config, name, other, Mode::STRICT).await? {
+async fn add_peer(config: &Config, name: &str, remote: &PeerClusterInfo) -> Result<(), Status> {
+    if let Some(revision) = commit_peer(config, name, remote, Mode::STRICT).await? {
         config.configuration.clone().at_least(revision).await;
     }
-    info!(peer = name, trust_domain = other.trust_domain, "federated with another cluster");
+    info!(peer = name, trust_domain = remote.trust_domain, "federated with another cluster");
     Ok(())
 }
 
@@ -172,11 +173,12 @@ async fn add_peer(config: &Config, name: &str, other: &Introduction) -> Result<(
 async fn commit_peer(
     config: &Config,
     name: &str,
-    other: &Introduction,
+    remote: &PeerClusterInfo,
     mode: Mode,
 ) -> Result<Option<Revision>, Status> {
-    let Addresses { servers, gateways } = other.addresses.clone().unwrap_or_default();
-    let peer = ClusterPeer { trust_domain: other.trust_domain.clone(), roots: other.roots.clone(), servers, gateways };
+    let Addresses { servers, gateways } = remote.addresses.clone().unwrap_or_default();
+    let peer =
+        ClusterPeer { trust_domain: remote.trust_domain.clone(), roots: remote.roots.clone(), servers, gateways };
     let change = Change::put(Resource::new(Id::new(Kind::ClusterPeer, PEERS_NAMESPACE, name), Spec::ClusterPeer(peer)));
     let outcome =
         config.editor.commit(vec![change], Author::Invitation(name.to_owned()), mode).await.map_err(unavailable)?;

@@ -1,4 +1,4 @@
-//! Checks that the ledger of a peer only grows, and that it contains a certificate.
+//! Checks that the ledger of a peer is append-only, and that it contains a certificate.
 //!
 //! - A rewritten ledger is reported until the peer is removed. Traffic continues, since a restored backup looks the
 //!   same.
@@ -30,49 +30,49 @@ impl KnownLedger {
     pub(crate) async fn advance(&self, peer: Channel, roots: &TrustBundle) -> Result<Self, PeerCallError> {
         let mut client = ProofsClient::new(peer);
         let since = ProveRequest { first_tree_size: self.size, ..ProveRequest::default() };
-        let proven = match dial::with_timeout(client.prove(since)).await {
+        let proofs = match dial::with_timeout(client.prove(since)).await {
             // The peer has a smaller tree, or no longer has the one that we know.
             Err(status) if status.code() == Code::NotFound => {
                 dial::response_of(client.prove(ProveRequest::default())).await?
             }
             response => response.map_err(|status| PeerCallError::Status(dial::reason(&status)))?,
         };
-        let head = signed_head(&proven, roots)?;
-        let problem = match self.check_consistent(&head, &proven) {
+        let head = signed_head(&proofs, roots)?;
+        let problem = match self.check_consistent(&head, &proofs) {
             Ok(()) => self.problem.clone(),
             Err(error) => format!("at {}, {error}", Time::now().rfc3339()),
         };
         Ok(Self { size: head.size, root: head.root, problem })
     }
 
-    fn check_consistent(&self, head: &TreeHead, proven: &ProveResponse) -> Result<(), ProofError> {
+    fn check_consistent(&self, head: &TreeHead, proofs: &ProveResponse) -> Result<(), ProofError> {
         if self.size == 0 {
             return Ok(());
         }
-        proof::verify_consistency(&TreeHead { size: self.size, root: self.root }, head, &hashes(&proven.consistency)?)
+        proof::verify_consistency(&TreeHead { size: self.size, root: self.root }, head, &hashes(&proofs.consistency)?)
     }
 }
 
 /// Checks that the certificate is in a tree that is consistent with the `known` one.
 pub(crate) fn check_included(
     certificate: &[u8],
-    proven: &ProveResponse,
+    proofs: &ProveResponse,
     roots: &TrustBundle,
     known: &KnownLedger,
 ) -> Result<(), ProofError> {
-    let head = signed_head(proven, roots)?;
-    known.check_consistent(&head, proven)?;
-    proof::verify_entry(&proven.leaf_input, certificate)?;
-    proof::verify_inclusion(&head, proven.leaf_index, &proven.leaf_input, &hashes(&proven.audit_path)?)
+    let head = signed_head(proofs, roots)?;
+    known.check_consistent(&head, proofs)?;
+    proof::verify_entry(&proofs.leaf_input, certificate)?;
+    proof::verify_inclusion(&head, proofs.leaf_index, &proofs.leaf_input, &hashes(&proofs.audit_path)?)
 }
 
 /// The tree head of a response, if a CA below `roots` has signed it.
-fn signed_head(proven: &ProveResponse, roots: &TrustBundle) -> Result<TreeHead, ProofError> {
+fn signed_head(proofs: &ProveResponse, roots: &TrustBundle) -> Result<TreeHead, ProofError> {
     let signed = SignedTreeHead {
-        head: TreeHead { size: proven.tree_size, root: hash(&proven.sha256_root_hash)? },
-        timestamp: proven.timestamp,
-        signature: proven.tree_head_signature.clone(),
-        issuing: proven.issuing_certificate.clone(),
+        head: TreeHead { size: proofs.tree_size, root: hash(&proofs.sha256_root_hash)? },
+        timestamp: proofs.timestamp,
+        signature: proofs.tree_head_signature.clone(),
+        issuing: proofs.issuing_certificate.clone(),
     };
     signed.verify(roots.roots()).map(|()| signed.head)
 }

@@ -38,7 +38,7 @@ use proto::{
 };
 use sha2::{Digest, Sha256};
 use tasks::TaskGroup;
-use tls::{Credentials, Expect, Revocations};
+use tls::{Credentials, ExpectedPeer, Revocations};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, service::Routes};
 use types::{Namespace, ServiceAccount};
@@ -58,7 +58,9 @@ types::limits! {
     pub struct Limits {
         /// Services that one federated cluster exports to this one; more are ignored.
         pub peer_services_max: usize = 5000,
-        /// Bytes of a federated cluster's roots and revocation lists.
+        /// Ports, subsets and service accounts of all these services together; further services are ignored.
+        pub peer_service_items_max: usize = 50_000,
+        /// Bytes of a federated cluster's roots and CRLs.
         pub peer_trust_bytes_max: usize = 1 << 20,
         /// Bytes that the updates of one federated cluster write to the store in an hour; further updates wait.
         pub peer_written_bytes_max: u64 = 64 << 20,
@@ -111,12 +113,12 @@ impl Federation {
         // Without this task, the mesh port would continue accepting a removed or revoked peer.
         tasks.spawn("federation-trust", supervisor::trust_peers(self.0.clone()));
         let config = self.0.clone();
-        tasks.spawn_restarting("federation-links", move || supervisor::lead_links(config.clone()));
+        tasks.spawn_restarting("federation-links", move || supervisor::run_links_as_leader(config.clone()));
     }
 
     /// The clients that the mesh port accepts: all identities of this cluster, and the servers of peers.
-    pub fn clients(&self) -> Expect {
-        Expect::OwnTrustDomainOr(Namespace::system(), ServiceAccount::server())
+    pub fn clients(&self) -> ExpectedPeer {
+        ExpectedPeer::OwnTrustDomainOr(Namespace::system(), ServiceAccount::server())
     }
 
     /// All services for clients of other trust domains. The mesh port must offer them no others.
@@ -170,7 +172,7 @@ impl Config {
         let issuer = self.issuer.clone();
         let read = tokio::task::spawn_blocking(move || issuer.trust()).await.map_err(unavailable)?;
         let ca::TrustSnapshot { roots, revocations, .. } = read.map_err(unavailable)?;
-        // Each member signs lists of its own, so their bytes differ.
+        // Each member signs its own CRLs, so their bytes differ.
         let serials = Revocations::from_pem(revocations.as_bytes()).map_err(unavailable)?.serials();
         Ok(PeerTrust { digest: digest(&[roots.as_bytes(), serials.as_flattened()].concat()), roots, revocations })
     }

@@ -69,7 +69,7 @@ impl Peering for PeeringService {
         request: Request<ConfirmTrustRequest>,
     ) -> Result<Response<ConfirmTrustResponse>, Status> {
         let peer = peer_of(&self.0.configuration.clone().current().await, &control::caller(&request)?)?;
-        let in_force = confirmation::have_secrets(&(self.0.proxies)().await, peer.changed_at());
-        Ok(Response::new(ConfirmTrustResponse { digest: peer.learned().trust.digest, in_force }))
+        let acknowledged = confirmation::have_secrets(&(self.0.proxies)().await, peer.changed_at());
+        Ok(Response::new(ConfirmTrustResponse { digest: peer.learned().trust.digest, acknowledged }))
     }
 }

@@ -21,7 +21,8 @@ pub(crate) struct LinkStatus {
     pub(crate) connected: bool,
     pub(crate) problem: String,
     /// When the last update before this record arrived, in Unix seconds.
-    pub(crate) heard_at: Option<u64>,
+    #[serde(rename = "heard_at")]
+    pub(crate) last_update_at: Option<u64>,
     pub(crate) ledger: KnownLedger,
 }
 
@@ -62,14 +63,14 @@ impl Statuses {
         let view = self.configuration.clone().current().await;
         let mut peers = Vec::new();
         for peer in view.peers() {
-            let LinkStatus { trust_domain, connected, problem, heard_at, ledger } =
+            let LinkStatus { trust_domain, connected, problem, last_update_at, ledger } =
                 LinkStatus::read(&self.store, &peer).await?;
             peers.push(PeerStatus {
                 name: peer.name().to_owned(),
                 trust_domain,
                 connected,
                 problem,
-                lag_seconds: heard_at.map(|heard_at| if connected { 0 } else { now().saturating_sub(heard_at) }),
+                lag_seconds: last_update_at.map(|at| if connected { 0 } else { now().saturating_sub(at) }),
                 gateways: peer.learned().gateways,
                 imports: view.imports(&peer).into_iter().map(|import| import.host).collect(),
                 exports: view.export_names(&peer),

@@ -1,6 +1,6 @@
 //! Follows the list of peers: every member trusts their roots, and one member runs the links to them.
 //!
-//! - That member holds a lock in the store. Each write of a link depends on it, so a former holder changes nothing.
+//! - That member holds a lock in the store. The lock fences each write of a link, so a former holder changes nothing.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -8,7 +8,7 @@ use client::{ClientError, Comparison, Op, Txn};
 use config::Peer;
 use control::{
     Mode,
-    federation::{FederationView, Leftover},
+    federation::{FederationView, OrphanedPeer},
 };
 use resources::Author;
 use tokio_util::task::AbortOnDropHandle;
@@ -38,7 +38,7 @@ pub(crate) async fn trust_peers(config: Arc<Config>) {
 }
 
 /// Runs the links while there are peers and this member is their leader.
-pub(crate) async fn lead_links(config: Arc<Config>) {
+pub(crate) async fn run_links_as_leader(config: Arc<Config>) {
     let needed = || async {
         let mut configuration = config.configuration.clone();
         while !has_work(&configuration.current().await) {
@@ -50,10 +50,10 @@ pub(crate) async fn lead_links(config: Arc<Config>) {
 }
 
 fn has_work(view: &FederationView) -> bool {
-    !view.peers().is_empty() || !view.leftovers().is_empty()
+    !view.peers().is_empty() || !view.orphaned_peers().is_empty()
 }
 
-/// Runs one link for each peer, until nothing of any peer is left.
+/// Runs one link for each peer, until there are no peers and no orphaned peer resources.
 async fn run_links(config: &Arc<Config>, fence: Comparison) -> Result<(), ClientError> {
     info!("this member runs the links to peer clusters");
     let mut configuration = config.configuration.clone();
@@ -70,7 +70,7 @@ async fn run_links(config: &Arc<Config>, fence: Comparison) -> Result<(), Client
             (version, link)
         };
         links = view.peers().into_iter().map(keep_or_start).collect();
-        for Leftover { peer, is_removed, deletions } in view.leftovers() {
+        for OrphanedPeer { peer, is_removed, deletions } in view.orphaned_peers() {
             let delete_status =
                 Txn::new().when(fence.clone()).when(is_removed.clone()).then(Op::delete(LinkStatus::key(&peer)));
             config.store.txn(delete_status).await?;

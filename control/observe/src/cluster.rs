@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use net::{Connector, call_error};
 use parking_lot::Mutex;
 use proto::mesh::{ObserveRequest, ObservedMember, observe_client::ObserveClient};
-use tls::{Credentials, Expect};
+use tls::{Credentials, ExpectedPeer};
 use tokio::time::timeout;
 use tonic::{
     Response, Status,
@@ -39,7 +39,7 @@ pub(crate) struct MemberClients {
 impl MemberClients {
     pub(crate) fn new(credentials: &Credentials, member_query_timeout: Duration) -> Self {
         let server = SpiffeId::server(credentials.trust_domain());
-        let connector = Connector::mesh(credentials, Expect::OneOf(vec![server]));
+        let connector = Connector::mesh(credentials, ExpectedPeer::OneOf(vec![server]));
         Self { connector, member_query_timeout, channels: Mutex::default() }
     }
 

@@ -3,18 +3,22 @@
 use std::time::Duration;
 
 use proto::mesh::Traffic;
-use types::Durations;
+use types::DurationHistogram;
 
 /// The latency at a quantile from 0 to 1. `durations`: the counts of [`Traffic`]. Between the bounds of a bucket it is
 /// estimated.
 #[expect(clippy::cast_precision_loss, reason = "an estimate")]
-pub fn quantile(durations: &[u64], share: f64) -> Option<Duration> {
-    let rank = durations.iter().sum::<u64>() as f64 * share;
+pub fn quantile(durations: &[u64], fraction: f64) -> Option<Duration> {
+    let rank = durations.iter().sum::<u64>() as f64 * fraction;
     let mut below = 0.0;
     let mut lower = Duration::ZERO;
     for (index, count) in durations.iter().enumerate().filter(|(_, count)| **count > 0) {
-        lower = index.checked_sub(1).and_then(|before| Durations::MESH.get(before)).copied().unwrap_or(Duration::ZERO);
-        let Some(upper) = Durations::MESH.get(index) else { break };
+        lower = index
+            .checked_sub(1)
+            .and_then(|before| DurationHistogram::MESH.get(before))
+            .copied()
+            .unwrap_or(Duration::ZERO);
+        let Some(upper) = DurationHistogram::MESH.get(index) else { break };
         if below + *count as f64 >= rank {
             let part = ((rank - below) / *count as f64).clamp(0.0, 1.0);
             return Some(lower + upper.saturating_sub(lower).mul_f64(part));
@@ -30,7 +34,7 @@ pub fn merge(counts: &mut Traffic, more: &Traffic) {
         (&mut counts.succeeded, more.succeeded),
         (&mut counts.client_errors, more.client_errors),
         (&mut counts.server_errors, more.server_errors),
-        (&mut counts.unanswered, more.unanswered),
+        (&mut counts.no_response, more.no_response),
         (&mut counts.request_bytes, more.request_bytes),
         (&mut counts.response_bytes, more.response_bytes),
         (&mut counts.connections, more.connections),
@@ -53,15 +57,15 @@ pub fn merge(counts: &mut Traffic, more: &Traffic) {
 
 /// All requests, with and without a response.
 pub fn requests(traffic: &Traffic) -> u64 {
-    let Traffic { succeeded, client_errors, server_errors, unanswered, .. } = traffic;
-    [*client_errors, *server_errors, *unanswered].into_iter().fold(*succeeded, u64::saturating_add)
+    let Traffic { succeeded, client_errors, server_errors, no_response, .. } = traffic;
+    [*client_errors, *server_errors, *no_response].into_iter().fold(*succeeded, u64::saturating_add)
 }
 
 /// The percentage of requests without a response, or with a server error. `None` without requests.
 #[expect(clippy::cast_precision_loss, reason = "a percentage for display")]
 pub fn error_percent(traffic: &Traffic) -> Option<f64> {
     let all = requests(traffic);
-    (all > 0).then(|| 100.0 * traffic.server_errors.saturating_add(traffic.unanswered) as f64 / all as f64)
+    (all > 0).then(|| 100.0 * traffic.server_errors.saturating_add(traffic.no_response) as f64 / all as f64)
 }
 
 /// Whether a connection to the other side was made.
@@ -82,7 +86,7 @@ mod tests {
 
     #[test]
     fn quantiles_are_estimated_within_buckets() {
-        let ms = |durations: &[u64], share| quantile(durations, share).map(|span| span.as_secs_f64() * 1000.0);
+        let ms = |durations: &[u64], fraction| quantile(durations, fraction).map(|span| span.as_secs_f64() * 1000.0);
         assert_eq!(ms(&[], 0.5), None);
         assert_eq!(ms(&[0, 0, 10], 0.5), Some(3.0), "half way from 1 to 5 ms");
         assert_eq!(ms(&[10, 10], 0.5), Some(0.5));

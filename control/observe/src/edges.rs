@@ -37,7 +37,7 @@ fn sort_key(edge: &Edge) -> impl Ord + use<> {
     (traffic_peer(&edge.source), traffic_peer(&edge.destination), edge.mutual_tls, edge.inbound)
 }
 
-/// The caller's account, which is empty in plain text, and the called service.
+/// The caller's account, which is empty for plaintext traffic, and the called service.
 type AccountAndService = (String, String);
 
 /// The calls that callers' proxies report.
@@ -50,7 +50,7 @@ fn reported_calls(all: &[Edge]) -> BTreeMap<AccountAndService, u64> {
 }
 
 /// Whether a caller's proxy reports this callee's edge, too: it does so now, or what it has reported explains most of the edge.
-/// In plain text the caller is not known, so only the latter counts.
+/// For plaintext traffic the caller is not known, so only the latter counts.
 fn is_reported(edge: &Edge, reporting: &BTreeSet<String>, reported: &BTreeMap<AccountAndService, u64>) -> bool {
     let key = account_and_service(edge);
     reporting.contains(&key.0) || reported.get(&key).is_some_and(|calls| calls * 2 > calls_of(edge))
@@ -66,7 +66,7 @@ fn account_and_service(edge: &Edge) -> AccountAndService {
 /// Requests with a response, and connections.
 fn calls_of(edge: &Edge) -> u64 {
     let traffic = edge.traffic.clone().unwrap_or_default();
-    requests(&traffic) - traffic.unanswered + traffic.connections
+    requests(&traffic) - traffic.no_response + traffic.connections
 }
 
 #[cfg(test)]
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn callers_in_plain_text_are_listed_once() {
+    fn plaintext_callers_are_listed_once() {
         let plain = |source: &str, inbound, succeeded| Edge { mutual_tls: false, ..edge(source, inbound, succeeded) };
         let listed = |all| deduplicate(all, &BTreeSet::new()).iter().map(|edge| edge.inbound).collect::<Vec<_>>();
         assert_eq!(listed(vec![plain("", true, 10)]), [true]);

@@ -11,11 +11,14 @@
 //! - Memory is bounded: by the number of proxies, of edges, and the length of each text. No service account can take all of
 //!   it.
 
+mod aggregate;
 mod api;
 mod backends;
 mod cluster;
 mod counts;
 mod edges;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod history;
 #[cfg(test)]
 mod load_test;
@@ -27,7 +30,6 @@ mod requests;
 mod series;
 mod service;
 mod sessions;
-mod whole_mesh;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -65,17 +67,17 @@ types::limits! {
         pub report_bytes_max: usize = 1 << 20,
         /// Proxies whose reports are kept.
         pub proxies_max: usize = 10_000,
-        /// Proxies of one service account whose reports are kept.
+        /// Proxies of one service account or joined host whose reports are kept.
         pub account_proxies_max: usize = 2000,
         /// Edges of the service graph whose traffic is counted; more are dropped.
         pub edges_max: usize = 20_000,
-        /// Edges that the proxies of one service account report; more are dropped.
+        /// Edges that the proxies of one service account or joined host report; more are dropped.
         pub account_edges_max: usize = 5000,
         /// Memory for the traffic history of the last hours; the oldest is dropped first.
         pub history_bytes_max: usize = 64 << 20,
         /// Maximum size of a proxy's message with access log entries or spans.
         pub telemetry_bytes_max: usize = 4 << 20,
-        /// Bytes that the proxies of one service account send to backends in a minute, as spans and logged requests.
+        /// Bytes that the proxies of one service account or joined host send to a backend in a minute, as spans and logged requests in its format.
         pub account_telemetry_bytes_max: u64 = 256 << 20,
         /// Concurrent taps on this member's proxies.
         pub taps_max: usize = 100,

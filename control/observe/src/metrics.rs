@@ -5,7 +5,7 @@
 
 use proto::mesh::{Edge, ObservedMember, ProxiesResponse, Responses, Traffic, TrafficPeer, TrafficResponse};
 use types::{
-    Durations, TrustDomain,
+    DurationHistogram, TrustDomain,
     istio_labels::{self, UNKNOWN, or_unknown},
     prometheus::Page,
 };
@@ -87,9 +87,9 @@ fn histogram(edge: &Edge, counts: &[u64], sum: f64) -> Vec<(Labels, Sample)> {
     if counts.iter().all(|count| *count == 0) {
         return Vec::new();
     }
-    let bounds = Durations::MESH.iter().map(|bound| bound.as_secs_f64() * 1000.0).collect();
+    let bounds = DurationHistogram::MESH.iter().map(|bound| bound.as_secs_f64() * 1000.0).collect();
     let mut counts = counts.to_vec();
-    counts.resize(Durations::MESH.len() + 1, 0);
+    counts.resize(DurationHistogram::MESH.len() + 1, 0);
     let grpc = edge.responses.iter().any(|response| response.grpc);
     vec![(vec![(istio_labels::PROTOCOL, protocol(grpc))], Sample::Histogram(Histogram { bounds, counts, sum }))]
 }

@@ -8,10 +8,16 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use control::OpenStream;
 use proto::mesh::{ProxyReport, ReportedEdge, TrafficPeer};
-use types::{Durations, SpiffeId, names::service_of_host};
+use types::{DurationHistogram, SpiffeId, names::service_of_host};
 
-use crate::{ObserveState, counts::requests, history::EdgeKey, proxies::ProxyKey};
+use crate::{
+    ObserveState,
+    counts::requests,
+    history::{EdgeKey, History},
+    proxies::ProxyKey,
+};
 
 /// Characters of a name in a report.
 const NAME_LENGTH_MAX: usize = 253;
@@ -34,35 +40,40 @@ impl ReportingProxy {
         Self { shared, stream, key: None, address }
     }
 
-    /// `account`: that of the proxy's certificate.
-    pub(crate) fn receive(&mut self, account: &SpiffeId, mut report: ProxyReport) {
+    pub(crate) fn receive(&mut self, stream: &OpenStream, mut report: ProxyReport) {
+        let account = stream.account();
         // A stream belongs to one proxy: the first report names it.
-        let node = || ProxyKey { account: account.clone(), node: shorten(&report.node) };
+        let node =
+            || ProxyKey { origin: stream.origin().clone(), account: account.clone(), node: shorten(&report.node) };
         let key = self.key.get_or_insert_with(node);
         if !is_own_target(&report.metrics_address, self.address) {
             report.metrics_address.clear();
         }
         self.shared.reports.lock().put(key, self.stream, &report);
-        self.shared.add_edges(&own_peer(account, report.workload.unwrap_or_default()), report.edges);
+        self.shared.add_edges(stream.origin(), &own_peer(account, report.workload.unwrap_or_default()), report.edges);
     }
 }
 
 impl ObserveState {
-    /// Counts the traffic of a proxy. `own`: its workload, with the account of its certificate.
-    pub(crate) fn add_edges(&self, own: &TrafficPeer, edges: Vec<ReportedEdge>) {
-        let now = unix_time();
-        let mut history = self.history.lock();
-        for edge in plausible(own, edges) {
-            let Some(mut traffic) = edge.traffic else { continue };
-            for counts in [&mut traffic.durations, &mut traffic.request_sizes, &mut traffic.response_sizes] {
-                counts.truncate(Durations::MESH.len() + 1);
-            }
-            let peer = truncated(edge.peer.unwrap_or_default());
-            let (source, mut destination) = if edge.inbound { (peer, own.clone()) } else { (own.clone(), peer) };
-            destination.service = shorten(&edge.service);
-            let key = EdgeKey { source, destination, mutual_tls: edge.mutual_tls, inbound: edge.inbound };
-            history.add(key, &traffic, &edge.responses, now);
+    /// Counts the traffic of a proxy against the limits of `origin`. `own`: its workload, with the account of its certificate.
+    pub(crate) fn add_edges(&self, origin: &SpiffeId, own: &TrafficPeer, edges: Vec<ReportedEdge>) {
+        count_edges(&mut self.history.lock(), origin, own, edges);
+    }
+}
+
+/// Adds the plausible ones of a proxy's edges to the history.
+pub(crate) fn count_edges(history: &mut History, origin: &SpiffeId, own: &TrafficPeer, edges: Vec<ReportedEdge>) {
+    let now = unix_time();
+    for edge in plausible(own, edges) {
+        let Some(mut traffic) = edge.traffic else { continue };
+        for counts in [&mut traffic.durations, &mut traffic.request_sizes, &mut traffic.response_sizes] {
+            counts.truncate(DurationHistogram::MESH.len() + 1);
         }
+        let peer = truncated(edge.peer.unwrap_or_default());
+        let (source, mut destination) = if edge.inbound { (peer, own.clone()) } else { (own.clone(), peer) };
+        destination.service = shorten(&edge.service);
+        let key = EdgeKey { source, destination, mutual_tls: edge.mutual_tls, inbound: edge.inbound };
+        history.add(origin, key, &traffic, &edge.responses, now);
     }
 }
 
@@ -122,7 +133,7 @@ pub(crate) fn truncated(traffic_peer: TrafficPeer) -> TrafficPeer {
     }
 }
 
-fn shorten(name: &str) -> String {
+pub(crate) fn shorten(name: &str) -> String {
     name.chars().take(NAME_LENGTH_MAX).collect()
 }
 

@@ -1,4 +1,4 @@
-//! The service `Observe`. `control::authorize` has decided who may call each method.
+//! The service `Observe`. `control::authorize` has already authorized each call.
 
 use std::{sync::Arc, time::Duration};
 
@@ -71,7 +71,7 @@ impl Observe for ObserveService {
             };
             let next = next.map_err(|_| Status::deadline_exceeded("the proxy sent no report in time"))?;
             let Some(report) = next? else { return Ok(Response::new(ReportResponse {})) };
-            proxy.receive(open.account(), report);
+            proxy.receive(&open, report);
             sleep(REPORT_INTERVAL_MIN).await;
         }
     }

@@ -1,7 +1,7 @@
 //! The sessions of the dashboard.
 //!
-//! - A session belongs to the certificate of the user who started it. It has that user's role, and ends when the certificate
-//!   is revoked or expires.
+//! - A session belongs to the certificate of the user that started it. It has that user's role, and ends when the
+//!   certificate is revoked or expires.
 //! - Its token is the session itself, encrypted with the key that all members share. So it works on every member, also after
 //!   a restart, and signing in needs no quorum.
 //! - A link has a random token instead, which the member that made it exchanges for a session once.
@@ -80,7 +80,7 @@ impl Sessions {
         let claims = self.claims(session)?;
         let user = SpiffeId::parse(&claims.user).ok()?;
         let has_ended = claims.expires <= unix_time().as_secs()
-            || self.credentials.live_peer_by(user.trust_domain(), claims.serial).is_revoked()
+            || self.credentials.watch_revocation_of(user.trust_domain(), claims.serial).is_revoked()
             || self.signed_out.lock().entries.contains_key(session);
         (!has_ended).then_some(user)
     }

@@ -100,7 +100,7 @@ pub enum Resolution {
     /// By DNS, using the first address. Envoy's `LOGICAL_DNS`.
     DnsRoundRobin,
     /// Traffic goes to the host and port that the client names.
-    Requested,
+    Passthrough,
 }
 
 #[cfg(test)]

@@ -218,7 +218,7 @@ impl Record {
         match &self.status.author {
             Some(author) => author.owner(),
             None if self.version.lease.is_some() => Owner::Registration,
-            None if self.key.id().is_some_and(|id| id.kind.is_learned()) => Owner::Federation,
+            None if self.key.id().is_some_and(|id| id.kind.is_imported()) => Owner::Federation,
             None => Owner::User,
         }
     }
@@ -232,9 +232,9 @@ impl Record {
             return serde_json::from_str(&shown.to_json()).unwrap_or_default();
         }
         let Key { group, kind, namespace, name } = &self.key;
-        // Without a `spec`, `mesh get | mesh apply` would replace a damaged policy by an empty one, which allows more.
-        let lost = || json!({"metadata": {}, "spec": "UNREADABLE"});
-        let mut document = if self.raw_json["metadata"].is_object() { self.raw_json.clone() } else { lost() };
+        // Without a `spec`, `mesh get | mesh apply` would replace a corrupt policy by an empty one, which allows more.
+        let placeholder = || json!({"metadata": {}, "spec": "UNREADABLE"});
+        let mut document = if self.raw_json["metadata"].is_object() { self.raw_json.clone() } else { placeholder() };
         document["apiVersion"] = self.key.id().map_or_else(|| format!("{group}/v1"), |id| id.kind.api_version()).into();
         document["kind"] = kind.as_str().into();
         document["metadata"]["name"] = name.as_str().into();

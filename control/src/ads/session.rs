@@ -22,7 +22,7 @@ use std::{
 };
 
 use crate::registry::{Progress, Protocol};
-use config::{Encoded, ProxyConfig, ResourceType, Resources, Stage};
+use config::{EncodedResource, ProxyConfig, ResourceType, Resources, Stage};
 use types::{Revision, names::ROOTS_SECRET};
 
 /// The most unacknowledged responses of one type. After that, sending waits for an ACK or NACK.
@@ -51,13 +51,13 @@ pub(super) struct Request {
 pub(super) enum Names {
     /// Replaces the subscription.
     All(Vec<String>),
-    /// Changes the subscription. `held`: names and versions that the client has from an earlier stream.
-    Change { subscribe: Vec<String>, unsubscribe: Vec<String>, held: Vec<(String, String)> },
+    /// Changes the subscription. `client_resources`: names and versions that the client has from an earlier stream.
+    Change { subscribe: Vec<String>, unsubscribe: Vec<String>, client_resources: Vec<(String, String)> },
 }
 
 impl Default for Names {
     fn default() -> Self {
-        Self::Change { subscribe: Vec::new(), unsubscribe: Vec::new(), held: Vec::new() }
+        Self::Change { subscribe: Vec::new(), unsubscribe: Vec::new(), client_resources: Vec::new() }
     }
 }
 
@@ -68,13 +68,13 @@ pub(super) struct Response {
     pub(super) nonce: String,
     /// The revision of the configuration that the resources belong to.
     pub(super) revision: Revision,
-    pub(super) resources: Vec<Arc<Encoded>>,
+    pub(super) resources: Vec<Arc<EncodedResource>>,
     pub(super) removed: Vec<String>,
 }
 
 /// The resource that a client has under a name, or will have when the responses in flight arrive. `None`: some other
 /// content, from an earlier stream or subscription.
-type Held = Option<Arc<Encoded>>;
+type ClientResource = Option<Arc<EncodedResource>>;
 
 /// The subscription to one type.
 #[derive(Debug, Default)]
@@ -83,7 +83,7 @@ struct Subscription {
     is_open: bool,
     wildcard: bool,
     names: BTreeSet<String>,
-    held: BTreeMap<String, Held>,
+    client_resources: BTreeMap<String, ClientResource>,
     /// Names to send even if the client has their current content.
     resend: BTreeSet<String>,
     /// Names that the client knows not to exist.
@@ -158,11 +158,11 @@ impl Session {
         let first = !std::mem::replace(&mut subscription.is_open, true);
         match request.names {
             Names::All(names) => subscription.replace(first, resource_type, names),
-            Names::Change { subscribe, unsubscribe, held } => {
+            Names::Change { subscribe, unsubscribe, client_resources } => {
                 subscription.change(first, resource_type, subscribe, &unsubscribe);
                 if first {
-                    subscription.resume(held, resources);
-                    if let Some(Some(roots)) = subscription.held.get(ROOTS_SECRET) {
+                    subscription.resume(client_resources, resources);
+                    if let Some(Some(roots)) = subscription.client_resources.get(ROOTS_SECRET) {
                         self.roots_acknowledged = Some(roots.version.since());
                     }
                 }
@@ -221,7 +221,7 @@ impl Session {
         } else if protocol == Protocol::Delta {
             truncate(&mut changed);
         }
-        subscription.hold(&changed);
+        subscription.mark_sent(&changed);
         subscription.reported_missing.extend(missing.iter().cloned());
         if resource_type == ResourceType::Cluster {
             self.resend_endpoints(&changed);
@@ -229,7 +229,7 @@ impl Session {
         let subscription = self.subscription(resource_type);
         // Such a response removes everything that it leaves out. So it contains old resources until they may be removed.
         let resources = if protocol == Protocol::StateOfTheWorld && resource_type.is_wildcard() {
-            subscription.held.values().flatten().cloned().collect()
+            subscription.client_resources.values().flatten().cloned().collect()
         } else {
             changed
         };
@@ -237,7 +237,7 @@ impl Session {
     }
 
     /// Envoy uses a changed cluster only after it has received the cluster's endpoints again.
-    fn resend_endpoints(&mut self, clusters: &[Arc<Encoded>]) {
+    fn resend_endpoints(&mut self, clusters: &[Arc<EncodedResource>]) {
         let config = self.config.clone();
         let endpoints = config.resources(ResourceType::Endpoints);
         let subscription = self.subscription(ResourceType::Endpoints);
@@ -264,13 +264,13 @@ impl Session {
             return None;
         }
         for name in &removed {
-            subscription.held.remove(name);
+            subscription.client_resources.remove(name);
             subscription.reported_missing.insert(name.clone());
         }
         match protocol {
             Protocol::Delta => Some(self.response(resource_type, Vec::new(), removed)),
             Protocol::StateOfTheWorld if resource_type.is_wildcard() => {
-                let resources = subscription.held.values().flatten().cloned().collect();
+                let resources = subscription.client_resources.values().flatten().cloned().collect();
                 Some(self.response(resource_type, resources, Vec::new()))
             }
             // This protocol cannot remove such resources. The client does not use them, since nothing refers to them.
@@ -289,7 +289,7 @@ impl Session {
     fn response(
         &mut self,
         resource_type: ResourceType,
-        resources: Vec<Arc<Encoded>>,
+        resources: Vec<Arc<EncodedResource>>,
         removed: Vec<String>,
     ) -> Response {
         self.nonces += 1;
@@ -310,8 +310,8 @@ impl Session {
         let config = self.config.clone();
         for (resource_type, subscription) in &mut self.subscriptions {
             let resources = config.resources(*resource_type);
-            let holds_more = subscription.outdated(resources).next().is_some();
-            if !subscription.is_open || !subscription.may_send() || holds_more {
+            let has_outdated = subscription.outdated(resources).next().is_some();
+            if !subscription.is_open || !subscription.may_send() || has_outdated {
                 continue;
             }
             subscription.compared = Some(Compared { resources: resources.clone(), dirty: BTreeSet::new() });
@@ -324,7 +324,7 @@ impl Session {
 }
 
 /// Limits resources to the size of one response. The rest follows in the next one.
-fn truncate(resources: &mut Vec<Arc<Encoded>>) {
+fn truncate(resources: &mut Vec<Arc<EncodedResource>>) {
     let mut bytes = 0;
     let fits = resources.iter().take_while(|resource| {
         bytes += resource.body.value.len();
@@ -366,8 +366,8 @@ impl Subscription {
     /// The names of resources that the client has and that do not exist any more.
     fn outdated<'a>(&'a self, resources: &'a Resources) -> impl Iterator<Item = &'a String> {
         let dirty = self.compared.iter().flat_map(|compared| &compared.dirty);
-        let dirty = dirty.filter(|name| self.held.contains_key(*name));
-        let all = self.held.keys().filter(|_| self.compared.is_none());
+        let dirty = dirty.filter(|name| self.client_resources.contains_key(*name));
+        let all = self.client_resources.keys().filter(|_| self.compared.is_none());
         dirty.chain(all).filter(|name| resources.get(name).is_none())
     }
 
@@ -440,10 +440,10 @@ impl Subscription {
         if !wildcard {
             // If the client subscribes again before a response in flight arrives, it will keep the resources in it.
             let may_arrive = !self.unacked.is_empty();
-            self.held.retain(|name, held| {
+            self.client_resources.retain(|name, resource| {
                 let is_wanted = names.contains(name);
                 if !is_wanted {
-                    *held = None;
+                    *resource = None;
                 }
                 is_wanted || may_arrive
             });
@@ -452,22 +452,22 @@ impl Subscription {
 
     /// Handles the resources that a client has from an earlier stream. Unchanged ones are not sent again. Those that no
     /// longer exist are removed.
-    fn resume(&mut self, held: Vec<(String, String)>, resources: &Resources) {
-        for (name, version) in held {
+    fn resume(&mut self, client_resources: Vec<(String, String)>, resources: &Resources) {
+        for (name, version) in client_resources {
             let same = resources.get(&name).filter(|resource| resource.version.matches(&version)).cloned();
             if same.is_some() {
                 self.resend.remove(&name);
             }
-            self.held.insert(name, same);
+            self.client_resources.insert(name, same);
         }
     }
 
     /// The subscribed resources that the client does not have in their current content.
-    fn changed(&self, resources: &Resources) -> Vec<Arc<Encoded>> {
-        let differs = |resource: &&Arc<Encoded>| {
-            let same = |held: &Arc<Encoded>| held.version.is_same_content(resource.version);
-            let holds = self.held.get(&resource.name).and_then(Option::as_ref).is_some_and(same);
-            !holds || self.resend.contains(&resource.name)
+    fn changed(&self, resources: &Resources) -> Vec<Arc<EncodedResource>> {
+        let differs = |resource: &&Arc<EncodedResource>| {
+            let same = |sent: &Arc<EncodedResource>| sent.version.is_same_content(resource.version);
+            let is_current = self.client_resources.get(&resource.name).and_then(Option::as_ref).is_some_and(same);
+            !is_current || self.resend.contains(&resource.name)
         };
         if let Some(compared) = &self.compared {
             let names = compared.dirty.union(&self.resend);
@@ -483,7 +483,9 @@ impl Subscription {
     /// The subscribed names that do not exist, if the client does not know that yet.
     fn missing(&self, resources: &Resources) -> Vec<String> {
         let is_missing = |name: &&String| {
-            resources.get(name).is_none() && !self.reported_missing.contains(*name) && !self.held.contains_key(*name)
+            resources.get(name).is_none()
+                && !self.reported_missing.contains(*name)
+                && !self.client_resources.contains_key(*name)
         };
         if let Some(compared) = &self.compared {
             return compared.dirty.intersection(&self.names).filter(is_missing).cloned().collect();
@@ -494,22 +496,22 @@ impl Subscription {
     /// Counts the names of missing resources, if their number can have changed.
     fn count_missing(&mut self, resources: &Resources) {
         if self.missing_bytes > 0 || self.compared.is_none() {
-            let kept = self.names.iter().chain(self.held.keys());
+            let kept = self.names.iter().chain(self.client_resources.keys());
             let missing = kept.filter(|name| resources.get(name).is_none());
             self.missing_bytes = missing.map(|name| name.len() + BYTES_PER_NAME).sum();
         }
     }
 
     /// Records that the client will have these resources.
-    fn hold(&mut self, resources: &[Arc<Encoded>]) {
+    fn mark_sent(&mut self, resources: &[Arc<EncodedResource>]) {
         for resource in resources {
             self.resend.remove(&resource.name);
             self.reported_missing.remove(&resource.name);
-            self.held.insert(resource.name.clone(), Some(resource.clone()));
+            self.client_resources.insert(resource.name.clone(), Some(resource.clone()));
         }
         let names = &self.names;
-        let held = &self.held;
-        self.resend.retain(|name| names.contains(name) && held.contains_key(name));
+        let client_resources = &self.client_resources;
+        self.resend.retain(|name| names.contains(name) && client_resources.contains_key(name));
     }
 }
 

@@ -185,11 +185,13 @@ impl<F: XdsVariant> Connection<F> {
     /// Compiles the hosts whose route tables a sidecar subscribes to, before the session looks for these tables.
     fn update_on_demand(&mut self, tables: &Names) -> Result<(), Status> {
         let Names::Change { subscribe, unsubscribe, .. } = tables else { return Ok(()) };
-        let Some((Proxy { role: Role::Sidecar, demand: Some(demand), .. }, _)) = &mut self.state else { return Ok(()) };
-        if !demand.change(subscribe, unsubscribe) {
+        let Some((Proxy { role: Role::Sidecar, on_demand: Some(on_demand), .. }, _)) = &mut self.state else {
+            return Ok(());
+        };
+        if !on_demand.change(subscribe, unsubscribe) {
             return Ok(());
         }
-        let hosts = demand.hosts.len();
+        let hosts = on_demand.hosts.len();
         let max = self.config.limits.proxy_hosts_max;
         if hosts > max {
             let text =

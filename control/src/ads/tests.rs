@@ -60,8 +60,8 @@ impl Fixture {
         let log = LogLimiter::new(&limits);
         let trust = watch::channel(TrustRoots::default()).1;
         let registry = metrics.registry.clone();
-        let until = stop.clone();
-        let ads = Ads::new(Config { limits, compiled, trust, ledger: None, directory, metrics, log, stop: until });
+        let shutdown = stop.clone();
+        let ads = Ads::new(Config { limits, compiled, trust, ledger: None, directory, metrics, log, stop: shutdown });
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
         let addr = listener.local_addr().expect("bound");
         let spiffe_id = Some(SpiffeId::parse(caller).expect("valid"));
@@ -73,8 +73,8 @@ impl Fixture {
         };
         let service = AggregatedDiscoveryServiceServer::with_interceptor(ads, authenticate);
         let serving = tonic::transport::Server::builder().add_service(service);
-        let until = stop.clone().cancelled_owned();
-        tokio::spawn(serving.serve_with_incoming_shutdown(TcpListenerStream::new(listener), until));
+        let shutdown = stop.clone().cancelled_owned();
+        tokio::spawn(serving.serve_with_incoming_shutdown(TcpListenerStream::new(listener), shutdown));
         let mut fixture = Self { snapshot, publish, registry, stop, addr };
         fixture.publish(fixture.snapshot.clone());
         fixture

@@ -54,7 +54,7 @@ impl XdsVariant for Delta {
             names: Names::Change {
                 subscribe: request.resource_names_subscribe,
                 unsubscribe: request.resource_names_unsubscribe,
-                held: request.initial_resource_versions.into_iter().collect(),
+                client_resources: request.initial_resource_versions.into_iter().collect(),
             },
         }
     }

@@ -53,13 +53,14 @@ fn ranges(GetRequest { kind, namespace, name, .. }: &GetRequest, compiled: &Comp
         (false, id) => KeyRange::One(id.key().into()),
     };
     let mut ranges = Vec::new();
-    let mut words: Vec<_> = kind.split(',').map(str::trim).collect();
-    words.sort_unstable();
-    words.dedup();
-    for word in words {
-        let filter = KindFilter::parse(word);
+    let mut kinds: Vec<_> = kind.split(',').map(str::trim).collect();
+    kinds.sort_unstable();
+    kinds.dedup();
+    for kind_name in kinds {
+        let filter = KindFilter::parse(kind_name);
         let is_all = matches!(filter, Ok(KindFilter::All));
-        let unknown = compiled.snapshot.of_unknown_kinds().filter(|key| is_all || key.kind.eq_ignore_ascii_case(word));
+        let unknown =
+            compiled.snapshot.of_unknown_kinds().filter(|key| is_all || key.kind.eq_ignore_ascii_case(kind_name));
         let unknown: Vec<_> = unknown.collect();
         match filter {
             Ok(filter) => ranges.extend(Kind::ALL.iter().copied().filter(|kind| filter.contains(*kind)).map(of_kind)),

@@ -27,6 +27,7 @@ use crate::{
 };
 
 pub use connected::ConnectedProxies;
+pub(crate) use scope::WriteBudgets;
 
 /// The namespace of resources if neither they nor the caller name one.
 const DEFAULT_NAMESPACE: &str = "default";
@@ -38,6 +39,7 @@ pub struct MeshApi {
     pub(crate) cipher: Cipher,
     pub(crate) metrics: Metrics,
     pub(crate) editor: Editor,
+    pub(crate) budgets: WriteBudgets,
 }
 
 #[tonic::async_trait]
@@ -118,9 +120,10 @@ impl MeshApi {
         if !problems.is_empty() {
             return Ok(Outcome { problems, ..Outcome::default() });
         }
-        let author = Author::Administrator(author.to_string());
         let mode = Mode::Strict { dry_run, require_references: strict };
-        self.editor.commit(changes, author, mode).await.map_err(|error| status(&error))
+        let bytes_max = if dry_run { 0 } else { scope::chargeable_bytes(&author, &changes) };
+        let commit = self.editor.commit(changes, Author::Administrator(author.to_string()), mode);
+        self.budgets.within(&author, bytes_max, async { commit.await.map_err(|error| status(&error)) }).await
     }
 
     /// The resource that a call to delete names.

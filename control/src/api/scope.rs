@@ -1,14 +1,77 @@
-//! Confines editors to their namespaces.
+//! Confines editors to their namespaces, and keeps them from filling the store.
 
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
 use resources::{
     Problem,
     kinds::editor_grant::{EditorGrant, EditorScope},
 };
+use tokio::sync::Semaphore;
 use tonic::Status;
-use types::{SpiffeId, UserRole};
+use types::{RateLimiter, SpiffeId, UserRole};
 
 use super::MeshApi;
-use crate::{editor::Change, status::status};
+use crate::{
+    Limits,
+    editor::{Change, Outcome},
+    status::status,
+    stream_limiter::{KEYS_MAX, rate_limited},
+};
+
+/// The bytes that each editor may still write. Clones share them.
+#[derive(Clone, Debug)]
+pub(crate) struct WriteBudgets {
+    bytes: Arc<Mutex<RateLimiter<SpiffeId>>>,
+    /// A commit's cost is known only afterwards, so editors commit one at a time. Strict commits do that anyway.
+    turn: Arc<Semaphore>,
+}
+
+impl WriteBudgets {
+    pub(crate) fn new(limits: &Limits) -> Self {
+        let bytes = RateLimiter::new(limits.editor_written_bytes_max, Duration::from_hours(1), KEYS_MAX);
+        Self { bytes: Arc::new(Mutex::new(bytes)), turn: Arc::new(Semaphore::new(1)) }
+    }
+
+    /// Runs a commit with `bytes_max` [chargeable bytes](chargeable_bytes), unless its author has used up its budget.
+    pub(super) async fn within(
+        &self,
+        author: &SpiffeId,
+        bytes_max: usize,
+        commit: impl Future<Output = Result<Outcome, Status>>,
+    ) -> Result<Outcome, Status> {
+        if bytes_max == 0 {
+            return commit.await;
+        }
+        let _turn = self.turn.acquire().await;
+        let allowed = self.bytes.lock().take(author, 0, Instant::now());
+        allowed.map_err(|wait| rate_limited(author, "has reached the limit editor-written-bytes-max", wait))?;
+        let mut charge = Charge { budgets: self, author, bytes: bytes_max };
+        commit.await.inspect(|outcome| charge.bytes = outcome.written_bytes)
+    }
+}
+
+/// Is paid when it is dropped, since a commit that fails or is cancelled may have written.
+struct Charge<'a> {
+    budgets: &'a WriteBudgets,
+    author: &'a SpiffeId,
+    bytes: usize,
+}
+
+impl Drop for Charge<'_> {
+    fn drop(&mut self) {
+        self.budgets.bytes.lock().charge(self.author, self.bytes as u64, Instant::now());
+    }
+}
+
+/// The most bytes that count against the budget of `author`. Deletions are free, so that an editor can always take access away.
+pub(super) fn chargeable_bytes(author: &SpiffeId, changes: &[Change]) -> usize {
+    let Some((UserRole::Editor, _)) = author.user() else { return 0 };
+    changes.iter().map(Change::bytes).sum()
+}
 
 impl MeshApi {
     /// The changes that `author` may not make.

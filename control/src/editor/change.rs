@@ -75,8 +75,8 @@ impl Change {
 
     /// Checks the owner. Administrators may take over what a workload has registered, and may delete what cannot be read.
     pub(super) fn check_owner(&self, current: Option<&Record>, author: &Author) -> Result<(), Box<Problem>> {
-        let is_learned = self.key.id().is_some_and(|id| id.kind.is_learned());
-        let owner = current.map_or_else(|| if is_learned { Owner::Federation } else { author.owner() }, Record::owner);
+        let is_imported = self.key.id().is_some_and(|id| id.kind.is_imported());
+        let owner = current.map_or_else(|| if is_imported { Owner::Federation } else { author.owner() }, Record::owner);
         let is_repair = self.put.is_none() && current.is_some_and(|record| record.content.is_err());
         if owner == author.owner() || (author.owner() == Owner::User && (owner == Owner::Registration || is_repair)) {
             return Ok(());

@@ -54,7 +54,8 @@ pub enum Mode {
         require_references: bool,
     },
     /// For controllers, whose source has accepted the changes already. Each change is validated by itself. An invalid resource
-    /// keeps its last valid version, and is marked. Conflicts and missing references become conditions.
+    /// keeps its last valid version, and its status records the errors. Conflicts and missing references become
+    /// conditions.
     PerObject {
         /// Each transaction is made only if these hold, such as the lock of a leader.
         fence: Vec<Comparison>,
@@ -73,6 +74,8 @@ impl Mode {
 pub struct Outcome {
     /// The new revision; `None` if nothing was stored.
     pub revision: Option<Revision>,
+    /// The bytes of the keys and values that were stored.
+    pub written_bytes: usize,
     /// What has happened to each resource without a problem.
     pub changes: Vec<proto::mesh::Change>,
     /// Why changes are rejected. A strict commit with any has stored nothing.

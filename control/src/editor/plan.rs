@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use config::{Dependents, Snapshot, Verdict, resource_name, validate_affected};
+use config::{Dependents, Snapshot, ValidationResult, resource_name, validate_affected};
 use proto::mesh::change::Action;
 use resources::{
     Author, CipherError, Key, Kind, Parsed, Problem, Record, Resource, Status, Stored, Version, did_you_mean,
@@ -15,9 +15,9 @@ use super::{
 };
 use crate::{cipher::Cipher, schemas::OlderMembers};
 
-/// The most problems that are stored in the mark of an invalid resource, and the characters of each.
-const MARKED_PROBLEMS_MAX: usize = 8;
-const MARKED_CHARACTERS_MAX: usize = 512;
+/// The most problems that are stored in the status of an invalid resource, and the characters of each.
+const STATUS_PROBLEMS_MAX: usize = 8;
+const STATUS_CHARACTERS_MAX: usize = 512;
 
 /// The inputs of a commit, which stay the same over its attempts.
 pub(super) struct Planner {
@@ -51,7 +51,7 @@ impl Planner {
         }
         if plan.problems.is_empty() {
             let parsed: Vec<Parsed> = self.changes.iter().filter_map(|change| change.put.clone()).collect();
-            let Verdict { problems, unresolved, warnings } =
+            let ValidationResult { problems, unresolved, warnings } =
                 validate_affected(&parsed, known, self.result(before, current));
             plan.problems = problems;
             plan.warnings = warnings;
@@ -72,7 +72,7 @@ impl Planner {
             errors.extend(self.older_members.problem(change.put.as_ref()));
             let planned = match &change.put {
                 Some(parsed) if !errors.is_empty() => {
-                    self.mark(change, &parsed.resource, current.as_ref(), &errors, &mut plan)
+                    self.mark_invalid(change, &parsed.resource, current.as_ref(), &errors, &mut plan)
                 }
                 _ => self.add(change, current.as_ref(), &mut plan),
             };
@@ -106,7 +106,7 @@ impl Planner {
 
     /// Stores why a resource is invalid, besides its last valid version. Without one, the invalid version is stored,
     /// but not used.
-    fn mark(
+    fn mark_invalid(
         &self,
         change: &Change,
         invalid: &Resource,
@@ -115,12 +115,12 @@ impl Planner {
         plan: &mut Plan,
     ) -> Result<(), Box<Problem>> {
         let text = |problem: &Problem| {
-            format!("{}: {}", problem.field, problem.message).chars().take(MARKED_CHARACTERS_MAX).collect()
+            format!("{}: {}", problem.field, problem.message).chars().take(STATUS_CHARACTERS_MAX).collect()
         };
         let valid = current.and_then(|record| record.content.as_ref().ok());
         let status = Status {
             author: Some(self.author.clone()),
-            rejected: errors.iter().take(MARKED_PROBLEMS_MAX).map(text).collect(),
+            rejected: errors.iter().take(STATUS_PROBLEMS_MAX).map(text).collect(),
             never_valid: valid.is_none(),
         };
         // A resource with an invalid name has no key.
@@ -196,7 +196,14 @@ impl Plan {
             proto::mesh::Change { action: (*action).into(), resource: Some(resource_name(key, created, modified)) }
         };
         let changes = self.actions.iter().map(report).collect();
-        Outcome { revision: revisions.last().copied(), changes, problems: self.problems.clone(), warnings }
+        let written_bytes = batches.iter().take(revisions.len()).copied().flatten().map(Write::bytes).sum();
+        Outcome {
+            revision: revisions.last().copied(),
+            written_bytes,
+            changes,
+            problems: self.problems.clone(),
+            warnings,
+        }
     }
 }
 

@@ -1,21 +1,19 @@
 //! Writes a validated change to the store.
 //!
-//! - Every transaction of a strict commit also writes the key [`LAST_CHANGE`], and fails if another commit has written it
+//! - Every transaction of a strict commit also writes the key [`LAST_CHANGE_KEY`], and fails if another commit has written it
 //!   since the validation. So one comparison covers all resources that the change was validated against.
 //! - A change is one transaction, unless it exceeds the store's limits for one.
 
 use client::{Client, ClientError, Compare, Comparison, Get, Op, Put, Txn};
 use resources::Key;
-use types::{LeaseId, Revision};
+use types::{LeaseId, Revision, names::LAST_CHANGE_KEY};
 
-/// Its revision is that of the last change by a strict commit. It has no value.
-const LAST_CHANGE: &str = "/mesh/last-change";
 /// The most bytes of keys and values in one transaction. A member accepts 7 MiB from its control plane.
 pub(super) const TXN_BYTES_MAX: usize = 6 << 20;
 
 /// The revision of the last change by a strict commit; `None` if there was none.
 pub(super) async fn last_change(client: &Client) -> Result<Option<Revision>, ClientError> {
-    Ok(client.get(Get::key(LAST_CHANGE)).await?.kvs.first().map(|kv| kv.mod_revision))
+    Ok(client.get(Get::key(LAST_CHANGE_KEY)).await?.kvs.first().map(|kv| kv.mod_revision))
 }
 
 /// The new state of one resource.
@@ -25,7 +23,7 @@ pub(super) struct Write {
     /// `None` deletes it.
     pub(super) value: Option<Vec<u8>>,
     pub(super) lease: Option<LeaseId>,
-    /// The revision of the state that it replaces. Per-object commits do not write [`LAST_CHANGE`].
+    /// The revision of the state that it replaces. Per-object commits do not write [`LAST_CHANGE_KEY`].
     pub(super) replaces: Option<Revision>,
 }
 
@@ -100,8 +98,8 @@ fn transaction(writes: &[Write], guard: Guard<'_>, previous: Option<Revision>) -
     match guard {
         Guard::Fence(fence) => fence.iter().cloned().fold(txn, Txn::when),
         Guard::ValidatedAt(validated) => {
-            let is_latest = Compare::mod_revision(LAST_CHANGE).less(previous.unwrap_or(validated).next().get());
-            txn.when(is_latest).then(Op::put(LAST_CHANGE, ""))
+            let is_latest = Compare::mod_revision(LAST_CHANGE_KEY).less(previous.unwrap_or(validated).next().get());
+            txn.when(is_latest).then(Op::put(LAST_CHANGE_KEY, ""))
         }
     }
 }

@@ -23,6 +23,8 @@ pub struct Import {
     pub host: String,
     /// The peer's digest of its content.
     pub digest: String,
+    /// The number of its ports, subsets and service accounts. Each takes memory on every member.
+    pub items: usize,
 }
 
 impl Import {
@@ -30,11 +32,14 @@ impl Import {
     fn of(resource: &Resource, peer: &str) -> Option<Self> {
         let id = &resource.id;
         let (service, _) = ServiceImport::service_and_peer(id).filter(|(_, from)| *from == peer)?;
+        let import = ServiceImport::of(&resource.spec)?;
+        let ports = import.ports.iter().map(|port| 1 + port.subsets.len());
         Some(Self {
             id: id.clone(),
             service: format!("{}/{service}", id.namespace),
             host: ServiceImport::host_name(id)?,
-            digest: ServiceImport::of(&resource.spec)?.digest.clone(),
+            digest: import.digest.clone(),
+            items: import.service_accounts.len() + ports.sum::<usize>(),
         })
     }
 
@@ -73,9 +78,15 @@ pub enum ImportError {
 
 /// Checks a service that `peer` has sent. Returns its import, and the change that stores it.
 pub fn put_import(peer: &Peer, service: ExportedService) -> Result<(Import, Change), ImportError> {
+    let import = service_import(peer.name(), service)?;
+    Ok((Import::of(&import, peer.name()).expect("its name ends with the peer's"), Change::put(import)))
+}
+
+/// The valid `ServiceImport` of a service of the peer with this name.
+pub(crate) fn service_import(peer: &str, service: ExportedService) -> Result<Resource, ImportError> {
     let ExportedService { namespace, name, digest, service_accounts, ports } = service;
     let import = ServiceImport { digest, service_accounts, ports: ports.into_iter().map(port).collect() };
-    let import = Resource::new(ServiceImport::id(&namespace, &name, peer.name()), Spec::ServiceImport(import));
+    let import = Resource::new(ServiceImport::id(&namespace, &name, peer), Spec::ServiceImport(import));
     let json = import.to_json();
     if json.len() > BYTES_MAX {
         return Err(ImportError::TooLarge(json.len()));
@@ -84,5 +95,5 @@ pub fn put_import(peer: &Peer, service: ExportedService) -> Result<(Import, Chan
     if let Some(problem) = errors.into_iter().next() {
         return Err(ImportError::Invalid(Box::new(problem)));
     }
-    Ok((Import::of(&import, peer.name()).expect("its name ends with the peer's"), Change::put(import)))
+    Ok(import)
 }

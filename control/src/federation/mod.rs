@@ -7,7 +7,7 @@
 //! - Proxies are configured from the local store alone. So nothing waits for a peer, and nothing is lost while one is
 //!   unreachable.
 
-mod imports;
+pub(crate) mod imports;
 
 use std::sync::Arc;
 
@@ -33,14 +33,14 @@ pub struct FederationWatch(pub(crate) watch::Receiver<Option<Arc<Compiled>>>);
 #[derive(Clone, Debug)]
 pub struct FederationView(Arc<Compiled>);
 
-/// What was learned from a peer that has been removed.
+/// The orphaned resources of a peer that has been removed.
 #[derive(Debug)]
-pub struct Leftover {
+pub struct OrphanedPeer {
     /// The name of the peer.
     pub peer: String,
     /// The condition that it has not been added again.
     pub is_removed: Comparison,
-    /// The `PeerState` goes last, so the peer is a leftover until nothing of it is left.
+    /// The `PeerState` goes last, so the peer stays orphaned until all its resources are deleted.
     pub deletions: Vec<Change>,
 }
 
@@ -108,20 +108,20 @@ impl FederationView {
         imports::in_snapshot(&self.0.snapshot, peer.name())
     }
 
-    /// What was learned from peers that have been removed.
-    pub fn leftovers(&self) -> Vec<Leftover> {
+    /// The orphaned resources of peers that have been removed.
+    pub fn orphaned_peers(&self) -> Vec<OrphanedPeer> {
         let snapshot = &self.0.snapshot;
         let states = snapshot.all::<PeerState>().map(|(stored, _)| stored.id());
-        let leftover = |state: &Id| {
+        let orphaned = |state: &Id| {
             let imports = imports::in_snapshot(snapshot, &state.name);
-            Leftover {
+            OrphanedPeer {
                 peer: state.name.clone(),
                 is_removed: Compare::version(Id { kind: Kind::ClusterPeer, ..state.clone() }.key()).equal(0),
                 deletions: imports.iter().map(Import::delete).chain([Change::delete(state)]).collect(),
             }
         };
         let is_stored = |state: &Id| snapshot.stored_ids(Kind::ClusterPeer).any(|peer| peer.name == state.name);
-        states.filter(|state| !is_stored(state)).map(leftover).collect()
+        states.filter(|state| !is_stored(state)).map(orphaned).collect()
     }
 }
 

@@ -7,11 +7,11 @@ use resources::kinds::cluster_peer::PEERS_NAMESPACE;
 
 use super::*;
 
-/// A peer whose root states the trust domain `stated`.
-fn peer(name: &str, trust_domain: &str, stated: &str) -> String {
+/// A peer whose root has the trust domain `san` in its URI SAN.
+fn peer(name: &str, trust_domain: &str, san: &str) -> String {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.subject_alt_names = vec![SanType::URI(format!("spiffe://{stated}").try_into().unwrap())];
+    params.subject_alt_names = vec![SanType::URI(format!("spiffe://{san}").try_into().unwrap())];
     let roots = params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem();
     format!(
         "apiVersion: meshstore.io/v1\nkind: ClusterPeer\nmetadata: {{name: {name}, namespace: {PEERS_NAMESPACE}}}\n\

@@ -1,4 +1,4 @@
-//! Ends what a revocation or a changed `HostGrant` no longer allows.
+//! Evicts the workloads, and revokes the certificates, that a revocation or a changed `HostGrant` no longer allows.
 //!
 //! - The registration of a revoked certificate or of a drained host ends at once, not when its lease expires.
 //! - A certificate that no grant covers any more is revoked, and so is that of a host without a grant.
@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The pause before a step is repeated: after a failure, and for a request that was in flight during a change.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl Hosts {
     /// Follows revocations and grants. Runs until it is dropped.
@@ -67,7 +67,7 @@ impl Hosts {
             }
             tokio::select! {
                 Ok(()) = trust.changed() => passes = 2,
-                () = sleep(AGAIN), if passes > 0 => {}
+                () = sleep(RETRY_DELAY), if passes > 0 => {}
                 Ok(()) = compiled.changed(), if passes == 0 || current.is_none() => {}
                 else => std::future::pending().await,
             }
@@ -84,18 +84,18 @@ impl Hosts {
 
     /// Ends the registrations of revoked certificates and of drained hosts.
     pub(super) async fn evict(&self, snapshot: &Snapshot) -> Result<(), Status> {
-        let must_end = |entry: &Resource| {
+        let must_evict = |entry: &Resource| {
             let host = entry.annotations.get(HOST);
             let grant = host.and_then(|host| snapshot.get(&Id::new(Kind::HostGrant, &entry.id.namespace, host)));
             grant.and_then(|grant| grant.spec::<HostGrant>()).is_some_and(|grant| grant.drained)
                 || serial_of(entry).is_some_and(|serial| self.ledger.is_revoked(&serial))
         };
-        let entries = snapshot.all::<WorkloadEntry>().filter(|(stored, _)| must_end(&stored.resource));
+        let entries = snapshot.all::<WorkloadEntry>().filter(|(stored, _)| must_evict(&stored.resource));
         let ids: Vec<_> = entries.map(|(stored, _)| stored.id().clone()).collect();
         for id in ids {
             // The workload may have registered again, with another certificate.
             let record = self.editor.get(&id, None).await.map_err(|error| status(&error))?;
-            let record = record.filter(|record| record.content.as_ref().is_ok_and(must_end));
+            let record = record.filter(|record| record.content.as_ref().is_ok_and(must_evict));
             let Some(lease) = record.and_then(|record| record.version.lease) else { continue };
             match self.client.lease_revoke(lease).await {
                 Ok(_) => info!(workload = %id, "workload evicted: its certificate is revoked, or its host is drained"),

@@ -9,13 +9,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use net::kind_without_host;
+use net::special_address_kind;
 use tonic::Status;
 
 /// Checks the `address` that the proxy at `peer` registers.
 pub(super) fn check_address(address: &str, peer: Option<SocketAddr>) -> Result<(), Status> {
     let Ok(ip) = address.parse::<IpAddr>() else { return Ok(()) }; // validation of the entry names the mistake
-    let Some(kind) = kind_without_host(ip.to_canonical()) else { return Ok(()) };
+    let Some(kind) = special_address_kind(ip.to_canonical()) else { return Ok(()) };
     let is_local = peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback());
     if ip.to_canonical().is_loopback() && is_local {
         return Ok(());

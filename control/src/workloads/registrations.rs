@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use config::{Compiled, Registered, granting, registered};
+use config::{Compiled, ResolvedEntry, granting, registered};
 use proto::mesh::{RegistrationEntriesResponse, RegistrationEntry};
 use tokio::sync::watch;
 use types::SpiffeId;
@@ -24,7 +24,7 @@ impl Registrations {
     pub fn allowing(&self, proxy: &SpiffeId, identity: &SpiffeId, selectors: &[String]) -> Option<String> {
         let compiled = self.0.borrow().clone()?;
         let mut entries = registered(&compiled.snapshot, proxy).into_iter();
-        let allows = |entry: &Registered| {
+        let allows = |entry: &ResolvedEntry| {
             entry.identity == *identity && entry.selectors.iter().all(|selector| selectors.contains(selector))
         };
         entries.find(allows).map(|entry| entry.name).or_else(|| granting(&compiled.snapshot, proxy, identity))
@@ -38,7 +38,7 @@ pub(super) fn follow(config: &Config, open: OpenStream) -> Responses<Registratio
     })
 }
 
-fn wire(entry: &Registered) -> RegistrationEntry {
-    let Registered { name, identity, selectors } = entry.clone();
+fn wire(entry: &ResolvedEntry) -> RegistrationEntry {
+    let ResolvedEntry { name, identity, selectors } = entry.clone();
     RegistrationEntry { name, spiffe_id: identity.to_string(), selectors }
 }

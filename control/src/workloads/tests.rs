@@ -66,7 +66,7 @@ fn register(workload: Workload) -> RegisterRequest {
     RegisterRequest { request: Some(register_request::Request::Workload(workload)) }
 }
 
-fn alive() -> RegisterRequest {
+fn keep_alive() -> RegisterRequest {
     RegisterRequest { request: Some(register_request::Request::KeepAlive(KeepAlive {})) }
 }
 
@@ -118,11 +118,11 @@ async fn a_workload_stays_while_its_proxy_keeps_it_alive() {
     );
     assert_eq!(lease, 1);
 
-    peer.requests.send(alive()).await.expect("open");
+    peer.requests.send(keep_alive()).await.expect("open");
     assert_eq!(peer.response().await.expect("renewed"), Some(10));
     store.expire(lease);
     assert_eq!(store.get(KEY), None);
-    peer.requests.send(alive()).await.expect("open");
+    peer.requests.send(keep_alive()).await.expect("open");
     assert_eq!(peer.response().await.expect("put back"), Some(10));
     assert_eq!(store.get(KEY).expect("again").1, 2);
 
@@ -186,7 +186,7 @@ async fn a_proxy_cannot_register_workloads_of_others() {
         (register(bad_address), Code::InvalidArgument),
         (register(metadata_address), Code::InvalidArgument),
         (register(bad_name), Code::InvalidArgument),
-        (alive(), Code::FailedPrecondition),
+        (keep_alive(), Code::FailedPrecondition),
     ];
     for (request, code) in cases {
         let rejected = outcome(&other, request).await.expect_err("rejected");

@@ -20,7 +20,7 @@ spec:
     to:
     - operation: {methods: [GET]}
 ---
-# Reading reviews changes nothing, so a request that dies with its workload may be sent again.
+# Reading reviews changes nothing, so a request that fails with its workload may be retried.
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata:

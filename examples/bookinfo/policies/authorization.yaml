@@ -1,4 +1,4 @@
-# Who may call whom. The first policy has no rules, so it allows nothing in this namespace. Each of the others opens one
+# Authorization between the services. The first policy has no rules, so it allows nothing in this namespace. Each of the others opens one
 # workload to those that need it, by the service account in their certificates.
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy

@@ -1,4 +1,4 @@
-# Last step of the tour: version 3 for everybody.
+# Last step of the tour: version 3 for all users.
 apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata:

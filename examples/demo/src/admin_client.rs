@@ -7,7 +7,7 @@ use client::{
     Client, Config,
     mesh::{ApplyRequest, GetRequest, Problem, Source},
 };
-use tls::{Credentials, Expect, H2};
+use tls::{Credentials, ExpectedPeer, H2};
 
 use super::topology::NAMESPACE;
 
@@ -25,7 +25,7 @@ impl AdminClient {
         let credentials = Credentials::from_files(&file("admin.crt"), &file("admin.key"), &file("ca.crt"))
             .context("cannot read the administrator's certificate")?;
         let server = types::SpiffeId::server(credentials.trust_domain());
-        let tls = tls::client_config(&credentials, Expect::OneOf(vec![server]), H2);
+        let tls = tls::client_config(&credentials, ExpectedPeer::OneOf(vec![server]), H2);
         let config = Config { tls: Some(tls), ..Config::new([format!("https://{mesh}")]) };
         Ok(Self { client: Client::connect(&config)? })
     }

@@ -114,12 +114,12 @@ impl Bookinfo {
     async fn server_ready(&mut self) -> anyhow::Result<()> {
         let topology = &self.topology;
         let admin = admin_client(self.admin.as_ref())?;
-        let answers = async {
+        let ready = async {
             eventually("the server's etcd API", async || Ok(TcpStream::connect(topology.etcd).await.is_ok())).await?;
             eventually("the server's mesh port", async || Ok(TcpStream::connect(topology.mesh).await.is_ok())).await?;
             eventually("the mesh API", async || Ok(admin.is_ready().await)).await
         };
-        self.processes.watch(answers).await
+        self.processes.watch(ready).await
     }
 
     /// Applies the file of an example.

@@ -43,7 +43,7 @@ pub(crate) const RATINGS_DELAY: Example = example!("routes/ratings-delay.yaml");
 pub(crate) const RATINGS_ABORT: Example = example!("routes/ratings-abort.yaml");
 /// All requests for reviews to v3.
 pub(crate) const REVIEWS_V3: Example = example!("routes/reviews-v3.yaml");
-/// Two clusters stand in for each other's reviews.
+/// Two clusters fail over to each other's reviews.
 pub(crate) const SHARED_REVIEWS: Example = example!("federation/reviews.yaml");
 
 const ROUTES: [Example; 6] = [ALL_V1, REVIEWS_90_10, REVIEWS_JASON_V2, RATINGS_DELAY, RATINGS_ABORT, REVIEWS_V3];

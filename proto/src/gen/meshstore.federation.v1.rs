@@ -56,7 +56,7 @@ pub struct JoinResponse {
 }
 /// What a cluster sends a new peer about itself.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Introduction {
+pub struct PeerClusterInfo {
     #[prost(string, tag = "1")]
     pub trust_domain: ::prost::alloc::string::String,
     /// PEM.
@@ -70,7 +70,7 @@ pub struct AcceptRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub secret: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "2")]
-    pub introduction: ::core::option::Option<Introduction>,
+    pub cluster_info: ::core::option::Option<PeerClusterInfo>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FollowRequest {
@@ -178,7 +178,7 @@ pub struct ConfirmTrustResponse {
     pub digest: ::prost::alloc::string::String,
     /// Whether all connected proxies have acknowledged it.
     #[prost(bool, tag = "2")]
-    pub in_force: bool,
+    pub acknowledged: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListPeersRequest {}
@@ -919,7 +919,10 @@ pub mod invitations_client {
         pub async fn accept(
             &mut self,
             request: impl tonic::IntoRequest<super::AcceptRequest>,
-        ) -> std::result::Result<tonic::Response<super::Introduction>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::PeerClusterInfo>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
@@ -958,7 +961,7 @@ pub mod invitations_server {
         async fn accept(
             &self,
             request: tonic::Request<super::AcceptRequest>,
-        ) -> std::result::Result<tonic::Response<super::Introduction>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::PeerClusterInfo>, tonic::Status>;
     }
     /// For invited clusters, whose certificates cannot be verified yet.
     #[derive(Debug)]
@@ -1044,7 +1047,7 @@ pub mod invitations_server {
                         T: Invitations,
                     > tonic::server::UnaryService<super::AcceptRequest>
                     for AcceptSvc<T> {
-                        type Response = super::Introduction;
+                        type Response = super::PeerClusterInfo;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,

@@ -240,7 +240,7 @@ pub struct CheckVerdict {
     pub rules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The CUSTOM rules that send the request to external authorization, which may still deny it.
     #[prost(string, repeated, tag = "4")]
-    pub asking: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub ext_authz: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The rules that audit the request.
     #[prost(string, repeated, tag = "5")]
     pub auditing: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -2184,7 +2184,7 @@ pub struct Traffic {
     pub server_errors: u64,
     /// Requests without a response.
     #[prost(uint64, tag = "4")]
-    pub unanswered: u64,
+    pub no_response: u64,
     /// Requests by duration. The upper bounds are those of Istio's metrics, in milliseconds: 0.5, 1, 5, 10, 25, 50, 100, 250,
     /// 500, 1000, 2500, 5000, 10000, 30000, 60000, 300000, 600000, 1800000, 3600000, and none.
     #[prost(uint64, repeated, tag = "5")]
@@ -2526,12 +2526,12 @@ pub struct ObjectiveState {
     pub service: ::prost::alloc::string::String,
     /// For example "99.9 % of requests succeed in 30 days".
     #[prost(string, tag = "4")]
-    pub goal: ::prost::alloc::string::String,
-    /// Fractions from 0 to 1. `seen` is that of the whole window so far.
+    pub description: ::prost::alloc::string::String,
+    /// Fractions from 0 to 1. `observed` is that of the whole window so far.
     #[prost(double, tag = "5")]
     pub target: f64,
     #[prost(double, tag = "6")]
-    pub seen: f64,
+    pub observed: f64,
     /// The fraction of the error budget that is left; below 0 when it is overspent.
     #[prost(double, tag = "7")]
     pub budget_left: f64,

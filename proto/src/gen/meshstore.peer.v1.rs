@@ -26,7 +26,7 @@ pub struct Header {
     pub sender_sessions: ::prost::alloc::vec::Vec<u64>,
     /// The end of the sender's log when it started. Release 0.1 does not send it.
     #[prost(message, optional, tag = "9")]
-    pub sender_found: ::core::option::Option<LogId>,
+    pub sender_log_end_at_start: ::core::option::Option<LogId>,
     /// What the sender remembers of the addressee, if anything. Release 0.1 does not send it.
     #[prost(message, optional, tag = "10")]
     pub addressee_known: ::core::option::Option<Known>,
@@ -153,7 +153,7 @@ pub struct AppendRequest {
     /// Only in the first request of a stream: the responder leaves out responses that repeat the last one. Release 0.1 expects
     /// all responses.
     #[prost(bool, tag = "6")]
-    pub only_news: bool,
+    pub skip_duplicates: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendResponse {
@@ -185,25 +185,25 @@ pub struct Matched {
     pub log_id: ::core::option::Option<LogId>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ImageRequest {
-    #[prost(oneof = "image_request::Step", tags = "1, 2, 3")]
-    pub step: ::core::option::Option<image_request::Step>,
+pub struct InstallSnapshotRequest {
+    #[prost(oneof = "install_snapshot_request::Step", tags = "1, 2, 3")]
+    pub step: ::core::option::Option<install_snapshot_request::Step>,
 }
-/// Nested message and enum types in `ImageRequest`.
-pub mod image_request {
+/// Nested message and enum types in `InstallSnapshotRequest`.
+pub mod install_snapshot_request {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Step {
         #[prost(message, tag = "1")]
-        Offer(::prost::alloc::boxed::Box<super::ImageOffer>),
+        Offer(::prost::alloc::boxed::Box<super::SnapshotOffer>),
         #[prost(message, tag = "2")]
-        Chunk(super::ImageChunk),
+        Chunk(super::SnapshotChunk),
         /// All chunks were sent.
         #[prost(message, tag = "3")]
-        End(super::ImageEnd),
+        End(super::SnapshotEnd),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ImageOffer {
+pub struct SnapshotOffer {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<Header>,
     #[prost(message, optional, tag = "2")]
@@ -215,17 +215,17 @@ pub struct ImageOffer {
     #[prost(string, tag = "4")]
     pub id: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "5")]
-    pub parts: ::prost::alloc::vec::Vec<ImagePart>,
+    pub parts: ::prost::alloc::vec::Vec<SnapshotPart>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ImagePart {
+pub struct SnapshotPart {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ImageChunk {
+pub struct SnapshotChunk {
     /// The index of the part in the offer.
     #[prost(uint32, tag = "1")]
     pub part: u32,
@@ -238,26 +238,26 @@ pub struct ImageChunk {
     pub checksum: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ImageEnd {}
+pub struct SnapshotEnd {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ImageResponse {
-    #[prost(oneof = "image_response::Step", tags = "1, 2")]
-    pub step: ::core::option::Option<image_response::Step>,
+pub struct InstallSnapshotResponse {
+    #[prost(oneof = "install_snapshot_response::Step", tags = "1, 2")]
+    pub step: ::core::option::Option<install_snapshot_response::Step>,
 }
-/// Nested message and enum types in `ImageResponse`.
-pub mod image_response {
+/// Nested message and enum types in `InstallSnapshotResponse`.
+pub mod install_snapshot_response {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Step {
         /// What the responder already has of the offered parts.
         #[prost(message, tag = "1")]
-        Held(super::ImageHeld),
+        Held(super::SnapshotProgress),
         /// The responder's vote after it installed the snapshot.
         #[prost(message, tag = "2")]
         Installed(super::Vote),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ImageHeld {
+pub struct SnapshotProgress {
     /// For each part, the number of bytes from its start.
     #[prost(uint64, repeated, tag = "1")]
     pub bytes: ::prost::alloc::vec::Vec<u64>,
@@ -296,7 +296,7 @@ pub struct ForwardRequest {
     /// The deadline of the proposal, in microseconds since the stream was opened. It is not appended later. 0 means no
     /// deadline, as in release 0.1.
     #[prost(uint64, tag = "4")]
-    pub until_us: u64,
+    pub deadline_us: u64,
 }
 /// Sent only for refused proposals, since members see for themselves what is applied. Release 0.1 responds to all.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -335,7 +335,7 @@ pub struct Node {
     pub auto_promote: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct NodeOf {
+pub struct MemberNode {
     #[prost(uint64, tag = "1")]
     pub member: u64,
     #[prost(message, optional, tag = "2")]
@@ -353,13 +353,13 @@ pub mod change_request {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Change {
         #[prost(message, tag = "2")]
-        AddLearner(super::NodeOf),
+        AddLearner(super::MemberNode),
         #[prost(uint64, tag = "3")]
         Promote(u64),
         #[prost(uint64, tag = "4")]
         Remove(u64),
         #[prost(message, tag = "5")]
-        Update(super::NodeOf),
+        Update(super::MemberNode),
         #[prost(uint64, tag = "6")]
         Transfer(u64),
     }
@@ -377,14 +377,14 @@ pub mod change_response {
         #[prost(uint64, tag = "1")]
         Index(u64),
         #[prost(message, tag = "2")]
-        Refusal(super::ChangeRefusal),
+        Rejection(super::ChangeRejection),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ChangeRefusal {
-    #[prost(enumeration = "ChangeRefusalKind", tag = "1")]
+pub struct ChangeRejection {
+    #[prost(enumeration = "ChangeRejectionKind", tag = "1")]
     pub kind: i32,
-    /// The member that the refusal is about.
+    /// The member that the rejection is about.
     #[prost(uint64, tag = "2")]
     pub member: u64,
     /// Only for NOT_READY: the end of the learner's log, and of the leader's.
@@ -430,7 +430,7 @@ impl ForwardOutcome {
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
-pub enum ChangeRefusalKind {
+pub enum ChangeRejectionKind {
     /// The change may have been made or not.
     Unknown = 0,
     /// The responder is not the leader and did nothing.
@@ -448,44 +448,44 @@ pub enum ChangeRefusalKind {
     /// `member` already has the name in `reason`.
     NameTaken = 12,
 }
-impl ChangeRefusalKind {
+impl ChangeRejectionKind {
     /// String value of the enum field names used in the ProtoBuf definition.
     ///
     /// The values are not transformed in any way and thus are considered stable
     /// (if the ProtoBuf definition does not change) and safe for programmatic use.
     pub fn as_str_name(&self) -> &'static str {
         match self {
-            Self::Unknown => "CHANGE_REFUSAL_KIND_UNKNOWN",
-            Self::NotLeader => "CHANGE_REFUSAL_KIND_NOT_LEADER",
-            Self::InProgress => "CHANGE_REFUSAL_KIND_IN_PROGRESS",
-            Self::Exists => "CHANGE_REFUSAL_KIND_EXISTS",
-            Self::Removed => "CHANGE_REFUSAL_KIND_REMOVED",
-            Self::NotFound => "CHANGE_REFUSAL_KIND_NOT_FOUND",
-            Self::NotLearner => "CHANGE_REFUSAL_KIND_NOT_LEARNER",
-            Self::NotVoter => "CHANGE_REFUSAL_KIND_NOT_VOTER",
-            Self::NotReady => "CHANGE_REFUSAL_KIND_NOT_READY",
-            Self::WouldLoseQuorum => "CHANGE_REFUSAL_KIND_WOULD_LOSE_QUORUM",
-            Self::Invalid => "CHANGE_REFUSAL_KIND_INVALID",
-            Self::Stopped => "CHANGE_REFUSAL_KIND_STOPPED",
-            Self::NameTaken => "CHANGE_REFUSAL_KIND_NAME_TAKEN",
+            Self::Unknown => "CHANGE_REJECTION_KIND_UNKNOWN",
+            Self::NotLeader => "CHANGE_REJECTION_KIND_NOT_LEADER",
+            Self::InProgress => "CHANGE_REJECTION_KIND_IN_PROGRESS",
+            Self::Exists => "CHANGE_REJECTION_KIND_EXISTS",
+            Self::Removed => "CHANGE_REJECTION_KIND_REMOVED",
+            Self::NotFound => "CHANGE_REJECTION_KIND_NOT_FOUND",
+            Self::NotLearner => "CHANGE_REJECTION_KIND_NOT_LEARNER",
+            Self::NotVoter => "CHANGE_REJECTION_KIND_NOT_VOTER",
+            Self::NotReady => "CHANGE_REJECTION_KIND_NOT_READY",
+            Self::WouldLoseQuorum => "CHANGE_REJECTION_KIND_WOULD_LOSE_QUORUM",
+            Self::Invalid => "CHANGE_REJECTION_KIND_INVALID",
+            Self::Stopped => "CHANGE_REJECTION_KIND_STOPPED",
+            Self::NameTaken => "CHANGE_REJECTION_KIND_NAME_TAKEN",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
     pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
         match value {
-            "CHANGE_REFUSAL_KIND_UNKNOWN" => Some(Self::Unknown),
-            "CHANGE_REFUSAL_KIND_NOT_LEADER" => Some(Self::NotLeader),
-            "CHANGE_REFUSAL_KIND_IN_PROGRESS" => Some(Self::InProgress),
-            "CHANGE_REFUSAL_KIND_EXISTS" => Some(Self::Exists),
-            "CHANGE_REFUSAL_KIND_REMOVED" => Some(Self::Removed),
-            "CHANGE_REFUSAL_KIND_NOT_FOUND" => Some(Self::NotFound),
-            "CHANGE_REFUSAL_KIND_NOT_LEARNER" => Some(Self::NotLearner),
-            "CHANGE_REFUSAL_KIND_NOT_VOTER" => Some(Self::NotVoter),
-            "CHANGE_REFUSAL_KIND_NOT_READY" => Some(Self::NotReady),
-            "CHANGE_REFUSAL_KIND_WOULD_LOSE_QUORUM" => Some(Self::WouldLoseQuorum),
-            "CHANGE_REFUSAL_KIND_INVALID" => Some(Self::Invalid),
-            "CHANGE_REFUSAL_KIND_STOPPED" => Some(Self::Stopped),
-            "CHANGE_REFUSAL_KIND_NAME_TAKEN" => Some(Self::NameTaken),
+            "CHANGE_REJECTION_KIND_UNKNOWN" => Some(Self::Unknown),
+            "CHANGE_REJECTION_KIND_NOT_LEADER" => Some(Self::NotLeader),
+            "CHANGE_REJECTION_KIND_IN_PROGRESS" => Some(Self::InProgress),
+            "CHANGE_REJECTION_KIND_EXISTS" => Some(Self::Exists),
+            "CHANGE_REJECTION_KIND_REMOVED" => Some(Self::Removed),
+            "CHANGE_REJECTION_KIND_NOT_FOUND" => Some(Self::NotFound),
+            "CHANGE_REJECTION_KIND_NOT_LEARNER" => Some(Self::NotLearner),
+            "CHANGE_REJECTION_KIND_NOT_VOTER" => Some(Self::NotVoter),
+            "CHANGE_REJECTION_KIND_NOT_READY" => Some(Self::NotReady),
+            "CHANGE_REJECTION_KIND_WOULD_LOSE_QUORUM" => Some(Self::WouldLoseQuorum),
+            "CHANGE_REJECTION_KIND_INVALID" => Some(Self::Invalid),
+            "CHANGE_REJECTION_KIND_STOPPED" => Some(Self::Stopped),
+            "CHANGE_REJECTION_KIND_NAME_TAKEN" => Some(Self::NameTaken),
             _ => None,
         }
     }
@@ -713,9 +713,11 @@ pub mod peer_client {
         /// snapshot. The next ones send the parts that the member does not have yet.
         pub async fn image(
             &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::ImageRequest>,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::InstallSnapshotRequest,
+            >,
         ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::ImageResponse>>,
+            tonic::Response<tonic::codec::Streaming<super::InstallSnapshotResponse>>,
             tonic::Status,
         > {
             self.inner
@@ -891,7 +893,7 @@ pub mod peer_server {
         ) -> std::result::Result<tonic::Response<super::AppendResponse>, tonic::Status>;
         /// Server streaming response type for the Image method.
         type ImageStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::ImageResponse, tonic::Status>,
+                Item = std::result::Result<super::InstallSnapshotResponse, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
@@ -899,7 +901,7 @@ pub mod peer_server {
         /// snapshot. The next ones send the parts that the member does not have yet.
         async fn image(
             &self,
-            request: tonic::Request<tonic::Streaming<super::ImageRequest>>,
+            request: tonic::Request<tonic::Streaming<super::InstallSnapshotRequest>>,
         ) -> std::result::Result<tonic::Response<Self::ImageStream>, tonic::Status>;
         /// Asks a voter to accept another member as the next leader. Sent by the leader.
         async fn transfer(
@@ -1279,9 +1281,11 @@ pub mod peer_server {
                 "/meshstore.peer.v1.Peer/Image" => {
                     #[allow(non_camel_case_types)]
                     struct ImageSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::ImageRequest>
+                    impl<
+                        T: Peer,
+                    > tonic::server::StreamingService<super::InstallSnapshotRequest>
                     for ImageSvc<T> {
-                        type Response = super::ImageResponse;
+                        type Response = super::InstallSnapshotResponse;
                         type ResponseStream = T::ImageStream;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
@@ -1290,7 +1294,7 @@ pub mod peer_server {
                         fn call(
                             &mut self,
                             request: tonic::Request<
-                                tonic::Streaming<super::ImageRequest>,
+                                tonic::Streaming<super::InstallSnapshotRequest>,
                             >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);

@@ -16,7 +16,7 @@ use rustix::{
 
 /// Maximum number of file descriptors in a message. Linux allows 253.
 pub(crate) const FILES_MAX: usize = 128;
-/// Bytes of a text; longer ones are cut.
+/// Bytes of a text; longer ones are truncated.
 const TEXT_BYTES_MAX: usize = 4_096;
 
 /// Sends a text, which is not empty, and files.

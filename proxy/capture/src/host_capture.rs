@@ -33,7 +33,7 @@ const OUTBOUND_PORT: u16 = 15_001;
 /// The mark of packets that pass the rules: those from the proxy to the service, and the service's datagrams while its proxy runs.
 /// It is Istio's. Only a process with `CAP_NET_ADMIN` or `CAP_NET_RAW` can set a mark.
 const MARK: u32 = 1337;
-const NEEDS: &str = "cannot capture connections, which needs Linux 5.12 and root or CAP_NET_ADMIN";
+const REQUIREMENTS: &str = "cannot capture connections, which needs Linux 5.12 and root or CAP_NET_ADMIN";
 
 /// The connections of a user, and the ports of the proxy that accept them.
 struct Outbound {
@@ -64,7 +64,7 @@ impl Rules {
     ) -> anyhow::Result<Self> {
         let uid = user.map(captured_uid).transpose()?;
         // First, so that a sidecar that cannot start does not leave its service open.
-        Guard::of(&config.namespace, &config.name)?.install(ports, uid).context(NEEDS)?;
+        Guard::of(&config.namespace, &config.name)?.install(ports, uid).context(REQUIREMENTS)?;
         route.mark = Some(MARK);
         route.explicit_ports =
             config.inbound.iter().map(|port| port.app_port).filter(|port| !ports.contains(port)).collect();
@@ -74,12 +74,12 @@ impl Rules {
         let chains = chains(&inbound, outbound.as_ref());
         let table = format!("inet meshstore-{}", std::process::id());
         let command = format!("table {table} {{ flags owner; {chains} }}\n");
-        run_with_input("nft", &["--check", "-f", "-"], &command).context(NEEDS)?;
+        run_with_input("nft", &["--check", "-f", "-"], &command).context(REQUIREMENTS)?;
         Ok(Self { table, command })
     }
 
     /// Installs the rules, unless `handover` has those of a predecessor. The future yields an error if they disappear, since
-    /// the service is cut off from then on.
+    /// the service is unreachable from then on.
     ///
     /// # Errors
     /// `nft` cannot be run, or rejects the rules.
@@ -168,8 +168,8 @@ fn open_outbound(config: &mut Config, uid: u32) -> anyhow::Result<Outbound> {
 /// The chains of the table. `inbound`: each port of the service with that of the proxy.
 fn chains(inbound: &[(u16, u16)], outbound: Option<&Outbound>) -> String {
     let redirect = |(port, own): &(u16, u16)| format!("fib daddr type local tcp dport {port} redirect to :{own};");
-    let arriving: String = inbound.iter().map(redirect).collect();
-    let [dns, leaving, datagrams] =
+    let inbound_rules: String = inbound.iter().map(redirect).collect();
+    let [dns, outbound_rules, datagrams] =
         outbound.map_or_else(Default::default, |Outbound { uid, port, dns_udp, dns_tcp }| {
             let own = format!("meta skuid {uid} meta nfproto ipv4");
             [
@@ -181,9 +181,9 @@ fn chains(inbound: &[(u16, u16)], outbound: Option<&Outbound>) -> String {
     // Of several tables, the caller's has to come first: see the priorities.
     let except_loopback = "ip daddr 127.0.0.0/8 return; ip6 daddr ::1 return;";
     format!(
-        "chain from_other_hosts {{ type nat hook prerouting priority -100; {arriving} }}; \
-         chain from_the_service {{ type nat hook output priority -101; {dns} {except_loopback} {leaving} }}; \
-         chain from_this_host {{ type nat hook output priority -100; meta mark {MARK} return; {except_loopback} {arriving} }}; \
+        "chain from_other_hosts {{ type nat hook prerouting priority -100; {inbound_rules} }}; \
+         chain from_the_service {{ type nat hook output priority -101; {dns} {except_loopback} {outbound_rules} }}; \
+         chain from_this_host {{ type nat hook output priority -100; meta mark {MARK} return; {except_loopback} {inbound_rules} }}; \
          chain datagrams {{ type filter hook output priority -1; {datagrams} }};"
     )
 }

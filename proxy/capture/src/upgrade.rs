@@ -51,8 +51,8 @@ impl Upgrades {
         let has_predecessor = env::var_os(VARIABLE).is_some();
         let inherited = if has_predecessor { inherit()? } else { NamedFiles::new() };
         // The command's own path may be a symlink that points to the next release later.
-        let called = env::args_os().next().map(PathBuf::from).filter(|path| path.is_absolute());
-        let binary = called.map_or_else(env::current_exe, Ok).context("cannot find the path of this binary")?;
+        let invoked = env::args_os().next().map(PathBuf::from).filter(|path| path.is_absolute());
+        let binary = invoked.map_or_else(env::current_exe, Ok).context("cannot find the path of this binary")?;
         let requests = signal(SignalKind::user_defined2())?;
         Ok(Self { handover: Handover::new(inherited), has_predecessor, binary, requests })
     }

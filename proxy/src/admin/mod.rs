@@ -133,10 +133,10 @@ impl AdminState {
 
     /// Prometheus requests `OpenMetrics`. Programs that do not say what they accept get it, too.
     fn metrics(&self, headers: &HeaderMap) -> Reply {
-        let is_open = |accepted: &HeaderValue| {
+        let is_open_metrics = |accepted: &HeaderValue| {
             memchr::memmem::find(accepted.as_bytes(), b"application/openmetrics-text").is_some()
         };
-        let (page, kind) = if headers.get(ACCEPT).is_none_or(is_open) {
+        let (page, kind) = if headers.get(ACCEPT).is_none_or(is_open_metrics) {
             (Page::open_metrics(), "application/openmetrics-text; version=1.0.0; charset=utf-8")
         } else {
             (Page::default(), "text/plain; version=0.0.4; charset=utf-8")

@@ -43,7 +43,7 @@ fn save(dir: &StateDir, resources: Vec<NamedResource>) -> io::Result<()> {
 }
 
 /// Saves each change until `stop`, then what is not saved yet.
-pub(crate) async fn keep_on_disk(dir: StateDir, resources: Resources, stop: CancellationToken) {
+pub(crate) async fn persist(dir: StateDir, resources: Resources, stop: CancellationToken) {
     let mut changes = resources.changes();
     loop {
         let mut is_unsaved = false;

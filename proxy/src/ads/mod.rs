@@ -20,20 +20,20 @@ use proto::google::protobuf::Any;
 use tokio::{sync::watch, time::sleep_until};
 use tokio_util::sync::CancellationToken;
 use types::names::ROOTS_SECRET;
-use xds::{Invalid, MeshRoots, unpack};
+use xds::{MeshRoots, XdsError, unpack};
 
 use crate::{
     identity::TrustStore,
     listener::Listeners,
-    servers::Links,
+    servers::ServerConnections,
     settings::Config,
-    snapshot::{Rejected, ResourceType, SnapshotBuilder},
+    snapshot::{ResourceError, ResourceType, SnapshotBuilder},
     state_dir::StateDir,
     telemetry::{ProblemSource, SharedFlag},
     worker::{ProxyShared, Workers},
 };
 
-pub(crate) use disk::keep_on_disk;
+pub(crate) use disk::persist;
 pub(crate) use resources::{NamedResource, Resources};
 
 /// The xDS client. Nothing else changes the serving configuration.
@@ -49,7 +49,7 @@ pub(crate) struct Client {
     open: watch::Sender<BTreeSet<SocketAddr>>,
     /// When to apply the configuration again without a message from the server.
     apply_again: Option<Instant>,
-    /// Whether the log has said that no Service uses a port.
+    /// Whether it was logged that no Service uses a port.
     was_unserved: bool,
 }
 
@@ -105,17 +105,17 @@ impl Client {
         tracing::info!("serving the saved configuration");
     }
 
-    /// Follows the server until `stop`, then closes the listeners.
-    pub(crate) async fn run(mut self, mut links: Links, stop: CancellationToken) {
-        while let Some(link) = self.apply_while(links.next(), &stop).await {
-            let end = session::run(&mut self, &link, &stop).await;
+    /// Applies the server's updates until `stop`, then closes the listeners.
+    pub(crate) async fn run(mut self, mut connections: ServerConnections, stop: CancellationToken) {
+        while let Some(connection) = self.apply_while(connections.next(), &stop).await {
+            let end = session::run(&mut self, &connection, &stop).await;
             self.shared.telemetry.gauges.xds_connected.set(false);
             match end {
                 Ok(()) => break,
-                Err(_) if link.has_expired() => {}
+                Err(_) if connection.has_expired() => {}
                 Err(error) => tracing::warn!(%error, "xDS stream ended, serving the last configuration"),
             }
-            link.lost.cancel();
+            connection.lost.cancel();
         }
         self.listeners.close();
     }
@@ -135,7 +135,7 @@ impl Client {
         }
     }
 
-    fn accept(&mut self, mut resource: NamedResource) -> Result<(), Rejected> {
+    fn accept(&mut self, mut resource: NamedResource) -> Result<(), ResourceError> {
         if resource.is_roots() {
             accept_roots(&self.trust, &resource.any)?;
             self.resources.insert(resource);
@@ -145,7 +145,7 @@ impl Client {
         let mut rejected = None;
         if !self.resources.contains(resource_type, name, any) {
             match self.builder.accept(resource_type, name, any, Instant::now()) {
-                Err(Rejected::Whole(reason)) => return Err(reason.into()),
+                Err(ResourceError::Whole(reason)) => return Err(reason.into()),
                 outcome => rejected = outcome.err(),
             }
         }
@@ -196,8 +196,8 @@ impl Client {
     }
 }
 
-/// Takes over the secret [`ROOTS_SECRET`], and saves it.
-pub(crate) fn accept_roots(trust: &TrustStore, any: &Any) -> Result<(), Invalid> {
+/// Applies the secret [`ROOTS_SECRET`], and saves it.
+pub(crate) fn accept_roots(trust: &TrustStore, any: &Any) -> Result<(), XdsError> {
     let MeshRoots { roots, revocations } = MeshRoots::compile(unpack(any)?)?;
-    trust.replace(&roots, &revocations).map_err(|error| Invalid::bad(ROOTS_SECRET, error))
+    trust.replace(&roots, &revocations).map_err(|error| XdsError::bad(ROOTS_SECRET, error))
 }

@@ -24,7 +24,7 @@ use tonic::Status;
 use super::{Client, NamedResource};
 use crate::{
     node::node,
-    servers::Link,
+    servers::ServerConnection,
     snapshot::{RESOURCE_TYPES, ResourceType, host_of_table},
 };
 
@@ -45,19 +45,23 @@ pub(crate) enum SessionEnd {
     #[error("the server closed the stream")]
     Closed,
     #[error("the server does not read the proxy's requests")]
-    Stuck,
+    QueueFull,
 }
 
 /// Runs one stream. `Ok` after `stop`.
-pub(super) async fn run(client: &mut Client, link: &Link, stop: &CancellationToken) -> Result<(), SessionEnd> {
-    let mut api = AggregatedDiscoveryServiceClient::new(link.channel.clone())
+pub(super) async fn run(
+    client: &mut Client,
+    connection: &ServerConnection,
+    stop: &CancellationToken,
+) -> Result<(), SessionEnd> {
+    let mut api = AggregatedDiscoveryServiceClient::new(connection.channel.clone())
         .max_decoding_message_size(client.shared.limits.xds_message_bytes_max);
-    let node = node(&client.config, client.config.address_towards(link.address));
+    let node = node(&client.config, client.config.address_towards(connection.address));
     let (requests, mut queue) = mpsc::channel(REQUESTS_QUEUE);
     let mut session = Session { requests, node: Some(node), subscribed: HashMap::new(), awaits_hosts: false };
     session.open(client)?;
     let outgoing = stream::poll_fn(move |cx| queue.poll_recv(cx));
-    let opened = unless_lost(link, api.delta_aggregated_resources(outgoing));
+    let opened = unless_lost(connection, api.delta_aggregated_resources(outgoing));
     let Some(opened) = client.apply_while(opened, stop).await else { return Ok(()) };
     let mut responses = opened?.into_inner();
     client.shared.telemetry.gauges.xds_connected.set(true);
@@ -66,7 +70,7 @@ pub(super) async fn run(client: &mut Client, link: &Link, stop: &CancellationTok
     loop {
         let next = async {
             tokio::select! {
-                response = unless_lost(link, responses.message()) => Some(response),
+                response = unless_lost(connection, responses.message()) => Some(response),
                 () = shared.awaited_hosts.added.notified(), if !session.awaits_hosts => None,
             }
         };
@@ -78,10 +82,13 @@ pub(super) async fn run(client: &mut Client, link: &Link, stop: &CancellationTok
     }
 }
 
-async fn unless_lost<T>(link: &Link, work: impl Future<Output = Result<T, Status>>) -> Result<T, SessionEnd> {
+async fn unless_lost<T>(
+    connection: &ServerConnection,
+    work: impl Future<Output = Result<T, Status>>,
+) -> Result<T, SessionEnd> {
     tokio::select! {
         done = work => Ok(done?),
-        () = link.lost.cancelled() => Err(SessionEnd::Lost),
+        () = connection.lost.cancelled() => Err(SessionEnd::Lost),
     }
 }
 
@@ -133,7 +140,7 @@ impl Session {
 
     fn send(&mut self, mut request: DeltaDiscoveryRequest) -> Result<(), SessionEnd> {
         request.node = self.node.take();
-        self.requests.try_send(request).map_err(|_| SessionEnd::Stuck)
+        self.requests.try_send(request).map_err(|_| SessionEnd::QueueFull)
     }
 
     /// Applies a response, and acknowledges or rejects it.

@@ -12,16 +12,16 @@ use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 
 use super::{BodyError, ClientBody};
-use crate::http1::{BodyLength, Decoded, Decoder, Wire};
+use crate::http1::{BodyLength, BufferedSocket, Decoded, Decoder};
 
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
 /// The part of a connection that its task shares with the body of the current request.
-pub(crate) struct SharedWire(pub(crate) Mutex<SharedWireState>);
+pub(crate) struct SharedSocket(pub(crate) Mutex<SharedSocketState>);
 
-pub(crate) struct SharedWireState {
+pub(crate) struct SharedSocketState {
     /// `None` after the connection has ended.
-    pub(crate) wire: Option<Wire>,
+    pub(crate) socket: Option<BufferedSocket>,
     /// The rest of the current request's body.
     decoder: Decoder,
     /// The number of the current request, by which the body of an earlier one knows that it has ended.
@@ -32,37 +32,42 @@ pub(crate) struct SharedWireState {
     watcher: Option<Waker>,
 }
 
-impl SharedWireState {
-    pub(crate) fn wire(&mut self) -> io::Result<&mut Wire> {
-        self.wire.as_mut().ok_or_else(|| io::ErrorKind::NotConnected.into())
+impl SharedSocketState {
+    pub(crate) fn socket(&mut self) -> io::Result<&mut BufferedSocket> {
+        self.socket.as_mut().ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 
     /// Sends `100 Continue` to a waiting client. Without `begin`, only finishes what was begun.
     pub(crate) fn poll_interim(&mut self, cx: &mut Context<'_>, begin: bool) -> Poll<io::Result<()>> {
         while !self.interim.is_empty() && (begin || self.interim.len() < CONTINUE.len()) {
             let interim = self.interim;
-            let written = ready!(tokio::io::AsyncWrite::poll_write(Pin::new(&mut self.wire()?.io), cx, interim))?;
+            let written = ready!(tokio::io::AsyncWrite::poll_write(Pin::new(&mut self.socket()?.io), cx, interim))?;
             self.interim = &interim[written..];
             if self.interim.is_empty() {
                 // What TLS may have kept back leaves with the next write, at the latest.
-                let _flushed = tokio::io::AsyncWrite::poll_flush(Pin::new(&mut self.wire()?.io), cx)?;
+                let _flushed = tokio::io::AsyncWrite::poll_flush(Pin::new(&mut self.socket()?.io), cx)?;
             }
         }
         Poll::Ready(Ok(()))
     }
 }
 
-impl SharedWire {
-    pub(crate) fn new(wire: Wire) -> Arc<Self> {
-        let state =
-            SharedWireState { wire: Some(wire), decoder: Decoder::Exact(0), request: 0, interim: b"", watcher: None };
+impl SharedSocket {
+    pub(crate) fn new(socket: BufferedSocket) -> Arc<Self> {
+        let state = SharedSocketState {
+            socket: Some(socket),
+            decoder: Decoder::Exact(0),
+            request: 0,
+            interim: b"",
+            watcher: None,
+        };
         Arc::new(Self(Mutex::new(state)))
     }
 
-    pub(crate) fn begin(self: &Arc<Self>, length: BodyLength, waits: bool) -> ClientBody {
+    pub(crate) fn begin(self: &Arc<Self>, length: BodyLength, expects_continue: bool) -> ClientBody {
         let mut state = self.0.lock();
         state.decoder = length.into();
-        state.interim = if waits { CONTINUE } else { b"" };
+        state.interim = if expects_continue { CONTINUE } else { b"" };
         if length == BodyLength::Exact(0) {
             return ClientBody::Empty;
         }
@@ -78,9 +83,9 @@ impl SharedWire {
             }
             return Poll::Pending;
         }
-        match state.wire() {
-            Ok(wire) if !wire.input.is_empty() => Poll::Pending,
-            Ok(wire) => match ready!(wire.poll_fill(cx)) {
+        match state.socket() {
+            Ok(socket) if !socket.input.is_empty() => Poll::Pending,
+            Ok(socket) => match ready!(socket.poll_fill(cx)) {
                 Ok(1..) => Poll::Pending,
                 Ok(0) | Err(_) => Poll::Ready(()),
             },
@@ -91,8 +96,8 @@ impl SharedWire {
     /// Discards what has arrived of the request's body. Returns whether that was all.
     pub(crate) fn finish_request(&self) -> bool {
         let mut state = self.0.lock();
-        let SharedWireState { wire: Some(wire), decoder, .. } = &mut *state else { return false };
-        while let Ok(Decoded::Data(_) | Decoded::Trailers(_)) = decoder.decode(&mut wire.input) {}
+        let SharedSocketState { socket: Some(socket), decoder, .. } = &mut *state else { return false };
+        while let Ok(Decoded::Data(_) | Decoded::Trailers(_)) = decoder.decode(&mut socket.input) {}
         decoder.is_done()
     }
 
@@ -100,8 +105,8 @@ impl SharedWire {
     pub(crate) fn end_request(&self) -> bool {
         self.0.lock().request += 1;
         let finished = self.finish_request();
-        if let Some(wire) = &mut self.0.lock().wire {
-            wire.shrink();
+        if let Some(socket) = &mut self.0.lock().socket {
+            socket.shrink();
         }
         finished
     }
@@ -109,7 +114,7 @@ impl SharedWire {
 
 /// The body of a client's request.
 pub(crate) struct ClientStream {
-    shared: Arc<SharedWire>,
+    shared: Arc<SharedSocket>,
     request: u64,
 }
 
@@ -123,16 +128,16 @@ impl Body for ClientStream {
             return Poll::Ready(Some(Err(BodyError::Superseded)));
         }
         ready!(state.poll_interim(cx, true))?;
-        let SharedWireState { wire: Some(wire), decoder, watcher, .. } = &mut *state else {
+        let SharedSocketState { socket: Some(socket), decoder, watcher, .. } = &mut *state else {
             return Poll::Ready(Some(Err(BodyError::Superseded)));
         };
         let frame = loop {
-            match decoder.decode(&mut wire.input)? {
+            match decoder.decode(&mut socket.input)? {
                 Decoded::Data(data) => break Some(Ok(Frame::data(data))),
                 Decoded::Trailers(trailers) => break Some(Ok(Frame::trailers(trailers))),
                 Decoded::End => break None,
                 Decoded::Incomplete => {
-                    if ready!(wire.poll_fill(cx))? == 0 {
+                    if ready!(socket.poll_fill(cx))? == 0 {
                         return Poll::Ready(Some(Err(io::Error::from(io::ErrorKind::UnexpectedEof).into())));
                     }
                 }

@@ -1,6 +1,6 @@
 //! Request bodies, which stream through the proxy.
 //!
-//! Owns: the body's counters, its copies for mirrors, and what is kept of it for a retry.
+//! Owns: the body's counters, its mirroring, and its replay buffer for retries.
 //! In:   frames from a client's connection.
 //! Out:  a [`RequestBody`] for each attempt, which `upstream` sends.
 
@@ -32,12 +32,12 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use self::{
     base64_decoder::Base64Decoder,
     client_stream::ClientStream,
-    tee::{CopiedBody, Tee},
+    tee::{MirroredBody, Tee},
 };
 use crate::http1::Malformed;
 
 pub(crate) use self::{
-    client_stream::SharedWire,
+    client_stream::SharedSocket,
     grpc_messages::GrpcMessages,
     replay::Replay,
     tee::{MirrorBudget, tee},
@@ -194,7 +194,7 @@ impl Body for ClientBody {
 pub(crate) struct Upload {
     body: ClientBody,
     /// What was read before the body is sent, and whether nothing follows.
-    ahead: VecDeque<Frame<Bytes>>,
+    read_ahead: VecDeque<Frame<Bytes>>,
     ended: bool,
     body_stats: Arc<BodyStats>,
     /// `None`: no timeout.
@@ -205,7 +205,7 @@ pub(crate) struct Upload {
     /// Only of a gRPC-Web request in the text form.
     base64: Option<Box<Base64Decoder>>,
     /// One for each mirror that keeps up.
-    copies: Vec<Tee>,
+    mirrors: Vec<Tee>,
 }
 
 impl Upload {
@@ -215,14 +215,14 @@ impl Upload {
         let messages = grpc.then(GrpcMessages::default);
         Self {
             body,
-            ahead: VecDeque::new(),
+            read_ahead: VecDeque::new(),
             ended: false,
             body_stats,
             idle_timeout,
             idle_timer: None,
             messages,
             base64: None,
-            copies: Vec::new(),
+            mirrors: Vec::new(),
         }
     }
 
@@ -232,15 +232,15 @@ impl Upload {
     }
 
     /// Passes the body on to a mirror while it is sent.
-    pub(crate) fn copy_to(&mut self, tee: Tee) {
-        if self.is_end_stream() { tee.finish() } else { self.copies.push(tee) }
+    pub(crate) fn mirror_to(&mut self, tee: Tee) {
+        if self.is_end_stream() { tee.finish() } else { self.mirrors.push(tee) }
     }
 
     /// Passes a frame on to the mirrors. `None` is the end of the body.
-    fn copy(&mut self, frame: Option<&Frame<Bytes>>) {
-        self.copies.retain(|tee| frame.is_none_or(|frame| tee.pass(frame)));
-        if !self.copies.is_empty() && (frame.is_none_or(Frame::is_trailers) || self.is_end_stream()) {
-            self.copies.drain(..).for_each(Tee::finish);
+    fn mirror_frame(&mut self, frame: Option<&Frame<Bytes>>) {
+        self.mirrors.retain(|tee| frame.is_none_or(|frame| tee.pass(frame)));
+        if !self.mirrors.is_empty() && (frame.is_none_or(Frame::is_trailers) || self.is_end_stream()) {
+            self.mirrors.drain(..).for_each(Tee::finish);
         }
     }
 
@@ -248,22 +248,22 @@ impl Upload {
     /// `stop_at_max`: do not find out whether more follows. Returns those bytes, and whether they are the whole body.
     pub(crate) async fn peek(&mut self, bytes_max: usize, stop_at_max: bool) -> Result<(Bytes, bool), BodyError> {
         let wanted = if stop_at_max { bytes_max } else { bytes_max.saturating_add(1) };
-        while !self.ended && self.bytes_ahead() < wanted {
+        while !self.ended && self.read_ahead_bytes() < wanted {
             match poll_fn(|cx| self.poll_client(cx)).await.transpose()? {
                 Some(frame) => {
                     self.ended = frame.is_trailers() || self.body.is_end_stream();
-                    self.ahead.push_back(frame);
+                    self.read_ahead.push_back(frame);
                 }
                 None => self.ended = true,
             }
         }
-        let whole: Vec<_> = self.ahead.iter().filter_map(Frame::data_ref).flatten().copied().collect();
+        let whole: Vec<_> = self.read_ahead.iter().filter_map(Frame::data_ref).flatten().copied().collect();
         let is_whole = self.ended && whole.len() <= bytes_max;
-        Ok((Bytes::from(whole).slice(..bytes_max.min(self.bytes_ahead())), is_whole))
+        Ok((Bytes::from(whole).slice(..bytes_max.min(self.read_ahead_bytes())), is_whole))
     }
 
-    fn bytes_ahead(&self) -> usize {
-        self.ahead.iter().filter_map(Frame::data_ref).map(Bytes::len).sum()
+    fn read_ahead_bytes(&self) -> usize {
+        self.read_ahead.iter().filter_map(Frame::data_ref).map(Bytes::len).sum()
     }
 
     /// The number of bytes that the client has sent so far.
@@ -312,21 +312,21 @@ impl Body for Upload {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = self.get_mut();
         this.body_stats.awaits_client.store(true, Relaxed);
-        let mut frame = match this.ahead.pop_front() {
-            None if !this.ended => ready!(this.poll_client(cx)).transpose().inspect_err(|_| this.copies.clear())?,
-            ahead => ahead,
+        let mut frame = match this.read_ahead.pop_front() {
+            None if !this.ended => ready!(this.poll_client(cx)).transpose().inspect_err(|_| this.mirrors.clear())?,
+            read_ahead => read_ahead,
         };
         if let Some(decoder) = &mut this.base64 {
             frame =
                 decoder.decode(frame).inspect_err(|_| this.body_stats.set_client_error(ClientBodyError::Malformed))?;
         }
         this.body_stats.awaits_client.store(false, Relaxed);
-        this.copy(frame.as_ref());
+        this.mirror_frame(frame.as_ref());
         Poll::Ready(frame.map(Ok))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.ahead.is_empty()
+        self.read_ahead.is_empty()
             && (self.ended || self.body.is_end_stream())
             && self.base64.as_deref().is_none_or(Base64Decoder::is_drained)
     }
@@ -336,11 +336,11 @@ impl Body for Upload {
             return SizeHint::default();
         }
         let mut hint = SizeHint::new();
-        let ahead = self.bytes_ahead() as u64;
+        let read_ahead = self.read_ahead_bytes() as u64;
         let rest = if self.ended { SizeHint::with_exact(0) } else { self.body.size_hint() };
-        hint.set_lower(rest.lower() + ahead);
+        hint.set_lower(rest.lower() + read_ahead);
         if let Some(upper) = rest.upper() {
-            hint.set_upper(upper + ahead);
+            hint.set_upper(upper + read_ahead);
         }
         hint
     }
@@ -355,7 +355,7 @@ pub(crate) enum RequestBody {
     /// Kept, up to a limit, for another attempt.
     Replay(Replay),
     /// For a mirror.
-    Copied(CopiedBody),
+    Mirrored(MirroredBody),
 }
 
 impl Body for RequestBody {
@@ -369,7 +369,7 @@ impl Body for RequestBody {
             Self::Full(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
             Self::Streaming(body) => Pin::new(body).poll_frame(cx),
             Self::Replay(body) => Pin::new(body).poll_frame(cx),
-            Self::Copied(body) => Pin::new(body).poll_frame(cx),
+            Self::Mirrored(body) => Pin::new(body).poll_frame(cx),
         }
     }
 
@@ -379,7 +379,7 @@ impl Body for RequestBody {
             Self::Full(bytes) => bytes.is_empty(),
             Self::Streaming(body) => body.is_end_stream(),
             Self::Replay(body) => body.is_end_stream(),
-            Self::Copied(body) => body.is_end_stream(),
+            Self::Mirrored(body) => body.is_end_stream(),
         }
     }
 
@@ -389,7 +389,7 @@ impl Body for RequestBody {
             Self::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Self::Streaming(body) => body.size_hint(),
             Self::Replay(body) => body.size_hint(),
-            Self::Copied(body) => body.size_hint(),
+            Self::Mirrored(body) => body.size_hint(),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! A request body that can be sent again.
 //!
-//! - The data that the first attempt reads is kept, up to a limit. A longer body still streams, but only once.
+//! - The data that the first attempt reads is buffered, up to a limit. A longer body still streams, but only once.
 //! - Only the latest attempt can read. Earlier attempts get an error.
 
 use std::{
@@ -20,14 +20,14 @@ use super::{BodyError, Upload};
 pub(crate) struct Replay {
     shared: Arc<Mutex<ReplayBuffer>>,
     attempt: u32,
-    /// The number of kept parts that this attempt has sent.
+    /// The number of buffered chunks that this attempt has sent.
     position: usize,
 }
 
 struct ReplayBuffer {
     body: Upload,
     attempt: u32,
-    kept: Vec<Bytes>,
+    buffered: Vec<Bytes>,
     trailers: Option<HeaderMap>,
     bytes_left: usize,
     overflowed: bool,
@@ -39,7 +39,7 @@ impl Replay {
         let shared = ReplayBuffer {
             body,
             attempt: 0,
-            kept: Vec::new(),
+            buffered: Vec::new(),
             trailers: None,
             bytes_left: bytes_max,
             overflowed: false,
@@ -65,13 +65,13 @@ impl Replay {
 }
 
 impl ReplayBuffer {
-    fn keep(&mut self, data: &Bytes) {
+    fn buffer(&mut self, data: &Bytes) {
         if self.overflowed || data.len() > self.bytes_left {
             self.overflowed = true;
-            self.kept.clear();
+            self.buffered.clear();
         } else {
             self.bytes_left -= data.len();
-            self.kept.push(data.clone());
+            self.buffered.push(data.clone());
         }
     }
 }
@@ -86,12 +86,12 @@ impl Body for Replay {
         if shared.attempt != this.attempt {
             return Poll::Ready(Some(Err(BodyError::Superseded)));
         }
-        if let Some(kept) = shared.kept.get(this.position) {
+        if let Some(buffered) = shared.buffered.get(this.position) {
             this.position += 1;
-            return Poll::Ready(Some(Ok(Frame::data(kept.clone()))));
+            return Poll::Ready(Some(Ok(Frame::data(buffered.clone()))));
         }
         if shared.ended {
-            let first = this.position <= shared.kept.len();
+            let first = this.position <= shared.buffered.len();
             this.position = usize::MAX;
             let trailers = shared.trailers.clone().filter(|_| first && !shared.overflowed);
             return Poll::Ready(trailers.map(|trailers| Ok(Frame::trailers(trailers))));
@@ -101,8 +101,8 @@ impl Body for Replay {
             None => shared.ended = true,
             Some(frame) => {
                 if let Some(data) = frame.data_ref() {
-                    shared.keep(data);
-                    this.position = shared.kept.len();
+                    shared.buffer(data);
+                    this.position = shared.buffered.len();
                 } else {
                     shared.trailers = frame.trailers_ref().cloned();
                     shared.ended = true;
@@ -115,7 +115,7 @@ impl Body for Replay {
 
     fn is_end_stream(&self) -> bool {
         let shared = self.shared.lock();
-        let sent = shared.overflowed || self.position >= shared.kept.len();
+        let sent = shared.overflowed || self.position >= shared.buffered.len();
         shared.attempt == self.attempt && sent && shared.trailers.is_none() && shared.body.is_end_stream()
     }
 
@@ -124,12 +124,12 @@ impl Body for Replay {
         if shared.overflowed {
             return shared.body.size_hint();
         }
-        let kept: u64 = shared.kept.iter().skip(self.position).map(|data| data.len() as u64).sum();
+        let buffered: u64 = shared.buffered.iter().skip(self.position).map(|data| data.len() as u64).sum();
         let mut hint = SizeHint::new();
         let rest = if shared.ended { SizeHint::with_exact(0) } else { shared.body.size_hint() };
-        hint.set_lower(rest.lower() + kept);
+        hint.set_lower(rest.lower() + buffered);
         if let Some(upper) = rest.upper() {
-            hint.set_upper(upper + kept);
+            hint.set_upper(upper + buffered);
         }
         hint
     }

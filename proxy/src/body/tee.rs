@@ -1,4 +1,4 @@
-//! Copies of a request's body for mirrors, within a budget that all requests share.
+//! Mirrors a request's body, within a budget that all requests share.
 
 use std::{
     pin::Pin,
@@ -16,16 +16,16 @@ use crate::settings::Limits;
 /// The least that a waiting frame counts for. A small frame keeps its whole read buffer alive.
 const FRAME_BYTES_MIN: usize = 1 << 10;
 
-/// What the copies of all requests may hold together.
+/// What all mirrored requests may hold together.
 pub(crate) struct MirrorBudget {
-    pub(crate) copies: Arc<Semaphore>,
+    pub(crate) requests: Arc<Semaphore>,
     pub(crate) bytes: Arc<Semaphore>,
 }
 
 impl MirrorBudget {
     pub(crate) fn new(limits: &Limits) -> Self {
         let of = |permits: usize| Arc::new(Semaphore::new(permits.min(Semaphore::MAX_PERMITS)));
-        Self { copies: of(limits.mirrored_requests_max), bytes: of(limits.mirrored_bytes_max) }
+        Self { requests: of(limits.mirrored_requests_max), bytes: of(limits.mirrored_bytes_max) }
     }
 }
 
@@ -34,47 +34,47 @@ enum MirroredFrame {
     End,
 }
 
-/// Passes the frames of a body on to one copy. Dropping it before [`Tee::finish`] aborts the copy.
+/// Passes the frames of a body on to one mirrored request. Dropping it before [`Tee::finish`] aborts that request.
 pub(crate) struct Tee {
     /// Bounded by the permits of `bytes`.
     parts: mpsc::UnboundedSender<MirroredFrame>,
     bytes: Arc<Semaphore>,
 }
 
-/// The body of a copy.
-pub(crate) struct CopiedBody {
+/// The body of a mirrored request.
+pub(crate) struct MirroredBody {
     parts: mpsc::UnboundedReceiver<MirroredFrame>,
     /// `None` while the length is unknown.
     bytes_left: Option<u64>,
     ended: bool,
 }
 
-/// Both ends of a copy. Its waiting frames take permits of `bytes`.
-pub(crate) fn tee(bytes: Arc<Semaphore>, length: Option<u64>) -> (Tee, CopiedBody) {
+/// Both ends of a mirrored body. Its waiting frames take permits of `bytes`.
+pub(crate) fn tee(bytes: Arc<Semaphore>, length: Option<u64>) -> (Tee, MirroredBody) {
     let (sender, receiver) = mpsc::unbounded_channel();
-    (Tee { parts: sender, bytes }, CopiedBody { parts: receiver, bytes_left: length, ended: false })
+    (Tee { parts: sender, bytes }, MirroredBody { parts: receiver, bytes_left: length, ended: false })
 }
 
 impl Tee {
-    /// Returns false if the copy has ended, or if the frame exceeds the budget.
+    /// Returns false if the mirrored request has ended, or if the frame exceeds the budget.
     pub(crate) fn pass(&self, frame: &Frame<Bytes>) -> bool {
-        let (copy, bytes) = match (frame.data_ref(), frame.trailers_ref()) {
+        let (mirrored, bytes) = match (frame.data_ref(), frame.trailers_ref()) {
             (Some(data), _) => (Frame::data(data.clone()), data.len()),
             (None, trailers) => (Frame::trailers(trailers.cloned().unwrap_or_default()), 0),
         };
         let bytes = u32::try_from(bytes.max(FRAME_BYTES_MIN)).unwrap_or(u32::MAX);
         let permit = self.bytes.clone().try_acquire_many_owned(bytes);
-        permit.is_ok_and(|permit| self.parts.send(MirroredFrame::Frame(copy, permit)).is_ok())
+        permit.is_ok_and(|permit| self.parts.send(MirroredFrame::Frame(mirrored, permit)).is_ok())
     }
 
     /// Says that the body is complete.
     pub(crate) fn finish(self) {
-        // The copy may have failed already.
+        // The mirrored request may have failed already.
         let _ = self.parts.send(MirroredFrame::End);
     }
 }
 
-impl Body for CopiedBody {
+impl Body for MirroredBody {
     type Data = Bytes;
     type Error = BodyError;
 
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_copy_is_complete_or_aborted_and_releases_its_permits() {
+    async fn a_mirrored_body_is_complete_or_aborted_and_releases_its_permits() {
         let budget = Arc::new(Semaphore::new(2 * FRAME_BYTES_MIN));
         for (frames, expected) in [(2, Some(Bytes::from("abab"))), (3, None)] {
             let (tee, body) = tee(budget.clone(), None);

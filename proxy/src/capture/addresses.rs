@@ -17,7 +17,7 @@ const FIRST: u32 = 0xf000_0001;
 const RANGE: u32 = 0x0fff_fffe;
 
 /// Gives each host an address. If there are too many hosts, the table evicts the oldest.
-pub(super) struct Addresses {
+pub(super) struct AddressAllocator {
     hosts_max: usize,
     table: Mutex<Table>,
 }
@@ -28,7 +28,7 @@ struct Table {
     oldest_first: VecDeque<u32>,
 }
 
-impl Addresses {
+impl AddressAllocator {
     pub(super) fn new(hosts_max: usize) -> Self {
         Self { hosts_max: hosts_max.clamp(1, RANGE as usize / 2), table: Mutex::default() }
     }
@@ -58,9 +58,9 @@ impl Addresses {
         if let Some(host) = self.table.lock().hosts.get(&slot) {
             return Some(host.clone());
         }
-        let mut fitting = known.filter(|host| first_slot(host) == slot);
-        let host = fitting.next()?;
-        (fitting.all(|other| other == host) && self.of(host) == address).then(|| host.into())
+        let mut matching = known.filter(|host| first_slot(host) == slot);
+        let host = matching.next()?;
+        (matching.all(|other| other == host) && self.of(host) == address).then(|| host.into())
     }
 }
 
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn an_address_outlives_the_table() {
-        let addresses = Addresses::new(1);
+        let addresses = AddressAllocator::new(1);
         let a = addresses.of("a");
         let b = addresses.of("b");
         let host = |address: Ipv4Addr, known: &[&str]| addresses.host(address.into(), known.iter().copied());
@@ -91,9 +91,9 @@ mod tests {
         let mut seen = HashMap::new();
         let collides = |host: String| seen.insert(first_slot(&host), host.clone()).map(|other| (other, host));
         let (one, other) = (0..RANGE).map(|number| format!("host-{number}")).find_map(collides).expect("a collision");
-        let addresses = Addresses::new(2);
+        let addresses = AddressAllocator::new(2);
         let address = addresses.of(&one);
         assert_ne!(addresses.of(&other), address);
-        assert_eq!(Addresses::new(2).host(address.into(), [&*one, &*other].into_iter()), None);
+        assert_eq!(AddressAllocator::new(2).host(address.into(), [&*one, &*other].into_iter()), None);
     }
 }

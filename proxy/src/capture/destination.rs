@@ -13,7 +13,7 @@ use crate::{
 
 /// Istio's names of the routes for hosts that the mesh does not know.
 const UNKNOWN_HOSTS: [&str; 2] = [ALLOW_ANY_ROUTE, BLOCK_ALL_ROUTE];
-/// How often a host without endpoints is looked at.
+/// How often a host without endpoints is checked.
 const ENDPOINT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The host's port as the mesh declares it.

@@ -23,11 +23,11 @@ use tokio::{
 };
 use types::{ClusterDomain, Namespace};
 
-use super::Captured;
+use super::CaptureState;
 use crate::{resolve::Resolver, worker::ProxyShared};
 
 /// The TTL of a record. A host keeps its address, so it can be long.
-const LIFETIME_SECONDS: u32 = 60;
+const TTL_SECONDS: u32 = 60;
 /// Concurrent queries that wait for the host's DNS servers. More are dropped.
 const FORWARDED_MAX: usize = 256;
 /// How long one of the host's DNS servers is awaited. Source: resolv.conf's default.
@@ -40,7 +40,7 @@ const MESSAGE_BYTES_MAX: usize = 65_535;
 /// The DNS server.
 struct DnsServer {
     shared: Arc<ProxyShared>,
-    network: Arc<Captured>,
+    network: Arc<CaptureState>,
     /// The program's namespace, whose Services have names without a dot.
     namespace: Namespace,
     /// Its names are never looked up elsewhere.
@@ -53,7 +53,7 @@ struct DnsServer {
 /// host.
 pub(crate) async fn serve_dns(
     shared: Arc<ProxyShared>,
-    network: Arc<Captured>,
+    network: Arc<CaptureState>,
     namespace: Namespace,
     domain: ClusterDomain,
     resolver: Resolver,
@@ -128,7 +128,7 @@ impl DnsServer {
     async fn respond_later(&self, query: &[u8], by_tcp: bool) -> Vec<u8> {
         let name = Message::from_vec(query).ok().and_then(|message| message.queries.first().map(name_of));
         if self.shared.load_host(&name.unwrap_or_default()).await.is_err() {
-            return failure(query);
+            return servfail(query);
         }
         match self.respond_to(query) {
             Some(response) => response,
@@ -141,11 +141,11 @@ impl DnsServer {
         let message = Message::from_vec(bytes).ok()?;
         let query = message.queries.first()?.clone();
         let name = name_of(&query);
-        if self.shared.snapshot.load().lacks(&name) {
+        if self.shared.snapshot.load().needs_loading(&name) {
             return None;
         }
         let host = self.host(&name);
-        if host.is_none() && !is_below(&name, self.domain.as_str()) {
+        if host.is_none() && !is_subdomain(&name, self.domain.as_str()) {
             return None;
         }
         let mut response = message.into_response();
@@ -155,7 +155,7 @@ impl DnsServer {
             None => response.metadata.response_code = ResponseCode::NXDomain,
             Some(host) if query.query_type() == RecordType::A => {
                 let address = RData::A(self.network.addresses.of(&host).into());
-                response.add_answer(Record::from_rdata(query.name().clone(), LIFETIME_SECONDS, address));
+                response.add_answer(Record::from_rdata(query.name().clone(), TTL_SECONDS, address));
             }
             // It has no other records, such as IPv6 addresses.
             Some(_) => {}
@@ -183,7 +183,7 @@ impl DnsServer {
                 Err(_) => tracing::debug!(%server, "a DNS server does not respond"),
             }
         }
-        failure(query)
+        servfail(query)
     }
 }
 
@@ -201,7 +201,7 @@ fn names(name: &str, namespace: &str, domain: &ClusterDomain) -> [String; 4] {
     ]
 }
 
-fn is_below(name: &str, domain: &str) -> bool {
+fn is_subdomain(name: &str, domain: &str) -> bool {
     name.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
@@ -240,7 +240,7 @@ async fn write(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
 }
 
 /// The SERVFAIL response for a query that no server has responded to. Empty for a malformed query.
-fn failure(query: &[u8]) -> Vec<u8> {
+fn servfail(query: &[u8]) -> Vec<u8> {
     let Ok(message) = Message::from_vec(query) else { return Vec::new() };
     let mut response = message.into_response();
     response.metadata.response_code = ResponseCode::ServFail;
@@ -258,6 +258,6 @@ mod tests {
             assert!(names(name, "default", &ClusterDomain::default()).contains(&host), "{name}");
         }
         assert!(!names("reviews", "other", &ClusterDomain::default()).contains(&host));
-        assert!(is_below("a.cluster.local", "cluster.local") && !is_below("acluster.local", "cluster.local"));
+        assert!(is_subdomain("a.cluster.local", "cluster.local") && !is_subdomain("acluster.local", "cluster.local"));
     }
 }

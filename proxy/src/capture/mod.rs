@@ -21,7 +21,7 @@ use std::{
 use socket2::SockRef;
 use tokio::net::TcpStream;
 
-use self::addresses::Addresses;
+use self::addresses::AddressAllocator;
 use crate::{
     downstream::Destination,
     settings::{Capture, Config},
@@ -34,16 +34,16 @@ pub(crate) use self::{
 };
 
 /// What the proxy knows of a captured program.
-pub(crate) struct Captured {
+pub(crate) struct CaptureState {
     sockets: Arc<Capture>,
-    addresses: Addresses,
+    addresses: AddressAllocator,
 }
 
-impl Captured {
+impl CaptureState {
     /// `None` if the workload is not captured.
     pub(crate) fn new(config: &Config) -> Option<Arc<Self>> {
         let sockets = config.capture.clone()?;
-        Some(Arc::new(Self { sockets, addresses: Addresses::new(config.limits.captured_hosts_max) }))
+        Some(Arc::new(Self { sockets, addresses: AddressAllocator::new(config.limits.captured_hosts_max) }))
     }
 
     /// The listeners of the program's outgoing connections.

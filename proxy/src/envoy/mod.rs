@@ -32,7 +32,7 @@ use crate::{
     telemetry::Problems,
 };
 
-/// How often the proxy looks whether Envoy's inbound listeners are open.
+/// How often the proxy checks whether Envoy's inbound listeners are open.
 const LISTENERS_CHECK: Duration = Duration::from_millis(250);
 
 /// Runs Envoy until `stop`.
@@ -44,13 +44,13 @@ pub(crate) async fn run(config: Config, program: &Path, stop: CancellationToken)
     let tasks = config.supervisor.group(CancellationToken::new());
     let _stopped = tasks.stop_token().clone().drop_guard();
     let mut agent = Agent::start(&config, &dir, identity, Arc::default(), &tasks, &stop).await?;
-    let mut links = agent.links.clone();
-    let link = tokio::select! {
-        link = links.next() => link,
+    let mut connections = agent.connections.clone();
+    let connection = tokio::select! {
+        connection = connections.next() => connection,
         () = stop.cancelled() => return Ok(()),
         error = agent.failure() => return Err(error),
     };
-    let address = config.address_towards(link.address);
+    let address = config.address_towards(connection.address);
     let node = node(&config, address);
     let path = dir.path().canonicalize().map_err(cannot("open the state directory"))?;
     let server_id = SpiffeId::server(credentials.trust_domain());
@@ -68,7 +68,7 @@ pub(crate) async fn run(config: Config, program: &Path, stop: CancellationToken)
     }
     let mut envoy = start(program, &path.join("envoy.json"))?;
 
-    tasks.spawn("envoy-roots", roots::follow(node, trust, links));
+    tasks.spawn("envoy-roots", roots::watch(node, trust, connections));
     let (publish, open) = watch::channel(BTreeSet::new());
     tasks.spawn("envoy-listeners", watch_listeners(config.inbound.clone(), publish));
     agent.register(open, Problems::default(), Arc::default())?;
@@ -78,11 +78,11 @@ pub(crate) async fn run(config: Config, program: &Path, stop: CancellationToken)
         error = agent.failure() => Err(error),
         ended = envoy.wait() => Err(ended.map_or_else(cannot("run Envoy"), ProxyError::EnvoyExited)),
     };
-    if config.is_called() && matches!(outcome, Ok(()) | Err(ProxyError::Task(_))) {
-        agent.leave().await;
+    if config.has_inbound() && matches!(outcome, Ok(()) | Err(ProxyError::Task(_))) {
+        agent.deregister().await;
         sleep(config.limits.drain_delay).await;
     } else {
-        agent.abandon();
+        agent.stop_without_deregistering();
     }
     envoy.kill().await.map_err(cannot("stop Envoy"))?;
     tasks.shutdown().await;
@@ -92,7 +92,8 @@ pub(crate) async fn run(config: Config, program: &Path, stop: CancellationToken)
 fn start(program: &Path, bootstrap: &Path) -> Result<Child, ProxyError> {
     let mut command = Command::new(program);
     // By default, callers would continue using connections of a replaced listener, with its old policies, for minutes.
-    command.args(["--drain-strategy", "immediate"]);
+    // Streams and TCP connections keep those policies until the drain ends. Source of its length: Istio's `drainDuration`.
+    command.args(["--drain-strategy", "immediate", "--drain-time-s", "45"]);
     // Hot restart would allow only one Envoy on a host. Older Envoys do not know every field. Istio sets both, too.
     command.args(["--disable-hot-restart", "--allow-unknown-static-fields", "--config-path"]).arg(bootstrap);
     let started = command.kill_on_drop(true).spawn();

@@ -19,33 +19,35 @@ use proto::{
 use tokio::sync::mpsc;
 use tonic::Status;
 use types::names::ROOTS_SECRET;
-use xds::Invalid;
+use xds::XdsError;
 
 use crate::{
     ads,
     identity::TrustStore,
-    servers::{Link, Links},
+    servers::{ServerConnection, ServerConnections},
 };
 
 /// Requests that wait to be sent. There is one for each response.
 const REQUESTS_QUEUE: usize = 4;
 
 /// Keeps the roots up to date forever.
-pub(super) async fn follow(node: Node, trust: TrustStore, mut links: Links) {
+pub(super) async fn watch(node: Node, trust: TrustStore, mut connections: ServerConnections) {
     loop {
-        let link = links.next().await;
-        let Some(result) = link.lost.run_until_cancelled(receive(&node, &trust, &link)).await else { continue };
-        if let (Err(status), false) = (result, link.has_expired()) {
+        let connection = connections.next().await;
+        let Some(result) = connection.lost.run_until_cancelled(receive(&node, &trust, &connection)).await else {
+            continue;
+        };
+        if let (Err(status), false) = (result, connection.has_expired()) {
             tracing::warn!(
                 error = net::call_error(&status),
                 "the trust bundle stream ended, Envoy keeps the last bundle"
             );
         }
-        link.lost.cancel();
+        connection.lost.cancel();
     }
 }
 
-async fn receive(node: &Node, trust: &TrustStore, link: &Link) -> Result<(), Status> {
+async fn receive(node: &Node, trust: &TrustStore, connection: &ServerConnection) -> Result<(), Status> {
     let (requests, mut queue) = mpsc::channel(REQUESTS_QUEUE);
     let first = DeltaDiscoveryRequest {
         node: Some(node.clone()),
@@ -53,9 +55,9 @@ async fn receive(node: &Node, trust: &TrustStore, link: &Link) -> Result<(), Sta
         resource_names_subscribe: vec![ROOTS_SECRET.to_owned()],
         ..DeltaDiscoveryRequest::default()
     };
-    let stuck = |_| Status::unavailable("the server does not read the proxy's requests");
-    requests.try_send(first).map_err(stuck)?;
-    let mut api = AggregatedDiscoveryServiceClient::new(link.channel.clone());
+    let queue_full = |_| Status::unavailable("the server does not read the proxy's requests");
+    requests.try_send(first).map_err(queue_full)?;
+    let mut api = AggregatedDiscoveryServiceClient::new(connection.channel.clone());
     let mut responses =
         api.delta_aggregated_resources(stream::poll_fn(move |cx| queue.poll_recv(cx))).await?.into_inner();
     while let Some(response) = responses.message().await? {
@@ -65,12 +67,12 @@ async fn receive(node: &Node, trust: &TrustStore, link: &Link) -> Result<(), Sta
             error_detail: accept(trust, response).err().map(|error| nack(error.to_string())),
             ..DeltaDiscoveryRequest::default()
         };
-        requests.try_send(acknowledgement).map_err(stuck)?;
+        requests.try_send(acknowledgement).map_err(queue_full)?;
     }
     Ok(())
 }
 
-fn accept(trust: &TrustStore, response: DeltaDiscoveryResponse) -> Result<(), Invalid> {
+fn accept(trust: &TrustStore, response: DeltaDiscoveryResponse) -> Result<(), XdsError> {
     let roots = response.resources.into_iter().filter_map(|resource| resource.resource);
     roots.into_iter().try_for_each(|any| ads::accept_roots(trust, &any))
 }

@@ -93,7 +93,7 @@ fn builder() -> SnapshotBuilder {
     let clusters = cluster_builder();
     let limits = Limits::default();
     let resolver = Resolver::new(Some(([127, 0, 0, 1], 53).into())).expect("a resolver needs only an address");
-    let names = DnsClusters::new(resolver, TELEMETRY.clone(), limits.dns_endpoints_max);
+    let names = DnsClusters::new(resolver, TELEMETRY.clone(), limits.dns_endpoints_max, true);
     SnapshotBuilder::new(clusters, names, limits.warming_timeout)
 }
 

@@ -17,32 +17,32 @@ use super::{
     reply::Failure,
 };
 
-/// The right of one request to continue.
-pub(super) struct Access {
+/// The authorization state of one request in flight.
+pub(super) struct RequestAuthorization {
     versions: ConnectionVersions,
     /// `None` before the filters have passed the request, and on a listener that no policy protects.
-    grant: Option<Grant>,
+    authorized: Option<AuthorizedRequest>,
 }
 
 /// What the filters saw when they passed a request.
-pub(super) struct Grant {
+pub(super) struct AuthorizedRequest {
     /// Normalized, and not yet changed by a filter.
     pub(super) head: Parts,
     pub(super) route: Option<Arc<Route>>,
     pub(super) has_body: bool,
     pub(super) started: Instant,
-    pub(super) checks: Vec<Check>,
+    pub(super) checks: Vec<ExtAuthzResult>,
 }
 
 /// The reply of an external authorization service. Later filters may depend on the headers that it sets.
-pub(super) struct Check {
+pub(super) struct ExtAuthzResult {
     pub(super) authorizer: Arc<Authorizer>,
     pub(super) reply: Result<AuthzResponse, AuthzError>,
 }
 
-impl Access {
+impl RequestAuthorization {
     pub(super) fn new(versions: ConnectionVersions) -> Self {
-        Self { versions, grant: None }
+        Self { versions, authorized: None }
     }
 
     /// Begins a request. Returns its connection with the current configuration.
@@ -51,8 +51,8 @@ impl Access {
     }
 
     /// Records that the filters have passed the request, or with `None` that it is over.
-    pub(super) fn set(&mut self, grant: Option<Grant>) {
-        self.grant = grant;
+    pub(super) fn set(&mut self, authorized: Option<AuthorizedRequest>) {
+        self.authorized = authorized;
     }
 
     /// Runs a step of the request for as long as the policies allow the request.
@@ -60,7 +60,7 @@ impl Access {
     /// # Errors
     /// [`Failure::Filter`] with the local reply that a new request would get.
     pub(super) async fn guard<T>(&mut self, mut step: Pin<&mut impl Future<Output = T>>) -> Result<T, Failure> {
-        let Some(grant) = &mut self.grant else { return Ok(step.await) };
+        let Some(authorized) = &mut self.authorized else { return Ok(step.await) };
         loop {
             tokio::select! {
                 biased;
@@ -69,12 +69,12 @@ impl Access {
             }
             let connection = self.versions.borrow_and_update().clone();
             // Boxed, so that the future of every request does not grow by it.
-            Box::pin(grant.authorize(&connection)).await?;
+            Box::pin(authorized.authorize(&connection)).await?;
         }
     }
 }
 
-impl Grant {
+impl AuthorizedRequest {
     async fn authorize(&mut self, connection: &HttpConnection) -> Result<(), Failure> {
         let mut head = self.head.clone();
         head.extensions.insert(RequestAge(self.started.elapsed()));
@@ -84,8 +84,8 @@ impl Grant {
         let earlier = std::mem::take(&mut self.checks);
         for filter in filters {
             let mut decision = filter.request(&mut request);
-            if let Decision::ExtAuthz(query) = &decision {
-                let authorizer = query.authorizer.clone();
+            if let Decision::ExtAuthz(authz_check) = &decision {
+                let authorizer = authz_check.authorizer.clone();
                 let reply = if let Some(check) = earlier.iter().find(|check| check.authorizer == authorizer) {
                     check.reply.clone()
                 } else {
@@ -93,8 +93,8 @@ impl Grant {
                     let body = is_missing.then(|| BufferedBody { bytes: Bytes::new(), received: 0, is_partial: true });
                     check_request(connection, &authorizer, &request, body).await
                 };
-                decision = query.decide(&mut request, reply.clone());
-                self.checks.push(Check { authorizer, reply });
+                decision = authz_check.decide(&mut request, reply.clone());
+                self.checks.push(ExtAuthzResult { authorizer, reply });
             }
             if let Decision::LocalReply(local_reply) = decision {
                 return Err(Failure::Filter(Box::new(local_reply)));

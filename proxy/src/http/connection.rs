@@ -13,7 +13,7 @@ use super::{
     http1_server, http2_server,
 };
 use crate::{
-    body::BodyError, downstream::Downstream, http1::Wire, telemetry::TagsId, upstream::PrivateConnections,
+    body::BodyError, downstream::Downstream, http1::BufferedSocket, telemetry::TagsId, upstream::PinnedConnections,
     worker::ProxyShared,
 };
 
@@ -29,7 +29,7 @@ pub(crate) struct HttpConnection {
     /// Cancelled when the connection should close after its current requests.
     pub(crate) drain: CancellationToken,
     pub(crate) activity: Arc<Activity>,
-    pub(crate) private: Arc<PrivateConnections>,
+    pub(crate) pinned: Arc<PinnedConnections>,
     /// The labels that the listener adds to metrics, if they are the same for all requests.
     pub(crate) tags: TagsId,
 }
@@ -52,20 +52,20 @@ impl HttpConnection {
 }
 
 /// Serves a connection until it closes.
-pub(crate) async fn serve(versions: ConnectionVersions, mut wire: Wire) -> Result<(), BodyError> {
+pub(crate) async fn serve(versions: ConnectionVersions, mut socket: BufferedSocket) -> Result<(), BodyError> {
     let codec = versions.borrow().config.codec;
     let idle = versions.borrow().idle_timeout();
     let is_http2 = match codec {
         Codec::Http1 => false,
         Codec::Http2 => true,
         Codec::Detect => {
-            wire.negotiated_h2() || timeout(idle, wire.starts_http2()).await.map_err(io::Error::from)??
+            socket.negotiated_h2() || timeout(idle, socket.starts_http2()).await.map_err(io::Error::from)??
         }
     };
     if is_http2 {
         // Boxed, so that HTTP/1.1 connections do not grow by it.
-        Ok(Box::pin(http2_server::serve(versions, wire)).await?)
+        Ok(Box::pin(http2_server::serve(versions, socket)).await?)
     } else {
-        Ok(http1_server::serve(versions, wire).await?)
+        Ok(http1_server::serve(versions, socket).await?)
     }
 }

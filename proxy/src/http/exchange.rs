@@ -7,13 +7,13 @@ use std::{
 };
 
 use http::{Request, Response, StatusCode, request::Parts};
-use xds::{Flags, RetryPolicy};
+use xds::{ResponseFlags, RetryPolicy};
 
 use super::{reply::Failure, response_body::ResponseBody};
 use crate::{
     body::{BodyStats, Replay, RequestBody},
-    telemetry::{PeerLabelsId, SentSpans},
-    upstream::{ClientAddresses, Cluster, Permit, PrivateConnections},
+    telemetry::{ClientSpans, PeerLabelsId},
+    upstream::{ClientAddresses, Cluster, Permit, PinnedConnections},
 };
 
 /// The response, whose body still streams, or the reason why there is none.
@@ -30,8 +30,8 @@ pub(crate) struct Exchange {
     pub(crate) worker: usize,
     /// `None` for the proxy's own requests.
     pub(crate) client: Option<ClientAddresses>,
-    /// The connections on which the client has logged in.
-    pub(crate) private: Option<Arc<PrivateConnections>>,
+    /// The connections on which the client has authenticated.
+    pub(crate) pinned: Option<Arc<PinnedConnections>>,
     pub(crate) cluster: Result<Arc<Cluster>, StatusCode>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) retry: Option<Arc<RetryPolicy>>,
@@ -48,14 +48,14 @@ pub(crate) struct Exchange {
 /// What telemetry reports about the attempts.
 #[derive(Debug, Default)]
 pub(crate) struct AttemptStats {
-    pub(crate) flags: Flags,
+    pub(crate) flags: ResponseFlags,
     pub(crate) attempts: u32,
     pub(crate) upstream: Option<SocketAddr>,
     pub(crate) labels: Option<PeerLabelsId>,
     /// From the start of the last attempt to its response's head.
     pub(crate) upstream_time: Option<Duration>,
     /// Only of a request whose trace is recorded.
-    pub(crate) spans: Option<SentSpans>,
+    pub(crate) spans: Option<ClientSpans>,
 }
 
 impl Exchange {
@@ -69,7 +69,7 @@ impl Exchange {
         Self {
             request: Some(request),
             client: None,
-            private: None,
+            pinned: None,
             body_stats: None,
             replay: None,
             upgrade: false,
@@ -86,8 +86,8 @@ impl Exchange {
         }
     }
 
-    /// Keeps the body while it is sent, so that another attempt can send it again.
-    pub(crate) fn keep_body(&mut self) {
+    /// Buffers the body while it is sent, so that another attempt can send it again.
+    pub(crate) fn buffer_body(&mut self) {
         let Some(request) = &mut self.request else { return };
         let body = std::mem::replace(request.body_mut(), RequestBody::Empty);
         *request.body_mut() = match body {
@@ -102,11 +102,11 @@ impl Exchange {
 
     /// Restores the request for another attempt: the original if it was not sent, else a copy. Returns false if part of
     /// the body is no longer there.
-    pub(crate) fn restore(&mut self, spare: Option<Parts>) -> bool {
+    pub(crate) fn restore(&mut self, saved_head: Option<Parts>) -> bool {
         if self.request.is_some() {
             return true;
         }
-        let Some(head) = spare else { return false };
+        let Some(head) = saved_head else { return false };
         let body = match (&self.replay, &self.body_stats) {
             (Some(replay), Some(_)) => match replay.rewind() {
                 Some(body) => RequestBody::Replay(body),
@@ -119,8 +119,8 @@ impl Exchange {
         true
     }
 
-    /// Tells outlier detection that the last attempt got no response. The endpoint is not charged with a request that
-    /// was not sent, nor for a slow or broken upload: otherwise any client could eject endpoints.
+    /// Tells outlier detection that the last attempt got no response. A request that was not sent, or a slow or broken
+    /// upload, does not count against the endpoint: otherwise any client could eject endpoints.
     pub(crate) fn record_no_response(&self, failure: Failure) -> Failure {
         if let (Ok(cluster), Some(address), None) = (&self.cluster, self.stats.upstream, &self.request)
             && !self.body_stats.as_ref().is_some_and(|body_stats| body_stats.awaits_client())

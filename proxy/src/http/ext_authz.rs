@@ -14,15 +14,15 @@ use super::{
 };
 use crate::{body::RequestBody, worker::ProxyShared};
 
-/// Asks a service about a request.
+/// Calls an authorization service for a request.
 pub(super) async fn check_request(
     connection: &HttpConnection,
     authorizer: &Authorizer,
     request: &FilterRequest<'_>,
     body: Option<BufferedBody>,
 ) -> Result<AuthzResponse, AuthzError> {
-    let query = authorizer.check_request(request, &connection.shared.own_id, body)?;
-    check_authorization(&connection.shared, connection.worker, &authorizer.cluster, query).await
+    let authz_check = authorizer.check_request(request, &connection.shared.own_id, body)?;
+    check_authorization(&connection.shared, connection.worker, &authorizer.cluster, authz_check).await
 }
 
 /// Sends a check request and reads the whole response. A check has no side effects, so it is retried if its connection
@@ -31,19 +31,19 @@ pub(crate) async fn check_authorization(
     shared: &ProxyShared,
     worker: usize,
     cluster: &AuthzCluster,
-    query: Request<Bytes>,
+    authz_check: Request<Bytes>,
 ) -> Result<AuthzResponse, AuthzError> {
     let deadline = cluster.timeout.map(|timeout| Instant::now() + timeout);
     let cluster = shared.snapshot.load().clusters.get(&cluster.name).cloned();
-    let mut is_repeated = false;
+    let mut is_retry = false;
     loop {
         let timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         let cluster = cluster.clone().ok_or(StatusCode::SERVICE_UNAVAILABLE);
-        let mut exchange = Exchange::once(query.clone().map(RequestBody::Full), worker, cluster, timeout);
+        let mut exchange = Exchange::once(authz_check.clone().map(RequestBody::Full), worker, cluster, timeout);
         let response = match layers::stack().handle(&mut exchange).await {
             Ok(response) => response,
-            Err(Failure::Connect(_) | Failure::Unsent | Failure::RefusedStream | Failure::Reset) if !is_repeated => {
-                is_repeated = true;
+            Err(Failure::Connect(_) | Failure::Unsent | Failure::RefusedStream | Failure::Reset) if !is_retry => {
+                is_retry = true;
                 continue;
             }
             Err(failure) => return Err(AuthzError::Unavailable(failure.reason())),

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use http::{Extensions, Response, StatusCode, header::SERVER, request::Parts};
 use xds::{
-    BufferedBody, Decision, ExtAuthzCheck, FilterRequest, Flags, GrpcWebCall, LocalReply, RequestView, Route,
+    BufferedBody, Decision, ExtAuthzCheck, FilterRequest, GrpcWebCall, LocalReply, RequestView, ResponseFlags, Route,
     RouteTable, change_response,
 };
 
 use super::{
-    access::Check, connection::HttpConnection, ext_authz::check_request, grpc_web, reply::Failure, report::Report,
-    response_body::ResponseBody,
+    access::ExtAuthzResult, connection::HttpConnection, ext_authz::check_request, grpc_web, reply::Failure,
+    report::Report, response_body::ResponseBody,
 };
 use crate::body::RequestBody;
 
@@ -24,7 +24,7 @@ pub(super) async fn run(
     table: Option<&Arc<RouteTable>>,
     mut route: Option<Arc<Route>>,
     (head, body): (&mut Parts, &mut RequestBody),
-    checks: &mut Vec<Check>,
+    checks: &mut Vec<ExtAuthzResult>,
     report: &mut Report,
 ) -> Result<Option<Arc<Route>>, Failure> {
     let info = &connection.downstream.info;
@@ -38,13 +38,13 @@ pub(super) async fn run(
                 Decision::Continue => break,
                 Decision::LocalReply(local_reply) => return Err(Failure::Filter(Box::new(local_reply))),
                 Decision::Delay(time, next) => {
-                    report.flag(Flags::DELAYED);
+                    report.flag(ResponseFlags::DELAYED);
                     tokio::time::sleep(time).await;
                     *next
                 }
                 // Even without a route, unlike in Envoy: a later filter may find one, such as a route for JWT claims.
-                Decision::ExtAuthz(query) => decide(connection, &query, &mut request, body, checks).await?,
-                Decision::RouteAgain => {
+                Decision::ExtAuthz(authz_check) => decide(connection, &authz_check, &mut request, body, checks).await?,
+                Decision::ClearRouteCache => {
                     route = table.and_then(|table| table.route(&RequestView::new(request.head, info))).cloned();
                     break;
                 }
@@ -76,12 +76,12 @@ pub(super) fn respond(
 /// Runs an external authorization check for a request.
 async fn decide(
     connection: &HttpConnection,
-    query: &ExtAuthzCheck,
+    authz_check: &ExtAuthzCheck,
     request: &mut FilterRequest<'_>,
     body: &mut RequestBody,
-    checks: &mut Vec<Check>,
+    checks: &mut Vec<ExtAuthzResult>,
 ) -> Result<Decision, Failure> {
-    let authorizer = &query.authorizer;
+    let authorizer = &authz_check.authorizer;
     let buffered = match (authorizer.body, body) {
         (Some(rules), RequestBody::Streaming(upload)) => {
             let read = upload.peek(rules.bytes_max, rules.allow_partial).await;
@@ -94,6 +94,6 @@ async fn decide(
         _ => None,
     };
     let reply = check_request(connection, authorizer, request, buffered).await;
-    checks.push(Check { authorizer: authorizer.clone(), reply: reply.clone() });
-    Ok(query.decide(request, reply))
+    checks.push(ExtAuthzResult { authorizer: authorizer.clone(), reply: reply.clone() });
+    Ok(authz_check.decide(request, reply))
 }

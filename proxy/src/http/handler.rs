@@ -6,12 +6,12 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header, 
 use http_body::Body;
 use types::names::BLOCK_ALL_ROUTE;
 use xds::{
-    Action, DirectResponse, Flags, Forward, GrpcWebCall, Malformed, Redirect, RequestView, Route, Routes, Target,
-    is_grpc, normalize,
+    Action, DirectResponse, Forward, GrpcWebCall, Malformed, Redirect, RequestView, ResponseFlags, Route, Routes,
+    Target, is_grpc, normalize,
 };
 
 use super::{
-    access::{Access, Grant},
+    access::{AuthorizedRequest, RequestAuthorization},
     connection::HttpConnection,
     exchange::{AttemptStats, Exchange, Outcome},
     filters, grpc_web,
@@ -58,7 +58,7 @@ struct Destination<'a> {
 /// Serves one request until its response begins. `connection` is what `access` has begun with.
 pub(super) async fn handle(
     connection: Arc<HttpConnection>,
-    access: &mut Access,
+    access: &mut RequestAuthorization,
     request: Request<ClientBody>,
 ) -> Response<ResponseBody> {
     let active = connection.activity.begin();
@@ -82,7 +82,7 @@ pub(crate) fn reject_malformed(
     let active = connection.activity.begin();
     let mut report = Report::begin(connection, &Request::new(()), active);
     report.unreadable(line);
-    report.flag(Flags::PROTOCOL);
+    report.flag(ResponseFlags::PROTOCOL);
     finish_response(plain(status, format!("bad request: {why}").into()), report)
 }
 
@@ -110,11 +110,11 @@ fn receive(
     let (mut head, body) = request.into_parts();
     let rules = connection.config.request_rules(connection.shared.limits.uri_bytes_max);
     normalize(&mut head, rules).map_err(Failure::Malformed)?;
-    let announced = peer_metadata::take(&mut head.headers);
-    report.sent_by(connection.downstream.labels_of(announced, &connection.shared.telemetry));
+    let metadata = peer_metadata::take(&mut head.headers);
+    report.sent_by(connection.downstream.labels_of(metadata, &connection.shared.telemetry));
     // Clients offer HTTP/2 in this way, and continue with HTTP/1.1 if the server ignores the offer.
-    let taken = |protocol: &HeaderValue| !protocol.as_bytes().eq_ignore_ascii_case(b"h2c");
-    let upgrade = upgrade(&head.headers).filter(taken).filter(|_| head.version != Version::HTTP_10);
+    let is_supported = |protocol: &HeaderValue| !protocol.as_bytes().eq_ignore_ascii_case(b"h2c");
+    let upgrade = upgrade(&head.headers).filter(is_supported).filter(|_| head.version != Version::HTTP_10);
     strip_hop_by_hop(&mut head.headers);
     strip_internal(&mut head.headers, connection.config.edge);
     if head.version == Version::HTTP_2 {
@@ -138,7 +138,7 @@ fn receive(
 /// Finds the route, runs the filters, and acts on the route unless a filter has sent a local reply.
 async fn serve(
     connection: &HttpConnection,
-    access: &mut Access,
+    access: &mut RequestAuthorization,
     mut received: NormalizedRequest,
     grpc: bool,
     report: &mut Report,
@@ -158,7 +158,7 @@ async fn serve(
     let table = snapshot.route_table(routes, request.authority);
     let route = table.and_then(|table| table.route(&request)).cloned();
     // The cluster is chosen first, as in Envoy, so that a request with a filter's local reply counts for its service.
-    let mut destination = route.as_deref().and_then(|route| choose(route, &received.head, &snapshot, report));
+    let mut destination = route.as_deref().and_then(|route| choose_cluster(route, &received.head, &snapshot, report));
 
     let original = connection.config.is_protected().then(|| received.head.clone());
     let mut checks = Vec::new();
@@ -173,7 +173,7 @@ async fn serve(
     }
     let (last, filter_failure) = passed.map_or_else(|failure| (route.clone(), Some(failure)), |last| (last, None));
     if last.as_ref().map(Arc::as_ptr) != route.as_ref().map(Arc::as_ptr) {
-        destination = last.as_deref().and_then(|last| choose(last, &received.head, &snapshot, report));
+        destination = last.as_deref().and_then(|last| choose_cluster(last, &received.head, &snapshot, report));
     }
     let target = destination.as_ref().map(|destination| destination.target);
     if (filter_failure.is_some() || target.is_none()) && received.head.version == Version::HTTP_2 {
@@ -185,8 +185,14 @@ async fn serve(
         (None, Some(last)) => {
             let has_body = received.body_stats.is_some();
             let route = Some(last.clone());
-            access.set(original.map(|head| Grant { head, route, has_body, started: report.started(), checks }));
-            access.guard(pin!(act(connection, last, destination, received, report))).await.flatten()
+            access.set(original.map(|head| AuthorizedRequest {
+                head,
+                route,
+                has_body,
+                started: report.started(),
+                checks,
+            }));
+            access.guard(pin!(run_action(connection, last, destination, received, report))).await.flatten()
         }
     };
     let mut response = outcome.unwrap_or_else(|failure| reply(&failure, grpc || web_call.is_some(), report));
@@ -198,7 +204,12 @@ async fn serve(
 }
 
 /// Prepares the report for a route, and chooses its cluster if it forwards.
-fn choose<'a>(route: &'a Route, head: &Parts, snapshot: &Snapshot, report: &mut Report) -> Option<Destination<'a>> {
+fn choose_cluster<'a>(
+    route: &'a Route,
+    head: &Parts,
+    snapshot: &Snapshot,
+    report: &mut Report,
+) -> Option<Destination<'a>> {
     if route.has_variables() {
         report.keep_record(head);
     }
@@ -211,7 +222,7 @@ fn choose<'a>(route: &'a Route, head: &Parts, snapshot: &Snapshot, report: &mut 
 }
 
 /// Does what the route says.
-async fn act(
+async fn run_action(
     connection: &HttpConnection,
     route: &Route,
     destination: Option<Destination<'_>>,
@@ -259,13 +270,13 @@ async fn forward(
     if let Some(protocol) = &upgrade {
         accept_upgrade(connection, &mut request, protocol)?;
     } else if request.method() != Method::CONNECT {
-        mirror::send_copies(connection, forward, &mut request);
+        mirror::send_mirrors(connection, forward, &mut request);
     }
     let (hash, cookie) = cluster.as_ref().ok().and_then(|cluster| hash(connection, cluster, &request)).unzip();
     // An HTTP/2 connection may carry the requests of many clients.
-    let private = (request.version() != Version::HTTP_2).then(|| connection.private.clone());
+    let pinned = (request.version() != Version::HTTP_2).then(|| connection.pinned.clone());
     let mut exchange = Exchange {
-        private,
+        pinned,
         client: Some((&connection.downstream.info).into()),
         request: Some(request),
         body_stats,
@@ -280,7 +291,7 @@ async fn forward(
         permit: None,
         hash,
         tried: Vec::new(),
-        stats: AttemptStats { spans: report.sent_spans(), ..AttemptStats::default() },
+        stats: AttemptStats { spans: report.client_spans(), ..AttemptStats::default() },
     };
     let started = Instant::now();
     let outcome = layers::stack().handle(&mut exchange).await;
@@ -322,7 +333,7 @@ async fn requested_host(
     let Some(family) = cluster.config.requested() else { return Ok(cluster) };
     let own = connection.downstream.info.local_address;
     // TLS needs the host's name, and has another port than the client's plain connection.
-    let starts_tls = cluster.config.http.sends_host || cluster.config.http.checks_host;
+    let starts_tls = cluster.config.http.auto_sni || cluster.config.http.auto_san_validation;
     if let Some(destination) = connection.downstream.destination.as_ref().filter(|_| !starts_tls) {
         return capture::original_cluster(&connection.shared, cluster, destination, own).await.map_err(Failure::Host);
     }

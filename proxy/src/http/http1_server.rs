@@ -21,33 +21,33 @@ use http_body::{Body, Frame};
 use tokio_util::sync::WaitForCancellationFuture;
 
 use super::{
-    access::Access,
+    access::RequestAuthorization,
     connection::{ConnectionVersions, HttpConnection},
     handler::{handle, reject_malformed},
     response_body::ResponseBody,
     tunnel::Tunnel,
 };
 use crate::{
-    body::SharedWire,
+    body::SharedSocket,
     http1::{
-        BodyLength, DeadlineTimer, HeadLimits, Malformed, MalformedHead, Outgoing, RequestHead, ResponseContext, Wire,
-        first_line, take_request,
+        BodyLength, BufferedSocket, DeadlineTimer, HeadLimits, Malformed, MalformedHead, Outgoing, RequestHead,
+        ResponseContext, first_line, take_request,
     },
 };
 
 /// How long an idle connection that drains waits for a last request.
-const LAST_REQUEST: Duration = Duration::from_secs(1);
+const DRAIN_GRACE: Duration = Duration::from_secs(1);
 
 /// Serves requests until the connection closes.
-pub(super) async fn serve(versions: ConnectionVersions, wire: Wire) -> io::Result<()> {
-    let mut access = Access::new(versions);
+pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) -> io::Result<()> {
+    let mut access = RequestAuthorization::new(versions);
     let connection = access.begin();
     let drain = connection.drain.clone();
     let limits = &connection.shared.limits;
     let linger = limits.lingering_close_timeout;
     let mut drained = pin!(drain.cancelled());
     let mut server = Server {
-        shared: SharedWire::new(wire),
+        shared: SharedSocket::new(socket),
         limits: HeadLimits {
             bytes: limits.head_bytes_max,
             headers: limits.headers_max,
@@ -71,12 +71,12 @@ pub(super) async fn serve(versions: ConnectionVersions, wire: Wire) -> io::Resul
         match next {
             AfterResponse::Request => access.set(None),
             AfterResponse::Close { sending } => {
-                let Some(wire) = server.shared.0.lock().wire.take() else { return Ok(()) };
-                return wire.close(sending, linger).await;
+                let Some(socket) = server.shared.0.lock().socket.take() else { return Ok(()) };
+                return socket.close(sending, linger).await;
             }
             AfterResponse::Tunnel(tunnel) => {
-                let Some(client) = server.shared.0.lock().wire.take() else { return Ok(()) };
-                Box::pin(tunnel.join(&server.connection.shared, &mut access, client)).await;
+                let Some(client) = server.shared.0.lock().socket.take() else { return Ok(()) };
+                Box::pin(tunnel.relay(&server.connection.shared, &mut access, client)).await;
                 return Ok(());
             }
         }
@@ -105,7 +105,7 @@ enum AfterResponse {
 
 struct Server {
     connection: Arc<HttpConnection>,
-    shared: Arc<SharedWire>,
+    shared: Arc<SharedSocket>,
     limits: HeadLimits,
     /// Bytes that were searched for the end of the next head.
     searched: usize,
@@ -118,10 +118,10 @@ struct Server {
 impl Drop for Server {
     /// Closes the connection, although a body may still share it.
     fn drop(&mut self) {
-        let wire = self.shared.0.lock().wire.take();
-        if let Some(wire) = wire.filter(|_| self.outgoing.ends_with_connection()) {
+        let socket = self.shared.0.lock().socket.take();
+        if let Some(socket) = socket.filter(|_| self.outgoing.ends_with_connection()) {
             // Otherwise the client could mistake a partial body for the whole. If it fails, the client is gone.
-            let _reset = wire.reset_on_close();
+            let _reset = socket.reset_on_close();
         }
     }
 }
@@ -136,20 +136,20 @@ impl Server {
         self.timer.set(idle);
         poll_fn(|cx| {
             let mut state = shared.0.lock();
-            let wire = state.wire()?;
+            let socket = state.socket()?;
             loop {
-                match take_request(&mut wire.input, &mut self.searched, self.limits) {
+                match take_request(&mut socket.input, &mut self.searched, self.limits) {
                     Ok(Some(head)) => return Poll::Ready(Ok(NextRequest::Request(head))),
                     Ok(None) => {}
                     Err(malformed) => return Poll::Ready(Ok(NextRequest::MalformedHead(malformed))),
                 }
-                if !begun && !wire.input.is_empty() {
+                if !begun && !socket.input.is_empty() {
                     begun = true;
                     self.timer.set(limit);
                 }
-                match wire.poll_fill(cx)? {
+                match socket.poll_fill(cx)? {
                     Poll::Ready(0) if begun => {
-                        let head = wire.input.split().freeze();
+                        let head = socket.input.split().freeze();
                         return Poll::Ready(Ok(NextRequest::MalformedHead(MalformedHead {
                             why: Malformed::Syntax,
                             head,
@@ -159,7 +159,7 @@ impl Server {
                     Poll::Ready(_) => {}
                     Poll::Pending if !begun && !is_draining && drained.as_mut().poll(cx).is_ready() => {
                         is_draining = true;
-                        self.timer.set(LAST_REQUEST);
+                        self.timer.set(DRAIN_GRACE);
                     }
                     Poll::Pending => {
                         return self
@@ -173,10 +173,10 @@ impl Server {
         .await
     }
 
-    async fn respond_to(&mut self, head: RequestHead, access: &mut Access) -> io::Result<AfterResponse> {
-        let RequestHead { parts, length, keep_alive, waits } = head;
+    async fn respond_to(&mut self, head: RequestHead, access: &mut RequestAuthorization) -> io::Result<AfterResponse> {
+        let RequestHead { parts, length, keep_alive, expects_continue } = head;
         let to = ResponseContext { method: parts.method.clone(), version: parts.version };
-        let body = self.shared.begin(length, waits);
+        let body = self.shared.begin(length, expects_continue);
         let response = tokio::select! {
             biased;
             response = handle(self.connection.clone(), access, Request::from_parts(parts, body)) => response,
@@ -186,13 +186,17 @@ impl Server {
     }
 
     /// Sends a local reply to a request whose head cannot be read.
-    async fn reject_head(&mut self, malformed: &MalformedHead, access: &mut Access) -> io::Result<AfterResponse> {
+    async fn reject_head(
+        &mut self,
+        malformed: &MalformedHead,
+        access: &mut RequestAuthorization,
+    ) -> io::Result<AfterResponse> {
         self.reject(first_line(&malformed.head), malformed.why.status(), &malformed.why.to_string(), access).await
     }
 
     /// Sends a local reply to a request whose head did not arrive in time.
-    async fn time_out(&mut self, access: &mut Access) -> io::Result<AfterResponse> {
-        let seen = self.shared.0.lock().wire()?.input.split();
+    async fn time_out(&mut self, access: &mut RequestAuthorization) -> io::Result<AfterResponse> {
+        let seen = self.shared.0.lock().socket()?.input.split();
         self.reject(first_line(&seen), StatusCode::REQUEST_TIMEOUT, "the request's headers took too long", access).await
     }
 
@@ -201,7 +205,7 @@ impl Server {
         line: (String, String),
         status: StatusCode,
         why: &str,
-        access: &mut Access,
+        access: &mut RequestAuthorization,
     ) -> io::Result<AfterResponse> {
         let to = ResponseContext { method: Method::GET, version: Version::HTTP_11 };
         let response = reject_malformed(&self.connection, line, status, why);
@@ -214,7 +218,7 @@ impl Server {
         response: Response<ResponseBody>,
         to: &ResponseContext,
         keep_alive: bool,
-        access: &mut Access,
+        access: &mut RequestAuthorization,
     ) -> io::Result<AfterResponse> {
         let (head, mut body) = response.into_parts();
         // The endpoint may continue reading the request while it responds.
@@ -266,7 +270,7 @@ impl Server {
             }
             let written = {
                 let mut state = self.shared.0.lock();
-                self.outgoing.poll_write(&mut state.wire()?.io, cx)?
+                self.outgoing.poll_write(&mut state.socket()?.io, cx)?
             };
             if written.is_pending() {
                 body.poll_progress(cx).map_err(io::Error::other)?;

@@ -24,7 +24,7 @@ use http::{
 };
 use http_body::Body;
 use http_body_util::BodyExt;
-use net::http2::{FrameMeter, Incoming, Interrupted, Outgoing, TunnelStream, strip_connection_headers};
+use net::http2::{FrameMeter, Incoming, Outgoing, SendBodyError, TunnelStream, strip_connection_headers};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     task::JoinSet,
@@ -33,7 +33,7 @@ use tokio::{
 use xds::is_grpc;
 
 use super::{
-    access::Access,
+    access::RequestAuthorization,
     connection::{ConnectionVersions, HttpConnection},
     handler::handle,
     response_body::ResponseBody,
@@ -41,13 +41,13 @@ use super::{
 };
 use crate::{
     body::{ClientBody, RequestBody},
-    http1::{Wire, date},
+    http1::{BufferedSocket, date},
     io::ByteStream,
 };
 
 /// How often a silent client is pinged, and how long it has to respond.
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_mins(1), Duration::from_secs(20));
-/// Streams that the proxy has reset and remembers for a second. Trailers that are under way on a forgotten one would close
+/// Streams that the proxy has reset and remembers for a second. Trailers that are in flight on a forgotten one would close
 /// the connection.
 const RESET_STREAMS_MAX: usize = 10_000;
 /// Stream errors that a client may cause on one connection. Each queues an `RST_STREAM`, which takes memory until the client
@@ -60,12 +60,12 @@ const SHORT_BODY_BYTES_MAX: u64 = 16_384;
 const SHORT_BODY_WAIT: Duration = Duration::from_millis(250);
 
 /// Serves requests until the connection closes.
-pub(super) async fn serve(versions: ConnectionVersions, wire: Wire) -> Result<(), h2::Error> {
+pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) -> Result<(), h2::Error> {
     let client = versions.borrow().clone();
     let limits = &client.shared.limits;
     let idle = client.idle_timeout();
     let meter = FrameMeter::of_client(limits.h2_control_frames_max);
-    let handshake = builder(&client).handshake(meter.wrap(Stream { wire, end: None }));
+    let handshake = builder(&client).handshake(meter.wrap(LingeringSocket { socket, end: None }));
     let mut connection = timeout(idle, handshake).await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
     let mut is_dead = pin!(meter.keep_alive(connection.ping_pong(), KEEP_ALIVE, || true));
     let mut drains = pin!(client.drain.run_until_cancelled(client.activity.idle(idle)).fuse());
@@ -92,7 +92,7 @@ pub(super) async fn serve(versions: ConnectionVersions, wire: Wire) -> Result<()
     ended
 }
 
-/// Runs the connection for one turn, and starts a task for each new stream. Ready when it has closed or is flooded.
+/// Runs the connection for one poll, and starts a task for each new stream. Ready when it has closed or is flooded.
 fn poll_streams(
     cx: &mut Context<'_>,
     connection: &mut Connection<impl ByteStream, Bytes>,
@@ -100,7 +100,7 @@ fn poll_streams(
     versions: &ConnectionVersions,
     streams: &mut JoinSet<()>,
 ) -> Poll<Result<(), h2::Error>> {
-    meter.begin_turn();
+    meter.begin_poll();
     while streams.try_join_next().is_some() {}
     while let Poll::Ready(accepted) = connection.poll_accept(cx) {
         let Some((request, mut respond)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
@@ -109,14 +109,14 @@ fn poll_streams(
             meter.stream_started();
             let (head, stream) = request.into_parts();
             let incoming = Incoming::new(stream, &head.headers, meter);
-            streams.spawn(serve_stream(Access::new(versions.clone()), head, incoming, respond));
+            streams.spawn(serve_stream(RequestAuthorization::new(versions.clone()), head, incoming, respond));
         }
     }
     if meter.is_flooded() { Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM.into())) } else { Poll::Pending }
 }
 
 async fn serve_stream(
-    mut access: Access,
+    mut access: RequestAuthorization,
     mut head: request::Parts,
     incoming: Incoming,
     mut respond: SendResponse<Bytes>,
@@ -149,21 +149,21 @@ async fn serve_stream(
     };
     match tunnel.zip(tunnel_input) {
         Some((tunnel, input)) => {
-            Box::pin(tunnel.join(&connection.shared, &mut access, TunnelStream::new(input, stream))).await;
+            Box::pin(tunnel.relay(&connection.shared, &mut access, TunnelStream::new(input, stream))).await;
         }
         None => send_body(&mut access, Outgoing::new(stream), body, grpc).await,
     }
 }
 
 /// Sends the response's body to the client, and the rest of the request's to the endpoint.
-async fn send_body(access: &mut Access, mut outgoing: Outgoing, mut body: ResponseBody, grpc: bool) {
+async fn send_body(access: &mut RequestAuthorization, mut outgoing: Outgoing, mut body: ResponseBody, grpc: bool) {
     let has_data = !body.is_end_stream();
     let sending = async {
         if has_data {
             let sent = poll_fn(|cx| {
                 let sent = outgoing.poll_send(cx, &mut body);
                 if sent.is_pending() {
-                    body.poll_progress(cx).map_err(Interrupted::Body)?;
+                    body.poll_progress(cx).map_err(SendBodyError::Body)?;
                 }
                 sent
             });
@@ -175,8 +175,8 @@ async fn send_body(access: &mut Access, mut outgoing: Outgoing, mut body: Respon
     };
     let sent = access.guard(pin!(sending)).await;
     match sent {
-        Ok(Ok(()) | Err(Interrupted::Stream)) => {}
-        Ok(Err(Interrupted::Body(error))) => outgoing.stream.send_reset(error.reset_reason()),
+        Ok(Ok(()) | Err(SendBodyError::Stream)) => {}
+        Ok(Err(SendBodyError::Body(error))) => outgoing.stream.send_reset(error.reset_reason()),
         Err(denial) => {
             body.revoke(&denial);
             if !grpc || outgoing.stream.send_trailers(denial.grpc_trailers()).is_err() {
@@ -221,22 +221,22 @@ fn builder(connection: &HttpConnection) -> Builder {
 ///
 /// It discards what still arrives before it closes. Otherwise the kernel would reset the connection, and the client could
 /// lose the last frame, which says why it ends.
-struct Stream {
-    wire: Wire,
+struct LingeringSocket {
+    socket: BufferedSocket,
 
     /// When it stops discarding.
     end: Option<Pin<Box<Sleep>>>,
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for LingeringSocket {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().wire).poll_read(cx, buffer)
+        Pin::new(&mut self.get_mut().socket).poll_read(cx, buffer)
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for LingeringSocket {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().wire).poll_write(cx, bytes)
+        Pin::new(&mut self.get_mut().socket).poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
@@ -244,26 +244,26 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().wire).poll_write_vectored(cx, parts)
+        Pin::new(&mut self.get_mut().socket).poll_write_vectored(cx, parts)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.wire.is_write_vectored()
+        self.socket.is_write_vectored()
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().wire).poll_flush(cx)
+        Pin::new(&mut self.get_mut().socket).poll_flush(cx)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.end.is_none() {
-            ready!(Pin::new(&mut this.wire).poll_shutdown(cx))?;
+            ready!(Pin::new(&mut this.socket).poll_shutdown(cx))?;
         }
         let end = this.end.get_or_insert_with(|| Box::pin(sleep(LINGER)));
         if end.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Ok(()));
         }
-        this.wire.poll_discard(cx)
+        this.socket.poll_discard(cx)
     }
 }

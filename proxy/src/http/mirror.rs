@@ -1,10 +1,10 @@
-//! Request mirroring: sends copies of requests to the mirrors of their route, and discards the responses.
+//! Request mirroring: also sends requests to the mirror clusters of their route, and discards the responses.
 //!
-//! Owns: the copies that are in flight, and the parts of their bodies that are not sent yet.
+//! Owns: the mirrored requests in flight, and the parts of their bodies that are not sent yet.
 //!
-//! - A request never waits for a copy. If the mirrors are too slow, copies are skipped or aborted.
-//! - A copy's body streams as the request's does. A mirror never mistakes a part of a body for the whole.
-//! - A copy is a task of the request's worker. It is sent once, and may outlive the request until its timeout.
+//! - A request never waits for a mirror. If the mirrors are too slow, mirrored requests are skipped or aborted.
+//! - A mirrored body streams as the original does. A mirror never mistakes a part of a body for the whole.
+//! - A mirrored request is a task of the same worker. It is sent once, and may outlive the original until its timeout.
 
 use http::{HeaderMap, HeaderValue, Request, header::HOST};
 use http_body::Body;
@@ -19,41 +19,41 @@ use super::{
 };
 use crate::body::{RequestBody, tee};
 
-/// Starts the copies of a request that is about to be sent.
-pub(super) fn send_copies(connection: &HttpConnection, forward: &Forward, request: &mut Request<RequestBody>) {
+/// Mirrors a request that is about to be sent.
+pub(super) fn send_mirrors(connection: &HttpConnection, forward: &Forward, request: &mut Request<RequestBody>) {
     let shared = &connection.shared;
-    for mirror in forward.mirrors.iter().filter(|mirror| mirror.share.draw()) {
+    for mirror in forward.mirrors.iter().filter(|mirror| mirror.fraction.sample()) {
         let Some(cluster) = shared.snapshot.load().clusters.get(&mirror.cluster).cloned() else { continue };
-        let Ok(permit) = shared.mirrors.copies.clone().try_acquire_owned() else {
+        let Ok(permit) = shared.mirrors.requests.clone().try_acquire_owned() else {
             return tracing::debug!(cluster = %mirror.cluster, "request not mirrored: too many mirrored requests are in flight");
         };
-        let mut copy = Request::from_parts(head_of(request), RequestBody::Empty);
-        if mirror.marks_host {
-            mark_host(copy.headers_mut());
+        let mut mirrored = Request::from_parts(head_of(request), RequestBody::Empty);
+        if mirror.appends_shadow_suffix {
+            append_shadow_suffix(mirrored.headers_mut());
         }
         if let RequestBody::Streaming(upload) = request.body_mut() {
             let (tee, body) = tee(shared.mirrors.bytes.clone(), upload.size_hint().exact());
-            upload.copy_to(tee);
-            *copy.body_mut() = RequestBody::Copied(body);
+            upload.mirror_to(tee);
+            *mirrored.body_mut() = RequestBody::Mirrored(body);
         }
         let timeout = forward.timeout.unwrap_or(shared.limits.mirror_timeout);
-        tokio::spawn(send(Exchange::once(copy, connection.worker, Ok(cluster), Some(timeout)), permit));
+        tokio::spawn(send(Exchange::once(mirrored, connection.worker, Ok(cluster), Some(timeout)), permit));
     }
 }
 
 async fn send(mut exchange: Exchange, _permit: OwnedSemaphorePermit) {
     match layers::stack().handle(&mut exchange).await {
-        // After the whole response, the connection can carry another copy.
+        // After the whole response, the connection can carry another request.
         Ok(mut response) => while let Some(Ok(_)) = response.body_mut().frame().await {},
         Err(failure) => tracing::debug!(?failure, "the mirror did not respond"),
     }
 }
 
-fn mark_host(headers: &mut HeaderMap) {
+fn append_shadow_suffix(headers: &mut HeaderMap) {
     let authority = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let (host, port) = authority.split_at(without_port(authority).len());
-    if let Ok(marked) = HeaderValue::try_from(format!("{host}-shadow{port}")) {
-        headers.insert(HOST, marked);
+    if let Ok(shadow_host) = HeaderValue::try_from(format!("{host}-shadow{port}")) {
+        headers.insert(HOST, shadow_host);
     }
 }
 
@@ -62,10 +62,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mark_comes_before_the_port() {
+    fn the_shadow_suffix_comes_before_the_port() {
         for (host, expected) in [("shop", "shop-shadow"), ("shop:8080", "shop-shadow:8080")] {
             let mut headers = HeaderMap::from_iter([(HOST, HeaderValue::from_static(host))]);
-            mark_host(&mut headers);
+            append_shadow_suffix(&mut headers);
             assert_eq!(headers[HOST], expected);
         }
     }

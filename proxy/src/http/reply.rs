@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
-use xds::{Flags, LocalReply};
+use xds::{LocalReply, ResponseFlags};
 
 use super::response_body::ResponseBody;
 use crate::{body::ClientBodyError, resolve::HostFailure, upstream::ConnectFailure};
@@ -41,19 +41,19 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    pub(crate) fn flags(&self) -> Flags {
+    pub(crate) fn flags(&self) -> ResponseFlags {
         match self {
-            Self::Malformed(_) | Self::UpgradeRejected | Self::Body(_) => Flags::PROTOCOL,
-            Self::BadResponse => Flags::UPSTREAM_PROTOCOL,
-            Self::NoRoute => Flags::NO_ROUTE,
-            Self::NoCluster(_) | Self::Host(HostFailure::NotLoaded(_)) => Flags::NO_CLUSTER,
-            Self::Host(_) => Flags::DNS,
-            Self::NoHealthy => Flags::NO_HEALTHY,
-            Self::Overflow => Flags::OVERFLOW,
-            Self::Connect(_) => Flags::CONNECT,
-            Self::Unsent | Self::Reset => Flags::TERMINATED,
-            Self::RefusedStream => Flags::REFUSED_STREAM,
-            Self::Timeout | Self::TryTimeout => Flags::TIMEOUT,
+            Self::Malformed(_) | Self::UpgradeRejected | Self::Body(_) => ResponseFlags::PROTOCOL,
+            Self::BadResponse => ResponseFlags::UPSTREAM_PROTOCOL,
+            Self::NoRoute => ResponseFlags::NO_ROUTE,
+            Self::NoCluster(_) | Self::Host(HostFailure::NotLoaded(_)) => ResponseFlags::NO_CLUSTER,
+            Self::Host(_) => ResponseFlags::DNS,
+            Self::NoHealthy => ResponseFlags::NO_HEALTHY,
+            Self::Overflow => ResponseFlags::OVERFLOW,
+            Self::Connect(_) => ResponseFlags::CONNECT,
+            Self::Unsent | Self::Reset => ResponseFlags::TERMINATED,
+            Self::RefusedStream => ResponseFlags::REFUSED_STREAM,
+            Self::Timeout | Self::TryTimeout => ResponseFlags::TIMEOUT,
             Self::Filter(local_reply) => local_reply.flags,
         }
     }
@@ -119,7 +119,7 @@ impl Failure {
             None => plain(status, text),
         };
         match self {
-            Self::Connect(failure) if matches!(**failure, ConnectFailure::ClosedHere(_)) => {
+            Self::Connect(failure) if matches!(**failure, ConnectFailure::WorkloadClosed(_)) => {
                 response.headers_mut().insert(WORKLOAD_CLOSED, HeaderValue::from_static("1"));
             }
             Self::Filter(local_reply) => replace(response.headers_mut(), &local_reply.headers, grpc.is_some()),

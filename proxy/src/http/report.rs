@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Instant};
 
 use http::{Extensions, HeaderMap, Method, Request, StatusCode, Uri, Version, header, request::Parts};
-use xds::{AuditedRules, DryRun, Flags, HttpRecord, Record, is_grpc};
+use xds::{AuditedRules, DryRun, HttpRecord, Record, ResponseFlags, is_grpc};
 
 use super::{
     connection::HttpConnection,
@@ -13,7 +13,9 @@ use super::{
 };
 use crate::{
     body::{BodyStats, GrpcMessages},
-    telemetry::{Measured, PeerLabelsId, RequestKey, RequestProtocol, SentSpans, TagsId, Telemetry, Trace, trace_of},
+    telemetry::{
+        ClientSpans, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, TagsId, Telemetry, Trace, trace_of,
+    },
 };
 
 /// Collects the data of a request and records it when dropped, so that a request whose client disconnects is recorded
@@ -25,7 +27,7 @@ pub(crate) struct Report {
     grpc: bool,
     status: u16,
     grpc_status: Option<u32>,
-    flags: Flags,
+    flags: ResponseFlags,
     destination: PeerLabelsId,
     bytes_sent: u64,
     messages_sent: GrpcMessages,
@@ -37,7 +39,7 @@ pub(crate) struct Report {
     /// Only if a log, a trace or a tap needs it.
     record: Option<Box<Record>>,
     trace: Option<Box<Trace>>,
-    sent: Option<SentSpans>,
+    sent: Option<ClientSpans>,
 }
 
 impl Report {
@@ -49,7 +51,7 @@ impl Report {
             grpc: is_grpc(request.headers()),
             status: 0,
             grpc_status: None,
-            flags: Flags::default(),
+            flags: ResponseFlags::default(),
             destination: PeerLabelsId::UNKNOWN,
             bytes_sent: 0,
             messages_sent: GrpcMessages::default(),
@@ -131,7 +133,7 @@ impl Report {
     pub(crate) fn with_response(&mut self, status: StatusCode, headers: &HeaderMap) -> Option<&Record> {
         self.responded(status, headers);
         let record = self.record.take()?;
-        self.record = Some(Box::new(self.finish(*record, &self.measured())));
+        self.record = Some(Box::new(self.finish(*record, &self.request_stats())));
         self.record.as_deref()
     }
 
@@ -159,7 +161,7 @@ impl Report {
     }
 
     /// The spans of the requests that are sent for this one, if it is traced.
-    pub(crate) fn sent_spans(&self) -> Option<SentSpans> {
+    pub(crate) fn client_spans(&self) -> Option<ClientSpans> {
         self.trace.as_ref()?.sent()
     }
 
@@ -214,7 +216,7 @@ impl Report {
         }
     }
 
-    pub(crate) fn flag(&mut self, flags: Flags) {
+    pub(crate) fn flag(&mut self, flags: ResponseFlags) {
         self.flags.add(flags);
     }
 
@@ -266,12 +268,12 @@ impl Report {
     }
 
     pub(crate) fn timed_out(&mut self) {
-        self.flags.add(Flags::TIMEOUT);
+        self.flags.add(ResponseFlags::TIMEOUT);
         self.complete = true;
     }
 
     pub(crate) fn terminated(&mut self) {
-        self.flags.add(Flags::TERMINATED);
+        self.flags.add(ResponseFlags::TERMINATED);
         self.complete = true;
     }
 
@@ -283,10 +285,10 @@ impl Report {
 impl Drop for Report {
     fn drop(&mut self) {
         if !self.complete {
-            self.flags.add(Flags::DOWNSTREAM);
+            self.flags.add(ResponseFlags::DOWNSTREAM);
         }
-        let measured = self.measured();
-        let record = self.record.take().map(|record| self.finish(*record, &measured));
+        let request_stats = self.request_stats();
+        let record = self.record.take().map(|record| self.finish(*record, &request_stats));
         let key = RequestKey {
             direction: self.connection.config.direction,
             source: self.source,
@@ -297,7 +299,7 @@ impl Drop for Report {
             flags: self.flags,
             tags: self.tags(record.as_ref()),
         };
-        self.telemetry().request(self.connection.worker, key, &measured);
+        self.telemetry().request(self.connection.worker, key, &request_stats);
         if let Some(record) = record {
             self.publish(&record);
         }
@@ -305,8 +307,8 @@ impl Drop for Report {
 }
 
 impl Report {
-    fn measured(&self) -> Measured {
-        Measured {
+    fn request_stats(&self) -> RequestStats {
+        RequestStats {
             duration: self.started.elapsed(),
             received: self.body_stats.as_ref().map_or(0, |body_stats| body_stats.bytes()) + self.bytes_tunnelled,
             sent: self.bytes_sent,
@@ -315,7 +317,7 @@ impl Report {
         }
     }
 
-    fn finish(&self, record: Record, measured: &Measured) -> Record {
+    fn finish(&self, record: Record, request_stats: &RequestStats) -> Record {
         let direction = self.connection.config.direction;
         let (source, destination) = self.telemetry().source_and_destination(direction, self.source, self.destination);
         let status = self.status;
@@ -323,10 +325,10 @@ impl Report {
         Record {
             source,
             destination,
-            duration: measured.duration,
+            duration: request_stats.duration,
             flags: self.flags,
-            bytes_received: measured.received,
-            bytes_sent: measured.sent,
+            bytes_received: request_stats.received,
+            bytes_sent: request_stats.sent,
             http: record.http.map(|http| HttpRecord { status, grpc_status, ..http }),
             ..record
         }

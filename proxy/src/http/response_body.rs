@@ -58,7 +58,7 @@ impl ResponseBody {
         body
     }
 
-    /// The connections to join after the head was sent, if the response switches protocols.
+    /// The connections to relay between after the head was sent, if the response switches protocols.
     pub(crate) fn take_tunnel(&mut self) -> Option<Tunnel> {
         match std::mem::replace(&mut self.inner, Inner::Empty) {
             Inner::Tunnel(endpoint) => {
@@ -108,7 +108,7 @@ impl ResponseBody {
     }
 
     /// Ends the body with an error at `deadline`.
-    pub(crate) fn until(&mut self, deadline: Instant) {
+    pub(crate) fn set_deadline(&mut self, deadline: Instant) {
         if self.is_streaming() {
             self.deadline = Some(Box::pin(sleep_until(deadline)));
         }

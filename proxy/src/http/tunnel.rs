@@ -12,7 +12,7 @@ use http::{
     request, response,
 };
 
-use super::{access::Access, report::Report};
+use super::{access::RequestAuthorization, report::Report};
 use crate::{
     io::ByteStream,
     tcp,
@@ -30,14 +30,19 @@ pub(crate) struct Tunnel {
 
 impl Tunnel {
     /// Copies bytes between the client and the endpoint, until both have closed or a new policy denies the request.
-    pub(super) async fn join(mut self, shared: &ProxyShared, access: &mut Access, client: impl ByteStream) {
+    pub(super) async fn relay(
+        mut self,
+        shared: &ProxyShared,
+        access: &mut RequestAuthorization,
+        client: impl ByteStream,
+    ) {
         let counters = tcp::ByteCounters::default();
         let timeouts = self.pooled.as_ref().map(PooledConnection::timeouts).unwrap_or_default();
-        let joined = access.guard(pin!(tcp::join(shared, client, &mut self.endpoint, timeouts, &counters))).await;
+        let relayed = access.guard(pin!(tcp::relay(shared, client, &mut self.endpoint, timeouts, &counters))).await;
         if let Some(report) = &mut self.report {
             let (received, sent) = counters.bytes();
             report.tunnelled(received, sent);
-            if let Err(denial) = joined {
+            if let Err(denial) = relayed {
                 report.revoked(&denial);
             }
         }

@@ -31,7 +31,7 @@ pub(crate) struct RequestHead {
     /// Whether the client wants to use the connection again.
     pub(crate) keep_alive: bool,
     /// Whether the client waits for `100 Continue` before it sends the body.
-    pub(crate) waits: bool,
+    pub(crate) expects_continue: bool,
 }
 
 /// A head that was rejected.
@@ -83,7 +83,7 @@ pub(crate) fn take_request(
         other => other,
     };
     let head = match length {
-        Ok(None) if begins_wrong(input) => {
+        Ok(None) if has_invalid_start(input) => {
             return Err(MalformedHead { why: Malformed::Syntax, head: input.split().freeze() });
         }
         Ok(None) => return Ok(None),
@@ -95,7 +95,7 @@ pub(crate) fn take_request(
 }
 
 /// Whether the first bytes of a head cannot become a request, so that the client need not wait for a response.
-fn begins_wrong(input: &[u8]) -> bool {
+fn has_invalid_start(input: &[u8]) -> bool {
     const CHECKED_MAX: usize = 1 << 10;
     let mut slots = [const { MaybeUninit::uninit() }; 32];
     let mut read = httparse::Request::new(&mut []);
@@ -138,7 +138,7 @@ fn read_request(head: &Bytes, limits: HeadLimits) -> Result<RequestHead, Malform
     Ok(RequestHead {
         length,
         keep_alive: keeps_alive(parts.version, &parts.headers),
-        waits: expects && parts.version == Version::HTTP_11 && length != BodyLength::Exact(0),
+        expects_continue: expects && parts.version == Version::HTTP_11 && length != BodyLength::Exact(0),
         parts,
     })
 }
@@ -193,8 +193,8 @@ fn read_response(head: &Bytes, method: &Method, limits: HeadLimits) -> Result<Re
     if both || parts.status == StatusCode::NO_CONTENT {
         parts.headers.remove(CONTENT_LENGTH);
     }
-    let odd = both || (parts.version == Version::HTTP_10 && parts.headers.contains_key(TRANSFER_ENCODING));
-    let keep_alive = !odd && length != BodyLength::UntilClose && keeps_alive(parts.version, &parts.headers);
+    let is_ambiguous = both || (parts.version == Version::HTTP_10 && parts.headers.contains_key(TRANSFER_ENCODING));
+    let keep_alive = !is_ambiguous && length != BodyLength::UntilClose && keeps_alive(parts.version, &parts.headers);
     Ok(ResponseHead { parts, length, keep_alive })
 }
 

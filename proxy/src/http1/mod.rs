@@ -8,13 +8,14 @@
 //! - A connection holds one head and one part of a body for each direction. It reads more only after that was sent on.
 //! - A connection is used again only if both messages of the last exchange were complete.
 
+mod buffered_socket;
 mod deadline;
 mod decoder;
 mod framing;
 mod head;
 mod outgoing;
-mod wire;
 
+pub(crate) use buffered_socket::BufferedSocket;
 pub(crate) use deadline::DeadlineTimer;
 pub(crate) use decoder::{Decoded, Decoder};
 pub(crate) use framing::{BodyLength, Malformed};
@@ -22,4 +23,3 @@ pub(crate) use framing::{BodyLength, Malformed};
 pub(crate) use head::read_any;
 pub(crate) use head::{HeadLimits, MalformedHead, RequestHead, ResponseHead, first_line, take_request, take_response};
 pub(crate) use outgoing::{Outgoing, ResponseContext, date};
-pub(crate) use wire::Wire;

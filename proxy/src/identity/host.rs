@@ -10,14 +10,14 @@ use std::{
 use tls::Credentials;
 use tokio::time::sleep;
 
-use super::{FIRST_KEY_FILE, Identity, IdentityError, Proof, new_key, request};
+use super::{Attestation, FIRST_KEY_FILE, Identity, IdentityError, new_key, request};
 use crate::{servers::Servers, settings::Config, state_dir::StateDir};
 
 /// A certificate of this age is renewed.
 const RENEWAL_AGE: Duration = Duration::from_hours(24);
 /// How often, and how long, a program waits for another one that uses the host's directory.
 const LOCK_ATTEMPTS: usize = 1_000;
-const LOCK_PAUSE: Duration = Duration::from_millis(20);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The credentials of a host, from `config.state_dir`. With `config.token`, it gets new ones.
 ///
@@ -29,13 +29,13 @@ pub async fn host_credentials(config: &Config) -> Result<Credentials, IdentityEr
     match (&config.token, identity.credentials.svid()) {
         (Some(token), _) => {
             // The servers would reject a connection that presents a revoked certificate.
-            identity.credentials.forget_svid();
-            obtain(&identity, &identity.first_key()?, Proof::Token(token)).await?;
+            identity.credentials.clear_svid();
+            obtain(&identity, &identity.first_key()?, Attestation::Token(token)).await?;
             identity.dir.remove(FIRST_KEY_FILE)?;
         }
         (None, None) => return Err(IdentityError::HostExpired),
         (None, Some(svid)) if is_due(svid.validity().not_before) => {
-            if let Err(error) = obtain(&identity, &new_key()?, Proof::Certificate).await {
+            if let Err(error) = obtain(&identity, &new_key()?, Attestation::Certificate).await {
                 tracing::warn!(%error, "cannot renew the certificate of this host");
             }
         }
@@ -47,16 +47,16 @@ pub async fn host_credentials(config: &Config) -> Result<Credentials, IdentityEr
 async fn lock(config: &Config) -> io::Result<StateDir> {
     for _ in 0..LOCK_ATTEMPTS {
         match StateDir::open(&config.state_dir, &config.handover) {
-            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => sleep(LOCK_PAUSE).await,
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => sleep(LOCK_RETRY_INTERVAL).await,
             opened => return opened,
         }
     }
     Err(io::Error::new(io::ErrorKind::ResourceBusy, "another program keeps the host's directory locked"))
 }
 
-async fn obtain(identity: &Identity, key: &rcgen::KeyPair, proof: Proof<'_>) -> Result<(), IdentityError> {
+async fn obtain(identity: &Identity, key: &rcgen::KeyPair, attestation: Attestation<'_>) -> Result<(), IdentityError> {
     let servers = Servers::load(&identity.config.servers, &identity.credentials, identity.dir.clone())?;
-    let issued = request(&servers, &identity.id(), key, proof).await?;
+    let issued = request(&servers, &identity.id(), key, attestation).await?;
     // A host has no stream that would announce removed roots. The response has all that the mesh trusts.
     identity.trust.replace(issued.root.as_bytes(), b"")?;
     identity.credentials.replace_svid(&issued.svid)?;

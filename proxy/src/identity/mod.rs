@@ -6,7 +6,7 @@
 //!
 //! - The proxy generates the private key. The key is never sent or logged.
 //! - Renewal starts at half of the certificate's lifetime: see [`schedule`].
-//! - Each attempt chooses its proof: the certificate; once that has expired, the host's credentials, else a new token of
+//! - Each attempt chooses its credential: the certificate; once that has expired, the host's credentials, else a new token of
 //!   the [`TokenSource`](crate::TokenSource), else an unused token. With none left, the proxy exits.
 //! - A revoked certificate is replaced only by a token that an administrator gives to the proxy.
 //! - With a valid certificate on disk, the proxy starts without a token and without the server.
@@ -33,7 +33,7 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use tonic::Code;
 use types::SpiffeId;
 
-use self::request::{Issued, request_in_place_of};
+use self::request::{IssuedCertificate, request_replacement};
 use crate::{
     servers::{Servers, ServersUnreachable},
     settings::{Config, JoinToken},
@@ -43,8 +43,8 @@ use crate::{
 
 pub use self::host::host_credentials;
 pub(crate) use self::{
-    request::{Proof, request},
-    schedule::Schedule,
+    request::{Attestation, request},
+    schedule::RenewalSchedule,
     trust::{REVOCATIONS_FILE, ROOTS_FILE, TrustStore},
 };
 
@@ -57,7 +57,7 @@ const WAIT_MAX: Duration = Duration::from_secs(15);
 /// The waits between attempts.
 pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), WAIT_MAX);
 /// Within this time, all workloads replace the certificates of a previous CA.
-const REPLACEMENT: Duration = Duration::from_secs(10);
+const ROTATION_WINDOW: Duration = Duration::from_secs(10);
 
 /// Why the proxy cannot get a certificate.
 #[derive(Debug, thiserror::Error)]
@@ -127,7 +127,7 @@ pub enum IdentityError {
     Expired {
         /// When it expired.
         at: SystemTime,
-        /// Why the last proof has failed.
+        /// Why the last credential has failed.
         cause: Box<IdentityError>,
     },
     /// The host's certificate was revoked.
@@ -153,7 +153,7 @@ pub enum IdentityError {
 }
 
 impl IdentityError {
-    /// Whether another attempt with the same proof cannot succeed.
+    /// Whether another attempt with the same credential cannot succeed.
     fn is_permanent(&self) -> bool {
         match self {
             Self::Rejected(status) => matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied),
@@ -197,7 +197,7 @@ impl Identity {
         let credentials = Credentials::new(bundle, svid)?;
         credentials.replace_revocations(&trust::load_revocations(&dir)?);
         if credentials.is_revoked() {
-            credentials.forget_svid();
+            credentials.clear_svid();
         }
         let trust = TrustStore::new(credentials.clone(), config.trust_bundle.clone(), dir.clone());
         Ok(Self { credentials, trust, dir, config: config.clone() })
@@ -242,20 +242,20 @@ impl Identity {
     /// Renews the certificate at half of its lifetime, and when another CA issues.
     ///
     /// # Errors
-    /// [`IdentityError`] if the certificate was revoked or has expired, and no proof brings another.
+    /// [`IdentityError`] if the certificate was revoked or has expired, and no other credential is accepted.
     pub(crate) async fn renew(self, servers: &Servers, gauges: &Gauges) -> Result<Infallible, IdentityError> {
-        let mut schedule = Schedule::saved(self.validity()?, SystemTime::now());
+        let mut schedule = RenewalSchedule::saved(self.validity()?, SystemTime::now());
         let mut is_warned = false;
         let mut replaced_for = None;
         loop {
             tokio::select! {
                 () = self.revoked() => {
-                    self.join_again(servers, gauges).await?;
-                    schedule = Schedule::saved(self.validity()?, SystemTime::now());
+                    self.rejoin(servers, gauges).await?;
+                    schedule = RenewalSchedule::saved(self.validity()?, SystemTime::now());
                     continue;
                 }
                 () = schedule.due() => {}
-                root = self.other_ca(replaced_for.as_ref()) => replaced_for = Some(root),
+                root = self.ca_rotated(replaced_for.as_ref()) => replaced_for = Some(root),
             }
             match self.obtain(servers, &new_key()?, gauges).await {
                 Ok(()) => {}
@@ -264,7 +264,7 @@ impl Identity {
                     return Err(IdentityError::Expired { at: self.validity()?.not_after, cause: error.into() });
                 }
             }
-            schedule = Schedule::arrived(self.validity()?, SystemTime::now(), Instant::now(), Some(&schedule));
+            schedule = RenewalSchedule::arrived(self.validity()?, SystemTime::now(), Instant::now(), Some(&schedule));
             if schedule.is_clock_ahead() && !std::mem::replace(&mut is_warned, true) {
                 tracing::warn!(
                     "this host's clock is hours ahead of the mesh's: check its time zone and its time server"
@@ -280,11 +280,11 @@ impl Identity {
 
     /// Waits until another CA issues than that of this certificate, and then for a random time, so that not all
     /// workloads renew at once. `known`: the root for which this has happened already.
-    async fn other_ca(&self, known: Option<&CertificateDer<'static>>) -> CertificateDer<'static> {
+    async fn ca_rotated(&self, known: Option<&CertificateDer<'static>>) -> CertificateDer<'static> {
         let mut replacements = self.credentials.replacements();
         loop {
             if let Some(root) = self.newer_ca().filter(|root| Some(root) != known) {
-                tokio::time::sleep(REPLACEMENT.mul_f64(rand::random())).await;
+                tokio::time::sleep(ROTATION_WINDOW.mul_f64(rand::random())).await;
                 return root;
             }
             replacements.changed().await;
@@ -300,10 +300,10 @@ impl Identity {
     }
 
     /// Replaces the revoked certificate. That takes a new join token.
-    async fn join_again(&self, servers: &Servers, gauges: &Gauges) -> Result<(), IdentityError> {
+    async fn rejoin(&self, servers: &Servers, gauges: &Gauges) -> Result<(), IdentityError> {
         tracing::error!("the certificate of this proxy was revoked, so it needs a new join token");
         // The servers reject a connection that presents it.
-        self.credentials.forget_svid();
+        self.credentials.clear_svid();
         self.dir.remove(IDENTITY_FILE)?;
         if self.config.host.is_some() || self.config.token_source.is_some() {
             // Either would get another certificate at once, and the revocation would have no effect.
@@ -322,15 +322,15 @@ impl Identity {
     /// Requests a certificate until there is one.
     ///
     /// # Errors
-    /// [`IdentityError`] if no proof is left, or if the certificate is revoked.
+    /// [`IdentityError`] if no credential is left, or if the certificate is revoked.
     async fn obtain(&self, servers: &Servers, key: &KeyPair, gauges: &Gauges) -> Result<(), IdentityError> {
         let mut backoff = BACKOFF;
         loop {
             let can_renew = self.credentials.svid().is_some_and(|svid| !has_expired(&svid));
             let issued = if can_renew {
-                request(servers, &self.id(), key, Proof::Certificate).await
+                request(servers, &self.id(), key, Attestation::Certificate).await
             } else {
-                self.prove_anew(servers, key).await
+                self.reattest(servers, key).await
             };
             let installed = match issued {
                 Ok(issued) => self.install(issued).await,
@@ -349,8 +349,8 @@ impl Identity {
         }
     }
 
-    /// Requests a certificate without a valid one, by the best other proof.
-    async fn prove_anew(&self, servers: &Servers, key: &KeyPair) -> Result<Issued, IdentityError> {
+    /// Requests a certificate without a valid one, with the best other credential.
+    async fn reattest(&self, servers: &Servers, key: &KeyPair) -> Result<IssuedCertificate, IdentityError> {
         let id = self.id();
         let expired = self.credentials.svid();
         // The servers reject a connection that presents the expired certificate.
@@ -361,13 +361,19 @@ impl Identity {
         if let Some(host) = &self.config.host {
             let own = host.svid().filter(|svid| !has_expired(svid)).ok_or(IdentityError::HostExpired)?;
             let (servers, host) = presenting(Some(own))?;
-            let issued = request_in_place_of(expired.as_ref(), &servers, &id, key, Proof::Program(&[])).await;
+            let issued = request_replacement(expired.as_ref(), &servers, &id, key, Attestation::Program(&[])).await;
             return if host.is_revoked() { Err(IdentityError::HostRemoved) } else { issued };
         }
         let (servers, _) = presenting(None)?;
         if let (Some(source), Some(_)) = (&self.config.token_source, &expired) {
-            return request_in_place_of(expired.as_ref(), &servers, &id, key, Proof::Token(&source.create().await?))
-                .await;
+            return request_replacement(
+                expired.as_ref(),
+                &servers,
+                &id,
+                key,
+                Attestation::Token(&source.create().await?),
+            )
+            .await;
         }
         let Some(given) = &self.config.token else {
             return Err(IdentityError::NoToken { dir: self.dir.path().to_owned(), id: Box::new(id) });
@@ -378,7 +384,7 @@ impl Identity {
             .filter(|file| file.is_file())
             .and_then(|file| JoinToken::from_file(file).ok())
             .filter(|new| !new.reveal().is_empty());
-        match request(&servers, &id, key, Proof::Token(token.as_ref().unwrap_or(given))).await {
+        match request(&servers, &id, key, Attestation::Token(token.as_ref().unwrap_or(given))).await {
             Err(IdentityError::Rejected(status)) if status.code() == Code::Unauthenticated => {
                 Err(IdentityError::TokenRejected { file: given.file().map(ToOwned::to_owned), id: Box::new(id) })
             }
@@ -386,7 +392,7 @@ impl Identity {
         }
     }
 
-    async fn install(&self, issued: Issued) -> Result<(), IdentityError> {
+    async fn install(&self, issued: IssuedCertificate) -> Result<(), IdentityError> {
         let not_after = types::rfc3339(issued.svid.validity().not_after);
         self.trust.add(issued.root.as_bytes())?;
         self.credentials.replace_svid(&issued.svid)?;
@@ -395,7 +401,7 @@ impl Identity {
         Ok(())
     }
 
-    async fn save(&self, issued: Issued) -> io::Result<()> {
+    async fn save(&self, issued: IssuedCertificate) -> io::Result<()> {
         let dir = self.dir.clone();
         let trust = self.trust.clone();
         let saved = tokio::task::spawn_blocking(move || {

@@ -11,7 +11,7 @@ use super::IdentityError;
 use crate::{servers::Servers, settings::JoinToken};
 
 /// An issued certificate.
-pub(crate) struct Issued {
+pub(crate) struct IssuedCertificate {
     pub(crate) svid: Svid,
     /// Key and chain, PEM. Secret.
     pub(super) pem: String,
@@ -21,7 +21,7 @@ pub(crate) struct Issued {
 
 /// The credential that authenticates a certificate request.
 #[derive(Clone, Copy)]
-pub(crate) enum Proof<'a> {
+pub(crate) enum Attestation<'a> {
     /// The proxy has a join token for the identity.
     Token(&'a JoinToken),
     /// The proxy has a certificate with the identity.
@@ -35,31 +35,32 @@ pub(crate) async fn request(
     servers: &Servers,
     id: &SpiffeId,
     key: &KeyPair,
-    proof: Proof<'_>,
-) -> Result<Issued, IdentityError> {
-    request_in_place_of(None, servers, id, key, proof).await
+    attestation: Attestation<'_>,
+) -> Result<IssuedCertificate, IdentityError> {
+    request_replacement(None, servers, id, key, attestation).await
 }
 
 /// The same in place of an `expired` certificate. The CA refuses if that was revoked.
-pub(super) async fn request_in_place_of(
+pub(super) async fn request_replacement(
     expired: Option<&Svid>,
     servers: &Servers,
     id: &SpiffeId,
     key: &KeyPair,
-    proof: Proof<'_>,
-) -> Result<Issued, IdentityError> {
+    attestation: Attestation<'_>,
+) -> Result<IssuedCertificate, IdentityError> {
     let mut params = CertificateParams::default();
     // The server compares it with the token's, before the token is used up.
     params.subject_alt_names.push(SanType::URI(id.to_string().as_str().try_into()?));
     let csr = params.serialize_request(key)?.pem()?;
     let channel = servers.connect().await?.channel;
-    let mut metadata = if let Proof::Program(selectors) = proof { Some(program(id, selectors)) } else { None };
+    let mut metadata =
+        if let Attestation::Program(selectors) = attestation { Some(program(id, selectors)) } else { None };
     if let Some(serial) = expired.and_then(Svid::serial) {
         let serial = text(format!("{:032x}", u128::from_be_bytes(serial)));
         metadata.get_or_insert_default().fields.insert("ReplacesSerial".to_owned(), serial);
     }
     let mut request = tonic::Request::new(IstioCertificateRequest { csr, metadata, validity_duration: 0 });
-    if let Proof::Token(token) = proof {
+    if let Attestation::Token(token) = attestation {
         let mut bearer: MetadataValue<Ascii> =
             format!("Bearer {}", token.reveal()).parse().map_err(|_| IdentityError::Token)?;
         bearer.set_sensitive(true);
@@ -76,7 +77,7 @@ pub(super) async fn request_in_place_of(
             expected: Box::new(id.clone()),
         });
     }
-    Ok(Issued { svid, pem, root: root.clone() })
+    Ok(IssuedCertificate { svid, pem, root: root.clone() })
 }
 
 /// Requests the identity of a program, in Istio's field for that.

@@ -2,7 +2,7 @@
 //!
 //! - Renewal starts near the middle of the certificate's lifetime, by this host's clock. The time by which the CA has
 //!   backdated the certificate does not count.
-//! - A new certificate whose first half is over already shows that this host's clock is ahead. Renewal then pauses
+//! - A new certificate whose first half is over already shows that this host's clock is ahead. Renewal then backs off
 //!   between certificates, by the monotonic clock, and for longer each time.
 
 use std::time::{Duration, Instant, SystemTime};
@@ -12,25 +12,25 @@ use tokio::time::sleep;
 
 /// Renewal starts earlier or later by up to this fraction of the time until then.
 const JITTER: f64 = 0.1;
-/// How often the time of the renewal is checked. This host may sleep, or its clock may be set.
-const CHECK: Duration = Duration::from_secs(30);
-/// The first pause if this host's clock is ahead.
-const PAUSE: Duration = Duration::from_secs(5);
+/// How often the time of the renewal is checked. This host may sleep, or its clock may jump.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// The first backoff if this host's clock is ahead.
+const BACKOFF_MIN: Duration = Duration::from_secs(5);
 
 /// The renewal of the present certificate.
-pub(crate) struct Schedule {
+pub(crate) struct RenewalSchedule {
     /// When renewal starts, by this host's clock.
     due: SystemTime,
     /// When the certificate arrived; `None` for one of an earlier run.
     arrived: Option<Instant>,
     /// The time from one certificate to the next, at least.
-    pause: Duration,
+    backoff: Duration,
 }
 
-impl Schedule {
+impl RenewalSchedule {
     /// For a certificate of an earlier run, when this host's clock shows `now`.
     pub(super) fn saved(validity: Validity, now: SystemTime) -> Self {
-        Self { due: due(validity, now), arrived: None, pause: Duration::ZERO }
+        Self { due: due(validity, now), arrived: None, backoff: Duration::ZERO }
     }
 
     /// For a certificate that arrived at `arrived`, when this host's clock showed `now`. `earlier`: the schedule of the one
@@ -38,18 +38,18 @@ impl Schedule {
     pub(crate) fn arrived(validity: Validity, now: SystemTime, arrived: Instant, earlier: Option<&Self>) -> Self {
         let half = validity.lifetime() / 2;
         let left = validity.half_life().duration_since(now).unwrap_or_default();
-        let pause = if left < half / 2 {
-            let earlier = earlier.map_or(Duration::ZERO, |earlier| earlier.pause);
-            (earlier * 2).clamp(PAUSE.min(half / 2), half)
+        let backoff = if left < half / 2 {
+            let earlier = earlier.map_or(Duration::ZERO, |earlier| earlier.backoff);
+            (earlier * 2).clamp(BACKOFF_MIN.min(half / 2), half)
         } else {
             Duration::ZERO
         };
-        Self { due: due(validity, now), arrived: Some(arrived), pause }
+        Self { due: due(validity, now), arrived: Some(arrived), backoff }
     }
 
     /// Whether this host's clock is ahead of the CA's.
     pub(super) fn is_clock_ahead(&self) -> bool {
-        !self.pause.is_zero()
+        !self.backoff.is_zero()
     }
 
     /// Waits until renewal starts.
@@ -59,14 +59,14 @@ impl Schedule {
             if left.is_zero() {
                 return;
             }
-            sleep(left.min(CHECK)).await;
+            sleep(left.min(CHECK_INTERVAL)).await;
         }
     }
 
     /// The time until renewal starts.
     pub(super) fn left(&self, now: SystemTime, instant: Instant) -> Duration {
-        let pause = self.arrived.map_or(Duration::ZERO, |arrived| self.pause.saturating_sub(instant - arrived));
-        self.due.duration_since(now).unwrap_or_default().max(pause)
+        let backoff = self.arrived.map_or(Duration::ZERO, |arrived| self.backoff.saturating_sub(instant - arrived));
+        self.due.duration_since(now).unwrap_or_default().max(backoff)
     }
 }
 
@@ -83,30 +83,30 @@ mod tests {
     const HOUR: Duration = Duration::from_hours(1);
 
     /// The seconds between the certificates that a host gets within a day, if its clock is ahead by `ahead`.
-    fn pauses(ahead: Duration) -> Vec<u64> {
+    fn intervals(ahead: Duration) -> Vec<u64> {
         let start = SystemTime::UNIX_EPOCH + 1000 * HOUR;
         let mut instant = Instant::now();
-        let mut pauses = Vec::new();
+        let mut intervals = Vec::new();
         let end = instant + 24 * HOUR;
         let begin = instant;
         let mut schedule = None;
         while instant < end {
             let issued = start + (instant - begin);
             let validity = Validity { not_before: issued, not_after: issued + 24 * HOUR };
-            let next = Schedule::arrived(validity, issued + ahead, instant, schedule.as_ref());
+            let next = RenewalSchedule::arrived(validity, issued + ahead, instant, schedule.as_ref());
             let left = next.left(issued + ahead, instant);
-            pauses.push(left.as_secs());
+            intervals.push(left.as_secs());
             instant += left;
             schedule = Some(next);
         }
-        pauses
+        intervals
     }
 
     #[test]
-    fn a_clock_that_is_ahead_does_not_renew_without_end() {
-        let right = pauses(Duration::ZERO);
-        assert!(right.len() <= 3 && right.iter().all(|pause| (38_000..48_000).contains(pause)), "{right:?}");
-        let ahead = pauses(14 * HOUR);
+    fn a_clock_that_is_ahead_causes_no_renewal_loop() {
+        let right = intervals(Duration::ZERO);
+        assert!(right.len() <= 3 && right.iter().all(|backoff| (38_000..48_000).contains(backoff)), "{right:?}");
+        let ahead = intervals(14 * HOUR);
         assert_eq!(ahead[..4], [5, 10, 20, 40]);
         assert!(ahead.len() < 20, "{ahead:?}");
     }
@@ -118,7 +118,7 @@ mod tests {
         let validity = Validity { not_before: issued - 3 * minute, not_after: issued + minute };
         for now in [issued, issued - 2 * minute] {
             let instant = Instant::now();
-            let schedule = Schedule::arrived(validity, now, instant, None);
+            let schedule = RenewalSchedule::arrived(validity, now, instant, None);
             assert!(!schedule.is_clock_ahead() && (27..=33).contains(&schedule.left(now, instant).as_secs()));
         }
     }
@@ -127,6 +127,6 @@ mod tests {
     fn a_saved_certificate_is_renewed_at_once_if_it_is_due() {
         let (now, instant) = (SystemTime::UNIX_EPOCH + 1000 * HOUR, Instant::now());
         let validity = Validity { not_before: now - 20 * HOUR, not_after: now + 4 * HOUR };
-        assert_eq!(Schedule::saved(validity, now).left(now, instant), Duration::ZERO);
+        assert_eq!(RenewalSchedule::saved(validity, now).left(now, instant), Duration::ZERO);
     }
 }

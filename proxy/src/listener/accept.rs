@@ -11,7 +11,7 @@ use std::{
 use arc_swap::ArcSwap;
 use futures_util::future::OptionFuture;
 use net::{Revocable, Slot, expiry};
-use tls::LivePeer;
+use tls::RevocationWatch;
 use tokio::{
     net::{TcpListener, TcpStream},
     time::{sleep, timeout},
@@ -25,19 +25,19 @@ use xds::{
 };
 
 use super::{
-    Generation, Refusals,
+    Generation, RejectionReporter,
     detect::{detect, transport_protocol},
     local_users::{LocalUsers, UserRejected},
     proxy_protocol,
-    serve::Watcher,
+    serve::ActiveConnection,
 };
-use crate::{capture::Captured, downstream::Downstream, io::Io, worker::ProxyShared};
+use crate::{capture::CaptureState, downstream::Downstream, io::Io, worker::ProxyShared};
 
 /// Wait after an accept that failed, for example for lack of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
 /// The accept loop of one worker and listener.
-pub(crate) struct Accept {
+pub(crate) struct AcceptLoop {
     pub(crate) shared: Arc<ProxyShared>,
     pub(crate) worker: usize,
 
@@ -46,15 +46,15 @@ pub(crate) struct Accept {
     /// Cancelled when the listener accepts no more connections.
     pub(crate) closed: CancellationToken,
     /// Only if the kernel redirects a program's connections to this listener.
-    pub(crate) captured: Option<Arc<Captured>>,
+    pub(crate) captured: Option<Arc<CaptureState>>,
     /// Only if the listener is for some users of this host.
     pub(super) users: Option<LocalUsers>,
-    pub(super) refusals: Refusals,
+    pub(super) rejections: RejectionReporter,
 }
 
 /// Why the proxy has closed a connection.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Rejected {
+pub(super) enum CloseReason {
     #[error("no filter chain matches the connection")]
     NoChain,
     #[error("a network filter denies the connection")]
@@ -80,7 +80,7 @@ pub(super) enum Rejected {
     Peer(#[from] tls::PeerError),
 }
 
-impl Accept {
+impl AcceptLoop {
     /// Accepts connections until the listener is closed.
     pub(crate) async fn run(self, listener: TcpListener) {
         let this = Arc::new(self);
@@ -123,7 +123,7 @@ impl Accept {
         users.check(client, stream.local_addr()?)
     }
 
-    async fn serve(&self, mut stream: TcpStream, mut address: SocketAddr, slot: &Slot) -> Result<(), Rejected> {
+    async fn serve(&self, mut stream: TcpStream, mut address: SocketAddr, slot: &Slot) -> Result<(), CloseReason> {
         stream.set_nodelay(true)?;
         let local = stream.local_addr()?;
         let generation = self.current.load_full();
@@ -137,27 +137,28 @@ impl Accept {
         let chain = config.chain(&start);
         if start.protocol == TransportProtocol::Raw && chain.is_none_or(|chain| chain.tls.is_some()) && has_mtls(config)
         {
-            let refusal = Rejected::PlainText(address.ip().to_canonical());
+            let rejection = CloseReason::PlainText(address.ip().to_canonical());
             let client = self.downstream((address, local), &Io::Plain(stream), None, None);
-            self.refusals.report(&self.shared, config, &client, refusal.to_string());
-            return Err(refusal);
+            self.rejections.report(&self.shared, config, &client, rejection.to_string());
+            return Err(rejection);
         }
-        let chain = chain.ok_or(Rejected::NoChain)?.clone();
+        let chain = chain.ok_or(CloseReason::NoChain)?.clone();
         let destination = self.captured.as_ref().and_then(|captured| captured.destination(&self.shared, &stream));
-        let SecuredConnection { io, identity, live, server_name } = self.secure(&generation, &chain, stream).await?;
+        let SecuredConnection { io, identity, revocation, server_name } =
+            self.secure(&generation, &chain, stream).await?;
         // For TLS passthrough, the ClientHello has supplied the SNI.
         let server_name = server_name.or(start.server_name.as_deref().map(Into::into));
         // A later version of the listener may match by what this one has not inspected.
         start.server_name = server_name.as_deref().map(str::to_ascii_lowercase);
         if identity.is_some() {
-            slot.proved_identity();
+            slot.mark_authenticated();
         }
         let not_after = identity.as_ref().and_then(|_| tls::not_after(io.peer_certificates()));
         let mut downstream =
             Downstream { destination, ..self.downstream((address, local), &io, identity.as_ref(), server_name) };
-        self.name_verified_client(&chain, &io, &mut downstream.info);
+        self.set_client_principals(&chain, &io, &mut downstream.info);
         let drain = self.closed.child_token();
-        let mut watcher = Watcher {
+        let mut active = ActiveConnection {
             listener: self,
             slot,
             start,
@@ -172,9 +173,9 @@ impl Accept {
         };
         tokio::select! {
             biased;
-            Some(()) = OptionFuture::from(live.as_ref().map(LivePeer::revoked)) => Err(Rejected::Revoked),
+            Some(()) = OptionFuture::from(revocation.as_ref().map(RevocationWatch::revoked)) => Err(CloseReason::Revoked),
             reason = self.deadline(&drain, not_after) => Err(reason),
-            served = watcher.serve(io) => served,
+            served = active.serve(io) => served,
         }
     }
 
@@ -196,12 +197,12 @@ impl Accept {
 
     /// Waits until a connection has drained for too long, or until its client's certificate expires. It begins to drain
     /// before that, so that the client sends its next requests on a new one.
-    async fn deadline(&self, drain: &CancellationToken, not_after: Option<SystemTime>) -> Rejected {
+    async fn deadline(&self, drain: &CancellationToken, not_after: Option<SystemTime>) -> CloseReason {
         let limit = self.shared.limits.drain_timeout;
         let left = not_after.and_then(|end| end.duration_since(SystemTime::now()).ok()).unwrap_or_default();
         drain.run_until_cancelled(expiry(not_after.map(|end| end - limit.min(left / 4)))).await;
         drain.cancel();
-        timeout(limit, expiry(not_after)).await.map_or(Rejected::Drained, |()| Rejected::Expired)
+        timeout(limit, expiry(not_after)).await.map_or(CloseReason::Drained, |()| CloseReason::Expired)
     }
 
     async fn secure(
@@ -209,40 +210,45 @@ impl Accept {
         generation: &Generation,
         chain: &FilterChain,
         stream: TcpStream,
-    ) -> Result<SecuredConnection, Rejected> {
+    ) -> Result<SecuredConnection, CloseReason> {
         let Some(context) = &chain.tls else {
-            return Ok(SecuredConnection { io: Io::Plain(stream), identity: None, live: None, server_name: None });
+            return Ok(SecuredConnection {
+                io: Io::Plain(stream),
+                identity: None,
+                revocation: None,
+                server_name: None,
+            });
         };
-        let acceptor = &generation.tls.get(context).ok_or(Rejected::NoChain)?.acceptor;
+        let acceptor = &generation.tls.get(context).ok_or(CloseReason::NoChain)?.acceptor;
         let handshake = timeout(self.shared.limits.tls_handshake_timeout, acceptor.accept(stream)).await;
-        let stream = handshake.map_err(|_| Rejected::TlsTimeout)??;
+        let stream = handshake.map_err(|_| CloseReason::TlsTimeout)??;
         // Certificates of other CAs prove no identity in the mesh.
-        let is_of_mesh = context.peers().is_some();
-        let presented = stream.get_ref().1.peer_certificates().filter(|_| is_of_mesh);
+        let is_in_mesh = context.peers().is_some();
+        let presented = stream.get_ref().1.peer_certificates().filter(|_| is_in_mesh);
         let identity = presented.map(tls::peer_id).transpose()?;
         if let Some(peer) = identity.as_ref().filter(|peer| !context.peers().is_some_and(|peers| peers.accept(peer))) {
             return Err(tls::PeerError::Unexpected(peer.clone()).into());
         }
-        let live = presented.and_then(|presented| self.shared.credentials.live_peer(presented));
+        let revocation = presented.and_then(|presented| self.shared.credentials.watch_revocation(presented));
         let server_name = stream.get_ref().1.server_name().map(Into::into);
         Ok(SecuredConnection {
             io: Io::Tls(Box::new(Revocable::new(stream.into(), None))),
             identity,
-            live,
+            revocation,
             server_name,
         })
     }
 
     /// Lets policies match the client certificate that a gateway has verified. An ID of the mesh's own trust domain counts only
     /// if the mesh has issued it.
-    fn name_verified_client(&self, chain: &FilterChain, io: &Io, connection: &mut ConnectionInfo) {
+    fn set_client_principals(&self, chain: &FilterChain, io: &Io, connection: &mut ConnectionInfo) {
         let Some(xds::DownstreamTls::Edge(edge)) = &chain.tls else { return };
         let is_verified = edge.clients.as_ref().is_some_and(|rules| !rules.accepts_untrusted);
         let Some(certificate) = connection.certificate.as_mut().filter(|_| is_verified) else { return };
         let bundle = self.shared.credentials.bundle();
         let own = format!("spiffe://{}/", bundle.trust_domain());
-        let is_of_mesh = || bundle.check(io.peer_certificates(), SystemTime::now()).is_ok();
-        certificate.set_verified(|name| !name.starts_with(&own) || is_of_mesh());
+        let is_in_mesh = || bundle.check(io.peer_certificates(), SystemTime::now()).is_ok();
+        certificate.set_verified(|name| !name.starts_with(&own) || is_in_mesh());
     }
 
     /// `addresses` are those of the peer and of the proxy.
@@ -276,7 +282,7 @@ struct SecuredConnection {
     io: Io,
     identity: Option<SpiffeId>,
     /// Closes the connection when the client's certificate is revoked.
-    live: Option<LivePeer>,
+    revocation: Option<RevocationWatch>,
     /// The client's SNI.
     server_name: Option<Arc<str>>,
 }

@@ -39,20 +39,20 @@ pub(super) async fn detect(
     if capture::is_declared_tcp(shared, routes, destination) {
         return Ok(DetectedProtocol::Tcp(connect(None).await));
     }
-    let is_of_mesh = matches!(destination, Destination::Host(..));
-    let mut spoken = pin!(transport_protocol(stream));
+    let is_in_mesh = matches!(destination, Destination::Host(..));
+    let mut first_byte = pin!(transport_protocol(stream));
     let mut early = None;
-    let mut first = timeout(limits.captured_protocol_detection_timeout, &mut spoken).await.ok();
+    let mut first = timeout(limits.captured_protocol_detection_timeout, &mut first_byte).await.ok();
     if first.is_none() {
         let server_decides = async {
             // A service may refuse plain connections and still take requests, so its client gets more time.
-            if !early.insert(connect(None).await).server_speaks_first().await && is_of_mesh {
+            if !early.insert(connect(None).await).server_speaks_first().await && is_in_mesh {
                 tokio::time::sleep(limits.protocol_detection_timeout).await;
             }
         };
         first = tokio::select! {
             biased;
-            first = spoken => Some(first),
+            first = first_byte => Some(first),
             _ = timeout(limits.tcp_idle_timeout, server_decides) => None,
         };
     }
@@ -63,7 +63,7 @@ pub(super) async fn detect(
         if protocol == TransportProtocol::Raw && !start.application_protocols.is_empty() {
             return Ok(DetectedProtocol::Http);
         }
-        server_name = start.server_name.filter(|_| !is_of_mesh);
+        server_name = start.server_name.filter(|_| !is_in_mesh);
     }
     Ok(DetectedProtocol::Tcp(match early.filter(|_| server_name.is_none()) {
         Some(attempt) => attempt,

@@ -22,16 +22,16 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 /// A certificate, or the CAs of clients.
 pub(super) enum CurrentSecret {
     Named(Arc<str>, Arc<ProxyShared>),
-    Files(SecretFiles, Mutex<Loaded>),
+    Files(SecretFiles, Mutex<LoadedFiles>),
 }
 
 /// What files held when they were last usable.
 #[derive(Default)]
-pub(super) struct Loaded {
+pub(super) struct LoadedFiles {
     content: Option<SecretContent>,
     checked: Option<Instant>,
     /// The time and length of each file when they were last read.
-    stamps: Vec<Option<(SystemTime, u64)>>,
+    versions: Vec<Option<(SystemTime, u64)>>,
 }
 
 impl CurrentSecret {
@@ -39,7 +39,7 @@ impl CurrentSecret {
         match source {
             SecretSource::Named(name) => Self::Named(name.clone(), shared.clone()),
             SecretSource::Files(files) => {
-                let mut loaded = Loaded::default();
+                let mut loaded = LoadedFiles::default();
                 loaded.refresh(files, Instant::now());
                 Self::Files(files.clone(), Mutex::new(loaded))
             }
@@ -68,30 +68,30 @@ impl fmt::Debug for CurrentSecret {
     }
 }
 
-impl Loaded {
+impl LoadedFiles {
     fn refresh(&mut self, files: &SecretFiles, now: Instant) {
         if self.checked.is_some_and(|checked| now < checked + CHECK_INTERVAL) {
             return;
         }
         self.checked = Some(now);
-        let stamps = stamps(files);
-        if stamps == self.stamps {
+        let versions = versions(files);
+        if versions == self.versions {
             return;
         }
         match load(files) {
-            Ok(content) => (self.content, self.stamps) = (Some(content), stamps),
+            Ok(content) => (self.content, self.versions) = (Some(content), versions),
             Err(error) => tracing::warn!(?files, %error, "the TLS files of a listener are unusable"),
         }
     }
 }
 
-fn stamps(files: &SecretFiles) -> Vec<Option<(SystemTime, u64)>> {
+fn versions(files: &SecretFiles) -> Vec<Option<(SystemTime, u64)>> {
     let paths = match files {
         SecretFiles::Certificate { chain, key } => [Some(chain), Some(key)],
         SecretFiles::CaCertificates { roots, revocations } => [Some(roots), revocations.as_ref()],
     };
-    let stamp = |path| fs::metadata(path).and_then(|file| Ok((file.modified()?, file.len()))).ok();
-    paths.into_iter().flatten().map(stamp).collect()
+    let version = |path| fs::metadata(path).and_then(|file| Ok((file.modified()?, file.len()))).ok();
+    paths.into_iter().flatten().map(version).collect()
 }
 
 /// Why the files of a secret are unusable.
@@ -135,7 +135,7 @@ mod tests {
         let files = SecretFiles::Certificate { chain: chain.clone(), key: key.clone() };
         let [old, new] =
             ["a.test", "a-longer-name.test"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());
-        let mut loaded = Loaded::default();
+        let mut loaded = LoadedFiles::default();
         let mut now = Instant::now();
         for (of_chain, of_key, expected) in [(&old, &old, &old), (&new, &old, &old), (&new, &new, &new)] {
             fs::write(&chain, of_chain.cert.pem()).unwrap();

@@ -12,10 +12,10 @@ use super::request_line::looks_like_http;
 
 /// The first byte of a TLS record that carries a handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// The longest start that is read, in bytes: one record of TLS.
+/// The most initial bytes that are inspected: one record of TLS.
 pub(super) const START_BYTES_MAX: usize = 16 << 10;
-/// The first and the longest pause before the rest of a client's start is looked for.
-const PAUSE: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(200));
+/// The backoff between peeks at a client's first bytes.
+const PEEK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(200));
 /// Time for the rest of a request line. A client of another protocol may be waiting for a response.
 pub(super) const LINE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -82,7 +82,7 @@ fn inbound_http_version(start: &[u8]) -> Option<&'static str> {
 /// Passes the start of a connection to `read`, repeatedly while it grows, until `read` has seen enough.
 pub(super) async fn peek_until<T>(stream: &TcpStream, read: impl Fn(&[u8]) -> Poll<T>) -> io::Result<T> {
     let mut start = vec![0; START_BYTES_MAX];
-    let mut pause = PAUSE;
+    let mut backoff = PEEK_BACKOFF;
     loop {
         let length = stream.peek(&mut start).await?;
         if length == 0 {
@@ -95,7 +95,7 @@ pub(super) async fn peek_until<T>(stream: &TcpStream, read: impl Fn(&[u8]) -> Po
             return Err(io::ErrorKind::InvalidData.into());
         }
         // While these bytes are not taken, nothing announces the next ones.
-        pause.sleep().await;
+        backoff.sleep().await;
     }
 }
 

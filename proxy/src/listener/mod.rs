@@ -16,7 +16,7 @@ mod current_secret;
 mod detect;
 mod local_users;
 mod proxy_protocol;
-mod refusals;
+mod rejections;
 mod request_line;
 mod serve;
 mod tls_acceptor;
@@ -37,9 +37,9 @@ use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use xds::{Direction, DownstreamTls, ListenerConfig, SecretContent};
 
-use self::{local_users::LocalUsers, refusals::Refusals, tls_acceptor::TlsServer};
+use self::{local_users::LocalUsers, rejections::RejectionReporter, tls_acceptor::TlsServer};
 use crate::{
-    capture::Captured,
+    capture::CaptureState,
     handover::Handover,
     settings::{Config, Role},
     telemetry::ProblemSource,
@@ -96,7 +96,7 @@ struct OpenListener {
     current: Arc<ArcSwap<Generation>>,
     stop: CancellationToken,
     /// It stays open when the proxy stops accepting.
-    is_lasting: bool,
+    outlives_drain: bool,
 }
 
 /// A listener whose port cannot be opened.
@@ -112,19 +112,19 @@ pub(crate) struct Listeners {
     shared: Arc<ProxyShared>,
 
     /// Only if the workload is captured.
-    captured: Option<Arc<Captured>>,
+    captured: Option<Arc<CaptureState>>,
     handover: Handover,
     /// The listener of the workload's outgoing connections.
     outbound: Option<SocketAddr>,
     has_program: bool,
-    /// `None` for a gateway, whose listeners are for everyone.
+    /// `None` for a gateway, whose listeners accept all users.
     users: Option<LocalUsers>,
     open: HashMap<Arc<str>, OpenListener>,
     failed: HashMap<Arc<str>, FailedListener>,
 }
 
 impl Listeners {
-    pub(crate) fn new(shared: Arc<ProxyShared>, captured: Option<Arc<Captured>>, config: &Config) -> Self {
+    pub(crate) fn new(shared: Arc<ProxyShared>, captured: Option<Arc<CaptureState>>, config: &Config) -> Self {
         Self {
             shared,
 
@@ -197,7 +197,7 @@ impl Listeners {
 
     fn open(&self, workers: &Workers, config: &Arc<ListenerConfig>) -> io::Result<OpenListener> {
         let is_outbound = self.outbound == Some(config.address);
-        let is_lasting = is_outbound && self.has_program;
+        let outlives_drain = is_outbound && self.has_program;
         let captured = self.captured.as_ref().filter(|_| is_outbound);
         let sockets = match captured {
             Some(captured) => captured.listeners()?,
@@ -215,20 +215,20 @@ impl Listeners {
             address: config.address,
             current: Arc::new(ArcSwap::from_pointee(Generation::new(config.clone(), &self.shared))),
             stop: CancellationToken::new(),
-            is_lasting,
+            outlives_drain,
         };
         let loops = self.shared.telemetry.supervisor.group(listener.stop.clone());
         for (index, worker, socket) in sockets {
-            let accept = accept::Accept {
+            let accept = accept::AcceptLoop {
                 shared: self.shared.clone(),
                 worker: index,
 
                 current: listener.current.clone(),
-                connections: if is_lasting { TaskTracker::new() } else { worker.connections.clone() },
+                connections: if outlives_drain { TaskTracker::new() } else { worker.connections.clone() },
                 closed: listener.stop.clone(),
                 captured: captured.cloned(),
                 users: self.users_of(config, captured),
-                refusals: Refusals::default(),
+                rejections: RejectionReporter::default(),
             };
             let _entered = worker.runtime.enter();
             loops.spawn_graceful("accept", accept.run(socket));
@@ -236,8 +236,8 @@ impl Listeners {
         Ok(listener)
     }
 
-    /// The users that may connect to a listener. `None` if it does not lend the workload's identity, or if it is meant for all.
-    fn users_of(&self, config: &ListenerConfig, captured: Option<&Arc<Captured>>) -> Option<LocalUsers> {
+    /// The users that may connect to a listener. `None` if it does not use the workload's identity, or if it is meant for all.
+    fn users_of(&self, config: &ListenerConfig, captured: Option<&Arc<CaptureState>>) -> Option<LocalUsers> {
         let is_local = config.direction == Direction::Outbound && config.address.ip().to_canonical().is_loopback();
         let named = self.users.clone().filter(|_| is_local)?;
         match captured {
@@ -249,7 +249,7 @@ impl Listeners {
 
     /// Stops accepting. Connections finish their current requests.
     pub(crate) fn close(&mut self) {
-        self.open.drain().filter(|(_, listener)| !listener.is_lasting).for_each(|(_, listener)| listener.close());
+        self.open.drain().filter(|(_, listener)| !listener.outlives_drain).for_each(|(_, listener)| listener.close());
         self.close_unused();
     }
 

@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::detect::{LINE_TIMEOUT, START_BYTES_MAX};
-use crate::{http1::Wire, tcp::Attempt};
+use crate::{http1::BufferedSocket, tcp::Attempt};
 
 const METHODS: [&[u8]; 10] =
     [b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"CONNECT", b"OPTIONS", b"TRACE", b"PATCH", b"PRI"];
@@ -41,7 +41,7 @@ pub(super) fn looks_like_http(start: &[u8]) -> bool {
 }
 
 /// Waits until either side speaks. Returns whether that is the client, with a request. Cancel-safe.
-pub(super) async fn client_starts_http(client: &mut Wire, server: &mut Attempt) -> bool {
+pub(super) async fn client_starts_http(client: &mut BufferedSocket, server: &mut Attempt) -> bool {
     tokio::select! {
         biased;
         _ = client.has_input() => {}
@@ -59,15 +59,15 @@ pub(super) async fn client_starts_http(client: &mut Wire, server: &mut Attempt) 
 
 /// The client of a TCP connection. Reading fails if its first line turns out to be a request line.
 pub(super) struct TcpClient {
-    wire: Wire,
+    socket: BufferedSocket,
     /// What has been read, while that is undecided.
     start: Option<Vec<u8>>,
 }
 
 impl TcpClient {
-    /// Without `refuses_http`, all bytes pass.
-    pub(super) fn new(wire: Wire, refuses_http: bool) -> Self {
-        Self { wire, start: refuses_http.then(Vec::new) }
+    /// Without `rejects_http`, all bytes pass.
+    pub(super) fn new(socket: BufferedSocket, rejects_http: bool) -> Self {
+        Self { socket, start: rejects_http.then(Vec::new) }
     }
 }
 
@@ -75,7 +75,7 @@ impl AsyncRead for TcpClient {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buffer.filled().len();
-        ready!(Pin::new(&mut this.wire).poll_read(cx, buffer))?;
+        ready!(Pin::new(&mut this.socket).poll_read(cx, buffer))?;
         let Some(start) = &mut this.start else { return Poll::Ready(Ok(())) };
         start.extend_from_slice(&buffer.filled()[before..]);
         match first_line(start) {
@@ -90,7 +90,7 @@ impl AsyncRead for TcpClient {
     }
 }
 
-net::forward_write!(TcpClient, wire);
+net::forward_write!(TcpClient, socket);
 
 fn first_line(start: &[u8]) -> FirstLine {
     let is_too_long = start.len() >= START_BYTES_MAX;

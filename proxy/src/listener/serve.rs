@@ -1,7 +1,7 @@
 //! Serves a connection, through all changes of its listener.
 //!
 //! - After a change, the connection is matched and admitted again. It pauses meanwhile.
-//! - A connection that the new configuration would refuse is closed at once, whatever its client does.
+//! - A connection that the new configuration would reject is closed at once, whatever its client does.
 //! - A connection that is still allowed continues, and its requests get the new configuration. It drains only if it would now
 //!   be served in another way.
 
@@ -21,22 +21,22 @@ use xds::{
 
 use super::{
     Generation,
-    accept::{Accept, Rejected},
+    accept::{AcceptLoop, CloseReason},
     captured::{self, DetectedProtocol},
     request_line::{TcpClient, client_starts_http},
 };
 use crate::{
     downstream::Downstream,
     http::{self, HttpConnection},
-    http1::Wire,
+    http1::BufferedSocket,
     io::Io,
     tcp::{self, Attempt},
-    upstream::PrivateConnections,
+    upstream::PinnedConnections,
 };
 
 /// Keeps one connection under the current configuration of its listener.
-pub(super) struct Watcher<'a> {
-    pub(super) listener: &'a Accept,
+pub(super) struct ActiveConnection<'a> {
+    pub(super) listener: &'a AcceptLoop,
     pub(super) slot: &'a net::Slot,
     pub(super) start: InspectedConnection,
     pub(super) downstream: Downstream,
@@ -54,35 +54,35 @@ pub(super) struct Watcher<'a> {
     pub(super) versions: Option<watch::Sender<Arc<HttpConnection>>>,
 }
 
-impl Watcher<'_> {
+impl ActiveConnection<'_> {
     /// Admits the connection, and serves it until it closes.
-    pub(super) async fn serve(&mut self, io: Io) -> Result<(), Rejected> {
+    pub(super) async fn serve(&mut self, io: Io) -> Result<(), CloseReason> {
         let chain = self.chain.clone();
         self.admit(&chain).await?;
         let shared = &self.listener.shared;
-        let wire = match (&chain.terminal, &self.downstream.destination, &io) {
+        let socket = match (&chain.terminal, &self.downstream.destination, &io) {
             (TerminalFilter::Http(config), Some(destination), Io::Plain(stream)) => {
                 let detected = captured::detect(shared, &config.routes, destination, &self.downstream.info, stream);
                 if let DetectedProtocol::Tcp(attempt) = detected.await? {
                     // The program has a connection already. If there is none behind it, an error is closest to the truth.
                     io.reset_on_close(attempt.has_failed());
-                    let client = TcpClient::new(Wire::new(io), false);
-                    return self.serve_tcp(&TcpConfig::beside(config), client, *attempt).await;
+                    let client = TcpClient::new(BufferedSocket::new(io), false);
+                    return self.serve_tcp(&TcpConfig::from_http(config), client, *attempt).await;
                 }
-                Wire::new(io)
+                BufferedSocket::new(io)
             }
-            (TerminalFilter::Http(_), ..) => Wire::new(io),
+            (TerminalFilter::Http(_), ..) => BufferedSocket::new(io),
             (TerminalFilter::Tcp(config), ..) => {
-                let mut wire = Wire::new(io);
+                let mut socket = BufferedSocket::new(io);
                 let is_undeclared = self.is_undeclared();
-                if let Some(attempt) = self.connect(config, &mut wire, is_undeclared).await? {
-                    return self.serve_tcp(config, TcpClient::new(wire, is_undeclared), attempt).await;
+                if let Some(attempt) = self.connect(config, &mut socket, is_undeclared).await? {
+                    return self.serve_tcp(config, TcpClient::new(socket, is_undeclared), attempt).await;
                 }
                 self.switch_to_http().await?;
-                wire
+                socket
             }
         };
-        self.serve_http(wire).await
+        self.serve_http(socket).await
     }
 
     /// Whether an inbound port has another chain for HTTP. Neither silence nor ALPN proves that a client will send none.
@@ -96,9 +96,9 @@ impl Watcher<'_> {
     async fn connect(
         &mut self,
         config: &TcpConfig,
-        client: &mut Wire,
+        client: &mut BufferedSocket,
         is_undeclared: bool,
-    ) -> Result<Option<Attempt>, Rejected> {
+    ) -> Result<Option<Attempt>, CloseReason> {
         let _active = self.slot.activity().begin();
         let shared = &self.listener.shared;
         let info = self.downstream.info.clone();
@@ -112,7 +112,7 @@ impl Watcher<'_> {
         self.watch(Box::pin(connected).as_mut()).await
     }
 
-    async fn switch_to_http(&mut self) -> Result<(), Rejected> {
+    async fn switch_to_http(&mut self) -> Result<(), CloseReason> {
         self.start = as_http(&self.start);
         let chain = self.matching_chain()?;
         self.admit(&chain).await?;
@@ -120,22 +120,22 @@ impl Watcher<'_> {
         Ok(())
     }
 
-    async fn serve_http(&mut self, wire: Wire) -> Result<(), Rejected> {
-        let config = self.chain.http().ok_or(Rejected::Changed)?;
+    async fn serve_http(&mut self, socket: BufferedSocket) -> Result<(), CloseReason> {
+        let config = self.chain.http().ok_or(CloseReason::Changed)?;
         let (versions, current) = watch::channel(self.http_connection(config, Arc::default()));
         self.versions = Some(versions);
         if self.start.application_protocols.is_empty() {
             // A later version of the listener may match by it.
             self.start = as_http(&self.start);
         }
-        let served = self.watch(pin!(http::serve(current, wire))).await?;
+        let served = self.watch(pin!(http::serve(current, socket))).await?;
         if let Err(error) = served {
             tracing::debug!(peer = %self.downstream.info.peer_address, %error, "client connection ended");
         }
         Ok(())
     }
 
-    fn http_connection(&self, config: &Arc<HttpConfig>, private: Arc<PrivateConnections>) -> Arc<HttpConnection> {
+    fn http_connection(&self, config: &Arc<HttpConfig>, pinned: Arc<PinnedConnections>) -> Arc<HttpConnection> {
         let shared = self.listener.shared.clone();
         let client_cert = config.headers.client_cert.entry(&self.downstream.info, &shared.own_id);
         Arc::new(HttpConnection {
@@ -146,11 +146,11 @@ impl Watcher<'_> {
             downstream: Downstream { client_cert, ..self.downstream.clone() },
             drain: self.drain.clone(),
             activity: self.slot.activity().clone(),
-            private,
+            pinned,
         })
     }
 
-    async fn serve_tcp(&mut self, config: &TcpConfig, client: TcpClient, attempt: Attempt) -> Result<(), Rejected> {
+    async fn serve_tcp(&mut self, config: &TcpConfig, client: TcpClient, attempt: Attempt) -> Result<(), CloseReason> {
         // The proxy cannot tell whether a silent connection is in use.
         let _active = self.slot.activity().begin();
         let listener = self.listener;
@@ -159,7 +159,7 @@ impl Watcher<'_> {
     }
 
     /// Runs `work` for as long as the listener admits the connection.
-    async fn watch<T>(&mut self, mut work: Pin<&mut impl Future<Output = T>>) -> Result<T, Rejected> {
+    async fn watch<T>(&mut self, mut work: Pin<&mut impl Future<Output = T>>) -> Result<T, CloseReason> {
         loop {
             // A child has its own lock, which each poll takes.
             let replaced = self.generation.replaced.child_token();
@@ -173,19 +173,19 @@ impl Watcher<'_> {
     }
 
     /// Moves the connection to the listener's current configuration.
-    async fn readmit(&mut self) -> Result<(), Rejected> {
+    async fn readmit(&mut self) -> Result<(), CloseReason> {
         self.generation = self.listener.current.load_full();
         let chain = self.matching_chain()?;
         self.admit(&chain).await?;
         match (self.chain.http(), chain.http()) {
-            // The policies of requests cannot judge bytes.
-            (None, Some(_)) => return Err(Rejected::Changed),
+            // The policies of requests cannot be enforced on opaque TCP.
+            (None, Some(_)) => return Err(CloseReason::Changed),
             // The new chain admits any bytes of this client, so its requests may finish under the old one.
             (Some(_), None) => self.drain.cancel(),
             (Some(_), Some(config)) => {
                 if let Some(versions) = &self.versions {
-                    let private = versions.borrow().private.clone();
-                    versions.send_replace(self.http_connection(config, private));
+                    let pinned = versions.borrow().pinned.clone();
+                    versions.send_replace(self.http_connection(config, pinned));
                 }
             }
             (None, None) => {}
@@ -194,8 +194,8 @@ impl Watcher<'_> {
     }
 
     /// The connection's chain in the current generation, if that would accept its handshake.
-    fn matching_chain(&self) -> Result<Arc<FilterChain>, Rejected> {
-        let chain = self.generation.config.chain(&self.start).ok_or(Rejected::NoChain)?;
+    fn matching_chain(&self) -> Result<Arc<FilterChain>, CloseReason> {
+        let chain = self.generation.config.chain(&self.start).ok_or(CloseReason::NoChain)?;
         let is_accepted = match (&self.chain.tls, &chain.tls) {
             (None, None) => true,
             (Some(_), None) => {
@@ -215,12 +215,12 @@ impl Watcher<'_> {
             }
             (_, Some(_)) => false,
         };
-        if is_accepted { Ok(chain.clone()) } else { Err(Rejected::Changed) }
+        if is_accepted { Ok(chain.clone()) } else { Err(CloseReason::Changed) }
     }
 
-    /// Runs a chain's network filters. An external authorization service that has admitted the connection is not asked again.
-    async fn admit(&mut self, chain: &FilterChain) -> Result<(), Rejected> {
-        let Accept { shared, worker, refusals, .. } = self.listener;
+    /// Runs a chain's network filters. An external authorization service that has admitted the connection is not called again.
+    async fn admit(&mut self, chain: &FilterChain) -> Result<(), CloseReason> {
+        let AcceptLoop { shared, worker, rejections, .. } = self.listener;
         let connection = &self.downstream.info;
         let earlier = std::mem::take(&mut self.authorizers);
         let mut filter_state = FilterState::default();
@@ -231,17 +231,18 @@ impl Watcher<'_> {
                 Admission::ExtAuthz(authorizer) => {
                     self.authorizers.push(authorizer.clone());
                     earlier.contains(&authorizer) || {
-                        let query = authorizer.check_request(connection, &shared.own_id);
+                        let authz_check = authorizer.check_request(connection, &shared.own_id);
                         // Boxed, so that the future of every connection does not grow by it.
-                        let reply = Box::pin(http::check_authorization(shared, *worker, &authorizer.cluster, query));
+                        let reply =
+                            Box::pin(http::check_authorization(shared, *worker, &authorizer.cluster, authz_check));
                         authorizer.admits(reply.await)
                     }
                 }
             };
             if !is_admitted {
                 let reason = filter_state.denial().unwrap_or_else(|| "ext_authz_denied".to_owned());
-                refusals.report(shared, &self.generation.config, &self.downstream, reason);
-                return Err(Rejected::Denied);
+                rejections.report(shared, &self.generation.config, &self.downstream, reason);
+                return Err(CloseReason::Denied);
             }
         }
         if !filter_state.audited.is_empty() {

@@ -56,7 +56,7 @@ fn acceptor(
         DownstreamTls::Mesh { require_client_certificate, alpn, peers } => {
             let auth = if *require_client_certificate { ClientAuth::Required } else { ClientAuth::Optional };
             let alpn: Vec<&[u8]> = alpn.iter().map(Vec::as_slice).collect();
-            tls::server_config(&shared.credentials, auth, tls::Expect::Workloads(peers.expect().into()), &alpn)
+            tls::server_config(&shared.credentials, auth, tls::ExpectedPeer::Workloads(peers.expect().into()), &alpn)
         }
         DownstreamTls::Edge(edge) => Arc::new(edge_config(edge, clients, shared)),
     };
@@ -134,7 +134,7 @@ impl ClientCertVerifier for EdgeClientVerifier {
             return Ok(ClientCertVerified::assertion());
         }
         if !ClientCertificate::new(&[end_entity.clone().into_owned()])
-            .is_some_and(|presented| self.rules.lists(&presented))
+            .is_some_and(|presented| self.rules.matches(&presented))
         {
             return Err(CertificateError::ApplicationVerificationFailure.into());
         }

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use tokio_util::sync::DropGuard;
 use xds::{Dns, DnsType, EndpointConfig};
 
-use super::{LookupContext, lookup_interval::LookupInterval, resolver::DnsResponse};
+use super::{LookupContext, is_on_loopback, lookup_interval::LookupInterval, resolver::DnsResponse};
 use crate::telemetry::DnsFailure;
 
 /// The lookups of one cluster. Dropping the value stops them.
@@ -24,8 +24,8 @@ pub(super) struct Lookups {
 impl Lookups {
     /// Starts the lookups. Until they have ended, the addresses that `old` has found for the same names are used.
     pub(super) fn start(cluster: &Arc<str>, dns: &Arc<Dns>, old: Option<&Self>, shared: &Arc<LookupContext>) -> Self {
-        let alike = |old: &&Self| (old.dns.family, old.dns.kind) == (dns.family, dns.kind);
-        let old = old.filter(alike).map(|old| old.results.known.lock());
+        let is_compatible = |old: &&Self| (old.dns.family, old.dns.kind) == (dns.family, dns.kind);
+        let old = old.filter(is_compatible).map(|old| old.results.known.lock());
         let mut known = ResolvedName::default();
 
         let hosts: BTreeSet<_> = dns.endpoints.iter().map(|endpoint| endpoint.address.host.clone()).collect();
@@ -131,14 +131,21 @@ async fn look_up(host: Arc<str>, results: Arc<Results>, shared: Arc<LookupContex
     let dns = results.dns.clone();
     let mut interval = LookupInterval::new(dns.refresh);
     let mut failure = shared.telemetry.dns_failure(&results.cluster, &host);
+    let allows_loopback = shared.allows_loopback || &*host == "localhost";
     loop {
         let wait = match shared.resolver.lookup(&host, dns.family).await {
+            Ok(DnsResponse::Addresses(addresses, _))
+                if !allows_loopback && addresses.iter().copied().any(is_on_loopback) =>
+            {
+                results.record(&host, Some(Vec::new()), &shared);
+                failed(&mut failure, &mut interval, "the name is on loopback: declare its address as an endpoint")
+            }
             Ok(DnsResponse::Addresses(addresses, ttl)) => {
                 results.record(&host, Some(usable(dns.kind, addresses)), &shared);
                 failure.recovered();
                 interval.responded(ttl)
             }
-            Ok(DnsResponse::Nothing) => {
+            Ok(DnsResponse::NoRecords) => {
                 // A `LOGICAL_DNS` endpoint keeps its address and connections.
                 let addresses = (dns.kind == DnsType::Strict).then(Vec::new);
                 results.record(&host, addresses, &shared);

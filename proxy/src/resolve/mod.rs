@@ -13,7 +13,7 @@ mod lookups;
 mod requested;
 mod resolver;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use tokio::sync::Notify;
 use xds::{Dns, EndpointConfig};
@@ -25,6 +25,12 @@ pub(crate) use self::{
     requested::{HostFailure, RequestedHosts},
     resolver::Resolver,
 };
+
+/// Whether a connection to `ip` would reach a socket that is bound to loopback.
+fn is_on_loopback(ip: IpAddr) -> bool {
+    let ip = ip.to_canonical();
+    ip.is_loopback() || ip.is_unspecified()
+}
 
 /// The DNS clusters and their lookups.
 pub(crate) struct DnsClusters {
@@ -38,14 +44,21 @@ struct LookupContext {
     telemetry: Arc<Telemetry>,
     /// Maximum number of endpoints of one cluster; more are ignored.
     endpoints_max: usize,
+    /// Whether any name may resolve to loopback. Otherwise only `localhost` does, which an editor cannot declare.
+    allows_loopback: bool,
     changed: Arc<Notify>,
 }
 
 impl DnsClusters {
-    pub(crate) fn new(resolver: Resolver, telemetry: Arc<Telemetry>, endpoints_max: usize) -> Self {
+    pub(crate) fn new(
+        resolver: Resolver,
+        telemetry: Arc<Telemetry>,
+        endpoints_max: usize,
+        allows_loopback: bool,
+    ) -> Self {
         let changed = Arc::new(Notify::new());
         Self {
-            shared: Arc::new(LookupContext { resolver, telemetry, endpoints_max, changed }),
+            shared: Arc::new(LookupContext { resolver, telemetry, endpoints_max, allows_loopback, changed }),
             clusters: BTreeMap::new(),
         }
     }

@@ -3,7 +3,8 @@
 //! - Each host has a cluster of its own, with the settings of the xDS cluster that its requests were routed to.
 //! - The first request for a host waits for DNS. When the response's time to live is over, the next request looks the
 //!   host up again, and the others use the known addresses meanwhile.
-//! - A captured program does not reach this host's loopback that way. The addresses are checked, not the name.
+//! - Neither a captured program nor another host reaches this host's loopback that way.
+//!   The addresses are checked, not the name.
 //! - The number of hosts is bounded. A new one evicts one that is rarely used.
 
 use std::{
@@ -17,7 +18,7 @@ use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use xds::{ClusterConfig, EndpointConfig, Family, Locality, Service, Transport, Workload};
 
-use super::{Resolver, resolver::DnsResponse};
+use super::{Resolver, is_on_loopback, resolver::DnsResponse};
 use crate::{
     settings::Config,
     upstream::{Cluster, ClusterBuilder},
@@ -27,7 +28,7 @@ use crate::{
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
 /// The shortest and the longest time that a response is used.
-const LIFETIME: (Duration, Duration) = (Duration::from_secs(5), Duration::from_mins(5));
+const TTL_RANGE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_mins(5));
 /// Hosts that telemetry distinguishes. More have the name of the xDS cluster.
 const NAMED_MAX: usize = 100;
 
@@ -58,8 +59,8 @@ pub(crate) struct RequestedHosts {
     resolver: Resolver,
     builder: ClusterBuilder,
     allows_loopback: bool,
-    /// By cluster and authority.
-    known: Cache<(Arc<str>, String), CachedHost>,
+    /// By cluster, authority, and whether the request may reach loopback.
+    known: Cache<(Arc<str>, String, bool), CachedHost>,
     /// The hosts that telemetry names.
     named: Mutex<HashSet<String>>,
 }
@@ -70,7 +71,7 @@ struct CachedHost {
     /// That of the xDS cluster.
     config: Arc<ClusterConfig>,
     /// When the addresses are looked up again.
-    until: Instant,
+    expires_at: Instant,
 }
 
 impl RequestedHosts {
@@ -87,20 +88,21 @@ impl RequestedHosts {
         authority: &str,
         own: SocketAddr,
     ) -> Result<Arc<Cluster>, HostFailure> {
-        let key = (config.name.clone(), authority.to_owned());
+        let allows_loopback = self.allows_loopback && is_on_loopback(own.ip());
+        let key = (config.name.clone(), authority.to_owned(), allows_loopback);
         let now = Instant::now();
         let mut old = None;
         if let Some(known) = self.known.get(&key) {
-            if now < known.until && Arc::ptr_eq(&known.config, config) {
+            if now < known.expires_at && Arc::ptr_eq(&known.config, config) {
                 return Ok(known.cluster);
             }
             // Other requests use the old addresses while this one looks them up.
             old = Some(known.cluster.clone());
-            self.known.insert(key.clone(), CachedHost { until: now + LIFETIME.0, ..known });
+            self.known.insert(key.clone(), CachedHost { expires_at: now + TTL_RANGE.0, ..known });
         }
-        let usual_port = if let Transport::Web(_) = config.transport { HTTPS_PORT } else { HTTP_PORT };
-        let (host, port) = host_and_port(authority, usual_port);
-        let (addresses, lifetime) = match (self.addresses(host, family).await, &old) {
+        let default_port = if let Transport::Web(_) = config.transport { HTTPS_PORT } else { HTTP_PORT };
+        let (host, port) = host_and_port(authority, default_port);
+        let (addresses, ttl) = match (self.addresses(host, family).await, &old) {
             (Ok(found), _) => found,
             (Err(_), Some(old)) => return Ok(old.clone()),
             (Err(failure), None) => return Err(failure),
@@ -109,7 +111,7 @@ impl RequestedHosts {
         if endpoints.iter().any(|endpoint| is_own(endpoint.address, own)) {
             return Err(HostFailure::Loop(own));
         }
-        if !self.allows_loopback && endpoints.iter().any(|endpoint| is_on_loopback(endpoint.address)) {
+        if !allows_loopback && endpoints.iter().any(|endpoint| is_on_loopback(endpoint.address.ip())) {
             return Err(HostFailure::Loopback(host.to_owned()));
         }
         let named = ClusterConfig {
@@ -118,8 +120,8 @@ impl RequestedHosts {
             ..ClusterConfig::clone(config)
         };
         let cluster = self.builder.cluster(&Arc::new(named), &Arc::new(endpoints), old.as_ref());
-        let until = now + lifetime.clamp(LIFETIME.0, LIFETIME.1);
-        self.known.insert(key, CachedHost { cluster: cluster.clone(), config: config.clone(), until });
+        let expires_at = now + ttl.clamp(TTL_RANGE.0, TTL_RANGE.1);
+        self.known.insert(key, CachedHost { cluster: cluster.clone(), config: config.clone(), expires_at });
         Ok(cluster)
     }
 
@@ -133,11 +135,11 @@ impl RequestedHosts {
 
     async fn addresses(&self, host: &str, family: Family) -> Result<(Vec<IpAddr>, Duration), HostFailure> {
         if let Ok(ip) = host.trim_matches(['[', ']']).parse() {
-            return Ok((vec![ip], LIFETIME.1));
+            return Ok((vec![ip], TTL_RANGE.1));
         }
         match self.resolver.lookup(host, family).await {
-            Ok(DnsResponse::Addresses(addresses, lifetime)) => Ok((addresses, lifetime)),
-            Ok(DnsResponse::Nothing) => Err(HostFailure::Unknown(host.to_owned())),
+            Ok(DnsResponse::Addresses(addresses, ttl)) => Ok((addresses, ttl)),
+            Ok(DnsResponse::NoRecords) => Err(HostFailure::Unknown(host.to_owned())),
             Err(error) => Err(HostFailure::Lookup(host.to_owned(), error.to_string())),
         }
     }
@@ -149,10 +151,10 @@ impl RequestedHosts {
 }
 
 /// Splits a normalized authority.
-fn host_and_port(authority: &str, usual_port: u16) -> (&str, u16) {
+fn host_and_port(authority: &str, default_port: u16) -> (&str, u16) {
     match authority.rsplit_once(':') {
-        Some((host, port)) if !port.ends_with(']') => (host, port.parse().unwrap_or(usual_port)),
-        _ => (authority, usual_port),
+        Some((host, port)) if !port.ends_with(']') => (host, port.parse().unwrap_or(default_port)),
+        _ => (authority, default_port),
     }
 }
 
@@ -161,12 +163,6 @@ fn is_own(address: SocketAddr, own: SocketAddr) -> bool {
     let ip = address.ip().to_canonical();
     let own_ip = own.ip().to_canonical();
     address.port() == own.port() && (ip == own_ip || ip.is_unspecified())
-}
-
-/// Whether a connection to `address` would reach a socket that is bound to loopback.
-fn is_on_loopback(address: SocketAddr) -> bool {
-    let ip = address.ip().to_canonical();
-    ip.is_loopback() || ip.is_unspecified()
 }
 
 fn endpoint(address: SocketAddr) -> EndpointConfig {

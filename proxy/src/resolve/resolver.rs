@@ -48,7 +48,7 @@ pub(super) enum DnsResponse {
     /// The addresses in the order of the response, and their time to live.
     Addresses(Vec<IpAddr>, Duration),
     /// The name has no address.
-    Nothing,
+    NoRecords,
 }
 
 /// Why a lookup failed. Another lookup may succeed.
@@ -101,11 +101,11 @@ impl Resolver {
     async fn search(&self, host: &str, family: Family) -> Lookup {
         for name in candidates(host, &self.0.search, self.0.ndots)? {
             match self.family(&name, family).await? {
-                DnsResponse::Nothing => {}
+                DnsResponse::NoRecords => {}
                 found @ DnsResponse::Addresses(..) => return Ok(found),
             }
         }
-        Ok(DnsResponse::Nothing)
+        Ok(DnsResponse::NoRecords)
     }
 
     async fn family(&self, name: &Name, family: Family) -> Lookup {
@@ -116,15 +116,15 @@ impl Resolver {
             Family::V6 => v6().await,
             Family::All => {
                 let (v4, v6) = tokio::join!(v4(), v6());
-                both(v4, v6)
+                merge(v4, v6)
             }
             Family::V4Preferred => match v4().await {
                 Ok(found @ DnsResponse::Addresses(..)) => Ok(found),
-                other => both(other, v6().await),
+                other => merge(other, v6().await),
             },
             Family::V6Preferred => match v6().await {
                 Ok(found @ DnsResponse::Addresses(..)) => Ok(found),
-                other => both(other, v4().await),
+                other => merge(other, v4().await),
             },
         }
     }
@@ -132,13 +132,13 @@ impl Resolver {
     async fn query(&self, name: &Name, kind: RecordType) -> Lookup {
         let lookup = match self.0.dns.lookup(name.clone(), kind).await {
             Ok(lookup) => lookup,
-            Err(NetError::Dns(DnsError::NoRecordsFound(_))) => return Ok(DnsResponse::Nothing),
+            Err(NetError::Dns(DnsError::NoRecordsFound(_))) => return Ok(DnsResponse::NoRecords),
             Err(error) => return Err(error.into()),
         };
         let addresses: Vec<_> = lookup.answers().iter().filter_map(|record| record.data.ip_addr()).collect();
         let ttl = lookup.answers().iter().map(|record| record.ttl).min().unwrap_or(0);
         let ttl = Duration::from_secs(ttl.into());
-        Ok(if addresses.is_empty() { DnsResponse::Nothing } else { DnsResponse::Addresses(addresses, ttl) })
+        Ok(if addresses.is_empty() { DnsResponse::NoRecords } else { DnsResponse::Addresses(addresses, ttl) })
     }
 }
 
@@ -156,7 +156,7 @@ fn only(server: SocketAddr) -> ResolverConfig {
 
 /// Merges the responses for IPv4 and IPv6. If one lookup failed, the addresses of the other are used; without any, the
 /// result is the failure, because the failed lookup may have had the only address.
-fn both(first: Lookup, second: Lookup) -> Lookup {
+fn merge(first: Lookup, second: Lookup) -> Lookup {
     match (first, second) {
         (Ok(DnsResponse::Addresses(mut first, one)), Ok(DnsResponse::Addresses(second, other))) => {
             first.extend(second);
@@ -164,7 +164,7 @@ fn both(first: Lookup, second: Lookup) -> Lookup {
         }
         (Ok(found @ DnsResponse::Addresses(..)), _) | (_, Ok(found @ DnsResponse::Addresses(..))) => Ok(found),
         (Err(error), _) | (_, Err(error)) => Err(error),
-        (Ok(DnsResponse::Nothing), Ok(DnsResponse::Nothing)) => Ok(DnsResponse::Nothing),
+        (Ok(DnsResponse::NoRecords), Ok(DnsResponse::NoRecords)) => Ok(DnsResponse::NoRecords),
     }
 }
 
@@ -216,14 +216,14 @@ mod tests {
         let second = Duration::from_secs(1);
         let v4 = || Ok(DnsResponse::Addresses(vec![ip("10.0.0.1")], 2 * second));
         let v6 = || Ok(DnsResponse::Addresses(vec![ip("::1")], second));
-        let nothing = || Ok(DnsResponse::Nothing);
+        let nothing = || Ok(DnsResponse::NoRecords);
         let failed = || Err(LookupFailure::Timeout);
         let response = |lookup: Lookup| lookup.ok();
-        assert_eq!(response(both(v4(), v6())), Some(DnsResponse::Addresses(vec![ip("10.0.0.1"), ip("::1")], second)));
-        assert_eq!(response(both(v4(), failed())), response(v4()));
-        assert_eq!(response(both(nothing(), v6())), response(v6()));
-        assert_eq!(response(both(nothing(), nothing())), Some(DnsResponse::Nothing));
-        assert_eq!(response(both(nothing(), failed())), None);
-        assert_eq!(response(both(failed(), nothing())), None);
+        assert_eq!(response(merge(v4(), v6())), Some(DnsResponse::Addresses(vec![ip("10.0.0.1"), ip("::1")], second)));
+        assert_eq!(response(merge(v4(), failed())), response(v4()));
+        assert_eq!(response(merge(nothing(), v6())), response(v6()));
+        assert_eq!(response(merge(nothing(), nothing())), Some(DnsResponse::NoRecords));
+        assert_eq!(response(merge(nothing(), failed())), None);
+        assert_eq!(response(merge(failed(), nothing())), None);
     }
 }

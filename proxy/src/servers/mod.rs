@@ -2,14 +2,14 @@
 //!
 //! Owns: the addresses of all members, in memory and on disk, and the connection that the proxy's streams share.
 //! In:   the configured addresses, and the list that the connected member sends.
-//! Out:  [`Servers::connect`] for single requests, and [`Links`] for streams.
+//! Out:  [`Servers::connect`] for single requests, and [`ServerConnections`] for streams.
 //!
 //! - One address is enough to find all members.
 //! - If a member does not respond at once, the next one is tried at the same time. The first response counts.
 //! - The member whose connection failed last is tried last.
 //! - A host name is resolved again for each attempt.
 
-mod link;
+mod connection;
 
 use std::{
     io,
@@ -23,14 +23,14 @@ use net::Connector;
 use parking_lot::Mutex;
 use proto::mesh::{AwaitProxiesRequest, workloads_client::WorkloadsClient};
 use rand::seq::SliceRandom;
-use tls::{Credentials, Expect};
+use tls::{Credentials, ExpectedPeer};
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use types::SpiffeId;
 
 use crate::{settings::ServerAddress, state_dir::StateDir};
 
-pub(crate) use link::{Link, Links, keep_connected};
+pub(crate) use connection::{ServerConnection, ServerConnections, keep_connected};
 
 /// The addresses of all members, one in each line.
 const FILE: &str = "servers";
@@ -76,8 +76,8 @@ struct Inner {
 
 #[derive(Default)]
 struct KnownServers {
-    /// What a member said.
-    learned: Vec<ServerAddress>,
+    /// The list that a member sent.
+    discovered: Vec<ServerAddress>,
     /// The server whose connection failed last.
     failed: Option<ServerAddress>,
 }
@@ -85,7 +85,7 @@ struct KnownServers {
 /// A connection to a server.
 pub(crate) struct Connection {
     pub(crate) channel: Channel,
-    /// The configured or learned address.
+    /// The configured or discovered address.
     pub(crate) server: ServerAddress,
     pub(crate) address: SocketAddr,
     /// When the certificate expires that this side has presented.
@@ -93,14 +93,14 @@ pub(crate) struct Connection {
 }
 
 impl Servers {
-    /// The configured servers, and those that an earlier run learned.
+    /// The configured servers, and those that an earlier run discovered.
     pub(crate) fn load(configured: &[ServerAddress], credentials: &Credentials, dir: StateDir) -> io::Result<Self> {
         let saved = dir.read(FILE)?.unwrap_or_default();
-        let learned = String::from_utf8_lossy(&saved).lines().filter_map(|line| line.parse().ok()).collect();
-        let expect = Expect::OneOf(vec![SpiffeId::server(credentials.trust_domain())]);
+        let discovered = String::from_utf8_lossy(&saved).lines().filter_map(|line| line.parse().ok()).collect();
+        let expect = ExpectedPeer::OneOf(vec![SpiffeId::server(credentials.trust_domain())]);
         Ok(Self(Arc::new(Inner {
             configured: configured.to_vec(),
-            known: Mutex::new(KnownServers { learned, failed: None }),
+            known: Mutex::new(KnownServers { discovered, failed: None }),
             credentials: credentials.clone(),
             connector: Connector::mesh(credentials, expect),
             dir,
@@ -117,7 +117,7 @@ impl Servers {
     pub(crate) fn all(&self) -> Vec<ServerAddress> {
         let known = self.0.known.lock();
         let mut servers = self.0.configured.clone();
-        servers.extend(known.learned.iter().filter(|server| !self.0.configured.contains(server)).cloned());
+        servers.extend(known.discovered.iter().filter(|server| !self.0.configured.contains(server)).cloned());
         servers.shuffle(&mut rand::rng());
         servers.sort_by_key(|server| known.failed.as_ref() == Some(server));
         servers
@@ -172,17 +172,17 @@ impl Servers {
     }
 
     /// Remembers the members that the server at `source` knows.
-    async fn learn(&self, source: SocketAddr, members: &[proto::mesh::Server]) {
-        let learned: Vec<ServerAddress> =
+    async fn update_members(&self, source: SocketAddr, members: &[proto::mesh::Server]) {
+        let discovered: Vec<ServerAddress> =
             members.iter().filter_map(|member| member.address.parse().ok()).take(SERVERS_MAX).collect();
         // The loopback address of another host's member is no use here.
-        let learned: Vec<_> =
-            learned.into_iter().filter(|server| source.ip().is_loopback() || !server.is_loopback()).collect();
-        if learned.is_empty() || self.0.known.lock().learned == learned {
+        let discovered: Vec<_> =
+            discovered.into_iter().filter(|server| source.ip().is_loopback() || !server.is_loopback()).collect();
+        if discovered.is_empty() || self.0.known.lock().discovered == discovered {
             return;
         }
-        let lines = learned.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
-        self.0.known.lock().learned = learned;
+        let lines = discovered.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
+        self.0.known.lock().discovered = discovered;
         let dir = self.0.dir.clone();
         let saved = tokio::task::spawn_blocking(move || dir.write(FILE, lines.as_bytes())).await;
         if let Ok(Err(error)) = saved {
@@ -216,12 +216,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn learned_servers_survive_a_restart() {
+    async fn discovered_servers_survive_a_restart() {
         let dir = tempfile::tempdir().expect("a directory");
         let first = servers(dir.path());
         let member = |address: &str| Server { name: String::new(), address: address.to_owned() };
         let members = [member("10.0.0.1:15012"), member("mesh-2.example:15012"), member("127.0.0.1:15012")];
-        first.learn("10.0.0.1:15012".parse().expect("an address"), &members).await;
+        first.update_members("10.0.0.1:15012".parse().expect("an address"), &members).await;
         let expected = ["10.0.0.1:15012", "mesh-2.example:15012"];
         assert_eq!(sorted(&first), expected);
         drop(first);

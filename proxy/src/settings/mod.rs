@@ -303,8 +303,8 @@ impl Config {
             && self.labels.get("app").is_some_and(|app| app == self.service_account.as_str())
     }
 
-    /// Whether others connect to the proxy.
-    pub(crate) fn is_called(&self) -> bool {
+    /// Whether the proxy accepts inbound connections.
+    pub(crate) fn has_inbound(&self) -> bool {
         self.role == Role::Gateway || !self.inbound.is_empty()
     }
 
@@ -316,7 +316,7 @@ impl Config {
     /// Whether the proxy carries traffic. One that does not may still serve the Workload API.
     pub(crate) fn has_ports(&self) -> bool {
         let outbound = self.http_outbound.is_some() || !self.tcp_outbound.is_empty();
-        self.is_called() || outbound
+        self.has_inbound() || outbound
     }
 
     /// Whether a request may name this host's loopback as its destination. Not if the client lacks that access itself, or would gain

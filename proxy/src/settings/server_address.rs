@@ -2,7 +2,7 @@
 
 use std::{fmt, net::IpAddr, net::SocketAddr, str::FromStr};
 
-/// The usual mesh port.
+/// The default mesh port.
 const PORT: u16 = 15012;
 
 /// The address of a mesh port: a host name or an IP address, and a port.
@@ -31,7 +31,7 @@ impl From<SocketAddr> for ServerAddress {
 #[error("{0:?} is not HOST:PORT, for example 10.0.0.1:15012 or mesh-1.example:15012")]
 pub struct InvalidServerAddress(String);
 
-/// Parses `HOST:PORT`, or `HOST` for the usual port 15012.
+/// Parses `HOST:PORT`, or `HOST` for the default port 15012.
 impl FromStr for ServerAddress {
     type Err = InvalidServerAddress;
 

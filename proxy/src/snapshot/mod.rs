@@ -21,7 +21,7 @@ use proto::{envoy::config::endpoint::v3::ClusterLoadAssignment, google::protobuf
 use tokio::sync::Notify;
 use types::names::{ClusterName, ROOTS_SECRET};
 use xds::{
-    ClusterConfig, Discovery, EndpointConfig, Invalid, ListenerConfig, RouteTable, Secret, SecretContent, endpoints,
+    ClusterConfig, Discovery, EndpointConfig, ListenerConfig, RouteTable, Secret, SecretContent, XdsError, endpoints,
     unpack,
 };
 
@@ -58,13 +58,13 @@ type Accepted<T> = BTreeMap<Arc<str>, (Arc<T>, Instant)>;
 
 /// Why a resource, or a part of it, is rejected.
 #[derive(Debug, PartialEq, thiserror::Error)]
-pub(crate) enum Rejected {
+pub(crate) enum ResourceError {
     /// The version accepted before stays.
     #[error(transparent)]
-    Whole(#[from] Invalid),
+    Whole(#[from] XdsError),
     /// The other parts serve.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
-    Parts(Vec<Invalid>),
+    Parts(Vec<XdsError>),
 }
 
 /// Keeps the accepted resources, and builds snapshots from them.
@@ -119,7 +119,7 @@ impl SnapshotBuilder {
         name: &str,
         any: &Any,
         now: Instant,
-    ) -> Result<(), Rejected> {
+    ) -> Result<(), ResourceError> {
         (resource_type.accept)(self, name, any, now)
     }
 
@@ -127,7 +127,7 @@ impl SnapshotBuilder {
         (resource_type.remove)(self, name);
     }
 
-    fn accept_cluster(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Rejected> {
+    fn accept_cluster(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), ResourceError> {
         let config = ClusterConfig::compile(unpack(any)?)?;
         same_name(name, &config.name)?;
         self.clusters.insert(config.name.clone(), (Arc::new(config), now));
@@ -139,34 +139,34 @@ impl SnapshotBuilder {
         self.clusters.values().filter_map(|(config, _)| config.unserved_port())
     }
 
-    fn accept_endpoints(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), Rejected> {
+    fn accept_endpoints(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), ResourceError> {
         let wire: ClusterLoadAssignment = unpack(any)?;
         same_name(name, &wire.cluster_name)?;
         self.endpoints.insert(name.into(), Arc::new(endpoints(wire)?));
         Ok(())
     }
 
-    fn accept_listener(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Rejected> {
+    fn accept_listener(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), ResourceError> {
         let config = ListenerConfig::compile(unpack(any)?)?;
         same_name(name, &config.name)?;
         self.listeners.insert(config.name.clone(), (Arc::new(config), now));
         Ok(())
     }
 
-    fn accept_routes(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), Rejected> {
+    fn accept_routes(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), ResourceError> {
         let earlier = self.routes.get(name).map(|(table, _)| &**table);
         let mut table = RouteTable::compile(unpack(any)?, earlier)?;
         same_name(name, &table.name)?;
-        let rejected = std::mem::take(&mut table.refused);
+        let rejected = std::mem::take(&mut table.rejected);
         // By this, the hosts of an earlier run are subscribed to again.
         if let Some(host) = host_of_table(name) {
             self.hosts.add(host);
         }
         self.routes.insert(table.name.clone(), (Arc::new(table), now));
-        if rejected.is_empty() { Ok(()) } else { Err(Rejected::Parts(rejected)) }
+        if rejected.is_empty() { Ok(()) } else { Err(ResourceError::Parts(rejected)) }
     }
 
-    fn accept_secret(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), Rejected> {
+    fn accept_secret(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), ResourceError> {
         let secret = Secret::compile(unpack(any)?)?;
         same_name(name, &secret.name)?;
         self.secrets.insert(secret.name, secret.content);
@@ -177,7 +177,7 @@ impl SnapshotBuilder {
     fn endpoint_names(&self) -> HashSet<Arc<str>> {
         let name = |config: &ClusterConfig| match &config.discovery {
             Discovery::Eds(name) => Some(name.clone()),
-            Discovery::Static(_) | Discovery::Dns(_) | Discovery::Requested(_) => None,
+            Discovery::Static(_) | Discovery::Dns(_) | Discovery::DynamicForwardProxy(_) => None,
         };
         self.clusters.values().filter_map(|(config, _)| name(config)).collect()
     }
@@ -208,11 +208,11 @@ impl SnapshotBuilder {
     pub(crate) fn build(&mut self, now: Instant) -> BuiltSnapshot {
         let mut build_again: Option<Instant> = None;
         let mut may_wait = |since: Instant| {
-            let until = since + self.warming;
-            if until > now {
-                build_again = Some(build_again.map_or(until, |other| other.min(until)));
+            let deadline = since + self.warming;
+            if deadline > now {
+                build_again = Some(build_again.map_or(deadline, |other| other.min(deadline)));
             }
-            until > now
+            deadline > now
         };
         for (name, (config, _)) in &self.clusters {
             if let Discovery::Dns(dns) = &config.discovery {
@@ -264,8 +264,8 @@ fn is_accepted<T>(accepted: &Accepted<T>, name: &str, resource: &Arc<T>) -> bool
 }
 
 /// Rejects a resource whose content has another name than its envelope.
-fn same_name(envelope: &str, content: &str) -> Result<(), Invalid> {
-    if envelope == content { Ok(()) } else { Err(Invalid::bad("name", format!("is {content:?}, not {envelope:?}"))) }
+fn same_name(envelope: &str, content: &str) -> Result<(), XdsError> {
+    if envelope == content { Ok(()) } else { Err(XdsError::bad("name", format!("is {content:?}, not {envelope:?}"))) }
 }
 
 /// What clusters are built from.
@@ -286,7 +286,7 @@ impl Sources<'_> {
             Discovery::Eds(service) => self.endpoints.get(service).cloned(),
             Discovery::Dns(dns) => self.names.endpoints(&config.name, dns),
             // Each host gets a cluster of its own.
-            Discovery::Requested(_) => Some(Arc::default()),
+            Discovery::DynamicForwardProxy(_) => Some(Arc::default()),
         };
         endpoints.map(|endpoints| self.builder.cluster(config, &endpoints, old))
     }

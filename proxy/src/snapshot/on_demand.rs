@@ -24,7 +24,7 @@ use xds::{RouteTable, Routes, without_port};
 
 use super::Snapshot;
 
-/// Names that are kept although the mesh has no such host. A program may make up any number of them.
+/// Names that are kept although the mesh has no such host. A program may request any number of them.
 const UNKNOWN_NAMES_MAX: usize = 32;
 
 /// The host whose routes a table has, if it is loaded on demand.
@@ -55,7 +55,7 @@ impl Snapshot {
     }
 
     /// Whether the host of `authority` may belong to the mesh, and is not loaded.
-    pub(crate) fn lacks(&self, authority: &str) -> bool {
+    pub(crate) fn needs_loading(&self, authority: &str) -> bool {
         let Some(loaded) = &self.loaded else { return false };
         let host = host_of_authority(authority);
         loaded.table(host).is_none() && loaded.base.on_demand.as_ref().is_some_and(|domains| domains.contains(host))

@@ -7,7 +7,7 @@ use std::{collections::HashSet, sync::Arc, time::Instant};
 
 use proto::google::protobuf::Any;
 
-use super::{Rejected, SnapshotBuilder};
+use super::{ResourceError, SnapshotBuilder};
 
 /// Lists the resources of one type that the accepted resources refer to.
 type Names = fn(&SnapshotBuilder) -> HashSet<Arc<str>>;
@@ -17,7 +17,7 @@ pub(crate) struct ResourceType {
     pub(crate) type_url: &'static str,
     /// The names to subscribe to. `None` subscribes to all resources of the type.
     pub(crate) names: Option<Names>,
-    pub(super) accept: fn(&mut SnapshotBuilder, &str, &Any, Instant) -> Result<(), Rejected>,
+    pub(super) accept: fn(&mut SnapshotBuilder, &str, &Any, Instant) -> Result<(), ResourceError>,
     pub(super) remove: fn(&mut SnapshotBuilder, &str),
 }
 

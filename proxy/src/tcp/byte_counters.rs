@@ -35,11 +35,11 @@ impl ByteCounters {
     /// Waits until no byte has passed for `limit`.
     pub(super) async fn idle(&self, limit: Duration) {
         loop {
-            let until = self.epoch + Duration::from_millis(self.last.load(Relaxed)) + limit;
-            if until <= Instant::now() {
+            let deadline = self.epoch + Duration::from_millis(self.last.load(Relaxed)) + limit;
+            if deadline <= Instant::now() {
                 return;
             }
-            sleep_until(until).await;
+            sleep_until(deadline).await;
         }
     }
 

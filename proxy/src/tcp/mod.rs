@@ -9,12 +9,12 @@ mod report;
 use std::{net::SocketAddr, sync::Arc};
 
 use futures_util::future::OptionFuture;
-use xds::{ConnectionInfo, Flags, TcpConfig, TcpTimeouts};
+use xds::{ConnectionInfo, ResponseFlags, TcpConfig, TcpTimeouts};
 
 use self::report::Report;
 use crate::{
     downstream::Downstream,
-    http1::Wire,
+    http1::BufferedSocket,
     io::ByteStream,
     resolve::HostFailure,
     telemetry::PeerLabelsId,
@@ -42,13 +42,13 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    fn flags(&self) -> Flags {
+    fn flags(&self) -> ResponseFlags {
         match self {
-            Self::NoRoute => Flags::NO_ROUTE,
-            Self::NoCluster(_) => Flags::NO_CLUSTER,
-            Self::Host(_) | Self::NoHealthy => Flags::NO_HEALTHY,
-            Self::Overflow => Flags::OVERFLOW,
-            Self::Connect(_) => Flags::CONNECT,
+            Self::NoRoute => ResponseFlags::NO_ROUTE,
+            Self::NoCluster(_) => ResponseFlags::NO_CLUSTER,
+            Self::Host(_) | Self::NoHealthy => ResponseFlags::NO_HEALTHY,
+            Self::Overflow => ResponseFlags::OVERFLOW,
+            Self::Connect(_) => ResponseFlags::CONNECT,
         }
     }
 }
@@ -67,7 +67,7 @@ pub(crate) struct Attempt {
 
 /// An open connection to an endpoint.
 struct Upstream {
-    wire: Wire,
+    socket: BufferedSocket,
     labels: PeerLabelsId,
     timeouts: TcpTimeouts,
     _counted: (Permit, InFlightGuard),
@@ -88,7 +88,7 @@ impl Attempt {
             let connected = cluster.open_stream(&endpoint, Some(client.into())).await?;
             let labels = endpoint.labels(connected.peer.map(|peer| peer.to_string()));
             Ok(Upstream {
-                wire: Wire::new(connected.io),
+                socket: BufferedSocket::new(connected.io),
                 labels,
                 timeouts: cluster.config.tcp.timeouts,
                 _counted: (permit, busy),
@@ -105,13 +105,13 @@ impl Attempt {
     /// Waits until the server has sent something. Returns false if it never will. Cancel-safe.
     pub(crate) async fn server_speaks_first(&mut self) -> bool {
         match &mut self.outcome {
-            Ok(upstream) => upstream.wire.has_input().await,
+            Ok(upstream) => upstream.socket.has_input().await,
             Err(_) => false,
         }
     }
 }
 
-/// Joins a client and the endpoint of an attempt, until both sides have closed.
+/// Relays between a client and the endpoint of an attempt, until both sides have closed.
 pub(crate) async fn serve(
     shared: &ProxyShared,
     worker: usize,
@@ -128,7 +128,7 @@ pub(crate) async fn serve(
             report.key.destination = upstream.labels;
             report.opened();
             upstream.timeouts.idle = upstream.timeouts.idle.or(config.idle_timeout);
-            join(shared, client, &mut upstream.wire, upstream.timeouts, &report.counters).await;
+            relay(shared, client, &mut upstream.socket, upstream.timeouts, &report.counters).await;
         }
         Err(error) => {
             (report.key.destination, report.key.flags) = (service, error.flags());
@@ -141,7 +141,7 @@ pub(crate) async fn serve(
 }
 
 /// Copies bytes both ways until both sides have closed, or one of the timeouts is over.
-pub(crate) async fn join(
+pub(crate) async fn relay(
     shared: &ProxyShared,
     client: impl ByteStream,
     endpoint: impl ByteStream,

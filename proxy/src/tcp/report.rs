@@ -5,7 +5,7 @@ use std::{
     time::{Instant, SystemTime},
 };
 
-use xds::{Flags, Record, TcpConfig};
+use xds::{Record, ResponseFlags, TcpConfig};
 
 use super::byte_counters::ByteCounters;
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
     worker::ProxyShared,
 };
 
-/// Collects the data of a connection and records it when dropped, so that a connection that is cut is recorded too.
+/// Collects the data of a connection and records it when dropped, so that a connection that is aborted is recorded too.
 pub(super) struct Report<'a> {
     shared: &'a ProxyShared,
     worker: usize,
@@ -42,7 +42,7 @@ impl<'a> Report<'a> {
             direction: config.direction,
             source,
             destination,
-            flags: Flags::default(),
+            flags: ResponseFlags::default(),
             tags: TagsId::default(),
         };
         let started = (SystemTime::now(), Instant::now());

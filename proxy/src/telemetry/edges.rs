@@ -5,14 +5,14 @@
 use std::collections::HashMap;
 
 use proto::mesh::{ReportedEdge, Responses, Traffic, TrafficPeer};
-use xds::{Direction, Flags, PeerLabels};
+use xds::{Direction, PeerLabels, ResponseFlags};
 
 use super::{PeerLabelsId, Telemetry, metrics::RequestProtocol};
 
 /// The direction, source and destination of an edge, by the numbers of their labels.
 type EdgeKey = (Direction, PeerLabelsId, PeerLabelsId);
 /// The properties by which the responses of an edge are distinguished.
-type ResponseKey = (RequestProtocol, u16, Option<u32>, Flags);
+type ResponseKey = (RequestProtocol, u16, Option<u32>, ResponseFlags);
 
 /// The counts of each edge when it was last reported.
 #[derive(Default)]
@@ -113,7 +113,7 @@ impl Totals {
             succeeded: now.succeeded - old.succeeded,
             client_errors: now.client_errors - old.client_errors,
             server_errors: now.server_errors - old.server_errors,
-            unanswered: now.unanswered - old.unanswered,
+            no_response: now.no_response - old.no_response,
             durations: difference(&now.durations, &old.durations),
             duration_micros: now.duration_micros - old.duration_micros,
             request_bytes: now.request_bytes - old.request_bytes,
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
     use crate::{
         settings::Config,
-        telemetry::{Measured, OwnWorkload, RequestKey, TagsId, TcpKey},
+        telemetry::{OwnWorkload, RequestKey, RequestStats, TagsId, TcpKey},
     };
 
     fn orders() -> PeerLabels {
@@ -184,11 +184,11 @@ mod tests {
                 protocol: RequestProtocol::Http,
                 status,
                 grpc_status,
-                flags: Flags::default(),
+                flags: ResponseFlags::default(),
                 tags: TagsId::default(),
             };
             let duration = Duration::from_millis(3);
-            telemetry.request(0, key, &Measured { duration, received: 10, sent: 20, ..Measured::default() });
+            telemetry.request(0, key, &RequestStats { duration, received: 10, sent: 20, ..RequestStats::default() });
         };
         for (status, grpc_status) in [(200, None), (404, None), (503, None), (0, None), (200, Some(13)), (200, Some(0))]
         {
@@ -203,7 +203,7 @@ mod tests {
         assert!(edge.mutual_tls && !edge.inbound && edge.service.starts_with("orders.default"));
         assert_eq!(edge.responses.iter().map(|response| response.count).sum::<u64>(), 6);
         let traffic = edge.traffic.expect("set");
-        let classes = [traffic.succeeded, traffic.client_errors, traffic.server_errors, traffic.unanswered];
+        let classes = [traffic.succeeded, traffic.client_errors, traffic.server_errors, traffic.no_response];
         assert_eq!(classes, [2, 1, 2, 1]);
         assert_eq!((traffic.durations[2], traffic.request_bytes, traffic.response_bytes), (6, 60, 120));
         assert_eq!(traffic.duration_micros, 18_000);
@@ -224,7 +224,7 @@ mod tests {
         let destination = telemetry.peer_labels(orders());
         let direction = Direction::Outbound;
         let source = PeerLabelsId::UNKNOWN;
-        let key = TcpKey { direction, source, destination, flags: Flags::default(), tags: TagsId::default() };
+        let key = TcpKey { direction, source, destination, flags: ResponseFlags::default(), tags: TagsId::default() };
         let reported = || {
             let traffic = telemetry.traffic_since_last().pop()?.traffic?;
             Some((traffic.connections, traffic.closed_connections))

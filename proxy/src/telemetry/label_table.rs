@@ -1,4 +1,4 @@
-//! Numbers for sets of labels.
+//! Interns sets of labels as numbers.
 
 use std::{collections::HashMap, hash::Hash, sync::Arc};
 
@@ -17,13 +17,13 @@ impl<T: Eq + Hash> LabelTable<T> {
     }
 
     /// `None` if the table is full.
-    pub(super) fn number(&mut self, labels: T) -> Option<u32> {
+    pub(super) fn intern(&mut self, labels: T) -> Option<u32> {
         let has_capacity = self.all.len() < self.max;
-        self.numbers.get(&labels).copied().or_else(|| has_capacity.then(|| self.number_regardless(labels)))
+        self.numbers.get(&labels).copied().or_else(|| has_capacity.then(|| self.intern_unbounded(labels)))
     }
 
     /// For the few sets that must have a number.
-    pub(super) fn number_regardless(&mut self, labels: T) -> u32 {
+    pub(super) fn intern_unbounded(&mut self, labels: T) -> u32 {
         if let Some(number) = self.numbers.get(&labels) {
             return *number;
         }
@@ -46,9 +46,9 @@ mod tests {
     #[test]
     fn equal_labels_share_a_number_and_numbers_are_bounded() {
         let mut table = LabelTable::new("", 2);
-        assert_eq!((table.number("one"), table.number("one")), (Some(1), Some(1)));
-        assert_eq!((table.number("two"), table.number("")), (None, Some(0)));
-        assert_eq!(table.number_regardless("two"), 2);
+        assert_eq!((table.intern("one"), table.intern("one")), (Some(1), Some(1)));
+        assert_eq!((table.intern("two"), table.intern("")), (None, Some(0)));
+        assert_eq!(table.intern_unbounded("two"), 2);
         assert_eq!((*table.get(1), *table.get(7)), ("one", ""));
     }
 }

@@ -13,9 +13,9 @@
 mod access_log;
 mod dns_failures;
 mod edges;
+mod export_queue;
 mod label_table;
 mod metrics;
-mod outbox;
 mod peer_labels;
 pub(crate) mod peer_metadata;
 mod problems;
@@ -41,17 +41,17 @@ use tokio::sync::Notify;
 use xds::{LogConfig, LogTarget, PeerLabels, Record, SpanTarget, Workload};
 
 use self::{
-    access_log::LogFiles, dns_failures::DnsFailures, edges::LastReported, label_table::LabelTable, metrics::Shard,
-    outbox::Outbox, tags::Tags, taps::Taps,
+    access_log::LogFiles, dns_failures::DnsFailures, edges::LastReported, export_queue::ExportQueue,
+    label_table::LabelTable, metrics::Shard, tags::Tags, taps::Taps,
 };
 use crate::settings::Config;
 
 pub(crate) use dns_failures::DnsFailure;
-pub(crate) use metrics::{Gauges, Measured, RequestKey, RequestProtocol, TcpKey};
+pub(crate) use metrics::{Gauges, RequestKey, RequestProtocol, RequestStats, TcpKey};
 pub(crate) use peer_labels::{OwnWorkload, PeerLabelsId};
 pub(crate) use problems::{ProblemSource, Problems};
 pub(crate) use tags::TagsId;
-pub(crate) use trace::{SentSpans, Trace, trace_of};
+pub(crate) use trace::{ClientSpans, Trace, trace_of};
 
 /// The telemetry of all workers.
 pub(crate) struct Telemetry {
@@ -64,9 +64,9 @@ pub(crate) struct Telemetry {
     logs: LogFiles,
     taps: Taps,
     /// For the member.
-    logged: Outbox<LoggedRequest>,
+    logged: ExportQueue<LoggedRequest>,
     /// For the member.
-    spans: Outbox<(Arc<SpanTarget>, Span)>,
+    spans: ExportQueue<(Arc<SpanTarget>, Span)>,
 
     pub(crate) dns_failures: DnsFailures,
     last_reported: Mutex<LastReported>,
@@ -89,8 +89,8 @@ impl Telemetry {
             shards: (0..limits.worker_count()).map(|_| Mutex::default()).collect(),
             logs: LogFiles::open(config)?,
             taps: Taps::default(),
-            logged: Outbox::new(limits.logged_requests_queue, LoggedRequest::encoded_len),
-            spans: Outbox::new(limits.spans_queue, |(_, span)| span.encoded_len()),
+            logged: ExportQueue::new(limits.logged_requests_queue, LoggedRequest::encoded_len),
+            spans: ExportQueue::new(limits.spans_queue, |(_, span)| span.encoded_len()),
             dns_failures: DnsFailures::default(),
             last_reported: Mutex::default(),
             problems: Problems::default(),
@@ -119,8 +119,8 @@ impl Telemetry {
     }
 
     /// Counts a request.
-    pub(crate) fn request(&self, worker: usize, key: RequestKey, measured: &Measured) {
-        self.shards[worker].lock().request(key, measured);
+    pub(crate) fn request(&self, worker: usize, key: RequestKey, request_stats: &RequestStats) {
+        self.shards[worker].lock().request(key, request_stats);
     }
 
     /// Counts an opened TCP connection.
@@ -146,7 +146,7 @@ impl Telemetry {
     pub(crate) fn log(&self, record: &Record, logs: &[LogConfig]) {
         self.logs.write_own(record);
         let mut backends = Vec::new();
-        for log in logs.iter().filter(|log| log.takes(record)) {
+        for log in logs.iter().filter(|log| log.accepts(record)) {
             match &log.target {
                 LogTarget::File(path, format) => self.logs.write(path, format.line(record)),
                 LogTarget::Backend(name) => backends.push(name.to_string()),

@@ -16,7 +16,7 @@ pub(crate) struct OwnWorkload {
 impl Telemetry {
     /// The number of a peer's labels. Called for each connection and cluster, not for each request.
     pub(crate) fn peer_labels(&self, labels: PeerLabels) -> PeerLabelsId {
-        self.peers.lock().number(labels).map_or(PeerLabelsId::UNKNOWN, PeerLabelsId)
+        self.peers.lock().intern(labels).map_or(PeerLabelsId::UNKNOWN, PeerLabelsId)
     }
 
     /// The labels with this number.

@@ -13,41 +13,41 @@ use xds::{Direction, HttpRecord, PeerLabels, Record};
 use super::{Telemetry, edges::traffic_peer};
 use crate::{
     node::node,
-    servers::{Link, Links},
+    servers::{ServerConnection, ServerConnections},
     settings::Config,
 };
 
 /// Wait after a stream that ended.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Telemetry {
     /// Sends requests to the member that the proxy is connected to, and learns from it which ones are tapped.
-    pub(crate) async fn send_requests(self: &Arc<Self>, config: &Config, mut links: Links) {
+    pub(crate) async fn send_requests(self: &Arc<Self>, config: &Config, mut connections: ServerConnections) {
         loop {
-            let link = links.next().await;
-            let node = node(config, config.address_towards(link.address)).id;
-            let lost = link.lost.clone();
-            lost.run_until_cancelled(self.send_to(&link, &node)).await;
+            let connection = connections.next().await;
+            let node = node(config, config.address_towards(connection.address)).id;
+            let lost = connection.lost.clone();
+            lost.run_until_cancelled(self.send_to(&connection, &node)).await;
             // Without the stream, no tap is open.
             self.taps.set(TapConfig::default());
         }
     }
 
-    async fn send_to(self: &Arc<Self>, link: &Link, node: &str) {
+    async fn send_to(self: &Arc<Self>, connection: &ServerConnection, node: &str) {
         loop {
-            if let Err(status) = self.exchange(link, node).await {
+            if let Err(status) = self.exchange(connection, node).await {
                 tracing::debug!(error = net::call_error(&status), "the access log stream to the server ended");
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    async fn exchange(self: &Arc<Self>, link: &Link, node: &str) -> Result<(), Status> {
+    async fn exchange(self: &Arc<Self>, connection: &ServerConnection, node: &str) -> Result<(), Status> {
         let mut request = Request::new(batches(self.clone()));
         if let Ok(node) = MetadataValue::try_from(node) {
             request.metadata_mut().insert("x-meshstore-node", node);
         }
-        let mut tap_configs = ObserveClient::new(link.channel.clone()).log_requests(request).await?.into_inner();
+        let mut tap_configs = ObserveClient::new(connection.channel.clone()).log_requests(request).await?.into_inner();
         while let Some(config) = tap_configs.message().await? {
             self.taps.set(config);
         }
@@ -57,7 +57,7 @@ impl Telemetry {
     /// Queues a request for those backends, and for open taps.
     pub(super) fn send(&self, record: &Record, backends: Vec<String>) {
         let mut request = logged(record);
-        let is_tapped = self.taps.is_active().then(|| self.taps.takes(&request)).flatten();
+        let is_tapped = self.taps.is_active().then(|| self.taps.admits(&request)).flatten();
         if is_tapped == Some(false) {
             self.logged.lost(1);
         }
@@ -83,7 +83,7 @@ fn logged(record: &Record) -> LoggedRequest {
     let connection = LoggedRequest {
         time: i64::try_from(time.as_micros()).unwrap_or(i64::MAX),
         source: Some(traffic_peer(&record.source)),
-        destination: Some(called(&record.destination)),
+        destination: Some(destination_peer(&record.destination)),
         mutual_tls: record.mutual_tls(),
         inbound: record.direction == Direction::Inbound,
         protocol: record.protocol().unwrap_or("TCP").to_owned(),
@@ -93,7 +93,7 @@ fn logged(record: &Record) -> LoggedRequest {
         response_bytes: record.bytes_sent,
         upstream: record.upstream.map(|address| address.to_string()).unwrap_or_default(),
         attempts: record.attempts,
-        details: record.refusal.clone().unwrap_or_default(),
+        details: record.rejection.clone().unwrap_or_default(),
         ..LoggedRequest::default()
     };
     match &record.http {
@@ -118,6 +118,6 @@ fn with_http(connection: LoggedRequest, http: &HttpRecord) -> LoggedRequest {
     }
 }
 
-fn called(labels: &PeerLabels) -> TrafficPeer {
+fn destination_peer(labels: &PeerLabels) -> TrafficPeer {
     TrafficPeer { service: labels.service.host.clone(), ..traffic_peer(labels) }
 }

@@ -22,10 +22,10 @@ impl Telemetry {
     pub(crate) fn tags(&self, overrides: &Arc<MetricOverrides>, record: Option<&Record>) -> TagsId {
         let values = record.map_or_else(|| overrides.unknown_values(), |record| overrides.values(record));
         let mut tags = self.tags.lock();
-        let number = tags.number(Tags { overrides: overrides.clone(), values });
+        let number = tags.intern(Tags { overrides: overrides.clone(), values });
         // Beyond the limit, new values are not distinguished.
         let unknown = || Tags { overrides: overrides.clone(), values: overrides.unknown_values() };
-        TagsId(number.unwrap_or_else(|| tags.number_regardless(unknown())))
+        TagsId(number.unwrap_or_else(|| tags.intern_unbounded(unknown())))
     }
 
     pub(super) fn tags_with(&self, id: TagsId) -> Option<Arc<Tags>> {

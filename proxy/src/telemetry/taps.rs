@@ -37,7 +37,7 @@ impl Taps {
     }
 
     /// Whether a request is sent: `None` if no filter matches, `Some(false)` if there were too many in this second.
-    pub(super) fn takes(&self, request: &LoggedRequest) -> Option<bool> {
+    pub(super) fn admits(&self, request: &LoggedRequest) -> Option<bool> {
         let mut config = self.config.lock();
         if !config.filters.iter().any(|filter| filter.matches(request)) {
             return None;
@@ -87,7 +87,7 @@ mod tests {
             ("/a", 0, Some(true)),
             ("/a", 404, Some(false)),
         ] {
-            assert_eq!(taps.takes(&request(path, status)), expected, "{path} {status}");
+            assert_eq!(taps.admits(&request(path, status)), expected, "{path} {status}");
         }
         taps.set(TapConfig::default());
         assert!(!taps.is_active());

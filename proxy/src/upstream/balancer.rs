@@ -1,12 +1,12 @@
 //! Load balancing: chooses the endpoint of a request.
 //!
-//! - A request follows a plan, which is made of the endpoints that are healthy. The first request after a change makes
-//!   the next plan. So a choice does not depend on the number of endpoints, and a cluster without traffic has no plan.
+//! - A request uses a picker, which is built from the healthy endpoints. The first request after a change builds the
+//!   next picker. So a choice does not depend on the number of endpoints, and a cluster without traffic has no picker.
 //! - Within a priority, endpoints that could not be reached a short time ago are the last choice.
 
 mod group;
 mod hashing;
-mod plan;
+mod picker;
 mod priorities;
 mod schedule;
 
@@ -23,7 +23,7 @@ use arc_swap::ArcSwapOption;
 use tokio::sync::Notify;
 use xds::{Balancing, Locality};
 
-use self::plan::Plan;
+use self::picker::Picker;
 use super::{
     Endpoint,
     health_check::{EndpointHealthChecker, HealthVerdict},
@@ -36,7 +36,7 @@ pub(crate) struct Balancer {
     /// Ordered by priority and locality.
     pub(super) slots: Vec<Slot>,
     pub(super) changes: Arc<HealthChanges>,
-    plan: ArcSwapOption<Plan>,
+    picker: ArcSwapOption<Picker>,
 }
 
 /// An endpoint with its settings for load balancing.
@@ -71,7 +71,7 @@ pub(crate) struct Preference<'a> {
 }
 
 impl HealthChanges {
-    pub(super) fn announce(&self) {
+    pub(super) fn notify(&self) {
         self.count.fetch_add(1, Ordering::Release);
         self.announced.notify_waiters();
     }
@@ -100,7 +100,7 @@ impl Slot {
 impl Balancer {
     pub(super) fn new(settings: Balancing, mut slots: Vec<Slot>, changes: Arc<HealthChanges>) -> Self {
         slots.sort_by_key(|slot| slot.locality);
-        Self { settings, slots, changes, plan: ArcSwapOption::empty() }
+        Self { settings, slots, changes, picker: ArcSwapOption::empty() }
     }
 
     pub(crate) fn endpoints(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
@@ -131,14 +131,14 @@ impl Balancer {
 
     /// Chooses an endpoint. `None` if none is healthy.
     pub(crate) fn pick(&self, now: Instant, preference: Preference<'_>) -> Option<&Arc<Endpoint>> {
-        let plan = self.plan.load();
+        let picker = self.picker.load();
         let changes = self.changes.count.load(Ordering::Acquire);
-        if let Some(plan) = plan.as_ref().filter(|plan| plan.holds(changes, now)) {
-            return plan.pick(&self.slots, now, preference);
+        if let Some(picker) = picker.as_ref().filter(|picker| picker.is_current(changes, now)) {
+            return picker.pick(&self.slots, now, preference);
         }
         // Several workers may do this at once. That costs less than making them wait for each other.
-        let next = Arc::new(Plan::new(&self.settings, &self.slots, changes, now, plan.as_deref()));
-        self.plan.store(Some(next.clone()));
+        let next = Arc::new(Picker::new(&self.settings, &self.slots, changes, now, picker.as_deref()));
+        self.picker.store(Some(next.clone()));
         next.pick(&self.slots, now, preference)
     }
 }

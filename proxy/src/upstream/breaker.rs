@@ -53,12 +53,12 @@ pub(crate) struct Permit {
 impl Breakers {
     /// Takes one unit, unless `limit` units are taken already.
     pub(crate) fn acquire(self: &Arc<Self>, resource: Resource, limit: u32) -> Option<Permit> {
-        let permit = self.acquire_regardless(resource);
+        let permit = self.acquire_unchecked(resource);
         (self.active(resource) <= limit).then_some(permit)
     }
 
     /// Takes one unit, whatever the limit.
-    pub(crate) fn acquire_regardless(self: &Arc<Self>, resource: Resource) -> Permit {
+    pub(crate) fn acquire_unchecked(self: &Arc<Self>, resource: Resource) -> Permit {
         self.active[resource as usize].fetch_add(1, Relaxed);
         Permit { breakers: self.clone(), resource }
     }
@@ -82,7 +82,7 @@ impl Breakers {
         };
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a share of a count, saturating")]
         let share = (requests * budget.percent / 100.0) as u32;
-        self.acquire(Resource::Retries, share.max(budget.at_least))
+        self.acquire(Resource::Retries, share.max(budget.min_concurrency))
     }
 
     fn active(&self, resource: Resource) -> u32 {
@@ -105,11 +105,11 @@ mod tests {
         for (interval, active, finished, expected) in
             [(None, 0, 50, 3), (None, 25, 50, 5), (Some(Duration::from_hours(24)), 0, 50, 10)]
         {
-            let retry_budget = Some(RetryBudget { percent: 20.0, at_least: 3, interval });
+            let retry_budget = Some(RetryBudget { percent: 20.0, min_concurrency: 3, interval });
             let thresholds = Thresholds { connections: 1, pending: 1, requests: 1, retries: 1, retry_budget };
             let breakers = Arc::new(Breakers::default());
             (0..finished).for_each(|_| breakers.record_request(&thresholds));
-            let _active: Vec<_> = (0..active).map(|_| breakers.acquire_regardless(Resource::Requests)).collect();
+            let _active: Vec<_> = (0..active).map(|_| breakers.acquire_unchecked(Resource::Requests)).collect();
             let retries: Vec<_> = std::iter::from_fn(|| breakers.acquire_retry(&thresholds)).collect();
             assert_eq!(retries.len(), expected, "{interval:?}, {active} active");
         }

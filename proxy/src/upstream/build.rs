@@ -58,7 +58,7 @@ impl Cluster {
         let (all, ejected) = self.health();
         if may_eject(outlier, ejected, all) {
             endpoint.health.eject(outlier, Instant::now());
-            self.balancer.changes.announce();
+            self.balancer.changes.notify();
             tracing::info!(cluster = %self.config.name, endpoint = %endpoint.address, "endpoint ejected");
         }
     }
@@ -218,7 +218,7 @@ impl ClusterBuilder {
                 }
             };
             if old.is_some_and(|old| old.config.outlier != config.outlier) {
-                endpoint.health.readmit();
+                endpoint.health.uneject();
             }
             let checker = checker(config, &endpoint, before, changes);
             let joined = before.map_or(now, |slot| slot.joined);

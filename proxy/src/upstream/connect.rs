@@ -14,7 +14,7 @@ use xds::{Keepalive, Transport};
 
 use super::{
     ClientAddresses, Endpoint,
-    outlier::{CLOSED, SILENT},
+    outlier::{REFUSED_BACKOFF, TIMEOUT_BACKOFF},
     pool::HttpVersion,
     proxy_protocol,
 };
@@ -35,7 +35,7 @@ pub(crate) enum ConnectFailure {
     Io(#[from] io::Error),
     /// A port of this host is closed: the workload does not serve.
     #[error("{0}")]
-    ClosedHere(io::Error),
+    WorkloadClosed(io::Error),
     #[error("TLS handshake: {0}")]
     Tls(io::Error),
     #[error("the endpoint's identity is not accepted: {0}")]
@@ -51,19 +51,19 @@ pub(crate) struct Connected {
     pub(crate) io: Io,
     pub(crate) peer: Option<SpiffeId>,
     /// Only with mutual TLS.
-    pub(super) certificates: Option<CertificateLife>,
+    pub(super) certificates: Option<CertificateExpiry>,
 }
 
 /// How long the certificates of a mutual TLS connection allow new requests. The connection closes when either expires.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct CertificateLife {
+pub(super) struct CertificateExpiry {
     /// When the certificate that the proxy has presented expires.
     own_not_after: SystemTime,
     /// Half of the time that was left at the handshake has passed then. The last request has the other half.
     retire_at: SystemTime,
 }
 
-impl CertificateLife {
+impl CertificateExpiry {
     fn new(own_not_after: SystemTime, peer_not_after: SystemTime) -> Self {
         let now = SystemTime::now();
         let left = own_not_after.min(peer_not_after).duration_since(now).unwrap_or_default();
@@ -71,7 +71,7 @@ impl CertificateLife {
     }
 
     /// Whether a new connection should take over. That is also so after a renewal, since the new one would last longer.
-    pub(super) fn is_over(&self, credentials: &tls::Credentials) -> bool {
+    pub(super) fn should_retire(&self, credentials: &tls::Credentials) -> bool {
         SystemTime::now() >= self.retire_at || credentials.not_after() != Some(self.own_not_after)
     }
 }
@@ -88,7 +88,7 @@ impl Endpoint {
         let mut handshake = pin!(self.handshake(http, client));
         let mut connected = timeout(limit.min(SLOW_CONNECT), &mut handshake).await;
         if connected.is_err() {
-            self.health.mark_unreachable(SILENT);
+            self.health.mark_unreachable(TIMEOUT_BACKOFF);
             if limit > SLOW_CONNECT {
                 connected = timeout(limit.saturating_sub(SLOW_CONNECT), handshake).await;
             }
@@ -99,7 +99,7 @@ impl Endpoint {
                 Ok(connected)
             }
             Ok(Err(failure)) => {
-                self.health.mark_unreachable(CLOSED);
+                self.health.mark_unreachable(REFUSED_BACKOFF);
                 Err(failure)
             }
             Err(_) => Err(ConnectFailure::Timeout),
@@ -114,7 +114,7 @@ impl Endpoint {
         let mut tcp = self.connector.network.connect(self.address).await.map_err(|error| {
             if error.kind() == io::ErrorKind::ConnectionRefused && self.address.ip().is_loopback() {
                 self.telemetry.refused_locally.notify_one();
-                return ConnectFailure::ClosedHere(error);
+                return ConnectFailure::WorkloadClosed(error);
             }
             error.into()
         })?;
@@ -147,15 +147,15 @@ impl Endpoint {
         }
         let presented = tls.get_ref().1.peer_certificates().unwrap_or_default();
         let peer = tls::peer_id(presented)?;
-        let live = self.connector.credentials.live_peer(presented);
+        let revocation = self.connector.credentials.watch_revocation(presented);
         if let Transport::Tls(context) = &self.connector.settings.transport
             && !context.peers.accept(&peer)
         {
             return Err(tls::PeerError::Unexpected(peer).into());
         }
         let not_after = tls::not_after(presented);
-        let certificates = own_not_after.zip(not_after).map(|(own, peer)| CertificateLife::new(own, peer));
-        let io = Io::Tls(Box::new(Revocable::new(tls.into(), live).until(not_after)));
+        let certificates = own_not_after.zip(not_after).map(|(own, peer)| CertificateExpiry::new(own, peer));
+        let io = Io::Tls(Box::new(Revocable::new(tls.into(), revocation).with_expiry(not_after)));
         Ok(Connected { io, peer: Some(peer), certificates })
     }
 }

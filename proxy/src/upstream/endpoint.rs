@@ -14,7 +14,7 @@ use tls::Credentials;
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 use xds::{Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload};
 
-use super::{connect::CertificateLife, outlier::Health, pool::Pool, web_tls::TlsOriginationError};
+use super::{connect::CertificateExpiry, outlier::Health, pool::Pool, web_tls::TlsOriginationError};
 use crate::{
     app_network::AppNetwork,
     telemetry::{PeerLabelsId, Telemetry},
@@ -55,13 +55,13 @@ pub(crate) struct ConnectionSettings {
 
 impl Connector {
     /// Whether a connection has reached its maximum number of requests or its maximum age, or has old certificates.
-    pub(super) fn is_retired(&self, served: u32, opened: Instant, certificates: Option<&CertificateLife>) -> bool {
+    pub(super) fn is_retired(&self, served: u32, opened: Instant, certificates: Option<&CertificateExpiry>) -> bool {
         let settings = &self.settings;
         // With the PROXY protocol, a connection belongs to the client of its first request.
         settings.proxy_protocol.is_some()
             || settings.requests_per_connection.is_some_and(|max| served >= max)
             || settings.lifetime.is_some_and(|max| opened.elapsed() >= max)
-            || certificates.is_some_and(|life| life.is_over(&self.credentials))
+            || certificates.is_some_and(|expiry| expiry.should_retire(&self.credentials))
     }
 }
 

@@ -45,7 +45,7 @@ impl EndpointHealthChecker {
         let task = supervisor.spawn_guarded("endpoint-health-check", {
             let settings = settings.clone();
             let verdict = verdict.clone();
-            move || repeat(settings.clone(), endpoint.clone(), verdict.clone(), changes.clone())
+            move || check_loop(settings.clone(), endpoint.clone(), verdict.clone(), changes.clone())
         });
         Self { settings, verdict, _task: task }
     }
@@ -55,7 +55,7 @@ impl EndpointHealthChecker {
     }
 }
 
-async fn repeat(
+async fn check_loop(
     settings: Arc<HealthCheckConfig>,
     endpoint: Arc<Endpoint>,
     verdict: Arc<Mutex<HealthVerdict>>,
@@ -79,8 +79,8 @@ async fn repeat(
                 Ok(()) => HealthVerdict::Healthy { recovered: is_healthy.map(|_| Instant::now()) },
                 Err(failure) => HealthVerdict::Unhealthy(Arc::new(failure)),
             };
-            // Under the lock, so that a request which sees the verdict also gets a new plan.
-            changes.announce();
+            // Under the lock, so that a request which sees the verdict also gets a new picker.
+            changes.notify();
             is_healthy = Some(passes);
         }
         sleep(settings.interval + settings.jitter.mul_f64(rand::random())).await;

@@ -19,19 +19,21 @@ use http_body::{Body, Frame};
 
 use crate::{
     body::{BodyError, RequestBody},
-    http1::{BodyLength, Decoded, Decoder, HeadLimits, Malformed, Outgoing, ResponseHead, Wire, take_response},
+    http1::{
+        BodyLength, BufferedSocket, Decoded, Decoder, HeadLimits, Malformed, Outgoing, ResponseHead, take_response,
+    },
     io::Io,
 };
 
 /// Interim responses that an endpoint may send for one request.
 const INTERIM_MAX: u32 = 16;
-/// A connection is given up this long before the timeout that its endpoint has announced.
+/// A connection is retired this long before the timeout that its endpoint has announced.
 const CLOSE_MARGIN: Duration = Duration::from_millis(500);
 static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
 /// A connection to an endpoint, which carries one request at a time.
 pub(crate) struct Client {
-    wire: Wire,
+    socket: BufferedSocket,
     limits: HeadLimits,
     outgoing: Outgoing,
     /// The request's body until it was sent completely.
@@ -41,7 +43,7 @@ pub(crate) struct Client {
     decoder: Decoder,
     keep_alive: bool,
     /// From then on, the endpoint may be closing the connection.
-    closes: Option<Instant>,
+    closes_at: Option<Instant>,
     /// Whether it has carried a request before.
     reused: bool,
 }
@@ -61,14 +63,14 @@ impl Client {
     pub(crate) fn new(io: Io, head_bytes_max: usize) -> Self {
         let limits = HeadLimits { bytes: head_bytes_max, headers: usize::MAX, target_bytes: 0 };
         Self {
-            wire: Wire::new(io),
+            socket: BufferedSocket::new(io),
             limits,
             outgoing: Outgoing::default(),
             upload: None,
             decoder: Decoder::Exact(0),
             last_part: Bytes::new(),
             keep_alive: true,
-            closes: None,
+            closes_at: None,
             reused: false,
         }
     }
@@ -76,13 +78,13 @@ impl Client {
     /// Whether the connection can carry another request: the last exchange was complete, and the endpoint has not
     /// closed it since.
     pub(crate) fn is_reusable(&mut self) -> bool {
-        self.is_complete() && self.closes.is_none_or(|closes| Instant::now() < closes) && self.wire.is_quiet()
+        self.is_complete() && self.closes_at.is_none_or(|closes_at| Instant::now() < closes_at) && self.socket.is_idle()
     }
 
     /// Prepares for a pause between requests.
-    pub(crate) fn rest(&mut self) {
+    pub(crate) fn release_buffers(&mut self) {
         self.last_part = Bytes::new();
-        self.wire.shrink();
+        self.socket.shrink();
     }
 
     /// Whether it has carried a request before.
@@ -109,13 +111,13 @@ impl Client {
         match read {
             Ok(response) => {
                 (self.decoder, self.keep_alive) = (response.length.into(), response.keep_alive);
-                self.closes = announced_timeout(&response.parts.headers)
+                self.closes_at = announced_timeout(&response.parts.headers)
                     .map(|idle| Instant::now() + idle.saturating_sub(CLOSE_MARGIN));
                 Ok(response.parts)
             }
             Err(ExchangeFailure::Io(error)) => {
                 // The endpoint may close a persistent connection at any time (RFC 9112, section 9.3.1).
-                let silent = interim == 0 && self.wire.input.is_empty();
+                let silent = interim == 0 && self.socket.input.is_empty();
                 let unsent = !self.outgoing.begun || (!first && silent && head.method.is_idempotent());
                 if unsent && length == BodyLength::Exact(last_part.len() as u64) {
                     return Err(ExchangeFailure::Unsent(Request::from_parts(head, RequestBody::Full(last_part))));
@@ -137,7 +139,7 @@ impl Client {
             return Poll::Ready(Err(ExchangeFailure::Body(error)));
         }
         loop {
-            let head = take_response(&mut self.wire.input, searched, method, self.limits);
+            let head = take_response(&mut self.socket.input, searched, method, self.limits);
             match head.map_err(ExchangeFailure::Malformed)? {
                 Some(head) if head.parts.status == StatusCode::SWITCHING_PROTOCOLS => return Poll::Ready(Ok(head)),
                 Some(head) if head.parts.status.is_informational() => {
@@ -148,7 +150,7 @@ impl Client {
                 }
                 Some(head) => return Poll::Ready(Ok(head)),
                 None => {
-                    if ready!(self.wire.poll_fill(cx)).map_err(ExchangeFailure::Io)? == 0 {
+                    if ready!(self.socket.poll_fill(cx)).map_err(ExchangeFailure::Io)? == 0 {
                         return Poll::Ready(Err(ExchangeFailure::Io(io::ErrorKind::UnexpectedEof.into())));
                     }
                 }
@@ -160,7 +162,7 @@ impl Client {
     fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BodyError>> {
         loop {
             let Some(body) = &mut self.upload else {
-                return self.outgoing.poll_write(&mut self.wire.io, cx).map(|written| {
+                return self.outgoing.poll_write(&mut self.socket.io, cx).map(|written| {
                     self.keep_alive &= written.is_ok();
                     Ok(())
                 });
@@ -173,7 +175,7 @@ impl Client {
                     Poll::Ready(frame) => self.add(frame.transpose()?)?,
                 }
             }
-            if ready!(self.outgoing.poll_write(&mut self.wire.io, cx)).is_err() {
+            if ready!(self.outgoing.poll_write(&mut self.socket.io, cx)).is_err() {
                 // The endpoint has stopped reading. The response has the reason, if there is one.
                 (self.upload, self.keep_alive) = (None, false);
                 return Poll::Ready(Ok(()));
@@ -204,12 +206,12 @@ impl Client {
     pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         self.poll_progress(cx)?;
         loop {
-            match self.decoder.decode(&mut self.wire.input)? {
+            match self.decoder.decode(&mut self.socket.input)? {
                 Decoded::Data(data) => return Poll::Ready(Some(Ok(Frame::data(data)))),
                 Decoded::Trailers(trailers) => return Poll::Ready(Some(Ok(Frame::trailers(trailers)))),
                 Decoded::End => return Poll::Ready(None),
                 Decoded::Incomplete => {
-                    if ready!(self.wire.poll_fill(cx))? > 0 {
+                    if ready!(self.socket.poll_fill(cx))? > 0 {
                         continue;
                     }
                     if !matches!(self.decoder, Decoder::UntilClose) {
@@ -243,8 +245,8 @@ impl Client {
     }
 
     /// The byte stream, after the endpoint has switched to another protocol.
-    pub(crate) fn into_wire(self) -> Wire {
-        self.wire
+    pub(crate) fn into_socket(self) -> BufferedSocket {
+        self.socket
     }
 }
 
@@ -280,7 +282,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_is_returned_only_if_it_can_do_no_harm() {
+    async fn a_request_is_returned_only_if_it_is_safe_to_retry() {
         for (method, is_reset_before, expected) in [("POST", true, true), ("POST", false, false), ("PUT", false, true)]
         {
             let (mut client, mut endpoint) = used("").await;
@@ -288,7 +290,7 @@ mod tests {
                 // The first request is unread, so the kernel resets the connection.
                 endpoint.readable().await.expect("the request");
                 drop(endpoint);
-                assert!(!client.wire.has_input().await);
+                assert!(!client.socket.has_input().await);
             } else {
                 endpoint.shutdown().await.expect("closed");
             }

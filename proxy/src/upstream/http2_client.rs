@@ -24,7 +24,7 @@ use http::{
     uri::Scheme,
 };
 use http_body::Body;
-use net::http2::{FrameMeter, Incoming, Interrupted, Outgoing, TunnelStream, strip_connection_headers};
+use net::http2::{FrameMeter, Incoming, Outgoing, SendBodyError, TunnelStream, strip_connection_headers};
 use xds::Transport;
 
 use super::{SendFailure, UpstreamBody, endpoint::ConnectionSettings};
@@ -49,7 +49,7 @@ pub(super) struct Client {
     /// The requests that use the connection.
     pub(super) streams: Arc<AtomicU32>,
     /// Requests that have got no response, so far or at all.
-    unanswered: AtomicU32,
+    without_response: AtomicU32,
 }
 
 /// The part of a request's body that was not sent before the response began.
@@ -66,18 +66,19 @@ impl Client {
     ) -> Result<(Self, impl Future<Output = Result<(), h2::Error>> + Send + use<>), h2::Error> {
         let meter = FrameMeter::of_endpoint();
         let (sender, mut connection) = builder(settings).handshake(meter.wrap(io)).await?;
-        let client = Self { sender, meter: meter.clone(), streams: Arc::default(), unanswered: AtomicU32::new(0) };
+        let client =
+            Self { sender, meter: meter.clone(), streams: Arc::default(), without_response: AtomicU32::new(0) };
         let streams = client.streams.clone();
         let pings_while_idle = settings.h2_pings.is_some();
         // Its streams must not wait for a dead host. Applications may reject pings, the mesh's proxies do not.
-        let is_of_mesh = matches!(settings.transport, Transport::Tls(_));
-        let times = settings.h2_pings.or(is_of_mesh.then_some((PING_INTERVAL, PING_INTERVAL)));
+        let is_in_mesh = matches!(settings.transport, Transport::Tls(_));
+        let times = settings.h2_pings.or(is_in_mesh.then_some((PING_INTERVAL, PING_INTERVAL)));
         let run = async move {
             let is_wanted = || pings_while_idle || streams.load(Relaxed) > 0;
             let is_dead =
                 OptionFuture::from(times.map(|times| meter.keep_alive(connection.ping_pong(), times, is_wanted)));
             let closed = poll_fn(|cx| {
-                meter.begin_turn();
+                meter.begin_poll();
                 Pin::new(&mut connection).poll(cx)
             });
             tokio::select! {
@@ -91,7 +92,7 @@ impl Client {
 
     /// Whether the connection takes another request.
     pub(super) fn is_reusable(&self) -> bool {
-        let cancelled = self.unanswered.load(Relaxed).saturating_sub(self.streams.load(Relaxed));
+        let cancelled = self.without_response.load(Relaxed).saturating_sub(self.streams.load(Relaxed));
         cancelled < CANCELLED_MAX && self.open_sender().is_some()
     }
 
@@ -116,13 +117,13 @@ impl Client {
         } else {
             (None, upgrade.map(|upgrade| (upgrade, stream)))
         };
-        self.unanswered.fetch_add(1, Relaxed);
+        self.without_response.fetch_add(1, Relaxed);
         let response = poll_fn(|cx| {
             H2Upload::progress(&mut upload, cx).map_err(SendFailure::Reset)?;
             Pin::new(&mut response).poll(cx).map_err(failure)
         });
         let (mut head, stream) = response.await?.into_parts();
-        self.unanswered.fetch_sub(1, Relaxed);
+        self.without_response.fetch_sub(1, Relaxed);
         let incoming = Incoming::new(stream, &head.headers, &self.meter);
         let Some((upgrade, stream)) = tunnel.filter(|_| head.status == StatusCode::OK) else {
             return Ok((head, UpstreamBody::H2(incoming, upload)));
@@ -139,8 +140,8 @@ impl H2Upload {
         let Some(Self { outgoing, body }) = upload.as_deref_mut() else { return Ok(()) };
         let Poll::Ready(sent) = outgoing.poll_send(cx, body) else { return Ok(()) };
         let result = match sent {
-            Ok(()) | Err(Interrupted::Stream) => Ok(()),
-            Err(Interrupted::Body(error)) => {
+            Ok(()) | Err(SendBodyError::Stream) => Ok(()),
+            Err(SendBodyError::Body(error)) => {
                 outgoing.stream.send_reset(h2::Reason::CANCEL);
                 Err(error)
             }
@@ -160,15 +161,15 @@ fn builder(settings: &ConnectionSettings) -> Builder {
         .initial_connection_window_size(settings.h2_connection_window_bytes)
         .max_send_buffer_size(settings.h2_window_bytes as usize)
         .max_header_list_size(64 << 10)
-        // Frames that were under way when a client cancelled would count for both limits.
+        // Frames that were in flight when a client cancelled would count for both limits.
         .max_local_error_reset_streams(None)
         .data_frame_budget(usize::MAX);
     builder
 }
 
 fn failure(error: h2::Error) -> SendFailure {
-    let untouched = error.reason() == Some(h2::Reason::REFUSED_STREAM);
-    if untouched { SendFailure::Refused } else { SendFailure::Reset(error.into()) }
+    let is_unprocessed = error.reason() == Some(h2::Reason::REFUSED_STREAM);
+    if is_unprocessed { SendFailure::Refused } else { SendFailure::Reset(error.into()) }
 }
 
 /// Converts to the HTTP/2 form, which has the host in the URI.

@@ -28,9 +28,9 @@ pub(crate) struct Health {
 }
 
 /// A closed port may open soon, because its process restarts.
-pub(crate) const CLOSED: Duration = Duration::from_secs(1);
+pub(crate) const REFUSED_BACKOFF: Duration = Duration::from_secs(1);
 /// A host that does not respond stays in the mesh for this time at least, until its registration expires.
-pub(crate) const SILENT: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT_BACKOFF: Duration = Duration::from_secs(10);
 
 /// The result of a request, as outlier detection sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,8 +76,8 @@ impl Health {
 
     /// Whether the endpoint is ejected at the moment.
     pub(crate) fn is_ejected(&self, now: Instant) -> bool {
-        let until = self.ejected_until.load(Relaxed);
-        until != 0 && until > self.millis(now)
+        let deadline = self.ejected_until.load(Relaxed);
+        deadline != 0 && deadline > self.millis(now)
     }
 
     /// When its ejection ends, if it is ejected.
@@ -86,15 +86,15 @@ impl Health {
     }
 
     /// Forgets its ejections, because the rules for them have changed.
-    pub(super) fn readmit(&self) {
+    pub(super) fn uneject(&self) {
         self.ejected_until.store(0, Relaxed);
         self.ejections.store(0, Relaxed);
     }
 
     /// Whether the endpoint could not be reached a short time ago.
     pub(crate) fn is_unreachable(&self, now: Instant) -> bool {
-        let until = self.unreachable_until.load(Relaxed);
-        until != 0 && until > self.millis(now)
+        let deadline = self.unreachable_until.load(Relaxed);
+        deadline != 0 && deadline > self.millis(now)
     }
 
     /// Why the endpoint is unhealthy at the moment, if it is.
@@ -107,8 +107,8 @@ impl Health {
 
     /// Prefers other endpoints for this time.
     pub(crate) fn mark_unreachable(&self, time: Duration) {
-        let until = self.millis(Instant::now()).saturating_add(millis(time));
-        self.unreachable_until.fetch_max(until, Relaxed);
+        let deadline = self.millis(Instant::now()).saturating_add(millis(time));
+        self.unreachable_until.fetch_max(deadline, Relaxed);
     }
 
     /// The endpoint has responded.
@@ -136,7 +136,7 @@ impl Health {
                 false
             }
         };
-        let is_local = outlier.splits_local && result == RequestResult::NoResponse;
+        let is_local = outlier.splits_local_origin && result == RequestResult::NoResponse;
         let by_local = over(is_local, &self.failures_local, outlier.consecutive_local);
         if is_local {
             return by_local;
@@ -152,8 +152,8 @@ impl Health {
         let now = self.millis(now);
         let since = now.saturating_sub(self.ejected_until.load(Relaxed));
         let interval = u64::try_from(outlier.interval.as_millis()).unwrap_or(u64::MAX).max(1);
-        let forgiven = u32::try_from(since / interval).unwrap_or(u32::MAX);
-        let count = self.ejections.load(Relaxed).saturating_sub(forgiven) + 1;
+        let decrement = u32::try_from(since / interval).unwrap_or(u32::MAX);
+        let count = self.ejections.load(Relaxed).saturating_sub(decrement) + 1;
         let time = outlier.base_ejection.saturating_mul(count).min(outlier.max_ejection);
         self.ejections.store(count, Relaxed);
         let counts = [&self.failures_5xx, &self.failures_gateway, &self.failures_local];
@@ -186,7 +186,7 @@ mod tests {
         OutlierDetection {
             consecutive_5xx: Some(3),
             consecutive_gateway: Some(2),
-            splits_local: false,
+            splits_local_origin: false,
             consecutive_local: Some(2),
             interval: Duration::from_secs(10),
             base_ejection: Duration::from_secs(30),
@@ -216,16 +216,16 @@ mod tests {
             (0..5).all(|_| !health.record_result(&outlier, status(503))),
             "failures during an ejection do not count"
         );
-        health.readmit();
+        health.uneject();
         assert!(!health.record_result(&outlier, RequestResult::NoResponse));
         assert!(health.record_result(&outlier, status(503)));
     }
 
     #[test]
-    fn local_failures_can_count_apart() {
+    fn local_origin_failures_can_be_counted_separately() {
         use RequestResult::{NoResponse, ServerError};
         let health = Health::new(Instant::now());
-        let outlier = OutlierDetection { splits_local: true, ..outlier() };
+        let outlier = OutlierDetection { splits_local_origin: true, ..outlier() };
         let over = [ServerError, NoResponse, ServerError, NoResponse, NoResponse]
             .map(|result| health.record_result(&outlier, result));
         assert_eq!(over, [false, false, false, false, true]);
@@ -248,10 +248,10 @@ mod tests {
     #[test]
     fn an_endpoint_is_unreachable_until_it_responds() {
         let health = Health::new(Instant::now());
-        health.mark_unreachable(SILENT);
-        health.mark_unreachable(CLOSED);
-        let later = Instant::now() + CLOSED * 2;
-        assert!(health.is_unreachable(later) && !health.is_unreachable(later + SILENT));
+        health.mark_unreachable(TIMEOUT_BACKOFF);
+        health.mark_unreachable(REFUSED_BACKOFF);
+        let later = Instant::now() + REFUSED_BACKOFF * 2;
+        assert!(health.is_unreachable(later) && !health.is_unreachable(later + TIMEOUT_BACKOFF));
         health.mark_reachable();
         assert!(!health.is_unreachable(later));
     }

@@ -21,13 +21,13 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 use xds::{TcpTimeouts, Thresholds};
 
 use super::{
-    Breakers, ClientAddresses, Cluster, ConnectFailure, Endpoint, Permit, PrivateConnections, Resource,
-    connect::CertificateLife,
+    Breakers, ClientAddresses, Cluster, ConnectFailure, Endpoint, Permit, PinnedConnections, Resource,
+    connect::CertificateExpiry,
     endpoint::{Connector, InFlightGuard},
     http1_client::Client,
     http2_client,
 };
-use crate::{http1::Wire, telemetry::PeerLabelsId};
+use crate::{http1::BufferedSocket, telemetry::PeerLabelsId};
 
 /// Idle and shared connections.
 #[derive(Default)]
@@ -59,9 +59,9 @@ pub(crate) struct H1 {
     pub(crate) labels: PeerLabelsId,
     /// The address at the time of connecting. The endpoint's address may have changed since.
     pub(crate) address: SocketAddr,
-    /// The client that has logged in on it. It never returns to the pool.
-    pub(super) owner: Option<Weak<PrivateConnections>>,
-    certificates: Option<CertificateLife>,
+    /// The client that has authenticated on it. It never returns to the pool.
+    pub(super) owner: Option<Weak<PinnedConnections>>,
+    certificates: Option<CertificateExpiry>,
     served: u32,
     opened: Instant,
     since: Instant,
@@ -73,7 +73,7 @@ pub(crate) struct H2 {
     pub(super) client: http2_client::Client,
     pub(crate) labels: PeerLabelsId,
     pub(crate) address: SocketAddr,
-    certificates: Option<CertificateLife>,
+    certificates: Option<CertificateExpiry>,
     served: AtomicU32,
     opened: Instant,
     /// When the last request finished: milliseconds after `opened`.
@@ -198,7 +198,7 @@ impl Endpoint {
         let arrived = Instant::now();
         // One HTTP/2 connection serves many requests, so a burst must not open one each: they queue behind one attempt.
         // HTTP/1.1 requests need a connection each, and connect in parallel.
-        let turn = match version {
+        let connect_lock = match version {
             HttpVersion::H1 => None,
             HttpVersion::H2 | HttpVersion::Negotiated => Some(pool.opening_h2.clone().lock_owned().await),
         };
@@ -209,7 +209,7 @@ impl Endpoint {
             }
             // An attempt that failed while this request waited is its failure too. Otherwise the last of N waiters
             // would fail only after N connect timeouts. An older failure says nothing about the endpoint now.
-            if let Some(Some(failed)) = turn.as_deref()
+            if let Some(Some(failed)) = connect_lock.as_deref()
                 && failed.ended > arrived
             {
                 return Err(CheckoutFailure::Connect(failed.failure.clone()));
@@ -220,14 +220,14 @@ impl Endpoint {
             let first = pool.open.load(Relaxed) == 0 || (version == HttpVersion::H2 && pool.state.lock().h2.is_empty());
             let permit = match breakers.acquire(Resource::Connections, thresholds.connections) {
                 Some(permit) => Some(permit),
-                None if first => Some(breakers.acquire_regardless(Resource::Connections)),
+                None if first => Some(breakers.acquire_unchecked(Resource::Connections)),
                 None => None,
             };
             if let Some(permit) = permit {
                 let opening = self.clone().open(worker, version, permit, client);
-                let opened = match turn {
+                let opened = match connect_lock {
                     None => opening.await.map_err(Arc::new),
-                    Some(turn) => open_shared(opening, turn).await,
+                    Some(connect_lock) => open_shared(opening, connect_lock).await,
                 };
                 return opened.map_err(CheckoutFailure::Connect);
             }
@@ -243,7 +243,7 @@ impl Endpoint {
         cluster: &Cluster,
         request: Permit,
         client: Option<ClientAddresses>,
-    ) -> Result<(Wire, PooledConnection, PeerLabelsId), CheckoutFailure> {
+    ) -> Result<(BufferedSocket, PooledConnection, PeerLabelsId), CheckoutFailure> {
         let permit = cluster.breakers.acquire(Resource::Connections, cluster.config.thresholds.connections);
         let open = OpenConnectionGuard::new(self, worker, permit.ok_or(CheckoutFailure::Overflow)?);
         let busy = self.busy();
@@ -257,7 +257,7 @@ impl Endpoint {
             _request: request,
             tunnel: Some(Box::new((open, cluster.config.tcp.timeouts))),
         };
-        Ok((Wire::new(connected.io), pooled, labels))
+        Ok((BufferedSocket::new(connected.io), pooled, labels))
     }
 
     async fn open(
@@ -310,12 +310,12 @@ impl Endpoint {
 /// cancelled: otherwise each waiter would start over with a whole connect timeout. Envoy's pools do the same.
 async fn open_shared(
     opening: impl Future<Output = Result<Checkout, ConnectFailure>> + Send + 'static,
-    mut turn: OwnedMutexGuard<Option<FailedAttempt>>,
+    mut connect_lock: OwnedMutexGuard<Option<FailedAttempt>>,
 ) -> Result<Checkout, Arc<ConnectFailure>> {
     let attempt = tokio::spawn(async move {
         let opened = opening.await.map_err(Arc::new);
         if let Err(failure) = &opened {
-            *turn = Some(FailedAttempt { ended: Instant::now(), failure: failure.clone() });
+            *connect_lock = Some(FailedAttempt { ended: Instant::now(), failure: failure.clone() });
         }
         opened
     });
@@ -398,13 +398,13 @@ impl PooledConnection {
     }
 
     /// Takes the byte stream out of a connection that has switched to another protocol.
-    pub(crate) fn take_wire(&mut self) -> Option<Wire> {
+    pub(crate) fn take_socket(&mut self) -> Option<BufferedSocket> {
         let Some(Checkout::H1(connection)) = self.held.take_if(|held| matches!(held, Checkout::H1(_))) else {
             return None;
         };
         let H1 { client, open, .. } = *connection;
         self.tunnel = Some(Box::new((open, TcpTimeouts::default())));
-        Some(client.into_wire())
+        Some(client.into_socket())
     }
 
     /// Returns the connection to the pool, after the response was read completely.
@@ -420,7 +420,7 @@ impl PooledConnection {
         let pool = &endpoint.pools[self.worker];
         // Bytes left over from an incomplete exchange would be read as the response to the next request.
         if !retired && connection.client.is_complete() {
-            connection.client.rest();
+            connection.client.release_buffers();
             match connection.owner.as_ref().map(Weak::upgrade) {
                 Some(Some(owner)) => owner.put(endpoint.clone(), connection),
                 Some(None) => {}

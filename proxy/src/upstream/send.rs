@@ -7,11 +7,11 @@ use net::http2::Incoming;
 use xds::Protocol;
 
 use super::{
-    ClientAddresses, Cluster, ConnectFailure, Endpoint, H2Upload, Permit, PooledConnection, PrivateConnections,
+    ClientAddresses, Cluster, ConnectFailure, Endpoint, H2Upload, Permit, PinnedConnections, PooledConnection,
     http1_client::ExchangeFailure,
     outlier::RequestResult,
+    pinned::has_connection_auth,
     pool::{Checkout, CheckoutFailure, HttpVersion},
-    private::logs_in,
 };
 use crate::{
     body::{BodyError, RequestBody},
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// A response, and the endpoint that sends it.
-pub(crate) struct Sent {
+pub(crate) struct UpstreamResponse {
     pub(crate) response: Response<UpstreamBody>,
     /// The connection that delivers the body.
     pub(crate) pooled: PooledConnection,
@@ -44,7 +44,7 @@ pub(crate) enum SendFailure {
     Reset(BodyError),
 }
 
-/// Sends a request and waits for the response's head. `private` keeps the connections on which the client logs in.
+/// Sends a request and waits for the response's head. `pinned` keeps the connections on which the client authenticates.
 /// Without it, such a connection is closed after its response.
 pub(crate) async fn send(
     cluster: &Cluster,
@@ -53,8 +53,8 @@ pub(crate) async fn send(
     mut request: Request<RequestBody>,
     permit: Permit,
     client: Option<ClientAddresses>,
-    private: Option<&Arc<PrivateConnections>>,
-) -> Result<Sent, SendFailure> {
+    pinned: Option<&Arc<PinnedConnections>>,
+) -> Result<UpstreamResponse, SendFailure> {
     if request.method() == Method::CONNECT {
         return connect(cluster, endpoint, worker, request, permit, client).await;
     }
@@ -66,7 +66,7 @@ pub(crate) async fn send(
         Protocol::Downstream | Protocol::Http1 => HttpVersion::H1,
     };
     loop {
-        let checkout = match private.and_then(|private| private.take(endpoint)) {
+        let checkout = match pinned.and_then(|pinned| pinned.take(endpoint)) {
             Some(connection) => Ok(Checkout::H1(connection)),
             None => endpoint.checkout(worker, version, &cluster.breakers, &cluster.config.thresholds, client).await,
         };
@@ -79,9 +79,9 @@ pub(crate) async fn send(
             }
         };
         if let Checkout::H1(connection) = &mut held
-            && logs_in(request.headers())
+            && has_connection_auth(request.headers())
         {
-            connection.owner = Some(private.map(Arc::downgrade).unwrap_or_default());
+            connection.owner = Some(pinned.map(Arc::downgrade).unwrap_or_default());
         }
         let reused = held.is_reused();
         let labels = held.labels();
@@ -90,9 +90,10 @@ pub(crate) async fn send(
             Ok((parts, body)) => {
                 cluster.record_response(endpoint, &parts);
                 let mut pooled = PooledConnection::new(held, worker, busy, permit);
-                let switched = (parts.status == StatusCode::SWITCHING_PROTOCOLS).then(|| pooled.take_wire()).flatten();
-                let body = switched.map_or(body, |wire| UpstreamBody::Tunnel(Box::new(wire)));
-                return Ok(Sent { response: Response::from_parts(parts, body), pooled, labels, address });
+                let switched =
+                    (parts.status == StatusCode::SWITCHING_PROTOCOLS).then(|| pooled.take_socket()).flatten();
+                let body = switched.map_or(body, |socket| UpstreamBody::Tunnel(Box::new(socket)));
+                return Ok(UpstreamResponse { response: Response::from_parts(parts, body), pooled, labels, address });
             }
             Err(SendFailure::Unsent(unsent)) if reused => request = unsent,
             Err(failure) => return Err(failure),
@@ -108,11 +109,11 @@ async fn connect(
     request: Request<RequestBody>,
     permit: Permit,
     client: Option<ClientAddresses>,
-) -> Result<Sent, SendFailure> {
+) -> Result<UpstreamResponse, SendFailure> {
     match endpoint.tunnel(worker, cluster, permit, client).await {
-        Ok((wire, pooled, labels)) => {
-            let response = Response::new(UpstreamBody::Tunnel(Box::new(wire)));
-            Ok(Sent { response, pooled, labels, address: endpoint.address })
+        Ok((socket, pooled, labels)) => {
+            let response = Response::new(UpstreamBody::Tunnel(Box::new(socket)));
+            Ok(UpstreamResponse { response, pooled, labels, address: endpoint.address })
         }
         Err(CheckoutFailure::Overflow) => Err(SendFailure::Overflow(request)),
         Err(CheckoutFailure::Connect(failure)) => Err(SendFailure::Connect(request, failure)),

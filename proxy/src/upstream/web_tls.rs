@@ -1,11 +1,6 @@
 //! TLS origination: the TLS client for servers outside the mesh.
 
-use std::{
-    collections::HashMap,
-    fs, io,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
 use tls::web::ServerVerification;
@@ -36,10 +31,10 @@ impl ClientCertificates {
 
 /// The certificate of the secret with this name.
 #[derive(Debug)]
-struct OfSecret(ClientCertificates, Arc<str>);
+struct SecretCertResolver(ClientCertificates, Arc<str>);
 
-impl ResolvesClientCert for OfSecret {
-    fn resolve(&self, _authorities: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+impl ResolvesClientCert for SecretCertResolver {
+    fn resolve(&self, _root_hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         let Self(ClientCertificates(secrets), name) = self;
         if let SecretContent::Certificate(certificate) = secrets.lock().get(name)? {
             Some(certificate.clone())
@@ -56,8 +51,6 @@ impl ResolvesClientCert for OfSecret {
 /// Why a cluster's TLS settings allow no connection.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TlsOriginationError {
-    #[error("{}: {source}", path.display())]
-    Read { path: PathBuf, source: io::Error },
     #[error(transparent)]
     Credentials(#[from] tls::CredentialsError),
     #[error("the server's name: {0}")]
@@ -74,7 +67,8 @@ pub(super) fn connector(
     let config = tls::web::client_config_for(&context.names, &trust(context)?, identity, &alpn);
     let mut config = config?;
     if let Some(name) = &context.secret {
-        Arc::make_mut(&mut config).client_auth_cert_resolver = Arc::new(OfSecret(certificates.clone(), name.clone()));
+        Arc::make_mut(&mut config).client_auth_cert_resolver =
+            Arc::new(SecretCertResolver(certificates.clone(), name.clone()));
     }
     let name = context.sni.clone().or_else(|| context.names.first().cloned()).unwrap_or_default();
     let name = ServerName::try_from(name)?;
@@ -82,12 +76,11 @@ pub(super) fn connector(
 }
 
 fn trust(context: &WebTls) -> Result<ServerVerification, TlsOriginationError> {
-    let read =
-        |path: &Path| fs::read(path).map_err(|source| TlsOriginationError::Read { path: path.to_owned(), source });
     Ok(match (&context.trust, &context.revocations) {
-        (ServerVerification::File(roots), Some(lists)) => {
-            ServerVerification::Pem { authorities: read(roots)?, revocations: read(lists)? }
-        }
+        (ServerVerification::File(roots), Some(lists)) => ServerVerification::Pem {
+            ca_certificates: tls::read_pem_file(roots)?,
+            revocations: tls::read_pem_file(lists)?,
+        },
         (trust, _) => trust.clone(),
     })
 }

@@ -14,7 +14,7 @@ use tonic::Status;
 use types::SpiffeId;
 
 use crate::{
-    servers::{Link, Links},
+    servers::{ServerConnection, ServerConnections},
     state_dir::StateDir,
 };
 
@@ -33,7 +33,7 @@ pub(super) struct Entry {
 /// The entries, oldest first. `None` before the first list.
 pub(super) type KnownEntries = Option<Arc<[Entry]>>;
 
-/// Follows the server's list.
+/// Watches the server's list.
 pub(super) struct Entries {
     known: watch::Sender<KnownEntries>,
     dir: StateDir,
@@ -50,19 +50,19 @@ impl Entries {
         self.known.subscribe()
     }
 
-    /// Follows the list forever.
-    pub(super) async fn follow(self, mut links: Links) {
+    /// Watches the list forever.
+    pub(super) async fn subscribe(self, mut connections: ServerConnections) {
         loop {
-            let link = links.next().await;
-            if let Some(Err(status)) = link.lost.run_until_cancelled(self.receive(&link)).await {
+            let connection = connections.next().await;
+            if let Some(Err(status)) = connection.lost.run_until_cancelled(self.receive(&connection)).await {
                 tracing::debug!(error = net::call_error(&status), "the stream of registration entries ended");
             }
-            link.lost.cancel();
+            connection.lost.cancel();
         }
     }
 
-    async fn receive(&self, link: &Link) -> Result<(), Status> {
-        let mut client = WorkloadsClient::new(link.channel.clone());
+    async fn receive(&self, connection: &ServerConnection) -> Result<(), Status> {
+        let mut client = WorkloadsClient::new(connection.channel.clone());
         let mut lists = client.registration_entries(RegistrationEntriesRequest {}).await?.into_inner();
         while let Some(list) = lists.message().await? {
             self.replace(list).await;

@@ -19,7 +19,7 @@ use types::RateLimiter;
 use super::{
     caller::Caller,
     entries::KnownEntries,
-    issued::{HeldSvid, Issued, SvidState},
+    issued::{CachedSvid, SvidCache, SvidState},
 };
 use crate::identity::account;
 
@@ -37,7 +37,7 @@ pub(super) struct Identities {
     /// The user of this process.
     uid: u32,
     entries: watch::Receiver<KnownEntries>,
-    issued: Arc<Issued>,
+    issued: Arc<SvidCache>,
     log: Mutex<RateLimiter<u32>>,
     stop: CancellationToken,
 }
@@ -63,7 +63,7 @@ impl Identities {
     pub(super) fn new(
         own: Credentials,
         entries: watch::Receiver<KnownEntries>,
-        issued: Arc<Issued>,
+        issued: Arc<SvidCache>,
         stop: CancellationToken,
     ) -> Self {
         let uid = rustix::process::geteuid().as_raw();
@@ -71,13 +71,13 @@ impl Identities {
         Self { own, uid, entries, issued, log, stop }
     }
 
-    /// Follows the identities of a caller.
-    pub(super) fn follow(self: &Arc<Self>, caller: Caller) -> IdentityWatch {
+    /// Watches the identities of a caller.
+    pub(super) fn subscribe(self: &Arc<Self>, caller: Caller) -> IdentityWatch {
         let replaced = self.own.replacements();
         let mut issued = self.issued.changes();
         issued.mark_changed();
         let entries = self.entries.clone();
-        IdentityWatch { identities: self.clone(), caller, replaced, entries, issued, held: Vec::new(), last: None }
+        IdentityWatch { identities: self.clone(), caller, replaced, entries, issued, cached: Vec::new(), last: None }
     }
 
     /// Waits for `work`. `None` when the proxy is stopping.
@@ -115,7 +115,7 @@ pub(super) struct IdentityWatch {
     entries: watch::Receiver<KnownEntries>,
     issued: watch::Receiver<()>,
     /// The certificates in use, which are renewed as long as they are here.
-    held: Vec<Arc<HeldSvid>>,
+    cached: Vec<Arc<CachedSvid>>,
     /// What [`Self::next`] returned last.
     last: Option<CurrentIdentities>,
 }
@@ -147,18 +147,18 @@ impl IdentityWatch {
         let Identities { own, uid, issued, .. } = &*self.identities;
         let entries = self.entries.borrow_and_update().clone();
         let entries = entries.ok_or_else(|| Status::unavailable("the proxy waits for a mesh server"))?;
-        let fitting = entries.iter().filter(|entry| self.caller.has(&entry.selectors));
-        self.held = fitting.map(|entry| issued.get(entry, &self.caller)).collect();
+        let matching = entries.iter().filter(|entry| self.caller.has(&entry.selectors));
+        self.cached = matching.map(|entry| issued.get(entry, &self.caller)).collect();
         let mut svids = Vec::new();
-        if self.held.is_empty() {
+        if self.cached.is_empty() {
             if ![*uid, 0].contains(&self.caller.uid) {
                 return Err(self.identities.deny(&self.caller));
             }
             svids.push(self.identities.own()?);
         }
         let mut failure = None;
-        for held in &self.held {
-            match held.state() {
+        for cached in &self.cached {
+            match cached.state() {
                 SvidState::Waiting => return Ok(None),
                 SvidState::Ready(svid) => svids.push(svid),
                 SvidState::Failed(status) => failure = Some(status),

@@ -21,7 +21,7 @@ use tonic::Status;
 
 use super::{caller::Caller, entries::Entry};
 use crate::{
-    identity::{BACKOFF, IdentityError, Proof, Schedule, new_key, request},
+    identity::{Attestation, BACKOFF, IdentityError, RenewalSchedule, new_key, request},
     servers::Servers,
 };
 
@@ -29,17 +29,17 @@ use crate::{
 const UNUSED_ATTEMPTS: u32 = 7;
 
 /// The certificates.
-pub(super) struct Issued {
+pub(super) struct SvidCache {
     servers: Servers,
     supervisor: Supervisor,
     /// By the name of the entry.
-    held: Mutex<BTreeMap<String, Arc<HeldSvid>>>,
+    cached: Mutex<BTreeMap<String, Arc<CachedSvid>>>,
     /// Notified after each change of a certificate.
     changed: watch::Sender<()>,
 }
 
 /// The certificate of one entry. It is renewed while a program's stream has a clone.
-pub(super) struct HeldSvid {
+pub(super) struct CachedSvid {
     entry: Entry,
     state: Arc<Mutex<SvidState>>,
     _renewing: DropGuard,
@@ -54,7 +54,7 @@ pub(super) enum SvidState {
     Failed(Status),
 }
 
-impl HeldSvid {
+impl CachedSvid {
     pub(super) fn state(&self) -> SvidState {
         let state = self.state.lock().clone();
         match state {
@@ -70,9 +70,9 @@ fn has_expired(svid: &Svid) -> bool {
     svid.validity().not_after <= SystemTime::now()
 }
 
-impl Issued {
+impl SvidCache {
     pub(super) fn new(servers: Servers, supervisor: Supervisor) -> Self {
-        Self { servers, supervisor, held: Mutex::default(), changed: watch::Sender::new(()) }
+        Self { servers, supervisor, cached: Mutex::default(), changed: watch::Sender::new(()) }
     }
 
     pub(super) fn changes(&self) -> watch::Receiver<()> {
@@ -80,9 +80,9 @@ impl Issued {
     }
 
     /// The certificate of the entry. `caller` matches the entry: it is the evidence if there is no certificate yet.
-    pub(super) fn get(self: &Arc<Self>, entry: &Entry, caller: &Caller) -> Arc<HeldSvid> {
-        let mut held = self.held.lock();
-        if let Some(found) = held.get(&entry.name).filter(|found| found.entry == *entry) {
+    pub(super) fn get(self: &Arc<Self>, entry: &Entry, caller: &Caller) -> Arc<CachedSvid> {
+        let mut cached = self.cached.lock();
+        if let Some(found) = cached.get(&entry.name).filter(|found| found.entry == *entry) {
             return found.clone();
         }
         let state = Arc::new(Mutex::new(SvidState::Waiting));
@@ -94,17 +94,17 @@ impl Issued {
             state: state.clone(),
         };
         let renewing = self.supervisor.spawn_guarded("program-certificate", move || renewal.clone().run());
-        let new = Arc::new(HeldSvid { entry: entry.clone(), state, _renewing: renewing });
-        held.insert(entry.name.clone(), new.clone());
+        let new = Arc::new(CachedSvid { entry: entry.clone(), state, _renewing: renewing });
+        cached.insert(entry.name.clone(), new.clone());
         new
     }
 
-    /// Forgets the certificate if no program uses it.
-    fn forget_unused(&self, name: &str) -> bool {
-        let mut held = self.held.lock();
-        let is_unused = held.get(name).is_none_or(|held| Arc::strong_count(held) == 1);
+    /// Evicts the certificate if no program uses it.
+    fn evict_unused(&self, name: &str) -> bool {
+        let mut cached = self.cached.lock();
+        let is_unused = cached.get(name).is_none_or(|cached| Arc::strong_count(cached) == 1);
         if is_unused {
-            held.remove(name);
+            cached.remove(name);
         }
         is_unused
     }
@@ -113,7 +113,7 @@ impl Issued {
 /// Keeps one certificate valid.
 #[derive(Clone)]
 struct Renewal {
-    issued: Weak<Issued>,
+    issued: Weak<SvidCache>,
     servers: Servers,
     entry: Entry,
     selectors: Arc<[String]>,
@@ -122,7 +122,7 @@ struct Renewal {
 
 impl Renewal {
     async fn run(self) {
-        let mut schedule = None::<Schedule>;
+        let mut schedule = None::<RenewalSchedule>;
         let mut backoff = BACKOFF;
         let mut failures = 0_u32;
         loop {
@@ -131,7 +131,7 @@ impl Renewal {
                     tracing::info!(spiffe_id = %self.entry.identity, entry = self.entry.name, "certificate issued for a program");
                     let validity = svid.validity();
                     let now = SystemTime::now();
-                    let next = Schedule::arrived(validity, now, Instant::now(), schedule.as_ref());
+                    let next = RenewalSchedule::arrived(validity, now, Instant::now(), schedule.as_ref());
                     self.publish(SvidState::Ready(svid));
                     next.due().await;
                     schedule = Some(next);
@@ -152,7 +152,7 @@ impl Renewal {
                     }
                 }
             }
-            if self.issued.upgrade().is_none_or(|issued| issued.forget_unused(&self.entry.name)) {
+            if self.issued.upgrade().is_none_or(|issued| issued.evict_unused(&self.entry.name)) {
                 // Dropping the certificate cancels this task.
                 return std::future::pending().await;
             }
@@ -161,7 +161,7 @@ impl Renewal {
 
     async fn request(&self) -> Result<Svid, IdentityError> {
         let key = new_key()?;
-        Ok(request(&self.servers, &self.entry.identity, &key, Proof::Program(&self.selectors)).await?.svid)
+        Ok(request(&self.servers, &self.entry.identity, &key, Attestation::Program(&self.selectors)).await?.svid)
     }
 
     fn publish(&self, state: SvidState) {

@@ -25,7 +25,7 @@ use tonic::{Status, transport::Channel};
 use types::{SpiffeId, TrustDomain};
 
 use super::caller::Caller;
-use crate::{servers::Links, telemetry::Counter};
+use crate::{servers::ServerConnections, telemetry::Counter};
 
 /// How often the keys are read.
 const REFRESH: Duration = Duration::from_mins(5);
@@ -38,7 +38,7 @@ const LEEWAY: u64 = 30;
 
 /// The JWT-SVIDs of the trust domain.
 pub(super) struct JwtSvids {
-    links: OnceLock<Links>,
+    connections: OnceLock<ServerConnections>,
     keys: watch::Sender<Option<JwkSet>>,
     /// The number of issued tokens.
     issued: Arc<Counter>,
@@ -46,7 +46,7 @@ pub(super) struct JwtSvids {
 
 impl JwtSvids {
     pub(super) fn new(issued: Arc<Counter>) -> Self {
-        Self { links: OnceLock::new(), keys: watch::Sender::new(None), issued }
+        Self { connections: OnceLock::new(), keys: watch::Sender::new(None), issued }
     }
 
     /// The keys, once they are known.
@@ -55,12 +55,12 @@ impl JwtSvids {
     }
 
     /// Keeps the keys up to date forever.
-    pub(super) async fn follow(&self, links: Links, credentials: &Credentials) {
+    pub(super) async fn subscribe(&self, connections: ServerConnections, credentials: &Credentials) {
         let mut replaced = credentials.replacements();
-        let links = self.links.get_or_init(|| links);
+        let connections = self.connections.get_or_init(|| connections);
         loop {
-            let read = self.read(links.clone().next().await.channel).await;
-            let pause = match read {
+            let read = self.read(connections.clone().next().await.channel).await;
+            let delay = match read {
                 Ok(keys) => {
                     self.keys.send_if_modified(|known| known.replace(keys.clone()) != Some(keys));
                     REFRESH
@@ -71,7 +71,7 @@ impl JwtSvids {
                 }
             };
             tokio::select! {
-                () = sleep(pause) => {}
+                () = sleep(delay) => {}
                 () = replaced.changed() => {}
             }
         }
@@ -91,16 +91,16 @@ impl JwtSvids {
         audience: Vec<String>,
         caller: &Caller,
     ) -> Result<String, Status> {
-        let waits = || Status::unavailable("the proxy waits for a mesh server");
-        let mut links = self.links.get().ok_or_else(waits)?.clone();
+        let unavailable = || Status::unavailable("the proxy waits for a mesh server");
+        let mut connections = self.connections.get().ok_or_else(unavailable)?.clone();
         let spiffe_id = identity.to_string();
         let selectors = caller.selectors.to_vec();
         let request = CreateJwtSvidRequest { spiffe_id, audience, selectors };
         let issued = async {
-            let channel = links.next().await.channel;
+            let channel = connections.next().await.channel;
             WorkloadTokensClient::new(channel).create_jwt_svid(request).await
         };
-        let token = timeout(REQUEST_TIMEOUT, issued).await.map_err(|_| waits())??.into_inner().token;
+        let token = timeout(REQUEST_TIMEOUT, issued).await.map_err(|_| unavailable())??.into_inner().token;
         self.issued.add();
         Ok(token)
     }

@@ -30,12 +30,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status, transport::Server};
 
 use self::{
-    caller::Caller, entries::Entries, identities::Identities, issued::Issued, jwt_svids::JwtSvids,
+    caller::Caller, entries::Entries, identities::Identities, issued::SvidCache, jwt_svids::JwtSvids,
     sds::SecretDiscovery, service::WorkloadApi, socket::Socket,
 };
 use crate::{
     error::{ProxyError, cannot},
-    servers::{Links, Servers},
+    servers::{ServerConnections, Servers},
     settings::Config,
     state_dir::StateDir,
     telemetry::Counter,
@@ -72,7 +72,7 @@ impl WorkloadApiTasks {
             .map_err(|source| ProxyError::WorkloadApi { path: path.clone(), source })?;
         let entries = Entries::load(dir.clone()).map_err(cannot("read the state directory"))?;
         tracing::info!(socket = %path.display(), "the Workload API is listening");
-        let issued = Arc::new(Issued::new(servers.clone(), config.supervisor.clone()));
+        let issued = Arc::new(SvidCache::new(servers.clone(), config.supervisor.clone()));
         let stop = tasks.stop_token();
         let identities = Arc::new(Identities::new(own.clone(), entries.known(), issued, stop.clone()));
         let jwt_svids = Arc::new(JwtSvids::new(tokens_issued));
@@ -84,11 +84,11 @@ impl WorkloadApiTasks {
         Ok(Some(Self { entries, jwt_svids, own: own.clone() }))
     }
 
-    /// Follows the server until `tasks` stop.
-    pub(crate) fn follow(self, links: Links, tasks: &TaskGroup) {
+    /// Watches the server until `tasks` stop.
+    pub(crate) fn subscribe(self, connections: ServerConnections, tasks: &TaskGroup) {
         let Self { entries, jwt_svids, own } = self;
-        tasks.spawn("registration-entries", entries.follow(links.clone()));
-        tasks.spawn("jwt-bundle", async move { jwt_svids.follow(links, &own).await });
+        tasks.spawn("registration-entries", entries.subscribe(connections.clone()));
+        tasks.spawn("jwt-bundle", async move { jwt_svids.subscribe(connections, &own).await });
     }
 }
 

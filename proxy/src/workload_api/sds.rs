@@ -24,7 +24,7 @@ use super::{
     identities::{CurrentIdentities, Identities, IdentityWatch},
 };
 
-/// Maximum number of secrets that one stream follows.
+/// Maximum number of secrets that one stream subscribes to.
 const NAMES_MAX: usize = 100;
 
 /// The service.
@@ -37,10 +37,10 @@ impl SecretDiscovery {
         &self,
         request: Request<Streaming<P::Request>>,
     ) -> Result<Response<Responses<P::Response>>, Status> {
-        let following = self.0.follow(caller_of(&request)?);
+        let identity_watch = self.0.subscribe(caller_of(&request)?);
         let session = Session::<P> {
             requests: request.into_inner(),
-            following,
+            identity_watch,
             current: None,
             version: 0,
             names: BTreeSet::new(),
@@ -78,7 +78,7 @@ impl SecretDiscoveryService for SecretDiscovery {
     }
 
     async fn fetch_secrets(&self, request: Request<DiscoveryRequest>) -> Result<Response<DiscoveryResponse>, Status> {
-        let current = self.0.follow(caller_of(&request)?).next().await?;
+        let current = self.0.subscribe(caller_of(&request)?).next().await?;
         let names = request.into_inner().resource_names;
         let secrets = names.iter().map(|name| secret(&current, name)).collect::<Result<_, _>>()?;
         Ok(Response::new(StateOfTheWorld::write(secrets, 1, 1)))
@@ -88,7 +88,7 @@ impl SecretDiscoveryService for SecretDiscovery {
 /// One stream.
 struct Session<P: Protocol> {
     requests: Streaming<P::Request>,
-    following: IdentityWatch,
+    identity_watch: IdentityWatch,
     current: Option<CurrentIdentities>,
     /// The number of `current`.
     version: u64,
@@ -103,7 +103,7 @@ impl<P: Protocol> Session<P> {
     async fn next(&mut self) -> Result<Option<P::Response>, Status> {
         loop {
             let wanted = tokio::select! {
-                current = self.following.next() => {
+                current = self.identity_watch.next() => {
                     self.current = Some(current?);
                     self.version += 1;
                     self.names.clone()

@@ -40,11 +40,11 @@ impl WorkloadApi {
         request: &Request<T>,
         write: fn(&CurrentIdentities) -> R,
     ) -> Result<Response<Responses<R>>, Status> {
-        let following = self.identities.follow(caller(request)?);
-        let responses = stream::unfold(Some(following), move |following| async move {
-            let mut following = following?;
-            match following.next().await {
-                Ok(current) => Some((Ok(write(&current)), Some(following))),
+        let identity_watch = self.identities.subscribe(caller(request)?);
+        let responses = stream::unfold(Some(identity_watch), move |identity_watch| async move {
+            let mut identity_watch = identity_watch?;
+            match identity_watch.next().await {
+                Ok(current) => Some((Ok(write(&current)), Some(identity_watch))),
                 Err(status) => Some((Err(status), None)),
             }
         });
@@ -78,7 +78,7 @@ impl SpiffeWorkloadApi for WorkloadApi {
         if audience.is_empty() {
             return Err(Status::invalid_argument("a JWT-SVID needs an audience"));
         }
-        let current = self.identities.follow(caller.clone()).next().await?;
+        let current = self.identities.subscribe(caller.clone()).next().await?;
         let requested =
             current.svids.iter().map(Svid::id).filter(|id| spiffe_id.is_empty() || id.to_string() == spiffe_id);
         let mut svids = Vec::new();
@@ -96,7 +96,7 @@ impl SpiffeWorkloadApi for WorkloadApi {
         &self,
         request: Request<JwtBundlesRequest>,
     ) -> Result<Response<Self::FetchJWTBundlesStream>, Status> {
-        let current = self.identities.follow(caller(&request)?).next().await?;
+        let current = self.identities.subscribe(caller(&request)?).next().await?;
         let mut keys = self.jwt_svids.keys();
         keys.mark_changed();
         let state = (keys, self.identities.clone(), format!("spiffe://{}", current.roots.trust_domain()));
@@ -123,7 +123,7 @@ impl SpiffeWorkloadApi for WorkloadApi {
         &self,
         request: Request<ValidateJwtsvidRequest>,
     ) -> Result<Response<ValidateJwtsvidResponse>, Status> {
-        let current = self.identities.follow(caller(&request)?).next().await?;
+        let current = self.identities.subscribe(caller(&request)?).next().await?;
         let ValidateJwtsvidRequest { audience, svid } = request.into_inner();
         if audience.is_empty() {
             return Err(Status::invalid_argument("the audience is missing"));

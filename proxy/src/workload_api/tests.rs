@@ -103,7 +103,7 @@ impl Proxy {
 /// The identities of a proxy without registration entries, and without a server.
 fn identities(credentials: &Credentials, directory: &Path) -> (watch::Sender<entries::KnownEntries>, Arc<Identities>) {
     let dir = StateDir::open(&directory.join("state"), &crate::Handover::default()).expect("a directory");
-    let issued = Issued::new(Servers::load(&[], credentials, dir).expect("loaded"), tasks::Supervisor::default());
+    let issued = SvidCache::new(Servers::load(&[], credentials, dir).expect("loaded"), tasks::Supervisor::default());
     let known = watch::Sender::new(Some(Arc::default()));
     let identities =
         Identities::new(credentials.clone(), known.subscribe(), Arc::new(issued), CancellationToken::new());
@@ -203,7 +203,7 @@ async fn delta_sds_sends_what_is_subscribed() {
 /// The code of the denial, or the number of identities.
 async fn outcome(identities: &Arc<Identities>, uid: u32) -> Result<usize, Code> {
     let caller = Caller { uid, selectors: [format!("unix:uid:{uid}")].into() };
-    let current = identities.follow(caller).next().await;
+    let current = identities.subscribe(caller).next().await;
     current.map(|current| current.svids.len()).map_err(|status| status.code())
 }
 

@@ -1,4 +1,4 @@
-//! Access that is taken away ends, and what is still allowed is not interrupted.
+//! Revoked access is closed, and what is still allowed is not interrupted.
 
 use std::time::Duration;
 
@@ -21,7 +21,10 @@ use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
 use crate::{
     app::{App, full, get, local},
     mesh::{Mesh, eventually},
-    protected::{Call, H2Client, PATIENCE, PLAIN, Policies, Protected, Socket, ends, receive, status, streaming_app},
+    protected::{
+        Call, H2Client, PLAIN, Policies, ProtectedWorkload, Socket, TEST_TIMEOUT, read_until_closed, receive, status,
+        streaming_app,
+    },
     resources::{self, assignment, cluster, forward, millis, on_prefix, route_to, table},
     routing::Fixture,
 };
@@ -38,7 +41,7 @@ enum Kind {
 }
 
 impl Kind {
-    async fn open(self, workload: &Protected, caller: &str) -> Socket {
+    async fn open(self, workload: &ProtectedWorkload, caller: &str) -> Socket {
         let (path, method, headers) = match self {
             Self::Tcp => return workload.connect(caller, &[]).await.unwrap(),
             Self::WebSocket(path) => (path, "GET", "connection: upgrade\r\nupgrade: websocket"),
@@ -66,7 +69,7 @@ impl Caller {
     }
 
     /// What the policies deny ends although the caller sends nothing. The rest works, and is opened if necessary.
-    async fn check(&mut self, workload: &Protected, policies: &Policies) {
+    async fn check(&mut self, workload: &ProtectedWorkload, policies: &Policies) {
         let name = self.name;
         let may_connect = !(policies.is_strict && name == PLAIN);
         let allows = |path| may_connect && !policies.denied_requests.contains(&(name, path));
@@ -77,7 +80,7 @@ impl Caller {
             };
             match (socket.take(), is_allowed) {
                 (None, false) => {}
-                (Some(mut denied), false) => drop(ends(&mut denied).await),
+                (Some(mut denied), false) => drop(read_until_closed(&mut denied).await),
                 (open, true) => {
                     let mut open = if let Some(open) = open { open } else { kind.open(workload, name).await };
                     open.write_all(b"4\r\nping\r\n").await.unwrap();
@@ -88,8 +91,8 @@ impl Caller {
         }
         if !may_connect {
             if let Some((mut http1, http2)) = self.connections.take() {
-                ends(&mut http1).await;
-                timeout(PATIENCE, http2.task).await.expect("the connection ends").unwrap();
+                read_until_closed(&mut http1).await;
+                timeout(TEST_TIMEOUT, http2.task).await.expect("the connection ends").unwrap();
             }
             self.calls = [None, None];
             return;
@@ -123,7 +126,7 @@ fn any_policies() -> impl Strategy<Value = Policies> {
 #[tokio::test(flavor = "multi_thread")]
 async fn everything_that_is_open_gets_the_verdict_of_the_current_policies() {
     let changes = vec(any_policies(), 40).new_tree(&mut TestRunner::default()).unwrap().current();
-    let mut workload = Protected::start(Mesh::start()).await;
+    let mut workload = ProtectedWorkload::start(Mesh::start()).await;
     let mut callers = CALLERS.map(Caller::new);
     for policies in changes {
         println!("{policies:?}");
@@ -136,7 +139,7 @@ async fn everything_that_is_open_gets_the_verdict_of_the_current_policies() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_denied_request_ends_before_its_response_and_without_being_read() {
-    let mut workload = Protected::start(Mesh::start()).await;
+    let mut workload = ProtectedWorkload::start(Mesh::start()).await;
     let client = H2Client::new(workload.connect("shop", &[b"h2"]).await.unwrap()).await;
     let mut unread = client.call("/small").await;
     let hits = workload.app.hits();
@@ -150,7 +153,7 @@ async fn a_denied_request_ends_before_its_response_and_without_being_read() {
     workload
         .apply(&Policies { denied_requests: vec![("shop", "/hang"), ("shop", "/small")], ..Policies::default() })
         .await;
-    assert_eq!(timeout(PATIENCE, waiting).await.unwrap().unwrap().headers()["grpc-status"], "7");
+    assert_eq!(timeout(TEST_TIMEOUT, waiting).await.unwrap().unwrap().headers()["grpc-status"], "7");
     eventually("both requests are over", async || {
         let metrics = workload.proxy.metrics().await;
         let denied =
@@ -162,8 +165,8 @@ async fn a_denied_request_ends_before_its_response_and_without_being_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_new_external_authorizer_is_asked_about_an_open_stream() {
-    let mut workload = Protected::start(Mesh::start()).await;
+async fn only_a_new_external_authorizer_checks_an_open_stream() {
+    let mut workload = ProtectedWorkload::start(Mesh::start()).await;
     let allowing = App::echo("allowing").await;
     let denying =
         App::start(|_, _| Box::pin(async { http::Response::builder().status(403).body(full("")).unwrap() })).await;
@@ -171,7 +174,7 @@ async fn only_a_new_external_authorizer_is_asked_about_an_open_stream() {
         workload.mesh.state.put(name, &cluster(name));
         workload.mesh.state.put(name, &assignment(name, &[app.address]));
     }
-    let asking = |name: &str| {
+    let with_ext_authz = |name: &str| {
         let http_upstream_type = Some(HttpUpstreamType::Cluster(name.to_owned()));
         let server_uri = Some(HttpUri { uri: format!("http://{name}"), timeout: millis(20_000), http_upstream_type });
         let services = Some(Services::HttpService(HttpService { server_uri, ..Default::default() }));
@@ -186,32 +189,32 @@ async fn only_a_new_external_authorizer_is_asked_about_an_open_stream() {
     eventually("the clusters serve", async || get(local(workload.port), "/no", &[]).await.unwrap().status == 403).await;
     let client = H2Client::new(workload.connect("shop", &[b"h2"]).await.unwrap()).await;
     let mut call = client.call("/a").await;
-    workload.apply(&asking("allowing")).await;
+    workload.apply(&with_ext_authz("allowing")).await;
     call.assert_echoes().await;
     assert_eq!(allowing.hits(), 1);
     // From now on, a check would fail and end the call.
     drop(allowing);
-    let mut policies = asking("allowing");
+    let mut policies = with_ext_authz("allowing");
     policies.denied_tcp.push("blog");
     workload.apply(&policies).await;
     call.assert_echoes().await;
-    workload.apply(&asking("denying")).await;
+    workload.apply(&with_ext_authz("denying")).await;
     call.assert_denied().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_ends_when_the_callers_certificate_expires() {
-    let workload = Protected::start(Mesh::with_lifetime(Duration::from_secs(8))).await;
+    let workload = ProtectedWorkload::start(Mesh::with_lifetime(Duration::from_secs(8))).await;
     let mut sockets = Vec::new();
     for kind in [Kind::Tcp, Kind::WebSocket("/a"), Kind::Upload("/a")] {
-        sockets.push(kind.open(&workload, "thief").await);
+        sockets.push(kind.open(&workload, "expiring").await);
     }
-    let client = H2Client::new(workload.connect("thief", &[b"h2"]).await.unwrap()).await;
+    let client = H2Client::new(workload.connect("expiring", &[b"h2"]).await.unwrap()).await;
     let _call = client.call("/a").await;
     for socket in &mut sockets {
-        ends(socket).await;
+        read_until_closed(socket).await;
     }
-    timeout(PATIENCE, client.task).await.expect("the connection ends").unwrap();
+    timeout(TEST_TIMEOUT, client.task).await.expect("the connection ends").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -221,6 +224,6 @@ async fn a_draining_connection_ends_by_a_deadline() {
     let mut call = client.call("/a").await;
     call.assert_echoes().await;
     fixture.mesh.state.delete::<Listener>("http");
-    timeout(PATIENCE, client.task).await.expect("the connection ends").unwrap();
+    timeout(TEST_TIMEOUT, client.task).await.expect("the connection ends").unwrap();
     fixture.proxy.stop().await;
 }

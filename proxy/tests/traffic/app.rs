@@ -116,8 +116,8 @@ impl App {
                 let counter = counter.clone();
                 connections.spawn(async move {
                     let service = service_fn(move |request| {
-                        let answer = handler(request, counter.fetch_add(1, SeqCst));
-                        async move { Ok::<_, Infallible>(answer.await) }
+                        let response = handler(request, counter.fetch_add(1, SeqCst));
+                        async move { Ok::<_, Infallible>(response.await) }
                     });
                     let builder = auto::Builder::new(TokioExecutor::new());
                     let _ = builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await;

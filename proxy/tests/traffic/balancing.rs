@@ -19,7 +19,7 @@ use tokio::{
 use crate::{
     app::{App, get, local},
     mesh::eventually,
-    resources::{assignment, cluster, forward, millis, number, on_prefix, route_to, table, truth},
+    resources::{assignment, bool_true, cluster, forward, millis, number, on_prefix, route_to, table},
     routing::Fixture,
 };
 
@@ -73,11 +73,14 @@ async fn a_slow_or_broken_upload_ejects_no_endpoint() {
     let near = App::echo("near").await;
     let far = App::echo("far").await;
     let outliers =
-        OutlierDetection { consecutive_5xx: number(1), always_eject_one_host: truth(), ..Default::default() };
+        OutlierDetection { consecutive_5xx: number(1), always_eject_one_host: bool_true(), ..Default::default() };
     let ejecting = Cluster { outlier_detection: Some(outliers), ..cluster("c") };
     let fixture = Fixture::of_cluster(&ejecting, &failover(&near, &far)).await;
-    let impatient = on_prefix("/upload", RouteAction { timeout: millis(100), ..forward("c") });
-    fixture.mesh.state.put("routes", &table("routes", vec![impatient, on_prefix("/a", forward("a")), route_to("c")]));
+    let short_timeout = on_prefix("/upload", RouteAction { timeout: millis(100), ..forward("c") });
+    fixture
+        .mesh
+        .state
+        .put("routes", &table("routes", vec![short_timeout, on_prefix("/a", forward("a")), route_to("c")]));
     eventually("the routes serve", async || get(local(fixture.port), "/a", &[]).await.unwrap().app() == "a").await;
     for (request, status) in [
         ("POST /upload HTTP/1.1\r\nhost: app\r\ncontent-length: 9\r\n\r\nhalf", b"HTTP/1.1 504"),

@@ -30,7 +30,7 @@ async fn a_bad_resource_is_rejected_by_name_and_the_rest_serves() {
     fixture.mesh.state.put("good", &cluster("good"));
     fixture.mesh.state.put("good", &assignment("good", &[fixture.b.address]));
     fixture.mesh.state.put("routes", &table("routes", vec![route_to("good")]));
-    eventually("the refusal is known", async || !fixture.mesh.state.rejections.lock().unwrap().is_empty()).await;
+    eventually("the NACK arrives", async || !fixture.mesh.state.rejections.lock().unwrap().is_empty()).await;
     let reason = fixture.mesh.state.rejections.lock().unwrap()[0].clone();
     assert!(reason.starts_with("custom: ") && reason.contains("lb_policy"), "{reason}");
     eventually("the good cluster serves", async || get(local(fixture.port), "/", &[]).await.unwrap().app() == "b")
@@ -39,7 +39,7 @@ async fn a_bad_resource_is_rejected_by_name_and_the_rest_serves() {
     // After a bad update, the good version still serves.
     let bad = Route { r#match: None, ..route_to("a") };
     fixture.mesh.state.put("routes", &table("routes", vec![bad]));
-    eventually("the second refusal", async || fixture.mesh.state.rejections.lock().unwrap().len() >= 2).await;
+    eventually("the second NACK", async || fixture.mesh.state.rejections.lock().unwrap().len() >= 2).await;
     assert_eq!(get(local(fixture.port), "/", &[]).await.unwrap().app(), "b");
     fixture.proxy.stop().await;
 }
@@ -159,7 +159,7 @@ async fn a_stopping_proxy_finishes_its_requests() {
     let fixture = Fixture::with(vec![route_to("a")], slow, App::echo("b").await).await;
     let port = fixture.port;
     let call = tokio::spawn(async move { get(local(port), "/", &[]).await });
-    eventually("the request is under way", async || fixture.a.hits() == 1).await;
+    eventually("the request is in flight", async || fixture.a.hits() == 1).await;
     fixture.proxy.stop().await;
     let reply = call.await.unwrap().unwrap();
     assert_eq!((reply.status, reply.body.as_str()), (200, "done"));

@@ -7,14 +7,14 @@ use tokio::{io::AsyncWriteExt, time::sleep};
 
 use crate::{
     mesh::{Mesh, eventually},
-    protected::{H2Client, PLAIN, Policies, Protected, ends, receive},
+    protected::{H2Client, PLAIN, Policies, ProtectedWorkload, read_until_closed, receive},
 };
 
 const FORGED: &str = "host: a\r\nconnection: close\r\nx-forwarded-client-cert: forged\r\n\r\n";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_passes_as_tcp() {
-    let workload = Protected::start(Mesh::start()).await;
+    let workload = ProtectedWorkload::start(Mesh::start()).await;
     // The parts of a first line, between which the caller pauses for longer than any detection waits.
     let cases: [(&[&str], _); 12] = [
         (&["GET http://a/ HTTP/1.1\r\n"], Some(200)),
@@ -38,7 +38,7 @@ async fn no_request_passes_as_tcp() {
             sleep(Duration::from_secs(2)).await;
         }
         socket.write_all(format!("{last}{FORGED}").as_bytes()).await.unwrap();
-        let response = ends(&mut socket).await;
+        let response = read_until_closed(&mut socket).await;
         assert!(!response.contains("forged"), "{caller} {parts:?}: {response}");
         if let Some(status) = expected {
             assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{caller} {parts:?}: {response}");
@@ -50,7 +50,7 @@ async fn no_request_passes_as_tcp() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn other_protocols_pass_unchanged() {
-    let workload = Protected::start(Mesh::start()).await;
+    let workload = ProtectedWorkload::start(Mesh::start()).await;
     for start in ["ruok", "get /key\r\n", "\r\n", "OPTIONS * RTSP/1.0\r\n", "*1\r\n$4\r\nPING\r\nGET / HTTP/1.1\r\n"] {
         for caller in [PLAIN, "shop"] {
             let mut socket = workload.connect(caller, &[]).await.unwrap();
@@ -62,7 +62,7 @@ async fn other_protocols_pass_unchanged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_method_in_lower_case_is_rejected_over_http2() {
-    let workload = Protected::start(Mesh::start()).await;
+    let workload = ProtectedWorkload::start(Mesh::start()).await;
     let client = H2Client::new(workload.connect("shop", &[b"h2"]).await.unwrap()).await;
     for (method, expected) in [("delete", 400), ("Delete", 400), ("DELETE", 200), ("M-SEARCH", 200)] {
         assert_eq!(client.status(method, "/").await, expected, "{method}");
@@ -71,7 +71,7 @@ async fn a_method_in_lower_case_is_rejected_over_http2() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tap_shows_a_refused_plain_text_caller_and_how_to_allow_it() {
-    let mut workload = Protected::start(Mesh::start()).await;
+    let mut workload = ProtectedWorkload::start(Mesh::start()).await;
     workload.apply(&Policies { is_strict: true, ..Policies::default() }).await;
     let observed = &workload.mesh.state.observed;
     observed
@@ -80,7 +80,7 @@ async fn a_tap_shows_a_refused_plain_text_caller_and_how_to_allow_it() {
     eventually("the tap shows it", async || {
         let mut socket = workload.connect(PLAIN, &[]).await.unwrap();
         socket.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-        assert_eq!(ends(&mut socket).await, "");
+        assert_eq!(read_until_closed(&mut socket).await, "");
         let requests = observed.requests.lock().unwrap();
         requests.iter().any(|request| request.details.contains("127.0.0.1") && request.details.contains("PERMISSIVE"))
     })

@@ -1,4 +1,4 @@
-//! Where messages end (RFC 9112). The judge is what arrives at the other side of the proxy, byte by byte.
+//! Where messages end (RFC 9112). The tests check what arrives at the other side of the proxy, byte by byte.
 
 use std::{
     net::SocketAddr,
@@ -37,7 +37,7 @@ impl Drop for Endpoint {
 }
 
 impl Endpoint {
-    async fn start(answer: &'static str) -> Self {
+    async fn start(response: &'static str) -> Self {
         let listener = TcpListener::bind(local(0)).await.unwrap();
         let address = listener.local_addr().unwrap();
         let seen = Arc::new(Mutex::new(Vec::new()));
@@ -51,11 +51,11 @@ impl Endpoint {
                     let mut stream = BufReader::new(stream);
                     while let Some(request) = read_request(&mut stream).await {
                         record.lock().unwrap().push(request);
-                        stream.get_mut().write_all(answer.as_bytes()).await.unwrap();
+                        stream.get_mut().write_all(response.as_bytes()).await.unwrap();
                         // Without a length, only the end of the connection ends the response.
-                        if !answer.contains("content-length")
-                            && !answer.contains("chunked")
-                            && !answer.contains(" 204 ")
+                        if !response.contains("content-length")
+                            && !response.contains("chunked")
+                            && !response.contains(" 204 ")
                         {
                             return;
                         }
@@ -101,23 +101,23 @@ async fn read_request(stream: &mut BufReader<TcpStream>) -> Option<String> {
 }
 
 /// Sends `bytes` and returns everything that comes until the connection closes.
-async fn talk(port: u16, bytes: &str) -> String {
+async fn round_trip(port: u16, bytes: &str) -> String {
     let mut stream = TcpStream::connect(local(port)).await.unwrap();
     stream.write_all(bytes.as_bytes()).await.unwrap();
-    let mut answers = Vec::new();
-    let read = tokio::time::timeout(Duration::from_secs(20), stream.read_to_end(&mut answers)).await;
+    let mut responses = Vec::new();
+    let read = tokio::time::timeout(Duration::from_secs(20), stream.read_to_end(&mut responses)).await;
     read.expect("the connection closes").expect("it is not reset");
-    String::from_utf8(answers).unwrap()
+    String::from_utf8(responses).unwrap()
 }
 
-fn statuses(answers: &str) -> Vec<u16> {
-    let lines = answers.lines().filter_map(|line| line.strip_prefix("HTTP/1.1 "));
+fn statuses(responses: &str) -> Vec<u16> {
+    let lines = responses.lines().filter_map(|line| line.strip_prefix("HTTP/1.1 "));
     lines.map(|line| line[..3].parse().unwrap()).filter(|status| *status != 100).collect()
 }
 
-async fn fixture(answer: &'static str) -> (Fixture, Endpoint) {
+async fn fixture(response: &'static str) -> (Fixture, Endpoint) {
     let fixture = Fixture::start(vec![route_to("a")]).await;
-    let endpoint = Endpoint::start(answer).await;
+    let endpoint = Endpoint::start(response).await;
     point_to(&fixture, &endpoint).await;
     (fixture, endpoint)
 }
@@ -125,7 +125,7 @@ async fn fixture(answer: &'static str) -> (Fixture, Endpoint) {
 async fn point_to(fixture: &Fixture, endpoint: &Endpoint) {
     fixture.mesh.state.put("a", &assignment("a", &[endpoint.address]));
     eventually("the endpoint is used", async || {
-        talk(fixture.port, "GET /ready HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await;
+        round_trip(fixture.port, "GET /ready HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await;
         !endpoint.seen.lock().unwrap().is_empty()
     })
     .await;
@@ -177,16 +177,16 @@ async fn a_request_means_the_same_behind_the_proxy() {
         endpoint.seen.lock().unwrap().clear();
         // The next request shows whether the end of the first one was found.
         let next = "GET /next HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
-        let answers = talk(fixture.port, &format!("{line} HTTP/1.1\r\nhost: a\r\n{rest}{next}")).await;
+        let responses = round_trip(fixture.port, &format!("{line} HTTP/1.1\r\nhost: a\r\n{rest}{next}")).await;
         let seen = std::mem::take(&mut *endpoint.seen.lock().unwrap());
         match expected {
             Ok(request) => {
-                assert_eq!(seen, [request, "GET /next HTTP/1.1|host: a|"], "{line} {rest:?}: {answers}");
-                assert_eq!(statuses(&answers), [204, 204], "{line} {rest:?}");
+                assert_eq!(seen, [request, "GET /next HTTP/1.1|host: a|"], "{line} {rest:?}: {responses}");
+                assert_eq!(statuses(&responses), [204, 204], "{line} {rest:?}");
             }
             Err(status) => {
-                assert_eq!(statuses(&answers), [*status], "{line} {rest:?}: {answers}");
-                assert!(answers.contains("connection: close\r\n"), "{answers}");
+                assert_eq!(statuses(&responses), [*status], "{line} {rest:?}: {responses}");
+                assert!(responses.contains("connection: close\r\n"), "{responses}");
                 assert!(!seen.iter().any(|seen| seen.contains("/next")), "{line} {rest:?}: {seen:?}");
             }
         }
@@ -220,21 +220,22 @@ const RESPONSES: &[(&str, Result<&str, u16>)] = &[
 #[tokio::test(flavor = "multi_thread")]
 async fn a_response_means_the_same_before_the_proxy() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
-    for (answer, expected) in RESPONSES {
-        let endpoint = Endpoint::start(answer).await;
+    for (response, expected) in RESPONSES {
+        let endpoint = Endpoint::start(response).await;
         point_to(&fixture, &endpoint).await;
         // Twice, because what is left over of one response must not begin the next one.
         for _ in 0..2 {
-            let response_to_client = talk(fixture.port, "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await;
+            let response_to_client =
+                round_trip(fixture.port, "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await;
             let (head, body) = response_to_client.split_once("\r\n\r\n").unwrap();
             match expected {
                 Ok(expected) => {
                     let framing =
                         head.lines().filter(|line| line.starts_with("content-length") || line.starts_with("transfer-"));
                     let framing: String = framing.flat_map(|line| [line, "|"]).collect();
-                    assert_eq!(framing + body, *expected, "{answer:?}");
+                    assert_eq!(framing + body, *expected, "{response:?}");
                 }
-                Err(status) => assert_eq!(statuses(&response_to_client), [*status], "{answer:?}"),
+                Err(status) => assert_eq!(statuses(&response_to_client), [*status], "{response:?}"),
             }
         }
     }
@@ -246,22 +247,24 @@ async fn each_request_gets_a_complete_response() {
     let (fixture, endpoint) = fixture("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
     // More than the sockets hold: the client can read the response only if the proxy continues reading.
     let long = "x".repeat(8 << 20);
-    let answers = talk(fixture.port, &format!("GET / HTTP/1.1\r\nhost: a\r\nx: {long}\r\n\r\n")).await;
-    assert_eq!(statuses(&answers), [431]);
-    let answers = talk(fixture.port, &format!("GET /{} HTTP/1.1\r\nhost: a\r\n\r\n", &long[..100_000])).await;
-    assert_eq!(statuses(&answers), [414]);
-    let answers = talk(fixture.port, &format!("POST / HTTP/1.1\r\ncontent-length: {}\r\n\r\n{long}", long.len())).await;
-    assert_eq!(statuses(&answers), [400], "the host is missing");
+    let responses = round_trip(fixture.port, &format!("GET / HTTP/1.1\r\nhost: a\r\nx: {long}\r\n\r\n")).await;
+    assert_eq!(statuses(&responses), [431]);
+    let responses = round_trip(fixture.port, &format!("GET /{} HTTP/1.1\r\nhost: a\r\n\r\n", &long[..100_000])).await;
+    assert_eq!(statuses(&responses), [414]);
+    let responses =
+        round_trip(fixture.port, &format!("POST / HTTP/1.1\r\ncontent-length: {}\r\n\r\n{long}", long.len())).await;
+    assert_eq!(statuses(&responses), [400], "the host is missing");
 
-    // Kept connections, an old client, and one that sends `Expect: 100-continue`.
+    // Persistent connections, an old client, and one that sends `Expect: 100-continue`.
     endpoint.seen.lock().unwrap().clear();
     let get = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
     let last = "GET /last HTTP/1.0\r\nhost: a\r\n\r\n";
-    assert_eq!(statuses(&talk(fixture.port, &format!("{get}\r\n{get}{last}")).await), [200; 3]);
+    assert_eq!(statuses(&round_trip(fixture.port, &format!("{get}\r\n{get}{last}")).await), [200; 3]);
     assert_eq!(endpoint.seen.lock().unwrap().len(), 3);
-    let asks = "POST / HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\nconnection: close\r\ncontent-length: 4\r\n\r\n";
+    let expecting =
+        "POST / HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\nconnection: close\r\ncontent-length: 4\r\n\r\n";
     let mut stream = BufReader::new(TcpStream::connect(local(fixture.port)).await.unwrap());
-    stream.write_all(asks.as_bytes()).await.unwrap();
+    stream.write_all(expecting.as_bytes()).await.unwrap();
     let mut line = String::new();
     stream.read_line(&mut line).await.unwrap();
     assert_eq!(line, "HTTP/1.1 100 Continue\r\n");
@@ -272,7 +275,7 @@ async fn each_request_gets_a_complete_response() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_that_stalls_ends_by_itself() {
+async fn a_stalled_request_times_out() {
     let mesh = Mesh::start();
     let dir = tempfile::tempdir().unwrap();
     let port = free_port();
@@ -286,7 +289,7 @@ async fn a_request_that_stalls_ends_by_itself() {
     let proxy = Proxy::ready(config).await;
     eventually("the route serves", async || {
         TcpStream::connect(local(port)).await.is_ok()
-            && statuses(&talk(port, "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await) == [204]
+            && statuses(&round_trip(port, "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await) == [204]
     })
     .await;
     for begun in [
@@ -294,13 +297,13 @@ async fn a_request_that_stalls_ends_by_itself() {
         "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\nbo",
         "POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n4\r\nbody\r\n",
     ] {
-        assert_eq!(statuses(&talk(port, begun).await), [408], "{begun:?}");
+        assert_eq!(statuses(&round_trip(port, begun).await), [408], "{begun:?}");
     }
     proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_kept_connection_that_the_endpoint_closes_costs_no_request() {
+async fn no_request_fails_when_the_endpoint_closes_a_persistent_connection() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     // It serves one request on each connection, and closes it without having announced that.
     let listener = TcpListener::bind(local(0)).await.unwrap();
@@ -319,18 +322,18 @@ async fn a_kept_connection_that_the_endpoint_closes_costs_no_request() {
     });
     fixture.mesh.state.put("a", &assignment("a", &[address]));
     eventually("the endpoint is used", async || {
-        let answers = talk(fixture.port, "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await;
-        !answers.contains("x-app")
+        let responses = round_trip(fixture.port, "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await;
+        !responses.contains("x-app")
     })
     .await;
     let get = "GET / HTTP/1.1\r\nhost: a\r\n\r\n".repeat(50);
     let last = "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
-    assert_eq!(statuses(&talk(fixture.port, &(get + last)).await), [200; 51]);
+    assert_eq!(statuses(&round_trip(fixture.port, &(get + last)).await), [200; 51]);
     // A POST may be sent again only if the connection was closed before.
     for _ in 0..10 {
         let before = closed.load(SeqCst);
         let post = "POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: 4\r\n\r\nbody";
-        assert_eq!(statuses(&talk(fixture.port, post).await), [200]);
+        assert_eq!(statuses(&round_trip(fixture.port, post).await), [200]);
         eventually("the endpoint has closed the connection", async || closed.load(SeqCst) > before).await;
     }
     task.abort();

@@ -38,7 +38,7 @@ async fn get_from_elsewhere(to: SocketAddr) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_client_cannot_shut_out_others() {
+async fn one_client_cannot_starve_others() {
     let mesh = Mesh::start();
     let dir = tempdir().unwrap();
     let port = free_port();
@@ -54,7 +54,7 @@ async fn one_client_cannot_shut_out_others() {
     let half_a_request = "POST / HTTP/1.1\r\nhost: app\r\ncontent-length: 100\r\n\r\nhalf";
     for sent in [idle, half_a_request] {
         let _open = open(local(port), 20, sent.as_bytes()).await;
-        eventually(&format!("an answer beside {sent:?}"), async || {
+        eventually(&format!("a response beside {sent:?}"), async || {
             get_from_elsewhere(local(port)).await.is_some_and(|status| status.contains("200"))
         })
         .await;
@@ -68,7 +68,7 @@ async fn idle_connections_do_not_keep_the_admin_port_busy() {
     let mut idle = open(proxy.admin, 70, b"").await;
     assert_eq!(get(proxy.admin, "/ready", &[]).await.unwrap().status, 200);
     let mut byte = [0];
-    assert_eq!(idle[0].read(&mut byte).await.unwrap(), 0, "the oldest gave way");
+    assert_eq!(idle[0].read(&mut byte).await.unwrap(), 0, "the oldest is evicted");
     let newest = idle.last_mut().unwrap();
     newest.write_all(b"GET /ready HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
     assert_eq!(newest.read(&mut byte).await.unwrap(), 1, "the others are still open");

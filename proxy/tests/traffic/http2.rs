@@ -7,7 +7,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::{app::local, protected::PATIENCE, resources::route_to, routing::Fixture};
+use crate::{app::local, protected::TEST_TIMEOUT, resources::route_to, routing::Fixture};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -132,7 +132,7 @@ async fn a_flood_of_control_frames_ends_the_connection() {
                 }
             }
         };
-        assert_eq!(tokio::time::timeout(PATIENCE, goaway).await, Ok(Some((GOAWAY, ENHANCE_YOUR_CALM))), "{what}");
+        assert_eq!(tokio::time::timeout(TEST_TIMEOUT, goaway).await, Ok(Some((GOAWAY, ENHANCE_YOUR_CALM))), "{what}");
         flooding.abort();
     }
     fixture.proxy.stop().await;

@@ -54,7 +54,7 @@ async fn the_mesh_replaces_the_roots() {
     mesh.state.put("ROOTCA", &roots(&both));
     eventually("the roots", async || saved() == both).await;
     mesh.state.put("ROOTCA", &roots("no PEM"));
-    eventually("a refusal", async || mesh.state.rejections.lock().unwrap().iter().any(|text| text.contains("ROOTCA")))
+    eventually("a NACK", async || mesh.state.rejections.lock().unwrap().iter().any(|text| text.contains("ROOTCA")))
         .await;
     assert_eq!(saved(), both);
     proxy.stop().await;
@@ -95,7 +95,7 @@ async fn a_sidecar_registers_its_workload_again() {
     mesh.resume();
     eventually("registered again", async || mesh.state.registered.lock().unwrap().len() >= 2).await;
     proxy.stop().await;
-    assert_eq!(mesh.state.left.load(Relaxed), 1);
+    assert_eq!(mesh.state.deregistered.load(Relaxed), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,7 +118,7 @@ async fn a_workload_is_registered_only_while_it_serves() {
     // The rejected request is noticed before the next regular check.
     let status = get(config.inbound[0].bind, "/", &[]).await.unwrap().status;
     assert_eq!(status, 503);
-    eventually("left", async || mesh.state.left.load(Relaxed) == 1).await;
+    eventually("deregistered", async || mesh.state.deregistered.load(Relaxed) == 1).await;
     let _app = std::net::TcpListener::bind(address).unwrap();
     eventually("registered again", async || registered() == 2).await;
     proxy.stop().await;
@@ -143,14 +143,14 @@ async fn a_workload_is_registered_only_while_the_probe_of_its_group_passes() {
     status.store(200, Relaxed);
     eventually("registered", async || registered() == 1).await;
     status.store(503, Relaxed);
-    eventually("left", async || mesh.state.left.load(Relaxed) == 1).await;
+    eventually("deregistered", async || mesh.state.deregistered.load(Relaxed) == 1).await;
     mesh.state.probe.send_replace(None);
     eventually("registered without a probe", async || registered() == 2).await;
     proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_proxy_goes_on_with_a_server_that_it_has_learned() {
+async fn a_proxy_fails_over_to_a_discovered_server() {
     let mut first = Mesh::start();
     let dir = tempdir().unwrap();
     let app = App::echo("a").await;
@@ -160,8 +160,9 @@ async fn a_proxy_goes_on_with_a_server_that_it_has_learned() {
     first.state.put("http", &http_listener("http", port, &manager("routes")));
     first.state.put("routes", &table("routes", vec![]));
     let proxy = Proxy::ready(first.config("client", &dir)).await;
-    let learned = dir.path().join("client/servers");
-    eventually("learned", async || std::fs::read_to_string(&learned).is_ok_and(|text| text.lines().count() == 2)).await;
+    let discovered = dir.path().join("client/servers");
+    eventually("discovered", async || std::fs::read_to_string(&discovered).is_ok_and(|text| text.lines().count() == 2))
+        .await;
     first.kill();
     first.state.put("app", &cluster("app"));
     first.state.put("app", &assignment("app", &[app.address]));

@@ -76,11 +76,11 @@ pub(crate) struct State {
     revision: watch::Sender<u64>,
     pub(crate) rejections: Mutex<Vec<String>>,
     pub(crate) registered: Mutex<Vec<Workload>>,
-    /// How often a workload has left.
-    pub(crate) left: AtomicUsize,
+    /// How often a workload has deregistered.
+    pub(crate) deregistered: AtomicUsize,
     /// The readiness probe of all workloads.
     pub(crate) probe: watch::Sender<Option<Probe>>,
-    /// The mesh ports that proxies learn.
+    /// The mesh ports that proxies discover.
     pub(crate) servers: Mutex<Vec<SocketAddr>>,
     pub(crate) issued: watch::Sender<u64>,
     pub(crate) observed: Observed,
@@ -116,7 +116,7 @@ impl State {
             revision: watch::Sender::new(1),
             rejections: Mutex::default(),
             registered: Mutex::default(),
-            left: AtomicUsize::new(0),
+            deregistered: AtomicUsize::new(0),
             probe: watch::Sender::default(),
             servers: Mutex::default(),
             issued: watch::Sender::new(0),
@@ -221,20 +221,20 @@ impl Mesh {
     /// Starts the server again at the same address.
     pub(crate) fn resume(&mut self) {
         let server = self.state.credentials(SERVER);
-        let config = tls::server_config(&server, tls::ClientAuth::Optional, tls::Expect::OwnTrustDomain, tls::H2);
+        let config = tls::server_config(&server, tls::ClientAuth::Optional, tls::ExpectedPeer::OwnTrustDomain, tls::H2);
         let state = self.state.clone();
         let address = self.address;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         runtime.spawn(async move {
             let security = net::Security::Mesh(config);
             let incoming = net::Incoming::bind(address, security, net::Limits::default()).await.unwrap();
-            let face = || Face(state.clone());
+            let service = || FakeControlPlane(state.clone());
             tonic::transport::Server::builder()
-                .add_service(AggregatedDiscoveryServiceServer::new(face()))
-                .add_service(IstioCertificateServiceServer::new(face()))
-                .add_service(WorkloadsServer::new(face()))
-                .add_service(ObserveServer::new(face()))
-                .add_service(TraceServiceServer::new(face()))
+                .add_service(AggregatedDiscoveryServiceServer::new(service()))
+                .add_service(IstioCertificateServiceServer::new(service()))
+                .add_service(WorkloadsServer::new(service()))
+                .add_service(ObserveServer::new(service()))
+                .add_service(TraceServiceServer::new(service()))
                 .serve_with_incoming(incoming)
                 .await
                 .unwrap();
@@ -315,12 +315,12 @@ pub(crate) async fn eventually(what: &str, check: impl AsyncFn() -> bool) {
     }
 }
 
-pub(crate) struct Face(pub(crate) Arc<State>);
+pub(crate) struct FakeControlPlane(pub(crate) Arc<State>);
 
 type Responses = Pin<Box<dyn Stream<Item = Result<DeltaDiscoveryResponse, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl AggregatedDiscoveryService for Face {
+impl AggregatedDiscoveryService for FakeControlPlane {
     type StreamAggregatedResourcesStream = Pin<Box<dyn Stream<Item = Result<DiscoveryResponse, Status>> + Send>>;
     type DeltaAggregatedResourcesStream = Responses;
 
@@ -348,8 +348,8 @@ struct Subscription {
     wildcard: bool,
     names: BTreeSet<String>,
     sent: BTreeMap<String, u64>,
-    told_missing: HashSet<String>,
-    is_answered: bool,
+    reported_missing: HashSet<String>,
+    has_responded: bool,
 }
 
 async fn serve_stream(
@@ -425,16 +425,16 @@ fn due(state: &State, proxy: &str, type_url: &str, subscription: &mut Subscripti
         response.removed_resources.push(name);
     }
     for name in &subscription.names {
-        if !known.contains_key(name) && subscription.told_missing.insert(name.clone()) {
+        if !known.contains_key(name) && subscription.reported_missing.insert(name.clone()) {
             response.removed_resources.push(name.clone());
         }
     }
-    let is_first = !std::mem::replace(&mut subscription.is_answered, true);
+    let is_first = !std::mem::replace(&mut subscription.has_responded, true);
     (is_first || !response.resources.is_empty() || !response.removed_resources.is_empty()).then_some(response)
 }
 
 #[tonic::async_trait]
-impl IstioCertificateService for Face {
+impl IstioCertificateService for FakeControlPlane {
     async fn create_certificate(
         &self,
         request: Request<IstioCertificateRequest>,
@@ -456,7 +456,7 @@ impl IstioCertificateService for Face {
 }
 
 #[tonic::async_trait]
-impl Workloads for Face {
+impl Workloads for FakeControlPlane {
     type RegisterStream = Pin<Box<dyn Stream<Item = Result<RegisterResponse, Status>> + Send>>;
 
     async fn register(
@@ -464,21 +464,21 @@ impl Workloads for Face {
         request: Request<Streaming<RegisterRequest>>,
     ) -> Result<Response<Self::RegisterStream>, Status> {
         let state = self.0.clone();
-        let answers = request.into_inner().map(move |request| {
+        let responses = request.into_inner().map(move |request| {
             let ttl_seconds = match request?.request {
                 Some(register_request::Request::Workload(workload)) => {
                     state.registered.lock().unwrap().push(workload);
                     3
                 }
                 Some(register_request::Request::Leave(_)) => {
-                    state.left.fetch_add(1, Relaxed);
+                    state.deregistered.fetch_add(1, Relaxed);
                     0
                 }
                 _ => 3,
             };
             Ok(RegisterResponse { ttl_seconds, left_revision: 0 })
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn await_proxies(&self, _: Request<AwaitProxiesRequest>) -> Result<Response<AwaitProxiesResponse>, Status> {

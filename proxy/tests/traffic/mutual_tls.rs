@@ -57,14 +57,14 @@ impl Pair {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn both_sides_learn_the_identity_of_the_other() {
+async fn both_sides_get_the_peer_identity() {
     for h2 in [false, true] {
         let pair = pair(Mode::Strict, &[SERVER], h2).await;
-        let reply = get(local(pair.outbound), "/", &[("x-forwarded-client-cert", "By=liar")]).await.unwrap();
+        let reply = get(local(pair.outbound), "/", &[("x-forwarded-client-cert", "By=forged")]).await.unwrap();
         let by = format!("x-forwarded-client-cert: By={SERVER};Hash=");
         let uri = ";URI=spiffe://cluster.local/ns/default/sa/client";
-        let is_told = reply.body.lines().any(|line| line.starts_with(&by) && line.ends_with(uri));
-        assert!(reply.status == 200 && is_told, "{reply:?}");
+        let has_header = reply.body.lines().any(|line| line.starts_with(&by) && line.ends_with(uri));
+        assert!(reply.status == 200 && has_header, "{reply:?}");
         assert!(!reply.body.contains("x-envoy-peer-metadata"), "{reply:?}");
 
         let inbound = pair.server.metrics().await;
@@ -106,7 +106,7 @@ async fn strict_rejects_plain_text_and_permissive_accepts_it() {
     assert!(get(local(strict.inbound), "/", &[]).await.is_err());
     strict.stop().await;
     let permissive = pair(Mode::Permissive, &[SERVER], false).await;
-    let reply = get(local(permissive.inbound), "/", &[("x-forwarded-client-cert", "By=liar")]).await.unwrap();
+    let reply = get(local(permissive.inbound), "/", &[("x-forwarded-client-cert", "By=forged")]).await.unwrap();
     assert!(reply.status == 200 && !reply.body.contains("x-forwarded-client-cert"), "{reply:?}");
     assert_eq!(get(local(permissive.outbound), "/", &[]).await.unwrap().status, 200);
     permissive.stop().await;
@@ -114,7 +114,7 @@ async fn strict_rejects_plain_text_and_permissive_accepts_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_endpoint_with_another_identity_gets_no_request() {
-    let pair = pair(Mode::Strict, &["spiffe://cluster.local/ns/default/sa/someone-else"], false).await;
+    let pair = pair(Mode::Strict, &["spiffe://cluster.local/ns/default/sa/other"], false).await;
     let reply = get(local(pair.outbound), "/", &[]).await.unwrap();
     assert_eq!(reply.status, 503);
     assert!(pair.client.metrics().await.contains("response_flags=\"UF\""));
@@ -128,7 +128,7 @@ async fn a_stricter_policy_closes_plain_text_connections() {
     let strict = inbound_listener("inbound", pair.inbound, "in", Mode::Strict);
     pair.mesh.state.put_for("server", "inbound", &strict);
     eventually("plain text is refused", async || get(local(pair.inbound), "/", &[]).await.is_err()).await;
-    eventually("mTLS goes on", async || get(local(pair.outbound), "/", &[]).await.unwrap().status == 200).await;
+    eventually("mTLS still works", async || get(local(pair.outbound), "/", &[]).await.unwrap().status == 200).await;
     pair.stop().await;
 }
 

@@ -15,12 +15,12 @@ use tokio::{net::UdpSocket, task::JoinHandle};
 use crate::app::local;
 
 /// The response for a name. Unknown names do not exist.
-pub(crate) enum Says {
+pub(crate) enum ZoneEntry {
     /// Addresses, and their time to live in seconds.
     Addresses(Vec<Ipv4Addr>, u32),
     /// A server failure.
-    Fails,
-    Nothing,
+    ServFail,
+    NoResponse,
 }
 
 /// A DNS server over UDP.
@@ -32,8 +32,8 @@ pub(crate) struct NameServer {
 
 #[derive(Default)]
 struct Zone {
-    names: BTreeMap<String, Says>,
-    asked: usize,
+    names: BTreeMap<String, ZoneEntry>,
+    query_count: usize,
 }
 
 impl Drop for NameServer {
@@ -47,54 +47,54 @@ impl NameServer {
         let socket = UdpSocket::bind(local(0)).await.unwrap();
         let address = socket.local_addr().unwrap();
         let zone = Arc::new(Mutex::new(Zone::default()));
-        let asked = zone.clone();
+        let served = zone.clone();
         let task = tokio::spawn(async move {
             let mut packet = [0; 4_096];
             loop {
                 let (length, client) = socket.recv_from(&mut packet).await.unwrap();
-                if let Some(answer) = answer(&mut asked.lock().unwrap(), &packet[..length]) {
-                    let _ = socket.try_send_to(&answer, client);
+                if let Some(response) = respond(&mut served.lock().unwrap(), &packet[..length]) {
+                    let _ = socket.try_send_to(&response, client);
                 }
             }
         });
         Self { address, zone, task }
     }
 
-    pub(crate) fn says(&self, name: &str, says: Says) {
-        self.zone.lock().unwrap().names.insert(name.to_owned(), says);
+    pub(crate) fn set_entry(&self, name: &str, entry: ZoneEntry) {
+        self.zone.lock().unwrap().names.insert(name.to_owned(), entry);
     }
 
     /// Addresses with a time to live of one minute.
-    pub(crate) fn points(&self, name: &str, addresses: &[Ipv4Addr]) {
-        self.says(name, Says::Addresses(addresses.to_vec(), 60));
+    pub(crate) fn set_addresses(&self, name: &str, addresses: &[Ipv4Addr]) {
+        self.set_entry(name, ZoneEntry::Addresses(addresses.to_vec(), 60));
     }
 
-    pub(crate) fn forget(&self, name: &str) {
+    pub(crate) fn remove(&self, name: &str) {
         self.zone.lock().unwrap().names.remove(name);
     }
 
-    /// The number of requests so far.
-    pub(crate) fn asked(&self) -> usize {
-        self.zone.lock().unwrap().asked
+    /// The number of queries so far.
+    pub(crate) fn query_count(&self) -> usize {
+        self.zone.lock().unwrap().query_count
     }
 }
 
-fn answer(zone: &mut Zone, packet: &[u8]) -> Option<Vec<u8>> {
+fn respond(zone: &mut Zone, packet: &[u8]) -> Option<Vec<u8>> {
     let query = Message::from_vec(packet).unwrap();
     let question = query.queries[0].clone();
-    zone.asked += 1;
-    let mut answer = Message::response(query.metadata.id, OpCode::Query);
-    answer.add_query(question.clone());
+    zone.query_count += 1;
+    let mut response = Message::response(query.metadata.id, OpCode::Query);
+    response.add_query(question.clone());
     match zone.names.get(question.name().to_ascii().trim_end_matches('.')) {
-        None => answer.metadata.response_code = ResponseCode::NXDomain,
-        Some(Says::Nothing) => return None,
-        Some(Says::Fails) => answer.metadata.response_code = ResponseCode::ServFail,
-        Some(Says::Addresses(addresses, ttl)) if question.query_type() == RecordType::A => {
+        None => response.metadata.response_code = ResponseCode::NXDomain,
+        Some(ZoneEntry::NoResponse) => return None,
+        Some(ZoneEntry::ServFail) => response.metadata.response_code = ResponseCode::ServFail,
+        Some(ZoneEntry::Addresses(addresses, ttl)) if question.query_type() == RecordType::A => {
             for address in addresses {
-                answer.add_answer(Record::from_rdata(question.name().clone(), *ttl, RData::A(A(*address))));
+                response.add_answer(Record::from_rdata(question.name().clone(), *ttl, RData::A(A(*address))));
             }
         }
-        Some(Says::Addresses(..)) => {}
+        Some(ZoneEntry::Addresses(..)) => {}
     }
-    Some(answer.to_vec().unwrap())
+    Some(response.to_vec().unwrap())
 }

@@ -29,7 +29,7 @@ use tokio::{
 use crate::{
     app::{App, free_port, get, local},
     mesh::{Mesh, Proxy, eventually},
-    name_server::{NameServer, Says},
+    name_server::{NameServer, ZoneEntry},
     resources::{
         any, assignment, cluster, dns_cluster, forward, http_listener, manager, number, on_prefix, route_to, table,
         tcp_listener,
@@ -41,7 +41,7 @@ const ONE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 const TWO: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 3);
 
 /// A DNS server, applications at two addresses, and a proxy with the DNS cluster `books`.
-struct Books {
+struct DnsFixture {
     mesh: Mesh,
     proxy: Proxy,
     names: NameServer,
@@ -51,8 +51,8 @@ struct Books {
     _dir: TempDir,
 }
 
-impl Books {
-    async fn start(kind: DiscoveryType, change: impl FnOnce(Cluster) -> Cluster, says: Says) -> Self {
+impl DnsFixture {
+    async fn start(kind: DiscoveryType, change: impl FnOnce(Cluster) -> Cluster, entry: ZoneEntry) -> Self {
         let mesh = Mesh::start();
         let names = NameServer::start().await;
         let dir = tempdir().unwrap();
@@ -60,7 +60,7 @@ impl Books {
         let app_port = free_port();
         let one = App::echo_at("one", SocketAddr::from((ONE, app_port))).await;
         let two = App::echo_at("two", SocketAddr::from((TWO, app_port))).await;
-        names.says(NAME, says);
+        names.set_entry(NAME, entry);
         mesh.state.put("books", &change(dns_cluster("books", kind, NAME, app_port)));
         mesh.state.put("http", &http_listener("http", port, &manager("routes")));
         mesh.state.put("routes", &table("routes", vec![route_to("books")]));
@@ -74,8 +74,8 @@ impl Books {
         Self { mesh, proxy, names, one, two, port, _dir: dir }
     }
 
-    async fn strict(says: Says) -> Self {
-        Self::start(DiscoveryType::StrictDns, |cluster| cluster, says).await
+    async fn strict(entry: ZoneEntry) -> Self {
+        Self::start(DiscoveryType::StrictDns, |cluster| cluster, entry).await
     }
 
     /// The application that responds, or the status without one.
@@ -86,7 +86,7 @@ impl Books {
 
     /// Waits until exactly these applications respond.
     async fn responses_come_from(&self, expected: &[&str]) {
-        eventually(&format!("answers come from {expected:?}"), async || {
+        eventually(&format!("responses come from {expected:?}"), async || {
             let mut seen = BTreeSet::new();
             for _ in 0..12 {
                 seen.insert(self.call().await);
@@ -103,20 +103,20 @@ impl Books {
     }
 
     /// Waits until the proxy has seen the current responses of the DNS server.
-    async fn heard(&self) {
-        let asked = self.names.asked();
-        eventually("further questions", async || self.names.asked() > asked + 2).await;
+    async fn await_refresh(&self) {
+        let query_count = self.names.query_count();
+        eventually("further queries", async || self.names.query_count() > query_count + 2).await;
     }
 }
 
 /// Envoy's dynamic forward proxy: the endpoint is the host that a request names.
-fn forward_proxy(books: Cluster) -> Cluster {
+fn forward_proxy(base: Cluster) -> Cluster {
     let cache = DnsCacheConfig { name: "cache".to_owned(), ..DnsCacheConfig::default() };
     let specifier = Some(ClusterImplementationSpecifier::DnsCacheConfig(cache));
     let config = ClusterConfig { cluster_implementation_specifier: specifier, ..ClusterConfig::default() };
     let kind = CustomClusterType { name: "forward".to_owned(), typed_config: Some(any(&config)) };
     Cluster {
-        name: books.name,
+        name: base.name,
         lb_policy: LbPolicy::ClusterProvided.into(),
         cluster_discovery_type: Some(ClusterDiscoveryType::ClusterType(kind)),
         ..Cluster::default()
@@ -125,105 +125,105 @@ fn forward_proxy(books: Cluster) -> Cluster {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_goes_to_the_host_that_it_names() {
-    let books = Books::start(DiscoveryType::StrictDns, forward_proxy, addresses(&[ONE])).await;
-    let app_port = books.one.address.port();
-    let own = local(books.port);
-    let ask = async |host: String| get(own, "/", &[("host", &host)]).await.unwrap();
-    assert_eq!(ask(format!("{NAME}:{app_port}")).await.app(), "one");
-    assert_eq!(ask(format!("{TWO}:{app_port}")).await.app(), "two");
+    let fixture = DnsFixture::start(DiscoveryType::StrictDns, forward_proxy, addresses(&[ONE])).await;
+    let app_port = fixture.one.address.port();
+    let own = local(fixture.port);
+    let request = async |host: String| get(own, "/", &[("host", &host)]).await.unwrap();
+    assert_eq!(request(format!("{NAME}:{app_port}")).await.app(), "one");
+    assert_eq!(request(format!("{TWO}:{app_port}")).await.app(), "two");
     for (host, text) in [
         ("nosuch.example.com".to_owned(), "no service \"nosuch.example.com\" in the mesh"),
         (own.to_string(), "own address"),
     ] {
-        let reply = ask(host).await;
+        let reply = request(host).await;
         assert!(reply.status == 503 && reply.body.contains(text), "{reply:?}");
     }
-    books.proxy.stop().await;
+    fixture.proxy.stop().await;
 }
 
-fn addresses(addresses: &[Ipv4Addr]) -> Says {
-    Says::Addresses(addresses.to_vec(), 60)
+fn addresses(addresses: &[Ipv4Addr]) -> ZoneEntry {
+    ZoneEntry::Addresses(addresses.to_vec(), 60)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_addresses_of_a_name_get_requests_and_follow_dns() {
-    let books = Books::strict(addresses(&[ONE, TWO])).await;
-    books.responses_come_from(&["one", "two"]).await;
-    books.names.points(NAME, &[TWO]);
-    books.responses_come_from(&["two"]).await;
-    books.names.points(NAME, &[TWO, ONE]);
-    books.responses_come_from(&["one", "two"]).await;
-    assert!(books.one.hits() > 0 && books.two.hits() > 0);
-    assert_eq!(*books.mesh.state.rejections.lock().unwrap(), Vec::<String>::new());
-    books.proxy.stop().await;
+    let fixture = DnsFixture::strict(addresses(&[ONE, TWO])).await;
+    fixture.responses_come_from(&["one", "two"]).await;
+    fixture.names.set_addresses(NAME, &[TWO]);
+    fixture.responses_come_from(&["two"]).await;
+    fixture.names.set_addresses(NAME, &[TWO, ONE]);
+    fixture.responses_come_from(&["one", "two"]).await;
+    assert!(fixture.one.hits() > 0 && fixture.two.hits() > 0);
+    assert_eq!(*fixture.mesh.state.rejections.lock().unwrap(), Vec::<String>::new());
+    fixture.proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failing_dns_server_removes_no_endpoint_and_is_shown() {
-    let books = Books::strict(addresses(&[ONE])).await;
-    books.responses_come_from(&["one"]).await;
-    assert_eq!(books.unresolved().await, serde_json::json!([]));
+    let fixture = DnsFixture::strict(addresses(&[ONE])).await;
+    fixture.responses_come_from(&["one"]).await;
+    assert_eq!(fixture.unresolved().await, serde_json::json!([]));
 
-    books.names.says(NAME, Says::Fails);
-    eventually("the failure is shown", async || books.unresolved().await[0]["name"] == NAME).await;
-    assert_eq!(books.unresolved().await[0]["cluster"], "books");
-    let metrics = books.proxy.metrics().await;
+    fixture.names.set_entry(NAME, ZoneEntry::ServFail);
+    eventually("the failure is shown", async || fixture.unresolved().await[0]["name"] == NAME).await;
+    assert_eq!(fixture.unresolved().await[0]["cluster"], "books");
+    let metrics = fixture.proxy.metrics().await;
     assert!(metrics.contains("meshstore_dns_unresolved 1"), "{metrics}");
     assert!(!metrics.contains("meshstore_dns_failures_total 0"), "{metrics}");
-    books.heard().await;
-    assert_eq!(books.call().await, "one");
+    fixture.await_refresh().await;
+    assert_eq!(fixture.call().await, "one");
 
-    books.names.points(NAME, &[TWO]);
-    books.responses_come_from(&["two"]).await;
-    eventually("the failure is over", async || books.unresolved().await == serde_json::json!([])).await;
+    fixture.names.set_addresses(NAME, &[TWO]);
+    fixture.responses_come_from(&["two"]).await;
+    eventually("the failure is over", async || fixture.unresolved().await == serde_json::json!([])).await;
 
     // A response that the name does not exist removes the endpoints.
-    books.names.forget(NAME);
-    books.responses_come_from(&["503"]).await;
-    books.proxy.stop().await;
+    fixture.names.remove(NAME);
+    fixture.responses_come_from(&["503"]).await;
+    fixture.proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_that_fails_at_first_serves_after_it_resolves() {
     // The proxy is ready without it.
-    let books = Books::strict(Says::Fails).await;
-    assert_eq!(books.call().await, "503");
-    books.names.points(NAME, &[ONE]);
-    books.responses_come_from(&["one"]).await;
-    books.proxy.stop().await;
+    let fixture = DnsFixture::strict(ZoneEntry::ServFail).await;
+    assert_eq!(fixture.call().await, "503");
+    fixture.names.set_addresses(NAME, &[ONE]);
+    fixture.responses_come_from(&["one"]).await;
+    fixture.proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_response_is_used_for_its_time_to_live() {
     #[expect(deprecated, reason = "control planes still send the old forms")]
-    let heeding = |cluster| Cluster {
+    let with_ttl = |cluster| Cluster {
         respect_dns_ttl: true,
         dns_refresh_rate: Some(proto::google::protobuf::Duration { seconds: 3_600, nanos: 0 }),
         ..cluster
     };
-    let books = Books::start(DiscoveryType::StrictDns, heeding, Says::Addresses(vec![ONE], 1)).await;
-    books.responses_come_from(&["one"]).await;
-    books.names.says(NAME, Says::Addresses(vec![TWO], 3_600));
-    books.responses_come_from(&["two"]).await;
+    let fixture = DnsFixture::start(DiscoveryType::StrictDns, with_ttl, ZoneEntry::Addresses(vec![ONE], 1)).await;
+    fixture.responses_come_from(&["one"]).await;
+    fixture.names.set_entry(NAME, ZoneEntry::Addresses(vec![TWO], 3_600));
+    fixture.responses_come_from(&["two"]).await;
     // The new response has a time to live of one hour.
-    let asked = books.names.asked();
+    let query_count = fixture.names.query_count();
     tokio::time::sleep(Duration::from_millis(1_500)).await;
-    assert_eq!(books.names.asked(), asked);
-    books.proxy.stop().await;
+    assert_eq!(fixture.names.query_count(), query_count);
+    fixture.proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_logical_endpoint_moves_and_keeps_its_connections() {
-    let books = Books::start(DiscoveryType::LogicalDns, |cluster| cluster, addresses(&[ONE, TWO])).await;
-    books.responses_come_from(&["one"]).await;
-    books.names.points(NAME, &[TWO, ONE]);
-    books.heard().await;
-    assert_eq!(books.call().await, "one");
+    let fixture = DnsFixture::start(DiscoveryType::LogicalDns, |cluster| cluster, addresses(&[ONE, TWO])).await;
+    fixture.responses_come_from(&["one"]).await;
+    fixture.names.set_addresses(NAME, &[TWO, ONE]);
+    fixture.await_refresh().await;
+    assert_eq!(fixture.call().await, "one");
     // They stay even if the name does not exist any more.
-    books.names.forget(NAME);
-    books.heard().await;
-    assert_eq!(books.call().await, "one");
-    let Books { one, proxy, port, .. } = books;
+    fixture.names.remove(NAME);
+    fixture.await_refresh().await;
+    assert_eq!(fixture.call().await, "one");
+    let DnsFixture { one, proxy, port, .. } = fixture;
     drop(one);
     eventually("a new connection goes to the new address", async || {
         get(local(port), "/", &[]).await.unwrap().app() == "two"
@@ -256,78 +256,78 @@ async fn greeted(port: u16) -> (TcpStream, [u8; 3]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_tcp_connections_of_a_logical_endpoint_use_the_current_address() {
-    let books = Books::start(DiscoveryType::LogicalDns, |cluster| cluster, addresses(&[ONE])).await;
+    let fixture = DnsFixture::start(DiscoveryType::LogicalDns, |cluster| cluster, addresses(&[ONE])).await;
     let db = free_port();
     let port = free_port();
     let _one = greeter(*b"one", SocketAddr::from((ONE, db))).await;
     let _two = greeter(*b"two", SocketAddr::from((TWO, db))).await;
-    books.mesh.state.put("db", &dns_cluster("db", DiscoveryType::LogicalDns, NAME, db));
+    fixture.mesh.state.put("db", &dns_cluster("db", DiscoveryType::LogicalDns, NAME, db));
     eventually("its cluster serves", async || {
-        get(books.proxy.admin, "/config_dump", &[]).await.unwrap().body.contains("\"name\": \"db\"")
+        get(fixture.proxy.admin, "/config_dump", &[]).await.unwrap().body.contains("\"name\": \"db\"")
     })
     .await;
-    books.mesh.state.put("tcp", &tcp_listener("tcp", port, &[("db", 1)]));
+    fixture.mesh.state.put("tcp", &tcp_listener("tcp", port, &[("db", 1)]));
     eventually("the listener is there", async || TcpStream::connect(local(port)).await.is_ok()).await;
     let (mut old, name) = greeted(port).await;
     assert_eq!(&name, b"one");
-    books.names.points(NAME, &[TWO]);
+    fixture.names.set_addresses(NAME, &[TWO]);
     eventually("a new connection goes to the new address", async || &greeted(port).await.1 == b"two").await;
     old.write_all(b"still").await.unwrap();
     let mut echoed = [0; 5];
     old.read_exact(&mut echoed).await.unwrap();
     assert_eq!(&echoed, b"still");
     drop(old);
-    books.proxy.stop().await;
+    fixture.proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn routes_wait_for_an_unresolved_name_only_for_a_while() {
-    let books = Books::strict(addresses(&[ONE])).await;
-    books.names.says("silent.example.com", Says::Nothing);
-    books.mesh.state.put("silent", &dns_cluster("silent", DiscoveryType::StrictDns, "silent.example.com", 80));
-    books.mesh.state.put("two", &cluster("two"));
-    books.mesh.state.put("two", &assignment("two", &[books.two.address]));
+    let fixture = DnsFixture::strict(addresses(&[ONE])).await;
+    fixture.names.set_entry("silent.example.com", ZoneEntry::NoResponse);
+    fixture.mesh.state.put("silent", &dns_cluster("silent", DiscoveryType::StrictDns, "silent.example.com", 80));
+    fixture.mesh.state.put("two", &cluster("two"));
+    fixture.mesh.state.put("two", &assignment("two", &[fixture.two.address]));
     let routes = vec![on_prefix("/silent", forward("silent")), route_to("two")];
-    books.mesh.state.put("routes", &table("routes", routes));
-    books.responses_come_from(&["two"]).await;
-    assert_eq!(get(local(books.port), "/silent", &[]).await.unwrap().status, 503);
-    books.proxy.stop().await;
+    fixture.mesh.state.put("routes", &table("routes", routes));
+    fixture.responses_come_from(&["two"]).await;
+    assert_eq!(get(local(fixture.port), "/silent", &[]).await.unwrap().status, 503);
+    fixture.proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lookups_end_with_their_cluster() {
-    let books = Books::strict(addresses(&[ONE])).await;
-    books.names.points(NAME, &[TWO]);
-    books.responses_come_from(&["two"]).await;
-    books.mesh.state.put("other", &cluster("other"));
-    books.mesh.state.put("other", &assignment("other", &[books.one.address]));
-    books.mesh.state.put("routes", &table("routes", vec![route_to("other")]));
-    books.responses_come_from(&["one"]).await;
-    books.mesh.state.delete::<Cluster>("books");
-    eventually("no more questions", async || {
-        let asked = books.names.asked();
+    let fixture = DnsFixture::strict(addresses(&[ONE])).await;
+    fixture.names.set_addresses(NAME, &[TWO]);
+    fixture.responses_come_from(&["two"]).await;
+    fixture.mesh.state.put("other", &cluster("other"));
+    fixture.mesh.state.put("other", &assignment("other", &[fixture.one.address]));
+    fixture.mesh.state.put("routes", &table("routes", vec![route_to("other")]));
+    fixture.responses_come_from(&["one"]).await;
+    fixture.mesh.state.delete::<Cluster>("books");
+    eventually("no more queries", async || {
+        let query_count = fixture.names.query_count();
         tokio::time::sleep(Duration::from_millis(300)).await;
-        books.names.asked() == asked
+        fixture.names.query_count() == query_count
     })
     .await;
-    books.proxy.stop().await;
+    fixture.proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clusters_as_the_control_plane_compiles_them_are_accepted() {
-    let books = Books::strict(addresses(&[ONE])).await;
+    let fixture = DnsFixture::strict(addresses(&[ONE])).await;
     for (name, count) in [("named", 2), ("a", 1), ("b", 1), ("c", 2)] {
-        books.names.points(&format!("{name}.example.com"), &[ONE, TWO][..count]);
+        fixture.names.set_addresses(&format!("{name}.example.com"), &[ONE, TWO][..count]);
     }
     let compiled = concat!(env!("CARGO_MANIFEST_DIR"), "/../control/config/testdata/dns-clusters.binpb");
     let compiled = std::fs::read(compiled).unwrap();
     let mut compiled = &compiled[..];
     while !compiled.is_empty() {
         let cluster = Cluster::decode_length_delimited(&mut compiled).unwrap();
-        books.mesh.state.put(&cluster.name, &cluster);
+        fixture.mesh.state.put(&cluster.name, &cluster);
     }
     eventually("all are served", async || {
-        let dump = get(books.proxy.admin, "/config_dump", &[]).await.unwrap().body;
+        let dump = get(fixture.proxy.admin, "/config_dump", &[]).await.unwrap().body;
         let dump: serde_json::Value = serde_json::from_str(&dump).unwrap();
         let clusters = dump["serving"]["clusters"].as_array().unwrap();
         [
@@ -340,8 +340,8 @@ async fn clusters_as_the_control_plane_compiles_them_are_accepted() {
         .all(|(name, count)| clusters.iter().any(|one| one["name"] == *name && one["endpoints"] == *count))
     })
     .await;
-    assert_eq!(*books.mesh.state.rejections.lock().unwrap(), Vec::<String>::new());
-    books.proxy.stop().await;
+    assert_eq!(*fixture.mesh.state.rejections.lock().unwrap(), Vec::<String>::new());
+    fixture.proxy.stop().await;
 }
 
 #[cfg(target_os = "linux")]
@@ -356,15 +356,15 @@ async fn an_upstream_connection_has_the_configured_keepalive() {
         let options = UpstreamConnectionOptions { tcp_keepalive, ..Default::default() };
         Cluster { upstream_connection_options: Some(options), ..cluster }
     };
-    let books = Books::start(DiscoveryType::StrictDns, keepalive, addresses(&[ONE])).await;
-    books.responses_come_from(&["one"]).await;
-    let port = books.one.address.port();
+    let fixture = DnsFixture::start(DiscoveryType::StrictDns, keepalive, addresses(&[ONE])).await;
+    fixture.responses_come_from(&["one"]).await;
+    let port = fixture.one.address.port();
     eventually("the kernel's keepalive timer runs", async || {
         let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
         sockets.lines().any(|line| keepalive_timer_runs(line, port))
     })
     .await;
-    books.proxy.stop().await;
+    fixture.proxy.stop().await;
 }
 
 /// Reads a line of /proc/net/tcp: number, local and remote address, state, queues, timer.

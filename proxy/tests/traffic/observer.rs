@@ -1,4 +1,4 @@
-//! What the mesh server of the tests learns from proxies: reports, single requests and spans.
+//! What the fake control plane receives from proxies: reports, single requests and spans.
 
 use std::{pin::Pin, sync::Mutex};
 
@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 
-use crate::mesh::Face;
+use crate::mesh::FakeControlPlane;
 
 /// What has arrived.
 #[derive(Default)]
@@ -45,7 +45,7 @@ pub(crate) fn attribute(attributes: &[KeyValue], name: &str) -> String {
 }
 
 #[tonic::async_trait]
-impl TraceService for Face {
+impl TraceService for FakeControlPlane {
     async fn export(
         &self,
         request: Request<ExportTraceServiceRequest>,
@@ -62,7 +62,7 @@ impl TraceService for Face {
 }
 
 #[tonic::async_trait]
-impl Observe for Face {
+impl Observe for FakeControlPlane {
     async fn report(&self, request: Request<Streaming<ProxyReport>>) -> Result<Response<ReportResponse>, Status> {
         let mut reports = request.into_inner();
         while let Some(report) = reports.message().await? {
@@ -79,38 +79,38 @@ impl Observe for Face {
     ) -> Result<Response<Self::LogRequestsStream>, Status> {
         let state = self.0.clone();
         let mut batches = request.into_inner();
-        let orders = WatchStream::new(state.observed.taps.subscribe()).map(Ok);
+        let tap_configs = WatchStream::new(state.observed.taps.subscribe()).map(Ok);
         tokio::spawn(async move {
             while let Ok(Some(batch)) = batches.message().await {
                 state.observed.requests.lock().unwrap().extend(batch.requests);
             }
         });
-        Ok(Response::new(Box::pin(orders)))
+        Ok(Response::new(Box::pin(tap_configs)))
     }
 
     async fn proxies(&self, _: Request<ObserveRequest>) -> Result<Response<ProxiesResponse>, Status> {
-        Err(Status::unimplemented("no proxy asks"))
+        Err(Status::unimplemented("no proxy calls this"))
     }
 
     async fn services(&self, _: Request<ObserveRequest>) -> Result<Response<ServicesResponse>, Status> {
-        Err(Status::unimplemented("no proxy asks"))
+        Err(Status::unimplemented("no proxy calls this"))
     }
 
     async fn traffic(&self, _: Request<ObserveRequest>) -> Result<Response<TrafficResponse>, Status> {
-        Err(Status::unimplemented("no proxy asks"))
+        Err(Status::unimplemented("no proxy calls this"))
     }
 
     type TapStream = Pin<Box<dyn Stream<Item = Result<LoggedRequests, Status>> + Send>>;
 
     async fn tap(&self, _: Request<TapRequest>) -> Result<Response<Self::TapStream>, Status> {
-        Err(Status::unimplemented("no proxy asks"))
+        Err(Status::unimplemented("no proxy calls this"))
     }
 
     async fn sign_in(&self, _: Request<SignInRequest>) -> Result<Response<SignInResponse>, Status> {
-        Err(Status::unimplemented("no proxy asks"))
+        Err(Status::unimplemented("no proxy calls this"))
     }
 
     async fn objectives(&self, _: Request<ObjectivesRequest>) -> Result<Response<ObjectivesResponse>, Status> {
-        Err(Status::unimplemented("no proxy asks"))
+        Err(Status::unimplemented("no proxy calls this"))
     }
 }

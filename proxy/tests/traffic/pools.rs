@@ -141,17 +141,17 @@ async fn http2_requests_share_a_connection_attempt_and_its_failure() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_http2_connection_attempt_outlives_the_request_that_began_it() {
     let (fixture, attempts) = with_silent_endpoint(60_000).await;
-    let impatient = RouteAction { timeout: millis(50), ..forward("c") };
-    let routes = vec![on_prefix("/impatient", impatient)];
+    let short_timeout = RouteAction { timeout: millis(50), ..forward("c") };
+    let routes = vec![on_prefix("/short", short_timeout)];
     fixture.mesh.state.put("routes", &table("routes", routes));
     let status = async || {
-        timeout(Duration::from_secs(1), get(local(fixture.port), "/impatient", &[]))
+        timeout(Duration::from_secs(1), get(local(fixture.port), "/short", &[]))
             .await
             .map(|reply| reply.unwrap().status)
     };
     eventually("requests time out", async || status().await == Ok(504)).await;
     for _ in 0..5 * WORKERS {
-        assert_eq!(get(local(fixture.port), "/impatient", &[]).await.unwrap().status, 504);
+        assert_eq!(get(local(fixture.port), "/short", &[]).await.unwrap().status, 504);
     }
     assert!(attempts.load(SeqCst) <= WORKERS, "{attempts:?} attempts");
     fixture.proxy.stop().await;

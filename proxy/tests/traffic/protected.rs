@@ -42,7 +42,7 @@ use crate::{
 };
 
 /// How long a test waits for what has to happen.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// The caller without a certificate.
 pub(crate) const PLAIN: &str = "plain";
 
@@ -63,7 +63,7 @@ pub(crate) struct Policies {
     pub(crate) ext_authz: Option<Any>,
 }
 
-pub(crate) struct Protected {
+pub(crate) struct ProtectedWorkload {
     pub(crate) mesh: Mesh,
     pub(crate) proxy: Proxy,
     pub(crate) port: u16,
@@ -73,7 +73,7 @@ pub(crate) struct Protected {
     _dir: TempDir,
 }
 
-impl Protected {
+impl ProtectedWorkload {
     /// Requests go to [`streaming_app`], and other connections to a server that echoes them.
     pub(crate) async fn start(mesh: Mesh) -> Self {
         let dir = tempdir().unwrap();
@@ -128,7 +128,7 @@ impl Protected {
             // Only the RBAC filter has this text.
             let request = format!("GET {marker} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n");
             socket.write_all(request.as_bytes()).await.is_ok()
-                && ends(&mut socket).await.ends_with("RBAC: access denied")
+                && read_until_closed(&mut socket).await.ends_with("RBAC: access denied")
         })
         .await;
     }
@@ -141,7 +141,7 @@ impl Protected {
             return Some(Box::new(tcp));
         }
         let credentials = self.mesh.state.credentials(&spiffe_id(caller));
-        let connector = TlsConnector::from(tls::client_config(&credentials, tls::Expect::OwnTrustDomain, alpn));
+        let connector = TlsConnector::from(tls::client_config(&credentials, tls::ExpectedPeer::OwnTrustDomain, alpn));
         Some(Box::new(connector.connect("server".try_into().unwrap(), tcp).await.ok()?))
     }
 }
@@ -204,15 +204,15 @@ pub(crate) async fn streaming_app() -> App {
 pub(crate) async fn receive(socket: &mut impl ByteStream, wanted: &str) -> Option<String> {
     let mut text = String::new();
     while !text.ends_with(wanted) {
-        text.push(timeout(PATIENCE, socket.read_u8()).await.expect("a response or the end").ok()?.into());
+        text.push(timeout(TEST_TIMEOUT, socket.read_u8()).await.expect("a response or the end").ok()?.into());
     }
     Some(text)
 }
 
 /// Waits until the proxy has closed the connection. Returns what has arrived until then.
-pub(crate) async fn ends(socket: &mut impl ByteStream) -> String {
+pub(crate) async fn read_until_closed(socket: &mut impl ByteStream) -> String {
     let mut rest = Vec::new();
-    let _ = timeout(PATIENCE, socket.read_to_end(&mut rest)).await.expect("the connection ends");
+    let _ = timeout(TEST_TIMEOUT, socket.read_to_end(&mut rest)).await.expect("the connection ends");
     String::from_utf8_lossy(&rest).into_owned()
 }
 
@@ -253,23 +253,23 @@ impl H2Client {
     }
 
     pub(crate) async fn status(&self, method: &str, path: &str) -> u16 {
-        timeout(PATIENCE, self.begin(method, path).0).await.unwrap().unwrap().status().as_u16()
+        timeout(TEST_TIMEOUT, self.begin(method, path).0).await.unwrap().unwrap().status().as_u16()
     }
 
     pub(crate) async fn call(&self, path: &str) -> Call {
         let (response, request) = self.begin("POST", path);
-        Call { request, response: timeout(PATIENCE, response).await.unwrap().unwrap().into_body() }
+        Call { request, response: timeout(TEST_TIMEOUT, response).await.unwrap().unwrap().into_body() }
     }
 }
 
 impl Call {
     pub(crate) async fn assert_echoes(&mut self) {
         self.request.send_data(Bytes::from("ping"), false).unwrap();
-        assert_eq!(timeout(PATIENCE, self.response.data()).await.unwrap().unwrap().unwrap(), "ping");
+        assert_eq!(timeout(TEST_TIMEOUT, self.response.data()).await.unwrap().unwrap().unwrap(), "ping");
     }
 
     pub(crate) async fn assert_denied(&mut self) {
-        let trailers = timeout(PATIENCE, self.response.trailers()).await.expect("the call ends");
+        let trailers = timeout(TEST_TIMEOUT, self.response.trailers()).await.expect("the call ends");
         assert_eq!(trailers.unwrap().unwrap()["grpc-status"], "7");
     }
 }

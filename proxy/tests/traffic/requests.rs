@@ -28,7 +28,8 @@ use crate::{
     app::{App, free_port, full, get, local, send},
     mesh::eventually,
     resources::{
-        any, assignment, cluster, forward, http_listener, manager, millis, number, on_prefix, route_to, table, truth,
+        any, assignment, bool_true, cluster, forward, http_listener, manager, millis, number, on_prefix, route_to,
+        table,
     },
     routing::Fixture,
 };
@@ -233,9 +234,9 @@ async fn a_full_cluster_rejects() {
     for call in calls {
         replies.push(call.await.unwrap());
     }
-    let refused: Vec<_> = replies.iter().filter(|reply| reply.status == 503).collect();
-    assert_eq!((refused.len(), running.load(SeqCst)), (4, 2), "{replies:?}");
-    assert!(refused[0].body.ends_with("reset reason: overflow"));
+    let rejected: Vec<_> = replies.iter().filter(|reply| reply.status == 503).collect();
+    assert_eq!((rejected.len(), running.load(SeqCst)), (4, 2), "{replies:?}");
+    assert!(rejected[0].body.ends_with("reset reason: overflow"));
     fixture.proxy.stop().await;
 }
 
@@ -262,7 +263,7 @@ async fn an_endpoint_that_keeps_failing_is_ejected() {
     let outlier = OutlierDetection {
         consecutive_5xx: number(3),
         max_ejection_percent: number(50),
-        always_eject_one_host: truth(),
+        always_eject_one_host: bool_true(),
         ..Default::default()
     };
     fixture.mesh.state.put("pair", &Cluster { outlier_detection: Some(outlier), ..cluster("pair") });

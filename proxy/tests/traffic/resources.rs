@@ -72,7 +72,7 @@ pub(crate) fn number(value: u32) -> Option<UInt32Value> {
     Some(UInt32Value { value })
 }
 
-pub(crate) fn truth() -> Option<BoolValue> {
+pub(crate) fn bool_true() -> Option<BoolValue> {
     Some(BoolValue { value: true })
 }
 
@@ -88,10 +88,10 @@ fn ads() -> Option<ConfigSource> {
 }
 
 fn socket(socket: SocketAddr) -> Option<Address> {
-    place(&socket.ip().to_string(), socket.port())
+    host_address(&socket.ip().to_string(), socket.port())
 }
 
-fn place(host: &str, port: u16) -> Option<Address> {
+fn host_address(host: &str, port: u16) -> Option<Address> {
     let address = SocketAddress {
         address: host.to_owned(),
         port_specifier: Some(PortSpecifier::PortValue(port.into())),
@@ -133,7 +133,7 @@ pub(crate) fn http_cluster(name: &str, options: &HttpProtocolOptions) -> Cluster
 #[expect(deprecated, reason = "control planes still send the old forms")]
 pub(crate) fn dns_cluster(name: &str, kind: DiscoveryType, host: &str, port: u16) -> Cluster {
     let mut load = assignment(name, &[]);
-    load.endpoints[0].lb_endpoints = vec![endpoint_at(place(host, port), None)];
+    load.endpoints[0].lb_endpoints = vec![endpoint_at(host_address(host, port), None)];
     Cluster {
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(kind.into())),
         eds_cluster_config: None,
@@ -280,7 +280,7 @@ pub(crate) fn tcp_listener(name: &str, port: u16, clusters: &[(&str, u32)]) -> L
     listener(name, port, vec![chain], TrafficDirection::Outbound)
 }
 
-/// An HTTP listener that shows clients the certificate of a secret.
+/// An HTTP listener that presents the certificate of a secret.
 /// `client_cas`: the secret that validates the certificates of clients.
 pub(crate) fn https_listener(name: &str, port: u16, routes: &str, secret: &str, client_cas: Option<&str>) -> Listener {
     let by_ads = |name: &str| SdsSecretConfig { name: name.to_owned(), sds_config: ads() };
@@ -289,7 +289,7 @@ pub(crate) fn https_listener(name: &str, port: u16, routes: &str, secret: &str, 
         validation_context_type: client_cas.map(by_ads).map(ValidationContextType::ValidationContextSdsSecretConfig),
         ..Default::default()
     };
-    let require_client_certificate = client_cas.and(truth());
+    let require_client_certificate = client_cas.and(bool_true());
     let context =
         DownstreamTlsContext { common_tls_context: Some(common), require_client_certificate, ..Default::default() };
     let chain = FilterChain {
@@ -341,7 +341,7 @@ pub(crate) fn inbound_manager(routes: &str) -> HttpConnectionManager {
 pub(crate) fn inbound_with(name: &str, port: u16, filters: Vec<Filter>, mode: Mode) -> Listener {
     let context = DownstreamTlsContext {
         common_tls_context: Some(tls_context(vec![], &["h2", "http/1.1"])),
-        require_client_certificate: truth(),
+        require_client_certificate: bool_true(),
         ..Default::default()
     };
     let secured = FilterChain {

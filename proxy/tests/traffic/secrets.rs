@@ -20,7 +20,7 @@ use tokio_rustls::{
 use crate::{
     app::{free_port, local, read},
     mesh::eventually,
-    protected::{ends, receive},
+    protected::{read_until_closed, receive},
     resources::{https_listener, roots, route_to, secret},
     routing::Fixture,
 };
@@ -35,14 +35,14 @@ async fn connect(port: u16) -> std::io::Result<TlsStream<TcpStream>> {
     TlsConnector::from(config).connect(name, TcpStream::connect(local(port)).await?).await
 }
 
-/// Whether the listener shows this certificate.
-async fn shows(port: u16, certificate: &CertifiedKey<KeyPair>) -> bool {
-    let shown = connect(port).await.map(|stream| stream.get_ref().1.peer_certificates().unwrap()[0].clone());
-    shown.is_ok_and(|shown| shown == *certificate.cert.der())
+/// Whether the listener presents this certificate.
+async fn presents(port: u16, certificate: &CertifiedKey<KeyPair>) -> bool {
+    let presented = connect(port).await.map(|stream| stream.get_ref().1.peer_certificates().unwrap()[0].clone());
+    presented.is_ok_and(|presented| presented == *certificate.cert.der())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_listener_shows_the_current_certificate_of_its_secret() {
+async fn a_listener_presents_the_current_certificate_of_its_secret() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let port = free_port();
     let first = certificate();
@@ -53,7 +53,7 @@ async fn a_listener_shows_the_current_certificate_of_its_secret() {
     };
     put(&first);
     fixture.mesh.state.put("https", &https_listener("https", port, "routes", "shop", None));
-    eventually("the first certificate is shown", async || shows(port, &first).await).await;
+    eventually("the first certificate is presented", async || presents(port, &first).await).await;
 
     let stream = TokioIo::new(connect(port).await.unwrap());
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
@@ -64,7 +64,7 @@ async fn a_listener_shows_the_current_certificate_of_its_secret() {
     };
     assert_eq!(status().await, 200);
     put(&second);
-    eventually("the second certificate is shown", async || shows(port, &second).await).await;
+    eventually("the second certificate is presented", async || presents(port, &second).await).await;
     // The connection that was made with the first certificate stays.
     assert_eq!(status().await, 200);
     driver.abort();
@@ -82,7 +82,7 @@ async fn a_client_whose_ca_is_removed_loses_its_connection() {
     trust(&(kept.cert.pem() + &removed.cert.pem()));
     state.put("shop", &secret("shop", &server.cert.pem(), &server.signing_key.serialize_pem()));
     state.put("https", &https_listener("https", port, "routes", "shop", Some("clients")));
-    eventually("the listener serves", async || shows(port, &server).await).await;
+    eventually("the listener serves", async || presents(port, &server).await).await;
     let request = b"GET / HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\nping";
     let open = async |client: &CertifiedKey<KeyPair>| {
         let mut roots = RootCertStore::empty();
@@ -101,7 +101,7 @@ async fn a_client_whose_ca_is_removed_loses_its_connection() {
     let mut of_kept = open(&kept).await;
     let mut of_removed = open(&removed).await;
     trust(&kept.cert.pem());
-    ends(&mut of_removed).await;
+    read_until_closed(&mut of_removed).await;
     of_kept.write_all(request).await.unwrap();
     receive(&mut of_kept, "ping").await.unwrap();
     fixture.proxy.stop().await;

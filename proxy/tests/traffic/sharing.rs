@@ -16,7 +16,7 @@ use crate::{
     app::{App, free_port, get, local},
     mesh::eventually,
     protected::{H2Client, receive, streaming_app},
-    resources::{assignment, cluster, h2_cluster, http_listener, manager, route_to, table, truth},
+    resources::{assignment, bool_true, cluster, h2_cluster, http_listener, manager, route_to, table},
     routing::Fixture,
 };
 
@@ -28,7 +28,7 @@ async fn behind_gateway() -> (Fixture, H2Client) {
     state.put("next", &h2_cluster("next"));
     state.put("next", &assignment("next", &[local(fixture.port)]));
     state.put("edge", &table("edge", vec![route_to("next")]));
-    let edge = HttpConnectionManager { use_remote_address: truth(), ..manager("edge") };
+    let edge = HttpConnectionManager { use_remote_address: bool_true(), ..manager("edge") };
     state.put("edge", &http_listener("edge", port, &edge));
     eventually("the gateway serves", async || get(local(port), "/", &[]).await.is_ok_and(|r| r.status == 200)).await;
     let socket = TcpStream::connect(local(port)).await.unwrap();
@@ -63,7 +63,7 @@ async fn unread_small_messages_end_no_other_stream() {
         sleep(Duration::from_millis(10)).await;
         other.assert_echoes().await;
     }
-    // Several windows of a stream arrive unchanged, also those whose frames were joined.
+    // Several windows of a stream arrive unchanged, also those whose frames were coalesced.
     let response = &mut unread[0].response;
     let mut received = Vec::new();
     while received.len() < 300_000 {

@@ -121,12 +121,12 @@ async fn echo_socket() -> App {
 #[tokio::test(flavor = "multi_thread")]
 async fn websockets_are_tunnelled() {
     let fixture = Fixture::with(vec![route_to("a")], echo_socket().await, App::echo("b").await).await;
-    chat(fixture.port).await;
+    websocket_echo(fixture.port).await;
     fixture.proxy.stop().await;
 }
 
 /// Gets an echo over a WebSocket. Returns the headers of the response.
-async fn chat(port: u16) -> HeaderMap {
+async fn websocket_echo(port: u16) -> HeaderMap {
     let stream = TcpStream::connect(local(port)).await.unwrap();
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection.with_upgrades());
@@ -148,7 +148,7 @@ async fn chat(port: u16) -> HeaderMap {
     headers
 }
 
-/// The way is HTTP/1.1 to the proxy, HTTP/2 to its second listener, and HTTP/1.1 to the app.
+/// The path is HTTP/1.1 to the proxy, HTTP/2 to its second listener, and HTTP/1.1 to the app.
 #[tokio::test(flavor = "multi_thread")]
 async fn websockets_cross_http2() {
     let fixture = Fixture::with(vec![route_to("a")], echo_socket().await, App::echo("b").await).await;
@@ -160,7 +160,7 @@ async fn websockets_cross_http2() {
     state.put("first", &http_listener("first", port, &manager("first")));
     eventually("the first listener is open", async || TcpStream::connect(local(port)).await.is_ok()).await;
     // The example of RFC 6455.
-    assert_eq!(chat(port).await["sec-websocket-accept"], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+    assert_eq!(websocket_echo(port).await["sec-websocket-accept"], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
     fixture.proxy.stop().await;
 }
 
@@ -221,9 +221,9 @@ async fn connect_opens_a_tunnel() {
             .write_all(format!("{head}GET /in HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").as_bytes())
             .await
             .unwrap();
-        let mut answers = String::new();
-        stream.read_to_string(&mut answers).await.unwrap();
-        answers
+        let mut responses = String::new();
+        stream.read_to_string(&mut responses).await.unwrap();
+        responses
     };
     assert!(connect(fixture.port, "a:80").await.starts_with("HTTP/1.1 403 "));
 
@@ -243,10 +243,10 @@ async fn connect_opens_a_tunnel() {
     fixture.mesh.state.put("tunnels", &hosts_table("tunnels", vec![("a:80", vec![route]), ("*", vec![route_to("b")])]));
     fixture.mesh.state.put("tunnels", &http_listener("tunnels", port, &manager));
     eventually("the listener serves", async || TcpStream::connect(local(port)).await.is_ok()).await;
-    let answers = connect(port, "A:80").await;
-    assert!(answers.starts_with("HTTP/1.1 200 OK\r\n"), "{answers}");
-    assert!(answers.contains("\r\n\r\nHTTP/1.1 200 OK\r\n") && answers.contains("a GET /in\n"), "{answers}");
-    assert!(!answers.contains("x-forwarded") && !answers.contains("content-length: 0"), "{answers}");
+    let responses = connect(port, "A:80").await;
+    assert!(responses.starts_with("HTTP/1.1 200 OK\r\n"), "{responses}");
+    assert!(responses.contains("\r\n\r\nHTTP/1.1 200 OK\r\n") && responses.contains("a GET /in\n"), "{responses}");
+    assert!(!responses.contains("x-forwarded") && !responses.contains("content-length: 0"), "{responses}");
     assert!(connect(port, "other:80").await.starts_with("HTTP/1.1 404 "));
     assert!(connect(port, "a").await.starts_with("HTTP/1.1 400 "));
     fixture.proxy.stop().await;
@@ -261,25 +261,25 @@ async fn tcp_keeps_half_closed_connections() {
     tokio::spawn(async move {
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
-            let mut said = Vec::new();
-            stream.read_to_end(&mut said).await.unwrap();
-            said.reverse();
-            stream.write_all(&said).await.unwrap();
+            let mut received = Vec::new();
+            stream.read_to_end(&mut received).await.unwrap();
+            received.reverse();
+            stream.write_all(&received).await.unwrap();
         }
     });
     let port = free_port();
     fixture.mesh.state.put("bytes", &cluster("bytes"));
     fixture.mesh.state.put("bytes", &assignment("bytes", &[address]));
     fixture.mesh.state.put("tcp", &tcp_listener("tcp", port, &[("bytes", 1), ("never", 0)]));
-    let talk = async || -> std::io::Result<Vec<u8>> {
+    let round_trip = async || -> std::io::Result<Vec<u8>> {
         let mut stream = TcpStream::connect(local(port)).await?;
         stream.write_all(b"abc").await?;
         stream.shutdown().await?;
-        let mut heard = Vec::new();
-        stream.read_to_end(&mut heard).await?;
-        Ok(heard)
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response).await?;
+        Ok(response)
     };
-    eventually("the bytes come back", async || talk().await.is_ok_and(|heard| heard == b"cba")).await;
+    eventually("the bytes come back", async || round_trip().await.is_ok_and(|response| response == b"cba")).await;
     eventually("the bytes are counted", async || {
         let metrics = fixture.proxy.metrics().await;
         metrics.contains("istio_tcp_connections_closed_total") && metrics.contains("istio_tcp_received_bytes_total")

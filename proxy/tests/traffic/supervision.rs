@@ -71,11 +71,11 @@ async fn the_proxy_is_not_ready_while_a_task_is_down() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn after_a_fatal_failure_the_workload_leaves_and_the_proxy_ends_with_an_error() {
+async fn after_a_fatal_failure_the_proxy_deregisters_and_exits_with_an_error() {
     let mesh = Mesh::start();
     let dir = tempdir().unwrap();
     let (proxy, tasks) = start(&mesh, &dir).await;
     tasks.spawn("vital", async { panic!("a bug") });
     assert_eq!(proxy.failure().await.to_string(), "task vital panicked: a bug");
-    assert_eq!(mesh.state.left.load(Relaxed), 1);
+    assert_eq!(mesh.state.deregistered.load(Relaxed), 1);
 }

@@ -71,7 +71,7 @@ proptest! {
         let term = at.leader_id.term;
         let vote = if flag { Vote::new_committed(term, ids[1]) } else { Vote::new(term, ids[1]) };
         let disk = Disk { incarnation: ids[0], starts: at.index };
-        let held = flag.then_some(HeldEntry { starts: term, log_id: at });
+        let held = flag.then_some(AcknowledgedEntry { starts: term, log_id: at });
         let known = LastSeen { disk, session: ids[1], held };
         let sessions = Sessions { starts: at.index, sessions: ids.to_vec() };
         let identity = Identity { cluster: ids[0], member: ids[1], disk };
@@ -143,7 +143,7 @@ fn a_start_number_without_a_held_entry_is_refused() {
         }
         put_optional_log_id(out, None);
     });
-    assert_eq!(decode_last_seen(bytes), Err(Damage::Value("starts")));
+    assert_eq!(decode_last_seen(bytes), Err(DecodeError::Value("starts")));
 }
 
 #[test]
@@ -154,19 +154,19 @@ fn a_count_beyond_the_record_allocates_nothing() {
         out.put_slice(&[0; 24]);
         out.put_u32(u32::MAX);
     });
-    assert_eq!(decode_entry(bytes), Err(Damage::Short));
+    assert_eq!(decode_entry(bytes), Err(DecodeError::Short));
 }
 
 #[test]
 fn impossibly_large_numbers_are_refused() {
     for far in [COUNT_MAX + 1, u64::MAX] {
-        assert_eq!(decode_log_id(encode_log_id(&log_id(far, 1))), Err(Damage::Value("term")));
-        assert_eq!(decode_log_id(encode_log_id(&log_id(1, far))), Err(Damage::Value("index")));
-        assert_eq!(decode_vote(encode_vote(&Vote::new(far, 1))), Err(Damage::Value("term")));
+        assert_eq!(decode_log_id(encode_log_id(&log_id(far, 1))), Err(DecodeError::Value("term")));
+        assert_eq!(decode_log_id(encode_log_id(&log_id(1, far))), Err(DecodeError::Value("index")));
+        assert_eq!(decode_vote(encode_vote(&Vote::new(far, 1))), Err(DecodeError::Value("term")));
         let identity = Identity { cluster: 1, member: 1, disk: Disk { incarnation: 1, starts: far } };
-        assert_eq!(decode_identity(encode_identity(&identity)), Err(Damage::Value("starts")));
+        assert_eq!(decode_identity(encode_identity(&identity)), Err(DecodeError::Value("starts")));
         let applied = Record { applied: Some(log_id(1, far)), ..Record::default() };
-        assert_eq!(decode_record(encode_record(&applied)), Err(Damage::Value("index")));
+        assert_eq!(decode_record(encode_record(&applied)), Err(DecodeError::Value("index")));
     }
 }
 
@@ -179,8 +179,8 @@ fn sealed_as(format: u8, fields: &[u8]) -> Bytes {
 
 #[test]
 fn an_unknown_format_is_named() {
-    assert_eq!(decode_vote(sealed_as(9, &[0, 0])), Err(Damage::Format(9)));
-    assert_eq!(decode_vote(sealed_as(0, &[0, 0])), Err(Damage::Format(0)));
+    assert_eq!(decode_vote(sealed_as(9, &[0, 0])), Err(DecodeError::Format(9)));
+    assert_eq!(decode_vote(sealed_as(0, &[0, 0])), Err(DecodeError::Format(0)));
 }
 
 #[test]

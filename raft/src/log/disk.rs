@@ -14,7 +14,7 @@ use tracing::warn;
 use super::cache::{LogCache, Span};
 use crate::{
     ClusterId, Config, MemberId, RaftError,
-    codec::{self, Damage, Identity, Sessions, payload_bytes},
+    codec::{self, DecodeError, Identity, Sessions, payload_bytes},
     start_history::{Disk, LastSeen, SESSIONS_MAX, StartHistory},
     types::{COUNT_MAX, Entry, LogId, StoredMembership, Types, Vote, log_id},
 };
@@ -146,7 +146,7 @@ fn known_peers(engine: &Engine) -> Result<BTreeMap<u64, LastSeen>, RaftError> {
         let Some(member) = key.strip_prefix(KNOWN_DISKS) else { break };
         let member = <[u8; 8]>::try_from(member).map(u64::from_be_bytes);
         let member = member.map_err(|_| corrupt("known member", "its key is not a member's id"))?;
-        let named = |damage: Damage| damage.of(format!("known member {member:x}"));
+        let named = |damage: DecodeError| damage.of(format!("known member {member:x}"));
         let disk = codec::decode_disk(Bytes::copy_from_slice(value)).map_err(named)?;
         let record = engine.get(META, &[KNOWN_STARTS, &member.to_be_bytes()].concat())?;
         let record = record.map(codec::decode_last_seen).transpose().map_err(named)?;
@@ -232,7 +232,7 @@ fn entry(index: u64, record: Bytes) -> Result<Entry, RaftError> {
 fn meta<T>(
     engine: &Engine,
     name: &str,
-    decode: impl FnOnce(Bytes) -> Result<T, Damage>,
+    decode: impl FnOnce(Bytes) -> Result<T, DecodeError>,
 ) -> Result<Option<T>, RaftError> {
     let record = engine.get(META, name.as_bytes())?;
     record.map(decode).transpose().map_err(|damage| damage.of(name))

@@ -40,12 +40,12 @@ pub(crate) fn force_new_cluster(
     if config.force_new_cluster {
         let member = config.member;
         let before = latest(recovered, record);
-        let own = before.get_node(&member.0).cloned().ok_or_else(|| refused(NO_MEMBER))?;
+        let own = before.get_node(&member.0).cloned().ok_or_else(|| refused(NOT_A_MEMBER))?;
         if !is_alone(&before, member) {
             if was_forced {
-                return Err(refused(DONE));
+                return Err(refused(ALREADY_FORCED));
             }
-            fill_hole(&mut batch, config, record, recovered)?;
+            close_log_gap(&mut batch, config, record, recovered)?;
             remove_others(&mut batch, member, own, recovered)?;
             engine.write(batch, Durability::Synced)?;
             log_removed(member, &before, record, recovered);
@@ -59,9 +59,9 @@ pub(crate) fn force_new_cluster(
     Ok(())
 }
 
-const NO_MEMBER: &str = "this member's own data does not list it as a member: it was removed, or joined only \
+const NOT_A_MEMBER: &str = "this member's own data does not list it as a member: it was removed, or joined only \
     recently; 'meshstore store snapshot export' saves its data";
-const DONE: &str = "this member's last start did it already, and others have joined since: start it without the flag; if \
+const ALREADY_FORCED: &str = "this member's last start did it already, and others have joined since: start it without the flag; if \
     that quorum is lost as well, start it once without and then again with the flag";
 
 fn refused(reason: &str) -> RaftError {
@@ -80,7 +80,12 @@ fn is_alone(membership: &StoredMembership, member: MemberId) -> bool {
 }
 
 /// After a crash a checkpoint may be installed while the log still ends before it: starts the log after the checkpoint.
-fn fill_hole(batch: &mut Batch, config: &Config, record: &Record, recovered: &mut Recovered) -> Result<(), RaftError> {
+fn close_log_gap(
+    batch: &mut Batch,
+    config: &Config,
+    record: &Record,
+    recovered: &mut Recovered,
+) -> Result<(), RaftError> {
     let Some(applied) = record.applied.filter(|applied| Some(*applied) > recovered.last) else { return Ok(()) };
     if recovered.last.next_index() > applied.index {
         let reason = format!("it is of an older term than what is applied, which ends at entry {}", applied.index);
@@ -190,7 +195,7 @@ mod tests {
         Ok((entries, latest(&again, record).membership().clone(), recovered.vote.unwrap()))
     }
 
-    fn refusal(engine: &Engine, record: &Record) -> String {
+    fn rejection(engine: &Engine, record: &Record) -> String {
         match started(engine, &forced(), record) {
             Err(RaftError::ForceNewCluster { reason }) => reason,
             other => panic!("{other:?}"),
@@ -266,10 +271,10 @@ mod tests {
     #[test]
     fn force_new_cluster_fails_if_the_member_is_not_in_the_log() {
         let engine = Engine::in_memory(SPACES);
-        assert!(refusal(&engine, &Record::default()).contains("does not list it as a member"));
+        assert!(rejection(&engine, &Record::default()).contains("does not list it as a member"));
         let entries = [changed(1, 0, membership(&[&[1, 2]], &[1, 2])), changed(1, 1, membership(&[&[2]], &[2]))];
         write(&engine, &entries, &Vote::new(1, 2));
-        assert!(refusal(&engine, &Record::default()).contains("does not list it as a member"));
+        assert!(rejection(&engine, &Record::default()).contains("does not list it as a member"));
         assert_eq!(started(&engine, &tests::config(), &Record::default()).unwrap().0, entries);
     }
 
@@ -286,7 +291,7 @@ mod tests {
             entries.push(changed(9, entries.len() as u64, membership(&[&[1, 3]], &[1, 3])));
             write(&engine, &entries, &vote);
             for _ in 0..2 {
-                assert!(refusal(&engine, &record).contains("others have joined since"));
+                assert!(rejection(&engine, &record).contains("others have joined since"));
             }
             assert_eq!(started(&engine, &tests::config(), &record).unwrap().0, entries);
             assert_eq!(started(&engine, &forced(), &record).unwrap().1, alone());

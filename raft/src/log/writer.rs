@@ -88,15 +88,15 @@ impl Writer {
         while let Some(first) = work.next(&mut self.operations).await {
             let mut group = self.group_queued(first);
             self.add_committed(&mut group.batch);
-            let begun = Instant::now();
-            *self.shared.writing_since.lock() = Some(begun);
+            let started = Instant::now();
+            *self.shared.writing_since.lock() = Some(started);
             if Bug::AckBeforeSync.is_planted() {
                 self.complete(group.end, std::mem::take(&mut group.completions));
             }
             self.shared.engine.ready().await;
             let written = self.shared.engine.write(group.batch, Durability::Synced);
             *self.shared.writing_since.lock() = None;
-            self.shared.syncs.record(begun.elapsed());
+            self.shared.syncs.record(started.elapsed());
             match written {
                 Ok(()) => self.complete(group.end, group.completions),
                 Err(error) => return self.fail(error, group.completions),
@@ -169,7 +169,7 @@ impl Group {
             }
             Operation::Change { change, done } => {
                 match change {
-                    Change::Vote(_) if Bug::VoteNotKept.is_planted() => {}
+                    Change::Vote(_) if Bug::VoteNotPersisted.is_planted() => {}
                     Change::Vote(vote) => disk::put_vote(&mut self.batch, &vote),
                     Change::Truncate { from } => {
                         disk::truncate(&mut self.batch, from);

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use engine::Engine;
 use openraft::{SnapshotPolicy, StepDownPolicy};
 use tokio_util::sync::CancellationToken;
-use types::Durations;
+use types::DurationHistogram;
 
 use crate::{
     Config, Dialer, RaftError, StateMachine,
@@ -29,7 +29,7 @@ pub(super) struct Parts<A> {
     pub(super) peers: Arc<Peers>,
     pub(super) stall: DiskStall,
     pub(super) last_vote: LastVote,
-    pub(super) log_syncs: Arc<Durations>,
+    pub(super) log_syncs: Arc<DurationHistogram>,
     pub(super) threads: Threads,
     pub(super) log: Closed,
 }
@@ -46,7 +46,7 @@ pub(super) async fn prepare<M: StateMachine>(
     dialer: Arc<dyn Dialer>,
     fatal: Fatal,
 ) -> Result<(Parts<M::Response>, LogStore), RaftError> {
-    let workers = log.execution_mode();
+    let execution_mode = log.execution_mode();
     if let Some(version) = machine.version() {
         check_not_too_old(config.release, version)?;
     }
@@ -62,10 +62,10 @@ pub(super) async fn prepare<M: StateMachine>(
         let member_set = progress.member_set.clone();
         Arc::new(KnownPeers::new(ids, starts, releases, store.peer_store(), member_set, fatal.clone()))
     };
-    let ways = (dialer, workers);
-    let peers = Arc::new(Peers::new(known_peers, config.clone(), ways, progress.member_set.clone()));
+    let transport = (dialer, execution_mode);
+    let peers = Arc::new(Peers::new(known_peers, config.clone(), transport, progress.member_set.clone()));
     let (stall, last_vote, log_syncs) = (store.stall(), store.last_vote(), store.syncs());
-    let mut threads = Threads::new(workers);
+    let mut threads = Threads::new(execution_mode);
     threads.start("raft-log", fatal.clone(), |work| writer.run(work))?;
     threads.start("raft-apply", fatal.clone(), |work| apply_thread.run(work))?;
     let parts = Parts {
@@ -100,7 +100,7 @@ async fn recover<M: StateMachine>(
     recovery.await.map_err(|error| stopped(&error))?
 }
 
-/// Stops openraft when the member has failed, so that it does not agree to anything that it cannot store or apply.
+/// Stops openraft when the member has failed, so that it does not acknowledge anything that it cannot store or apply.
 pub(super) async fn stop_on_fatal(openraft: Openraft, fatal: Fatal, stop: CancellationToken) {
     if stop.run_until_cancelled(fatal.wait()).await.is_some() {
         // This fails only if openraft's task panicked, which ends it as well.
@@ -115,8 +115,8 @@ pub(super) fn openraft_config(config: &Config) -> Result<Arc<openraft::Config>, 
         cluster_name: config.cluster.to_string(),
         heartbeat_interval: millis(config.heartbeat),
         // A follower waits for the leader's lease, which is the longer of these two, and then for a random time between
-        // them. The further apart they are, the sooner a lost leader is replaced, and the less often two members stand
-        // for election at once.
+        // them. The further apart they are, the sooner a lost leader is replaced, and the less often two members campaign
+        // at once.
         election_timeout_min: millis((config.election_timeout / 8).max(config.heartbeat * 5 / 4)),
         election_timeout_max: millis(config.election_timeout / 2),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_every_entries),

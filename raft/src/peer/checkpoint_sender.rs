@@ -7,7 +7,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use proto::peer::{self as pb, image_request::Step, image_response};
+use proto::peer::{self as pb, install_snapshot_request::Step, install_snapshot_response};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep_until},
@@ -72,7 +72,7 @@ async fn transfer(
 ) -> Result<Vote, CheckpointError> {
     let mut client = peers.client(member, Some(node), ConnectionClass::Checkpoints)?;
     let (requests, queue) = mpsc::channel(2);
-    let offer = pb::ImageOffer {
+    let offer = pb::SnapshotOffer {
         header: Some(peers.header(member)),
         vote: Some(wire::vote_to_wire(&vote)),
         record: codec::encode_record(&checkpoint.record),
@@ -81,7 +81,7 @@ async fn transfer(
             .data
             .parts()
             .iter()
-            .map(|part| pb::ImagePart { name: part.name.clone(), bytes: part.bytes })
+            .map(|part| pb::SnapshotPart { name: part.name.clone(), bytes: part.bytes })
             .collect(),
     };
     let requests_out =
@@ -90,14 +90,14 @@ async fn transfer(
                 Some(offer) => Some(offer),
                 None => queue.recv().await,
             };
-            step.map(|step| (pb::ImageRequest { step: Some(step) }, (None, queue)))
+            step.map(|step| (pb::InstallSnapshotRequest { step: Some(step) }, (None, queue)))
         });
     let deadline = peers.config.election_timeout * 2;
     let mut responses = peers.await_response(member, deadline, client.image(requests_out)).await?;
-    let Some(image_response::Step::Held(held)) = next(peers, member, deadline, &mut responses).await? else {
-        return Err(invalid(member, &wire::Fault::Missing("response")).into());
+    let Some(install_snapshot_response::Step::Held(held)) = next(peers, member, deadline, &mut responses).await? else {
+        return Err(invalid(member, &wire::InvalidMessage::Missing("response")).into());
     };
-    let begun = Instant::now();
+    let started = Instant::now();
     let chunks = Chunks { peers, checkpoint, requests };
     let sending = chunks.send(&held.bytes);
     tokio::pin!(sending);
@@ -114,12 +114,14 @@ async fn transfer(
         return Err(CheckpointError::Interrupted(reason));
     }
     // Syncing and installing a checkpoint can take long.
-    let Some(image_response::Step::Installed(vote)) = next(peers, member, INSTALL_MAX, &mut responses).await? else {
-        return Err(invalid(member, &wire::Fault::Missing("vote")).into());
+    let Some(install_snapshot_response::Step::Installed(vote)) =
+        next(peers, member, INSTALL_MAX, &mut responses).await?
+    else {
+        return Err(invalid(member, &wire::InvalidMessage::Missing("vote")).into());
     };
     let member = MemberId(member);
     let bytes = checkpoint.data.parts().iter().map(|part| part.bytes).sum::<u64>();
-    info!(%member, bytes, elapsed_ms = begun.elapsed().as_millis(), "sent a checkpoint");
+    info!(%member, bytes, elapsed_ms = started.elapsed().as_millis(), "sent a checkpoint");
     wire::vote_from_wire(Some(vote)).map_err(|fault| invalid(member.0, &fault).into())
 }
 
@@ -130,8 +132,8 @@ async fn next(
     peers: &Peers,
     member: u64,
     deadline: Duration,
-    responses: &mut Streaming<pb::ImageResponse>,
-) -> Result<Option<image_response::Step>, CallError> {
+    responses: &mut Streaming<pb::InstallSnapshotResponse>,
+) -> Result<Option<install_snapshot_response::Step>, CallError> {
     match tokio::time::timeout(deadline, responses.message()).await {
         Ok(Ok(response)) => Ok(response.and_then(|response| response.step)),
         Ok(Err(status)) => Err(peers.call_error(member, &status)),
@@ -151,7 +153,7 @@ impl Chunks<'_> {
     async fn send(self, held: &[u64]) -> Result<(), CheckpointError> {
         let (chunk_bytes, rate) =
             (self.peers.config.checkpoint_chunk_bytes, self.peers.config.checkpoint_bytes_per_second);
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut sent = 0_u64;
         for (part, described) in self.checkpoint.data.parts().iter().enumerate() {
             let mut offset = held.get(part).copied().unwrap_or(0);
@@ -163,18 +165,18 @@ impl Chunks<'_> {
                 let bytes = data.len() as u64;
                 let checksum = crc32fast::hash(&data);
                 let part = u32::try_from(part).unwrap_or(u32::MAX);
-                self.push(Step::Chunk(pb::ImageChunk { part, offset, data, checksum })).await?;
+                self.push(Step::Chunk(pb::SnapshotChunk { part, offset, data, checksum })).await?;
                 offset += bytes;
                 sent += bytes;
-                sleep_until(begun + Duration::from_micros(sent.saturating_mul(1_000_000) / rate)).await;
+                sleep_until(started + Duration::from_micros(sent.saturating_mul(1_000_000) / rate)).await;
             }
         }
-        self.push(Step::End(pb::ImageEnd {})).await
+        self.push(Step::End(pb::SnapshotEnd {})).await
     }
 
     async fn read(&self, part: usize, offset: u64, bytes: usize) -> Result<bytes::Bytes, CheckpointError> {
         let checkpoint = Arc::clone(&self.checkpoint.data);
-        let read = self.peers.workers.run_blocking(move || checkpoint.read(part, offset, bytes)).await;
+        let read = self.peers.execution_mode.run_blocking(move || checkpoint.read(part, offset, bytes)).await;
         Ok(read.map_err(|error| CheckpointError::Interrupted(error.to_string()))??)
     }
 

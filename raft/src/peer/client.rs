@@ -3,7 +3,7 @@
 //! Owns: the channels, one for each member and connection class.
 //!
 //! - A channel is dialed when it is first needed, and again when the member's URLs change.
-//! - This member stops if another member's refusal requires it.
+//! - This member stops if another member's rejection requires it.
 
 use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use types::Release;
 
 use super::{
     KnownPeers,
-    refusal::{StopReason, stop_reason},
+    rejection::{StopReason, stop_reason},
     wire,
 };
 use crate::{
@@ -43,7 +43,7 @@ pub(crate) struct Peers {
     pub(crate) known: Arc<KnownPeers>,
     pub(crate) config: Config,
     /// Where checkpoints are read and written.
-    pub(crate) workers: ExecutionMode,
+    pub(crate) execution_mode: ExecutionMode,
     dialer: Arc<dyn Dialer>,
     channels: Mutex<BTreeMap<(u64, ConnectionClass), DialedChannel>>,
     member_set: watch::Receiver<Arc<MemberSet>>,
@@ -94,10 +94,10 @@ impl Peers {
     pub(crate) fn new(
         known_peers: Arc<KnownPeers>,
         config: Config,
-        (dialer, workers): (Arc<dyn Dialer>, ExecutionMode),
+        (dialer, execution_mode): (Arc<dyn Dialer>, ExecutionMode),
         member_set: watch::Receiver<Arc<MemberSet>>,
     ) -> Self {
-        Self { known: known_peers, config, workers, dialer, channels: Mutex::default(), member_set }
+        Self { known: known_peers, config, execution_mode, dialer, channels: Mutex::default(), member_set }
     }
 
     /// A client for `member`. `node` is the member's node as openraft knows it; without it the last applied one is
@@ -128,7 +128,7 @@ impl Peers {
         Ok(PeerClient::new(channel).max_decoding_message_size(bytes_max).max_encoding_message_size(usize::MAX))
     }
 
-    /// Waits for a response until `deadline`, and handles a refusal.
+    /// Waits for a response until `deadline`, and handles a rejection.
     pub(super) async fn await_response<T>(
         &self,
         member: u64,
@@ -142,7 +142,7 @@ impl Peers {
         }
     }
 
-    /// The error of a failed call. Stops this member if the refusal requires it.
+    /// The error of a failed call. Stops this member if the rejection requires it.
     pub(super) fn call_error(&self, member: u64, status: &Status) -> CallError {
         let id = MemberId(member);
         match stop_reason(status) {
@@ -164,12 +164,12 @@ impl Peers {
         &self,
         (member, node): (u64, &Node),
         request: &VoteRequest<Types>,
-        is_real: bool,
+        is_binding: bool,
         deadline: Duration,
     ) -> Result<VoteResponse<Types>, CallError> {
         let mut client = self.client(member, Some(node), ConnectionClass::Heartbeat)?;
         let request = wire::vote_request_to_wire(self.header(member), request);
-        let response = if is_real {
+        let response = if is_binding {
             self.await_response(member, deadline, client.vote(request)).await?
         } else {
             self.await_response(member, deadline, client.pre_vote(request)).await?
@@ -202,16 +202,17 @@ impl Peers {
     ) -> Result<PingReply, CallError> {
         let mut client = self.client(member, node, ConnectionClass::Heartbeat)?;
         let request = pb::GreetRequest { header: Some(self.header(member)) };
-        let begun = Instant::now();
+        let started = Instant::now();
         let response = self.await_response(member, deadline, client.greet(request)).await?;
-        let round_trip = begun.elapsed();
+        let round_trip = started.elapsed();
         let fault = |fault| invalid(member, &fault);
         let known = response.known.iter().map(|known| Ok((known.member, wire::last_seen_from_wire(known)?)));
         let known: BTreeMap<_, _> = known.collect::<Result<_, _>>().map_err(fault)?;
-        let own = known.get(&member).ok_or(wire::Fault::Missing("disk")).map_err(fault)?;
+        let own = known.get(&member).ok_or(wire::InvalidMessage::Missing("disk")).map_err(fault)?;
         let history = wire::start_history_from_wire(own.disk, &response.sessions, response.found).map_err(fault)?;
-        let met = self.known.check_and_remember(member, &history).await;
-        met.map_err(|refusal| CallError::Unreachable { member: MemberId(member), reason: refusal.to_string() })?;
+        let checked = self.known.check_and_remember(member, &history).await;
+        checked
+            .map_err(|rejection| CallError::Unreachable { member: MemberId(member), reason: rejection.to_string() })?;
         self.known.merge(member, known).await;
         self.known.check_ping_release(member, &response);
         Ok(PingReply { round_trip, applied_index: response.applied_index })
@@ -222,10 +223,10 @@ impl Peers {
     pub(crate) async fn is_running(&self, member: u64, session: u64) -> bool {
         let Ok(mut client) = self.client(member, None, ConnectionClass::Heartbeat) else { return false };
         let response = timeout(self.config.election_timeout * 3 / 4, client.identify(pb::IdentifyRequest {})).await;
-        let is_it = |there: pb::IdentifyResponse| {
+        let is_same_start = |there: pb::IdentifyResponse| {
             (there.cluster, there.member, there.session) == (self.config.cluster.0, member, session)
         };
-        response.is_ok_and(|response| response.is_ok_and(|response| is_it(response.into_inner())))
+        response.is_ok_and(|response| response.is_ok_and(|response| is_same_start(response.into_inner())))
     }
 
     /// Whether `member` follows this leader, and has voted for no later one.
@@ -280,8 +281,8 @@ impl Peers {
         let client = self.client(leader.0, None, ConnectionClass::Log);
         let mut client = client.map_err(|error| Status::unavailable(error.to_string()))?;
         let (next, queue) = mpsc::channel(1);
-        let takes_more = self.known.releases.of(leader).is_some_and(|release| release > Release::FIRST);
-        let next = takes_more.then_some(next);
+        let is_reusable = self.known.releases.of(leader).is_some_and(|release| release > Release::FIRST);
+        let next = is_reusable.then_some(next);
         let opening = pb::ReadIndexRequest { header: Some(self.header(leader.0)), ..request };
         let mut responses = client.read_index(opened_by(opening, queue)).await?.into_inner();
         let index = next_index(&mut responses).await?;
@@ -300,7 +301,7 @@ impl Peers {
         let request = pb::ChangeRequest { header: Some(self.header(leader.0)), change: Some(change) };
         match self.await_response(leader.0, deadline, client.change(request)).await.map(|response| response.outcome) {
             Ok(Some(Outcome::Index(index))) => Ok(index),
-            Ok(Some(Outcome::Refusal(refusal))) => Err(wire::refusal_from_wire(refusal)),
+            Ok(Some(Outcome::Rejection(rejection))) => Err(wire::rejection_from_wire(rejection)),
             Ok(None) | Err(_) => Err(ChangeError::Unknown),
         }
     }
@@ -323,11 +324,11 @@ impl Peers {
 }
 
 impl ProposalStream {
-    /// Sends a proposal that must not be appended after `until`. Returns `false` if the stream is broken or full.
-    pub(crate) fn send(&self, proposal: &Proposal, until: Option<Instant>) -> bool {
+    /// Sends a proposal that must not be appended after `deadline`. Returns `false` if the stream is broken or full.
+    pub(crate) fn send(&self, proposal: &Proposal, deadline: Option<Instant>) -> bool {
         let proposal = codec::encode_proposal(proposal);
-        let until_us = until.map_or(0, |until| wire::until_to_wire(self.opened, until));
-        self.proposals.try_send(pb::ForwardRequest { proposal, until_us, ..pb::ForwardRequest::default() }).is_ok()
+        let deadline_us = deadline.map_or(0, |deadline| wire::deadline_to_wire(self.opened, deadline));
+        self.proposals.try_send(pb::ForwardRequest { proposal, deadline_us, ..pb::ForwardRequest::default() }).is_ok()
     }
 
     /// The next outcome and the entry's sequence number. `None` when the stream is broken.
@@ -362,6 +363,6 @@ fn opened_by<T: Send + 'static>(opening: T, queue: mpsc::Receiver<T>) -> impl St
     })
 }
 
-pub(super) fn invalid(member: u64, fault: &wire::Fault) -> CallError {
+pub(super) fn invalid(member: u64, fault: &wire::InvalidMessage) -> CallError {
     CallError::Unreachable { member: MemberId(member), reason: format!("its response is invalid: {fault}") }
 }

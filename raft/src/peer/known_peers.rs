@@ -3,20 +3,20 @@
 //! Owns: for each member that this one ever heard of, its disk and last start, on stable storage; and the last
 //!       committed entry that it is known to have, saved regularly.
 //! In:   the headers of calls from other members, and what other members know.
-//! Out:  the headers of this member's calls; refusals.
+//! Out:  the headers of this member's calls; rejections.
 //!
-//! - A member stays on one disk for its whole life. On another disk, or an older copy of it, it has forgotten votes and
-//!   entries. All members that knew it refuse it, and it stops when it hears of that.
+//! - A member stays on one disk for its whole lifetime. On another disk, or an older copy of it, it has lost votes and
+//!   entries. All members that knew it refuse it, and it stops when it is notified.
 //! - A member's start is on stable storage here before it gets its first response. The last entries that members are
 //!   known to have are saved and shared with each round of pings.
 //! - Both sides of a call compare. The caller's header is checked against what is known of the caller, and contains
 //!   what the caller knows of the other side. So a member on an older disk cannot vote for, or acknowledge entries to,
-//!   a member that knows better.
-//! - A member that hears that its disk is older refuses to start on it again.
+//!   a member that remembers the newer one.
+//! - A member that learns that its disk is older refuses to start on it again.
 //! - If a copy is started beside the running member, it looks like the member's next start. Therefore a new start is
 //!   accepted only if the previous one no longer responds at the member's address. Otherwise the copy is refused, and
 //!   the member goes on.
-//! - A member whose release is older than the cluster's version is refused, and stops when it hears of that.
+//! - A member whose release is older than the cluster's version is refused, and stops when it is notified.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -27,8 +27,8 @@ use tracing::error;
 use types::Release;
 
 use super::{
-    refusal::Refusal,
-    wire::{self, Fault},
+    rejection::Rejection,
+    wire::{self, InvalidMessage},
 };
 use crate::{
     ClusterId, MemberId, RaftError,
@@ -36,7 +36,7 @@ use crate::{
     log::PeerStore,
     membership::MemberSet,
     release::Releases,
-    start_history::{HeldEntry, LastSeen, Mismatch, StartHistory},
+    start_history::{AcknowledgedEntry, LastSeen, Mismatch, StartHistory},
     types::LogId,
 };
 
@@ -105,27 +105,27 @@ impl KnownPeers {
             addressee_incarnation: known.map_or(0, |known| known.disk.incarnation),
             sender_release: wire::release_to_wire(self.releases.own()),
             sender_sessions: self.own.sessions.clone(),
-            sender_found: self.own.log_end.as_ref().map(wire::log_id_to_wire),
+            sender_log_end_at_start: self.own.log_end.as_ref().map(wire::log_id_to_wire),
             addressee_known: known.map(|known| wire::last_seen_to_wire(addressee, &known)),
             addressee_lost: record.is_some_and(|record| record.has_lost),
         }
     }
 
     /// Checks the caller and the addressee of a call, and returns the caller.
-    pub(crate) async fn check_caller(&self, header: Option<&pb::Header>) -> Result<u64, Refusal> {
-        let header = header.ok_or(Refusal::Invalid(Fault::Missing("header")))?;
+    pub(crate) async fn check_caller(&self, header: Option<&pb::Header>) -> Result<u64, Rejection> {
+        let header = header.ok_or(Rejection::Invalid(InvalidMessage::Missing("header")))?;
         self.check_addressee(header)?;
         if self.fatal.happened() {
-            return Err(Refusal::Stopped);
+            return Err(Rejection::Stopped);
         }
         let sender = header.sender;
         if self.member_set.borrow().removed.contains(&sender) {
-            return Err(Refusal::Removed(MemberId(sender)));
+            return Err(Rejection::Removed(MemberId(sender)));
         }
-        self.check_and_remember(sender, &wire::sender_from_wire(header).map_err(Refusal::Invalid)?).await?;
+        self.check_and_remember(sender, &wire::sender_from_wire(header).map_err(Rejection::Invalid)?).await?;
         let release = Release::from_number(header.sender_release);
         match self.releases.record(sender, release) {
-            Some(version) if release < version => Err(Refusal::TooOld { member: MemberId(sender), release, version }),
+            Some(version) if release < version => Err(Rejection::TooOld { member: MemberId(sender), release, version }),
             _ => Ok(sender),
         }
     }
@@ -137,41 +137,41 @@ impl KnownPeers {
         is_later.then_some(known.session)
     }
 
-    fn check_addressee(&self, header: &pb::Header) -> Result<(), Refusal> {
+    fn check_addressee(&self, header: &pb::Header) -> Result<(), Rejection> {
         let sender = MemberId(header.sender);
         if header.cluster != self.cluster {
             let (here, there) = (ClusterId(self.cluster), ClusterId(header.cluster));
             let (me, addressee) = (MemberId(self.member), MemberId(header.addressee));
-            return Err(Refusal::WrongAddress(format!(
+            return Err(Rejection::WrongAddress(format!(
                 "member {sender} of cluster {there} tried to reach member {addressee}, but this is member {me} of cluster {here}"
             )));
         }
         if header.addressee != self.member || header.sender == self.member {
             let (me, addressee) = (MemberId(self.member), MemberId(header.addressee));
-            return Err(Refusal::WrongAddress(format!(
+            return Err(Rejection::WrongAddress(format!(
                 "member {sender} tried to reach member {addressee}, but this is member {me}"
             )));
         }
         let is_other = header.addressee_incarnation != 0 && header.addressee_incarnation != self.own.disk.incarnation;
         let mismatch = match &header.addressee_known {
-            Some(known) => self.own.mismatch(&wire::last_seen_from_wire(known).map_err(Refusal::Invalid)?),
+            Some(known) => self.own.mismatch(&wire::last_seen_from_wire(known).map_err(Rejection::Invalid)?),
             None => is_other.then_some(Mismatch::Disk),
         };
         if let Some(mismatch) = mismatch {
             self.stop_data_lost(&format!("member {sender} reports that this member {mismatch}"));
-            return Err(Refusal::Stopped);
+            return Err(Rejection::Stopped);
         }
         if header.addressee_lost && header.addressee_known.is_some_and(|known| known.starts == self.own.disk.starts) {
             self.stop_data_lost(&format!(
                 "member {sender} reports that this member lost entries that it had acknowledged"
             ));
-            return Err(Refusal::Stopped);
+            return Err(Rejection::Stopped);
         }
         Ok(())
     }
 
     /// Remembers a member's start. Refuses a member that is on another disk or an older copy.
-    pub(crate) async fn check_and_remember(&self, member: u64, now: &StartHistory) -> Result<(), Refusal> {
+    pub(crate) async fn check_and_remember(&self, member: u64, now: &StartHistory) -> Result<(), Rejection> {
         if self.check(member, now)? {
             return Ok(());
         }
@@ -183,27 +183,27 @@ impl KnownPeers {
     }
 
     /// Returns whether the member's start is already known. Refuses a member that is on another disk or an older copy.
-    fn check(&self, member: u64, now: &StartHistory) -> Result<bool, Refusal> {
+    fn check(&self, member: u64, now: &StartHistory) -> Result<bool, Rejection> {
         let record = self.known.lock().get(&member).copied();
         let id = MemberId(member);
         match record {
             Some(PeerRecord { has_lost: true, known, .. }) if known.disk == now.disk => {
-                Err(Refusal::LostData(format!("member {id} lost entries that it had acknowledged")))
+                Err(Rejection::LostData(format!("member {id} lost entries that it had acknowledged")))
             }
             Some(PeerRecord { known, .. }) => match now.mismatch(&known) {
-                Some(mismatch) => Err(Refusal::LostData(format!("member {id} {mismatch}"))),
+                Some(mismatch) => Err(Rejection::LostData(format!("member {id} {mismatch}"))),
                 None => Ok(now.is_recorded_in(&known)),
             },
-            None if now.disk.incarnation == 0 => Err(Refusal::Invalid(Fault::Missing("incarnation"))),
+            None if now.disk.incarnation == 0 => Err(Rejection::Invalid(InvalidMessage::Missing("incarnation"))),
             None => Ok(false),
         }
     }
 
     /// Saves a member's start on stable storage. Called with `saving` held.
-    async fn remember(&self, member: u64, now: LastSeen) -> Result<(), Refusal> {
+    async fn remember(&self, member: u64, now: LastSeen) -> Result<(), Rejection> {
         let before = self.known.lock().get(&member).and_then(|before| before.known.held);
         let known = LastSeen { held: now.held.or(before), ..now };
-        self.peer_store.save(member, known).await.map_err(|_| Refusal::Stopped)?;
+        self.peer_store.save(member, known).await.map_err(|_| Rejection::Stopped)?;
         let mut all = self.known.lock();
         let record = all.entry(member).or_insert(PeerRecord::saved(known));
         // A later entry may be known by now.
@@ -213,10 +213,10 @@ impl KnownPeers {
     }
 
     /// Records that a member has a committed entry on its disk.
-    pub(crate) fn record_held(&self, member: u64, held: HeldEntry) {
+    pub(crate) fn record_acknowledged(&self, member: u64, held: AcknowledgedEntry) {
         let mut known = self.known.lock();
         if let Some(record) = known.get_mut(&member)
-            && record.known.record_held(held)
+            && record.known.record_acknowledged(held)
         {
             record.is_saved = false;
         }
@@ -255,19 +255,19 @@ impl KnownPeers {
         }
     }
 
-    /// Learns about one member. Its start is taken over only if this member never met it.
-    async fn merge_peer(&self, member: u64, theirs: LastSeen) -> Result<(), Refusal> {
+    /// Learns about one member. Its start is taken over only if this member has no record of it.
+    async fn merge_peer(&self, member: u64, theirs: LastSeen) -> Result<(), Rejection> {
         let _saving = self.saving.lock().await;
         let known = self.known.lock().get(&member).map(|record| record.known);
         match known {
             Some(known) if known.disk.incarnation == theirs.disk.incarnation => {
                 if let Some(held) = theirs.held {
-                    self.record_held(member, held);
+                    self.record_acknowledged(member, held);
                 }
                 Ok(())
             }
             Some(_) => Ok(()),
-            None if theirs.disk.incarnation == 0 => Err(Refusal::Invalid(Fault::Missing("incarnation"))),
+            None if theirs.disk.incarnation == 0 => Err(Rejection::Invalid(InvalidMessage::Missing("incarnation"))),
             None => self.remember(member, theirs).await,
         }
     }
@@ -323,8 +323,8 @@ impl KnownPeers {
     }
 
     /// Stops this member if the leader sent data in a newer format.
-    pub(crate) fn stop_if_newer_format(&self, fault: Fault) {
-        if let Fault::Damaged(what, damage) = fault
+    pub(crate) fn stop_if_newer_format(&self, fault: InvalidMessage) {
+        if let InvalidMessage::Damaged(what, damage) = fault
             && damage.later().is_some()
         {
             self.fatal.report(damage.of(format!("the leader's {what}")));

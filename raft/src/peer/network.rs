@@ -38,7 +38,7 @@ use crate::{
     ConnectionClass, MemberId, Node,
     apply::ApplyHandle,
     log::Purged,
-    start_history::HeldEntry,
+    start_history::AcknowledgedEntry,
     types::{LogId, Snapshot, SnapshotContent, Types, Vote},
 };
 
@@ -140,7 +140,7 @@ impl Link {
             Ok(matched) => {
                 self.acknowledged.record(self.target, request_state.term, *matched);
                 if let Some(held) = (*matched).min(request_state.committed).filter(|_| starts != 0) {
-                    known_peers.record_held(self.target, HeldEntry { starts, log_id: held });
+                    known_peers.record_acknowledged(self.target, AcknowledgedEntry { starts, log_id: held });
                 }
             }
             Err(StreamAppendError::Conflict(at))
@@ -190,7 +190,8 @@ impl Link {
         let sent = Arc::new(AtomicU64::new(0));
         let stop = CancellationToken::new();
         let header = Some(self.peers.header(self.target));
-        let opening = proto::peer::AppendRequest { header, only_news: true, ..proto::peer::AppendRequest::default() };
+        let opening =
+            proto::peer::AppendRequest { header, skip_duplicates: true, ..proto::peer::AppendRequest::default() };
         let requests = {
             let sent = Arc::clone(&sent);
             input.map(move |request| {
@@ -341,35 +342,35 @@ impl Link {
         let input = futures_util::stream::iter([first]).chain(input);
         // A session belongs to one leader, so all its requests have the same term.
         let request_state = Arc::new(Mutex::new(RequestState::default()));
-        let broken_off = CancellationToken::new();
+        let aborted = CancellationToken::new();
         let tracked = {
             let request_state = Arc::clone(&request_state);
             let purged = self.purged.clone();
-            let broken_off = broken_off.clone();
+            let aborted = aborted.clone();
             input.take_while(move |request| {
                 *request_state.lock() = RequestState::of(request);
                 // A request without entries is at the end of the log, or follows an entry that is purged.
                 let is_purged = request.entries.is_empty() && purged.is_after(request.prev_log_id);
                 if is_purged {
-                    broken_off.cancel();
+                    aborted.cancel();
                 }
                 std::future::ready(!is_purged)
             })
         };
         let outcomes = self.stream(tracked).await?;
         let end = {
-            let broken_off = broken_off.clone();
+            let aborted = aborted.clone();
             let member = MemberId(self.target);
             futures_util::stream::once(async move {
                 let reason = "the next entries that it needs are purged".to_owned();
-                broken_off.is_cancelled().then(|| Err(rpc_error(&CallError::Unreachable { member, reason })))
+                aborted.is_cancelled().then(|| Err(rpc_error(&CallError::Unreachable { member, reason })))
             })
         };
         let checked = outcomes.map(move |outcome| {
             let request_state = *request_state.lock();
             self.check_outcome(&request_state, outcome?)
         });
-        let until_then = checked.take_until(broken_off.cancelled_owned());
-        Ok(until_then.chain(end.filter_map(std::future::ready)).boxed())
+        let until_aborted = checked.take_until(aborted.cancelled_owned());
+        Ok(until_aborted.chain(end.filter_map(std::future::ready)).boxed())
     }
 }

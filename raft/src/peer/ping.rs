@@ -10,7 +10,7 @@ use openraft::{async_runtime::watch::WatchReceiver, metrics::RaftServerMetrics, 
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
-use types::Durations;
+use types::DurationHistogram;
 
 use super::client::{Peers, PingReply};
 use crate::{MemberId, Node, types::Types};
@@ -24,7 +24,7 @@ pub(crate) struct PingResults {
     /// Responses to the last ping. Members that did not respond are missing.
     last: Mutex<BTreeMap<u64, PingReply>>,
     /// Round trips to each member, since this one started.
-    round_trips: Mutex<BTreeMap<u64, Arc<Durations>>>,
+    round_trips: Mutex<BTreeMap<u64, Arc<DurationHistogram>>>,
 }
 
 impl PingResults {
@@ -33,7 +33,9 @@ impl PingResults {
         let mut round_trips = self.round_trips.lock();
         round_trips.retain(|member, _| pinged.contains(member));
         for (member, replies) in &replies {
-            let taken = round_trips.entry(*member).or_insert_with(|| Arc::new(Durations::new(Durations::NETWORK)));
+            let taken = round_trips
+                .entry(*member)
+                .or_insert_with(|| Arc::new(DurationHistogram::new(DurationHistogram::NETWORK)));
             taken.record(replies.round_trip);
         }
         *self.last.lock() = replies;
@@ -43,7 +45,7 @@ impl PingResults {
         self.last.lock().clone()
     }
 
-    pub(crate) fn round_trips(&self) -> BTreeMap<u64, Arc<Durations>> {
+    pub(crate) fn round_trips(&self) -> BTreeMap<u64, Arc<DurationHistogram>> {
         self.round_trips.lock().clone()
     }
 }

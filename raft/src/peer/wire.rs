@@ -12,14 +12,14 @@ use types::Release;
 
 use crate::{
     ChangeError, MemberId, Node,
-    codec::{self, Damage},
-    start_history::{Disk, HeldEntry, LastSeen, SESSIONS_MAX, StartHistory},
+    codec::{self, DecodeError},
+    start_history::{AcknowledgedEntry, Disk, LastSeen, SESSIONS_MAX, StartHistory},
     types::{COUNT_MAX, Entry, LogId, Types, Vote, log_id},
 };
 
 /// What is wrong with a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Fault {
+pub(crate) enum InvalidMessage {
     #[error("it has no {0}")]
     Missing(&'static str),
     #[error("its {0} is inconsistent with the rest")]
@@ -27,7 +27,7 @@ pub(crate) enum Fault {
     #[error("its {0} is impossibly large")]
     Impossible(&'static str),
     #[error("its {0} is damaged: {1}")]
-    Damaged(&'static str, Damage),
+    Damaged(&'static str, DecodeError),
 }
 
 /// The first release is sent as 0.
@@ -36,24 +36,24 @@ pub(crate) fn release_to_wire(release: Release) -> u32 {
 }
 
 /// A deadline, in microseconds since a stream was opened.
-pub(crate) fn until_to_wire(opened: Instant, until: Instant) -> u64 {
+pub(crate) fn deadline_to_wire(opened: Instant, deadline: Instant) -> u64 {
     // 0 stands for no deadline.
-    u64::try_from(until.saturating_duration_since(opened).as_micros()).unwrap_or(u64::MAX).max(1)
+    u64::try_from(deadline.saturating_duration_since(opened).as_micros()).unwrap_or(u64::MAX).max(1)
 }
 
 /// The deadline on the receiving side, counted from when it saw the stream open. One that is too far for the clock
 /// counts as none.
-pub(crate) fn until_from_wire(opened: Instant, until_us: u64) -> Option<Instant> {
-    if until_us == 0 { None } else { opened.checked_add(Duration::from_micros(until_us)) }
+pub(crate) fn deadline_from_wire(opened: Instant, deadline_us: u64) -> Option<Instant> {
+    if deadline_us == 0 { None } else { opened.checked_add(Duration::from_micros(deadline_us)) }
 }
 
 pub(crate) fn vote_to_wire(vote: &Vote) -> pb::Vote {
     pb::Vote { term: vote.leader_id.term, member: vote.leader_id.voted_for, committed: vote.committed }
 }
 
-pub(crate) fn vote_from_wire(vote: Option<pb::Vote>) -> Result<Vote, Fault> {
-    let pb::Vote { term, member, committed } = vote.ok_or(Fault::Missing("vote"))?;
-    let term = counted(term, "term")?;
+pub(crate) fn vote_from_wire(vote: Option<pb::Vote>) -> Result<Vote, InvalidMessage> {
+    let pb::Vote { term, member, committed } = vote.ok_or(InvalidMessage::Missing("vote"))?;
+    let term = bounded_count(term, "term")?;
     Ok(if committed { Vote::new_committed(term, member) } else { Vote::new(term, member) })
 }
 
@@ -61,12 +61,12 @@ pub(crate) fn log_id_to_wire(log_id: &LogId) -> pb::LogId {
     pb::LogId { term: log_id.leader_id.term, index: log_id.index }
 }
 
-fn log_id_from_wire(at: pb::LogId) -> Result<LogId, Fault> {
-    Ok(log_id(counted(at.term, "term")?, counted(at.index, "index")?))
+fn log_id_from_wire(at: pb::LogId) -> Result<LogId, InvalidMessage> {
+    Ok(log_id(bounded_count(at.term, "term")?, bounded_count(at.index, "index")?))
 }
 
-fn counted(number: u64, what: &'static str) -> Result<u64, Fault> {
-    if number > COUNT_MAX { Err(Fault::Impossible(what)) } else { Ok(number) }
+fn bounded_count(number: u64, what: &'static str) -> Result<u64, InvalidMessage> {
+    if number > COUNT_MAX { Err(InvalidMessage::Impossible(what)) } else { Ok(number) }
 }
 
 pub(crate) fn last_seen_to_wire(member: u64, known: &LastSeen) -> pb::Known {
@@ -75,27 +75,27 @@ pub(crate) fn last_seen_to_wire(member: u64, known: &LastSeen) -> pb::Known {
     pb::Known { member, incarnation, starts, session, held: held.map(|held| log_id_to_wire(&held.log_id)), held_starts }
 }
 
-pub(crate) fn last_seen_from_wire(known: &pb::Known) -> Result<LastSeen, Fault> {
+pub(crate) fn last_seen_from_wire(known: &pb::Known) -> Result<LastSeen, InvalidMessage> {
     let at = known.held.map(log_id_from_wire).transpose()?;
-    let held = at.map(|log_id| HeldEntry { starts: known.held_starts, log_id });
+    let held = at.map(|log_id| AcknowledgedEntry { starts: known.held_starts, log_id });
     Ok(LastSeen { disk: disk_from_wire(known.incarnation, known.starts)?, session: known.session, held })
 }
 
-fn disk_from_wire(incarnation: u64, starts: u64) -> Result<Disk, Fault> {
-    Ok(Disk { incarnation, starts: counted(starts, "number of starts")? })
+fn disk_from_wire(incarnation: u64, starts: u64) -> Result<Disk, InvalidMessage> {
+    Ok(Disk { incarnation, starts: bounded_count(starts, "number of starts")? })
 }
 
 /// The start history of a header's sender.
-pub(crate) fn sender_from_wire(header: &pb::Header) -> Result<StartHistory, Fault> {
+pub(crate) fn sender_from_wire(header: &pb::Header) -> Result<StartHistory, InvalidMessage> {
     let disk = disk_from_wire(header.sender_incarnation, header.sender_starts)?;
-    start_history_from_wire(disk, &header.sender_sessions, header.sender_found)
+    start_history_from_wire(disk, &header.sender_sessions, header.sender_log_end_at_start)
 }
 
 pub(crate) fn start_history_from_wire(
     disk: Disk,
     sessions: &[u64],
     found: Option<pb::LogId>,
-) -> Result<StartHistory, Fault> {
+) -> Result<StartHistory, InvalidMessage> {
     let sessions = sessions.iter().take(SESSIONS_MAX).copied().collect();
     Ok(StartHistory { disk, sessions, log_end: found.map(log_id_from_wire).transpose()? })
 }
@@ -109,7 +109,7 @@ pub(crate) fn vote_request_to_wire(header: pb::Header, request: &VoteRequest<Typ
     }
 }
 
-pub(crate) fn vote_request_from_wire(request: &pb::VoteRequest) -> Result<VoteRequest<Types>, Fault> {
+pub(crate) fn vote_request_from_wire(request: &pb::VoteRequest) -> Result<VoteRequest<Types>, InvalidMessage> {
     let last_log_id = request.last_log_id.map(log_id_from_wire).transpose()?;
     let mut vote_request = VoteRequest::new(vote_from_wire(request.vote)?, last_log_id);
     vote_request.leadership_transfer = request.leadership_transfer;
@@ -124,7 +124,7 @@ pub(crate) fn vote_response_to_wire(response: &VoteResponse<Types>) -> pb::VoteR
     }
 }
 
-pub(crate) fn vote_response_from_wire(response: pb::VoteResponse) -> Result<VoteResponse<Types>, Fault> {
+pub(crate) fn vote_response_from_wire(response: pb::VoteResponse) -> Result<VoteResponse<Types>, InvalidMessage> {
     let last_log_id = response.last_log_id.map(log_id_from_wire).transpose()?;
     Ok(VoteResponse::new(vote_from_wire(response.vote)?, last_log_id, response.granted))
 }
@@ -136,31 +136,31 @@ pub(crate) fn append_to_wire(header: Option<pb::Header>, request: &AppendEntries
         previous: request.prev_log_id.as_ref().map(log_id_to_wire),
         committed: request.leader_commit.as_ref().map(log_id_to_wire),
         entries: request.entries.iter().map(codec::encode_entry).collect(),
-        only_news: false,
+        skip_duplicates: false,
     }
 }
 
 /// Checks that the entries are consecutive and follow `previous`, which openraft relies on.
-pub(crate) fn append_from_wire(request: pb::AppendRequest) -> Result<AppendEntriesRequest<Types>, Fault> {
+pub(crate) fn append_from_wire(request: pb::AppendRequest) -> Result<AppendEntriesRequest<Types>, InvalidMessage> {
     let vote = vote_from_wire(request.vote)?;
     let prev_log_id = request.previous.map(log_id_from_wire).transpose()?;
     let mut entries = Vec::with_capacity(request.entries.len());
     let mut last = prev_log_id;
     for entry in request.entries {
-        let entry: Entry = codec::decode_entry(entry).map_err(|damage| Fault::Damaged("entry", damage))?;
+        let entry: Entry = codec::decode_entry(entry).map_err(|damage| InvalidMessage::Damaged("entry", damage))?;
         let follows = match last {
             Some(last) => last.index + 1 == entry.log_id.index && last < entry.log_id,
             None => entry.log_id.index == 0,
         };
         if !follows {
-            return Err(Fault::Contradiction("entry"));
+            return Err(InvalidMessage::Contradiction("entry"));
         }
         last = Some(entry.log_id);
         entries.push(entry);
     }
     let leader_commit = request.committed.map(log_id_from_wire).transpose()?;
     if !vote.committed || last.max(leader_commit).is_some_and(|last| last.leader_id.term > vote.leader_id.term) {
-        return Err(Fault::Contradiction("vote"));
+        return Err(InvalidMessage::Contradiction("vote"));
     }
     Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
 }
@@ -176,9 +176,11 @@ pub(crate) fn append_result_to_wire(result: &StreamAppendResult<Types>, starts: 
     pb::AppendResponse { outcome: Some(outcome), starts }
 }
 
-pub(crate) fn append_result_from_wire(response: pb::AppendResponse) -> Result<StreamAppendResult<Types>, Fault> {
+pub(crate) fn append_result_from_wire(
+    response: pb::AppendResponse,
+) -> Result<StreamAppendResult<Types>, InvalidMessage> {
     use pb::append_response::Outcome;
-    Ok(match response.outcome.ok_or(Fault::Missing("outcome"))? {
+    Ok(match response.outcome.ok_or(InvalidMessage::Missing("outcome"))? {
         Outcome::Matched(matched) => Ok(matched.log_id.map(log_id_from_wire).transpose()?),
         Outcome::Conflict(at) => Err(StreamAppendError::Conflict(log_id_from_wire(at)?)),
         Outcome::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote_from_wire(Some(vote))?)),
@@ -194,7 +196,9 @@ pub(crate) fn transfer_to_wire(header: pb::Header, request: &TransferLeaderReque
     }
 }
 
-pub(crate) fn transfer_from_wire(request: &pb::TransferRequest) -> Result<TransferLeaderRequest<Types>, Fault> {
+pub(crate) fn transfer_from_wire(
+    request: &pb::TransferRequest,
+) -> Result<TransferLeaderRequest<Types>, InvalidMessage> {
     let vote = vote_from_wire(request.vote)?;
     Ok(TransferLeaderRequest::new(vote, request.to, request.last_log_id.map(log_id_from_wire).transpose()?))
 }
@@ -209,50 +213,52 @@ pub(crate) fn node_from_wire(node: pb::Node) -> Node {
     Node { name, peer_urls, client_urls, auto_promote }
 }
 
-pub(crate) fn record_from_wire(record: Bytes) -> Result<codec::Record, Fault> {
-    codec::decode_record(record).map_err(|damage| Fault::Damaged("record", damage))
+pub(crate) fn record_from_wire(record: Bytes) -> Result<codec::Record, InvalidMessage> {
+    codec::decode_record(record).map_err(|damage| InvalidMessage::Damaged("record", damage))
 }
 
-pub(crate) fn refusal_to_wire(error: &ChangeError) -> pb::ChangeRefusal {
-    use pb::ChangeRefusalKind as Kind;
-    let refusal = |kind: Kind| pb::ChangeRefusal { kind: kind.into(), ..pb::ChangeRefusal::default() };
-    let about = |kind: Kind, member: &MemberId| pb::ChangeRefusal { member: member.0, ..refusal(kind) };
+pub(crate) fn rejection_to_wire(error: &ChangeError) -> pb::ChangeRejection {
+    use pb::ChangeRejectionKind as Kind;
+    let rejection = |kind: Kind| pb::ChangeRejection { kind: kind.into(), ..pb::ChangeRejection::default() };
+    let about = |kind: Kind, member: &MemberId| pb::ChangeRejection { member: member.0, ..rejection(kind) };
     match error {
-        ChangeError::NoLeader => refusal(Kind::NotLeader),
-        ChangeError::Unknown => refusal(Kind::Unknown),
-        ChangeError::InProgress => refusal(Kind::InProgress),
+        ChangeError::NoLeader => rejection(Kind::NotLeader),
+        ChangeError::Unknown => rejection(Kind::Unknown),
+        ChangeError::InProgress => rejection(Kind::InProgress),
         ChangeError::Exists(member) => about(Kind::Exists, member),
-        ChangeError::NameTaken { name, by } => pb::ChangeRefusal { reason: name.clone(), ..about(Kind::NameTaken, by) },
+        ChangeError::NameTaken { name, by } => {
+            pb::ChangeRejection { reason: name.clone(), ..about(Kind::NameTaken, by) }
+        }
         ChangeError::Removed(member) => about(Kind::Removed, member),
         ChangeError::NotFound(member) => about(Kind::NotFound, member),
         ChangeError::NotLearner(member) => about(Kind::NotLearner, member),
         ChangeError::NotVoter(member) => about(Kind::NotVoter, member),
         ChangeError::NotReady { member, matched, last } => {
-            pb::ChangeRefusal { matched: *matched, last: *last, ..about(Kind::NotReady, member) }
+            pb::ChangeRejection { matched: *matched, last: *last, ..about(Kind::NotReady, member) }
         }
-        ChangeError::WouldLoseQuorum => refusal(Kind::WouldLoseQuorum),
-        ChangeError::Invalid(reason) => pb::ChangeRefusal { reason: reason.clone(), ..refusal(Kind::Invalid) },
-        ChangeError::Stopped => refusal(Kind::Stopped),
+        ChangeError::WouldLoseQuorum => rejection(Kind::WouldLoseQuorum),
+        ChangeError::Invalid(reason) => pb::ChangeRejection { reason: reason.clone(), ..rejection(Kind::Invalid) },
+        ChangeError::Stopped => rejection(Kind::Stopped),
     }
 }
 
-/// Another member's refusal of a membership change. If that member has stopped, this one has not.
-pub(crate) fn refusal_from_wire(refusal: pb::ChangeRefusal) -> ChangeError {
-    use pb::ChangeRefusalKind as Kind;
-    let member = MemberId(refusal.member);
-    match refusal.kind() {
+/// Another member's rejection of a membership change. If that member has stopped, this one has not.
+pub(crate) fn rejection_from_wire(rejection: pb::ChangeRejection) -> ChangeError {
+    use pb::ChangeRejectionKind as Kind;
+    let member = MemberId(rejection.member);
+    match rejection.kind() {
         Kind::Unknown => ChangeError::Unknown,
         Kind::NotLeader | Kind::Stopped => ChangeError::NoLeader,
         Kind::InProgress => ChangeError::InProgress,
         Kind::Exists => ChangeError::Exists(member),
-        Kind::NameTaken => ChangeError::NameTaken { name: refusal.reason, by: member },
+        Kind::NameTaken => ChangeError::NameTaken { name: rejection.reason, by: member },
         Kind::Removed => ChangeError::Removed(member),
         Kind::NotFound => ChangeError::NotFound(member),
         Kind::NotLearner => ChangeError::NotLearner(member),
         Kind::NotVoter => ChangeError::NotVoter(member),
-        Kind::NotReady => ChangeError::NotReady { member, matched: refusal.matched, last: refusal.last },
+        Kind::NotReady => ChangeError::NotReady { member, matched: rejection.matched, last: rejection.last },
         Kind::WouldLoseQuorum => ChangeError::WouldLoseQuorum,
-        Kind::Invalid => ChangeError::Invalid(refusal.reason),
+        Kind::Invalid => ChangeError::Invalid(rejection.reason),
     }
 }
 

@@ -46,8 +46,8 @@ impl LeaderClaim {
 pub(crate) async fn read_index_with_vote(raft: &Openraft, member: MemberId, (voter, term): (u64, u64)) -> Option<u64> {
     // If openraft has stopped, the next request reports it.
     let lead = LeaderClaim::read(raft, member).await.ok()??;
-    let is_sure = lead.vote.leader_id.term == term && is_quorum(&lead.voters, &[member.0, voter]);
-    is_sure.then_some(lead.index)
+    let is_confirmed = lead.vote.leader_id.term == term && is_quorum(&lead.voters, &[member.0, voter]);
+    is_confirmed.then_some(lead.index)
 }
 
 /// Asks the other voters whether they follow this leader.
@@ -81,14 +81,14 @@ impl LeaderCheck {
         self.round += 1;
         let mut following = vec![self.member.0];
         // A follower that requests the read index waits for a whole election timeout.
-        let until = Instant::now() + self.peers.config.election_timeout / 2;
+        let deadline = Instant::now() + self.peers.config.election_timeout / 2;
         while !is_quorum(&voters, &following) {
             for voter in voters.iter().flatten().filter(|voter| !following.contains(voter)) {
                 if self.in_flight.insert(*voter) {
                     self.replies.push(self.send_heartbeat(*voter, vote));
                 }
             }
-            let Ok(Some(reply)) = timeout_at(until, self.replies.next()).await else {
+            let Ok(Some(reply)) = timeout_at(deadline, self.replies.next()).await else {
                 return Err(ReadError::NoQuorum);
             };
             self.in_flight.remove(&reply.voter);

@@ -20,7 +20,7 @@ use tonic::{Status, Streaming};
 use crate::{
     CheckpointPart, CheckpointReceiver, Config,
     codec::Record,
-    peer::{Refusal, wire},
+    peer::{Rejection, wire},
     types::{ReceivedCheckpoint, Snapshot, SnapshotContent, SnapshotMeta, Vote},
 };
 
@@ -29,20 +29,20 @@ const PARTS_MAX: usize = 1 << 20;
 const NAME_BYTES_MAX: usize = 1_024;
 
 /// Without a chunk for this long, the sender counts as gone.
-const SILENCE_MAX: Duration = Duration::from_mins(1);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Ensures that only one checkpoint is received at a time.
 pub(crate) struct CheckpointSlot {
-    one: Arc<Semaphore>,
+    semaphore: Arc<Semaphore>,
     /// Ends the current transfer.
     end: Mutex<CancellationToken>,
     /// Where checkpoints are written.
-    pub(super) workers: ExecutionMode,
+    pub(super) execution_mode: ExecutionMode,
 }
 
 impl CheckpointSlot {
-    pub(crate) fn new(workers: ExecutionMode) -> Self {
-        Self { one: Arc::new(Semaphore::new(1)), end: Mutex::default(), workers }
+    pub(crate) fn new(execution_mode: ExecutionMode) -> Self {
+        Self { semaphore: Arc::new(Semaphore::new(1)), end: Mutex::default(), execution_mode }
     }
 
     /// Ends the current transfer, and waits until the slot is free. Fails if the other checkpoint is being installed.
@@ -53,7 +53,7 @@ impl CheckpointSlot {
     ) -> Result<(OwnedSemaphorePermit, CancellationToken), Status> {
         let token = CancellationToken::new();
         std::mem::replace(&mut *self.end.lock(), token.clone()).cancel();
-        match timeout(request_timeout, Arc::clone(&self.one).acquire_owned()).await {
+        match timeout(request_timeout, Arc::clone(&self.semaphore).acquire_owned()).await {
             Ok(Ok(permit)) => Ok((permit, token)),
             Ok(Err(_)) | Err(_) => Err(Status::unavailable("another checkpoint is being installed")),
         }
@@ -69,21 +69,21 @@ pub(crate) struct CheckpointOffer {
 }
 
 impl CheckpointOffer {
-    pub(crate) fn read(offer: pb::ImageOffer) -> Result<Self, Refusal> {
+    pub(crate) fn read(offer: pb::SnapshotOffer) -> Result<Self, Rejection> {
         let vote = wire::vote_from_wire(offer.vote)?;
         let record = wire::record_from_wire(offer.record)?;
         let parts: Vec<_> =
             offer.parts.into_iter().map(|part| CheckpointPart { name: part.name, bytes: part.bytes }).collect();
         let names = parts.iter().map(|part| &part.name).chain([&offer.id]);
         if parts.len() > PARTS_MAX || names.into_iter().any(|name| name.is_empty() || name.len() > NAME_BYTES_MAX) {
-            return Err(Refusal::Invalid(wire::Fault::Contradiction("parts")));
+            return Err(Rejection::Invalid(wire::InvalidMessage::Contradiction("parts")));
         }
         let fits = record.applied.is_some_and(|applied| {
             let changed_at = record.member_set.membership.log_id();
             *changed_at <= Some(applied) && applied.leader_id.term <= vote.leader_id.term
         });
         if !fits || !vote.committed {
-            return Err(Refusal::Invalid(wire::Fault::Contradiction("record")));
+            return Err(Rejection::Invalid(wire::InvalidMessage::Contradiction("record")));
         }
         Ok(Self { vote, record, id: offer.id, parts })
     }
@@ -102,20 +102,20 @@ impl CheckpointOffer {
 pub(super) async fn receive_chunks(
     parts: &[CheckpointPart],
     mut received: ReceivedCheckpoint,
-    requests: &mut Streaming<pb::ImageRequest>,
+    requests: &mut Streaming<pb::InstallSnapshotRequest>,
     end: &CancellationToken,
 ) -> Result<ReceivedCheckpoint, Status> {
-    use pb::image_request::Step;
+    use pb::install_snapshot_request::Step;
     loop {
-        let request = end.run_until_cancelled(timeout(SILENCE_MAX, requests.message())).await;
+        let request = end.run_until_cancelled(timeout(IDLE_TIMEOUT, requests.message())).await;
         let request = request.ok_or_else(|| Status::aborted("another checkpoint transfer has started"))?;
         let request = request.map_err(|_| Status::deadline_exceeded("the transfer of the checkpoint stalled"))??;
         let request = request.ok_or_else(|| Status::aborted("the transfer of the checkpoint was cut short"))?;
         match request.step {
             Some(Step::Chunk(chunk)) => received = write_chunk(parts, received, chunk).await?,
-            Some(Step::End(pb::ImageEnd {})) => return finish(parts.to_vec(), received).await,
+            Some(Step::End(pb::SnapshotEnd {})) => return finish(parts.to_vec(), received).await,
             Some(Step::Offer(_)) | None => {
-                return Err(Refusal::Invalid(wire::Fault::Contradiction("step")).status());
+                return Err(Rejection::Invalid(wire::InvalidMessage::Contradiction("step")).status());
             }
         }
     }
@@ -124,9 +124,9 @@ pub(super) async fn receive_chunks(
 async fn write_chunk(
     parts: &[CheckpointPart],
     received: ReceivedCheckpoint,
-    chunk: pb::ImageChunk,
+    chunk: pb::SnapshotChunk,
 ) -> Result<ReceivedCheckpoint, Status> {
-    let invalid = |what| Refusal::Invalid(wire::Fault::Contradiction(what)).status();
+    let invalid = |what| Rejection::Invalid(wire::InvalidMessage::Contradiction(what)).status();
     let part = parts.get(chunk.part as usize).ok_or_else(|| invalid("part"))?.clone();
     let ends_at = chunk.offset.checked_add(chunk.data.len() as u64);
     if chunk.data.is_empty() || chunk.data.len() > Config::CHECKPOINT_CHUNK_BYTES_MAX || ends_at > Some(part.bytes) {
@@ -158,7 +158,7 @@ async fn run_blocking(
     mut received: ReceivedCheckpoint,
     work: impl FnOnce(&mut dyn CheckpointReceiver) -> Result<(), Status> + Send + 'static,
 ) -> Result<ReceivedCheckpoint, Status> {
-    let done = received.workers.run_blocking(move || {
+    let done = received.execution_mode.run_blocking(move || {
         work(&mut *received.receiver)?;
         Ok(received)
     });
@@ -170,7 +170,7 @@ pub(super) async fn held_bytes(
     parts: Vec<CheckpointPart>,
     received: ReceivedCheckpoint,
 ) -> Result<(Vec<u64>, ReceivedCheckpoint), Status> {
-    let counted = received.workers.run_blocking(move || {
+    let counted = received.execution_mode.run_blocking(move || {
         let held = parts.iter().map(|part| received.receiver.held(part).min(part.bytes)).collect();
         (held, received)
     });

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::{
-    cluster::{Cluster, in_time, node},
+    cluster::{Cluster, node, with_timeout},
     command,
 };
 use crate::{Config, MemberId};
@@ -30,7 +30,7 @@ fn long(number: usize) -> Bytes {
 
 async fn fill(cluster: &Cluster, numbers: std::ops::Range<usize>) {
     for number in numbers {
-        in_time("response", cluster.raft(cluster.leader().await).propose(long(number))).await.unwrap();
+        with_timeout("response", cluster.raft(cluster.leader().await).propose(long(number))).await.unwrap();
     }
 }
 
@@ -47,17 +47,17 @@ async fn a_new_member_gets_a_checkpoint_if_the_log_is_purged() {
     fill(&cluster, 0..100).await;
     cluster.raft(1).add_learner(MemberId(4), node(4)).await.unwrap();
     cluster.start(4).await;
-    let journal = cluster.agreed(&[1, 2, 3, 4], 100).await;
+    let journal = cluster.wait_for_agreement(&[1, 2, 3, 4], 100).await;
     assert_eq!(journal, (0..100).map(long).collect::<Vec<_>>());
-    assert!(cluster.disks[&4].partial_checkpoints.written.load(Ordering::Relaxed) > 0, "it came by the log");
+    assert!(cluster.disks[&4].partial_checkpoints.written.load(Ordering::Relaxed) > 0, "it caught up from the log");
 
     fill(&cluster, 100..110).await;
-    cluster.agreed(&[1, 2, 3, 4], 110).await;
+    cluster.wait_for_agreement(&[1, 2, 3, 4], 110).await;
     // The installed state also survives a restart.
     cluster.stop(4).await.unwrap();
     fill(&cluster, 110..115).await;
     cluster.start(4).await;
-    cluster.agreed(&[1, 2, 3, 4], 115).await;
+    cluster.wait_for_agreement(&[1, 2, 3, 4], 115).await;
     cluster.end().await;
 }
 
@@ -68,9 +68,9 @@ async fn a_new_member_gets_a_checkpoint_after_purge_applied() {
     cluster.raft(1).purge_applied().await.unwrap();
     cluster.raft(1).add_learner(MemberId(2), node(2)).await.unwrap();
     cluster.start(2).await;
-    let journal = cluster.agreed(&[1, 2], 10).await;
+    let journal = cluster.wait_for_agreement(&[1, 2], 10).await;
     assert_eq!(journal, (0..10).map(long).collect::<Vec<_>>());
-    assert!(cluster.disks[&2].partial_checkpoints.written.load(Ordering::Relaxed) > 0, "it came by the log");
+    assert!(cluster.disks[&2].partial_checkpoints.written.load(Ordering::Relaxed) > 0, "it caught up from the log");
     cluster.end().await;
 }
 
@@ -85,20 +85,20 @@ async fn purge_applied_works_right_after_the_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_was_away_for_long_gets_a_checkpoint() {
+async fn a_member_that_was_down_for_long_gets_a_checkpoint() {
     let mut cluster = Cluster::with_config(3, purging_often).await;
     fill(&cluster, 0..3).await;
-    let away = cluster.follower().await;
-    let last = cluster.raft(away).status().log_index;
-    cluster.stop(away).await.unwrap();
+    let down = cluster.follower().await;
+    let last = cluster.raft(down).status().log_index;
+    cluster.stop(down).await.unwrap();
     fill(&cluster, 3..120).await;
     // No more than that: the checkpoint that the leader tries to send keeps the entries after it in the log.
     wait_until_purged(&cluster, last + 1).await;
-    cluster.start(away).await;
-    cluster.agreed(&[1, 2, 3], 120).await;
-    assert!(cluster.disks[&away].partial_checkpoints.written.load(Ordering::Relaxed) > 0, "it came by the log");
-    in_time("response", cluster.raft(away).propose(long(120))).await.unwrap();
-    cluster.agreed(&[1, 2, 3], 121).await;
+    cluster.start(down).await;
+    cluster.wait_for_agreement(&[1, 2, 3], 120).await;
+    assert!(cluster.disks[&down].partial_checkpoints.written.load(Ordering::Relaxed) > 0, "it caught up from the log");
+    with_timeout("response", cluster.raft(down).propose(long(120))).await.unwrap();
+    cluster.wait_for_agreement(&[1, 2, 3], 121).await;
     cluster.end().await;
 }
 
@@ -112,7 +112,7 @@ async fn an_interrupted_checkpoint_transfer_continues_where_it_stopped() {
     cluster.raft(1).add_learner(MemberId(4), node(4)).await.unwrap();
     cluster.start(4).await;
     fill(&cluster, 200..220).await;
-    cluster.agreed(&[1, 2, 3, 4], 220).await;
+    cluster.wait_for_agreement(&[1, 2, 3, 4], 220).await;
     let written = cluster.disks[&4].partial_checkpoints.written.load(Ordering::Relaxed);
     assert!((100_000..200_000).contains(&written), "{written} bytes were sent");
     cluster.end().await;
@@ -131,7 +131,7 @@ async fn a_member_that_restarts_during_a_checkpoint_transfer_gets_the_rest() {
     cluster.stop(4).await.unwrap();
     let before = written.load(Ordering::Relaxed);
     cluster.start(4).await;
-    cluster.agreed(&[1, 2, 3, 4], 200).await;
+    cluster.wait_for_agreement(&[1, 2, 3, 4], 200).await;
     assert!(written.load(Ordering::Relaxed) < before + 105_000, "it began anew");
     cluster.end().await;
 }

@@ -9,7 +9,7 @@ use super::{Disk, journal, journal::Journal, net::Net};
 use crate::{ClusterId, Config, Formation, Leadership, MemberId, Node, Raft, RaftError};
 
 /// Longer than anything in a test takes.
-const NEVER: Duration = Duration::from_mins(2);
+const TEST_TIMEOUT: Duration = Duration::from_mins(2);
 
 pub(super) struct Cluster {
     pub(super) net: Net,
@@ -39,7 +39,7 @@ impl Cluster {
         let config = Config {
             heartbeat: Duration::from_millis(40),
             election_timeout: Duration::from_millis(600),
-            request_timeout: NEVER,
+            request_timeout: TEST_TIMEOUT,
             ..Config::new(ClusterId(0xc1), MemberId(1))
         };
         let initial_voters: Vec<u64> = (1..=initial_voters).collect();
@@ -54,7 +54,7 @@ impl Cluster {
 
     /// The formation that the first members start with.
     pub(super) fn new_cluster(&self) -> Formation {
-        Formation::NewCluster(self.initial_voters.iter().map(|founder| (MemberId(*founder), node(*founder))).collect())
+        Formation::NewCluster(self.initial_voters.iter().map(|voter| (MemberId(*voter), node(*voter))).collect())
     }
 
     pub(super) async fn try_start(&mut self, member: u64, formation: Formation) -> Result<(), RaftError> {
@@ -113,9 +113,9 @@ impl Cluster {
             let known: Vec<Leadership> =
                 among.iter().map(|member| *self.members[member].raft.leadership().borrow()).collect();
             let leader = known[0].leader?.0;
-            let agreed = known.iter().all(|now| now.leader == known[0].leader && now.term == known[0].term);
+            let wait_for_agreement = known.iter().all(|now| now.leader == known[0].leader && now.term == known[0].term);
             let acting = among.contains(&leader) && self.members[&leader].raft.leadership().borrow().acting;
-            (agreed && acting).then_some(leader)
+            (wait_for_agreement && acting).then_some(leader)
         })
         .await
     }
@@ -134,11 +134,11 @@ impl Cluster {
     pub(super) async fn all_pinged(&self) {
         let others = self.members.len() - 1;
         let all = || self.members.values().all(|running| running.raft.pinged() == others);
-        self.until("greetings", || all().then_some(())).await;
+        self.until("pings", || all().then_some(())).await;
     }
 
     /// Waits until all of `among` have applied the same `count` commands.
-    pub(super) async fn agreed(&self, among: &[u64], count: usize) -> Vec<Bytes> {
+    pub(super) async fn wait_for_agreement(&self, among: &[u64], count: usize) -> Vec<Bytes> {
         self.until("the same commands everywhere", || {
             let first = self.journal(among[0]);
             let equal = first.len() == count && among.iter().all(|member| self.journal(*member) == first);
@@ -147,21 +147,21 @@ impl Cluster {
         .await
     }
 
-    /// Waits until `look` returns something.
-    pub(super) async fn until<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-        let looking = async {
+    /// Waits until `probe` returns something.
+    pub(super) async fn until<T>(&self, what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
+        let polling = async {
             loop {
-                if let Some(seen) = look() {
+                if let Some(seen) = probe() {
                     return seen;
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        in_time(what, looking).await
+        with_timeout(what, polling).await
     }
 }
 
-/// Awaits `coming`, and panics if it takes too long.
-pub(super) async fn in_time<T>(what: &str, coming: impl Future<Output = T>) -> T {
-    tokio::time::timeout(NEVER, coming).await.unwrap_or_else(|_| panic!("no {what} after {NEVER:?}"))
+/// Awaits `future`, and panics if it takes too long.
+pub(super) async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TEST_TIMEOUT, future).await.unwrap_or_else(|_| panic!("no {what} after {TEST_TIMEOUT:?}"))
 }

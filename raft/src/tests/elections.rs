@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use tokio::{task::JoinSet, time::Instant};
 
 use super::{
-    cluster::{Cluster, in_time},
+    cluster::{Cluster, with_timeout},
     command,
 };
 use crate::{Config, MemberId, ProposeError, ReadError, read::read_index_with_vote};
@@ -23,8 +23,8 @@ async fn all_members_accept_proposals_and_apply_the_same_entries() {
             callers.spawn(async move { (raft.propose(command.clone()).await.unwrap(), command) });
         }
     }
-    let responses = in_time("responses", callers.join_all()).await;
-    let journal = cluster.agreed(&[1, 2, 3], 300).await;
+    let responses = with_timeout("responses", callers.join_all()).await;
+    let journal = cluster.wait_for_agreement(&[1, 2, 3], 300).await;
     for ((position, echoed), command) in responses {
         assert_eq!(echoed, command);
         assert_eq!(journal[usize::try_from(position).unwrap()], command);
@@ -40,7 +40,7 @@ async fn a_read_on_any_member_follows_every_write_acknowledged_before_it() {
         let reader = (number / 3) % 3 + 1;
         let position = usize::try_from(number).unwrap();
         cluster.raft(writer).propose(command(position)).await.unwrap();
-        in_time("read", cluster.raft(reader).read_barrier()).await.unwrap();
+        with_timeout("read", cluster.raft(reader).read_barrier()).await.unwrap();
         assert!(cluster.journal(reader).contains(&command(position)), "member {reader} read before it had {position}");
     }
     cluster.end().await;
@@ -59,11 +59,11 @@ async fn callers_do_not_notice_that_the_leader_shuts_down() {
         })
     };
     cluster.stop(leader).await.unwrap();
-    in_time("responses", proposing).await.unwrap();
+    with_timeout("responses", proposing).await.unwrap();
     let others: Vec<u64> = cluster.members.keys().copied().collect();
     assert_ne!(cluster.leader_among(&others).await, leader);
     cluster.start(leader).await;
-    let journal = cluster.agreed(&[1, 2, 3], 200).await;
+    let journal = cluster.wait_for_agreement(&[1, 2, 3], 200).await;
     assert_eq!(journal, (0..200).map(command).collect::<Vec<_>>());
     cluster.end().await;
 }
@@ -83,15 +83,15 @@ async fn an_isolated_leader_acknowledges_nothing_and_loses_nothing() {
     cluster.leader_among(&others).await;
     cluster.raft(others[0]).propose(command(2)).await.unwrap();
     // The old leader may still believe that it leads, and has not seen the latest writes.
-    let read = in_time("refusal", cluster.raft(old).read_barrier()).await;
+    let read = with_timeout("rejection", cluster.raft(old).read_barrier()).await;
     assert!(matches!(read, Err(ReadError::NoLeader | ReadError::NoQuorum)), "{read:?}");
     assert_eq!(cluster.journal(old), [command(0)]);
-    let lost = in_time("refusal", lost).await.unwrap();
+    let lost = with_timeout("rejection", lost).await.unwrap();
     assert!(matches!(lost, Err(ProposeError::Unknown | ProposeError::NoLeader)), "{lost:?}");
 
     cluster.net.heal();
     cluster.leader().await;
-    in_time("read", cluster.raft(old).read_barrier()).await.unwrap();
+    with_timeout("read", cluster.raft(old).read_barrier()).await.unwrap();
     assert!(cluster.journal(old).contains(&command(2)));
     cluster.end().await;
 }
@@ -103,7 +103,7 @@ async fn responses_to_earlier_requests_do_not_confirm_the_leader() {
     let leader = cluster.leader().await;
     let others: Vec<u64> = (1..=3).filter(|member| *member != leader).collect();
     cluster.raft(leader).propose(command(0)).await.unwrap();
-    cluster.agreed(&[1, 2, 3], 1).await;
+    cluster.wait_for_agreement(&[1, 2, 3], 1).await;
     // Both followers append an entry, but their responses are delayed.
     let last = cluster.raft(leader).status().log_index;
     for other in &others {
@@ -127,9 +127,9 @@ async fn responses_to_earlier_requests_do_not_confirm_the_leader() {
     // The first response commits the entry. The leader wants to notify both followers, and then the second response
     // arrives.
     cluster.net.reconnect(others[0], leader);
-    in_time("response", proposed).await.unwrap().unwrap();
+    with_timeout("response", proposed).await.unwrap().unwrap();
     cluster.net.reconnect(others[1], leader);
-    let read = in_time("refusal", read).await.unwrap();
+    let read = with_timeout("rejection", read).await.unwrap();
     assert!(matches!(read, Err(ReadError::NoLeader | ReadError::NoQuorum)), "{read:?}");
     cluster.end().await;
 }
@@ -149,7 +149,7 @@ async fn leader_and_requesting_follower_are_a_quorum_of_three_but_not_of_five() 
             cluster.leader_among(&others).await;
             cluster.raft(others[0]).propose(command(1)).await.unwrap();
         }
-        let read = in_time("response", cluster.raft(reader).read_barrier()).await;
+        let read = with_timeout("response", cluster.raft(reader).read_barrier()).await;
         if is_quorum {
             assert_eq!(read, Ok(()));
             assert_eq!(cluster.journal(reader), [command(0)]);
@@ -172,9 +172,9 @@ async fn a_follower_that_voted_for_another_does_not_confirm_the_leader() {
         read_index_with_vote(cluster.raft(of).openraft(), MemberId(of), (voter, term)).await.is_some()
     };
     assert!(sure(leader, follower, term).await);
-    assert!(!sure(leader, follower, 0).await, "it has turned to none");
+    assert!(!sure(leader, follower, 0).await, "it has not voted");
     assert!(!sure(leader, follower, term - 1).await, "it has not heard of this leader yet");
-    assert!(!sure(leader, follower, term + 1).await, "it has turned to another");
+    assert!(!sure(leader, follower, term + 1).await, "it has voted for a later leader");
     assert!(!sure(leader, 4, term).await, "it is no voter");
     assert!(!sure(follower, leader, term).await, "it does not lead");
     cluster.end().await;
@@ -189,13 +189,14 @@ async fn expired_commands_are_not_sent_to_a_new_leader() {
     let follower = cluster.raft(others[0]);
     follower.propose(command(0)).await.unwrap();
     cluster.net.isolate(old, 1..=3);
-    let until = Instant::now() + Duration::from_millis(50);
-    let both =
-        async { tokio::join!(follower.propose_with_deadline(command(1), Some(until)), follower.propose(command(2))) };
-    let (late, no_deadline) = in_time("responses", both).await;
+    let deadline = Instant::now() + Duration::from_millis(50);
+    let both = async {
+        tokio::join!(follower.propose_with_deadline(command(1), Some(deadline)), follower.propose(command(2)))
+    };
+    let (late, no_deadline) = with_timeout("responses", both).await;
     assert_eq!((late, no_deadline.map(|(_, echoed)| echoed)), (Err(ProposeError::Expired), Ok(command(2))));
     cluster.net.heal();
-    assert_eq!(cluster.agreed(&[1, 2, 3], 2).await, [command(0), command(2)]);
+    assert_eq!(cluster.wait_for_agreement(&[1, 2, 3], 2).await, [command(0), command(2)]);
     cluster.end().await;
 }
 
@@ -207,18 +208,18 @@ async fn a_leader_does_not_append_after_the_deadline() {
     follower.propose(command(0)).await.unwrap();
     // The command is delayed for longer than its caller waits, but not long enough to lose the leader.
     cluster.net.cut(member, leader);
-    let until = Instant::now() + Duration::from_millis(200);
+    let deadline = Instant::now() + Duration::from_millis(200);
     let late = tokio::spawn({
         let follower = follower.clone();
-        async move { follower.propose_with_deadline(command(1), Some(until)).await }
+        async move { follower.propose_with_deadline(command(1), Some(deadline)).await }
     });
-    tokio::time::sleep_until(until + Duration::from_millis(50)).await;
+    tokio::time::sleep_until(deadline + Duration::from_millis(50)).await;
     let term = follower.status().term;
     cluster.net.heal();
-    assert_eq!(in_time("response", late).await.unwrap(), Err(ProposeError::Expired));
-    in_time("response", follower.propose(command(2))).await.unwrap();
+    assert_eq!(with_timeout("response", late).await.unwrap(), Err(ProposeError::Expired));
+    with_timeout("response", follower.propose(command(2))).await.unwrap();
     assert_eq!(follower.status().term, term, "the leader is the one that it was sent to");
-    assert_eq!(cluster.agreed(&[1, 2, 3], 2).await, [command(0), command(2)]);
+    assert_eq!(cluster.wait_for_agreement(&[1, 2, 3], 2).await, [command(0), command(2)]);
     cluster.end().await;
 }
 
@@ -232,7 +233,7 @@ async fn without_a_quorum_status_names_no_leader() {
     for member in 1..=3 {
         cluster.net.isolate(member, 1..=3);
     }
-    cluster.until("silence", || (named() == [None; 3]).then_some(())).await;
+    cluster.until("loss of the leader", || (named() == [None; 3]).then_some(())).await;
     cluster.net.heal();
     cluster.until("leader that all name", one).await;
     cluster.end().await;
@@ -264,14 +265,14 @@ async fn no_command_is_applied_twice_however_the_leaders_change() {
         cluster.leader_among(&others).await;
         cluster.net.heal();
     }
-    let acknowledged: Vec<_> = in_time("responses", callers.join_all()).await.into_iter().flatten().collect();
+    let acknowledged: Vec<_> = with_timeout("responses", callers.join_all()).await.into_iter().flatten().collect();
     cluster.leader().await;
     join_all((1..=3).map(|member| {
         let raft = cluster.raft(member);
-        async move { in_time("read", raft.read_barrier()).await.unwrap() }
+        async move { with_timeout("read", raft.read_barrier()).await.unwrap() }
     }))
     .await;
-    let journal = cluster.agreed(&[1, 2, 3], cluster.journal(1).len()).await;
+    let journal = cluster.wait_for_agreement(&[1, 2, 3], cluster.journal(1).len()).await;
     let applied: BTreeSet<_> = journal.iter().collect();
     assert_eq!(applied.len(), journal.len(), "something was applied twice");
     assert!(acknowledged.iter().all(|command| applied.contains(command)), "something acknowledged is missing");
@@ -284,7 +285,7 @@ async fn a_member_that_receives_no_messages_does_not_force_an_election() {
     let cluster = Cluster::with_members(3).await;
     let leader = cluster.leader().await;
     let (isolated, term) = (cluster.follower().await, cluster.raft(leader).term());
-    // It can still send, so without pre-votes it would stand for election in ever higher terms.
+    // It can still send, so without pre-votes it would campaign in ever higher terms.
     cluster.net.cut(leader, isolated);
     let others: Vec<u64> = (1..=3).filter(|member| *member != isolated).collect();
     for number in 0..20 {
@@ -293,7 +294,7 @@ async fn a_member_that_receives_no_messages_does_not_force_an_election() {
     }
     assert_eq!((cluster.leader_among(&others).await, cluster.raft(leader).term()), (leader, term));
     cluster.net.heal();
-    cluster.agreed(&[1, 2, 3], 20).await;
+    cluster.wait_for_agreement(&[1, 2, 3], 20).await;
     cluster.end().await;
 }
 
@@ -323,9 +324,9 @@ async fn five_members_tolerate_two_failures() {
     cluster.stop(follower).await.unwrap();
     let left: Vec<u64> = cluster.members.keys().copied().collect();
     for number in 0..10 {
-        in_time("response", cluster.raft(left[number % 3]).propose(command(number))).await.unwrap();
+        with_timeout("response", cluster.raft(left[number % 3]).propose(command(number))).await.unwrap();
     }
-    cluster.agreed(&left, 10).await;
+    cluster.wait_for_agreement(&left, 10).await;
     cluster.end().await;
 }
 
@@ -337,16 +338,16 @@ async fn without_a_quorum_requests_fail_until_it_is_back() {
     cluster.stop(1).await.unwrap();
     cluster.stop(2).await.unwrap();
     // The error depends on how far the command had come when the leader stopped.
-    let refused = in_time("refusal", cluster.raft(3).propose(command(0))).await;
+    let refused = with_timeout("rejection", cluster.raft(3).propose(command(0))).await;
     assert!(
         matches!(refused, Err(ProposeError::NoLeader | ProposeError::Unknown | ProposeError::Expired)),
         "{refused:?}"
     );
-    let refused = in_time("refusal", cluster.raft(3).read_barrier()).await;
+    let refused = with_timeout("rejection", cluster.raft(3).read_barrier()).await;
     assert!(matches!(refused, Err(ReadError::NoLeader | ReadError::NoQuorum)), "{refused:?}");
     cluster.start(2).await;
     cluster.leader_among(&[2, 3]).await;
-    in_time("response", cluster.raft(3).propose(command(1))).await.unwrap();
+    with_timeout("response", cluster.raft(3).propose(command(1))).await.unwrap();
     cluster.end().await;
 }
 
@@ -355,7 +356,7 @@ async fn leadership_is_transferred_to_the_requested_member() {
     let cluster = Cluster::with_members(3).await;
     for to in [2, 3, 1, 2] {
         let target = cluster.follower().await;
-        in_time("transfer", cluster.raft(target).transfer_leadership(MemberId(to))).await.unwrap();
+        with_timeout("transfer", cluster.raft(target).transfer_leadership(MemberId(to))).await.unwrap();
         assert_eq!(cluster.leader().await, to);
     }
     cluster.end().await;

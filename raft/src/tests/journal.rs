@@ -64,7 +64,7 @@ impl Journal {
         Self { partial_checkpoints, ..self }
     }
 
-    pub(crate) fn held(mut self) -> (Self, GateControl) {
+    pub(crate) fn gated(mut self) -> (Self, GateControl) {
         let (entered, control_entered) = mpsc::channel(100);
         let (control_passes, passes) = sync_channel(100);
         self.gate = Some(Gate { entered, passes });
@@ -141,19 +141,24 @@ impl StateMachine for Journal {
         let parts =
             parts.map(|(name, bytes)| (CheckpointPart { name: name.to_owned(), bytes: bytes.len() as u64 }, bytes));
         let (parts, bytes) = parts.into_iter().unzip();
-        Ok(Arc::new(Copied { id: format!("checkpoint {}", CHECKPOINTS.fetch_add(1, Ordering::Relaxed)), parts, bytes }))
+        Ok(Arc::new(JournalCheckpoint {
+            id: format!("checkpoint {}", CHECKPOINTS.fetch_add(1, Ordering::Relaxed)),
+            parts,
+            bytes,
+        }))
     }
 
     fn receive_checkpoint(&mut self, id: &str) -> Result<Box<dyn CheckpointReceiver>, MachineError> {
         let mut of_checkpoints = self.partial_checkpoints.of_checkpoints.lock();
         of_checkpoints.retain(|received, _| received == id);
         let parts = Arc::clone(of_checkpoints.entry(id.to_owned()).or_default());
-        Ok(Box::new(Receiving { parts, written: Arc::clone(&self.partial_checkpoints.written) }))
+        Ok(Box::new(JournalReceiver { parts, written: Arc::clone(&self.partial_checkpoints.written) }))
     }
 
     fn install(&mut self, received: Box<dyn CheckpointReceiver>) -> Result<(), MachineError> {
         let received: Box<dyn Any> = received;
-        let received = received.downcast::<Receiving>().map_err(|_| MachineError::new("a foreign collection"))?;
+        let received =
+            received.downcast::<JournalReceiver>().map_err(|_| MachineError::new("a receiver of another type"))?;
         let mut parts = received.parts.lock();
         let mut batch = Batch::new();
         batch.delete_range(JOURNAL, Bytes::new(), Bytes::from_static(&[u8::MAX; 9]));
@@ -193,13 +198,13 @@ pub(crate) struct PartialCheckpoints {
 
 type Parts = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
 
-struct Copied {
+struct JournalCheckpoint {
     id: String,
     parts: Vec<CheckpointPart>,
     bytes: Vec<Bytes>,
 }
 
-impl Checkpoint for Copied {
+impl Checkpoint for JournalCheckpoint {
     fn id(&self) -> &str {
         &self.id
     }
@@ -215,12 +220,12 @@ impl Checkpoint for Copied {
     }
 }
 
-struct Receiving {
+struct JournalReceiver {
     parts: Parts,
     written: Arc<AtomicU64>,
 }
 
-impl CheckpointReceiver for Receiving {
+impl CheckpointReceiver for JournalReceiver {
     fn held(&self, part: &CheckpointPart) -> u64 {
         self.parts.lock().get(&part.name).map_or(0, |held| held.len() as u64)
     }

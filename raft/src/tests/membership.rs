@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Disk,
-    cluster::{Cluster, in_time, node},
+    cluster::{Cluster, node, with_timeout},
     command,
 };
 use crate::{ChangeError, Formation, MemberId, ProposeError, RaftError, Role};
@@ -22,23 +22,23 @@ async fn a_cluster_grows_from_one_member_to_three() {
         cluster.start(member).await;
         let raft = cluster.raft(member);
         // A learner accepts proposals too. Here the new member itself is asked to promote itself.
-        in_time("response", raft.propose(command(usize::try_from(member).unwrap()))).await.unwrap();
+        with_timeout("response", raft.propose(command(usize::try_from(member).unwrap()))).await.unwrap();
         let promoted = async {
             while let Err(error) = raft.promote(MemberId(member)).await {
                 assert!(matches!(error, ChangeError::NotReady { .. } | ChangeError::WouldLoseQuorum), "{error}");
                 tokio::task::yield_now().await;
             }
         };
-        in_time("vote", promoted).await;
+        with_timeout("vote", promoted).await;
         assert_eq!(raft.members().last().map(|member| member.node.clone()), Some(node(member)));
     }
-    let journal = cluster.agreed(&[1, 2, 3], 3).await;
+    let journal = cluster.wait_for_agreement(&[1, 2, 3], 3).await;
     assert_eq!(journal, [command(0), command(2), command(3)]);
     assert_eq!(roles(&cluster, 3), [(1, Role::Voter), (2, Role::Voter), (3, Role::Voter)]);
 
     // The cluster no longer needs the first member.
     cluster.stop(1).await.unwrap();
-    in_time("response", cluster.raft(2).propose(command(4))).await.unwrap();
+    with_timeout("response", cluster.raft(2).propose(command(4))).await.unwrap();
     cluster.end().await;
 }
 
@@ -99,7 +99,7 @@ async fn a_removed_member_stops_for_good() {
     let follower = cluster.follower().await;
     let left: Vec<u64> = (1..=3).filter(|member| *member != follower).collect();
     cluster.raft(left[0]).remove(MemberId(follower)).await.unwrap();
-    let fatal = in_time("end", cluster.raft(follower).fatal()).await;
+    let fatal = with_timeout("end", cluster.raft(follower).fatal()).await;
     assert!(matches!(fatal, RaftError::Removed), "{fatal}");
     assert!(matches!(cluster.stop(follower).await, Err(RaftError::Removed)));
     cluster.raft(left[1]).propose(command(0)).await.unwrap();
@@ -107,7 +107,7 @@ async fn a_removed_member_stops_for_good() {
 
     // It cannot come back on its old disk either.
     let fatal = match cluster.try_start(follower, cluster.new_cluster()).await {
-        Ok(()) => in_time("end", cluster.raft(follower).fatal()).await,
+        Ok(()) => with_timeout("end", cluster.raft(follower).fatal()).await,
         Err(error) => error,
     };
     assert!(matches!(fatal, RaftError::Removed), "{fatal}");
@@ -115,11 +115,11 @@ async fn a_removed_member_stops_for_good() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_hands_over_leadership_before_it_is_removed() {
+async fn the_leader_transfers_leadership_before_it_is_removed() {
     let cluster = Cluster::with_members(3).await;
     let leader = cluster.leader().await;
-    in_time("removal", cluster.raft(leader).remove(MemberId(leader))).await.unwrap();
-    assert!(matches!(in_time("end", cluster.raft(leader).fatal()).await, RaftError::Removed));
+    with_timeout("removal", cluster.raft(leader).remove(MemberId(leader))).await.unwrap();
+    assert!(matches!(with_timeout("end", cluster.raft(leader).fatal()).await, RaftError::Removed));
     let left: Vec<u64> = (1..=3).filter(|member| *member != leader).collect();
     assert!(left.contains(&cluster.leader_among(&left).await));
     cluster.raft(left[0]).propose(command(0)).await.unwrap();
@@ -144,7 +144,7 @@ async fn a_voter_that_is_needed_for_a_quorum_is_not_removed() {
         }
         raft.remove(MemberId(followers[1])).await
     };
-    assert_eq!(in_time("refusal", refused).await, Err(ChangeError::WouldLoseQuorum));
+    assert_eq!(with_timeout("rejection", refused).await, Err(ChangeError::WouldLoseQuorum));
     raft.remove(MemberId(followers[0])).await.unwrap();
     raft.propose(command(0)).await.unwrap();
     cluster.end().await;
@@ -199,13 +199,13 @@ async fn crash_during_voter_change(
 
     one_set_of_voters(cluster, &left, &after).await;
     let next = cluster.leader_among(&left.iter().copied().collect::<Vec<_>>()).await;
-    in_time("response", cluster.raft(next).propose(command(0))).await.unwrap();
+    with_timeout("response", cluster.raft(next).propose(command(0))).await.unwrap();
     cluster.net.heal();
     cluster.start(leader).await;
     one_set_of_voters(cluster, &after, &after).await;
     let listed = || after.iter().all(|member| roles(cluster, *member) == roles(cluster, leader));
     cluster.until("the same members everywhere", || listed().then_some(())).await;
-    in_time("read", cluster.raft(leader).read_barrier()).await.unwrap();
+    with_timeout("read", cluster.raft(leader).read_barrier()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -214,7 +214,7 @@ async fn the_next_leader_completes_an_addition_after_a_crash() {
     cluster.raft(1).add_learner(MemberId(4), node(4)).await.unwrap();
     cluster.start(4).await;
     let (before, after) = (BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2, 3, 4]));
-    cluster.agreed(&[1, 2, 3, 4], 0).await;
+    cluster.wait_for_agreement(&[1, 2, 3, 4], 0).await;
     crash_during_voter_change(&mut cluster, &before, |_| after.clone()).await;
     cluster.end().await;
 }
@@ -225,7 +225,7 @@ async fn the_next_leader_completes_a_removal_after_a_crash() {
     let before = BTreeSet::from([1, 2, 3, 4]);
     let removed = cluster.follower().await;
     let after = |leader| {
-        assert_ne!(leader, removed, "the lead has not changed");
+        assert_ne!(leader, removed, "the leader has not changed");
         BTreeSet::from([1, 2, 3, 4].map(|member| if member == removed { leader } else { member }))
     };
     crash_during_voter_change(&mut cluster, &before, after).await;
@@ -244,7 +244,7 @@ async fn a_voter_that_lost_its_disk_is_refused() {
         let kept = cluster.disks.insert(wiped, Disk::in_memory()).unwrap();
         let fatal = match cluster.try_start(wiped, formation).await {
             Ok(()) => {
-                let fatal = in_time("end", cluster.raft(wiped).fatal()).await;
+                let fatal = with_timeout("end", cluster.raft(wiped).fatal()).await;
                 assert!(matches!(
                     cluster.raft(wiped).propose(command(9)).await,
                     Err(ProposeError::Stopped | ProposeError::Unknown)
@@ -257,12 +257,12 @@ async fn a_voter_that_lost_its_disk_is_refused() {
         };
         assert!(matches!(fatal, RaftError::LostData { .. }), "{fatal}");
         cluster.leader_among(&left).await;
-        in_time("response", cluster.raft(left[0]).propose(command(1))).await.unwrap();
+        with_timeout("response", cluster.raft(left[0]).propose(command(1))).await.unwrap();
 
         // On its original disk it is accepted.
         cluster.disks.insert(wiped, kept);
         cluster.start(wiped).await;
-        in_time("read", cluster.raft(wiped).read_barrier()).await.unwrap();
+        with_timeout("read", cluster.raft(wiped).read_barrier()).await.unwrap();
     }
     cluster.end().await;
 }

@@ -34,15 +34,15 @@ struct Rules {
     /// Directions, from member to member, in which nothing gets through.
     cut: BTreeSet<(u64, u64)>,
     delay: Duration,
-    /// Connections that carry checkpoints break after this many bytes.
+    /// Connections that carry snapshots break after this many bytes.
     checkpoint_bytes_max: Option<u64>,
     /// How many times each member stopped. Its connections end with it.
-    ends: BTreeMap<u64, u64>,
+    generation: BTreeMap<u64, u64>,
 }
 
 impl Rules {
-    fn ends(&self, (from, to): (u64, u64)) -> u64 {
-        [from, to].iter().filter_map(|member| self.ends.get(member)).sum()
+    fn generation(&self, (from, to): (u64, u64)) -> u64 {
+        [from, to].iter().filter_map(|member| self.generation.get(member)).sum()
     }
 }
 
@@ -94,7 +94,7 @@ impl Net {
     }
 
     pub(super) fn dialer(&self, config: &Config) -> Arc<dyn Dialer> {
-        Arc::new(Dialing { net: self.clone(), config: config.clone() })
+        Arc::new(TestDialer { net: self.clone(), config: config.clone() })
     }
 
     /// Accepts connections to the member until the task is aborted.
@@ -108,10 +108,10 @@ impl Net {
         tokio::spawn(async move { drop(serving.await) })
     }
 
-    /// Ends all connections of the member, as if its process had ended.
+    /// Ends all connections of the member, as if its process had exited.
     pub(super) fn close(&self, member: u64) {
         self.0.listeners.lock().remove(&member);
-        self.0.rules.send_modify(|rules| *rules.ends.entry(member).or_default() += 1);
+        self.0.rules.send_modify(|rules| *rules.generation.entry(member).or_default() += 1);
     }
 
     /// How many connections could not be made.
@@ -121,7 +121,7 @@ impl Net {
 
     async fn connect(self, from: u64, to: u64, class: ConnectionClass) -> io::Result<TokioIo<DuplexStream>> {
         // Read before the listener, so that a member that stops from now on ends this connection.
-        let ends = self.0.rules.borrow().ends((from, to));
+        let generation = self.0.rules.borrow().generation((from, to));
         let refused = || {
             self.0.refused.fetch_add(1, Ordering::Relaxed);
             io::Error::from(io::ErrorKind::ConnectionRefused)
@@ -139,11 +139,11 @@ impl Net {
         tokio::spawn(self.clone().pump(
             near_read,
             far_write,
-            ((from, to), ends),
+            ((from, to), generation),
             class == ConnectionClass::Checkpoints,
             broken.clone(),
         ));
-        tokio::spawn(self.pump(far_read, near_write, ((to, from), ends), false, broken));
+        tokio::spawn(self.pump(far_read, near_write, ((to, from), generation), false, broken));
         Ok(TokioIo::new(near))
     }
 
@@ -151,7 +151,7 @@ impl Net {
         self,
         mut from: ReadHalf<DuplexStream>,
         mut to: WriteHalf<DuplexStream>,
-        (direction, ends): ((u64, u64), u64),
+        (direction, generation): ((u64, u64), u64),
         carries_checkpoints: bool,
         broken: CancellationToken,
     ) {
@@ -180,17 +180,17 @@ impl Net {
         tokio::select! {
             () = carrying => {}
             () = broken.cancelled() => {}
-            _ = ending.wait_for(|rules| rules.ends(direction) != ends) => {}
+            _ = ending.wait_for(|rules| rules.generation(direction) != generation) => {}
         }
     }
 }
 
-struct Dialing {
+struct TestDialer {
     net: Net,
     config: Config,
 }
 
-impl Dialer for Dialing {
+impl Dialer for TestDialer {
     fn dial(&self, member: MemberId, _node: &Node, class: ConnectionClass) -> Result<Channel, DialError> {
         let net = self.net.clone();
         let from = self.config.member.0;

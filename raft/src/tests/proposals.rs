@@ -57,7 +57,7 @@ async fn a_single_member_leads_without_waiting_for_a_timeout() {
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_that_wait_become_one_entry() {
     let disk = Disk::in_memory();
-    let (machine, mut gate_control) = Journal::new(disk.state.clone()).held();
+    let (machine, mut gate_control) = Journal::new(disk.state.clone()).gated();
     let config = Config { entries_in_flight_max: 1, ..config() };
     let raft = Raft::start(config, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
     let before = raft.status().log_index;
@@ -77,7 +77,7 @@ async fn commands_that_wait_become_one_entry() {
 async fn a_full_queue_refuses_new_commands() {
     let disk = Disk::in_memory();
     let config = Config { queue_commands_max: 2, entries_in_flight_max: 1, ..config() };
-    let (machine, mut gate_control) = Journal::new(disk.state.clone()).held();
+    let (machine, mut gate_control) = Journal::new(disk.state.clone()).gated();
     let raft = Raft::start(config, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
 
     let mut proposals: Vec<_> = (0..4).map(|number| Box::pin(raft.propose(command(number)))).collect();
@@ -100,7 +100,7 @@ async fn a_full_queue_refuses_new_commands() {
 async fn the_queue_is_bounded_in_bytes_too() {
     let disk = Disk::in_memory();
     let limits = Config { entries_in_flight_max: 1, command_bytes_max: 60, queue_bytes_max: 100, ..config() };
-    let (machine, mut gate_control) = Journal::new(disk.state.clone()).held();
+    let (machine, mut gate_control) = Journal::new(disk.state.clone()).gated();
     let raft = Raft::start(limits, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
     let long = Bytes::from_static(&[1; 60]);
 
@@ -121,7 +121,7 @@ async fn the_queue_is_bounded_in_bytes_too() {
 async fn dropped_callers_free_their_slots() {
     let disk = Disk::in_memory();
     let config = Config { queue_commands_max: 2, entries_in_flight_max: 1, ..config() };
-    let (machine, mut gate_control) = Journal::new(disk.state.clone()).held();
+    let (machine, mut gate_control) = Journal::new(disk.state.clone()).gated();
     let raft = Raft::start(config, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
 
     let mut packed = Box::pin(raft.propose(command(0)));
@@ -142,18 +142,18 @@ async fn dropped_callers_free_their_slots() {
 async fn an_expired_command_is_not_packed() {
     let disk = Disk::in_memory();
     let config = Config { entries_in_flight_max: 1, ..config() };
-    let (machine, mut gate_control) = Journal::new(disk.state.clone()).held();
+    let (machine, mut gate_control) = Journal::new(disk.state.clone()).gated();
     let raft = Raft::start(config, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
 
     let mut packed = Box::pin(raft.propose(command(0)));
     assert!(poll!(&mut packed).is_pending());
     gate_control.entered.recv().await.unwrap();
-    let until = Instant::now() + Duration::from_millis(20);
-    let mut late = Box::pin(raft.propose_with_deadline(command(1), Some(until)));
+    let deadline = Instant::now() + Duration::from_millis(20);
+    let mut late = Box::pin(raft.propose_with_deadline(command(1), Some(deadline)));
     assert!(poll!(&mut late).is_pending());
     let mut no_deadline = Box::pin(raft.propose(command(2)));
     assert!(poll!(&mut no_deadline).is_pending());
-    tokio::time::sleep_until(until).await;
+    tokio::time::sleep_until(deadline).await;
     drop(gate_control.passes);
 
     assert_eq!(late.await, Err(ProposeError::Expired));
@@ -194,7 +194,7 @@ async fn a_read_follows_every_write_acknowledged_before_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_confirmed_read_waits_for_committed_entries_to_be_applied() {
     let disk = Disk::in_memory();
-    let (machine, mut gate_control) = Journal::new(disk.state.clone()).held();
+    let (machine, mut gate_control) = Journal::new(disk.state.clone()).gated();
     let raft = Raft::start(config(), disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
     let proposal = tokio::spawn({
         let raft = raft.clone();
@@ -220,7 +220,7 @@ async fn a_confirmed_read_waits_for_committed_entries_to_be_applied() {
 async fn shutdown_finishes_entries_in_flight_and_refuses_the_rest() {
     let disk = Disk::in_memory();
     let config = Config { entries_in_flight_max: 1, ..config() };
-    let (machine, mut gate_control) = Journal::new(disk.state.clone()).held();
+    let (machine, mut gate_control) = Journal::new(disk.state.clone()).gated();
     let raft = Raft::start(config, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
     let mut in_flight = Box::pin(raft.propose(command(0)));
     assert!(poll!(&mut in_flight).is_pending());

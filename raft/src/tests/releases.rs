@@ -5,7 +5,7 @@ use types::Release;
 
 use super::{
     Disk,
-    cluster::{Cluster, in_time, node},
+    cluster::{Cluster, node, with_timeout},
     command, config,
     journal::{Journal, version},
 };
@@ -33,7 +33,7 @@ async fn cluster_of(releases: &[Release]) -> Cluster {
 }
 
 async fn fatal(raft: &Raft<Journal>) -> RaftError {
-    in_time("error that stops the member", raft.fatal()).await
+    with_timeout("error that stops the member", raft.fatal()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -52,7 +52,7 @@ async fn follower_reads_work_whichever_release_leads() {
         let cluster = cluster_of(&[release; 3]).await;
         let follower = cluster.raft(cluster.follower().await);
         for _ in 0..3 {
-            in_time("index", follower.read_barrier()).await.unwrap();
+            with_timeout("index", follower.read_barrier()).await.unwrap();
         }
         cluster.end().await;
     }
@@ -165,7 +165,7 @@ async fn an_entry_in_a_newer_format_stops_the_follower() {
         previous: Some(LogId { term: status.term, index: status.log_index }),
         committed: None,
         entries: vec![in_a_later_format(codec::encode_entry(&entry).to_vec())],
-        only_news: false,
+        skip_duplicates: false,
     };
     let dialer = cluster.net.dialer(&Config { member: MemberId(leader), ..cluster.config.clone() });
     let channel = dialer.dial(MemberId(follower), &crate::Node::default(), crate::ConnectionClass::Heartbeat).unwrap();

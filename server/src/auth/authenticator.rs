@@ -14,20 +14,20 @@ use crate::{
 pub(crate) struct Authenticator {
     pub(crate) tokens: Tokens,
     pub(crate) passwords: Passwords,
-    pub(crate) certificates_count: bool,
+    pub(crate) client_cert_auth: bool,
 }
 
 impl Authenticator {
-    /// `workers`: threads that hash passwords.
+    /// `execution_mode`: threads that hash passwords.
     pub(crate) fn new(
         config: &AuthConfig,
         simple: Arc<SimpleTokens>,
-        workers: ExecutionMode,
+        execution_mode: ExecutionMode,
     ) -> Result<Self, KeyError> {
         Ok(Self {
             tokens: Tokens::new(config, simple)?,
-            passwords: Passwords::new(config.bcrypt_cost, workers),
-            certificates_count: config.client_cert_auth,
+            passwords: Passwords::new(config.bcrypt_cost, execution_mode),
+            client_cert_auth: config.client_cert_auth,
         })
     }
 }

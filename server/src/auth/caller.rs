@@ -29,7 +29,7 @@ pub(crate) enum Caller {
         /// Kept for streams, which authenticate their caller again.
         credential: Option<Credential>,
         /// When the client stops waiting for this call.
-        until: Option<Deadline>,
+        deadline: Option<Deadline>,
     },
 }
 
@@ -38,8 +38,8 @@ impl Caller {
     pub(crate) fn of<T>(request: &Request<T>) -> Self {
         let caller = request.extensions().get().cloned();
         caller.unwrap_or_else(|| {
-            let until = request.extensions().get().copied();
-            Self::Client { actor: Actor::Anonymous, credential: None, until }
+            let deadline = request.extensions().get().copied();
+            Self::Client { actor: Actor::Anonymous, credential: None, deadline }
         })
     }
 
@@ -52,10 +52,10 @@ impl Caller {
     }
 
     /// When the call is dropped.
-    pub(crate) fn until(&self) -> Option<Deadline> {
+    pub(crate) fn deadline(&self) -> Option<Deadline> {
         match self {
             Self::ControlPlane => None,
-            Self::Client { until, .. } => *until,
+            Self::Client { deadline, .. } => *deadline,
         }
     }
 
@@ -68,8 +68,8 @@ impl Caller {
 
     /// For work that continues after the call has ended.
     pub(crate) fn clear_deadline(&mut self) {
-        if let Self::Client { until, .. } = self {
-            *until = None;
+        if let Self::Client { deadline, .. } = self {
+            *deadline = None;
         }
     }
 
@@ -90,11 +90,11 @@ pub(crate) enum Credential {
 impl Credential {
     /// The credential in a request. A token takes precedence over a certificate. Marks the token's header as sensitive,
     /// so that `Debug` does not print it.
-    pub(crate) fn of<B>(request: &mut HttpRequest<B>, certificates_count: bool) -> Option<Self> {
+    pub(crate) fn of<B>(request: &mut HttpRequest<B>, client_cert_auth: bool) -> Option<Self> {
         if let Some(token) = Token::of(request.headers_mut()) {
             return Some(Self::Token(token));
         }
-        if !certificates_count || request.headers().contains_key(GATEWAY_FIELD) {
+        if !client_cert_auth || request.headers().contains_key(GATEWAY_FIELD) {
             return None;
         }
         let peer = request.extensions().get::<PeerInfo>()?;
@@ -135,7 +135,7 @@ impl fmt::Debug for Token {
 mod tests {
     use super::*;
 
-    fn shown(fields: &[(&str, &str)], common_name: Option<&str>) -> Option<Credential> {
+    fn credential_of(fields: &[(&str, &str)], common_name: Option<&str>) -> Option<Credential> {
         let mut request = HttpRequest::new(());
         for (field, value) in fields {
             let field: http::HeaderName = field.parse().expect("a field");
@@ -159,14 +159,14 @@ mod tests {
             Some(Credential::CommonName(name)) => format!("name {name}"),
             None => "nothing".to_owned(),
         };
-        assert_eq!(text(shown(&[("token", "aa.1")], Some("cn"))), "token aa.1");
-        assert_eq!(text(shown(&[("authorization", "bb.2")], None)), "token bb.2");
-        assert_eq!(text(shown(&[("authorization", "Bearer cc.3")], None)), "token cc.3");
-        assert_eq!(text(shown(&[("token", "aa.1"), ("authorization", "bb.2")], None)), "token aa.1");
-        assert_eq!(text(shown(&[], Some("cn"))), "name cn");
-        assert_eq!(text(shown(&[("grpcgateway-accept", "*/*")], Some("cn"))), "nothing");
-        assert_eq!(text(shown(&[], None)), "nothing");
-        assert_eq!(text(shown(&[("token", &"x".repeat(TOKEN_BYTES_MAX + 1))], None)), "token ");
+        assert_eq!(text(credential_of(&[("token", "aa.1")], Some("cn"))), "token aa.1");
+        assert_eq!(text(credential_of(&[("authorization", "bb.2")], None)), "token bb.2");
+        assert_eq!(text(credential_of(&[("authorization", "Bearer cc.3")], None)), "token cc.3");
+        assert_eq!(text(credential_of(&[("token", "aa.1"), ("authorization", "bb.2")], None)), "token aa.1");
+        assert_eq!(text(credential_of(&[], Some("cn"))), "name cn");
+        assert_eq!(text(credential_of(&[("grpcgateway-accept", "*/*")], Some("cn"))), "nothing");
+        assert_eq!(text(credential_of(&[], None)), "nothing");
+        assert_eq!(text(credential_of(&[("token", &"x".repeat(TOKEN_BYTES_MAX + 1))], None)), "token ");
         let mut plain = HttpRequest::new(());
         assert!(Credential::of(&mut plain, true).is_none());
     }

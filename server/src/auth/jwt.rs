@@ -171,8 +171,8 @@ impl Jwt {
         let header: Header<'_> = serde_json::from_slice(&header).ok()?;
         let claims: Claims = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()?;
         let now = now.as_secs_f64();
-        let lives = claims.exp.is_none_or(|end| now < end) && claims.nbf.is_none_or(|begin| begin <= now);
-        let valid = header.alg == self.method.name() && lives;
+        let is_current = claims.exp.is_none_or(|end| now < end) && claims.nbf.is_none_or(|begin| begin <= now);
+        let valid = header.alg == self.method.name() && is_current;
         valid.then(|| Actor::User { name: claims.username.into(), revision: claims.revision })
     }
 }

@@ -29,8 +29,8 @@ pub(crate) type Password = Zeroizing<String>;
 #[derive(Debug)]
 pub(crate) struct Passwords {
     cost: u32,
-    workers: ExecutionMode,
-    at_once: Semaphore,
+    execution_mode: ExecutionMode,
+    concurrency: Semaphore,
     waiting: Semaphore,
     /// Checked instead when a user has no password.
     decoy: Arc<OnceLock<PasswordHash>>,
@@ -38,11 +38,11 @@ pub(crate) struct Passwords {
 
 impl Passwords {
     /// `cost`: see [`AuthConfig`](crate::AuthConfig).
-    pub(crate) fn new(cost: u32, workers: ExecutionMode) -> Self {
+    pub(crate) fn new(cost: u32, execution_mode: ExecutionMode) -> Self {
         // Half of the cores, so that users who are logged in already are served meanwhile.
-        let at_once = thread::available_parallelism().map_or(1, usize::from).div_ceil(2);
-        let (at_once, waiting) = (Semaphore::new(at_once), Semaphore::new(WAITING_MAX));
-        Self { cost, workers, at_once, waiting, decoy: Arc::default() }
+        let concurrency = thread::available_parallelism().map_or(1, usize::from).div_ceil(2);
+        let (concurrency, waiting) = (Semaphore::new(concurrency), Semaphore::new(WAITING_MAX));
+        Self { cost, execution_mode, concurrency, waiting, decoy: Arc::default() }
     }
 
     /// Hashes a new password.
@@ -67,11 +67,11 @@ impl Passwords {
     }
 
     async fn work<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
-        let _turn: SemaphorePermit<'_> = {
-            let _waits = self.waiting.try_acquire().map_err(|_full| too_many_requests())?;
-            self.at_once.acquire().await.map_err(|_closed| timed_out())?
+        let _permit: SemaphorePermit<'_> = {
+            let _queued = self.waiting.try_acquire().map_err(|_full| too_many_requests())?;
+            self.concurrency.acquire().await.map_err(|_closed| timed_out())?
         };
-        let outcome = self.workers.run_blocking(work).await;
+        let outcome = self.execution_mode.run_blocking(work).await;
         outcome.map_err(|error| Status::unknown(error.to_string()))
     }
 }
@@ -119,9 +119,9 @@ mod tests {
         let mut spent = [Instant::now().elapsed(); 2];
         for round in 0..10 {
             let expected = (round % 2 == 0).then(|| hash.clone());
-            let begun = Instant::now();
+            let started = Instant::now();
             passwords.check(password("wrong"), expected).await.expect("checked");
-            spent[round % 2] += begun.elapsed();
+            spent[round % 2] += started.elapsed();
         }
         let [known, unknown] = spent.map(|spent| spent.as_secs_f64());
         // A shortcut would differ by a factor of a thousand. The machine may be busy during the test.

@@ -1,10 +1,10 @@
-//! Simple tokens: a random word, and the log index of the login.
+//! Simple tokens: a random prefix, and the log index of the login.
 //!
 //! In:   logins and changes of users, as the log is applied. So every member knows all tokens.
 //!
 //! - A token is valid until its TTL has passed since its last use on this member, its user is deleted or changes the
 //!   password, or authentication is disabled.
-//! - Only the user knows the word. Members and their logs have its SHA-256 hash.
+//! - Only the user knows the prefix. Members and their logs have its SHA-256 hash.
 
 use std::{
     collections::HashMap,
@@ -22,8 +22,8 @@ use store::{AuthCommand, Command, TokenDigest};
 
 use crate::clock::Clock;
 
-/// Length of a token's word. Source: etcd `defaultSimpleTokenLength`.
-const WORD_LETTERS: usize = 16;
+/// Length of a token's prefix. Source: etcd `defaultSimpleTokenLength`.
+const PREFIX_LETTERS: usize = 16;
 /// Most tokens on a member. At the limit, the least recently used half is dropped.
 const TOKENS_MAX: usize = 100_000;
 /// Fewer tokens than this are not searched for expired ones.
@@ -49,7 +49,7 @@ struct Entry {
     user: Arc<str>,
     index: u64,
     /// When the token expires, in milliseconds of the member's clock.
-    until: AtomicU64,
+    expires_ms: AtomicU64,
 }
 
 /// The result of looking up a token.
@@ -71,7 +71,7 @@ pub(crate) enum Lookup {
 pub(crate) enum TokenChange {
     /// A user has logged in.
     Issued {
-        /// The hash of the token's word.
+        /// The hash of the token's prefix.
         digest: TokenDigest,
         /// The log index of the login.
         index: u64,
@@ -101,17 +101,17 @@ impl TokenChange {
     }
 }
 
-/// A new word, and its hash for the log.
-pub(crate) fn new_word() -> (String, TokenDigest) {
+/// A new prefix, and its hash for the log.
+pub(crate) fn new_prefix() -> (String, TokenDigest) {
     const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
     let mut rng = rand::rng();
-    let word: String = (0..WORD_LETTERS).map(|_| char::from(LETTERS[rng.random_range(0..LETTERS.len())])).collect();
-    let hash = hash(&word);
-    (word, hash)
+    let prefix: String = (0..PREFIX_LETTERS).map(|_| char::from(LETTERS[rng.random_range(0..LETTERS.len())])).collect();
+    let hash = hash(&prefix);
+    (prefix, hash)
 }
 
-fn hash(word: &str) -> TokenDigest {
-    digest(&SHA256, word.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes")
+fn hash(prefix: &str) -> TokenDigest {
+    digest(&SHA256, prefix.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
 impl SimpleTokens {
@@ -122,14 +122,14 @@ impl SimpleTokens {
 
     /// Looks up a token.
     pub(crate) fn find(&self, token: &str) -> Lookup {
-        let Some((word, index)) = token.split_once('.') else { return Lookup::Malformed };
+        let Some((prefix, index)) = token.split_once('.') else { return Lookup::Malformed };
         let Ok(index) = index.parse() else { return Lookup::Malformed };
         let now = self.now();
         let table = self.table.read();
-        match table.tokens.get(&hash(word)) {
-            Some(live) if live.index == index && now < live.until.load(Ordering::Relaxed) => {
-                live.until.store(self.end(now), Ordering::Relaxed);
-                Lookup::Valid(Arc::clone(&live.user))
+        match table.tokens.get(&hash(prefix)) {
+            Some(entry) if entry.index == index && now < entry.expires_ms.load(Ordering::Relaxed) => {
+                entry.expires_ms.store(self.expiry(now), Ordering::Relaxed);
+                Lookup::Valid(Arc::clone(&entry.user))
             }
             Some(_) | None => Lookup::Unknown { index },
         }
@@ -142,9 +142,9 @@ impl SimpleTokens {
             TokenChange::Issued { digest, index, user } => {
                 let now = self.now();
                 table.evict(now);
-                table.tokens.insert(digest, Entry { user, index, until: self.end(now).into() });
+                table.tokens.insert(digest, Entry { user, index, expires_ms: self.expiry(now).into() });
             }
-            TokenChange::UserRevoked(name) => table.tokens.retain(|_, live| *live.user != *name),
+            TokenChange::UserRevoked(name) => table.tokens.retain(|_, entry| *entry.user != *name),
             TokenChange::AllRevoked => table.tokens.clear(),
         }
     }
@@ -153,7 +153,7 @@ impl SimpleTokens {
         milliseconds(self.clock.now())
     }
 
-    fn end(&self, now: u64) -> u64 {
+    fn expiry(&self, now: u64) -> u64 {
         now.saturating_add(milliseconds(self.ttl))
     }
 }
@@ -165,11 +165,12 @@ impl Table {
         if self.tokens.len() < self.clean_at {
             return;
         }
-        self.tokens.retain(|_, live| now < *live.until.get_mut());
+        self.tokens.retain(|_, entry| now < *entry.expires_ms.get_mut());
         if self.tokens.len() >= TOKENS_MAX {
-            let mut ends: Vec<u64> = self.tokens.values().map(|live| live.until.load(Ordering::Relaxed)).collect();
-            let (_, &mut median, _) = ends.select_nth_unstable(TOKENS_MAX / 2);
-            self.tokens.retain(|_, live| *live.until.get_mut() > median);
+            let mut expiries: Vec<u64> =
+                self.tokens.values().map(|entry| entry.expires_ms.load(Ordering::Relaxed)).collect();
+            let (_, &mut median, _) = expiries.select_nth_unstable(TOKENS_MAX / 2);
+            self.tokens.retain(|_, entry| *entry.expires_ms.get_mut() > median);
         }
         self.clean_at = (2 * self.tokens.len()).clamp(TOKENS_BEFORE_CLEANING, TOKENS_MAX);
     }
@@ -185,24 +186,24 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_mins(1);
 
-    fn given(word: &str, index: u64, user: &str) -> TokenChange {
-        TokenChange::Issued { digest: hash(word), index, user: user.into() }
+    fn issued(prefix: &str, index: u64, user: &str) -> TokenChange {
+        TokenChange::Issued { digest: hash(prefix), index, user: user.into() }
     }
 
     #[test]
-    fn a_token_needs_the_right_word_and_index() {
+    fn a_token_needs_the_right_prefix_and_index() {
         let tokens = SimpleTokens::new(MINUTE, Clock::start());
-        let (word, digest) = new_word();
-        assert!(word.len() == WORD_LETTERS && word.bytes().all(|byte| byte.is_ascii_alphabetic()));
-        assert_ne!(new_word().0, word);
+        let (prefix, digest) = new_prefix();
+        assert!(prefix.len() == PREFIX_LETTERS && prefix.bytes().all(|byte| byte.is_ascii_alphabetic()));
+        assert_ne!(new_prefix().0, prefix);
         tokens.apply(TokenChange::Issued { digest, index: 7, user: "u".into() });
         let cases = [
-            (format!("{word}.7"), Lookup::Valid("u".into())),
-            (format!("{word}.8"), Lookup::Unknown { index: 8 }),
+            (format!("{prefix}.7"), Lookup::Valid("u".into())),
+            (format!("{prefix}.8"), Lookup::Unknown { index: 8 }),
             ("other.7".to_owned(), Lookup::Unknown { index: 7 }),
-            (word.clone(), Lookup::Malformed),
-            (format!("{word}.x"), Lookup::Malformed),
-            (format!("{word}.7.7"), Lookup::Malformed),
+            (prefix.clone(), Lookup::Malformed),
+            (format!("{prefix}.x"), Lookup::Malformed),
+            (format!("{prefix}.7.7"), Lookup::Malformed),
             (String::new(), Lookup::Malformed),
         ];
         for (token, expected) in cases {
@@ -211,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_end_with_their_user_or_password_or_with_auth() {
+    fn tokens_are_revoked_with_their_user_or_password_or_with_auth() {
         let name = || "u".to_owned();
         let password = store::PasswordHash::default();
         for command in [
@@ -219,28 +220,28 @@ mod tests {
             AuthCommand::UserChangePassword { name: name(), password },
             AuthCommand::Disable,
         ] {
-            let ends_all = command == AuthCommand::Disable;
+            let revokes_all = command == AuthCommand::Disable;
             let tokens = SimpleTokens::new(MINUTE, Clock::start());
-            tokens.apply(given("a", 1, "u"));
-            tokens.apply(given("b", 2, "v"));
-            tokens.apply(TokenChange::of(&Command::Auth(command), 3).expect("it ends tokens"));
+            tokens.apply(issued("a", 1, "u"));
+            tokens.apply(issued("b", 2, "v"));
+            tokens.apply(TokenChange::of(&Command::Auth(command), 3).expect("it revokes tokens"));
             assert_eq!(tokens.find("a.1"), Lookup::Unknown { index: 1 });
-            assert_eq!(tokens.find("b.2") == Lookup::Valid("v".into()), !ends_all);
+            assert_eq!(tokens.find("b.2") == Lookup::Valid("v".into()), !revokes_all);
         }
     }
 
     #[test]
     fn a_token_expires_after_its_last_use() {
         let tokens = SimpleTokens::new(Duration::ZERO, Clock::start());
-        tokens.apply(given("a", 1, "u"));
+        tokens.apply(issued("a", 1, "u"));
         assert_eq!(tokens.find("a.1"), Lookup::Unknown { index: 1 });
         let tokens = SimpleTokens::new(MINUTE, Clock::start());
-        tokens.apply(given("a", 1, "u"));
-        let until = || tokens.table.read().tokens[&hash("a")].until.load(Ordering::Relaxed);
-        tokens.table.read().tokens[&hash("a")].until.fetch_sub(30_000, Ordering::Relaxed);
-        let before = until();
+        tokens.apply(issued("a", 1, "u"));
+        let expires_ms = || tokens.table.read().tokens[&hash("a")].expires_ms.load(Ordering::Relaxed);
+        tokens.table.read().tokens[&hash("a")].expires_ms.fetch_sub(30_000, Ordering::Relaxed);
+        let before = expires_ms();
         assert_eq!(tokens.find("a.1"), Lookup::Valid("u".into()));
-        assert!(until() >= before + 30_000);
+        assert!(expires_ms() >= before + 30_000);
     }
 
     #[test]
@@ -252,10 +253,10 @@ mod tests {
             tokens.apply(TokenChange::Issued { digest, index, user: "u".into() });
         }
         assert!(tokens.table.read().tokens.len() <= TOKENS_MAX);
-        let dying = SimpleTokens::new(Duration::ZERO, Clock::start());
+        let expiring = SimpleTokens::new(Duration::ZERO, Clock::start());
         for index in 0..3000_u64 {
-            dying.apply(given(&index.to_string(), index, "u"));
+            expiring.apply(issued(&index.to_string(), index, "u"));
         }
-        assert!(dying.table.read().tokens.len() <= TOKENS_BEFORE_CLEANING);
+        assert!(expiring.table.read().tokens.len() <= TOKENS_BEFORE_CLEANING);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use store::{Actor, AuthRefusal, TokenDigest, View};
+use store::{Actor, AuthRejection, TokenDigest, View};
 use tonic::Status;
 
 use crate::{
@@ -24,7 +24,7 @@ pub(crate) enum Tokens {
 
 /// A token before the login is in the log.
 pub(crate) struct NewToken {
-    word: Option<String>,
+    prefix: Option<String>,
     /// The hash for the log; `None` for a JWT.
     pub(crate) digest: Option<TokenDigest>,
 }
@@ -49,10 +49,10 @@ impl Tokens {
     pub(crate) fn new_token(&self) -> NewToken {
         match self {
             Self::Simple(_) => {
-                let (word, digest) = simple_tokens::new_word();
-                NewToken { word: Some(word), digest: Some(digest) }
+                let (prefix, digest) = simple_tokens::new_prefix();
+                NewToken { prefix: Some(prefix), digest: Some(digest) }
             }
-            Self::Jwt(_) => NewToken { word: None, digest: None },
+            Self::Jwt(_) => NewToken { prefix: None, digest: None },
         }
     }
 
@@ -66,23 +66,25 @@ impl Tokens {
         auth_revision: u64,
     ) -> Result<String, Status> {
         match self {
-            Self::Simple(_) => Ok(format!("{}.{index}", new_token.word.unwrap_or_default())),
+            Self::Simple(_) => Ok(format!("{}.{index}", new_token.prefix.unwrap_or_default())),
             Self::Jwt(jwt) => jwt.sign(user, auth_revision),
         }
     }
 
     /// Authenticates a token. A simple token has its user's current permissions, a JWT those at the login.
-    pub(crate) fn authenticate(&self, token: &str, view: &View, applied: u64) -> Result<TokenCheck, AuthRefusal> {
+    pub(crate) fn authenticate(&self, token: &str, view: &View, applied: u64) -> Result<TokenCheck, AuthRejection> {
         let tokens = match self {
             Self::Simple(tokens) => tokens,
-            Self::Jwt(jwt) => return jwt.verify(token).map(TokenCheck::Valid).ok_or(AuthRefusal::InvalidToken),
+            Self::Jwt(jwt) => return jwt.verify(token).map(TokenCheck::Valid).ok_or(AuthRejection::InvalidToken),
         };
         // Read first, so that a concurrent change of users is noticed.
         let revision = view.auth_revision();
         match tokens.find(token) {
             simple_tokens::Lookup::Valid(name) => Ok(TokenCheck::Valid(Actor::User { name, revision })),
             simple_tokens::Lookup::Unknown { index } if index > applied => Ok(TokenCheck::NotApplied),
-            simple_tokens::Lookup::Unknown { .. } | simple_tokens::Lookup::Malformed => Err(AuthRefusal::InvalidToken),
+            simple_tokens::Lookup::Unknown { .. } | simple_tokens::Lookup::Malformed => {
+                Err(AuthRejection::InvalidToken)
+            }
         }
     }
 }

@@ -27,7 +27,7 @@ pub(crate) async fn run(core: Arc<Core>, identity: Identity) {
             Ok(()) => return,
             Err(Some(error @ ChangeError::NameTaken { .. })) => {
                 // Set only here, once.
-                let _set = core.name_refused.set(error);
+                let _set = core.name_rejected.set(error);
                 return;
             }
             Err(Some(error)) if !has_warned => {

@@ -5,6 +5,7 @@
 //! - Every member records revisions, but only the leader compacts. So a new leader knows at once what to keep.
 //! - With a retention period, a revision is compacted when it has been outdated for that long. With a number of
 //!   revisions, the task compacts every five minutes.
+//! - Without a configured retention, only a mesh that is running out of space compacts. etcd would wait for NOSPACE.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -26,13 +27,17 @@ pub(crate) async fn run(core: Arc<Core>, mode: AutoCompaction) {
     let mut schedule = Schedule::new(mode);
     loop {
         let due = schedule.next(core.clock.now(), core.view.revision().get());
-        if let Some(revision) = due.filter(|_| core.raft.leadership().borrow().acting)
+        if let Some(revision) = due.filter(|_| core.raft.leadership().borrow().acting && is_needed(&core, mode))
             && compact(&core, revision).await
         {
             schedule.compacted(core.clock.now(), revision);
         }
         sleep(schedule.tick()).await;
     }
+}
+
+fn is_needed(core: &Core, mode: AutoCompaction) -> bool {
+    !matches!(mode, AutoCompaction::WhenHalfFull(_)) || (core.has_mesh() && core.space.is_half_full())
 }
 
 /// Returns whether everything before `revision` is compacted now.
@@ -71,7 +76,7 @@ enum Schedule {
 impl Schedule {
     fn new(mode: AutoCompaction) -> Self {
         match mode {
-            AutoCompaction::Periodic(period) => {
+            AutoCompaction::Periodic(period) | AutoCompaction::WhenHalfFull(period) => {
                 Self::Periodic { period, samples: VecDeque::new(), done_at: None, done: 0 }
             }
             AutoCompaction::Revisions(kept) => {

@@ -2,7 +2,7 @@
 //!
 //! - The version rises only while all members, learners too, are connected to the leader and have said which release
 //!   they run.
-//! - It never falls: data that was written under it may stay for good. A member that is older takes no part (see
+//! - It never decreases: data that was written under it may stay for good. A member that is older takes no part (see
 //!   [`raft::RaftError::TooOld`]).
 
 use std::{sync::Arc, time::Duration};
@@ -39,8 +39,8 @@ pub(crate) async fn raise_if_due(core: &Core) {
 
 /// The next version, if all members already run it.
 fn due(version: Release, members: &[MemberRelease]) -> Option<Release> {
-    let heard = |member: &MemberRelease| member.release.filter(|_| member.is_connected);
-    let releases: Option<Vec<Release>> = members.iter().map(heard).collect();
+    let reported = |member: &MemberRelease| member.release.filter(|_| member.is_connected);
+    let releases: Option<Vec<Release>> = members.iter().map(reported).collect();
     releases?.into_iter().min().filter(|least| *least > version)
 }
 
@@ -87,16 +87,16 @@ mod tests {
         assert_eq!(all(&[new]), Some(THIS));
         assert_eq!(all(&[new, new, new]), Some(THIS));
         assert_eq!(all(&[new, old, new]), None);
-        assert_eq!(all(&[new, (None, false), new]), None, "it was not heard of");
-        assert_eq!(all(&[new, (Some(THIS), false), new]), None, "it may come back as another");
+        assert_eq!(all(&[new, (None, false), new]), None, "it has not reported");
+        assert_eq!(all(&[new, (Some(THIS), false), new]), None, "it may restart with another release");
         assert_eq!(all(&[]), None);
         assert_eq!(due(THIS, &[member("", Some(THIS), true)]), None, "it is there already");
-        assert_eq!(due(THIS, &[member("", Some(FIRST), true)]), None, "it never falls");
+        assert_eq!(due(THIS, &[member("", Some(FIRST), true)]), None, "it never decreases");
     }
 
     proptest! {
         #[test]
-        fn the_version_is_never_above_a_members_release_and_never_falls(
+        fn the_version_is_never_above_a_members_release_and_never_decreases(
             version in 1..5_u32,
             members in vec((proptest::option::of(1..5_u32), any::<bool>()), 0..7),
         ) {

@@ -92,10 +92,10 @@ fn differing(leader: MemberId, members: usize, hashes: &BTreeMap<MemberId, Hash>
         *counts.entry(hash.hash).or_default() += 1;
     }
     let best = counts.iter().max_by_key(|(hash, count)| (**count, **hash == own.hash));
-    let knows_enough = |count: usize| 2 * count > members || comparable().count() == members;
-    let right = best.filter(|(_, count)| knows_enough(**count)).map(|(hash, _)| *hash);
-    let Some(right) = right else { return Vec::new() };
-    comparable().filter(|(_, hash)| hash.hash != right).map(|(member, _)| *member).collect()
+    let is_conclusive = |count: usize| 2 * count > members || comparable().count() == members;
+    let majority = best.filter(|(_, count)| is_conclusive(**count)).map(|(hash, _)| *hash);
+    let Some(majority) = majority else { return Vec::new() };
+    comparable().filter(|(_, hash)| hash.hash != majority).map(|(member, _)| *member).collect()
 }
 
 #[cfg(test)]
@@ -112,8 +112,8 @@ mod tests {
             ("one has not", 3, &[(0, 7), (0, 8), (0, 7)], &[2]),
             ("the leader has not", 3, &[(0, 8), (0, 7), (0, 7)], &[1]),
             ("one against the leader", 2, &[(0, 7), (0, 9)], &[2]),
-            ("one against the leader, and one is away", 3, &[(0, 7), (0, 9)], &[]),
-            ("two against one, and one is away", 4, &[(0, 7), (0, 9), (0, 9)], &[]),
+            ("one against the leader, and one is down", 3, &[(0, 7), (0, 9)], &[]),
+            ("two against one, and one is down", 4, &[(0, 7), (0, 9), (0, 9)], &[]),
             ("two against two", 4, &[(0, 7), (0, 9), (0, 9), (0, 7)], &[2, 3]),
             ("it has compacted more", 3, &[(0, 7), (5, 9), (0, 7)], &[]),
             ("the leader is alone", 1, &[(0, 7)], &[]),

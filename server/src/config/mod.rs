@@ -94,7 +94,7 @@ pub struct Config {
     pub election_timeout: Duration,
     /// Log entries between two purges of the log. Default 10 000.
     pub snapshot_count: u64,
-    /// Applied entries that the log keeps for members that were away. Default 5 000.
+    /// Applied entries that the log keeps for members that were down. Default 5 000.
     pub catch_up_entries: u64,
     /// The release that this member reports to the others. Default this one; an older one to rehearse an upgrade.
     pub release: Release,
@@ -115,7 +115,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// How long a request may wait for the cluster to agree. Source: etcd `ServerConfig.ReqTimeout`.
+    /// How long a request may wait for consensus. Source: etcd `ServerConfig.ReqTimeout`.
     pub(crate) fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * self.election_timeout
     }

@@ -18,13 +18,13 @@ pub(crate) fn is_secure(url: &str) -> bool {
 pub fn is_advertisable(url: &str) -> bool {
     let Some((scheme, authority)) = url.trim().split_once("://") else { return false };
     let Some((host, port)) = authority.rsplit_once(':') else { return false };
-    let is_host = !host.is_empty() && !host.contains(['/', '?', '#', '@', ' ']) && brackets_are_whole(host);
+    let is_host = !host.is_empty() && !host.contains(['/', '?', '#', '@', ' ']) && brackets_are_balanced(host);
     let is_port = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit()) && port.parse::<u16>().is_ok();
     matches!(scheme, "http" | "https" | "unix" | "unixs") && is_host && is_port
 }
 
 /// Only an IPv6 address has colons, and then it is in brackets.
-fn brackets_are_whole(host: &str) -> bool {
+fn brackets_are_balanced(host: &str) -> bool {
     match host.strip_prefix('[') {
         Some(rest) => rest.strip_suffix(']').is_some_and(|address| !address.contains(['[', ']'])),
         None => !host.contains([':', '[', ']']),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use store::{Actor, AuthRefusal};
+use store::{Actor, AuthRejection};
 use tonic::Status;
 use types::KeyRange;
 
@@ -13,12 +13,12 @@ use crate::{
         tokens::TokenCheck,
     },
     core::Core,
-    wire::{deadline::Deadline, status::auth_refused},
+    wire::{deadline::Deadline, status::auth_rejected},
 };
 
 impl Core {
     /// Authenticates the caller of a stream again: a stream may outlive its token and its user's permissions.
-    pub(crate) async fn authenticate_again(&self, caller: &Caller) -> Result<Actor, Status> {
+    pub(crate) async fn reauthenticate(&self, caller: &Caller) -> Result<Actor, Status> {
         match caller {
             Caller::ControlPlane => Ok(Actor::Trusted),
             Caller::Client { credential, .. } => self.authenticate(credential.as_ref()).await,
@@ -35,12 +35,12 @@ impl Core {
             }
             Caller::Client { .. } | Caller::ControlPlane => caller.actor(),
         };
-        auth.access_now(&actor).and_then(|access| access.read(keys)).map_err(auth_refused)
+        auth.access_now(&actor).and_then(|access| access.read(keys)).map_err(auth_rejected)
     }
 
     /// Requires the role `root`.
     pub(crate) fn require_root(&self, caller: &Caller) -> Result<(), Status> {
-        self.view.auth().require_root(&caller.actor()).map_err(auth_refused)
+        self.view.auth().require_root(&caller.actor()).map_err(auth_rejected)
     }
 
     async fn authenticate(&self, credential: Option<&Credential>) -> Result<Actor, Status> {
@@ -54,18 +54,18 @@ impl Core {
             }
             Some(Credential::Token(token)) => token,
         };
-        let look = || {
+        let check_token = || {
             let applied = self.raft.status().applied_index;
-            self.auth.tokens.authenticate(token.text(), &self.view, applied).map_err(auth_refused)
+            self.auth.tokens.authenticate(token.text(), &self.view, applied).map_err(auth_rejected)
         };
-        if let TokenCheck::Valid(actor) = look()? {
+        if let TokenCheck::Valid(actor) = check_token()? {
             return Ok(actor);
         }
         // Another member issued the token, and this one has not applied that login yet.
         self.wait_for_read_index().await?;
-        match look()? {
+        match check_token()? {
             TokenCheck::Valid(actor) => Ok(actor),
-            TokenCheck::NotApplied => Err(auth_refused(AuthRefusal::InvalidToken)),
+            TokenCheck::NotApplied => Err(auth_rejected(AuthRejection::InvalidToken)),
         }
     }
 
@@ -73,7 +73,7 @@ impl Core {
         &self,
         rule: Rule,
         credential: Option<Credential>,
-        until: Option<Deadline>,
+        deadline: Option<Deadline>,
     ) -> Result<Caller, Status> {
         let actor = match rule {
             Rule::Public | Rule::KeysOfEachMessage => Actor::Anonymous,
@@ -81,12 +81,12 @@ impl Core {
         };
         let auth = self.view.auth();
         let admitted = match rule {
-            Rule::Keys if actor == Actor::Anonymous && auth.is_enabled() => Err(AuthRefusal::UserEmpty),
+            Rule::Keys if actor == Actor::Anonymous && auth.is_enabled() => Err(AuthRejection::UserEmpty),
             Rule::Public | Rule::Keys | Rule::KeysOfEachMessage => Ok(()),
             Rule::User => auth.require_user(&actor),
             Rule::Root => auth.require_root(&actor),
         };
-        admitted.map_err(auth_refused)?;
-        Ok(Caller::Client { actor, credential, until })
+        admitted.map_err(auth_rejected)?;
+        Ok(Caller::Client { actor, credential, deadline })
     }
 }

@@ -17,14 +17,14 @@ use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
 thread_local! {
-    static HERE: OnceCell<Arc<Woken>> = const { OnceCell::new() };
+    static THREAD_WOKEN: OnceCell<Arc<Woken>> = const { OnceCell::new() };
 }
 
 /// The woken tasks of one thread.
 #[derive(Debug, Default)]
 struct Woken {
     tasks: Mutex<Vec<Waker>>,
-    gatherer: AtomicWaker,
+    dispatcher: AtomicWaker,
 }
 
 impl Woken {
@@ -35,13 +35,13 @@ impl Woken {
             tasks.len() == 1
         };
         if is_first {
-            self.gatherer.wake();
+            self.dispatcher.wake();
         }
     }
 
     /// Wakes all tasks that were added, and registers `cx` for the next ones.
     fn wake_all(&self, ready: &mut Vec<Waker>, cx: &Context<'_>) {
-        self.gatherer.register(cx.waker());
+        self.dispatcher.register(cx.waker());
         std::mem::swap(&mut *self.tasks.lock(), ready);
         ready.drain(..).for_each(Waker::wake);
     }
@@ -69,7 +69,7 @@ impl Wake for Task {
 /// Wakes the tasks of this thread that other threads have woken. Spawn it once on each single-threaded runtime; it ends
 /// with the runtime.
 pub async fn batch_wakeups() {
-    let here = HERE.with(|here| Arc::clone(here.get_or_init(Arc::default)));
+    let here = THREAD_WOKEN.with(|here| Arc::clone(here.get_or_init(Arc::default)));
     let mut ready = Vec::new();
     poll_fn(|cx| {
         here.wake_all(&mut ready, cx);
@@ -80,7 +80,7 @@ pub async fn batch_wakeups() {
 
 /// Runs a future whose wake-ups are batched, if this thread runs [`batch_wakeups`].
 pub(crate) async fn batched<F: Future>(future: F) -> F::Output {
-    let Some(thread) = HERE.with(|here| here.get().cloned()) else { return future.await };
+    let Some(thread) = THREAD_WOKEN.with(|here| here.get().cloned()) else { return future.await };
     let task = Arc::new(Task { thread, waker: AtomicWaker::new() });
     let batched = Waker::from(Arc::clone(&task));
     let mut future = pin!(future);
@@ -115,9 +115,9 @@ mod tests {
     #[test]
     fn a_batch_of_tasks_wakes_the_thread_once() {
         let woken = Woken::default();
-        let gatherer = Arc::new(Count::default());
+        let dispatcher = Arc::new(Count::default());
         let task = Arc::new(Count::default());
-        let waker = Waker::from(Arc::clone(&gatherer));
+        let waker = Waker::from(Arc::clone(&dispatcher));
         let cx = Context::from_waker(&waker);
         let mut ready = Vec::new();
         woken.wake_all(&mut ready, &cx);
@@ -125,7 +125,7 @@ mod tests {
             for _ in 0..10 {
                 woken.add(Arc::clone(&task).into());
             }
-            assert_eq!(gatherer.0.load(Ordering::Relaxed), round);
+            assert_eq!(dispatcher.0.load(Ordering::Relaxed), round);
             woken.wake_all(&mut ready, &cx);
             assert_eq!(task.0.load(Ordering::Relaxed), round * 10);
         }
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn a_task_that_waits_for_another_thread_is_woken() {
-        for gathers in [true, false] {
+        for is_batched in [true, false] {
             let (senders, receivers): (Vec<_>, Vec<_>) = (0..1_000).map(|_| oneshot::channel()).unzip();
             let sending = thread::spawn(move || {
                 for (number, sender) in senders.into_iter().enumerate() {
@@ -144,7 +144,7 @@ mod tests {
             let waiting = thread::spawn(move || {
                 let runtime = runtime::Builder::new_current_thread().build().unwrap();
                 runtime.block_on(async {
-                    if gathers {
+                    if is_batched {
                         tokio::spawn(batch_wakeups());
                         tokio::task::yield_now().await;
                     }

@@ -7,7 +7,7 @@ use raft::ProposeError;
 use types::Release;
 
 use crate::{
-    core::{Core, cluster_version::NotAgreed},
+    core::{Core, cluster_version::ReplicateError},
     error::ServerError,
     state_machine::{ApplyResult, command::Proposal},
 };
@@ -19,10 +19,10 @@ pub(crate) struct LedgerLog(pub(crate) Arc<Core>);
 #[tonic::async_trait]
 impl Log for LedgerLog {
     async fn propose(&self, command: LedgerCommand) -> Result<Outcome, LogError> {
-        match self.0.agree(Proposal::ledger(&command), None).await {
+        match self.0.replicate(Proposal::ledger(&command), None).await {
             Ok(ApplyResult::Ledger(outcome)) => Ok(outcome),
             Ok(other) => unreachable!("a ledger command returned {other:?}"),
-            Err(NotAgreed::Raft(ProposeError::Busy)) => Err(LogError::Busy),
+            Err(ReplicateError::Raft(ProposeError::Busy)) => Err(LogError::Busy),
             Err(error) => Err(LogError::Unavailable(error.to_string())),
         }
     }
@@ -42,13 +42,13 @@ impl Log for LedgerLog {
 /// # Errors
 /// [`ServerError::SecretsNotRevoked`] if the command is not committed.
 pub(crate) async fn revoke_secrets(core: &Arc<Core>, ledger: &LedgerView) -> Result<OpenSecrets, ServerError> {
-    if ledger.genesis()?.is_none() {
+    if ledger.ca_init()?.is_none() {
         return Ok(OpenSecrets::default());
     }
     let open = ledger.open_secrets(Time::now())?;
     let outcome = LedgerLog(Arc::clone(core)).propose(LedgerCommand::RevokeSecrets).await;
     let failed = |error: &dyn std::fmt::Display| ServerError::SecretsNotRevoked(error.to_string());
-    outcome.map_err(|error| failed(&error))?.map_err(|refusal| failed(&refusal))?;
+    outcome.map_err(|error| failed(&error))?.map_err(|rejection| failed(&rejection))?;
     Ok(open)
 }
 

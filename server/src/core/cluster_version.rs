@@ -1,6 +1,6 @@
 //! The cluster's version: the oldest release that any member runs, as the log knows it.
 //!
-//! - A member proposes only commands that every member can read: see [`Core::agree`].
+//! - A member proposes only commands that every member can read: see [`Core::replicate`].
 //! - Until a version was agreed on, it is the first release.
 
 use raft::{MemberId, ProposeError};
@@ -17,7 +17,7 @@ use crate::{
 pub(crate) struct MemberRelease {
     pub(crate) id: MemberId,
     pub(crate) name: String,
-    /// What the member said last; `None` if this member has not heard from it since it started.
+    /// What the member reported last; `None` if this member has not heard from it since it started.
     pub(crate) release: Option<Release>,
     /// It is this member, or it responded to the last heartbeat.
     pub(crate) is_connected: bool,
@@ -26,17 +26,17 @@ pub(crate) struct MemberRelease {
 /// A command that not all members can read yet. Nothing was proposed.
 #[derive(Debug, thiserror::Error)]
 #[error("all members must run release {needed} for this, but the cluster is at {version}: {}", reasons(.members, *.needed))]
-pub(crate) struct TooEarly {
+pub(crate) struct VersionTooLow {
     needed: Release,
     version: Release,
     members: Vec<MemberRelease>,
 }
 
-/// Why a command was not agreed on.
+/// Why replicating a command failed. After a Raft error it may still be committed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NotAgreed {
+pub(crate) enum ReplicateError {
     #[error(transparent)]
-    TooEarly(#[from] TooEarly),
+    VersionTooLow(#[from] VersionTooLow),
     #[error(transparent)]
     Raft(#[from] ProposeError),
 }
@@ -61,18 +61,18 @@ impl Core {
     }
 
     /// Proposes a command, and returns its response once it is applied. Refuses a command that some member cannot read
-    /// yet. `until`: when the call that it belongs to is dropped.
-    pub(crate) async fn agree(
+    /// yet. `deadline`: when the call that it belongs to is dropped.
+    pub(crate) async fn replicate(
         &self,
         proposal: Proposal,
-        until: Option<Deadline>,
-    ) -> Result<state_machine::ApplyResult, NotAgreed> {
+        deadline: Option<Deadline>,
+    ) -> Result<state_machine::ApplyResult, ReplicateError> {
         let needed = proposal.since();
         let version = self.version();
         if needed > version {
-            return Err(TooEarly { needed, version, members: self.member_releases() }.into());
+            return Err(VersionTooLow { needed, version, members: self.member_releases() }.into());
         }
-        Ok(self.raft.propose_with_deadline(proposal.into_bytes(), until.map(|until| until.0)).await?)
+        Ok(self.raft.propose_with_deadline(proposal.into_bytes(), deadline.map(|deadline| deadline.0)).await?)
     }
 }
 
@@ -109,11 +109,12 @@ mod tests {
             member("d", None, false),
             member("e", Some(THIS), false),
         ];
-        let text = TooEarly { needed: THIS, version: FIRST, members }.to_string();
+        let text = VersionTooLow { needed: THIS, version: FIRST, members }.to_string();
         let expected = "all members must run release 0.2 for this, but the cluster is at 0.1: \
             b runs 0.1, a runs 0.1, d is not connected, e is not connected";
         assert_eq!(text, expected);
-        let text = TooEarly { needed: THIS, version: FIRST, members: vec![member("a", Some(THIS), true)] }.to_string();
+        let text =
+            VersionTooLow { needed: THIS, version: FIRST, members: vec![member("a", Some(THIS), true)] }.to_string();
         assert!(text.ends_with("all of them do now, try again"), "{text}");
     }
 }

@@ -43,7 +43,12 @@ impl Core {
     }
 
     fn protects_mesh_from(&self, caller: &Caller) -> bool {
-        (self.has_ca_keys || self.has_mesh.load(Ordering::Relaxed)) && caller.is_client()
+        self.has_mesh() && caller.is_client()
+    }
+
+    /// Whether the cluster has a trust domain.
+    pub(crate) fn has_mesh(&self) -> bool {
+        self.has_ca_keys || self.has_mesh.load(Ordering::Relaxed)
     }
 
     fn check_txn(&self, txn: &store::Txn) -> Result<(), Status> {

@@ -29,7 +29,7 @@ use crate::{
     config::Config,
     peers::connections::Connections,
     state_machine::StateMachine,
-    storage::{ca_keys::workload_ca_keys, damage::Damage, quota::SpaceQuota},
+    storage::{ca_keys::workload_ca_keys, corruption::CorruptionMonitor, quota::SpaceQuota},
     telemetry::{Metrics, calls::Calls},
 };
 
@@ -46,7 +46,7 @@ pub(crate) struct Core {
     has_mesh: Arc<AtomicBool>,
     /// This member has the keys of a mesh's CA. A new member has them before it receives the log.
     has_ca_keys: bool,
-    pub(crate) damage: Damage,
+    pub(crate) corruption: CorruptionMonitor,
     pub(crate) auth: Authenticator,
     pub(crate) lessor: Arc<Mutex<Lessor>>,
     pub(crate) clock: Clock,
@@ -61,7 +61,7 @@ pub(crate) struct Core {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) calls: Arc<Calls>,
     /// Set if the cluster refuses this member's name.
-    pub(crate) name_refused: SetOnce<ChangeError>,
+    pub(crate) name_rejected: SetOnce<ChangeError>,
     /// Connections to the other members.
     pub(crate) connections: Connections,
     long_reads: Semaphore,
@@ -87,7 +87,7 @@ impl Core {
             space,
             has_mesh,
             has_ca_keys,
-            damage: Damage::new(),
+            corruption: CorruptionMonitor::new(),
             auth,
             lessor,
             clock,
@@ -99,7 +99,7 @@ impl Core {
             supervisor: Supervisor::default(),
             metrics,
             calls,
-            name_refused: SetOnce::new(),
+            name_rejected: SetOnce::new(),
             connections,
             long_reads,
         }
@@ -120,7 +120,7 @@ impl Core {
         }
     }
 
-    /// How long a request may wait for the cluster to agree.
+    /// How long a request may wait for consensus.
     pub(crate) fn request_timeout(&self) -> Duration {
         self.config.request_timeout()
     }

@@ -1,6 +1,6 @@
 //! Writing: commands go through the replicated log, and complete once this member has applied them.
 
-use store::{Actor, Alarm, AlarmChange, AlarmKind, AlarmResponse, AuthCommand, Command, CommandResponse, Refusal};
+use store::{Actor, Alarm, AlarmChange, AlarmKind, AlarmResponse, AuthCommand, Command, CommandResponse, Rejection};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tracing::warn;
@@ -8,13 +8,13 @@ use types::{Bug, KeyRange};
 
 use crate::{
     auth::caller::Caller,
-    core::{Core, batch_wakeups::batched, cluster_version::NotAgreed},
+    core::{Core, batch_wakeups::batched, cluster_version::ReplicateError},
     state_machine::{self, command::Proposal},
     telemetry::Pending,
     wire::{
         deadline::Deadline,
         status::{
-            auth_refused, broken, deadline_exceeded, leader_changed, not_proposed, refused, timed_out,
+            auth_rejected, broken, deadline_exceeded, leader_changed, not_proposed, refused, timed_out,
             unexpected_response,
         },
     },
@@ -28,22 +28,27 @@ impl Core {
         caller: &Caller,
         limits: &store::Limits,
     ) -> Result<CommandResponse, Status> {
-        store::validate(command, limits).map_err(|refusal| refused(&refusal))?;
+        store::validate(command, limits).map_err(|rejection| refused(&rejection))?;
         self.check_mesh_keys(command, caller)?;
-        self.check_space(command).await?;
-        let actor =
-            if Bug::JudgedBeforeTheLog.is_planted() { self.authorize_early(command, caller)? } else { caller.actor() };
+        self.check_space(command, caller).await?;
+        let actor = if Bug::AuthorizedBeforeApply.is_planted() {
+            self.authorize_early(command, caller)?
+        } else {
+            caller.actor()
+        };
         let proposal = Proposal::store(command, &actor);
-        limits.size(&proposal.encoded()).map_err(|refusal| refused(&refusal))?;
+        limits.size(&proposal.encoded()).map_err(|rejection| refused(&rejection))?;
         let pending = Pending::new(&self.metrics);
-        let until = caller.until();
-        let response = self.in_time(until, self.agree(proposal, until)).await?.map_err(|error| match error {
-            NotAgreed::Raft(raft::ProposeError::Expired) if until.is_some() => deadline_exceeded(),
-            error => not_agreed(&error),
-        })?;
+        let deadline = caller.deadline();
+        let response = self.with_request_timeout(deadline, self.replicate(proposal, deadline)).await?.map_err(
+            |error| match error {
+                ReplicateError::Raft(raft::ProposeError::Expired) if deadline.is_some() => deadline_exceeded(),
+                error => replicate_error(&error),
+            },
+        )?;
         pending.complete();
         match response {
-            state_machine::ApplyResult::Store(outcome) => outcome.map_err(|refusal| refused(&refusal)),
+            state_machine::ApplyResult::Store(outcome) => outcome.map_err(|rejection| refused(&rejection)),
             other => unreachable!("a store command returned {other:?}"),
         }
     }
@@ -57,7 +62,7 @@ impl Core {
             _ => return Ok(actor),
         };
         let authorized = self.view.auth().access(&actor).and_then(|access| access.write(&keys));
-        authorized.map_err(auth_refused)?;
+        authorized.map_err(auth_rejected)?;
         Ok(Actor::Trusted)
     }
 
@@ -65,21 +70,21 @@ impl Core {
     /// term.
     pub(crate) async fn propose_in_term(&self, command: &Command, term: u64) -> Result<CommandResponse, Status> {
         let proposal = Proposal::store_in_term(command, &Actor::Trusted, term);
-        let response = self.in_time(None, self.agree(proposal, None)).await?;
-        match response.map_err(|error| not_agreed(&error))? {
-            state_machine::ApplyResult::Store(outcome) => outcome.map_err(|refusal| refused(&refusal)),
-            state_machine::ApplyResult::TermIsOver => Err(leader_changed()),
+        let response = self.with_request_timeout(None, self.replicate(proposal, None)).await?;
+        match response.map_err(|error| replicate_error(&error))? {
+            state_machine::ApplyResult::Store(outcome) => outcome.map_err(|rejection| refused(&rejection)),
+            state_machine::ApplyResult::StaleTerm => Err(leader_changed()),
             other => unreachable!("a store command returned {other:?}"),
         }
     }
 
     /// Proposes a login, and returns its index in the log, which is part of the token.
-    pub(crate) async fn propose_login(&self, login: AuthCommand) -> Result<Result<u64, Refusal>, Status> {
+    pub(crate) async fn propose_login(&self, login: AuthCommand) -> Result<Result<u64, Rejection>, Status> {
         let proposal = Proposal::store(&Command::Auth(login), &Actor::Anonymous);
-        let response = self.in_time(None, self.agree(proposal, None)).await?;
-        match response.map_err(|error| not_agreed(&error))? {
+        let response = self.with_request_timeout(None, self.replicate(proposal, None)).await?;
+        match response.map_err(|error| replicate_error(&error))? {
             state_machine::ApplyResult::Login { index } => Ok(Ok(index)),
-            state_machine::ApplyResult::Store(Err(refusal)) => Ok(Err(refusal)),
+            state_machine::ApplyResult::Store(Err(rejection)) => Ok(Err(rejection)),
             state_machine::ApplyResult::Store(Ok(other)) => Err(unexpected_response(&other)),
             other => unreachable!("a store command returned {other:?}"),
         }
@@ -95,13 +100,13 @@ impl Core {
 
     /// Refuses a command for which there is no space, and raises the alarm NOSPACE. When a command is applied, the
     /// alarm alone decides.
-    async fn check_space(&self, command: &Command) -> Result<(), Status> {
+    async fn check_space(&self, command: &Command, caller: &Caller) -> Result<(), Status> {
         let has_space = || self.space.has_space_for(command).map_err(|error| broken(&error));
         if has_space()? || (self.space.reclaim_swept(&self.view).await && has_space()?) {
             return Ok(());
         }
         self.raise_no_space().await?;
-        Err(refused(&Refusal::NoSpace))
+        if store::is_exempt_from_quota(&caller.actor(), command) { Ok(()) } else { Err(refused(&Rejection::NoSpace)) }
     }
 
     /// Raises the alarm NOSPACE for this member, unless it is raised already.
@@ -117,23 +122,23 @@ impl Core {
 
     /// Waits for `response`, at most as long as the server lets any request wait. A call that is dropped before that
     /// needs no timer of its own.
-    pub(crate) async fn in_time<T>(
+    pub(crate) async fn with_request_timeout<T>(
         &self,
-        until: Option<Deadline>,
+        deadline: Option<Deadline>,
         response: impl Future<Output = T>,
     ) -> Result<T, Status> {
         let response = batched(response);
-        match until {
-            Some(Deadline(until)) if until <= Instant::now() + self.request_timeout() => Ok(response.await),
+        match deadline {
+            Some(Deadline(deadline)) if deadline <= Instant::now() + self.request_timeout() => Ok(response.await),
             Some(_) | None => timeout(self.request_timeout(), response).await.map_err(|_elapsed| timed_out()),
         }
     }
 }
 
 /// The status of a write that has no response.
-pub(crate) fn not_agreed(error: &NotAgreed) -> Status {
+pub(crate) fn replicate_error(error: &ReplicateError) -> Status {
     match error {
-        NotAgreed::TooEarly(error) => Status::failed_precondition(error.to_string()),
-        NotAgreed::Raft(error) => not_proposed(error),
+        ReplicateError::VersionTooLow(error) => Status::failed_precondition(error.to_string()),
+        ReplicateError::Raft(error) => not_proposed(error),
     }
 }

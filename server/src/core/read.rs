@@ -20,32 +20,32 @@ impl Core {
     /// Makes the next read linearizable: returns once this member has applied everything that was acknowledged before
     /// the call.
     pub(crate) async fn wait_for_read_index(&self) -> Result<(), Status> {
-        self.wait_for_read_index_until(None).await
+        self.wait_for_read_index_with_deadline(None).await
     }
 
     /// The same for a call that is dropped at its deadline, if it has one.
-    pub(crate) async fn wait_for_read_index_until(&self, until: Option<Deadline>) -> Result<(), Status> {
-        self.in_time(until, self.raft.read_barrier()).await?.map_err(|error| not_confirmed(&error))
+    pub(crate) async fn wait_for_read_index_with_deadline(&self, deadline: Option<Deadline>) -> Result<(), Status> {
+        self.with_request_timeout(deadline, self.raft.read_barrier()).await?.map_err(|error| not_confirmed(&error))
     }
 
-    /// Reads the applied state. `is_walk`: the read visits many keys, and runs on a thread that may block.
-    pub(crate) async fn read<T, F>(&self, is_walk: bool, read: F) -> Result<T, Status>
+    /// Reads the applied state. `is_scan`: the read visits many keys, and runs on a thread that may block.
+    pub(crate) async fn read<T, F>(&self, is_scan: bool, read: F) -> Result<T, Status>
     where
         T: Send + 'static,
         F: FnOnce(&View) -> Result<T, Failure> + Send + 'static,
     {
-        if !is_walk {
+        if !is_scan {
             return read(&self.view).map_err(|failure| self.failed(&failure));
         }
         let _slot = self.long_reads.acquire().await.map_err(|_closed| timed_out())?;
         let view = self.view.clone();
-        let outcome = self.space.workers().run_blocking(move || read(&view)).await;
+        let outcome = self.space.execution_mode().run_blocking(move || read(&view)).await;
         outcome.map_err(|error| Status::unknown(error.to_string()))?.map_err(|failure| self.failed(&failure))
     }
 
     /// The status of a read that failed. Stops the member if the reason is a damaged disk.
     pub(crate) fn failed(&self, failure: &Failure) -> Status {
-        self.damage.check(failure);
+        self.corruption.check(failure);
         failed(failure)
     }
 
@@ -58,19 +58,20 @@ impl Core {
         range: &Range,
         bytes_max: usize,
     ) -> Result<Option<RangeResponse>, Status> {
-        let is_walk = !matches!(range.keys, KeyRange::One(_));
-        if is_walk {
-            let may = |access: &Access<'_>| Ok(access.read(&range.keys)?);
-            let from_memory = self.view.read_as(actor, may, |view| view.range_from_memory(range, KEYS_FROM_MEMORY_MAX));
+        let is_scan = !matches!(range.keys, KeyRange::One(_));
+        if is_scan {
+            let authorize_read = |access: &Access<'_>| Ok(access.read(&range.keys)?);
+            let from_memory =
+                self.view.read_as(actor, authorize_read, |view| view.range_from_memory(range, KEYS_FROM_MEMORY_MAX));
             if let Some(response) = from_memory.map_err(|failure| failed(&failure))? {
                 return Ok(Some(response));
             }
         }
         let actor = actor.clone();
         let range = range.clone();
-        self.read(is_walk, move |view| {
-            let may = |access: &Access<'_>| Ok(access.read(&range.keys)?);
-            view.read_as(&actor, may, |view| view.range_within(&range, bytes_max))
+        self.read(is_scan, move |view| {
+            let authorize_read = |access: &Access<'_>| Ok(access.read(&range.keys)?);
+            view.read_as(&actor, authorize_read, |view| view.range_within(&range, bytes_max))
         })
         .await
     }

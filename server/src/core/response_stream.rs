@@ -1,6 +1,6 @@
 //! Streams of responses, each filled by its own task.
 //!
-//! - The task ends when its client goes away, and when the member stops.
+//! - The task ends when its client disconnects, and when the member stops.
 //! - The queue always has capacity for the final status, so a slow client gets it, too. etcd's client switches to
 //!   another member when it receives "server stopped", but takes an end without a status for the end of its watch.
 
@@ -26,7 +26,7 @@ where
     F: Future<Output = Result<(), Status>> + Send + 'static,
 {
     let (sender, stream) = mpsc::channel(waiting_max + 1);
-    let end = sender.clone().try_reserve_owned().expect("a new queue has a place");
+    let end = sender.clone().try_reserve_owned().expect("a new queue has capacity");
     let client = sender.clone();
     let stop = core.stop.clone();
     let producing = produce(sender);

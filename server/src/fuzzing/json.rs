@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::LazyLock};
 use bytes::Bytes;
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 
-use crate::http::gateway::json::{Malformed, Objects, read, write};
+use crate::http::gateway::json::{Malformed, ObjectSplitter, read, write};
 
 /// All messages that the gateway converts.
 static MESSAGES: LazyLock<Vec<MessageDescriptor>> = LazyLock::new(|| {
@@ -50,7 +50,7 @@ fn written(message: &MessageDescriptor, encoded: &Bytes) -> Vec<u8> {
 
 /// The objects of a stream that arrives `step` bytes at a time, and how it ends.
 fn objects(bytes: &[u8], step: usize) -> (Vec<Bytes>, Result<bool, Malformed>) {
-    let mut objects = Objects::new(usize::MAX);
+    let mut objects = ObjectSplitter::new(usize::MAX);
     let mut found = Vec::new();
     for chunk in bytes.chunks(step) {
         objects.push(chunk);

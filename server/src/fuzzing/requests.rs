@@ -52,7 +52,7 @@ impl InMemory {
         Ok(match which % 8 {
             0 => {
                 let range = convert::range(decode(message)?)?;
-                store::validate_range(&range).map_err(|refusal| refused(&refusal))?;
+                store::validate_range(&range).map_err(|rejection| refused(&rejection))?;
                 let response = self.view.range(&range).map_err(|failure| failed(&failure))?;
                 convert::range_response(response, header).encode_to_vec()
             }
@@ -96,7 +96,7 @@ impl InMemory {
         let txn = convert::txn(request)?;
         let response = match txn.read_only() {
             Some(reads) => {
-                store::validate_read_only(&reads, &self.limits).map_err(|refusal| refused(&refusal))?;
+                store::validate_read_only(&reads, &self.limits).map_err(|rejection| refused(&rejection))?;
                 self.view.txn_read_only(&reads).map_err(|failure| failed(&failure))?
             }
             None => match self.propose(&Command::Txn(txn))? {
@@ -108,16 +108,16 @@ impl InMemory {
     }
 
     fn propose(&mut self, command: &Command) -> Result<CommandResponse, Status> {
-        store::validate(command, &self.limits).map_err(|refusal| refused(&refusal))?;
+        store::validate(command, &self.limits).map_err(|rejection| refused(&rejection))?;
         let encoded = command.encode_as(&Actor::Anonymous);
-        self.limits.size(&encoded).map_err(|refusal| refused(&refusal))?;
+        self.limits.size(&encoded).map_err(|rejection| refused(&rejection))?;
         let decoded = Entry::decode(&encoded).expect("what was encoded is decoded");
         assert_eq!(decoded.command, *command, "a command survives the log");
         let mut batch = Batch::new();
         let response = self.store.apply(&mut batch, decoded).expect("memory does not fail");
         self.engine.write(batch, Durability::Buffered).expect("memory does not fail");
         self.store.publish();
-        response.map_err(|refusal| refused(&refusal))
+        response.map_err(|rejection| refused(&rejection))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Checks before every gRPC call who sends it, and whether they may call the method.
+//! Authenticates and authorizes every gRPC call.
 //!
 //! - Every service for clients is behind this check, because only [`AccessControl`] makes the list of services.
 //! - While authentication is disabled, the check costs one look at that flag.
@@ -91,7 +91,7 @@ where
         + 'static,
 {
     /// Why this member rejects all requests at the moment, if so.
-    fn refusal(&self, request: &Request<Body>) -> Option<Status> {
+    fn rejection(&self, request: &Request<Body>) -> Option<Status> {
         let raft = &self.core.raft;
         if raft.is_learner() && !method_rules::learners_serve(request.uri().path()) {
             return Some(not_for_learners());
@@ -103,11 +103,11 @@ where
     fn authenticate(&mut self, mut request: Request<Body>) -> ResponseFuture {
         // A client must not set this.
         request.extensions_mut().remove::<Caller>();
-        let credential = Credential::of(&mut request, self.core.auth.certificates_count);
-        let until = request.extensions().get().copied();
+        let credential = Credential::of(&mut request, self.core.auth.client_cert_auth);
+        let deadline = request.extensions().get().copied();
         if !self.core.view.auth_is_enabled() {
             if credential.is_some() {
-                request.extensions_mut().insert(Caller::Client { actor: Actor::Anonymous, credential, until });
+                request.extensions_mut().insert(Caller::Client { actor: Actor::Anonymous, credential, deadline });
             }
             return self.service.call(request);
         }
@@ -116,7 +116,7 @@ where
         std::mem::swap(&mut service, &mut self.service);
         let core = Arc::clone(&self.core);
         Box::pin(async move {
-            match core.authorize(method_rules::rule_for(request.uri().path()), credential, until).await {
+            match core.authorize(method_rules::rule_for(request.uri().path()), credential, deadline).await {
                 Ok(caller) => {
                     request.extensions_mut().insert(caller);
                     service.call(request).await
@@ -151,8 +151,8 @@ where
             request.extensions_mut().insert(Caller::ControlPlane);
             return self.service.call(request);
         }
-        if let Some(refusal) = self.refusal(&request) {
-            return Box::pin(async move { Ok(refusal.into_http()) });
+        if let Some(rejection) = self.rejection(&request) {
+            return Box::pin(async move { Ok(rejection.into_http()) });
         }
         if !require_leader::is_requested(&request) {
             return self.authenticate(request);

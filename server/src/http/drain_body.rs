@@ -70,13 +70,13 @@ impl Drop for ReadToEnd {
             let stop = self.core.stop.clone();
             let bytes_max = REQUESTS_MAX * self.core.config.store.request_bytes_max;
             let draining =
-                async move { stop.run_until_cancelled(timeout(DRAIN_TIMEOUT, forget(rest, bytes_max))).await };
+                async move { stop.run_until_cancelled(timeout(DRAIN_TIMEOUT, discard(rest, bytes_max))).await };
             self.core.tasks.spawn_on(draining, &runtime);
         }
     }
 }
 
-async fn forget(mut body: Body, bytes_max: usize) {
+async fn discard(mut body: Body, bytes_max: usize) {
     let mut left = bytes_max;
     while let Some(Ok(frame)) = body.frame().await {
         let bytes = frame.data_ref().map_or(0, Bytes::len);

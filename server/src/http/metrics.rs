@@ -12,7 +12,7 @@ use http::HeaderValue;
 use proto::etcdserverpb as pb;
 use raft::MemberId;
 use tracing::warn;
-use types::{Durations, prometheus::Page};
+use types::{DurationHistogram, prometheus::Page};
 
 use crate::{
     core::Core,
@@ -70,11 +70,11 @@ fn write_member(core: &Core, page: &mut Page) {
 }
 
 /// The label's upper case is etcd's.
-fn write_round_trips(taken: &[(MemberId, Arc<Durations>)], page: &mut Page) {
+fn write_round_trips(measured: &[(MemberId, Arc<DurationHistogram>)], page: &mut Page) {
     let name = "etcd_network_peer_round_trip_time_seconds";
     let mut family = page.histogram(name, "Round-trip time to other members.");
-    for (member, taken) in taken {
-        family.durations(&[("To", &member.to_string())], taken);
+    for (member, measured) in measured {
+        family.durations(&[("To", &member.to_string())], measured);
     }
 }
 
@@ -106,10 +106,10 @@ fn write_disk(core: &Core, page: &mut Page) {
     // -1 without a quota, as in etcd: alerts divide by this value.
     let quota = core.space.quota_bytes().map_or(-1, u64::cast_signed);
     page.gauge("etcd_server_quota_backend_bytes", "The space quota; -1: none.").is(quota);
-    match core.space.disk_bytes().and_then(|taken| Ok((taken, core.space.measure()?))) {
-        Ok((taken, needed)) => {
-            let taken = taken.max(needed);
-            page.gauge("etcd_mvcc_db_total_size_in_bytes", "Disk space of the database.").is(taken);
+    match core.space.disk_bytes().and_then(|measured| Ok((measured, core.space.measure()?))) {
+        Ok((measured, needed)) => {
+            let measured = measured.max(needed);
+            page.gauge("etcd_mvcc_db_total_size_in_bytes", "Disk space of the database.").is(measured);
             page.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Disk space of keys and history.").is(needed);
         }
         Err(error) => warn!(%error, "cannot measure the disk space of the state"),
@@ -151,10 +151,10 @@ mod tests {
 
     #[test]
     fn round_trip_times_have_etcds_metric_name() {
-        let taken = Arc::new(Durations::new(Durations::NETWORK));
-        taken.record(Duration::from_micros(150));
+        let measured = Arc::new(DurationHistogram::new(DurationHistogram::NETWORK));
+        measured.record(Duration::from_micros(150));
         let mut page = Page::default();
-        write_round_trips(&[(MemberId(0xb2), taken)], &mut page);
+        write_round_trips(&[(MemberId(0xb2), measured)], &mut page);
         let page = page.into_text();
         let name = "etcd_network_peer_round_trip_time_seconds";
         for line in [

@@ -179,8 +179,8 @@ impl HttpService {
     /// Whether the client probably expects to be authenticated by its certificate.
     fn expects_certificate_login(&self, request: &Request<Body>) -> bool {
         let named = |peer: &PeerInfo| peer.common_name.as_ref().is_some_and(|name| !name.is_empty());
-        let certificates_count = self.core.config.auth.client_cert_auth && self.core.view.auth_is_enabled();
-        certificates_count && request.extensions().get().is_some_and(named)
+        let client_cert_auth = self.core.config.auth.client_cert_auth && self.core.view.auth_is_enabled();
+        client_cert_auth && request.extensions().get().is_some_and(named)
     }
 
     /// Public keys only, so any client may read it.

@@ -102,12 +102,12 @@ pub fn join_nonce(data_dir: &Path) -> Result<[u8; NONCE_BYTES], JoinError> {
     check_is_free(data_dir)?;
     make_private(data_dir)?;
     let path = data_dir.join(NONCE_FILE);
-    let kept = match fs::read(&path) {
-        Ok(kept) => kept,
+    let saved = match fs::read(&path) {
+        Ok(saved) => saved,
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         Err(source) => return Err(JoinError::Io { path, source }),
     };
-    if let Ok(nonce) = kept.try_into() {
+    if let Ok(nonce) = saved.try_into() {
         return Ok(nonce);
     }
     let nonce: [u8; NONCE_BYTES] = rand::random();
@@ -142,7 +142,7 @@ pub fn create_joined_member(
     if joined.member.0 == 0 {
         return Err(JoinError::Malformed("member id"));
     }
-    let given = |ca: &Option<pb::IssuingCa>| ca.as_ref().map(handover).ok_or(JoinError::Malformed("keys"));
+    let given = |ca: &Option<pb::IssuingCa>| ca.as_ref().map(ca_keys_from_wire).ok_or(JoinError::Malformed("keys"));
     let (workloads, members) = (given(&response.workloads)?, given(&response.peers)?);
     for (key_store, given) in [(workload_ca_keys(data_dir), workloads), (member_ca_keys(data_dir), members)] {
         if !key_store.exists() {
@@ -158,7 +158,7 @@ pub fn create_joined_member(
     Ok(joined)
 }
 
-fn handover(given: &pb::IssuingCa) -> CaKeys {
+fn ca_keys_from_wire(given: &pb::IssuingCa) -> CaKeys {
     CaKeys {
         root: given.root.clone(),
         issuing: given.issuing.clone(),
@@ -193,8 +193,8 @@ mod tests {
     fn join_response(dir: &Path) -> pb::JoinResponse {
         let key_store = member_ca_keys(dir);
         let cluster = TrustDomain::parse("0000000000000001.members").expect("a trust domain");
-        MemberCa::create(&key_store, &cluster, Time::now()).expect("founded");
-        let given = wire_ca(&key_store.export().expect("handed over"));
+        MemberCa::create(&key_store, &cluster, Time::now()).expect("created");
+        let given = wire_ca(&key_store.export().expect("exported"));
         let (workloads, peers) = (Some(given.clone()), Some(given));
         pb::JoinResponse { cluster_id: 1, member_id: 0xb, workloads, peers, ..Default::default() }
     }
@@ -227,7 +227,7 @@ mod tests {
         let response = join_response(&dir.path().join("a"));
         let data = dir.path().join("b");
         let nonce = join_nonce(&data).expect("begun");
-        assert_eq!(join_nonce(&data).expect("taken up"), nonce);
+        assert_eq!(join_nonce(&data).expect("resumed"), nonce);
         assert_ne!(join_nonce(&dir.path().join("c")).expect("another"), nonce);
         let file = data.join(NONCE_FILE);
         assert_eq!(fs::metadata(&file).expect("kept").permissions().mode() & 0o777, 0o600);

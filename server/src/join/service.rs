@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ca::{IssueError, Issuer, JoinToken, Refusal};
+use ca::{IssueError, Issuer, JoinToken, Rejection};
 use proto::member::{self as pb, membership_server::Membership};
 use raft::{ChangeError, Member, MemberId, Node};
 use tls::{CaCertHash, PeerInfo};
@@ -22,7 +22,7 @@ use crate::{
     storage::ca_keys::{member_ca_keys, workload_ca_keys},
     wire::{
         members::{has_any, learners, wire_member},
-        status::{name_taken, no_way_to_members, not_changed, too_many_learners},
+        status::{name_taken, not_changed, peer_port_disabled, too_many_learners},
     },
 };
 
@@ -96,7 +96,7 @@ impl Membership for JoinService {
         let own = members.iter().find(|member| member.id == self.core.member);
         let is_reached = own.is_some_and(|own| own.node.peer_urls.iter().any(|url| is_secure(url)));
         if !is_reached || !self.core.connections.is_open() {
-            return Err(no_way_to_members());
+            return Err(peer_port_disabled());
         }
         if learner && learners(&members) >= self.core.config.learners_max {
             return Err(too_many_learners());
@@ -190,15 +190,15 @@ fn unknown_invitation() -> Status {
 /// Why an invitation was not created or not accepted.
 fn invitation_error(error: &IssueError) -> Status {
     match error {
-        IssueError::Refused(Refusal::TokenUsed) => Status::permission_denied(
+        IssueError::Refused(Rejection::TokenUsed) => Status::permission_denied(
             "this invitation was used already. If you were interrupted while you used it, join again with the same --data-dir. \
              If another host used it, remove the member that joined with it, and create a new invitation with \
              'meshstore cluster add'",
         ),
-        IssueError::Refused(Refusal::TokenExpired) => {
+        IssueError::Refused(Rejection::TokenExpired) => {
             Status::permission_denied("this invitation has expired: create a new one with 'meshstore cluster add'")
         }
-        IssueError::Refused(Refusal::TokenUnknown) => unknown_invitation(),
+        IssueError::Refused(Rejection::TokenUnknown) => unknown_invitation(),
         IssueError::Invalid(reason) => Status::invalid_argument(reason),
         IssueError::Busy | IssueError::TooMany { .. } => Status::resource_exhausted(error.to_string()),
         IssueError::Log(_) => Status::unavailable(error.to_string()),

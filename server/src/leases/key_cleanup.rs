@@ -22,7 +22,7 @@ pub(crate) async fn run(core: Arc<Core>) {
             continue;
         }
         if let Err(error) = core.propose(&Command::CleanUpLeases, &Caller::ControlPlane, &core.config.store).await {
-            warn!(error = error.message(), "cannot delete the keys of a lease that has ended, will try again");
+            warn!(error = error.message(), "cannot delete the keys of a revoked lease, will try again");
             sleep(RETRY).await;
         }
     }

@@ -1,8 +1,8 @@
-//! Renews leases, and reads their remaining time. Both happen at the leader.
+//! Renews leases, and reads their remaining TTL. Both happen at the leader.
 //!
 //! - Any member accepts these requests and forwards them to the leader. It retries with a new leader until the request
 //!   times out.
-//! - Retrying is safe: a lease that is renewed twice just has its full time again.
+//! - Retrying is safe: a lease that is renewed twice just has its granted TTL again.
 
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ use crate::{
     wire::status::{no_leader, not_leader},
 };
 
-/// Pause between two tries.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Time between two attempts.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The response to a renewal.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub(crate) struct Renewed {
     pub(crate) ttls: Vec<i64>,
 }
 
-/// A lease and its remaining time.
+/// A lease and its remaining TTL.
 pub(crate) type Remaining = (LeaseId, Duration);
 
 /// Where the leader runs.
@@ -51,40 +51,40 @@ impl Core {
     }
 }
 
-/// The end of a request's time, over all tries.
-struct RetryTime(Instant);
+/// The deadline of a request, over all attempts.
+struct RetryDeadline(Instant);
 
-impl RetryTime {
+impl RetryDeadline {
     fn new(core: &Core) -> Self {
         Self(Instant::now() + core.request_timeout())
     }
 
-    /// A request to the leader that has the rest of the time.
+    /// A request to the leader with this deadline.
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         request.set_timeout(self.0.saturating_duration_since(Instant::now()));
         request
     }
 
-    /// Returns the response, or `None` after a pause if it is worth trying again.
+    /// Returns the response, or `None` after the retry interval if it is worth trying again.
     async fn or_retry<T>(&self, response: Result<T, Status>) -> Option<Result<T, Status>> {
         let may_change = |status: &Status| matches!(status.code(), Code::Unavailable | Code::FailedPrecondition);
-        if !response.as_ref().is_err_and(may_change) || Instant::now() + PAUSE >= self.0 {
+        if !response.as_ref().is_err_and(may_change) || Instant::now() + RETRY_INTERVAL >= self.0 {
             return Some(response);
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
         None
     }
 }
 
 /// Renews leases at the leader.
 pub(crate) async fn renew(core: &Core, ids: Vec<i64>) -> Result<Renewed, Status> {
-    let time = RetryTime::new(core);
+    let deadline = RetryDeadline::new(core);
     loop {
         let response = match core.leader() {
             Ok(Leader::Local) => renew_local(core, &ids).await,
             Ok(Leader::Remote(mut peers)) => {
-                let response = peers.renew(time.request(RenewRequest { ids: ids.clone() })).await;
+                let response = peers.renew(deadline.request(RenewRequest { ids: ids.clone() })).await;
                 response.map(|response| {
                     let response = response.into_inner();
                     Renewed { revision: response.revision, ttls: response.ttls }
@@ -92,21 +92,21 @@ pub(crate) async fn renew(core: &Core, ids: Vec<i64>) -> Result<Renewed, Status>
             }
             Err(status) => Err(status),
         };
-        if let Some(response) = time.or_retry(response).await {
+        if let Some(response) = deadline.or_retry(response).await {
             return response;
         }
     }
 }
 
-/// The remaining time of all leases or of one, in the order in which they expire.
+/// The remaining TTL of all leases or of one, in the order in which they expire.
 pub(crate) async fn remaining(core: &Core, one: Option<LeaseId>) -> Result<Vec<Remaining>, Status> {
-    let time = RetryTime::new(core);
+    let deadline = RetryDeadline::new(core);
     let id = one.map_or(0, LeaseId::get);
     loop {
         let response = match core.leader() {
             Ok(Leader::Local) => remaining_local(core, one).await,
             Ok(Leader::Remote(mut peers)) => {
-                let response = peers.remaining(time.request(RemainingRequest { id })).await;
+                let response = peers.remaining(deadline.request(RemainingRequest { id })).await;
                 response.map(|response| {
                     let lease = |lease: &proto::member::Lease| {
                         Some((LeaseId::new(lease.id)?, Duration::from_millis(lease.remaining_ms)))
@@ -116,13 +116,13 @@ pub(crate) async fn remaining(core: &Core, one: Option<LeaseId>) -> Result<Vec<R
             }
             Err(status) => Err(status),
         };
-        if let Some(response) = time.or_retry(response).await {
+        if let Some(response) = deadline.or_retry(response).await {
             return response;
         }
     }
 }
 
-/// Renews leases on this member, which must be the leader. One confirmation by the other members serves all of them.
+/// Renews leases on this member, which must be the leader. One `ReadIndex` serves all of them.
 pub(crate) async fn renew_local(core: &Core, ids: &[i64]) -> Result<Renewed, Status> {
     core.wait_for_read_index().await?;
     let revision = core.view.revision().get();
@@ -130,7 +130,7 @@ pub(crate) async fn renew_local(core: &Core, ids: &[i64]) -> Result<Renewed, Sta
         let now = core.clock.now();
         let renew = |&id: &i64| match LeaseId::new(id).map(|lease| lessor.renew(lease, now)) {
             Some(Renewal::Renewed(ttl)) => Ok(i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX)),
-            Some(Renewal::Gone) | None => Ok(0),
+            Some(Renewal::NotFound) | None => Ok(0),
             Some(Renewal::NotLeading) => Err(not_leader()),
         };
         ids.iter().map(renew).collect::<Result<_, Status>>()

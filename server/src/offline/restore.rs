@@ -78,15 +78,15 @@ pub async fn restore_snapshot(
 ) -> Result<RestoreSummary, SnapshotError> {
     let config = restore.config.clone();
     let blocking = tokio::task::spawn_blocking(move || {
-        restore.config.wal_dir.as_deref().map_or(Ok(()), log_dir::check_empty).map_err(no_member)?;
-        let building = NewDataDir::start(&restore.config.data_dir)?;
-        let loaded = load(&restore, &building.dir, progress)?;
-        Ok::<_, SnapshotError>((building, loaded))
+        restore.config.wal_dir.as_deref().map_or(Ok(()), log_dir::check_empty).map_err(member_error)?;
+        let staging = NewDataDir::start(&restore.config.data_dir)?;
+        let loaded = load(&restore, &staging.dir, progress)?;
+        Ok::<_, SnapshotError>((staging, loaded))
     });
-    let (building, loaded) = blocking.await.map_err(|_| SnapshotError::Interrupted)??;
-    let built = Config { data_dir: building.dir.clone(), wal_dir: None, ..config.clone() };
-    let member = Member::start(built).await.map_err(no_member)?;
-    let revoked = member.revoke_secrets().await.map_err(no_member)?;
+    let (staging, loaded) = blocking.await.map_err(|_| SnapshotError::Interrupted)??;
+    let built = Config { data_dir: staging.dir.clone(), wal_dir: None, ..config.clone() };
+    let member = Member::start(built).await.map_err(member_error)?;
+    let revoked = member.revoke_secrets().await.map_err(member_error)?;
     let restored = RestoreSummary {
         revision: loaded.revision.get(),
         writes: loaded.steps,
@@ -98,22 +98,22 @@ pub async fn restore_snapshot(
         cluster: member.cluster_id(),
     };
     // Members that join later must copy this state, because no log can recreate it.
-    member.forget_log().await.map_err(no_member)?;
-    member.shutdown().await.map_err(no_member)?;
+    member.purge_log().await.map_err(member_error)?;
+    member.shutdown().await.map_err(member_error)?;
     if let Some(wal_dir) = &config.wal_dir {
-        log_dir::move_log(&building.dir, wal_dir).map_err(no_member)?;
+        log_dir::move_log(&staging.dir, wal_dir).map_err(member_error)?;
     }
-    building.finish()?;
+    staging.finish()?;
     Ok(restored)
 }
 
-fn no_member(error: ServerError) -> SnapshotError {
+fn member_error(error: ServerError) -> SnapshotError {
     SnapshotError::Member(Box::new(error))
 }
 
 fn trust_domain(ledger: &LedgerView) -> Result<Option<TrustDomain>, SnapshotError> {
-    let genesis = ledger.genesis().map_err(|error| no_member(error.into()))?;
-    Ok(genesis.map(|genesis| genesis.trust_domain))
+    let ca_init = ledger.ca_init().map_err(|error| member_error(error.into()))?;
+    Ok(ca_init.map(|ca_init| ca_init.trust_domain))
 }
 
 /// Creates the state of the member, and closes it again.
@@ -124,7 +124,7 @@ fn load(
 ) -> Result<Loaded, SnapshotError> {
     let verified = |bytes| progress(RestoreProgress::Verified(bytes));
     let source = SnapshotFile::open(&restore.snapshot, !restore.skip_hash_check, verified)?;
-    let state = open_state(dir.join(STATE)).map_err(no_member)?.engine();
+    let state = open_state(dir.join(STATE)).map_err(member_error)?.engine();
     check_release(&source, restore.config.release)?;
     load_snapshot(&source, &state, restore.bump_revision, progress)
 }

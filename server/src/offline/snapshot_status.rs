@@ -8,7 +8,7 @@ use std::{
 
 use crate::snapshot::{
     SnapshotError,
-    checksum::is_signed,
+    checksum::has_checksum,
     format::{Entry, KEY, read_entry, read_revision_key},
     io_error,
     read::{SnapshotFile, invalid_entry},
@@ -35,39 +35,39 @@ pub struct SnapshotStatus {
 /// What is wrong with the file.
 pub fn snapshot_status(path: &Path) -> Result<SnapshotStatus, SnapshotError> {
     let bytes = path.metadata().map_err(io_error(path))?.len();
-    let source = SnapshotFile::open(path, is_signed(bytes), |_| {})?;
+    let source = SnapshotFile::open(path, has_checksum(bytes), |_| {})?;
     let mut status = SnapshotStatus {
         total_bytes: source.bytes(),
         version: source.meta()?.storage_version,
         ..SnapshotStatus::default()
     };
-    let mut alive = Alive::default();
+    let mut live_keys = LiveKeys::default();
     for bucket in source.buckets()? {
         status.hash = crc32c::crc32c_append(status.hash, &bucket);
         source.visit(&bucket, |key, value| {
             let value = value.unwrap_or_default();
             status.hash = crc32c::crc32c_append(crc32c::crc32c_append(status.hash, key), value);
             if bucket == KEY.as_bytes() {
-                status.revision = alive.see(key, value).map_err(|what| invalid_entry(KEY, what))?;
+                status.revision = live_keys.record(key, value).map_err(|what| invalid_entry(KEY, what))?;
             }
             Ok(())
         })?;
     }
-    status.total_keys = alive.keys.len();
+    status.total_keys = live_keys.keys.len();
     Ok(status)
 }
 
 /// The keys that exist.
 #[derive(Default)]
-struct Alive {
+struct LiveKeys {
     hashers: [RandomState; 2],
     /// Two hashes of each key, to save memory. A collision of both is practically impossible.
     keys: HashSet<[u64; 2]>,
 }
 
-impl Alive {
+impl LiveKeys {
     /// Returns the revision of the write.
-    fn see(&mut self, key: &[u8], value: &[u8]) -> Result<i64, &'static str> {
+    fn record(&mut self, key: &[u8], value: &[u8]) -> Result<i64, &'static str> {
         let (revision, _, deleted) = read_revision_key(key).ok_or("a key is not a revision")?;
         if let Entry::Step(step) = read_entry(key, value)? {
             let name = self.hashers.each_ref().map(|hasher| hasher.hash_one(step.change.key()));

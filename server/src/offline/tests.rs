@@ -165,7 +165,7 @@ async fn a_snapshot_restores_the_history_to_a_new_member() {
     member.shutdown().await.expect("stops");
     assert!(matches!(restore_snapshot(requested.clone(), |_| {}).await, Err(SnapshotError::NotEmpty(_))));
     let other_token = Config { cluster_token: "etcd-cluster".to_owned(), ..requested.config };
-    let member = Member::start(other_token).await.expect("starts as who it is");
+    let member = Member::start(other_token).await.expect("keeps its identity");
     assert_eq!(member.id(), restored.member);
     member.shutdown().await.expect("stops");
 }
@@ -181,8 +181,8 @@ async fn restoring_with_a_bumped_revision_compacts_the_history() {
     assert_eq!(get(&member, "b", 1_004).await.as_deref(), Some(&b"1"[..]));
     assert_eq!(get(&member, "a", 1_003).await.as_deref(), Some(&b"2"[..]));
     let old = RangeRequest { key: "a".into(), revision: 3, ..RangeRequest::default() };
-    let refused = KvClient::new(member.routes()).range(old).await.expect_err("forgotten");
-    assert_eq!(refused.code(), tonic::Code::OutOfRange);
+    let rejected = KvClient::new(member.routes()).range(old).await.expect_err("compacted");
+    assert_eq!(rejected.code(), tonic::Code::OutOfRange);
     member.shutdown().await.expect("stops");
 }
 
@@ -269,7 +269,7 @@ async fn restored_users_keep_their_permissions() {
     assert_eq!(after.users().collect::<Vec<_>>(), before.users().collect::<Vec<_>>());
     assert_eq!(after.roles().collect::<Vec<_>>(), before.roles().collect::<Vec<_>>());
     let request = || RangeRequest { key: "a".into(), ..RangeRequest::default() };
-    KvClient::new(member.routes()).range(request()).await.expect_err("nobody");
+    KvClient::new(member.routes()).range(request()).await.expect_err("anonymous");
     let log_in = pb::AuthenticateRequest { name: "reader".into(), password: "reader".into() };
     let token =
         AuthClient::new(member.routes()).authenticate(log_in).await.expect("the password is right").into_inner();

@@ -1,4 +1,4 @@
-//! The certificates that members show to each other.
+//! The certificates that members present to each other.
 //!
 //! - The cluster's own CA issues certificates that name one member of one cluster.
 //! - With an operator's certificates, any certificate of the configured CA counts as a member's. A server's
@@ -11,7 +11,7 @@ use ca::{KeyStore, MemberCa, Time};
 use raft::{ClusterId, MemberId};
 use rustls::{ClientConfig, ServerConfig};
 use tls::{
-    ClientAuth, Credentials, CredentialsError, Expect, Policy,
+    ClientAuth, Credentials, CredentialsError, ExpectedPeer, Policy,
     web::{self, ServerFiles, ServerVerification},
 };
 use tokio::time::sleep;
@@ -61,7 +61,7 @@ impl PeerSecurity {
     pub(crate) fn server_config(&self) -> Result<Arc<ServerConfig>, CredentialsError> {
         match self {
             Self::ClusterCa { credentials, .. } => {
-                Ok(tls::server_config(credentials, ClientAuth::Required, Expect::OwnTrustDomain, tls::H2))
+                Ok(tls::server_config(credentials, ClientAuth::Required, ExpectedPeer::OwnTrustDomain, tls::H2))
             }
             Self::Files(files) => {
                 let files = ServerFiles {
@@ -80,8 +80,8 @@ impl PeerSecurity {
     pub(crate) fn client_config(&self, to: Option<MemberId>) -> Result<Arc<ClientConfig>, CredentialsError> {
         match self {
             Self::ClusterCa { cluster, credentials, .. } => {
-                let one = |member| Expect::OneOf(vec![spiffe_id::identity(*cluster, member)]);
-                Ok(tls::client_config(credentials, to.map_or(Expect::OwnTrustDomain, one), tls::H2))
+                let one = |member| ExpectedPeer::OneOf(vec![spiffe_id::identity(*cluster, member)]);
+                Ok(tls::client_config(credentials, to.map_or(ExpectedPeer::OwnTrustDomain, one), tls::H2))
             }
             Self::Files(files) => {
                 let identity = Some((files.cert.as_path(), files.key.as_path()));

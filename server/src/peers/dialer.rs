@@ -74,12 +74,12 @@ struct PeerConnector {
 }
 
 type Connected = TokioIo<CountedStream<ClientStream>>;
-type Failed = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
 impl PeerConnector {
-    async fn connect(self) -> Result<Connected, Failed> {
+    async fn connect(self) -> Result<Connected, BoxError> {
         let mut connector = Connector::tls(self.security.client_config(self.to)?);
-        let mut failed: Failed = "the member has no peer URL".into();
+        let mut failed: BoxError = "the member has no peer URL".into();
         let counts = self.traffic.with(self.to.unwrap_or(MemberId(0)));
         for address in self.addresses {
             match connector.call(address).await {
@@ -94,10 +94,10 @@ impl PeerConnector {
 
 impl Service<Uri> for PeerConnector {
     type Response = Connected;
-    type Error = Failed;
-    type Future = Pin<Box<dyn Future<Output = Result<Connected, Failed>> + Send>>;
+    type Error = BoxError;
+    type Future = Pin<Box<dyn Future<Output = Result<Connected, BoxError>> + Send>>;
 
-    fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), Failed>> {
+    fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         Poll::Ready(Ok(()))
     }
 

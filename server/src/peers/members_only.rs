@@ -109,12 +109,12 @@ mod tests {
 
     #[test]
     fn a_certificate_identifies_one_member_of_one_cluster() {
-        let shown = |id: Option<SpiffeId>| PeerInfo {
+        let presented = |id: Option<SpiffeId>| PeerInfo {
             spiffe_id: id,
             ..PeerInfo::without_certificate(([127, 0, 0, 1], 1).into())
         };
         let (ours, theirs) = (ClusterId(1), ClusterId(2));
-        let sender = |proof: Proof, id| proof.sender(Some(&shown(id))).ok();
+        let sender = |proof: Proof, id| proof.sender(Some(&presented(id))).ok();
         let member = MemberId(7);
         let workload = SpiffeId::parse("spiffe://cluster.local/ns/default/sa/0000000000000007").expect("an identity");
         assert_eq!(

@@ -10,7 +10,7 @@ use proto::{
     etcdserverpb::{self as pb, auth_server::Auth},
 };
 use store::{
-    Actor, AuthCommand, AuthRefusal, Command, CommandResponse, PasswordHash, Permission, PermissionKind, Refusal,
+    Actor, AuthCommand, AuthRejection, Command, CommandResponse, PasswordHash, Permission, PermissionKind, Rejection,
 };
 use tonic::{Request, Response, Status};
 use types::KeyRange;
@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 use crate::{
     auth::{caller::Caller, passwords::Password},
     core::Core,
-    wire::status::{auth_refused, refused, unexpected_response, unknown_enum},
+    wire::status::{auth_rejected, refused, unexpected_response, unknown_enum},
 };
 
 /// How often a login is retried if users or roles change while the password is checked.
@@ -169,7 +169,7 @@ impl Auth for AuthService {
         let auth = self.0.view.auth();
         let own = |user: &str| user == name;
         visible(&auth, &caller, own)?;
-        let user = auth.user(&name).ok_or_else(|| auth_refused(AuthRefusal::UserNotFound))?;
+        let user = auth.user(&name).ok_or_else(|| auth_rejected(AuthRejection::UserNotFound))?;
         Ok(Response::new(pb::AuthUserGetResponse { header: Some(self.header()), roles: user.roles.clone() }))
     }
 
@@ -188,7 +188,7 @@ impl Auth for AuthService {
         let auth = self.0.view.auth();
         let own = |user: &str| auth.user(user).is_some_and(|user| user.has_role(&name));
         visible(&auth, &caller, own)?;
-        let role = auth.role(&name).ok_or_else(|| auth_refused(AuthRefusal::RoleNotFound))?;
+        let role = auth.role(&name).ok_or_else(|| auth_rejected(AuthRejection::RoleNotFound))?;
         let perm = role.shown().iter().map(wire_permission).collect();
         Ok(Response::new(pb::AuthRoleGetResponse { header: Some(self.header()), perm }))
     }
@@ -218,7 +218,7 @@ impl AuthService {
     /// The hash of the password, or the hash that the client sent instead.
     async fn hashed(&self, password: Password, hashed: &str) -> Result<PasswordHash, Status> {
         if password.is_empty() && !hashed.is_empty() {
-            return given_hash(hashed).ok_or_else(|| auth_refused(AuthRefusal::InvalidManagement));
+            return given_hash(hashed).ok_or_else(|| auth_rejected(AuthRejection::InvalidManagement));
         }
         self.0.auth.passwords.hash(password).await
     }
@@ -232,33 +232,33 @@ impl AuthService {
         for _ in 0..LOGIN_ATTEMPTS {
             let auth = self.0.view.auth();
             if !auth.is_enabled() {
-                return Err(auth_refused(AuthRefusal::NotEnabled));
+                return Err(auth_rejected(AuthRejection::NotEnabled));
             }
             let user = auth.user(name).filter(|user| !user.no_password);
             let expected = user.map(|user| user.password_hash.clone());
             if !self.0.auth.passwords.check(password.clone(), expected).await? {
-                return Err(auth_refused(AuthRefusal::AuthFailed));
+                return Err(auth_rejected(AuthRejection::AuthFailed));
             }
             let new_token = self.0.auth.tokens.new_token();
             let user = name.to_owned();
             let checked_at = auth.revision();
             match self.0.propose_login(AuthCommand::Authenticate { user, checked_at, token: new_token.digest }).await? {
                 Ok(index) => return self.0.auth.tokens.issue(new_token, name, index, checked_at),
-                Err(Refusal::Auth(AuthRefusal::OldRevision)) => {}
-                Err(refusal) => return Err(refused(&refusal)),
+                Err(Rejection::Auth(AuthRejection::OldRevision)) => {}
+                Err(rejection) => return Err(refused(&rejection)),
             }
         }
-        Err(auth_refused(AuthRefusal::OldRevision))
+        Err(auth_rejected(AuthRejection::OldRevision))
     }
 }
 
 /// Requires the role `root`, unless the request is about the caller.
 fn visible(auth: &store::Auth, caller: &Caller, own: impl FnOnce(&str) -> bool) -> Result<(), Status> {
     let actor = caller.actor();
-    let Err(refusal) = auth.require_root(&actor) else { return Ok(()) };
+    let Err(rejection) = auth.require_root(&actor) else { return Ok(()) };
     match actor {
         Actor::User { name, .. } if own(&name) => Ok(()),
-        _ => Err(auth_refused(refusal)),
+        _ => Err(auth_rejected(rejection)),
     }
 }
 
@@ -271,7 +271,7 @@ fn given_hash(hashed: &str) -> Option<PasswordHash> {
 
 fn permission(perm: Option<authpb::Permission>) -> Result<Permission, Status> {
     use authpb::permission::Type;
-    let perm = perm.ok_or_else(|| auth_refused(AuthRefusal::PermissionNotGiven))?;
+    let perm = perm.ok_or_else(|| auth_rejected(AuthRejection::PermissionNotGiven))?;
     let kind = match Type::try_from(perm.perm_type) {
         Ok(Type::Read) => PermissionKind::Read,
         Ok(Type::Write) => PermissionKind::Write,

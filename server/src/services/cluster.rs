@@ -18,7 +18,7 @@ use crate::{
     wire::{
         members::{etcd_member, has_any, learners},
         status::{
-            bad_member_urls, member_not_found, no_way_to_members, not_changed, peer_url_exists, too_many_learners,
+            bad_member_urls, member_not_found, not_changed, peer_port_disabled, peer_url_exists, too_many_learners,
         },
     },
 };
@@ -98,7 +98,7 @@ async fn add(core: &Core, urls: &[String], is_learner: bool) -> Result<MemberId,
         return Err(peer_url_exists());
     }
     if !core.connections.is_open() {
-        return Err(no_way_to_members());
+        return Err(peer_port_disabled());
     }
     if !peer_urls.iter().all(|url| is_secure(url)) {
         return Err(bad_member_urls());

@@ -133,17 +133,17 @@ impl Candidate {
 
     async fn campaign(self, mut won: oneshot::Sender<Result<Won, Status>>) {
         let (header, created) = match self.enter().await {
-            Ok(standing) => standing,
+            Ok(existing) => existing,
             // Ignored if the client has disconnected.
             Err(status) => return drop(won.send(Err(status))),
         };
         let waited = tokio::select! {
             waited = self.session.wait_for_earlier_keys(&self.prefix, created - 1) => waited,
-            () = won.closed() => return self.give_up(created).await,
+            () = won.closed() => return self.withdraw(created).await,
         };
         let leads = waited.is_ok();
         if won.send(waited.map(|()| (header, created))).is_err() && leads {
-            self.give_up(created).await;
+            self.withdraw(created).await;
         }
     }
 
@@ -158,12 +158,12 @@ impl Candidate {
         let outcome = outcome.await?;
         match outcome.found.into_iter().flatten().next() {
             None => Ok((outcome.header, outcome.header.revision)),
-            Some(standing) => {
-                let created = standing.create_revision;
-                if standing.value != *value
+            Some(existing) => {
+                let created = existing.create_revision;
+                if existing.value != *value
                     && let Err(status) = proclaim(session, key.clone(), created, *lease, value.clone()).await
                 {
-                    self.give_up(created).await;
+                    self.withdraw(created).await;
                     return Err(status);
                 }
                 Ok((outcome.header, created))
@@ -171,7 +171,7 @@ impl Candidate {
         }
     }
 
-    async fn give_up(&self, created: i64) {
+    async fn withdraw(&self, created: i64) {
         if let Err(error) = resign(&self.session.as_member(), self.key.clone(), created).await {
             warn!(error = error.message(), "cannot delete the key of a candidate, its lease will expire");
         }

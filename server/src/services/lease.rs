@@ -13,7 +13,7 @@ use crate::{
     auth::caller::Caller,
     core::{Core, response_stream},
     leases::renewal,
-    wire::status::{auth_refused, unexpected_response},
+    wire::status::{auth_rejected, unexpected_response},
 };
 
 /// Most renewals of one stream that are handled together.
@@ -54,7 +54,7 @@ impl Lease for LeaseService {
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
         let caller = Caller::of(&request);
-        let id = named(request.into_inner().id)?;
+        let id = lease_id(request.into_inner().id)?;
         match self.propose(Command::LeaseRevoke(LeaseRevoke { ids: vec![id] }), &caller).await? {
             CommandResponse::LeaseRevoke(response) => {
                 Ok(Response::new(pb::LeaseRevokeResponse { header: Some(self.core.header(response.revision)) }))
@@ -92,7 +92,7 @@ impl Lease for LeaseService {
         let remaining = renewal::remaining(&self.core, Some(lease.id)).await?.first().map(|&(_, remaining)| remaining);
         let keys = if request.keys {
             let read = self.core.read(true, move |view| {
-                view.read_as(&actor, |access| view.may_see_lease(access, lease.id), |view| view.lease_keys(lease.id))
+                view.read_as(&actor, |access| view.check_lease_read(access, lease.id), |view| view.lease_keys(lease.id))
             });
             read.await?
         } else {
@@ -129,8 +129,8 @@ impl LeaseService {
     /// Returns `ids` if the caller may read the keys of all of these leases.
     async fn visible_leases(&self, actor: Actor, ids: Vec<LeaseId>) -> Result<Vec<LeaseId>, Status> {
         let read = self.core.read(true, move |view| {
-            let see_all = |access: &Access<'_>| ids.iter().try_for_each(|&id| view.may_see_lease(access, id));
-            view.read_as(&actor, see_all, |_| Ok(()))?;
+            let authorize_all = |access: &Access<'_>| ids.iter().try_for_each(|&id| view.check_lease_read(access, id));
+            view.read_as(&actor, authorize_all, |_| Ok(()))?;
             Ok(ids)
         });
         read.await
@@ -180,11 +180,11 @@ async fn keep_alive(core: &Core, ids: Vec<i64>) -> Result<Vec<pb::LeaseKeepAlive
 /// for all of its keys.
 async fn renewable(core: &Core, caller: &Caller, mut ids: Vec<i64>) -> (Vec<i64>, Option<Status>) {
     let actor = if core.view.auth_is_enabled() {
-        let recognized = async {
+        let authenticated = async {
             core.wait_for_read_index().await?;
-            core.authenticate_again(caller).await
+            core.reauthenticate(caller).await
         };
-        match recognized.await {
+        match authenticated.await {
             Ok(actor) => actor,
             Err(status) => return (Vec::new(), Some(status)),
         }
@@ -192,10 +192,10 @@ async fn renewable(core: &Core, caller: &Caller, mut ids: Vec<i64>) -> (Vec<i64>
         caller.actor()
     };
     let may_renew = |id| match LeaseId::new(id) {
-        None => core.view.auth().access(&actor).map(drop).map_err(auth_refused),
+        None => core.view.auth().access(&actor).map(drop).map_err(auth_rejected),
         Some(id) => {
             core.check_mesh_lease(id, caller)?;
-            core.view.may_touch_lease(&actor, id).map_err(|failure| core.failed(&failure))
+            core.view.check_lease_write(&actor, id).map_err(|failure| core.failed(&failure))
         }
     };
     let refused = ids.iter().enumerate().find_map(|(at, &id)| Some((at, may_renew(id).err()?)));
@@ -204,7 +204,7 @@ async fn renewable(core: &Core, caller: &Caller, mut ids: Vec<i64>) -> (Vec<i64>
     (ids, Some(status))
 }
 
-fn named(id: i64) -> Result<LeaseId, Status> {
+fn lease_id(id: i64) -> Result<LeaseId, Status> {
     let never_granted = || Status::not_found("etcdserver: requested lease not found");
     LeaseId::new(id).ok_or_else(never_granted)
 }

@@ -29,7 +29,7 @@ impl Lock for LockService {
         let (LockRequest { name, lease }, session) = self.0.open(request);
         let lease = session.lease(lease).await?;
         let prefix = lock_queue::prefix(&name);
-        let claim = Claim { key: lock_queue::key(&prefix, lease), prefix, lease, session };
+        let claim = LockWaiter { key: lock_queue::key(&prefix, lease), prefix, lease, session };
         let key = claim.key.clone();
         let header = claim.hold().await?;
         Ok(Response::new(LockResponse { header: Some(header), key }))
@@ -43,14 +43,14 @@ impl Lock for LockService {
 }
 
 /// A client in the queue for a lock.
-struct Claim {
+struct LockWaiter {
     session: Session,
     prefix: Bytes,
     key: Bytes,
     lease: i64,
 }
 
-impl Claim {
+impl LockWaiter {
     /// Returns when the lock is held. Gives up the place in the queue if the client disconnects before.
     async fn hold(self) -> Result<ResponseHeader, Status> {
         let (held, outcome) = oneshot::channel();
@@ -62,21 +62,21 @@ impl Claim {
 
     /// Runs as a task of its own, to clean up after a client that has disconnected.
     async fn acquire(self, mut held: oneshot::Sender<Result<ResponseHeader, Status>>) {
-        let outcome = match self.queue_up().await {
+        let outcome = match self.enqueue().await {
             Ok(QueuePosition::First(header)) => Ok(header),
             Ok(QueuePosition::Behind { created }) => tokio::select! {
                 outcome = self.wait(created) => outcome,
-                () = held.closed() => return self.give_up().await,
+                () = held.closed() => return self.withdraw().await,
             },
             Err(status) => Err(status),
         };
         let acquired = outcome.is_ok();
         if held.send(outcome).is_err() && acquired {
-            self.give_up().await;
+            self.withdraw().await;
         }
     }
 
-    async fn queue_up(&self) -> Result<QueuePosition, Status> {
+    async fn enqueue(&self) -> Result<QueuePosition, Status> {
         let Self { key, prefix, lease, .. } = self;
         let owner = || range_op(oldest_under(prefix));
         let outcome = self.session.txn(TxnRequest {
@@ -108,13 +108,13 @@ impl Claim {
             }
             Ok(_) => Err(session_expired()),
             Err(status) => {
-                self.give_up().await;
+                self.withdraw().await;
                 Err(status)
             }
         }
     }
 
-    async fn give_up(&self) {
+    async fn withdraw(&self) {
         if let Err(error) = self.session.as_member().delete(self.key.clone()).await {
             warn!(error = error.message(), "cannot delete a key from the queue of a lock, its lease will expire");
         }

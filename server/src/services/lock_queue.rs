@@ -76,9 +76,9 @@ impl Session {
     }
 
     /// The client's lease, or a new one that is never renewed.
-    pub(crate) async fn lease(&self, brought: i64) -> Result<i64, Status> {
-        if brought != 0 {
-            return Ok(brought);
+    pub(crate) async fn lease(&self, given: i64) -> Result<i64, Status> {
+        if given != 0 {
+            return Ok(given);
         }
         let grant = self.request(pb::LeaseGrantRequest { ttl: TTL_SECONDS, id: 0 }).await?;
         let granted = self.sessions.lease.lease_grant(grant).await.map_err(|status| without_code(&status))?;
@@ -139,7 +139,7 @@ impl Session {
     async fn request<T>(&self, message: T) -> Result<Request<T>, Status> {
         let mut extensions = self.extensions.clone();
         if let Some(caller) = extensions.get_mut::<Caller>() {
-            let now = self.core().authenticate_again(caller).await.map_err(|status| without_code(&status))?;
+            let now = self.core().reauthenticate(caller).await.map_err(|status| without_code(&status))?;
             caller.set_user(now);
         }
         Ok(Request::from_parts(self.metadata.clone(), extensions, message))

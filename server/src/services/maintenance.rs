@@ -233,17 +233,17 @@ mod tests {
 
     #[test]
     fn only_the_previous_version_is_a_downgrade_target() {
-        let words = |version| downgrade_target(version).map_err(|status| status.message().to_owned());
+        let message_for = |version| downgrade_target(version).map_err(|status| status.message().to_owned());
         let format = Err("etcdserver: wrong downgrade target version format".to_owned());
         let invalid = Err("etcdserver: invalid downgrade target version".to_owned());
         for version in ["3.5", "3.5.0", "3.5.7-rc.1", "03.5"] {
-            assert_eq!(words(version), Ok(()), "{version}");
+            assert_eq!(message_for(version), Ok(()), "{version}");
         }
         for version in ["", "3", "abc", "v3.5", "3.5.", "3.5.0.1"] {
-            assert_eq!(words(version), format, "{version}");
+            assert_eq!(message_for(version), format, "{version}");
         }
         for version in ["3.6", "3.4", "4.0", "3.7.1"] {
-            assert_eq!(words(version), invalid, "{version}");
+            assert_eq!(message_for(version), invalid, "{version}");
         }
     }
 

@@ -10,7 +10,7 @@ use crate::{
     background::corruption_check,
     core::Core,
     leases::renewal,
-    wire::{members::wire_member, status::too_many_at_once},
+    wire::{members::wire_member, status::too_many_leases},
 };
 
 /// Most leases in one renewal.
@@ -52,7 +52,7 @@ impl Peers for PeersService {
     async fn renew(&self, request: Request<pb::RenewRequest>) -> Result<Response<pb::RenewResponse>, Status> {
         let ids = request.into_inner().ids;
         if ids.len() > RENEWALS_MAX {
-            return Err(too_many_at_once());
+            return Err(too_many_leases());
         }
         let renewal::Renewed { revision, ttls } = renewal::renew_local(&self.0, &ids).await?;
         Ok(Response::new(pb::RenewResponse { revision, ttls }))

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    core::{Core, cluster_version::MemberRelease, propose::not_agreed},
+    core::{Core, cluster_version::MemberRelease, propose::replicate_error},
     state_machine::{
         ApplyResult,
         command::{ClusterCommand, Proposal},
@@ -35,13 +35,13 @@ impl Upgrade for UpgradeService {
     }
 
     async fn probe(&self, _request: Request<pb::ProbeRequest>) -> Result<Response<pb::ProbeResponse>, Status> {
-        let agreed = self.0.agree(Proposal::cluster(ClusterCommand::Probe), None);
-        let result = timeout(self.0.request_timeout(), agreed).await.map_err(|_elapsed| timed_out())?;
-        match result.map_err(|error| not_agreed(&error))? {
+        let replicating = self.0.replicate(Proposal::cluster(ClusterCommand::Probe), None);
+        let result = timeout(self.0.request_timeout(), replicating).await.map_err(|_elapsed| timed_out())?;
+        match result.map_err(|error| replicate_error(&error))? {
             ApplyResult::Cluster { index, version } => {
                 Ok(Response::new(pb::ProbeResponse { index, cluster_version: version.to_string() }))
             }
-            ApplyResult::Store(_) | ApplyResult::Login { .. } | ApplyResult::Ledger(_) | ApplyResult::TermIsOver => {
+            ApplyResult::Store(_) | ApplyResult::Login { .. } | ApplyResult::Ledger(_) | ApplyResult::StaleTerm => {
                 unreachable!("a command of the cluster has its own result")
             }
         }

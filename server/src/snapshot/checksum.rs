@@ -19,30 +19,30 @@ const SECTOR_BYTES: u64 = 512;
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 
 /// Whether a file of this length ends with a checksum.
-pub(crate) fn is_signed(bytes: u64) -> bool {
+pub(crate) fn has_checksum(bytes: u64) -> bool {
     bytes % SECTOR_BYTES == DIGEST_BYTES as u64
 }
 
-/// Compares the checksum with the file. `seen` gets the number of bytes read so far.
-pub(crate) fn verify(file: &File, mut seen: impl FnMut(u64)) -> Result<(), SnapshotError> {
+/// Compares the checksum with the file. `on_progress` gets the number of bytes read so far.
+pub(crate) fn verify(file: &File, mut on_progress: impl FnMut(u64)) -> Result<(), SnapshotError> {
     let bytes = file.metadata().map_err(bbolt::Error::Io)?.len();
-    if !is_signed(bytes) {
+    if !has_checksum(bytes) {
         return Err(SnapshotError::NoDigest);
     }
-    let same = compare(file, bytes - DIGEST_BYTES as u64, &mut seen).map_err(bbolt::Error::Io)?;
+    let same = compare(file, bytes - DIGEST_BYTES as u64, &mut on_progress).map_err(bbolt::Error::Io)?;
     if same { Ok(()) } else { Err(SnapshotError::DigestDiffers) }
 }
 
-fn compare(mut file: &File, bytes: u64, seen: &mut impl FnMut(u64)) -> io::Result<bool> {
+fn compare(mut file: &File, bytes: u64, on_progress: &mut impl FnMut(u64)) -> io::Result<bool> {
     file.seek(SeekFrom::Start(0))?;
-    let digest = digest(file.take(bytes), seen)?;
+    let digest = digest(file.take(bytes), on_progress)?;
     let mut expected = [0; DIGEST_BYTES];
     file.read_exact(&mut expected)?;
     Ok(digest == expected)
 }
 
 /// Computes the checksum of everything that `from` returns.
-pub(crate) fn digest(mut from: impl Read, seen: &mut impl FnMut(u64)) -> io::Result<[u8; DIGEST_BYTES]> {
+pub(crate) fn digest(mut from: impl Read, on_progress: &mut impl FnMut(u64)) -> io::Result<[u8; DIGEST_BYTES]> {
     let mut sha = Sha256::new();
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut total = 0;
@@ -53,6 +53,6 @@ pub(crate) fn digest(mut from: impl Read, seen: &mut impl FnMut(u64)) -> io::Res
         }
         sha.update(&chunk[..read]);
         total += read as u64;
-        seen(total);
+        on_progress(total);
     }
 }

@@ -82,8 +82,8 @@ pub(crate) fn read_revision_key(key: &[u8]) -> Option<(i64, u64, bool)> {
     let (sub_revision, mark) = rest.split_first_chunk()?;
     let revision = i64::from_be_bytes(*revision);
     let sub_revision = u64::from_be_bytes(*sub_revision);
-    let is_form = separator == SEPARATOR && mark.len() <= 1 && revision >= 0;
-    is_form.then_some((revision, sub_revision, mark == [TOMBSTONE]))
+    let is_well_formed = separator == SEPARATOR && mark.len() <= 1 && revision >= 0;
+    is_well_formed.then_some((revision, sub_revision, mark == [TOMBSTONE]))
 }
 
 /// A write as an entry of [`KEY`].

@@ -63,7 +63,7 @@ struct UncheckedKeys {
 }
 
 impl UncheckedKeys {
-    fn see(&mut self, step: &Step) {
+    fn record(&mut self, step: &Step) {
         let key = step.change.key();
         if self.saved_at.is_none_or(|saved_at| step.revision().get() <= saved_at) || !key.starts_with(b"/mesh/") {
             return;
@@ -113,7 +113,7 @@ fn load_keys(
     source.visit_values(KEY, |key, value| {
         if let Entry::Step(step) = read_entry(key, value).map_err(|what| invalid_entry(KEY, what))? {
             last = step.revision().get();
-            unchecked.see(&step);
+            unchecked.record(&step);
             load.step(&step)?;
         }
         read += (key.len() + value.len()) as u64;

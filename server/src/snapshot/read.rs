@@ -17,11 +17,11 @@ pub(crate) struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// Opens a file. `verified`: verify the checksum first; `seen` then gets the number of bytes read so far.
-    pub(crate) fn open(path: &Path, verified: bool, seen: impl FnMut(u64)) -> Result<Self, SnapshotError> {
+    /// Opens a file. `verified`: verify the checksum first; `on_progress` then gets the number of bytes read so far.
+    pub(crate) fn open(path: &Path, verified: bool, on_progress: impl FnMut(u64)) -> Result<Self, SnapshotError> {
         let file = File::open(path).map_err(io_error(path))?;
         if verified {
-            verify(&file, seen)?;
+            verify(&file, on_progress)?;
         }
         Ok(Self { database: Database::open(file)? })
     }

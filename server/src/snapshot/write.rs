@@ -30,9 +30,9 @@ use crate::{
 };
 
 /// How long to wait until the keys of a large lease are deleted.
-const SETTLE_WAIT: Duration = Duration::from_secs(30);
+const LEASE_CLEANUP_WAIT: Duration = Duration::from_secs(30);
 /// Pause between two checks.
-const SETTLE_POLL: Duration = Duration::from_millis(10);
+const LEASE_CLEANUP_POLL: Duration = Duration::from_millis(10);
 
 /// The member, its position in the log, and the other members. etcd expects these in the file. A restored member gets
 /// new ids.
@@ -54,18 +54,18 @@ impl SnapshotInfo {
 /// Writes the current state without a checksum. Returns the file and its length. Waits while the keys of a large lease
 /// are being deleted. Stops early if `stop` is cancelled.
 pub(crate) fn write(
-    home: &EngineDir,
+    engine_dir: &EngineDir,
     info: &SnapshotInfo,
     stop: &CancellationToken,
     out: impl FnOnce() -> Result<File, SnapshotError>,
 ) -> Result<(File, u64), SnapshotError> {
     let started = Instant::now();
     loop {
-        let state = home.engine();
+        let state = engine_dir.engine();
         let pinned = state.snapshot();
         match Export::new(&pinned) {
-            Err(StoreError::LeaseCleanupPending) if started.elapsed() < SETTLE_WAIT && !stop.is_cancelled() => {
-                sleep(SETTLE_POLL);
+            Err(StoreError::LeaseCleanupPending) if started.elapsed() < LEASE_CLEANUP_WAIT && !stop.is_cancelled() => {
+                sleep(LEASE_CLEANUP_POLL);
             }
             Err(error) => return Err(error.into()),
             Ok(export) => return write_state(&pinned, &export, info, stop, out),
@@ -198,15 +198,15 @@ pub(crate) fn save(
     path: &Path,
 ) -> Result<u64, SnapshotError> {
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let building = tempfile::NamedTempFile::new_in(dir).map_err(io_error(dir))?;
-    let (mut file, bytes) = write(state, info, stop, || building.reopen().map_err(io_error(path)))?;
-    let signed = sign(&mut file, bytes).map_err(io_error(path))?;
-    building.persist(path).map_err(|error| io_error(path)(error.error))?;
+    let staging = tempfile::NamedTempFile::new_in(dir).map_err(io_error(dir))?;
+    let (mut file, bytes) = write(state, info, stop, || staging.reopen().map_err(io_error(path)))?;
+    let total_bytes = append_checksum(&mut file, bytes).map_err(io_error(path))?;
+    staging.persist(path).map_err(|error| io_error(path)(error.error))?;
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error(dir))?;
-    Ok(signed)
+    Ok(total_bytes)
 }
 
-fn sign(file: &mut File, bytes: u64) -> io::Result<u64> {
+fn append_checksum(file: &mut File, bytes: u64) -> io::Result<u64> {
     file.seek(SeekFrom::Start(0))?;
     let digest = digest(&mut *file, &mut |_| {})?;
     file.seek(SeekFrom::Start(bytes))?;

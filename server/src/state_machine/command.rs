@@ -1,6 +1,6 @@
 //! Commands in the replicated log.
 //!
-//! Owns: the first byte of each command, which says who applies it, and the cluster's own commands.
+//! Owns: the first byte of each command, which says which state machine applies it, and the cluster's own commands.
 //!
 //! - Only a [`Proposal`] can be proposed. It knows which release every member needs to read it.
 //! - A member refuses a command that its release does not know. Checksums are verified before, so a later release must
@@ -254,9 +254,9 @@ mod tests {
     #[test]
     fn commands_of_the_first_release_are_still_read() {
         let written = Bytes::from_static(b"S\x01\x22");
-        let settle = Command::Store(anonymous(store::Command::CleanUpLeases));
+        let cleanup = Command::Store(anonymous(store::Command::CleanUpLeases));
         for release in [Release::FIRST, Release::THIS] {
-            assert_eq!(Command::decode(&written, release).expect("readable"), settle);
+            assert_eq!(Command::decode(&written, release).expect("readable"), cleanup);
         }
         let version = ClusterCommand::Version(Release::THIS);
         assert_eq!(Proposal::cluster(version).into_bytes(), Bytes::from_static(b"C\x01\0\0\0\x02"));

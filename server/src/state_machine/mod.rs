@@ -22,7 +22,7 @@ use ca::Ledger;
 use engine::{Batch, Durability, Engine, EngineDir, EngineError, Read, Space};
 use parking_lot::Mutex;
 use raft::{Checkpoint, CheckpointReceiver, CommittedEntry, MachineError};
-use store::{AuthCommand, Entry, Lessor, Refusal, Store};
+use store::{AuthCommand, Entry, Lessor, Rejection, Store};
 use tracing::info;
 use types::{Bug, Release};
 
@@ -43,7 +43,7 @@ const VERSION: &[u8] = b"version";
 #[derive(Debug)]
 pub(crate) enum ApplyResult {
     /// The result of [`Proposal::store`].
-    Store(Result<store::CommandResponse, Refusal>),
+    Store(Result<store::CommandResponse, Rejection>),
     /// The result of a successful login.
     Login {
         /// The log index of the login.
@@ -59,7 +59,7 @@ pub(crate) enum ApplyResult {
         version: Release,
     },
     /// The result of [`Proposal::store_in_term`] if it was applied in a later term. Nothing was done.
-    TermIsOver,
+    StaleTerm,
 }
 
 /// The cluster's version in a state; `None` in a state of the first release.
@@ -77,8 +77,8 @@ pub(crate) fn is_new(state: &impl Read) -> Result<bool, EngineError> {
 
 /// Applies committed log entries.
 pub(crate) struct StateMachine {
-    home: EngineDir,
-    /// The database in `home`.
+    engine_dir: EngineDir,
+    /// The database in `engine_dir`.
     state: Engine,
     store: Store,
     ledger: Ledger,
@@ -98,18 +98,18 @@ pub(crate) struct StateMachine {
 
 impl StateMachine {
     pub(crate) fn new(
-        home: EngineDir,
+        engine_dir: EngineDir,
         (store, ledger): (Store, Ledger),
         (lessor, tokens): (Arc<Mutex<Lessor>>, Arc<SimpleTokens>),
         release: Release,
         (clock, metrics): (Clock, Arc<Metrics>),
     ) -> Result<Self, EngineError> {
-        let state = home.engine();
+        let state = engine_dir.engine();
         let has_trust_domain = Arc::new(AtomicBool::new(ledger.has_ca()));
         let token_changes = Vec::new();
         let version = version_of(&state)?;
         Ok(Self {
-            home,
+            engine_dir,
             state,
             store,
             ledger,
@@ -138,7 +138,7 @@ impl StateMachine {
         match Command::decode(command, self.release).map_err(MachineError::new)? {
             Command::Store(entry) => self.run_store(batch, index, entry),
             Command::StoreInTerm(their_term, entry) if their_term == term => self.run_store(batch, index, entry),
-            Command::StoreInTerm(..) => Ok(ApplyResult::TermIsOver),
+            Command::StoreInTerm(..) => Ok(ApplyResult::StaleTerm),
             Command::Ledger(command) => {
                 self.ledger.apply(batch, index, command).map(ApplyResult::Ledger).map_err(MachineError::new)
             }
@@ -187,7 +187,7 @@ impl StateMachine {
                 | ApplyResult::Login { .. }
                 | ApplyResult::Ledger(_)
                 | ApplyResult::Cluster { .. }
-                | ApplyResult::TermIsOver => {}
+                | ApplyResult::StaleTerm => {}
             }
         }
     }
@@ -216,17 +216,17 @@ impl raft::StateMachine for StateMachine {
             let run = |command| self.run(&mut batch, (entry.index, entry.term), command);
             results.push(entry.commands.iter().map(run).collect::<Result<Vec<_>, _>>()?);
         }
-        let begun = Instant::now();
-        if Bug::AppliedNotedApart.is_planted() {
+        let started = Instant::now();
+        if Bug::AppliedIndexNotAtomic.is_planted() {
             self.state.write(std::mem::take(&mut batch), Durability::Buffered).map_err(MachineError::new)?;
         }
         batch.put(RAFT, RECORD, record);
         self.state.write(batch, Durability::Buffered).map_err(MachineError::new)?;
-        self.metrics.commits.record(begun.elapsed());
-        // Tokens end before the revision that ends them is published. So a caller who is authenticated at that revision
-        // has no ended token.
+        self.metrics.commits.record(started.elapsed());
+        // Tokens are revoked before the revision that revokes them is published. So a caller who is authenticated at that revision
+        // has no revoked token.
         self.token_changes.drain(..).for_each(|token_changes| self.tokens.apply(token_changes));
-        // Held until readers see the batch. So a lease whose end is reported is gone for readers, and a new leader that
+        // Held until readers see the batch. So a lease whose revocation is reported is gone for readers, and a new leader that
         // reads the leases misses no grant.
         let lessor = Arc::clone(&self.lessor);
         let mut lessor = lessor.lock();
@@ -239,36 +239,40 @@ impl raft::StateMachine for StateMachine {
     }
 
     fn sync(&self) -> impl Future<Output = Result<(), MachineError>> + Send + 'static {
-        let (state, workers) = (self.state.clone(), self.state.execution_mode());
+        let (state, execution_mode) = (self.state.clone(), self.state.execution_mode());
         async move {
             if Bug::StateNotSynced.is_planted() {
                 return Ok(());
             }
-            workers.run_blocking(move || state.sync()).await.map_err(MachineError::new)?.map_err(MachineError::new)
+            execution_mode
+                .run_blocking(move || state.sync())
+                .await
+                .map_err(MachineError::new)?
+                .map_err(MachineError::new)
         }
     }
 
     fn checkpoint(&mut self) -> Result<Arc<dyn Checkpoint>, MachineError> {
-        let begun = Instant::now();
-        let checkpoint = state_transfer::copy(&self.home)?;
+        let started = Instant::now();
+        let checkpoint = state_transfer::copy(&self.engine_dir)?;
         info!(
             checkpoint = checkpoint.id(),
-            elapsed_ms = begun.elapsed().as_millis(),
+            elapsed_ms = started.elapsed().as_millis(),
             "copied the state for another member"
         );
         Ok(checkpoint)
     }
 
     fn receive_checkpoint(&mut self, id: &str) -> Result<Box<dyn CheckpointReceiver>, MachineError> {
-        state_transfer::receive(&self.home, id)
+        state_transfer::receive(&self.engine_dir, id)
     }
 
-    fn install(&mut self, collected: Box<dyn CheckpointReceiver>) -> Result<(), MachineError> {
-        let begun = Instant::now();
-        let incoming = state_transfer::received(collected)?;
-        self.state = self.home.install_checkpoint(&incoming).map_err(MachineError::new)?;
+    fn install(&mut self, receiver: Box<dyn CheckpointReceiver>) -> Result<(), MachineError> {
+        let started = Instant::now();
+        let incoming = state_transfer::received(receiver)?;
+        self.state = self.engine_dir.install_checkpoint(&incoming).map_err(MachineError::new)?;
         self.version = version_of(&self.state).map_err(MachineError::new)?;
-        // The state does not contain tokens, and the skipped entries may have ended some of them.
+        // The state does not contain tokens, and the skipped entries may have revoked some of them.
         self.token_changes.clear();
         self.tokens.apply(TokenChange::AllRevoked);
         // Only a follower receives another member's state.
@@ -276,8 +280,8 @@ impl raft::StateMachine for StateMachine {
         self.store.reopen(self.state.clone()).map_err(MachineError::new)?;
         self.ledger.reopen(self.state.clone()).map_err(MachineError::new)?;
         self.has_trust_domain.store(self.ledger.has_ca(), Ordering::Relaxed);
-        self.metrics.installed.record(begun.elapsed());
-        info!(elapsed_ms = begun.elapsed().as_millis(), "installed another member's state");
+        self.metrics.installed.record(started.elapsed());
+        info!(elapsed_ms = started.elapsed().as_millis(), "installed another member's state");
         Ok(())
     }
 }

@@ -18,24 +18,24 @@ struct OutgoingState {
 struct IncomingState(IncomingCheckpoint);
 
 /// Makes a copy of the applied state.
-pub(crate) fn copy(home: &EngineDir) -> Result<Arc<dyn raft::Checkpoint>, MachineError> {
-    let checkpoint = home.create_checkpoint().map_err(MachineError::new)?;
+pub(crate) fn copy(engine_dir: &EngineDir) -> Result<Arc<dyn raft::Checkpoint>, MachineError> {
+    let checkpoint = engine_dir.create_checkpoint().map_err(MachineError::new)?;
     let parts =
         checkpoint.parts().iter().map(|part| CheckpointPart { name: part.name.clone(), bytes: part.bytes }).collect();
     Ok(Arc::new(OutgoingState { checkpoint, parts }))
 }
 
 /// Prepares to receive another member's state.
-pub(crate) fn receive(home: &EngineDir, id: &str) -> Result<Box<dyn CheckpointReceiver>, MachineError> {
-    Ok(Box::new(IncomingState(home.receive_checkpoint(id).map_err(MachineError::new)?)))
+pub(crate) fn receive(engine_dir: &EngineDir, id: &str) -> Result<Box<dyn CheckpointReceiver>, MachineError> {
+    Ok(Box::new(IncomingState(engine_dir.receive_checkpoint(id).map_err(MachineError::new)?)))
 }
 
 /// The received state.
-pub(crate) fn received(collector: Box<dyn CheckpointReceiver>) -> Result<IncomingCheckpoint, MachineError> {
-    let collector: Box<dyn Any> = collector;
-    match collector.downcast::<IncomingState>() {
-        Ok(received) => Ok(received.0),
-        Err(_) => Err(MachineError::new("what was collected is not this machine's")),
+pub(crate) fn received(receiver: Box<dyn CheckpointReceiver>) -> Result<IncomingCheckpoint, MachineError> {
+    let receiver: Box<dyn Any> = receiver;
+    match receiver.downcast::<IncomingState>() {
+        Ok(incoming) => Ok(incoming.0),
+        Err(_) => Err(MachineError::new("the received checkpoint belongs to another kind of state machine")),
     }
 }
 

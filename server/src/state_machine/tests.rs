@@ -13,12 +13,12 @@ use types::{KeyRange, LeaseId, TrustDomain};
 
 use super::{command::Proposal, *};
 use crate::{
-    auth::simple_tokens::{Lookup, new_word},
+    auth::simple_tokens::{Lookup, new_prefix},
     storage::data_dir::open_state,
 };
 
 /// A state machine and its surroundings.
-struct Rig {
+struct Fixture {
     dir: TempDir,
     machine: StateMachine,
     view: View,
@@ -28,15 +28,15 @@ struct Rig {
     index: u64,
 }
 
-impl Rig {
+impl Fixture {
     fn new() -> Self {
         Self::on(tempfile::tempdir().expect("a temporary directory"))
     }
 
     fn on(dir: TempDir) -> Self {
-        let home = open_state(dir.path().join("state")).expect("it opens");
-        let (store, view) = Store::open(home.engine(), Limits::default()).expect("it opens");
-        let (ledger, ledger_view) = Ledger::open(home.engine()).expect("it opens");
+        let engine_dir = open_state(dir.path().join("state")).expect("it opens");
+        let (store, view) = Store::open(engine_dir.engine(), Limits::default()).expect("it opens");
+        let (ledger, ledger_view) = Ledger::open(engine_dir.engine()).expect("it opens");
         let clock = Clock::start();
         let (lessor, tokens) = (
             Arc::new(Mutex::new(Lessor::new(Limits::default().lease_checkpoint_interval))),
@@ -44,7 +44,7 @@ impl Rig {
         );
         let shared = (Arc::clone(&lessor), Arc::clone(&tokens));
         let machine = StateMachine::new(
-            home,
+            engine_dir,
             (store, ledger),
             shared,
             Release::THIS,
@@ -86,17 +86,17 @@ impl Rig {
     }
 
     /// Installs the state of another state machine.
-    fn take_over(&mut self, checkpoint: &dyn Checkpoint) {
-        let mut collector = self.machine.receive_checkpoint(checkpoint.id()).expect("an id");
+    fn install(&mut self, checkpoint: &dyn Checkpoint) {
+        let mut receiver = self.machine.receive_checkpoint(checkpoint.id()).expect("an id");
         for (number, part) in checkpoint.parts().iter().enumerate() {
-            while collector.held(part) < part.bytes {
-                let held = collector.held(part);
+            while receiver.held(part) < part.bytes {
+                let held = receiver.held(part);
                 let chunk = checkpoint.read(number, held, 4096).expect("readable");
-                collector.write(part, held, chunk).expect("writable");
+                receiver.write(part, held, chunk).expect("writable");
             }
         }
-        collector.finish(checkpoint.parts()).expect("it is whole");
-        self.machine.install(collector).expect("it takes over");
+        receiver.finish(checkpoint.parts()).expect("it is complete");
+        self.machine.install(receiver).expect("installed");
     }
 }
 
@@ -112,7 +112,7 @@ fn record(index: u64) -> Bytes {
 
 #[tokio::test]
 async fn readers_and_watchers_continue_while_the_state_is_replaced() {
-    let (mut from, mut to) = (Rig::new(), Rig::new());
+    let (mut from, mut to) = (Fixture::new(), Fixture::new());
     from.put("a", "1");
     to.put("a", "1");
     let mut watch = to.view.watches().stream();
@@ -125,18 +125,18 @@ async fn readers_and_watchers_continue_while_the_state_is_replaced() {
     from.put("b", "1");
     let key_store = tempfile::tempdir().expect("a temporary directory");
     let key_store = ca::KeyStore::new(key_store.path().join("ca"), key_store.path().join("kek"));
-    let genesis = key_store.create(&TrustDomain::parse("cluster.local").expect("a name"), ca::Time::now());
-    let genesis = LedgerCommand::Genesis(genesis.expect("founded"));
-    from.apply(vec![Proposal::ledger(&genesis).into_bytes()]);
+    let ca_init = key_store.create(&TrustDomain::parse("cluster.local").expect("a name"), ca::Time::now());
+    let ca_init = LedgerCommand::CaInit(ca_init.expect("created"));
+    from.apply(vec![Proposal::ledger(&ca_init).into_bytes()]);
     let checkpoint = from.machine.checkpoint().expect("made");
     from.put("a", "later");
 
     let has_trust_domain = to.machine.has_trust_domain();
-    to.take_over(&*checkpoint);
+    to.install(&*checkpoint);
     assert_eq!(to.machine.record().expect("readable"), Some(record(4)));
     assert_eq!((to.get("a"), to.get("b")), (Some("2".into()), Some("1".into())));
     assert_eq!(to.ledger.tree_head().expect("readable"), from.ledger.tree_head().expect("readable"));
-    assert!(to.ledger.genesis().expect("readable").is_some() && has_trust_domain.load(Ordering::Relaxed));
+    assert!(to.ledger.ca_init().expect("readable").is_some() && has_trust_domain.load(Ordering::Relaxed));
     to.index = 4;
     to.put("c", "1");
     let mut reported = Vec::new();
@@ -159,17 +159,17 @@ async fn readers_and_watchers_continue_while_the_state_is_replaced() {
 
 #[test]
 fn replacing_the_state_stops_lease_timers_and_invalidates_tokens() {
-    let (mut from, mut to) = (Rig::new(), Rig::new());
+    let (mut from, mut to) = (Fixture::new(), Fixture::new());
     let id = LeaseId::new(7).expect("not 0");
     let ttl = Duration::from_mins(1);
     to.lessor.lock().promote(Duration::ZERO, [store::Lease { id, ttl, remaining: None }], Duration::ZERO);
-    let (word, digest) = new_word();
+    let (prefix, digest) = new_prefix();
     to.tokens.apply(TokenChange::Issued { digest, index: 3, user: "u".into() });
     from.store(&Command::LeaseGrant(LeaseGrant { id, ttl }));
     let checkpoint = from.machine.checkpoint().expect("made");
-    to.take_over(&*checkpoint);
+    to.install(&*checkpoint);
     assert_eq!(to.lessor.lock().renew(id, Duration::ZERO), Renewal::NotLeading);
-    assert_eq!(to.tokens.find(&format!("{word}.3")), Lookup::Unknown { index: 3 });
+    assert_eq!(to.tokens.find(&format!("{prefix}.3")), Lookup::Unknown { index: 3 });
     assert_eq!(to.view.lease(id).expect("it is in the state").ttl, ttl);
 }
 
@@ -187,78 +187,82 @@ fn state_from_another_kind_of_machine_is_refused() {
             Ok(())
         }
     }
-    let mut rig = Rig::new();
-    rig.put("a", "1");
-    assert!(rig.machine.install(Box::new(Other)).is_err());
-    assert_eq!(rig.get("a"), Some("1".into()));
+    let mut fixture = Fixture::new();
+    fixture.put("a", "1");
+    assert!(fixture.machine.install(Box::new(Other)).is_err());
+    assert_eq!(fixture.get("a"), Some("1".into()));
 }
 
 #[test]
-fn the_version_survives_restarts_and_never_falls() {
+fn the_version_survives_restarts_and_never_decreases() {
     let version = |version| Proposal::cluster(ClusterCommand::Version(version)).into_bytes();
-    let mut rig = Rig::new();
-    assert_eq!(rig.machine.version(), None);
-    rig.apply(vec![version(Release::THIS), Proposal::cluster(ClusterCommand::Probe).into_bytes()]);
-    assert_eq!(rig.machine.version(), Some(Release::THIS));
-    rig.apply(vec![version(Release::FIRST)]);
-    let mut rig = rig.reopen();
-    assert_eq!(rig.machine.version(), Some(Release::THIS));
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.machine.version(), None);
+    fixture.apply(vec![version(Release::THIS), Proposal::cluster(ClusterCommand::Probe).into_bytes()]);
+    assert_eq!(fixture.machine.version(), Some(Release::THIS));
+    fixture.apply(vec![version(Release::FIRST)]);
+    let mut fixture = fixture.reopen();
+    assert_eq!(fixture.machine.version(), Some(Release::THIS));
 
-    let checkpoint = rig.machine.checkpoint().expect("made");
-    let mut other = Rig::new();
-    other.take_over(&*checkpoint);
+    let checkpoint = fixture.machine.checkpoint().expect("made");
+    let mut other = Fixture::new();
+    other.install(&*checkpoint);
     assert_eq!(other.machine.version(), Some(Release::THIS));
 }
 
 #[test]
 fn an_old_member_stops_before_a_command_that_it_cannot_read() {
-    let mut rig = Rig::new();
-    rig.machine.release = Release::FIRST;
-    rig.put("a", "1");
+    let mut fixture = Fixture::new();
+    fixture.machine.release = Release::FIRST;
+    fixture.put("a", "1");
     let put = Proposal::store(&put("a", "2"), &Actor::Anonymous).into_bytes();
     let commands = vec![put, Proposal::cluster(ClusterCommand::Version(Release::THIS)).into_bytes()];
-    let outcome = rig.machine.apply(vec![CommittedEntry { index: 2, term: 1, commands }], record(2));
+    let outcome = fixture.machine.apply(vec![CommittedEntry { index: 2, term: 1, commands }], record(2));
     let error = outcome.map(drop).expect_err("it cannot be read");
     let reported = std::error::Error::source(&error).expect("why").to_string();
     assert!(
         reported.contains("new in release 0.2") && reported.contains("release 0.1 does not understand"),
         "{reported}"
     );
-    assert_eq!((rig.get("a"), rig.machine.version()), (Some("1".into()), None), "nothing of the entry was done");
-    assert_eq!(rig.machine.record().expect("readable"), Some(record(1)));
+    assert_eq!(
+        (fixture.get("a"), fixture.machine.version()),
+        (Some("1".into()), None),
+        "nothing of the entry was done"
+    );
+    assert_eq!(fixture.machine.record().expect("readable"), Some(record(1)));
 }
 
 #[tokio::test]
 async fn no_token_is_valid_at_the_revision_that_invalidated_it() {
     const LOGINS: usize = 500;
-    let mut rig = Rig::new();
+    let mut fixture = Fixture::new();
     let password = || store::PasswordHash::new("hash");
     for command in [
         AuthCommand::UserAdd { name: "root".to_owned(), password: Some(password()) },
         AuthCommand::UserGrantRole { user: "root".to_owned(), role: "root".to_owned() },
         AuthCommand::Enable,
     ] {
-        rig.store(&Command::Auth(command));
+        fixture.store(&Command::Auth(command));
     }
-    let (words, digests): (Vec<_>, Vec<_>) = (0..LOGINS).map(|_| new_word()).unzip();
+    let (prefixes, digests): (Vec<_>, Vec<_>) = (0..LOGINS).map(|_| new_prefix()).unzip();
     for _ in 0..20 {
-        let checked_at = rig.view.auth_revision();
+        let checked_at = fixture.view.auth_revision();
         let login = |token| AuthCommand::Authenticate { user: "root".to_owned(), checked_at, token: Some(token) };
-        rig.store_trusted(vec![login(digests[0])]);
-        let token = format!("{}.{}", words[0], rig.index);
-        let view = rig.view.clone();
-        let tokens = Arc::clone(&rig.tokens);
-        let spied = std::thread::spawn(move || {
+        fixture.store_trusted(vec![login(digests[0])]);
+        let token = format!("{}.{}", prefixes[0], fixture.index);
+        let view = fixture.view.clone();
+        let tokens = Arc::clone(&fixture.tokens);
+        let observer = std::thread::spawn(move || {
             // In the same order as the authentication of a caller.
             let mut seen = (view.auth_revision(), tokens.find(&token));
             while let (revision, Lookup::Valid(_)) = seen {
-                assert_eq!(revision, checked_at, "a token lives that had ended before");
+                assert_eq!(revision, checked_at, "a revoked token is still valid");
                 seen = (view.auth_revision(), tokens.find(&token));
             }
         });
         // Other users log in at the same time.
-        let ends = AuthCommand::UserChangePassword { name: "root".to_owned(), password: password() };
-        rig.store_trusted(digests[1..].iter().copied().map(login).chain([ends]).collect());
-        spied.join().expect("no token outlives its end");
+        let revoke = AuthCommand::UserChangePassword { name: "root".to_owned(), password: password() };
+        fixture.store_trusted(digests[1..].iter().copied().map(login).chain([revoke]).collect());
+        observer.join().expect("no token outlives its revocation");
     }
 }

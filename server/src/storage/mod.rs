@@ -1,7 +1,7 @@
-//! The member's disk: where things are in the data directory, how much space is left, and what to do about damage.
+//! The member's disk: where things are in the data directory, how much space is left, and what to do about corruption.
 
 pub(crate) mod ca_keys;
-pub(crate) mod damage;
+pub(crate) mod corruption;
 pub(crate) mod data_dir;
 pub(crate) mod free_space;
 pub(crate) mod log_dir;

@@ -38,7 +38,7 @@ const SWEPT_ROWS_MIN: u64 = 20_000;
 /// The space of one member.
 #[derive(Debug)]
 pub(crate) struct SpaceQuota {
-    home: EngineDir,
+    engine_dir: EngineDir,
     /// Empty: the disk has no limit.
     disks: Vec<Disk>,
     quota_bytes: Option<u64>,
@@ -56,13 +56,13 @@ pub(crate) struct SpaceQuota {
 impl SpaceQuota {
     /// `dirs`: one on each disk to watch. `quota_bytes`: the value of the flag; 0 is the default, a negative number
     /// is no quota.
-    pub(crate) fn new(home: EngineDir, dirs: Vec<PathBuf>, quota_bytes: i64) -> Result<Self, EngineError> {
+    pub(crate) fn new(engine_dir: EngineDir, dirs: Vec<PathBuf>, quota_bytes: i64) -> Result<Self, EngineError> {
         let quota_bytes = match quota_bytes {
             0 => Some(QUOTA_BYTES_DEFAULT),
             bytes => u64::try_from(bytes).ok(),
         };
         let space = Self {
-            home,
+            engine_dir,
             disks: dirs.into_iter().map(Disk::new).collect(),
             quota_bytes,
             measured_bytes: AtomicU64::new(0),
@@ -76,7 +76,7 @@ impl SpaceQuota {
         Ok(space)
     }
 
-    /// Whether there is room for a command. A command that adds nothing always fits.
+    /// Whether there is space for a command. A command that adds nothing always fits.
     ///
     /// # Errors
     /// If the space cannot be measured.
@@ -98,9 +98,14 @@ impl SpaceQuota {
         self.disk_free_bytes.load(Ordering::Relaxed) == 0
     }
 
+    /// Whether half of the quota was used at the last measurement.
+    pub(crate) fn is_half_full(&self) -> bool {
+        self.quota_bytes.is_some_and(|quota| self.measured_bytes.load(Ordering::Relaxed) >= quota / 2)
+    }
+
     /// Measures the bytes that keys and their history need, and the free space on the disks.
     pub(crate) fn measure(&self) -> Result<u64, EngineError> {
-        let bytes = self.home.engine().live_bytes(Store::SPACES)?;
+        let bytes = self.engine_dir.engine().live_bytes(Store::SPACES)?;
         let free = self.disks.iter().map(Disk::free_bytes);
         let free = free.filter_map(|free_bytes| {
             free_bytes.inspect_err(|error| warn!(%error, "cannot read the free space of a disk")).ok()
@@ -112,13 +117,13 @@ impl SpaceQuota {
     }
 
     /// Threads for work that may block.
-    pub(crate) fn workers(&self) -> ExecutionMode {
-        self.home.engine().execution_mode()
+    pub(crate) fn execution_mode(&self) -> ExecutionMode {
+        self.engine_dir.engine().execution_mode()
     }
 
     /// Bytes that the whole database takes on disk.
     pub(crate) fn disk_bytes(&self) -> Result<u64, EngineError> {
-        self.home.engine().disk_bytes()
+        self.engine_dir.engine().disk_bytes()
     }
 
     /// The quota; `None`: unlimited.
@@ -131,11 +136,11 @@ impl SpaceQuota {
     pub(crate) async fn reclaim(self: &Arc<Self>, view: &View) {
         let done = self.reclaimed.notified();
         if !self.reclaiming.swap(true, Ordering::AcqRel) {
-            let workers = self.workers();
+            let execution_mode = self.execution_mode();
             let space = Arc::clone(self);
             let view = view.clone();
             // The engine owns this thread, and ends it early at shutdown.
-            drop(tokio::spawn(workers.run_blocking(move || space.rewrite(&view))));
+            drop(tokio::spawn(execution_mode.run_blocking(move || space.rewrite(&view))));
         }
         done.await;
     }
@@ -157,7 +162,7 @@ impl SpaceQuota {
 
     fn rewrite(&self, view: &View) {
         let rows = view.swept_rows();
-        match self.home.engine().reclaim(Store::SPACES).and_then(|()| self.measure()) {
+        match self.engine_dir.engine().reclaim(Store::SPACES).and_then(|()| self.measure()) {
             Ok(bytes) => info!(bytes, "reclaimed the space of compacted history"),
             Err(error) => warn!(%error, "cannot reclaim the space of compacted history"),
         }

@@ -12,10 +12,10 @@ pub struct SimulatedDisk {
 }
 
 impl SimulatedDisk {
-    /// An empty disk. `pace` determines its speed.
-    pub fn new(pace: &DiskLatency) -> Self {
-        let state = EngineDir::simulated(&state_spaces(), pace.clone());
-        Self { state, log: Engine::simulated(raft::SPACES, pace.clone()) }
+    /// An empty disk. `latency` determines its speed.
+    pub fn new(latency: &DiskLatency) -> Self {
+        let state = EngineDir::simulated(&state_spaces(), latency.clone());
+        Self { state, log: Engine::simulated(raft::SPACES, latency.clone()) }
     }
 
     /// Simulates a power failure while no member uses the disk. Writes that were not synced are lost, except for the

@@ -4,7 +4,7 @@
 //!
 //! - Counting touches only memory of the serving thread. A scrape adds up the counters of all threads.
 //! - A call counts as started when its headers have arrived. It counts as handled once: with the status that was sent,
-//!   or as `Canceled` if the client went away first.
+//!   or as `Canceled` if the client disconnected first.
 //!
 //! Source of names and label values: go-grpc-prometheus, as etcd uses it.
 
@@ -20,7 +20,7 @@ use std::{
 use http::HeaderMap;
 use parking_lot::Mutex;
 use prost_reflect::DescriptorPool;
-use types::{Durations, prometheus::Page};
+use types::{DurationHistogram, prometheus::Page};
 
 use crate::telemetry::traces::{Span, Traces};
 
@@ -89,13 +89,13 @@ pub(crate) struct Counters {
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
     /// By method, if durations are measured.
-    seconds: Option<Box<[Durations]>>,
+    seconds: Option<Box<[DurationHistogram]>>,
 }
 
 impl Counters {
     fn new(methods: usize, timed: bool) -> Self {
         let zeros = |count: usize| (0..count).map(|_| AtomicU64::new(0)).collect();
-        let seconds = timed.then(|| (0..methods).map(|_| Durations::new(Durations::REQUEST)).collect());
+        let seconds = timed.then(|| (0..methods).map(|_| DurationHistogram::new(DurationHistogram::REQUEST)).collect());
         Self {
             started: zeros(methods),
             handled: zeros(methods * CODES.len()),
@@ -186,7 +186,7 @@ impl Calls {
 fn write_seconds(threads: &[Arc<Counters>], methods: &[[String; 3]], page: &mut Page) {
     let mut family = page.histogram("grpc_server_handling_seconds", "Duration of RPCs.");
     for (at, method) in methods.iter().enumerate() {
-        let total = Durations::new(Durations::REQUEST);
+        let total = DurationHistogram::new(DurationHistogram::REQUEST);
         threads.iter().filter_map(|counters| counters.seconds.as_ref()).for_each(|seconds| total.add(&seconds[at]));
         family.durations(&labels(method), &total);
     }

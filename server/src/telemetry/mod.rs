@@ -17,7 +17,7 @@ use std::{
 use parking_lot::Mutex;
 use raft::Leadership;
 use tokio::sync::watch;
-use types::{Durations, prometheus::Page};
+use types::{DurationHistogram, prometheus::Page};
 
 use crate::peers::traffic::Traffic;
 
@@ -25,9 +25,9 @@ use crate::peers::traffic::Traffic;
 #[derive(Debug)]
 pub(crate) struct Metrics {
     /// Duration of writes of applied log entries.
-    pub(crate) commits: Durations,
+    pub(crate) commits: DurationHistogram,
     /// Duration of replacing the state with another member's.
-    pub(crate) installed: Durations,
+    pub(crate) installed: DurationHistogram,
     pub(crate) proposals_failed: AtomicU64,
     pub(crate) proposals_pending: AtomicU64,
     pub(crate) health: Health,
@@ -40,8 +40,8 @@ impl Metrics {
     pub(crate) fn new(traffic: Arc<Traffic>) -> Self {
         Self {
             traffic,
-            commits: Durations::new(Durations::DISK),
-            installed: Durations::new(Durations::DISK),
+            commits: DurationHistogram::new(DurationHistogram::DISK),
+            installed: DurationHistogram::new(DurationHistogram::DISK),
             proposals_failed: AtomicU64::default(),
             proposals_pending: AtomicU64::default(),
             health: Health::default(),

@@ -23,7 +23,7 @@ use tonic::Code;
 use crate::{config::traces::TraceConfig, error::ServerError};
 
 /// Codes that count as errors of the server.
-const FAULTS: [usize; 6] = [
+const SERVER_ERRORS: [usize; 6] = [
     Code::Unknown as usize,
     Code::DeadlineExceeded as usize,
     Code::Unimplemented as usize,
@@ -51,18 +51,18 @@ impl Traces {
             .map_err(|error| ServerError::Traces { address: config.address.clone(), reason: error.to_string() })?;
         let instance = config.instance_id.clone().map(|id| KeyValue::new("service.instance.id", id));
         let resource = Resource::builder().with_service_name(config.service_name.clone()).with_attributes(instance);
-        let by_chance = Sampler::TraceIdRatioBased(f64::from(config.samples_per_million) / 1e6);
+        let ratio_sampler = Sampler::TraceIdRatioBased(f64::from(config.samples_per_million) / 1e6);
         let provider = SdkTracerProvider::builder()
             .with_batch_exporter(exporter)
             .with_resource(resource.build())
-            .with_sampler(Sampler::ParentBased(Box::new(by_chance)))
+            .with_sampler(Sampler::ParentBased(Box::new(ratio_sampler)))
             .build();
         Ok(Self { tracer: provider.tracer("meshstore"), provider })
     }
 
     /// Starts a span; `None` if the call is not traced.
-    pub(crate) fn begin(&self, head: &HeaderMap, service: &str, method: &str) -> Option<Box<Span>> {
-        let caller = TraceContextPropagator::new().extract_with_context(&Context::new(), &Head(head));
+    pub(crate) fn begin(&self, headers: &HeaderMap, service: &str, method: &str) -> Option<Box<Span>> {
+        let caller = TraceContextPropagator::new().extract_with_context(&Context::new(), &HeaderExtractor(headers));
         let span = self.tracer.span_builder(format!("{service}/{method}")).with_kind(SpanKind::Server);
         let mut span = span.start_with_context(&self.tracer, &caller);
         if !span.is_recording() {
@@ -87,7 +87,7 @@ impl Span {
     /// Ends the span with a gRPC code.
     pub(crate) fn end(mut self, code: usize) {
         self.0.set_attribute(KeyValue::new("rpc.grpc.status_code", i64::try_from(code).unwrap_or(i64::MAX)));
-        if FAULTS.contains(&code) {
+        if SERVER_ERRORS.contains(&code) {
             self.0.set_status(Status::error(""));
         }
         self.0.end();
@@ -95,9 +95,9 @@ impl Span {
 }
 
 /// Lets a propagator read HTTP headers.
-struct Head<'a>(&'a HeaderMap);
+struct HeaderExtractor<'a>(&'a HeaderMap);
 
-impl Extractor for Head<'_> {
+impl Extractor for HeaderExtractor<'_> {
     fn get(&self, key: &str) -> Option<&str> {
         self.0.get(key)?.to_str().ok()
     }

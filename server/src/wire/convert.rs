@@ -11,7 +11,7 @@ use proto::{
 };
 use store::{
     Bounds, Compare, CompareResult, CompareTarget, DeleteRange, DeleteRangeResponse, KeyValue, Op, OpResponse, Order,
-    OrderBy, Put, PutLease, PutResponse, PutValue, Range, RangeResponse, Refusal, Show, Txn, TxnResponse,
+    OrderBy, Projection, Put, PutLease, PutResponse, PutValue, Range, RangeResponse, Rejection, Txn, TxnResponse,
 };
 use tonic::Status;
 use types::{KeyRange, Revision};
@@ -20,17 +20,17 @@ use crate::wire::status::{compacted, refused, unknown_enum};
 
 pub(crate) fn range(request: pb::RangeRequest) -> Result<Range, Status> {
     let order = order(request.sort_order, request.sort_target)?;
-    let show = match (request.count_only, request.keys_only) {
-        (true, _) => Show::CountOnly,
-        (false, true) => Show::KeysOnly,
-        (false, false) => Show::Whole,
+    let projection = match (request.count_only, request.keys_only) {
+        (true, _) => Projection::CountOnly,
+        (false, true) => Projection::KeysOnly,
+        (false, false) => Projection::Whole,
     };
     Ok(Range {
         keys: KeyRange::from_wire(request.key, request.range_end),
         revision: Revision::new(request.revision),
         limit: u64::try_from(request.limit).ok().and_then(NonZeroU64::new),
         order,
-        show,
+        projection,
         mod_revisions: Bounds::from_wire(request.min_mod_revision, request.max_mod_revision),
         create_revisions: Bounds::from_wire(request.min_create_revision, request.max_create_revision),
     })
@@ -41,7 +41,7 @@ fn order(sort_order: i32, sort_target: i32) -> Result<Order, Status> {
     let descending = match SortOrder::try_from(sort_order) {
         Ok(SortOrder::None | SortOrder::Ascend) => false,
         Ok(SortOrder::Descend) => true,
-        Err(_) => return Err(refused(&Refusal::InvalidSortOption)),
+        Err(_) => return Err(refused(&Rejection::InvalidSortOption)),
     };
     let by = match SortTarget::try_from(sort_target) {
         Ok(SortTarget::Key) => OrderBy::Key,
@@ -49,7 +49,7 @@ fn order(sort_order: i32, sort_target: i32) -> Result<Order, Status> {
         Ok(SortTarget::Create) => OrderBy::CreateRevision,
         Ok(SortTarget::Mod) => OrderBy::ModRevision,
         Ok(SortTarget::Value) => OrderBy::Value,
-        Err(_) => return Err(refused(&Refusal::InvalidSortOption)),
+        Err(_) => return Err(refused(&Rejection::InvalidSortOption)),
     };
     Ok(Order { by, descending })
 }
@@ -57,8 +57,8 @@ fn order(sort_order: i32, sort_target: i32) -> Result<Order, Status> {
 pub(crate) fn put(request: pb::PutRequest) -> Result<Put, Status> {
     Ok(Put {
         key: request.key,
-        value: PutValue::from_wire(request.value, request.ignore_value).map_err(|refusal| refused(&refusal))?,
-        lease: PutLease::from_wire(request.lease, request.ignore_lease).map_err(|refusal| refused(&refusal))?,
+        value: PutValue::from_wire(request.value, request.ignore_value).map_err(|rejection| refused(&rejection))?,
+        lease: PutLease::from_wire(request.lease, request.ignore_lease).map_err(|rejection| refused(&rejection))?,
         prev_kv: request.prev_kv,
     })
 }
@@ -84,7 +84,7 @@ fn op(request: pb::RequestOp) -> Result<Op, Status> {
         Some(request_op::Request::RequestPut(request)) => put(request).map(Op::Put),
         Some(request_op::Request::RequestDeleteRange(request)) => Ok(Op::DeleteRange(delete_range(request))),
         Some(request_op::Request::RequestTxn(request)) => txn(request).map(Op::Txn),
-        None => Err(refused(&Refusal::KeyNotFound)),
+        None => Err(refused(&Rejection::KeyNotFound)),
     }
 }
 

@@ -10,59 +10,59 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use http_body::Frame;
 use raft::{ChangeError, MemberId, ProposeError, ReadError};
-use store::{AuthRefusal, CommandResponse, Failure, Refusal};
+use store::{AuthRejection, CommandResponse, Failure, Rejection};
 use tonic::Status;
 use tracing::error;
 use types::LeaseId;
 
 /// The store refused a request.
-pub(crate) fn refused(refusal: &Refusal) -> Status {
-    match refusal {
-        Refusal::KeyNotProvided => Status::invalid_argument("etcdserver: key is not provided"),
-        Refusal::KeyNotFound => Status::invalid_argument("etcdserver: key not found"),
-        Refusal::ValueProvided => Status::invalid_argument("etcdserver: value is provided"),
-        Refusal::LeaseProvided => Status::invalid_argument("etcdserver: lease is provided"),
-        Refusal::TooManyOps => Status::invalid_argument("etcdserver: too many operations in txn request"),
-        Refusal::DuplicateKey => Status::invalid_argument("etcdserver: duplicate key given in txn request"),
-        Refusal::InvalidSortOption => Status::invalid_argument("etcdserver: invalid sort option"),
-        Refusal::RequestTooLarge => Status::invalid_argument("etcdserver: request is too large"),
-        Refusal::Compacted { .. } => compacted(),
-        Refusal::FutureRevision { .. } => {
+pub(crate) fn refused(rejection: &Rejection) -> Status {
+    match rejection {
+        Rejection::KeyNotProvided => Status::invalid_argument("etcdserver: key is not provided"),
+        Rejection::KeyNotFound => Status::invalid_argument("etcdserver: key not found"),
+        Rejection::ValueProvided => Status::invalid_argument("etcdserver: value is provided"),
+        Rejection::LeaseProvided => Status::invalid_argument("etcdserver: lease is provided"),
+        Rejection::TooManyOps => Status::invalid_argument("etcdserver: too many operations in txn request"),
+        Rejection::DuplicateKey => Status::invalid_argument("etcdserver: duplicate key given in txn request"),
+        Rejection::InvalidSortOption => Status::invalid_argument("etcdserver: invalid sort option"),
+        Rejection::RequestTooLarge => Status::invalid_argument("etcdserver: request is too large"),
+        Rejection::Compacted { .. } => compacted(),
+        Rejection::FutureRevision { .. } => {
             Status::out_of_range("etcdserver: mvcc: required revision is a future revision")
         }
-        Refusal::LeaseNotFound(_) => Status::not_found("etcdserver: requested lease not found"),
-        Refusal::LeaseExists(_) => Status::failed_precondition("etcdserver: lease already exists"),
-        Refusal::LeaseTtlTooLarge => Status::out_of_range("etcdserver: too large lease TTL"),
-        Refusal::NoSpace => Status::resource_exhausted("etcdserver: mvcc: database space exceeded"),
-        Refusal::Corrupt => Status::data_loss("etcdserver: corrupt cluster"),
-        Refusal::Auth(refusal) => auth_refused(*refusal),
+        Rejection::LeaseNotFound(_) => Status::not_found("etcdserver: requested lease not found"),
+        Rejection::LeaseExists(_) => Status::failed_precondition("etcdserver: lease already exists"),
+        Rejection::LeaseTtlTooLarge => Status::out_of_range("etcdserver: too large lease TTL"),
+        Rejection::NoSpace => Status::resource_exhausted("etcdserver: mvcc: database space exceeded"),
+        Rejection::Corrupt => Status::data_loss("etcdserver: corrupt cluster"),
+        Rejection::Auth(rejection) => auth_rejected(*rejection),
     }
 }
 
 /// Authentication or authorization failed, or a change of users and roles is not possible.
-pub(crate) fn auth_refused(refusal: AuthRefusal) -> Status {
-    match refusal {
-        AuthRefusal::UserEmpty => Status::invalid_argument("etcdserver: user name is empty"),
-        AuthRefusal::OldRevision => Status::invalid_argument("etcdserver: revision of auth store is old"),
-        AuthRefusal::PermissionDenied => Status::permission_denied("etcdserver: permission denied"),
-        AuthRefusal::RootUserNotExist => Status::failed_precondition("etcdserver: root user does not exist"),
-        AuthRefusal::RootRoleNotExist => Status::failed_precondition("etcdserver: root user does not have root role"),
-        AuthRefusal::UserAlreadyExists => Status::failed_precondition("etcdserver: user name already exists"),
-        AuthRefusal::UserNotFound => Status::failed_precondition("etcdserver: user name not found"),
-        AuthRefusal::RoleEmpty => Status::invalid_argument("etcdserver: role name is empty"),
-        AuthRefusal::RoleAlreadyExists => Status::failed_precondition("etcdserver: role name already exists"),
-        AuthRefusal::RoleNotFound => Status::failed_precondition("etcdserver: role name not found"),
-        AuthRefusal::AuthFailed => {
+pub(crate) fn auth_rejected(rejection: AuthRejection) -> Status {
+    match rejection {
+        AuthRejection::UserEmpty => Status::invalid_argument("etcdserver: user name is empty"),
+        AuthRejection::OldRevision => Status::invalid_argument("etcdserver: revision of auth store is old"),
+        AuthRejection::PermissionDenied => Status::permission_denied("etcdserver: permission denied"),
+        AuthRejection::RootUserNotExist => Status::failed_precondition("etcdserver: root user does not exist"),
+        AuthRejection::RootRoleNotExist => Status::failed_precondition("etcdserver: root user does not have root role"),
+        AuthRejection::UserAlreadyExists => Status::failed_precondition("etcdserver: user name already exists"),
+        AuthRejection::UserNotFound => Status::failed_precondition("etcdserver: user name not found"),
+        AuthRejection::RoleEmpty => Status::invalid_argument("etcdserver: role name is empty"),
+        AuthRejection::RoleAlreadyExists => Status::failed_precondition("etcdserver: role name already exists"),
+        AuthRejection::RoleNotFound => Status::failed_precondition("etcdserver: role name not found"),
+        AuthRejection::AuthFailed => {
             Status::invalid_argument("etcdserver: authentication failed, invalid user ID or password")
         }
-        AuthRefusal::PermissionNotGiven => Status::invalid_argument("etcdserver: permission not given"),
-        AuthRefusal::RoleNotGranted => Status::failed_precondition("etcdserver: role is not granted to the user"),
-        AuthRefusal::PermissionNotGranted => {
+        AuthRejection::PermissionNotGiven => Status::invalid_argument("etcdserver: permission not given"),
+        AuthRejection::RoleNotGranted => Status::failed_precondition("etcdserver: role is not granted to the user"),
+        AuthRejection::PermissionNotGranted => {
             Status::failed_precondition("etcdserver: permission is not granted to the role")
         }
-        AuthRefusal::NotEnabled => Status::failed_precondition("etcdserver: authentication is not enabled"),
-        AuthRefusal::InvalidToken => Status::unauthenticated("etcdserver: invalid auth token"),
-        AuthRefusal::InvalidManagement => Status::invalid_argument("etcdserver: invalid auth management"),
+        AuthRejection::NotEnabled => Status::failed_precondition("etcdserver: authentication is not enabled"),
+        AuthRejection::InvalidToken => Status::unauthenticated("etcdserver: invalid auth token"),
+        AuthRejection::InvalidManagement => Status::invalid_argument("etcdserver: invalid auth management"),
     }
 }
 
@@ -82,8 +82,8 @@ pub(crate) fn unknown_enum(field: &str, value: i32) -> Status {
 /// A read was refused, or failed.
 pub(crate) fn failed(failure: &Failure) -> Status {
     match failure {
-        Failure::Refused(refusal) => refused(refusal),
-        Failure::Broken(broken) => {
+        Failure::Rejected(rejection) => refused(rejection),
+        Failure::Storage(broken) => {
             error!(error = %broken, "cannot read the store");
             Status::unknown(format!("etcdserver: {broken}"))
         }
@@ -176,7 +176,7 @@ pub(crate) fn not_for_learners() -> Status {
 }
 
 /// A member cannot be added, because this member has no peer port.
-pub(crate) fn no_way_to_members() -> Status {
+pub(crate) fn peer_port_disabled() -> Status {
     Status::failed_precondition(
         "etcdserver: other members cannot connect to this one: run 'meshstore cluster bootstrap' on it, or set \
          --peer-cert-file, --peer-key-file and --peer-trusted-ca-file; and set --initial-advertise-peer-urls \
@@ -185,7 +185,7 @@ pub(crate) fn no_way_to_members() -> Status {
 }
 
 /// One message renews too many leases.
-pub(crate) fn too_many_at_once() -> Status {
+pub(crate) fn too_many_leases() -> Status {
     Status::invalid_argument("too many leases in one request")
 }
 

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use tokio::{task::JoinHandle, time::timeout};
 use tonic::{Code, Status, service::Routes};
 
-const SOON: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Server {
     _dir: TempDir,
@@ -79,18 +79,18 @@ impl Server {
     }
 
     /// Waits until exactly these keys exist.
-    async fn until_keys(&self, expected: &[&str]) {
+    async fn wait_for_keys(&self, expected: &[&str]) {
         let same = async {
             while self.keys().await != expected {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        assert!(timeout(SOON, same).await.is_ok(), "{:?} and not {expected:?}", self.keys().await);
+        assert!(timeout(TIMEOUT, same).await.is_ok(), "{:?} and not {expected:?}", self.keys().await);
     }
 }
 
 async fn finish<T>(requested: JoinHandle<Result<T, Status>>) -> Result<T, Status> {
-    timeout(SOON, requested).await.expect("a response in time").expect("no panic")
+    timeout(TIMEOUT, requested).await.expect("a response in time").expect("no panic")
 }
 
 fn error_of<T: std::fmt::Debug>(outcome: Result<T, Status>) -> (Code, String) {
@@ -109,9 +109,9 @@ async fn a_lock_is_granted_in_the_order_of_requests() {
     let again = finish(server.lock(0x10)).await.expect("it has it");
     assert_eq!((again.key, again.header), (first.key, first.header));
     let second = server.lock(0x20);
-    server.until_keys(&["name/10", "name/20"]).await;
+    server.wait_for_keys(&["name/10", "name/20"]).await;
     let third = server.lock(0x30);
-    server.until_keys(&["name/10", "name/20", "name/30"]).await;
+    server.wait_for_keys(&["name/10", "name/20", "name/30"]).await;
     assert!(!second.is_finished() && !third.is_finished());
     server.unlock("name/10").await;
     assert_eq!(finish(second).await.expect("its turn").key, "name/20");
@@ -122,7 +122,7 @@ async fn a_lock_is_granted_in_the_order_of_requests() {
     server.stop().await;
 }
 
-/// etcd 3.4.3 gave the lock to a client whose lease had ended (etcd-io/etcd#11456, found by Jepsen).
+/// etcd 3.4.3 gave the lock to a client whose lease had expired (etcd-io/etcd#11456, found by Jepsen).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_whose_lease_expires_does_not_get_the_lock() {
     let server = Server::start().await;
@@ -130,16 +130,16 @@ async fn a_waiter_whose_lease_expires_does_not_get_the_lock() {
     server.grant(2).await;
     finish(server.lock(1)).await.expect("free");
     let waiter = server.lock(2);
-    server.until_keys(&["name/1", "name/2"]).await;
+    server.wait_for_keys(&["name/1", "name/2"]).await;
     server.lease().lease_revoke(pb::LeaseRevokeRequest { id: 2 }).await.expect("revoked");
-    server.until_keys(&["name/1"]).await;
+    server.wait_for_keys(&["name/1"]).await;
     server.unlock("name/1").await;
     assert_eq!(error_of(finish(waiter).await), (Code::Unknown, "mutex: session is expired".to_owned()));
     server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_goes_away_leaves_nothing_behind() {
+async fn a_client_that_disconnects_leaves_no_key() {
     let server = Server::start().await;
     server.grant(1).await;
     finish(server.lock(1)).await.expect("free");
@@ -148,7 +148,7 @@ async fn a_client_that_goes_away_leaves_nothing_behind() {
         tokio::task::yield_now().await;
     }
     waiter.abort();
-    server.until_keys(&["name/1"]).await;
+    server.wait_for_keys(&["name/1"]).await;
     server.unlock("name/1").await;
 
     finish(server.campaign(1, "a")).await.expect("alone");
@@ -157,7 +157,7 @@ async fn a_client_that_goes_away_leaves_nothing_behind() {
         tokio::task::yield_now().await;
     }
     candidate.abort();
-    server.until_keys(&["name/1"]).await;
+    server.wait_for_keys(&["name/1"]).await;
     server.stop().await;
 }
 
@@ -186,7 +186,7 @@ async fn candidates_lead_in_turn_and_a_former_leader_cannot_proclaim() {
     let (revision, leader) = finish(server.campaign(1, "one")).await.expect("alone");
     assert_eq!((&leader.key[..], leader.rev, leader.lease), (&b"name/1"[..], revision, 1));
     let second = server.campaign(2, "two");
-    server.until_keys(&["name/1", "name/2"]).await;
+    server.wait_for_keys(&["name/1", "name/2"]).await;
 
     let proclaim = |leader: Option<LeaderKey>, value: &str| {
         let mut client = server.election();
@@ -227,7 +227,7 @@ async fn an_observer_gets_every_leader_and_proclamation() {
     server.election().proclaim(again).await.expect("it leads");
     assert_eq!(next_of(&mut observed).await, "one again");
     let second = server.campaign(2, "two");
-    server.until_keys(&["name/1", "name/2"]).await;
+    server.wait_for_keys(&["name/1", "name/2"]).await;
     server.election().resign(ResignRequest { leader: Some(first) }).await.expect("resigned");
     assert_eq!(next_of(&mut observed).await, "two");
     finish(second).await.expect("its turn");
@@ -236,7 +236,7 @@ async fn an_observer_gets_every_leader_and_proclamation() {
 
 async fn next_of(observed: &mut tonic::Streaming<proto::v3electionpb::LeaderResponse>) -> String {
     let leader =
-        timeout(SOON, observed.message()).await.expect("notified in time").expect("no error").expect("goes on");
+        timeout(TIMEOUT, observed.message()).await.expect("notified in time").expect("no error").expect("goes on");
     let kv = leader.kv.expect("a key");
     assert!(leader.header.expect("a header").revision >= kv.mod_revision);
     String::from_utf8_lossy(&kv.value).into_owned()

@@ -57,13 +57,13 @@ impl Server {
         let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
         let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         requests.send(create).await.expect("capacity");
-        let request = in_time(ReceiverStream::new(stream));
+        let request = with_deadline(ReceiverStream::new(stream));
         let responses = WatchClient::new(self.service.clone()).watch(request).await.expect("it watches").into_inner();
         (requests, responses)
     }
 }
 
-fn in_time<T>(message: T) -> Request<T> {
+fn with_deadline<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(TIME);
     request
@@ -85,7 +85,7 @@ async fn end(mut responses: Streaming<pb::WatchResponse>) -> (usize, Status) {
     (count, status)
 }
 
-fn is_over(status: &Status, since: Instant) {
+fn assert_deadline_exceeded(status: &Status, since: Instant) {
     assert_eq!((status.code(), status.message()), (Code::DeadlineExceeded, "context deadline exceeded"));
     assert!(since.elapsed() >= TIME, "{:?}", since.elapsed());
 }
@@ -97,7 +97,7 @@ async fn idle_and_busy_streams_end_at_their_deadline() {
     let (_requests, responses) = server.watch().await;
     let (count, status) = end(responses).await;
     assert_eq!(count, 1, "created");
-    is_over(&status, since);
+    assert_deadline_exceeded(&status, since);
 
     let since = Instant::now();
     let (_requests, responses) = server.watch().await;
@@ -111,7 +111,7 @@ async fn idle_and_busy_streams_end_at_their_deadline() {
         () = busy => unreachable!("it does not end"),
     };
     assert!(count > 1);
-    is_over(&status, since);
+    assert_deadline_exceeded(&status, since);
     server.stop().await;
 }
 
@@ -141,13 +141,13 @@ async fn a_lock_request_past_its_deadline_leaves_the_queue() {
     let held = locks.lock(LockRequest { name: "name".into(), lease: 1 }).await.expect("it is free");
     assert_eq!(held.into_inner().key, "name/1");
     let since = Instant::now();
-    let late = locks.lock(in_time(LockRequest { name: "name".into(), lease: 2 })).await.expect_err("it is held");
-    is_over(&late, since);
+    let late = locks.lock(with_deadline(LockRequest { name: "name".into(), lease: 2 })).await.expect_err("it is held");
+    assert_deadline_exceeded(&late, since);
     let gone = async {
         while server.keys("name/", "name0").await > 1 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(WAIT_MAX, gone).await.expect("its place is free");
+    timeout(WAIT_MAX, gone).await.expect("its key is deleted");
     server.stop().await;
 }

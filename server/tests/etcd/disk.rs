@@ -93,14 +93,14 @@ fn value(number: usize) -> Vec<u8> {
     (0..256 << 10).map(next).collect()
 }
 
-async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
+async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_mins(1), future).await.expect(what)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_refuses_writes_but_not_reads_and_deletes() {
     let Some(disk) = SmallDisk::mount() else { return };
-    let of_others = disk.fill(64);
+    let filler_file = disk.fill(64);
     let member = start(disk.data()).await.expect("it starts");
     let mut written = 0;
     let refused = loop {
@@ -121,8 +121,8 @@ async fn a_full_disk_refuses_writes_but_not_reads_and_deletes() {
     assert_eq!(deleted.deleted, i64::try_from(written).expect("few"));
     let revision = deleted.header.expect("one").revision;
     kv(&member).compact(pb::CompactionRequest { revision, physical: true }).await.expect("compaction goes on");
-    fs::remove_file(of_others).expect("removed");
-    soon("there is space again", async {
+    fs::remove_file(filler_file).expect("removed");
+    with_timeout("there is space again", async {
         loop {
             alarms(&member, AlarmAction::Deactivate).await;
             if put(&member, "again", vec![1]).await.is_ok() {
@@ -146,10 +146,10 @@ async fn a_member_stops_on_a_completely_full_disk_without_losing_data() {
     for number in 0..20 {
         put(&member, &format!("k{number}"), value(number)).await.expect("there is space");
     }
-    let of_others = disk.fill(256);
+    let filler_file = disk.fill(256);
     // Deletions are allowed on a full disk. Long ones use up the space that RocksDB has reserved.
     let mut deleted = 0;
-    let failure = soon("the disk is full", async {
+    let failure = with_timeout("the disk is full", async {
         loop {
             let key = [b"x".repeat(1 << 20), deleted.to_string().into_bytes()].concat();
             let all = pb::DeleteRangeRequest { key: key.into(), ..Default::default() };
@@ -160,12 +160,12 @@ async fn a_member_stops_on_a_completely_full_disk_without_losing_data() {
         }
     })
     .await;
-    let fatal = soon("the member says why it stops", member.fatal()).await;
+    let fatal = with_timeout("the member says why it stops", member.fatal()).await;
     let text = format!("{fatal} {fatal:?}");
     assert!(text.contains("No space left on device"), "{failure}: {text}");
     let _stopped_before = member.shutdown().await.is_err();
 
-    fs::remove_file(of_others).expect("removed");
+    fs::remove_file(filler_file).expect("removed");
     let member = start(disk.data()).await.expect("it starts again");
     for number in 0..20 {
         assert_eq!(get(&member, &format!("k{number}")).await.expect("readable"), Some(value(number)));
@@ -246,7 +246,7 @@ async fn a_read_of_damaged_data_stops_the_member() {
         files.filter(|path| path.extension().is_some_and(|extension| extension == "sst")).collect::<Vec<_>>()
     };
     let bytes_of = |table: &PathBuf| fs::metadata(table).map_or(0, |table| table.len());
-    soon("the first ones are in a table", async {
+    with_timeout("the first ones are in a table", async {
         while !tables().iter().any(|table| bytes_of(table) > 16 << 20) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -256,7 +256,7 @@ async fn a_read_of_damaged_data_stops_the_member() {
         let bytes = bytes_of(&table);
         (0..bytes / 4096).for_each(|page| flip(&table, page * 4096 + 100));
     }
-    soon("a read meets the damage", async {
+    with_timeout("a read meets the damage", async {
         for number in (0..200).cycle() {
             if get(&member, &format!("n{number:03}")).await.is_err() {
                 break;
@@ -265,7 +265,7 @@ async fn a_read_of_damaged_data_stops_the_member() {
         }
     })
     .await;
-    let fatal = soon("the member says why it stops", member.fatal()).await;
+    let fatal = with_timeout("the member says why it stops", member.fatal()).await;
     assert!(matches!(fatal, ServerError::Damaged(_)), "{fatal}");
     assert!(fatal.to_string().contains(".sst") && fatal.to_string().contains("meshstore cluster replace"), "{fatal}");
     let _stopped_before = member.shutdown().await.is_err();

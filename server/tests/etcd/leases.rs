@@ -13,7 +13,7 @@ use tonic::service::Routes;
 
 const LEASES: i64 = 5000;
 const TTL: Duration = Duration::from_secs(5);
-/// Most time for each wait. How punctually leases end is measured in `benches/scale`.
+/// Most time for each wait. How punctually leases expire is measured in `benches/scale`.
 const DEADLINE: Duration = Duration::from_mins(2);
 
 async fn start() -> (TempDir, Member) {
@@ -37,7 +37,7 @@ async fn grant_and_put(routes: Routes, id: i64, ttl: i64) -> Instant {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn thousands_of_leases_end_together_and_none_early() {
+async fn thousands_of_leases_expire_together_and_none_early() {
     let (_dir, member) = start().await;
     let (requests, stream) = mpsc::channel(1);
     let create = pb::WatchCreateRequest {
@@ -60,7 +60,7 @@ async fn thousands_of_leases_end_together_and_none_early() {
     let mut seen = 0;
     while seen < LEASES {
         let events = timeout(DEADLINE, deleted.next()).await.expect("in time").expect("goes on").expect("no error");
-        assert!(before.elapsed() >= TTL, "a lease ended early");
+        assert!(before.elapsed() >= TTL, "a lease expired early");
         seen += i64::try_from(events.events.len()).expect("few");
     }
     let left = LeaseClient::new(member.routes()).lease_leases(pb::LeaseLeasesRequest {}).await.expect("listed");
@@ -152,7 +152,7 @@ async fn a_large_lease_is_revoked_in_one_revision_while_others_write() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_lease_continues_from_its_checkpoint_after_a_restart() {
     const LONG: i64 = 3_600;
-    // Leases that end at the same time are listed in the order of their ids.
+    // Leases that expire at the same time are listed in the order of their ids.
     const RENEWED: i64 = 1;
     const CHECKPOINTED: i64 = 2;
     let dir = tempfile::tempdir().expect("a temporary directory");

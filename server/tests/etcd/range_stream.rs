@@ -123,13 +123,13 @@ async fn all_pages_have_one_revision_even_if_it_is_compacted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn ranges_that_cannot_be_streamed_are_refused() {
     let server = Server::start().await;
-    let refusals = [
+    let rejections = [
         (pb::RangeRequest::default(), Code::InvalidArgument),
         (pb::RangeRequest { sort_order: SortOrder::Descend.into(), ..all() }, Code::Unimplemented),
         (pb::RangeRequest { min_mod_revision: 3, ..all() }, Code::Unimplemented),
         (pb::RangeRequest { revision: 9999, ..all() }, Code::OutOfRange),
     ];
-    for (request, code) in refusals {
+    for (request, code) in rejections {
         assert_eq!(server.stream(request.clone()).await.expect_err("refused").code(), code, "{request:?}");
     }
     server.stop().await;

@@ -230,7 +230,8 @@ async fn the_keys_of_an_expired_lease_are_deleted() {
     let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
     let (_requests, mut responses) = watch(&server, create).await;
     assert!(next(&mut responses).await.created);
-    let expired = tokio::time::timeout(Duration::from_secs(20), next(&mut responses)).await.expect("it ends in time");
+    let expired =
+        tokio::time::timeout(Duration::from_secs(20), next(&mut responses)).await.expect("it expires in time");
     assert_eq!(expired.events[0].r#type(), EventType::Delete);
     let time_to_live = pb::LeaseTimeToLiveRequest { id: 42, keys: true };
     let gone = server.lease().lease_time_to_live(time_to_live).await.expect("a response").into_inner();
@@ -261,8 +262,8 @@ async fn streams_end_with_an_error_when_the_member_stops() {
     let renewed = server.lease().lease_keep_alive(ReceiverStream::new(stream)).await;
     let mut renewed = renewed.expect("a stream").into_inner();
     server.member.end_streams();
-    let watched = watched.next().await.expect("a last word").expect_err("the end");
-    let renewed = renewed.next().await.expect("a last word").expect_err("the end");
+    let watched = watched.next().await.expect("a final status").expect_err("the end");
+    let renewed = renewed.next().await.expect("a final status").expect_err("the end");
     for status in [watched, renewed] {
         assert_eq!((status.code(), status.message()), (Code::Unavailable, "etcdserver: server stopped"));
     }

@@ -80,9 +80,9 @@ impl InvitationFlags {
         let invite = Invite { name: name.clone(), ttl: self.ttl, learner, replaces };
         let invitation = client.invite_member(invite).await.map_err(failed)?;
         let endpoint = self.advertise.map_or_else(|| self.admin.first_server(), Ok)?;
-        let until = expiry::display(invitation.expires_at);
-        writeln!(io::stderr(), "Run this on the new member's host. It works once, until {until}:")?;
-        let line = JoinLine {
+        let expires_at = expiry::display(invitation.expires_at);
+        writeln!(io::stderr(), "Run this on the new member's host. It works once, until {expires_at}:")?;
+        let line = JoinCommand {
             endpoint: &endpoint,
             name: &name,
             token: &invitation.token,
@@ -93,14 +93,14 @@ impl InvitationFlags {
 }
 
 /// The command that an invited member joins with.
-pub(crate) struct JoinLine<'a> {
+pub(crate) struct JoinCommand<'a> {
     pub(crate) endpoint: &'a str,
     pub(crate) name: &'a str,
     pub(crate) token: &'a str,
     pub(crate) ca_cert_hash: &'a str,
 }
 
-impl fmt::Display for JoinLine<'_> {
+impl fmt::Display for JoinCommand<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { endpoint, name, token, ca_cert_hash } = self;
         write!(f, "meshstore cluster join {endpoint} --name {name} --token {token} --ca-cert-hash {ca_cert_hash}")

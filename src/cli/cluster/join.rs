@@ -80,12 +80,12 @@ impl JoinArgs {
         let joined = server::create_joined_member(&self.data_dir, &self.name, &peer_urls, &response);
         let joined = joined.map_err(anyhow::Error::from)?;
         let (data_dir, name) = (self.data_dir.display(), &self.name);
-        let vote = if response.learner {
+        let role = if response.learner {
             "stays a learner until 'meshstore cluster promote'"
         } else {
-            "gets its vote when it has caught up"
+            "is promoted to a voter when it has caught up"
         };
-        writeln!(io::stdout(), "{name} is member {} of cluster {}; it {vote}", joined.member, joined.cluster)?;
+        writeln!(io::stdout(), "{name} is member {} of cluster {}; it {role}", joined.member, joined.cluster)?;
         // With this state, it never creates a new cluster, not even if its disk is not mounted.
         let start = format!("meshstore server --data-dir {data_dir} --initial-cluster-state existing");
         Ok(writeln!(io::stderr(), "Start it with: {start}")?)
@@ -112,7 +112,7 @@ impl JoinArgs {
 
 fn join_failed(error: ClientError) -> Failure {
     let hint = match &error {
-        ClientError::Unavailable { text } if text.contains(tls::UNKNOWN_AUTHORITY) => {
+        ClientError::Unavailable { text } if text.contains(tls::UNKNOWN_CA) => {
             "that server has another CA than --ca-cert-hash: check the address and the hash"
         }
         ClientError::Unavailable { .. } => {
@@ -140,8 +140,8 @@ mod tests {
     fn the_printed_command_can_be_parsed() {
         let hash = CaCertHash::of(b"x").to_string();
         let token = "meshstore-join-secret";
-        let line =
-            super::super::JoinLine { endpoint: "127.0.0.1:15012", name: "b", token, ca_cert_hash: &hash }.to_string();
+        let line = super::super::JoinCommand { endpoint: "127.0.0.1:15012", name: "b", token, ca_cert_hash: &hash }
+            .to_string();
         let words: Vec<_> = line.strip_prefix("meshstore cluster ").unwrap().split(' ').collect();
         let args = Line::try_parse_from(words).unwrap().args;
         assert_eq!((args.name.as_str(), args.ca_cert_hash.to_string()), ("b", hash));

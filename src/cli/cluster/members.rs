@@ -48,7 +48,7 @@ pub(super) enum Unreachable {
 pub(super) struct MemberStatus {
     pub(super) status: StatusResponse,
     /// The round trip time.
-    pub(super) took: Duration,
+    pub(super) latency: Duration,
     /// `None`: it is an etcd.
     pub(super) versions: Option<Versions>,
 }
@@ -167,5 +167,5 @@ async fn query_member(client: &Client, member: u64) -> Result<MemberStatus, Unre
     if status.header.member_id != member {
         return Err(Unreachable::WrongMember);
     }
-    Ok(MemberStatus { status, took: started.elapsed(), versions })
+    Ok(MemberStatus { status, latency: started.elapsed(), versions })
 }

@@ -34,22 +34,22 @@ pub(super) fn print(cluster: &ClusterStatus, output: Output, out: &mut dyn Write
 fn summary(cluster: &ClusterStatus) -> String {
     let (voters, healthy) = cluster.voters();
     let quorum = voters / 2 + 1;
-    let spare = match healthy.checked_sub(quorum) {
+    let tolerance = match healthy.checked_sub(quorum) {
         None => format!("NO QUORUM: {quorum} must be healthy"),
         Some(0) if voters == 1 => "no fault tolerance with a single member".to_owned(),
         Some(0) => "no more may fail".to_owned(),
-        Some(spare) => format!("{spare} more may fail"),
+        Some(tolerance) => format!("{tolerance} more may fail"),
     };
     let caveat = if cluster.unconfirmed { " (member list not confirmed by a quorum)" } else { "" };
     let of = if voters == 1 { "voter is healthy" } else { "voters are healthy" };
     let version = cluster.version().map_or_else(String::new, |version| format!(" (version {version})"));
-    format!("cluster {:x}{version}{caveat}: {healthy} of {voters} {of}, {spare}", cluster.id)
+    format!("cluster {:x}{version}{caveat}: {healthy} of {voters} {of}, {tolerance}", cluster.id)
 }
 
 fn row(cluster: &ClusterStatus, report: &MemberReport, columns: usize) -> Vec<String> {
     let status = report.status();
     let known = |value: fn(&StatusResponse) -> String| status.map_or_else(dash, value);
-    let took = report.response.as_ref().ok().map(|response| response.took);
+    let latency = report.response.as_ref().ok().map(|response| response.latency);
     let cells = [
         display_name(&report.member),
         role(cluster, report).to_owned(),
@@ -57,7 +57,7 @@ fn row(cluster: &ClusterStatus, report: &MemberReport, columns: usize) -> Vec<St
         lag(cluster, report).map_or_else(dash, |lag| lag.to_string()),
         version(cluster, report).unwrap_or_else(dash),
         known(|status| size(status.db_size_bytes)),
-        took.map_or_else(dash, types::rounded_duration),
+        latency.map_or_else(dash, types::rounded_duration),
         format!("{:x}", report.member.id),
         known(|status| status.raft_term.to_string()),
         known(|status| status.raft_index.to_string()),
@@ -125,7 +125,7 @@ fn document(cluster: &ClusterStatus) -> Value {
         "version": cluster.version(),
         "leader": cluster.leader().map(|leader| format!("{leader:x}")),
         "voters": voters,
-        "votersAnswering": healthy,
+        "votersHealthy": healthy,
         "quorum": cluster.has_quorum(),
         "confirmed": !cluster.unconfirmed,
         "members": members,
@@ -142,13 +142,13 @@ fn member(cluster: &ClusterStatus, report: &MemberReport) -> Value {
         "clientURLs": report.member.client_urls,
     });
     match &report.response {
-        Ok(MemberStatus { status, took, .. }) => {
+        Ok(MemberStatus { status, latency, .. }) => {
             value["lag"] = json!(lag(cluster, report));
             value["version"] = json!(version(cluster, report));
             value["etcdVersion"] = json!(status.version);
             value["diskBytes"] = json!(status.db_size_bytes);
             value["usedBytes"] = json!(status.db_size_in_use_bytes);
-            value["roundTripMs"] = json!(took.as_secs_f64() * 1000.0);
+            value["roundTripMs"] = json!(latency.as_secs_f64() * 1000.0);
             value["term"] = json!(status.raft_term);
             value["index"] = json!(status.raft_index);
             value["applied"] = json!(status.raft_applied_index);
@@ -191,7 +191,7 @@ mod tests {
         let versions = versions("0.2.0", "0.2");
         let response = applied.map(|applied| MemberStatus {
             status: status(applied),
-            took: Duration::from_micros(1_250),
+            latency: Duration::from_micros(1_250),
             versions: Some(versions),
         });
         MemberReport {
@@ -227,7 +227,7 @@ mod tests {
         assert!(printed(&cluster, Output::Wide).contains("https://b:2380"));
         let value: Value = serde_json::from_str(&printed(&cluster, Output::Json)).unwrap();
         assert_eq!((&value["leader"], &value["members"][1]["lag"]), (&json!("1"), &json!(3)));
-        assert!(printed(&cluster, Output::Yaml).contains("votersAnswering: 2"));
+        assert!(printed(&cluster, Output::Yaml).contains("votersHealthy: 2"));
     }
 
     #[test]

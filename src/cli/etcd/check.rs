@@ -17,7 +17,7 @@ pub(crate) enum Check {
     #[command(after_help = "Example:\n  meshstore store check perf --load m --auto-compact")]
     Perf {
         #[command(flatten)]
-        common: Common,
+        flags: CheckFlags,
         /// Prefix of the keys; no such keys may exist
         #[arg(long, default_value = "/etcdctl-check-perf/")]
         prefix: String,
@@ -26,7 +26,7 @@ pub(crate) enum Check {
     #[command(after_help = "Example:\n  meshstore store check datascale --load s --auto-compact")]
     Datascale {
         #[command(flatten)]
-        common: Common,
+        flags: CheckFlags,
         /// Prefix of the keys; no such keys may exist
         #[arg(long, default_value = "/etcdctl-check-datascale/")]
         prefix: String,
@@ -34,7 +34,7 @@ pub(crate) enum Check {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Common {
+pub(crate) struct CheckFlags {
     /// Size of the load
     #[arg(long, value_enum, default_value_t = Load::Small)]
     load: Load,
@@ -77,8 +77,8 @@ impl Load {
 impl Check {
     pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         match self {
-            Self::Perf { common, prefix } => perf::run(&context, &common, &prefix).await,
-            Self::Datascale { common, prefix } => datascale::run(&context, &common, &prefix).await,
+            Self::Perf { flags, prefix } => perf::run(&context, &flags, &prefix).await,
+            Self::Datascale { flags, prefix } => datascale::run(&context, &flags, &prefix).await,
         }
     }
 }
@@ -99,12 +99,12 @@ async fn require_no_keys(client: &Client, prefix: &str) -> Result<(), Failure> {
 }
 
 /// Deletes the keys, and compacts and defragments if the flags say so.
-async fn clean_up(context: &Context, client: &Client, common: &Common, prefix: &str) -> Result<(), Failure> {
+async fn clean_up(context: &Context, client: &Client, flags: &CheckFlags, prefix: &str) -> Result<(), Failure> {
     let deleted = client.delete(Delete::prefix(prefix.to_owned())).await?;
-    if common.auto_compact {
+    if flags.auto_compact {
         compact(client, deleted.revision).await?;
     }
-    if common.auto_defrag {
+    if flags.auto_defrag {
         for endpoint in &context.connection.endpoints {
             writeln!(io::stdout(), "Defragmenting \"{endpoint}\"")?;
             maintenance::defragment(context, endpoint).await?;

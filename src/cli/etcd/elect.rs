@@ -3,7 +3,7 @@
 use super::{Context, key_range};
 use crate::cli::{
     failure::{Exit, Failure},
-    output::{Response, Shown},
+    output::{GetOutput, Response},
     signals,
 };
 use bytes::Bytes;
@@ -47,7 +47,7 @@ impl ElectArgs {
         let client = context.client()?;
         let mut leaders = pin!(client.observe(&self.name));
         while let Some(Some(leader)) = stop.run_until_cancelled(leaders.next()).await {
-            context.print(&Response::Get(&leader?, Shown::KeyAndValue))?;
+            context.print(&Response::Get(&leader?, GetOutput::KeyAndValue))?;
             std::io::stdout().flush()?;
         }
         Ok(())
@@ -73,7 +73,7 @@ async fn lead(
     stop: CancellationToken,
 ) -> Result<(), Failure> {
     let won = context.client()?.get(Get::key(leadership.key().clone())).await?;
-    context.print(&Response::Get(&won, Shown::KeyAndValue))?;
+    context.print(&Response::Get(&won, GetOutput::KeyAndValue))?;
     tokio::select! {
         () = stop.cancelled() => Ok(leadership.resign().await?),
         lost = member.lost() => Err(Failure::new(Exit::Error, format!("elect: session expired: {lost}"))),

@@ -33,8 +33,8 @@ impl Keys {
     /// If the arguments look like kubectl's kind and name: a hint at `meshstore mesh VERB`.
     pub(crate) fn kubectl_hint(&self, verb: &str) -> Option<String> {
         let words = [&self.key].into_iter().chain(&self.range_end).map(|word| &word[..]);
-        let may_be_name =
-            verb == "delete" && self.range_end.as_ref().is_some_and(|end| !kubectl::is_plainly_range(&self.key, end));
+        let may_be_name = verb == "delete"
+            && self.range_end.as_ref().is_some_and(|end| !kubectl::is_unambiguous_range(&self.key, end));
         (!self.prefix && !self.from_key && (may_be_name || kubectl::names_kind(&self.key)))
             .then(|| kubectl::hint(verb, words))
     }

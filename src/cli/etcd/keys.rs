@@ -7,7 +7,7 @@ use super::{
 };
 use crate::cli::{
     failure::Failure,
-    output::{Format, Response, Shown},
+    output::{Format, GetOutput, Response},
 };
 use bytes::Bytes;
 use client::{Delete, Get, Put, SortBy, SortOrder};
@@ -136,7 +136,7 @@ impl GetRequest {
 }
 
 impl GetArgs {
-    fn shown(&self, format: Format) -> Result<Shown, Failure> {
+    fn shown(&self, format: Format) -> Result<GetOutput, Failure> {
         match (self.request.count_only, self.print_value_only, self.request.keys_only) {
             // etcdctl's text.
             (_, true, _) if format != Format::Simple => {
@@ -146,9 +146,9 @@ impl GetArgs {
             (true, true, _) => {
                 Err(Failure::bad_args("`--count-only` and `--print-value-only` cannot be used together"))
             }
-            (true, false, _) => Ok(Shown::Count),
-            (false, true, false) => Ok(Shown::Value),
-            (false, false, _) => Ok(Shown::KeyAndValue),
+            (true, false, _) => Ok(GetOutput::Count),
+            (false, true, false) => Ok(GetOutput::Value),
+            (false, false, _) => Ok(GetOutput::KeyAndValue),
         }
     }
 
@@ -188,8 +188,8 @@ pub(crate) struct PutRequest {
     #[arg(allow_hyphen_values = true, value_parser = key_range::bytes())]
     value: Option<Bytes>,
     /// Lease to attach the key to, in hexadecimal; 0 for none
-    #[arg(long, value_name = "ID", default_value = "0", hide_default_value = true, value_parser = leased)]
-    lease: Leased,
+    #[arg(long, value_name = "ID", default_value = "0", hide_default_value = true, value_parser = lease_flag)]
+    lease: LeaseFlag,
     /// Print the previous key and value
     #[arg(long)]
     prev_kv: bool,
@@ -203,10 +203,10 @@ pub(crate) struct PutRequest {
 
 /// A parsed `--lease`.
 #[derive(Clone, Copy, Debug)]
-struct Leased(Option<LeaseId>);
+struct LeaseFlag(Option<LeaseId>);
 
-fn leased(text: &str) -> Result<Leased, String> {
-    if text == "0" { Ok(Leased(None)) } else { lease_id(text).map(|id| Leased(Some(id))) }
+fn lease_flag(text: &str) -> Result<LeaseFlag, String> {
+    if text == "0" { Ok(LeaseFlag(None)) } else { lease_id(text).map(|id| LeaseFlag(Some(id))) }
 }
 
 impl PutRequest {

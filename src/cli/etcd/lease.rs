@@ -67,9 +67,9 @@ impl Lease {
             }
             Self::List => context.print(&Response::Leases(&client.leases().await?)),
             Self::KeepAlive { id, once: true } => {
-                let kept = client.lease_keep_alive_once(id).await;
-                let kept = kept.map_err(|error| Failure::new(Exit::BadConnection, error.to_string()))?;
-                context.print(&Response::KeepAlive(&kept))
+                let renewed = client.lease_keep_alive_once(id).await;
+                let renewed = renewed.map_err(|error| Failure::new(Exit::BadConnection, error.to_string()))?;
+                context.print(&Response::KeepAlive(&renewed))
             }
             Self::KeepAlive { id, once: false } => keep_alive(&context, id).await,
         }
@@ -85,7 +85,7 @@ async fn keep_alive(context: &Context, id: LeaseId) -> Result<(), Failure> {
     };
     loop {
         match keep_alive.renewed().await {
-            Ok(kept) => context.print(&Response::KeepAlive(&kept))?,
+            Ok(renewed) => context.print(&Response::KeepAlive(&renewed))?,
             Err(LeaseLost::Gone) => return print_expired(),
             Err(lost) => return Err(Failure::new(Exit::BadConnection, lost.to_string())),
         }

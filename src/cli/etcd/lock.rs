@@ -3,7 +3,7 @@
 use super::{Context, exec, key_range};
 use crate::cli::{
     failure::{Exit, Failure},
-    output::{Response, Shown},
+    output::{GetOutput, Response},
     signals,
 };
 use bytes::Bytes;
@@ -63,7 +63,7 @@ impl LockArgs {
         if held.kvs.is_empty() {
             return Err(Failure::new(Exit::Error, "lock lost on init"));
         }
-        context.print(&Response::Get(&held, Shown::KeyAndValue))?;
+        context.print(&Response::Get(&held, GetOutput::KeyAndValue))?;
         tokio::select! {
             () = stop.cancelled() => Ok(lock.unlock().await?),
             lost = holder.lost() => Err(Failure::new(Exit::Error, format!("session expired: {lost}"))),

@@ -71,7 +71,7 @@ struct DestinationFlags {
     /// PEM file of the client certificate's key
     #[arg(long, value_name = "FILE", requires = "dest_cert")]
     dest_key: Option<PathBuf>,
-    /// Use plain text for an endpoint without https:// [default: true]
+    /// Use plaintext for an endpoint without https:// [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(value_parser = bool_flags::parse)]
     dest_insecure_transport: Option<bool>,

@@ -30,7 +30,7 @@ use types::KeyRange;
   echo 'watch --prefix /config/' | meshstore watch --interactive")]
 pub(crate) struct WatchArgs {
     #[command(flatten)]
-    watched: Watched,
+    spec: WatchSpec,
     /// Read 'watch' and 'progress' commands from standard input
     #[arg(short, long)]
     interactive: bool,
@@ -38,7 +38,7 @@ pub(crate) struct WatchArgs {
 
 /// Arguments of a watch, also on a line of interactive input.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Watched {
+pub(crate) struct WatchSpec {
     /// The key, or the first key of a range
     #[arg(value_parser = key_range::bytes())]
     key: Option<Bytes>,
@@ -62,7 +62,7 @@ pub(crate) struct Watched {
     command: Vec<String>,
 }
 
-impl Watched {
+impl WatchSpec {
     /// The range from the arguments or from environment variables, but not from both.
     fn keys(&self, env: impl Fn(&str) -> Option<OsString>) -> Result<KeyRange, Failure> {
         let env = |name: &str| env(name).map(OsString::into_encoded_bytes).map(Bytes::from);
@@ -148,8 +148,8 @@ impl WatchArgs {
         if self.interactive {
             return interactive::run(&context).await;
         }
-        let watch = self.watched.open(&context).await?;
-        Err(self.watched.print(&context, watch).await)
+        let watch = self.spec.open(&context).await?;
+        Err(self.spec.print(&context, watch).await)
     }
 }
 
@@ -174,7 +174,7 @@ mod tests {
     #[derive(Parser)]
     struct Line {
         #[command(flatten)]
-        watched: Watched,
+        spec: WatchSpec,
     }
 
     type Variables<'a> = &'a [(&'a str, &'a str)];
@@ -198,16 +198,16 @@ mod tests {
             (&["b"], &[("ETCDCTL_WATCH_KEY", "a")], None),
         ];
         for (words, variables, expected) in cases {
-            let watched = Line::try_parse_from(["watch"].iter().chain(words)).unwrap().watched;
+            let spec = Line::try_parse_from(["watch"].iter().chain(words)).unwrap().spec;
             let env = |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| value.into());
-            assert_eq!(watched.keys(env).ok(), expected, "{words:?} {variables:?}");
+            assert_eq!(spec.keys(env).ok(), expected, "{words:?} {variables:?}");
         }
     }
 
     #[test]
     fn a_command_follows_two_dashes() {
-        let watched = Line::try_parse_from(["watch", "a", "--rev", "3", "--", "sh", "-c", "x"]).unwrap().watched;
-        assert_eq!((watched.key.as_deref(), watched.rev), (Some(&b"a"[..]), 3));
-        assert_eq!(watched.command, ["sh", "-c", "x"]);
+        let spec = Line::try_parse_from(["watch", "a", "--rev", "3", "--", "sh", "-c", "x"]).unwrap().spec;
+        assert_eq!((spec.key.as_deref(), spec.rev), (Some(&b"a"[..]), 3));
+        assert_eq!(spec.command, ["sh", "-c", "x"]);
     }
 }

@@ -51,7 +51,7 @@ impl ExportArgs {
     }
 }
 
-/// Closes a service to all peers again
+/// Stops exporting a service to any peer
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  meshstore federation unexport default/reviews")]
 pub(crate) struct UnexportArgs {

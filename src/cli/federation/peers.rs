@@ -41,7 +41,7 @@ impl OwnAddresses {
     }
 }
 
-/// Invites another cluster: prints the secret line for 'federation join', which can be used once
+/// Invites another cluster: prints the secret token for 'federation join', which can be used once
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  meshstore federation invite west --advertise mesh.east.example:15012")]
 pub(crate) struct InviteArgs {
@@ -61,9 +61,13 @@ impl InviteArgs {
         let own = Some(self.own.resolve(&mut self.admin)?);
         let ttl_seconds = u32::try_from(self.ttl.as_secs()).unwrap_or(u32::MAX);
         let request = InviteRequest { name: self.name.clone(), ttl_seconds, own };
-        let line = self.admin.client().await?.federation_invite(request).await.map_err(failed)?;
-        writeln!(io::stderr(), "In the cluster {}, run 'meshstore federation join' with this secret line:", self.name)?;
-        Ok(writeln!(io::stdout(), "{line}")?)
+        let token = self.admin.client().await?.federation_invite(request).await.map_err(failed)?;
+        writeln!(
+            io::stderr(),
+            "In the cluster {}, run 'meshstore federation join' with this secret token:",
+            self.name
+        )?;
+        Ok(writeln!(io::stdout(), "{token}")?)
     }
 }
 
@@ -71,8 +75,8 @@ impl InviteArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  meshstore federation join meshstore-peer-… --name east")]
 pub(crate) struct JoinArgs {
-    /// The line that 'federation invite' has printed; - for standard input
-    line: String,
+    /// The token that 'federation invite' has printed; - for standard input
+    token: String,
     /// What this cluster will call the other one [default: the first label of its trust domain]
     #[arg(long)]
     name: Option<String>,
@@ -85,8 +89,8 @@ pub(crate) struct JoinArgs {
 impl JoinArgs {
     pub(super) async fn run(mut self) -> Result<(), Failure> {
         let own = Some(self.own.resolve(&mut self.admin)?);
-        let line = if self.line == "-" { io::read_to_string(io::stdin())? } else { self.line };
-        let request = JoinRequest { line, name: self.name.unwrap_or_default(), own };
+        let token = if self.token == "-" { io::read_to_string(io::stdin())? } else { self.token };
+        let request = JoinRequest { line: token, name: self.name.unwrap_or_default(), own };
         let client = self.admin.client().await?;
         let JoinResponse { name, trust_domain } = client.federation_join(request).await.map_err(failed)?;
         writeln!(io::stdout(), "Joined {name}, whose trust domain is {trust_domain}.")?;

@@ -47,7 +47,7 @@ impl ListArgs {
 pub(super) fn services(all: &ListPeersResponse, out: &mut dyn Write) -> io::Result<()> {
     let mut rows = Vec::new();
     for PeerStatus { name, trust_domain, imports, exports, .. } in &all.peers {
-        let row = |way: &str, service: &str| [name, trust_domain, way, service].map(str::to_owned).to_vec();
+        let row = |direction: &str, service: &str| [name, trust_domain, direction, service].map(str::to_owned).to_vec();
         rows.extend(exports.iter().map(|service| row("exported", service)));
         rows.extend(imports.iter().map(|host| row("imported", host)));
         rows.extend((imports.is_empty() && exports.is_empty()).then(|| row("nothing", "")));

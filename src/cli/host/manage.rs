@@ -46,7 +46,7 @@ pub(crate) struct DrainArgs {
     admin: AdminFlags,
 }
 
-/// Shuts a host out: revokes its certificate and those of its programs, and deletes its grants
+/// Removes a host: revokes its certificate and those of its programs, and deletes its grants
 ///
 /// The same services on other hosts are not affected. To come back, the host needs a new invitation.
 #[derive(Debug, clap::Args)]
@@ -124,7 +124,9 @@ impl DrainArgs {
 impl RemoveArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let Self { host, reason, output, admin } = self;
-        let removed = admin.client().await?.remove_host(&host, &reason).await.map_err(failed)?;
+        let client = admin.client().await?;
+        let removed = client.remove_host(&host, &reason).await.map_err(failed)?;
+        crate::cli::identity::unaffected::warn_of_open_connections(&client).await?;
         let document = json!({
             "name": host,
             "revokedCertificates": removed.certificates,

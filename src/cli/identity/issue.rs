@@ -1,4 +1,4 @@
-//! `identity issue`: a certificate for a program that has no proxy, and speaks TLS itself.
+//! `identity issue`: a certificate for a program that has no proxy, and handles TLS itself.
 //!
 //! - The private key is made here and never sent.
 //! - If the directory has a key, it stays, so that a renewal replaces a single file.
@@ -25,7 +25,7 @@ use crate::cli::{
     token,
 };
 
-/// Issues a certificate to a program that speaks TLS itself, without a proxy
+/// Issues a certificate to a program that handles TLS itself, without a proxy
 ///
 /// Writes tls.crt, tls.key and ca.crt. Run the command again to renew the certificate: it keeps the key, and replaces the
 /// certificate after half of its lifetime.

@@ -72,9 +72,9 @@ impl ListArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let client = self.admin.client().await?;
         if self.tree_head {
-            let proven = client.prove(ProveRequest::default()).await.map_err(failed)?;
+            let response = client.prove(ProveRequest::default()).await.map_err(failed)?;
             return pretty(
-                &serde_json::to_value(ProofFile::from(proven)).map_err(io::Error::from)?,
+                &serde_json::to_value(ProofFile::from(response)).map_err(io::Error::from)?,
                 &mut io::stdout().lock(),
             );
         }
@@ -126,7 +126,7 @@ fn print(
                 one.serial.clone(),
                 text::timestamp(one.not_before),
                 if one.revoked.is_empty() {
-                    text::until(one.not_after, now)
+                    text::expiry(one.not_after, now)
                 } else {
                     format!("revoked {}", one.revoked)
                 },

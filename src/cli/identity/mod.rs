@@ -11,6 +11,7 @@ mod rotate;
 mod show;
 mod text;
 mod tokens;
+pub(super) mod unaffected;
 mod verify;
 
 use crate::cli::failure::Failure;

@@ -48,19 +48,19 @@ impl<'de> Deserialize<'de> for Bytes {
 }
 
 impl From<ProveResponse> for ProofFile {
-    fn from(proven: ProveResponse) -> Self {
+    fn from(response: ProveResponse) -> Self {
         let bytes = |bytes: &[u8]| Bytes(bytes.to_vec());
         let inclusion = InclusionProof {
-            leaf_index: proven.leaf_index,
-            leaf_input: bytes(&proven.leaf_input),
-            audit_path: proven.audit_path.iter().map(|hash| bytes(hash)).collect(),
+            leaf_index: response.leaf_index,
+            leaf_input: bytes(&response.leaf_input),
+            audit_path: response.audit_path.iter().map(|hash| bytes(hash)).collect(),
         };
         Self {
-            tree_size: proven.tree_size,
-            timestamp: proven.timestamp,
-            sha256_root_hash: bytes(&proven.sha256_root_hash),
-            tree_head_signature: bytes(&proven.tree_head_signature),
-            issuing_certificate: bytes(&proven.issuing_certificate),
+            tree_size: response.tree_size,
+            timestamp: response.timestamp,
+            sha256_root_hash: bytes(&response.sha256_root_hash),
+            tree_head_signature: bytes(&response.tree_head_signature),
+            issuing_certificate: bytes(&response.issuing_certificate),
             inclusion: Some(inclusion).filter(|proof| !proof.leaf_input.0.is_empty()),
         }
     }
@@ -74,7 +74,7 @@ impl ProofFile {
         serde_json::from_str(&text).map_err(|error| unusable(format!("not a tree head or proof of meshstore: {error}")))
     }
 
-    /// What it proves, in words.
+    /// Describes what it proves.
     pub(super) fn summary(&self) -> String {
         let time = Time::new(self.timestamp / 1000).map_or_else(String::new, Time::rfc3339);
         let entry = self.inclusion.as_ref().map(|proof| format!("entry {} of ", proof.leaf_index)).unwrap_or_default();

@@ -8,7 +8,9 @@ use std::{
 
 use ca::{JoinToken, TokenId};
 use client::ca::RevocationTarget;
+use types::SpiffeId;
 
+use super::unaffected;
 use crate::cli::{
     failure::{Exit, Failure},
     federation::{await_confirmations, has_peers},
@@ -64,19 +66,28 @@ impl RevokeArgs {
         let is_federated = has_peers(&client).await?;
         let revoked = client.revoke(target, &reason).await.map_err(failed)?;
         let lagging = if is_federated { await_confirmations(&client, None).await } else { Ok(Vec::new()) };
+        let account =
+            identity.as_deref().map(|text| match SpiffeId::parse(text).ok().as_ref().and_then(SpiffeId::account) {
+                Some((namespace, account)) => format!("{namespace}/{account}"),
+                None => text.to_owned(),
+            });
+        unaffected::warn_of_open_connections(&client).await?;
+        if let Some(account) = &account {
+            unaffected::warn_of_grants(&client, account).await?;
+        }
         let mut out = io::stdout().lock();
         writeln!(out, "Revoked: {}", count(revoked.certificates, revoked.tokens))?;
         if let lagging @ [_, ..] = &lagging?[..] {
-            let text = format!("the revocation holds here, but not yet in these clusters: {}", lagging.join(", "));
+            let text =
+                format!("the revocation is in effect here, but not yet in these clusters: {}", lagging.join(", "));
             let hint = "they get it as soon as their link is back; 'meshstore federation remove' there removes the trust at once";
             return Err(Failure::new(Exit::Error, text).hint(hint));
         }
-        writeln!(out, "All proxies and servers reject them now, and close connections with them.")?;
-        let account = identity.filter(|text| !text.starts_with("spiffe://"));
+        writeln!(out, "Connected proxies and members reject them within a second.")?;
         let account = account.as_deref().unwrap_or("NAMESPACE/SERVICE_ACCOUNT");
         Ok(writeln!(
             out,
-            "To let the workload in again, make a join token and start its proxy with it:\n  meshstore cluster token create {account} > token"
+            "To let the workload rejoin, create a join token and start its proxy with it:\n  meshstore cluster token create {account} > token"
         )?)
     }
 }

@@ -91,7 +91,7 @@ async fn follow(mut client: Client, admin: &AdminFlags, timeout: Duration) -> Re
         for one in &all {
             let before = known.insert(one.key.clone(), one.phase());
             if before != Some(one.phase()) {
-                writeln!(out, "{} {}", short(&one.key), meaning(one.phase()))?;
+                writeln!(out, "{} {}", short(&one.key), describe_phase(one.phase()))?;
                 if before == Some(CaPhase::Active) {
                     client = admin.renewed_client(&client).await?;
                     writeln!(out, "your own certificate and ca.crt are renewed")?;
@@ -151,7 +151,7 @@ fn phase(phase: CaPhase) -> &'static str {
     }
 }
 
-fn meaning(phase: CaPhase) -> &'static str {
+fn describe_phase(phase: CaPhase) -> &'static str {
     match phase {
         CaPhase::Published => "is published: all proxies learn its root",
         CaPhase::Active => "is active: it issues the certificates",

@@ -69,7 +69,7 @@ fn subject(text: &str) -> Result<Subject, String> {
 
 /// All about one certificate.
 #[derive(Debug)]
-struct Details {
+struct CertificateDetails {
     certificate: IssuedCertificate,
     /// The certificates that it replaced, newest first.
     renewed: Vec<IssuedCertificate>,
@@ -89,7 +89,7 @@ impl ShowArgs {
         let certificate = certificate.ok_or_else(missing)?;
         let renewed = earlier(&client, &certificate).await?;
         let proof = match client.prove(ProveRequest { serial: certificate.serial.clone(), first_tree_size: 0 }).await {
-            Ok(proven) => Ok(ProofFile::from(proven)),
+            Ok(response) => Ok(ProofFile::from(response)),
             Err(ClientError::Refused { text, .. }) => Err(text),
             Err(error) => return Err(failed(error)),
         };
@@ -97,7 +97,13 @@ impl ShowArgs {
             check(proof, &bundle::fetch(&client).await?)?;
         }
         let users = CertificateUsers::fetch(&client).await?;
-        print(&Details { certificate, renewed, proof }, &users, self.output, Time::now(), &mut io::stdout().lock())
+        print(
+            &CertificateDetails { certificate, renewed, proof },
+            &users,
+            self.output,
+            Time::now(),
+            &mut io::stdout().lock(),
+        )
     }
 }
 
@@ -138,7 +144,7 @@ fn check(proof: &ProofFile, roots: &TrustBundle) -> Result<(), Failure> {
 }
 
 fn print(
-    details: &Details,
+    details: &CertificateDetails,
     users: &CertificateUsers,
     output: Output,
     now: Time,
@@ -152,7 +158,7 @@ fn print(
     })
 }
 
-fn document(details: &Details, users: &CertificateUsers) -> Result<Value, Failure> {
+fn document(details: &CertificateDetails, users: &CertificateUsers) -> Result<Value, Failure> {
     let mut document = text::document(&details.certificate, users);
     let renewed: Vec<_> = details.renewed.iter().map(|one| text::document(one, users)).collect();
     document["renewed"] = json!(renewed);
@@ -163,7 +169,7 @@ fn document(details: &Details, users: &CertificateUsers) -> Result<Value, Failur
     Ok(document)
 }
 
-fn lines(details: &Details, users: &CertificateUsers, now: Time) -> Vec<(&'static str, String)> {
+fn lines(details: &CertificateDetails, users: &CertificateUsers, now: Time) -> Vec<(&'static str, String)> {
     let one = &details.certificate;
     let evidence = match one.evidence.as_ref().and_then(|evidence| evidence.kind.as_ref()) {
         Some(Kind::JoinToken(id)) => format!("join token {id}"),
@@ -181,7 +187,7 @@ fn lines(details: &Details, users: &CertificateUsers, now: Time) -> Vec<(&'stati
         ("Since", text::timestamp(one.not_before)),
         (
             "Until",
-            if one.revoked.is_empty() { text::until(one.not_after, now) } else { format!("revoked {}", one.revoked) },
+            if one.revoked.is_empty() { text::expiry(one.not_after, now) } else { format!("revoked {}", one.revoked) },
         ),
         ("Attestation", evidence),
         ("Labels", text::labels(&one.labels)),
@@ -224,7 +230,7 @@ mod tests {
             evidence: Some(Evidence { kind: Some(kind) }),
             ..IssuedCertificate::default()
         };
-        let details = Details {
+        let details = CertificateDetails {
             certificate: one("4b", Kind::Certificate("4a".into())),
             renewed: vec![one("4a", Kind::JoinToken("0f".into()))],
             proof: Err("no hashes".into()),

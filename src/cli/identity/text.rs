@@ -55,7 +55,7 @@ pub(super) fn timestamp(seconds: i64) -> String {
 }
 
 /// Formats `2026-11-24T14:12:00Z (23 h)`.
-pub(super) fn until(seconds: i64, now: Time) -> String {
+pub(super) fn expiry(seconds: i64, now: Time) -> String {
     match time(seconds) {
         Some(expiry) if expiry > now => {
             format!("{} ({})", expiry.rfc3339(), types::rounded_duration(expiry.since(now)))

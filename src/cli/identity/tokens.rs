@@ -68,8 +68,8 @@ fn print(tokens: &[JoinTokenInfo], output: Output, now: Time, out: &mut dyn Writ
             return writeln!(out, "No unused join tokens");
         }
         let row = |one: &JoinTokenInfo| {
-            let until = text::until(one.expires_at, now);
-            vec![text::account(&one.spiffe_id), text::labels(&one.labels), until, one.id.clone()]
+            let expiry = text::expiry(one.expires_at, now);
+            vec![text::account(&one.spiffe_id), text::labels(&one.labels), expiry, one.id.clone()]
         };
         let rows: Vec<_> = tokens.iter().map(row).collect();
         table::columns(&["IDENTITY", "LABELS", "EXPIRES", "ID"], &rows, out)

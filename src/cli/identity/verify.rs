@@ -114,9 +114,9 @@ impl VerifyArgs {
         }
         roots.check(chain, SystemTime::now()).map_err(verification_failed)?;
         let first_tree_size = earlier.map_or(0, |earlier| earlier.head.size);
-        let proven = client.prove(ProveRequest { serial, first_tree_size }).await.map_err(failed)?;
-        let consistency = proven.consistency.iter().map(|one| hash(one)).collect::<Result<_, _>>()?;
-        Ok(Proofs { roots, proof: proven.into(), consistency })
+        let response = client.prove(ProveRequest { serial, first_tree_size }).await.map_err(failed)?;
+        let consistency = response.consistency.iter().map(|one| hash(one)).collect::<Result<_, _>>()?;
+        Ok(Proofs { roots, proof: response.into(), consistency })
     }
 }
 

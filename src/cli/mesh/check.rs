@@ -11,7 +11,7 @@ use client::mesh::{CheckRequest, CheckVerdict as Verdict};
 use serde_json::json;
 use types::{Namespace, ServiceAccount, SpiffeId, TrustDomain};
 
-use super::{AdminFlags, failed, overview, warn_of};
+use super::{AdminFlags, failed, overview, print_warnings};
 use crate::cli::{
     document::Output,
     failure::{Exit, Failure},
@@ -80,7 +80,7 @@ impl CheckArgs {
         let client = self.admin.client().await?;
         let mut verdicts = client.mesh_check(request).await.map_err(failed)?.verdicts;
         // A rule may be the substitute of an unreadable resource, which no file has.
-        warn_of(&overview(&client).await?.unreadable)?;
+        print_warnings(&overview(&client).await?.unreadable)?;
         for verdict in verdicts.iter_mut().filter(|verdict| verdict.workload.is_empty()) {
             "(none yet)".clone_into(&mut verdict.workload);
         }
@@ -120,14 +120,14 @@ const ALLOWED: &str = "allowed";
 fn verdict_name(verdict: &Verdict) -> &'static str {
     match verdict {
         Verdict { is_allowed: false, .. } => "denied",
-        Verdict { asking, .. } if !asking.is_empty() => "undecided",
+        Verdict { ext_authz, .. } if !ext_authz.is_empty() => "undecided",
         _ => ALLOWED,
     }
 }
 
 /// The deciding rules, as text.
 fn reasons(verdict: &Verdict) -> Vec<String> {
-    let external = verdict.asking.iter().map(|rule| match provider(rule) {
+    let external = verdict.ext_authz.iter().map(|rule| match provider(rule) {
         Some((provider, rule)) => format!("the provider {provider} is consulted because of {rule}"),
         None => format!("{rule} is consulted"),
     });
@@ -185,7 +185,7 @@ mod tests {
     fn a_rule_names_its_provider() {
         let custom = "istio-ext-authz-my-ns-opa-ns[default]-policy[a]-rule[0]";
         let allowed = Verdict { is_allowed: true, ..Verdict::default() };
-        let verdict = Verdict { asking: vec![custom.to_owned()], ..allowed.clone() };
+        let verdict = Verdict { ext_authz: vec![custom.to_owned()], ..allowed.clone() };
         let expected = "the provider my-ns-opa is consulted because of ns[default]-policy[a]-rule[0]";
         assert_eq!(
             (verdict_name(&allowed), verdict_name(&verdict), reasons(&verdict)),

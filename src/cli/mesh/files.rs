@@ -3,7 +3,7 @@
 //! - Of a directory, it reads the `*.yaml`, `*.yml` and `*.json` files, sorted by name.
 //! - With `-R` it reads subdirectories, too, but neither hidden ones nor links to directories.
 
-use super::shown;
+use super::display_path;
 use crate::cli::failure::{Exit, Failure};
 use client::mesh::Source;
 use std::{
@@ -48,7 +48,8 @@ fn documents_in(path: &Path, recursive: bool) -> Result<Vec<PathBuf>, Failure> {
     }
     files.sort();
     if files.is_empty() {
-        let failure = Failure::new(Exit::InvalidInput, format!("-f: {}: no *.yaml, *.yml or *.json file", shown(path)));
+        let failure =
+            Failure::new(Exit::InvalidInput, format!("-f: {}: no *.yaml, *.yml or *.json file", display_path(path)));
         return Err(failure.hint("subdirectories are read with -R"));
     }
     Ok(files)
@@ -60,11 +61,11 @@ fn is_document(path: &Path) -> bool {
 
 fn read(path: &Path) -> Result<Source, Failure> {
     let text = fs::read_to_string(path).map_err(|error| unreadable(path, &error))?;
-    Ok(Source { name: shown(path), text })
+    Ok(Source { name: display_path(path), text })
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> Failure {
-    Failure::new(Exit::Io, format!("-f: cannot read {}: {error}", shown(path)))
+    Failure::new(Exit::Io, format!("-f: cannot read {}: {error}", display_path(path)))
 }
 
 #[cfg(test)]
@@ -104,7 +105,7 @@ mod tests {
         let missing = directory.path().join("missing.yaml");
         for path in [[missing], [directory.path().to_owned()]] {
             let failure = collect(&path, true).unwrap_err();
-            assert!(failure.text.contains(&shown(&path[0])), "{failure}");
+            assert!(failure.text.contains(&display_path(&path[0])), "{failure}");
         }
     }
 }

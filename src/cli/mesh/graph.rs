@@ -69,13 +69,13 @@ impl Row {
         if self.seconds > 0.0 { count as f64 / self.seconds } else { 0.0 }
     }
 
-    /// The share of requests without a response or with a 5xx status, in percent.
+    /// The ratio of requests without a response or with a 5xx status, in percent.
     fn errors(&self) -> f64 {
         observe::error_percent(&self.traffic).unwrap_or_default()
     }
 
-    fn quantile(&self, share: f64) -> Option<Duration> {
-        observe::quantile(&self.traffic.durations, share)
+    fn quantile(&self, fraction: f64) -> Option<Duration> {
+        observe::quantile(&self.traffic.durations, fraction)
     }
 }
 
@@ -165,7 +165,7 @@ fn print_table(
 }
 
 fn cells((from, to, tls): &EdgeKey, row: &Row, columns: usize) -> Vec<String> {
-    let quantile = |share| row.quantile(share).map_or_else(|| "-".to_owned(), rounded_duration);
+    let quantile = |fraction| row.quantile(fraction).map_or_else(|| "-".to_owned(), rounded_duration);
     let traffic = &row.traffic;
     let (rate, errors) = match row.requests() {
         0 => (format!("{:.1} TCP", row.rate(traffic.connections)), "-".to_owned()),
@@ -184,7 +184,7 @@ fn cells((from, to, tls): &EdgeKey, row: &Row, columns: usize) -> Vec<String> {
         row.requests().to_string(),
         traffic.client_errors.to_string(),
         traffic.server_errors.to_string(),
-        traffic.unanswered.to_string(),
+        traffic.no_response.to_string(),
         bytes(traffic.request_bytes),
         bytes(traffic.response_bytes),
     ];
@@ -193,7 +193,7 @@ fn cells((from, to, tls): &EdgeKey, row: &Row, columns: usize) -> Vec<String> {
 
 fn document(rows: &BTreeMap<EdgeKey, Row>, response: &TrafficResponse) -> Value {
     let edge = |((from, to, tls), row): (&EdgeKey, &Row)| {
-        let milliseconds = |share| row.quantile(share).map(|duration| duration.as_secs_f64() * 1000.0);
+        let milliseconds = |fraction| row.quantile(fraction).map(|duration| duration.as_secs_f64() * 1000.0);
         json!({
             "from": from,
             "to": to,
@@ -205,7 +205,7 @@ fn document(rows: &BTreeMap<EdgeKey, Row>, response: &TrafficResponse) -> Value 
             "requests": row.requests(),
             "clientErrors": row.traffic.client_errors,
             "serverErrors": row.traffic.server_errors,
-            "unanswered": row.traffic.unanswered,
+            "noResponse": row.traffic.no_response,
             "connections": row.traffic.connections,
             "requestBytes": row.traffic.request_bytes,
             "responseBytes": row.traffic.response_bytes,
@@ -216,7 +216,7 @@ fn document(rows: &BTreeMap<EdgeKey, Row>, response: &TrafficResponse) -> Value 
         "seconds": response.seconds,
         "edges": rows.iter().map(edge).collect::<Vec<_>>(),
         "members": members.collect::<Vec<_>>(),
-        "edgesLeftOut": response.uncounted > 0,
+        "edgesOmitted": response.uncounted > 0,
     })
 }
 

@@ -12,7 +12,7 @@ use crate::cli::{
 };
 
 /// The result of a change of the configuration.
-pub(super) struct Outcome {
+pub(super) struct ChangeResult {
     /// The verb and its past: `apply`, `applied`.
     pub(super) verb: [&'static str; 2],
     pub(super) changes: Vec<Change>,
@@ -24,7 +24,7 @@ pub(super) struct Outcome {
     pub(super) may_be_empty: bool,
 }
 
-impl Outcome {
+impl ChangeResult {
     /// Fails if there are problems, or nothing to change.
     pub(super) fn print(self, output: Output) -> Result<(), Failure> {
         let [verb, done] = self.verb;
@@ -45,7 +45,7 @@ impl Outcome {
         for problem in &self.problems {
             writeln!(io::stderr(), "{}", render::problem(problem))?;
         }
-        super::warn_of(&self.warnings)?;
+        super::print_warnings(&self.warnings)?;
         let note = if self.dry_run { " (dry run)" } else { "" };
         for change in &self.changes {
             writeln!(stdout, "{}{note}", render::change(change))?;
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn scripts_get_problems_and_changes() {
         let problem = Problem { source: "a.yaml".into(), line: 3, message: "no".into(), ..Problem::default() };
-        let outcome = Outcome {
+        let outcome = ChangeResult {
             verb: ["apply", "applied"],
             changes: vec![Change::default()],
             problems: vec![problem.clone()],

@@ -93,7 +93,8 @@ impl PruneArgs {
     }
 }
 
-/// Whether it is the policy that a new mesh has. Files from another mesh lack it, and plain text would be accepted without it.
+/// Whether it is the policy that a new mesh has. Files from another mesh lack it, and plaintext would be accepted
+/// without it.
 fn is_default_policy(resource: &Resource) -> bool {
     resource.kind == "PeerAuthentication" && resource.namespace == ROOT_NAMESPACE && resource.name == "default"
 }

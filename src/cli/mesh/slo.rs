@@ -52,14 +52,14 @@ fn row(objective: &ObjectiveState) -> Vec<String> {
     const HOUR: u32 = 3600;
     let rate = objective.burn_rates.iter().find(|burn| burn.window_seconds == HOUR);
     let has_traffic = objective.requests > 0;
-    let seen = |text: String| if has_traffic { text } else { "-".to_owned() };
+    let observed = |text: String| if has_traffic { text } else { "-".to_owned() };
     vec![
         objective.namespace.clone(),
         objective.name.clone(),
-        format!("{}: {}", short_name(objective), objective.goal),
-        seen(format!("{:.3} %", objective.seen * 100.0)),
-        seen(format!("{:.1} %", objective.budget_left * 100.0)),
-        seen(rate.map_or_else(|| "-".to_owned(), |burn| format!("{:.1}", burn.rate))),
+        format!("{}: {}", short_name(objective), objective.description),
+        observed(format!("{:.3} %", objective.observed * 100.0)),
+        observed(format!("{:.1} %", objective.budget_left * 100.0)),
+        observed(rate.map_or_else(|| "-".to_owned(), |burn| format!("{:.1}", burn.rate))),
         objective.state.clone(),
     ]
 }
@@ -78,9 +78,9 @@ fn document(objective: &ObjectiveState) -> Value {
         "namespace": objective.namespace,
         "name": objective.name,
         "service": objective.service,
-        "goal": objective.goal,
+        "description": objective.description,
         "targetPercent": objective.target * 100.0,
-        "seenPercent": (objective.requests > 0).then_some(objective.seen * 100.0),
+        "observedPercent": (objective.requests > 0).then_some(objective.observed * 100.0),
         "budgetLeftPercent": objective.budget_left * 100.0,
         "requests": objective.requests,
         "burnRates": rates.collect::<Vec<_>>(),
@@ -99,8 +99,8 @@ mod tests {
             namespace: "default".into(),
             name: "reviews".into(),
             service: "reviews.default.svc.cluster.local".into(),
-            goal: "99 % of requests succeed in a day".into(),
-            seen: 0.995,
+            description: "99 % of requests succeed in a day".into(),
+            observed: 0.995,
             budget_left: 0.5,
             requests: 1000,
             state: "ok".into(),

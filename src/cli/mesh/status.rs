@@ -35,7 +35,7 @@ impl StatusArgs {
         print(&response, self.output, Time::now(), &mut io::stdout().lock())?;
         // The proxies are shown also without a quorum, when the store cannot be read.
         if let Ok(Ok(overview)) = tokio::time::timeout(OVERVIEW_TIMEOUT, super::overview(&client)).await {
-            super::warn_of(&overview.unreadable)?;
+            super::print_warnings(&overview.unreadable)?;
         }
         Ok(())
     }
@@ -159,7 +159,7 @@ fn proxy_document(proxy: &ObservedProxy, revisions: &[i64]) -> Value {
         "revisionsBehind": behind,
         "certificateNotAfter": expiry.map(Time::rfc3339),
         "problems": problems(proxy),
-        "goneSeconds": proxy.disconnected_seconds,
+        "disconnectedSeconds": proxy.disconnected_seconds,
         "spiffeId": state.spiffe_id,
         "clientVersion": state.client_version,
         "protocol": state.protocol,

@@ -31,10 +31,10 @@ pub(crate) struct TapArgs {
     /// Only requests with this method
     #[arg(long)]
     method: Option<String>,
-    /// Only requests whose path begins so
+    /// Only requests whose path has this prefix
     #[arg(long, value_name = "PATH")]
     path_prefix: Option<String>,
-    /// Most requests in a second; more are left out
+    /// Most requests per second; more are dropped
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     rate: u32,
     /// Output format
@@ -80,7 +80,7 @@ impl TapArgs {
             }
             out.flush()?;
             if message.dropped > 0 {
-                writeln!(io::stderr(), "{} more requests were left out: --rate allows more", message.dropped)?;
+                writeln!(io::stderr(), "{} more requests were dropped: --rate allows more", message.dropped)?;
             }
         }
     }

@@ -16,7 +16,7 @@ const CLEAR: &str = "\x1b[H\x1b[2J\x1b[3J";
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(super) struct Watch {
-    /// Length of the time that is shown, up to 6h
+    /// Time window to show, up to 6h
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = duration::parse)]
     since: Duration,
     /// Print it again each second, until Ctrl-C

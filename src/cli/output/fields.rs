@@ -46,7 +46,7 @@ impl Fields<'_> {
                 batch.events.iter().try_for_each(|event| self.event(event))
             }
             Response::Grant(grant) => self.lease(grant.header, grant.revision, grant.id, grant.ttl),
-            Response::KeepAlive(kept) => self.lease(kept.header, kept.revision, kept.id, kept.ttl),
+            Response::KeepAlive(renewed) => self.lease(renewed.header, renewed.revision, renewed.id, renewed.ttl),
             Response::TimeToLive(response, _) => self.time_to_live(response),
             Response::Leases(response) => {
                 self.header(response.header, Some(response.revision))?;

@@ -60,9 +60,9 @@ fn value(response: &Response<'_>) -> Value {
             let rest = json!({"ID": grant.id.get(), "TTL": grant.ttl.as_secs(), "Error": ""});
             merge(header(grant.header, Some(grant.revision)), rest)
         }
-        Response::KeepAlive(kept) => {
-            let rest = json!({"ID": kept.id.get(), "TTL": kept.ttl.as_secs()});
-            merge(header(kept.header, Some(kept.revision)), rest)
+        Response::KeepAlive(renewed) => {
+            let rest = json!({"ID": renewed.id.get(), "TTL": renewed.ttl.as_secs()});
+            merge(header(renewed.header, Some(renewed.revision)), rest)
         }
         Response::TimeToLive(response, _) => time_to_live(response),
         Response::Leases(response) => {
@@ -86,7 +86,9 @@ fn value(response: &Response<'_>) -> Value {
         Response::User(response, _) | Response::Roles(response) => names("roles", response),
         Response::Users(response) => names("users", response),
         Response::Role(response, _) => role(response),
-        Response::Done(by, _) => nonzero(json!({"header": by.map(|(by, revision)| header(by, Some(revision)))})),
+        Response::Done(metadata, _) => {
+            nonzero(json!({"header": metadata.map(|(metadata, revision)| header(metadata, Some(revision)))}))
+        }
     }
 }
 

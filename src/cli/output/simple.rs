@@ -1,6 +1,6 @@
 //! Format simple: plain lines.
 
-use super::{EndpointHealth, EndpointStatus, Response, Shown, alarm, size, text};
+use super::{EndpointHealth, EndpointStatus, GetOutput, Response, alarm, size, text};
 use client::{
     DeleteResponse, Event, GetResponse, KeyValue, OpResponse, Permission, PermissionKind, PutResponse, RoleGetResponse,
     TimeToLiveResponse, TxnResponse,
@@ -19,7 +19,9 @@ pub(crate) fn print(response: &Response<'_>, hex: bool, out: &mut dyn Write) -> 
         }
         Response::Watch(batch) => batch.events.iter().try_for_each(|one| event(one, hex, out)),
         Response::Grant(grant) => writeln!(out, "lease {} granted with TTL({}s)", grant.id, grant.ttl.as_secs()),
-        Response::KeepAlive(kept) => writeln!(out, "lease {} keepalived with TTL({})", kept.id, kept.ttl.as_secs()),
+        Response::KeepAlive(renewed) => {
+            writeln!(out, "lease {} keepalived with TTL({})", renewed.id, renewed.ttl.as_secs())
+        }
         Response::TimeToLive(response, keys) => time_to_live(response, *keys, out),
         Response::Leases(response) => {
             writeln!(out, "found {} leases", response.leases.len())?;
@@ -96,15 +98,15 @@ fn line(bytes: &[u8], out: &mut dyn Write) -> Result<()> {
     out.write_all(b"\n")
 }
 
-fn key_value(kv: &KeyValue, shown: Shown, hex: bool, out: &mut dyn Write) -> Result<()> {
-    if shown == Shown::KeyAndValue {
+fn key_value(kv: &KeyValue, shown: GetOutput, hex: bool, out: &mut dyn Write) -> Result<()> {
+    if shown == GetOutput::KeyAndValue {
         line(&text(&kv.key, hex), out)?;
     }
     line(&text(&kv.value, hex), out)
 }
 
-fn get(response: &GetResponse, shown: Shown, hex: bool, out: &mut dyn Write) -> Result<()> {
-    if shown == Shown::Count {
+fn get(response: &GetResponse, shown: GetOutput, hex: bool, out: &mut dyn Write) -> Result<()> {
+    if shown == GetOutput::Count {
         return writeln!(out, "{}", response.count);
     }
     response.kvs.iter().try_for_each(|kv| key_value(kv, shown, hex, out))
@@ -112,12 +114,12 @@ fn get(response: &GetResponse, shown: Shown, hex: bool, out: &mut dyn Write) -> 
 
 fn put(response: &PutResponse, hex: bool, out: &mut dyn Write) -> Result<()> {
     writeln!(out, "OK")?;
-    response.prev_kv.iter().try_for_each(|kv| key_value(kv, Shown::KeyAndValue, hex, out))
+    response.prev_kv.iter().try_for_each(|kv| key_value(kv, GetOutput::KeyAndValue, hex, out))
 }
 
 fn delete(response: &DeleteResponse, hex: bool, out: &mut dyn Write) -> Result<()> {
     writeln!(out, "{}", response.deleted)?;
-    response.prev_kvs.iter().try_for_each(|kv| key_value(kv, Shown::KeyAndValue, hex, out))
+    response.prev_kvs.iter().try_for_each(|kv| key_value(kv, GetOutput::KeyAndValue, hex, out))
 }
 
 fn txn(response: &TxnResponse, hex: bool, out: &mut dyn Write) -> Result<()> {
@@ -125,7 +127,7 @@ fn txn(response: &TxnResponse, hex: bool, out: &mut dyn Write) -> Result<()> {
     for op in &response.responses {
         writeln!(out)?;
         match op {
-            OpResponse::Get(response) => get(response, Shown::KeyAndValue, hex, out)?,
+            OpResponse::Get(response) => get(response, GetOutput::KeyAndValue, hex, out)?,
             OpResponse::Put(response) => put(response, hex, out)?,
             OpResponse::Delete(response) => delete(response, hex, out)?,
             OpResponse::Txn(response) => txn(response, hex, out)?,
@@ -138,9 +140,9 @@ fn txn(response: &TxnResponse, hex: bool, out: &mut dyn Write) -> Result<()> {
 fn event(event: &Event, hex: bool, out: &mut dyn Write) -> Result<()> {
     let (Event::Put { prev, .. } | Event::Delete { prev, .. }) = event;
     line(if matches!(event, Event::Put { .. }) { b"PUT" } else { b"DELETE" }, out)?;
-    prev.iter().try_for_each(|kv| key_value(kv, Shown::KeyAndValue, hex, out))?;
+    prev.iter().try_for_each(|kv| key_value(kv, GetOutput::KeyAndValue, hex, out))?;
     match event {
-        Event::Put { kv, .. } => key_value(kv, Shown::KeyAndValue, hex, out),
+        Event::Put { kv, .. } => key_value(kv, GetOutput::KeyAndValue, hex, out),
         Event::Delete { key, .. } => {
             line(&text(key, hex), out)?;
             line(b"", out)

@@ -2,13 +2,13 @@
 //!
 //! - Cells may have text from other programs. It is escaped, so that it cannot forge a row or control a terminal.
 
-use super::{EndpointHealth, Response, Shown, quote, simple};
+use super::{EndpointHealth, GetOutput, Response, quote, simple};
 use client::{KeyValue, MemberInfo};
 use std::io::{Result, Write};
 
 pub(crate) fn print(response: &Response<'_>, hex: bool, out: &mut dyn Write) -> Result<()> {
     match response {
-        Response::Get(response, Shown::KeyAndValue) => {
+        Response::Get(response, GetOutput::KeyAndValue) => {
             let text = |bytes: &[u8]| if hex { quote::hex(bytes) } else { String::from_utf8_lossy(bytes).into_owned() };
             let row = |kv: &KeyValue| vec![text(&kv.key), kv.mod_revision.to_string(), text(&kv.value)];
             columns(&["KEY", "REVISION", "VALUE"], &response.kvs.iter().map(row).collect::<Vec<_>>(), out)

@@ -42,12 +42,12 @@ fn keys_are_printed_as_etcdctl_prints_them() {
                   \"CreateRevision\" : 2\n\"ModRevision\" : 4\n\"Version\" : 2\n\"Value\" : \"b\\n\"\n\"Lease\" : 0\n\
                   \"More\" : false\n\"Count\" : 1\n";
     let cases = [
-        (Format::Simple, false, Shown::KeyAndValue, "foo\nb\n\n"),
-        (Format::Simple, true, Shown::KeyAndValue, "\\x66\\x6f\\x6f\n\\x62\\x0a\n"),
-        (Format::Simple, false, Shown::Value, "b\n\n"),
-        (Format::Simple, false, Shown::Count, "1\n"),
-        (Format::Json, false, Shown::KeyAndValue, json),
-        (Format::Fields, false, Shown::KeyAndValue, fields),
+        (Format::Simple, false, GetOutput::KeyAndValue, "foo\nb\n\n"),
+        (Format::Simple, true, GetOutput::KeyAndValue, "\\x66\\x6f\\x6f\n\\x62\\x0a\n"),
+        (Format::Simple, false, GetOutput::Value, "b\n\n"),
+        (Format::Simple, false, GetOutput::Count, "1\n"),
+        (Format::Json, false, GetOutput::KeyAndValue, json),
+        (Format::Fields, false, GetOutput::KeyAndValue, fields),
     ];
     for (format, hex, shown, expected) in cases {
         assert_eq!(printed(format, hex, &get(shown)), expected, "{format:?} hex={hex} {shown:?}");
@@ -106,7 +106,7 @@ fn leases_are_printed_as_etcdctl_prints_them() {
     let id = LeaseId::new(0x390d_a205_3f7f_671e).unwrap();
     let ttl = Duration::from_secs(100);
     let grant = LeaseResponse { header: HEADER, revision: revision(9), id, ttl };
-    let kept = LeaseResponse { header: HEADER, revision: revision(9), id, ttl };
+    let renewed = LeaseResponse { header: HEADER, revision: revision(9), id, ttl };
     let alive = TimeToLiveResponse {
         header: HEADER,
         revision: revision(9),
@@ -119,7 +119,7 @@ fn leases_are_printed_as_etcdctl_prints_them() {
     let all = LeasesResponse { header: HEADER, revision: revision(9), leases: vec![id] };
     let cases = [
         (Response::Grant(&grant), "lease 390da2053f7f671e granted with TTL(100s)\n"),
-        (Response::KeepAlive(&kept), "lease 390da2053f7f671e keepalived with TTL(100)\n"),
+        (Response::KeepAlive(&renewed), "lease 390da2053f7f671e keepalived with TTL(100)\n"),
         (Response::TimeToLive(&alive, false), "lease 390da2053f7f671e granted with TTL(100s), remaining(99s)\n"),
         (
             Response::TimeToLive(&alive, true),
@@ -234,7 +234,7 @@ fn alarms_are_printed_as_etcdctl_prints_them() {
 #[test]
 fn keys_are_printed_as_a_table_and_as_yaml() {
     let response = found();
-    let response = Response::Get(&response, Shown::KeyAndValue);
+    let response = Response::Get(&response, GetOutput::KeyAndValue);
     assert_eq!(printed(Format::Table, false, &response), "KEY   REVISION   VALUE\nfoo   4          b\\n\n");
     let yaml = printed(Format::Yaml, false, &response);
     assert!(yaml.starts_with("header:\n") && yaml.contains("key: Zm9v"), "{yaml}");

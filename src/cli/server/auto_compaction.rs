@@ -6,6 +6,9 @@ use store::AutoCompaction;
 
 use crate::cli::{duration, failure::Failure};
 
+/// Without a retention. An SLO rolls back a change of the last hour, and needs the version before it.
+const DEFAULT: AutoCompaction = AutoCompaction::WhenHalfFull(Duration::from_hours(2));
+
 /// The unit of a retention.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Mode {
@@ -18,7 +21,7 @@ pub(super) enum Mode {
 
 /// A retention of 0 disables compaction. As in etcd, a period without a unit is in hours.
 pub(super) fn parse(mode: Mode, retention: Option<&str>) -> Result<Option<AutoCompaction>, Failure> {
-    let retention = retention.unwrap_or("0");
+    let Some(retention) = retention else { return Ok(Some(DEFAULT)) };
     let malformed = |expected: &str| {
         let failure = Failure::bad_args(format!("--auto-compaction-retention {retention:?} is not {expected}"));
         failure.hint("examples: 1 (one hour), 5m, or with --auto-compaction-mode revision: 1000")
@@ -45,7 +48,7 @@ mod tests {
     fn a_retention_is_parsed_as_in_etcd() {
         let revisions = |count| NonZeroU64::new(count).map(AutoCompaction::Revisions);
         let cases = [
-            (Mode::Periodic, None, Some(None)),
+            (Mode::Periodic, None, Some(Some(DEFAULT))),
             (Mode::Periodic, Some("0"), Some(None)),
             (Mode::Periodic, Some("1"), Some(Some(AutoCompaction::Periodic(Duration::from_hours(1))))),
             (Mode::Periodic, Some("5m"), Some(Some(AutoCompaction::Periodic(Duration::from_mins(5))))),

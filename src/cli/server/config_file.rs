@@ -78,14 +78,14 @@ impl Problem {
 
 /// Parses a file. Reports the problems of all keys at once.
 fn flags(text: &str) -> Result<Args, Vec<Problem>> {
-    let words = to_flags(text).map_err(|problem| vec![problem])?;
+    let key_flags = to_flags(text).map_err(|problem| vec![problem])?;
     let command = <Args as clap::Args>::augment_args(Command::new("server"));
     let command = command.no_binary_name(true).mut_args(|argument| argument.env(Resettable::Reset));
-    let problems: Vec<_> = words.iter().filter_map(|word| word.problem(&command)).collect();
+    let problems: Vec<_> = key_flags.iter().filter_map(|key_flag| key_flag.problem(&command)).collect();
     if !problems.is_empty() {
         return Err(problems);
     }
-    let matches = command.try_get_matches_from(words.iter().map(|word| &word.text));
+    let matches = command.try_get_matches_from(key_flags.iter().map(|key_flag| &key_flag.text));
     let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
     args.map_err(|error| vec![Problem { message: error_text(&error), ..Problem::default() }])
 }
@@ -185,10 +185,10 @@ fn to_flags(text: &str) -> Result<Vec<KeyFlag>, Problem> {
         message: UserMessageFormatter.format_message(error.without_snippet()).into_owned(),
         ..Problem::default()
     })?;
-    let mut words = Vec::new();
+    let mut key_flags = Vec::new();
     for (line, key, entry) in file.map(|keys| keys.0).unwrap_or_default() {
         match entry {
-            Entry::Value(value) => words.extend(to_flag((line, key.clone()), None, &key, &value)?),
+            Entry::Value(value) => key_flags.extend(to_flag((line, key.clone()), None, &key, &value)?),
             Entry::Section(prefix, section) => {
                 for (line, inner, entry) in section.0 {
                     let location = (line, format!("{key}.{inner}"));
@@ -198,12 +198,12 @@ fn to_flags(text: &str) -> Result<Vec<KeyFlag>, Problem> {
                     let flag = format!("{prefix}{inner}");
                     let renamed = RENAMED.iter().find(|(name, _)| *name == flag);
                     let flag = renamed.map_or(flag.as_str(), |(_, name)| *name);
-                    words.extend(to_flag(location, Some(prefix), flag, &value)?);
+                    key_flags.extend(to_flag(location, Some(prefix), flag, &value)?);
                 }
             }
         }
     }
-    Ok(words)
+    Ok(key_flags)
 }
 
 /// A problem at `(line, field)`.
@@ -279,7 +279,9 @@ log-outputs: []
             "--peer-cert-allowed-cn=x",
             "--cipher-suites=A,B",
         ];
-        let texts = |text| to_flags(text).map(|words| words.into_iter().map(|word| word.text).collect::<Vec<_>>());
+        let texts = |text| {
+            to_flags(text).map(|key_flags| key_flags.into_iter().map(|key_flag| key_flag.text).collect::<Vec<_>>())
+        };
         assert_eq!(texts(text).unwrap(), expected);
         assert_eq!(texts(r#"{"name": "a", "client-transport-security": null}"#).unwrap(), ["--name=a"]);
         assert!(texts("").unwrap().is_empty());

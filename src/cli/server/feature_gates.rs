@@ -34,11 +34,11 @@ const fn gate(name: &'static str, old_flag: &'static str, enabled: Enabled) -> G
     Gate { name, old_flag, enabled }
 }
 
-const CHECKED_OTHERWISE: &str = "InitialCorruptCheck: members are not compared at startup. Instead, all reads from disk are verified \
+const NO_INITIAL_CHECK: &str = "InitialCorruptCheck: members are not compared at startup. Instead, all reads from disk are verified \
      by checksums, and 'meshstore store endpoint hashkv --cluster' compares members";
 
 const GATES: &[Gate] = &[
-    gate("InitialCorruptCheck", "experimental-initial-corrupt-check", Warning(CHECKED_OTHERWISE)),
+    gate("InitialCorruptCheck", "experimental-initial-corrupt-check", Warning(NO_INITIAL_CHECK)),
     gate("CompactHashCheck", "experimental-compact-hash-check-enabled", Rejected(NO_COMPARISON)),
     gate("LeaseCheckpoint", "experimental-enable-lease-checkpoint", Accepted),
     gate("LeaseCheckpointPersist", "experimental-enable-lease-checkpoint-persist", Accepted),

@@ -18,13 +18,13 @@ use crate::{
     member::Settings,
 };
 
-/// Creates a mesh in a new data directory, unless `obstacle` finds a reason not to. Returns whether it did.
+/// Creates a mesh in a new data directory, unless `skip_reason` finds a reason not to. Returns whether it did.
 pub(super) async fn create_mesh(settings: &Settings, mtls: Option<MtlsMode>) -> Result<bool, Failure> {
-    if !is_new(&settings.member.data_dir) || !is_alone(&settings.member) {
+    if !is_new(&settings.member.data_dir) || !is_standalone(&settings.member) {
         return Ok(false);
     }
     let credentials = PathBuf::from(CREDENTIALS);
-    if let Some(reason) = obstacle(settings, &credentials) {
+    if let Some(reason) = skip_reason(settings, &credentials) {
         info!("this server is a store without a mesh: {reason}. 'meshstore cluster bootstrap' creates a mesh");
         return Ok(false);
     }
@@ -50,7 +50,7 @@ fn is_new(data_dir: &Path) -> bool {
 }
 
 /// Whether the member has no others, and expects none.
-fn is_alone(member: &server::Config) -> bool {
+fn is_standalone(member: &server::Config) -> bool {
     let default = server::Config::default();
     matches!(member.initial_cluster, InitialCluster::Single)
         && !member.force_new_cluster
@@ -59,7 +59,7 @@ fn is_alone(member: &server::Config) -> bool {
 }
 
 /// Why there cannot be a mesh.
-fn obstacle(settings: &Settings, credentials: &Path) -> Option<String> {
+fn skip_reason(settings: &Settings, credentials: &Path) -> Option<String> {
     if credentials.exists() {
         return Some(format!(
             "the directory {} exists, and may have the credentials of another mesh",

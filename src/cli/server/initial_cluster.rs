@@ -89,9 +89,8 @@ impl InitialClusterFlags {
             return Ok(InitialCluster::Single);
         }
         if let Some(url) = named.iter().flat_map(|member| &member.peer_urls).find(|url| !url.starts_with("https://")) {
-            let failure = Failure::bad_args(format!(
-                "--initial-cluster has the plain text URL {url}, but members only speak TLS"
-            ));
+            let failure =
+                Failure::bad_args(format!("--initial-cluster has the plaintext URL {url}, but members require TLS"));
             return Err(failure.hint("use https:// in --initial-cluster and --initial-advertise-peer-urls"));
         }
         Ok(if is_existing { InitialCluster::Existing(named) } else { InitialCluster::Members(named) })

@@ -35,10 +35,10 @@ pub(crate) struct MemberFlags {
     /// Time without a heartbeat until an election, in milliseconds [default: 1000]
     #[arg(long, value_name = "MS", env = "ETCD_ELECTION_TIMEOUT", value_parser = duration::parse_milliseconds)]
     election_timeout: Option<Duration>,
-    /// Log entries between two purges of the log; 0 for the default [default: 10000]
+    /// Log entries between two compactions of the Raft log; 0 for the default [default: 10000]
     #[arg(long, value_name = "COUNT", env = "ETCD_SNAPSHOT_COUNT")]
     snapshot_count: Option<u64>,
-    /// Log entries that a purge keeps for members that are behind [default: 5000]
+    /// Log entries that a log compaction keeps for members that are behind [default: 5000]
     #[arg(long, value_name = "COUNT", alias = "experimental-snapshot-catchup-entries", env = renamed_variable("snapshot-catchup-entries"))]
     snapshot_catchup_entries: Option<u64>,
     /// Most operations in a transaction [default: 128]
@@ -53,7 +53,7 @@ pub(crate) struct MemberFlags {
     /// Unit of --auto-compaction-retention: time or revisions [default: periodic]
     #[arg(long, value_enum, env = "ETCD_AUTO_COMPACTION_MODE")]
     pub(super) auto_compaction_mode: Option<Mode>,
-    /// History to keep: hours, a time such as 5m, or with mode revision a number of revisions; 0 for all [default: 0]
+    /// History to keep: hours, a time such as 5m, or with mode revision a number of revisions; 0 for all [default: all; in a mesh, 2 hours once half the quota is used]
     #[arg(long, value_name = "HISTORY", env = "ETCD_AUTO_COMPACTION_RETENTION")]
     pub(super) auto_compaction_retention: Option<String>,
     /// Behave like the previous release towards other members, to rehearse an upgrade [default: this release]

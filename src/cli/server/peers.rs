@@ -54,8 +54,8 @@ impl PeerFlags {
         Ok(Some(PeerFiles { cert, key, trusted_ca, allowed_hosts, allowed_names, crl: self.peer_crl_file.clone() }))
     }
 
-    /// The URLs to listen on: `--listen-peer-urls`, else the advertised ones. Plain text URLs are ignored, because etcd's
-    /// defaults have them.
+    /// The URLs to listen on: `--listen-peer-urls`, else the advertised ones. Plaintext URLs are ignored, because
+    /// etcd's defaults have them.
     pub(super) fn listen(&self, advertised: &[String]) -> Vec<String> {
         let urls = self.listen_peer_urls.as_deref().unwrap_or(advertised);
         urls.iter().filter(|url| url.starts_with("https://")).cloned().collect()

@@ -38,7 +38,7 @@ pub(super) struct PortFlags {
     /// 0.0.0.0, the host of --initial-advertise-peer-urls]
     #[arg(long, value_name = "HOST:PORT", env = variable("advertise-mesh-addr"), value_parser = host_port)]
     advertise_mesh_addr: Option<String>,
-    /// Allow plain text on other addresses than loopback: any client that reaches them can read and write all data
+    /// Allow plaintext on other addresses than loopback: any client that reaches them can read and write all data
     #[arg(long, value_name = "BOOL", env = variable("insecure-plaintext"), value_parser = BoolishValueParser::new(),
         num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     insecure_plaintext: Option<bool>,
@@ -97,7 +97,7 @@ impl PortFlags {
             listeners.map(|(purpose, url)| listener(purpose, url, tls)).collect::<Result<_, Failure>>()?;
         if tls && listeners.iter().all(|listener| !listener.secure) {
             let failure =
-                Failure::bad_args("--cert-file or --auto-tls has no effect: all URLs to listen on are plain text");
+                Failure::bad_args("--cert-file or --auto-tls has no effect: all URLs to listen on are plaintext");
             return Err(failure.hint("use https:// in --listen-client-urls"));
         }
         Ok(listeners)
@@ -184,7 +184,7 @@ fn given(urls: Option<&Vec<String>>) -> &[String] {
     urls.map(Vec::as_slice).unwrap_or_default()
 }
 
-/// Validates a URL of the peer port. Plain text URLs are ignored later, but mistakes in them are still reported.
+/// Validates a URL of the peer port. Plaintext URLs are ignored later, but mistakes in them are still reported.
 pub(super) fn check_peer_url(url: &str) -> Result<(), Failure> {
     if url.starts_with("https://") { peer_address(url).map(drop) } else { listener(Purpose::Grpc, url, true).map(drop) }
 }

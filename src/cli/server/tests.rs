@@ -25,7 +25,9 @@ fn error_of(flags: &[&str]) -> String {
 #[test]
 fn without_flags_the_server_listens_on_loopback() {
     let settings = resolved(&[]).unwrap();
-    assert_eq!(format!("{:?}", settings.member), format!("{:?}", server::Config::default()));
+    let mut expected = server::Config::default();
+    expected.store.auto_compaction = Some(store::AutoCompaction::WhenHalfFull(Duration::from_hours(2)));
+    assert_eq!(format!("{:?}", settings.member), format!("{expected:?}"));
     let [listener] = settings.listeners[..] else { panic!("{:?}", settings.listeners) };
     assert_eq!((listener.address, listener.secure), ("127.0.0.1:2379".parse().unwrap(), false));
     assert_eq!(listener.purpose, Purpose::Clients);
@@ -50,7 +52,7 @@ fn the_advertised_mesh_address_is_one_that_others_reach() {
 }
 
 #[test]
-fn listen_urls_are_plain_text_or_tls() {
+fn listen_urls_are_plaintext_or_tls() {
     let tls = ["--cert-file", "c", "--key-file", "k"];
     let cases: [(&[&str], &[&str], bool); 9] = [
         (&["--listen-client-urls", "http://localhost:1"], &[], true),
@@ -183,7 +185,7 @@ fn clusters_are_created_and_joined_as_in_etcd() {
     for (cluster, expected) in [
         ("b=https://10.0.0.2:2380", "does not have this member"),
         ("a=https://10.0.0.9:2380", "initial-advertise-peer-urls has"),
-        ("a=https://10.0.0.1:2380,b=http://10.0.0.2:2380", "plain text"),
+        ("a=https://10.0.0.1:2380,b=http://10.0.0.2:2380", "plaintext"),
         ("a", "is not NAME=URL"),
     ] {
         assert!(

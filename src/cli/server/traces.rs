@@ -15,7 +15,7 @@ pub(super) struct TraceFlags {
         env = renamed_variable("enable-distributed-tracing"), value_parser = BoolishValueParser::new(),
         num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     enable_distributed_tracing: Option<bool>,
-    /// Address of the collector, for OTLP over gRPC in plain text [default: localhost:4317]
+    /// Address of the collector, for OTLP over gRPC in plaintext [default: localhost:4317]
     #[arg(long, value_name = "HOST:PORT", alias = "experimental-distributed-tracing-address",
         env = renamed_variable("distributed-tracing-address"), value_parser = address)]
     distributed_tracing_address: Option<String>,

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sample_is_whole_when_nothing_is_changed() {
+    fn the_unchanged_sample_is_intact() {
         let summary = check(&SAMPLE[..]).expect("whole");
         assert_eq!((summary.buckets, summary.values), (3, 5_003));
         damaged(&[]);

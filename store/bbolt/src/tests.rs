@@ -65,7 +65,7 @@ proptest! {
     }
 
     #[test]
-    fn damage_is_an_error_or_other_values_and_never_more(
+    fn corruption_gives_an_error_or_other_values_and_no_panic(
         buckets in any_buckets(), damage in vec((any::<Index>(), any::<u8>()), 1..8), cut in proptest::option::of(any::<Index>()),
     ) {
         let mut file = write(&buckets);
@@ -80,7 +80,7 @@ proptest! {
     }
 
     #[test]
-    fn damage_of_the_tables_of_pages_does_no_harm_either(
+    fn corrupt_page_headers_cause_no_panic(
         buckets in any_buckets(), damage in vec((any::<Index>(), 0..64_usize, any::<u8>()), 1..8),
     ) {
         let mut file = write(&buckets);
@@ -118,7 +118,7 @@ fn the_newer_meta_page_counts_and_one_is_enough() {
 }
 
 #[test]
-fn a_tree_that_bites_its_tail_is_damaged() {
+fn a_cycle_in_the_tree_is_corruption() {
     let entries: BTreeMap<Vec<u8>, Vec<u8>> =
         (0..1000_u32).map(|key| (key.to_be_bytes().to_vec(), vec![1; 20])).collect();
     let mut file = write(&Buckets::from([(b"many".to_vec(), entries)]));
@@ -143,7 +143,7 @@ fn data_that_bbolt_cannot_hold_is_rejected() {
 }
 
 #[test]
-fn a_file_that_is_none_is_refused() {
+fn a_file_of_another_format_is_rejected() {
     for file in [&b""[..], b"not a database", &[0; 10_000]] {
         assert!(matches!(check(file), Err(Error::NotADatabase)));
     }

@@ -152,7 +152,7 @@ fn get(spaces: &Spaces, space: Space, key: &[u8]) -> Result<Option<Location>, En
 
 fn cursor(spaces: &Spaces, space: Space) -> Result<JournalCursor, EngineError> {
     let index = spaces.get(&space).cloned().ok_or(EngineError::UnknownSpace(space))?;
-    Ok(JournalCursor { index, here: None, error: None })
+    Ok(JournalCursor { index, current: None, error: None })
 }
 
 /// A segment and its space usage.
@@ -395,7 +395,7 @@ impl JournalSnapshot {
 /// A cursor over the index. The first write after its creation copies the index.
 pub(crate) struct JournalCursor {
     index: Arc<Index>,
-    here: Option<(Bytes, Bytes)>,
+    current: Option<(Bytes, Bytes)>,
     error: Option<ReadError>,
 }
 
@@ -409,19 +409,19 @@ impl JournalCursor {
     }
 
     pub(crate) fn next(&mut self) {
-        if let Some((key, _)) = &self.here {
+        if let Some((key, _)) = &self.current {
             self.move_to(self.index.range::<[u8], _>((Excluded(&key[..]), Unbounded)).next().map(owned));
         }
     }
 
     pub(crate) fn previous(&mut self) {
-        if let Some((key, _)) = &self.here {
+        if let Some((key, _)) = &self.current {
             self.move_to(self.index.range::<[u8], _>((Unbounded, Excluded(&key[..]))).next_back().map(owned));
         }
     }
 
     pub(crate) fn entry(&self) -> Option<(&[u8], &[u8])> {
-        self.here.as_ref().map(|(key, value)| (&key[..], &value[..]))
+        self.current.as_ref().map(|(key, value)| (&key[..], &value[..]))
     }
 
     pub(crate) fn status(&self) -> Result<(), EngineError> {
@@ -431,8 +431,8 @@ impl JournalCursor {
     fn move_to(&mut self, to: Option<(Bytes, Location)>) {
         let read = to.map(|(key, location)| location.read().map(|value| (key, value))).transpose();
         match read {
-            Ok(here) => self.here = here,
-            Err(error) => (self.here, self.error) = (None, Some(error)),
+            Ok(current) => self.current = current,
+            Err(error) => (self.current, self.error) = (None, Some(error)),
         }
     }
 }

@@ -68,7 +68,7 @@ impl Memory {
 
     pub(crate) fn cursor(&self, space: Space) -> Result<MemoryCursor, EngineError> {
         let keys = self.spaces.read().get(&space).cloned().ok_or(EngineError::UnknownSpace(space))?;
-        Ok(MemoryCursor { keys, here: None })
+        Ok(MemoryCursor { keys, current: None })
     }
 
     /// The current maps.
@@ -151,7 +151,7 @@ impl MemorySnapshot {
     }
 
     pub(crate) fn cursor(&self, space: Space) -> Result<MemoryCursor, EngineError> {
-        Ok(MemoryCursor { keys: Arc::clone(self.keys(space)?), here: None })
+        Ok(MemoryCursor { keys: Arc::clone(self.keys(space)?), current: None })
     }
 
     fn keys(&self, space: Space) -> Result<&Arc<Keys>, EngineError> {
@@ -161,32 +161,32 @@ impl MemorySnapshot {
 
 pub(crate) struct MemoryCursor {
     keys: Arc<Keys>,
-    here: Option<(Bytes, Bytes)>,
+    current: Option<(Bytes, Bytes)>,
 }
 
 impl MemoryCursor {
     pub(crate) fn seek(&mut self, key: &[u8]) {
-        self.here = owned(self.keys.range::<[u8], _>((Included(key), Unbounded)).next());
+        self.current = owned(self.keys.range::<[u8], _>((Included(key), Unbounded)).next());
     }
 
     pub(crate) fn seek_back(&mut self, key: &[u8]) {
-        self.here = owned(self.keys.range::<[u8], _>((Unbounded, Included(key))).next_back());
+        self.current = owned(self.keys.range::<[u8], _>((Unbounded, Included(key))).next_back());
     }
 
     pub(crate) fn next(&mut self) {
-        if let Some((key, _)) = &self.here {
-            self.here = owned(self.keys.range::<[u8], _>((Excluded(&key[..]), Unbounded)).next());
+        if let Some((key, _)) = &self.current {
+            self.current = owned(self.keys.range::<[u8], _>((Excluded(&key[..]), Unbounded)).next());
         }
     }
 
     pub(crate) fn previous(&mut self) {
-        if let Some((key, _)) = &self.here {
-            self.here = owned(self.keys.range::<[u8], _>((Unbounded, Excluded(&key[..]))).next_back());
+        if let Some((key, _)) = &self.current {
+            self.current = owned(self.keys.range::<[u8], _>((Unbounded, Excluded(&key[..]))).next_back());
         }
     }
 
     pub(crate) fn entry(&self) -> Option<(&[u8], &[u8])> {
-        self.here.as_ref().map(|(key, value)| (&key[..], &value[..]))
+        self.current.as_ref().map(|(key, value)| (&key[..], &value[..]))
     }
 }
 

@@ -24,19 +24,19 @@ pub trait Read {
     /// [`EngineError::UnknownSpace`]. [`Cursor::status`] reports I/O errors.
     fn cursor(&self, space: Space) -> Result<Cursor<'_>, EngineError>;
 
-    /// Calls `see` for every row of a key space, in order, and stops at its first error.
+    /// Calls `visit` for every row of a key space, in order, and stops at its first error.
     ///
     /// # Errors
-    /// Those of `see`; I/O errors; [`EngineError::UnknownSpace`].
+    /// Those of `visit`; I/O errors; [`EngineError::UnknownSpace`].
     fn walk<E: From<EngineError>>(
         &self,
         space: Space,
-        mut see: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         let mut cursor = self.cursor(space)?;
         cursor.seek(&[]);
         while let Some((key, value)) = cursor.entry() {
-            see(key, value)?;
+            visit(key, value)?;
             cursor.next();
         }
         Ok(cursor.status()?)

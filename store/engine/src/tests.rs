@@ -58,7 +58,7 @@ fn forward(engine: &Engine, space: Space, from: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)
         entries.push((key.to_vec(), value.to_vec()));
         cursor.next();
     }
-    cursor.status().expect("the disk is sound");
+    cursor.status().expect("the disk works");
     entries
 }
 

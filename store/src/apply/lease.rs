@@ -15,7 +15,7 @@ use types::{KeyRange, LeaseId};
 use super::{Store, lease_cleanup::KEYS_PER_CLEANUP, write::RevisionWriter};
 use crate::{
     Failure, Lease, LeaseCheckpoint, LeaseCheckpointResponse, LeaseGrant, LeaseGrantResponse, LeaseRevoke,
-    LeaseRevokeResponse, Refusal, StoreError, layout, limits::LEASE_TTL_MAX,
+    LeaseRevokeResponse, Rejection, StoreError, layout, limits::LEASE_TTL_MAX,
 };
 
 impl Store {
@@ -32,10 +32,10 @@ impl Store {
     pub(super) fn lease_grant(&mut self, batch: &mut Batch, grant: LeaseGrant) -> Result<LeaseGrantResponse, Failure> {
         let LeaseGrant { id, ttl } = grant;
         if ttl > LEASE_TTL_MAX {
-            return Err(Refusal::LeaseTtlTooLarge.into());
+            return Err(Rejection::LeaseTtlTooLarge.into());
         }
         if self.has_lease(id) {
-            return Err(Refusal::LeaseExists(id).into());
+            return Err(Rejection::LeaseExists(id).into());
         }
         self.clean_up_lease(batch, id)?;
         self.set_lease(batch, Lease { id, ttl, remaining: None });
@@ -92,7 +92,7 @@ impl Store {
             revoked.push(id);
         }
         match revoke.ids.first() {
-            Some(&id) if revoked.is_empty() => Err(Refusal::LeaseNotFound(id).into()),
+            Some(&id) if revoked.is_empty() => Err(Rejection::LeaseNotFound(id).into()),
             _ => Ok(LeaseRevokeResponse { revision: self.revision, revoked, left }),
         }
     }

@@ -1,8 +1,8 @@
 //! Ends leases with many keys, and deletes the keys in batches.
 //!
-//! Owns: the command that ends such a lease, and the commands that delete its keys afterwards.
+//! Owns: the command that revokes such a lease, and the commands that delete its keys afterwards.
 //!
-//! - All deletes are written at the revision that ended the lease. The final rows are the same as if one command had
+//! - All deletes are written at the revision that revoked the lease. The final rows are the same as if one command had
 //!   written them.
 //! - A lease id can only be granted again after all keys of the old lease are deleted.
 
@@ -36,7 +36,7 @@ impl Store {
         self.lease_cleanups.add(cleanup);
         self.is_published = false;
         self.revision = revision;
-        self.events.push(WatchUpdate::LeaseEnded { revision, lease });
+        self.events.push(WatchUpdate::LeaseRevoked { revision, lease });
     }
 
     /// Deletes the next keys of the lease that was revoked first, if there is one.

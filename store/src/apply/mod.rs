@@ -25,7 +25,7 @@ use types::Revision;
 
 use self::overlay::Overlay;
 use crate::{
-    AlarmChange, AlarmResponse, Auth, Command, CommandResponse, Compact, CompactResponse, Entry, Failure, Refusal,
+    AlarmChange, AlarmResponse, Auth, Command, CommandResponse, Compact, CompactResponse, Entry, Failure, Rejection,
     StoreError, Sweeper, WatchHub, auth,
     layout::{self, Compacted},
     lease_cleanup::LeaseCleanups,
@@ -75,15 +75,15 @@ impl Store {
         &mut self,
         batch: &mut Batch,
         entry: impl Into<Entry>,
-    ) -> Result<Result<CommandResponse, Refusal>, StoreError> {
+    ) -> Result<Result<CommandResponse, Rejection>, StoreError> {
         let Entry { actor, command } = entry.into();
-        if let Some(refusal) = self.alarms.refusal(&command) {
-            return Ok(Err(refusal));
+        if let Some(rejection) = self.alarms.rejection(&actor, &command) {
+            return Ok(Err(rejection));
         }
         match self.authorize(&actor, &command).and_then(|()| self.run(batch, command)) {
             Ok(response) => Ok(Ok(response)),
-            Err(Failure::Refused(refusal)) => Ok(Err(refusal)),
-            Err(Failure::Broken(error)) => Err(error),
+            Err(Failure::Rejected(rejection)) => Ok(Err(rejection)),
+            Err(Failure::Storage(error)) => Err(error),
         }
     }
 
@@ -156,10 +156,10 @@ impl Store {
     fn compact(&mut self, batch: &mut Batch, compact: Compact) -> Result<CompactResponse, Failure> {
         let requested = compact.revision;
         if requested <= self.compacted.0 {
-            return Err(Refusal::Compacted { requested, oldest: self.compacted.0 }.into());
+            return Err(Rejection::Compacted { requested, oldest: self.compacted.0 }.into());
         }
         if requested > self.revision.get() {
-            return Err(Refusal::FutureRevision { requested, current: self.revision }.into());
+            return Err(Rejection::FutureRevision { requested, current: self.revision }.into());
         }
         self.compacted = Compacted(requested);
         batch.put(layout::META, layout::COMPACTED_KEY, Bytes::copy_from_slice(&requested.to_be_bytes()));

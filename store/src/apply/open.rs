@@ -58,7 +58,7 @@ impl Store {
     }
 
     /// Replaces the state by that of another engine, which must have applied more of the same log. Existing views,
-    /// watches and sweepers use the new state from now on. Reads that are under way finish on the old state.
+    /// watches and sweepers use the new state from now on. Reads that are in progress finish on the old state.
     ///
     /// # Errors
     /// [`StoreError`] if the engine fails, or has invalid data or an earlier state. Readers then keep the old state,

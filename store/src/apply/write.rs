@@ -13,8 +13,8 @@ use types::{KeyRange, LeaseId, Revision};
 
 use super::{Store, overlay::Version};
 use crate::{
-    Change, DeleteRange, DeleteRangeResponse, Event, Failure, KeyValue, Put, PutLease, PutResponse, PutValue, Refusal,
-    StoreError,
+    Change, DeleteRange, DeleteRangeResponse, Event, Failure, KeyValue, Put, PutLease, PutResponse, PutValue,
+    Rejection, StoreError,
     key_index::LatestVersion,
     layout::{self, EncodedWrite, HistoryPosition, HistoryRow, Meta, Row},
     revision_reader::Found,
@@ -76,12 +76,12 @@ impl Store {
     /// Refuses a put with an unknown lease, or one that keeps the value or lease of a missing key.
     pub(super) fn check_put(&self, put: &Put) -> Result<(), Failure> {
         match put.lease {
-            PutLease::Set(Some(id)) if !self.has_lease(id) => return Err(Refusal::LeaseNotFound(id).into()),
+            PutLease::Set(Some(id)) if !self.has_lease(id) => return Err(Rejection::LeaseNotFound(id).into()),
             PutLease::Set(_) | PutLease::Keep => {}
         }
         let keeps = put.value == PutValue::Keep || put.lease == PutLease::Keep;
         if keeps && self.current(&put.key, false)?.is_none() {
-            return Err(Refusal::KeyNotFound.into());
+            return Err(Rejection::KeyNotFound.into());
         }
         Ok(())
     }

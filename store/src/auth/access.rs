@@ -5,11 +5,11 @@
 //! - A put needs write permission for its key, a delete for its range. A read needs read permission for its range, and
 //!   so does a request for replaced versions.
 //! - A transaction needs the permissions of its compares and of both branches, at any depth.
-//! - Ending a lease deletes its keys. So any change of a lease needs write permission for all of its keys.
+//! - Revoking a lease deletes its keys. So any change of a lease needs write permission for all of its keys.
 
 use types::{KeyRange, LeaseId};
 
-use crate::{AuthRefusal, Compare, DeleteRange, Failure, Op, Put, PutLease, ReadOnlyTxn, Txn, key_set::KeySet};
+use crate::{AuthRejection, Compare, DeleteRange, Failure, Op, Put, PutLease, ReadOnlyTxn, Txn, key_set::KeySet};
 
 /// The permissions of one actor at one auth revision. Created by [`Auth::access`](super::Auth::access).
 #[derive(Clone, Copy, Debug)]
@@ -37,24 +37,24 @@ impl<'a> Access<'a> {
     /// Checks the permission to read a range.
     ///
     /// # Errors
-    /// [`AuthRefusal::PermissionDenied`].
-    pub fn read(self, keys: &KeyRange) -> Result<(), AuthRefusal> {
+    /// [`AuthRejection::PermissionDenied`].
+    pub fn read(self, keys: &KeyRange) -> Result<(), AuthRejection> {
         self.read_set().map_or(Ok(()), |set| permitted(set.contains(keys)))
     }
 
     /// Checks the permission to write and delete a range.
     ///
     /// # Errors
-    /// [`AuthRefusal::PermissionDenied`].
-    pub fn write(self, keys: &KeyRange) -> Result<(), AuthRefusal> {
+    /// [`AuthRejection::PermissionDenied`].
+    pub fn write(self, keys: &KeyRange) -> Result<(), AuthRejection> {
         self.write_set().map_or(Ok(()), |set| permitted(set.contains(keys)))
     }
 
     /// Checks the permission to read everything that a transaction reads.
     ///
     /// # Errors
-    /// [`AuthRefusal::PermissionDenied`].
-    pub fn read_only(self, txn: &ReadOnlyTxn) -> Result<(), AuthRefusal> {
+    /// [`AuthRejection::PermissionDenied`].
+    pub fn read_only(self, txn: &ReadOnlyTxn) -> Result<(), AuthRejection> {
         self.compares(&txn.compares)?;
         txn.success.iter().chain(&txn.failure).try_for_each(|range| self.read(&range.keys))
     }
@@ -99,19 +99,19 @@ impl<'a> Access<'a> {
         })
     }
 
-    /// Checks the permission to end or renew a lease, or to attach a key to it.
+    /// Checks the permission to revoke or renew a lease, or to attach a key to it.
     pub(crate) fn lease(self, id: LeaseId, within: LeaseWithin<'_>) -> Result<(), Failure> {
         match self.write_set() {
-            Some(set) if !within(id, set)? => Err(AuthRefusal::PermissionDenied.into()),
+            Some(set) if !within(id, set)? => Err(AuthRejection::PermissionDenied.into()),
             Some(_) | None => Ok(()),
         }
     }
 
-    fn compares(self, compares: &[Compare]) -> Result<(), AuthRefusal> {
+    fn compares(self, compares: &[Compare]) -> Result<(), AuthRejection> {
         compares.iter().try_for_each(|compare| self.read(&compare.keys))
     }
 }
 
-fn permitted(is_permitted: bool) -> Result<(), AuthRefusal> {
-    if is_permitted { Ok(()) } else { Err(AuthRefusal::PermissionDenied) }
+fn permitted(is_permitted: bool) -> Result<(), AuthRejection> {
+    if is_permitted { Ok(()) } else { Err(AuthRejection::PermissionDenied) }
 }

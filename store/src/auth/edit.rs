@@ -10,9 +10,9 @@ use engine::Batch;
 use types::KeyRange;
 
 use super::{Auth, rows};
-use crate::{AuthCommand, AuthRefusal, PasswordHash, Permission, ROOT, Role, User};
+use crate::{AuthCommand, AuthRejection, PasswordHash, Permission, ROOT, Role, User};
 
-type Result = std::result::Result<(), AuthRefusal>;
+type Result = std::result::Result<(), AuthRejection>;
 
 /// The state to change, and the batch for its rows.
 pub(crate) struct Edit<'a> {
@@ -47,9 +47,9 @@ impl Edit<'_> {
         if self.auth.enabled {
             return Ok(());
         }
-        let root = self.auth.user(ROOT).ok_or(AuthRefusal::RootUserNotExist)?;
+        let root = self.auth.user(ROOT).ok_or(AuthRejection::RootUserNotExist)?;
         if !root.is_root() {
-            return Err(AuthRefusal::RootRoleNotExist);
+            return Err(AuthRejection::RootRoleNotExist);
         }
         self.auth.enabled = true;
         rows::put_enabled(self.batch, true);
@@ -66,10 +66,10 @@ impl Edit<'_> {
 
     fn user_add(&mut self, name: &str, password: Option<&PasswordHash>) -> Result {
         if name.is_empty() {
-            return Err(AuthRefusal::UserEmpty);
+            return Err(AuthRejection::UserEmpty);
         }
         if self.auth.user(name).is_some() {
-            return Err(AuthRefusal::UserAlreadyExists);
+            return Err(AuthRejection::UserAlreadyExists);
         }
         let since = self.changed();
         let user = User {
@@ -84,9 +84,9 @@ impl Edit<'_> {
 
     fn user_delete(&mut self, name: &str) -> Result {
         if self.auth.enabled && name == ROOT {
-            return Err(AuthRefusal::InvalidManagement);
+            return Err(AuthRejection::InvalidManagement);
         }
-        self.auth.accounts.remove(name).ok_or(AuthRefusal::UserNotFound)?;
+        self.auth.accounts.remove(name).ok_or(AuthRejection::UserNotFound)?;
         rows::delete_user(self.batch, name);
         self.changed();
         Ok(())
@@ -105,7 +105,7 @@ impl Edit<'_> {
     fn user_grant_role(&mut self, name: &str, role: &str) -> Result {
         let mut user = self.user(name)?;
         if role != ROOT && self.auth.role(role).is_none() {
-            return Err(AuthRefusal::RoleNotFound);
+            return Err(AuthRejection::RoleNotFound);
         }
         let Err(position) = user.roles.binary_search_by(|one| one.as_str().cmp(role)) else { return Ok(()) };
         user.roles.insert(position, role.to_owned());
@@ -116,11 +116,11 @@ impl Edit<'_> {
 
     fn user_revoke_role(&mut self, name: &str, role: &str) -> Result {
         if self.auth.enabled && name == ROOT && role == ROOT {
-            return Err(AuthRefusal::InvalidManagement);
+            return Err(AuthRejection::InvalidManagement);
         }
         let mut user = self.user(name)?;
         if !user.has_role(role) {
-            return Err(AuthRefusal::RoleNotGranted);
+            return Err(AuthRejection::RoleNotGranted);
         }
         user.roles.retain(|one| one != role);
         self.replace_user(user);
@@ -130,10 +130,10 @@ impl Edit<'_> {
 
     fn role_add(&mut self, name: &str) -> Result {
         if name.is_empty() {
-            return Err(AuthRefusal::RoleEmpty);
+            return Err(AuthRejection::RoleEmpty);
         }
         if self.auth.role(name).is_some() {
-            return Err(AuthRefusal::RoleAlreadyExists);
+            return Err(AuthRejection::RoleAlreadyExists);
         }
         self.put_role(Role { name: name.to_owned(), permissions: Vec::new() });
         self.changed();
@@ -142,9 +142,9 @@ impl Edit<'_> {
 
     fn role_delete(&mut self, name: &str) -> Result {
         if self.auth.enabled && name == ROOT {
-            return Err(AuthRefusal::InvalidManagement);
+            return Err(AuthRejection::InvalidManagement);
         }
-        self.auth.roles.remove(name).ok_or(AuthRefusal::RoleNotFound)?;
+        self.auth.roles.remove(name).ok_or(AuthRejection::RoleNotFound)?;
         rows::delete_role(self.batch, name);
         let holders: Vec<User> = self.auth.users().filter(|user| user.has_role(name)).cloned().collect();
         for mut user in holders {
@@ -157,7 +157,7 @@ impl Edit<'_> {
 
     fn role_grant(&mut self, name: &str, permission: &Permission) -> Result {
         if permission.keys.start().is_empty() || permission.keys.is_empty() {
-            return Err(AuthRefusal::InvalidManagement);
+            return Err(AuthRejection::InvalidManagement);
         }
         let mut role = self.role(name)?;
         if let Some(known) = role.permissions.iter_mut().find(|one| one.keys == permission.keys) {
@@ -176,7 +176,7 @@ impl Edit<'_> {
         let before = role.permissions.len();
         role.permissions.retain(|permission| permission.keys != *keys);
         if role.permissions.len() == before {
-            return Err(AuthRefusal::PermissionNotGranted);
+            return Err(AuthRejection::PermissionNotGranted);
         }
         self.put_role(role);
         self.changed();
@@ -186,23 +186,23 @@ impl Edit<'_> {
     /// Changes nothing. Checks that the user is still the one whose password was checked.
     fn authenticate(&self, name: &str, checked_at: u64) -> Result {
         if !self.auth.enabled {
-            return Err(AuthRefusal::NotEnabled);
+            return Err(AuthRejection::NotEnabled);
         }
         if checked_at != self.auth.revision {
-            return Err(AuthRefusal::OldRevision);
+            return Err(AuthRejection::OldRevision);
         }
         match self.auth.user(name) {
             Some(user) if !user.no_password => Ok(()),
-            Some(_) | None => Err(AuthRefusal::AuthFailed),
+            Some(_) | None => Err(AuthRejection::AuthFailed),
         }
     }
 
-    fn user(&self, name: &str) -> std::result::Result<User, AuthRefusal> {
-        self.auth.user(name).cloned().ok_or(AuthRefusal::UserNotFound)
+    fn user(&self, name: &str) -> std::result::Result<User, AuthRejection> {
+        self.auth.user(name).cloned().ok_or(AuthRejection::UserNotFound)
     }
 
-    fn role(&self, name: &str) -> std::result::Result<Role, AuthRefusal> {
-        self.auth.role(name).cloned().ok_or(AuthRefusal::RoleNotFound)
+    fn role(&self, name: &str) -> std::result::Result<Role, AuthRejection> {
+        self.auth.role(name).cloned().ok_or(AuthRejection::RoleNotFound)
     }
 
     fn put_user(&mut self, user: User, since: u64) {

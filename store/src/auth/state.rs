@@ -6,7 +6,7 @@ use super::{
     Access, Actor,
     access::{Grants, Scope},
 };
-use crate::{AuthRefusal, Role, User, key_set::KeySet};
+use crate::{AuthRejection, Role, User, key_set::KeySet};
 
 /// The auth revision before the first change. Source: etcd.
 const REVISION_FIRST: u64 = 1;
@@ -91,35 +91,35 @@ impl Auth {
     /// The actor's permissions for keys. All keys if authentication is disabled.
     ///
     /// # Errors
-    /// [`AuthRefusal::UserEmpty`] if the actor is not authenticated, [`AuthRefusal::OldRevision`] if users or roles
-    /// changed since, [`AuthRefusal::PermissionDenied`] if the user does not exist.
-    pub fn access(&self, actor: &Actor) -> Result<Access<'_>, AuthRefusal> {
+    /// [`AuthRejection::UserEmpty`] if the actor is not authenticated, [`AuthRejection::OldRevision`] if users or roles
+    /// changed since, [`AuthRejection::PermissionDenied`] if the user does not exist.
+    pub fn access(&self, actor: &Actor) -> Result<Access<'_>, AuthRejection> {
         let Some((name, revision)) = self.user_to_check(actor)? else { return Ok(Access(Scope::All)) };
         if revision < self.revision {
-            return Err(AuthRefusal::OldRevision);
+            return Err(AuthRejection::OldRevision);
         }
-        Ok(self.accounts.get(name).ok_or(AuthRefusal::PermissionDenied)?.access())
+        Ok(self.accounts.get(name).ok_or(AuthRejection::PermissionDenied)?.access())
     }
 
     /// Like [`Auth::access`], for an actor who was authenticated when a long stream began. Later changes of other users
     /// and roles do not matter.
     ///
     /// # Errors
-    /// [`AuthRefusal::UserEmpty`] if the actor is not authenticated, [`AuthRefusal::OldRevision`] if the password
-    /// changed since, [`AuthRefusal::PermissionDenied`] if the user does not exist.
-    pub fn access_now(&self, actor: &Actor) -> Result<Access<'_>, AuthRefusal> {
+    /// [`AuthRejection::UserEmpty`] if the actor is not authenticated, [`AuthRejection::OldRevision`] if the password
+    /// changed since, [`AuthRejection::PermissionDenied`] if the user does not exist.
+    pub fn access_now(&self, actor: &Actor) -> Result<Access<'_>, AuthRejection> {
         let Some(named) = self.user_to_check(actor)? else { return Ok(Access(Scope::All)) };
-        self.recognized(named, AuthRefusal::PermissionDenied).map(Account::access)
+        self.authenticated_account(named, AuthRejection::PermissionDenied).map(Account::access)
     }
 
     /// Requires an existing user. Passes every actor if authentication is disabled.
     ///
     /// # Errors
-    /// [`AuthRefusal::UserEmpty`] if the actor is not authenticated, [`AuthRefusal::PermissionDenied`] if the user does
-    /// not exist, [`AuthRefusal::OldRevision`] if the password changed since.
-    pub fn require_user(&self, actor: &Actor) -> Result<(), AuthRefusal> {
+    /// [`AuthRejection::UserEmpty`] if the actor is not authenticated, [`AuthRejection::PermissionDenied`] if the user does
+    /// not exist, [`AuthRejection::OldRevision`] if the password changed since.
+    pub fn require_user(&self, actor: &Actor) -> Result<(), AuthRejection> {
         let Some(named) = self.user_to_check(actor)? else { return Ok(()) };
-        self.recognized(named, AuthRefusal::PermissionDenied).map(drop)
+        self.authenticated_account(named, AuthRejection::PermissionDenied).map(drop)
     }
 
     /// Requires the role `root`. Passes every actor if authentication is disabled.
@@ -128,29 +128,33 @@ impl Auth {
     /// administrator's password.
     ///
     /// # Errors
-    /// [`AuthRefusal::UserEmpty`] if the actor is not authenticated, [`AuthRefusal::UserNotFound`],
-    /// [`AuthRefusal::PermissionDenied`] if the user lacks the role `root`, [`AuthRefusal::OldRevision`] if the
+    /// [`AuthRejection::UserEmpty`] if the actor is not authenticated, [`AuthRejection::UserNotFound`],
+    /// [`AuthRejection::PermissionDenied`] if the user lacks the role `root`, [`AuthRejection::OldRevision`] if the
     /// password changed since.
-    pub fn require_root(&self, actor: &Actor) -> Result<(), AuthRefusal> {
+    pub fn require_root(&self, actor: &Actor) -> Result<(), AuthRejection> {
         let Some(named) = self.user_to_check(actor)? else { return Ok(()) };
-        let account = self.recognized(named, AuthRefusal::UserNotFound)?;
-        if account.user.is_root() { Ok(()) } else { Err(AuthRefusal::PermissionDenied) }
+        let account = self.authenticated_account(named, AuthRejection::UserNotFound)?;
+        if account.user.is_root() { Ok(()) } else { Err(AuthRejection::PermissionDenied) }
     }
 
     /// The name and auth revision of an actor whose permissions must be checked. `None` if the actor has all
     /// permissions.
-    fn user_to_check<'a>(&self, actor: &'a Actor) -> Result<Option<(&'a str, u64)>, AuthRefusal> {
+    fn user_to_check<'a>(&self, actor: &'a Actor) -> Result<Option<(&'a str, u64)>, AuthRejection> {
         match actor {
             _ if !self.enabled => Ok(None),
             Actor::Trusted => Ok(None),
-            Actor::Anonymous => Err(AuthRefusal::UserEmpty),
+            Actor::Anonymous => Err(AuthRejection::UserEmpty),
             Actor::User { name, revision } => Ok(Some((name, *revision))),
         }
     }
 
-    fn recognized(&self, (name, revision): (&str, u64), unknown: AuthRefusal) -> Result<&Account, AuthRefusal> {
+    fn authenticated_account(
+        &self,
+        (name, revision): (&str, u64),
+        unknown: AuthRejection,
+    ) -> Result<&Account, AuthRejection> {
         let account = self.accounts.get(name).ok_or(unknown)?;
-        if revision < account.since { Err(AuthRefusal::OldRevision) } else { Ok(account) }
+        if revision < account.since { Err(AuthRejection::OldRevision) } else { Ok(account) }
     }
 
     /// Adds or replaces a user, and computes its permissions.

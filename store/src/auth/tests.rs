@@ -4,11 +4,11 @@ use bytes::Bytes;
 use types::KeyRange;
 
 use crate::{
-    tests::{Rig, bytes, delete, grant, lease, one, put, put_op, put_with_lease, revoke},
+    tests::{Fixture, bytes, delete, grant, lease, one, put, put_op, put_with_lease, revoke},
     *,
 };
 
-type Outcome = Result<CommandResponse, Refusal>;
+type Outcome = Result<CommandResponse, Rejection>;
 
 /// A name for a command.
 fn name(text: &str) -> String {
@@ -35,11 +35,11 @@ fn authenticate(user: &str, checked_at: u64) -> AuthCommand {
     AuthCommand::Authenticate { user: name(user), checked_at, token: Some([7; 32]) }
 }
 
-impl Rig {
-    fn auth(&mut self, command: AuthCommand) -> Result<u64, AuthRefusal> {
+impl Fixture {
+    fn auth(&mut self, command: AuthCommand) -> Result<u64, AuthRejection> {
         match self.run_as(&Actor::Trusted, Command::Auth(command)) {
             Ok(CommandResponse::Auth(response)) => Ok(response.auth_revision),
-            Err(Refusal::Auth(refusal)) => Err(refusal),
+            Err(Rejection::Auth(rejection)) => Err(rejection),
             other => panic!("{other:?}"),
         }
     }
@@ -56,14 +56,14 @@ impl Rig {
 
     fn read_by(&self, user: &str, keys: KeyRange) -> Result<usize, Failure> {
         let range = Range::new(keys);
-        let may = |access: &Access<'_>| Ok(access.read(&range.keys)?);
-        self.view().read_as(&self.actor(user), may, |view| view.range(&range)).map(|response| response.kvs.len())
+        let authorize = |access: &Access<'_>| Ok(access.read(&range.keys)?);
+        self.view().read_as(&self.actor(user), authorize, |view| view.range(&range)).map(|response| response.kvs.len())
     }
 }
 
 /// A store with authentication enabled, and a `user` who can write `w…`, read `r…`, and do both with `b…`.
-fn guarded() -> Rig {
-    let mut rig = Rig::in_memory();
+fn with_auth() -> Fixture {
+    let mut fixture = Fixture::in_memory();
     for command in [
         user_add(ROOT),
         grant_role(ROOT, ROOT),
@@ -75,14 +75,14 @@ fn guarded() -> Rig {
         grant_role("user", "role"),
         AuthCommand::Enable,
     ] {
-        rig.auth(command).expect("it is in order");
+        fixture.auth(command).expect("it is in order");
     }
-    rig
+    fixture
 }
 
 #[track_caller]
 fn denied(outcome: &Outcome) {
-    assert_eq!(*outcome, Err(Refusal::Auth(AuthRefusal::PermissionDenied)));
+    assert_eq!(*outcome, Err(Rejection::Auth(AuthRejection::PermissionDenied)));
 }
 
 #[track_caller]
@@ -107,7 +107,7 @@ fn nested(op: Op) -> Command {
 #[test]
 fn changes_are_refused_as_etcd_refuses_them() {
     use AuthCommand as C;
-    use AuthRefusal as R;
+    use AuthRejection as R;
     let u = || name("u");
     let r = || name("r");
     let steps = [
@@ -158,12 +158,12 @@ fn changes_are_refused_as_etcd_refuses_them() {
         (C::UserRevokeRole { user: name(ROOT), role: name(ROOT) }, Ok(16)),
         (C::UserDelete { name: name(ROOT) }, Ok(17)),
     ];
-    let mut rig = Rig::in_memory();
-    assert_eq!(rig.view().auth_revision(), 1);
+    let mut fixture = Fixture::in_memory();
+    assert_eq!(fixture.view().auth_revision(), 1);
     for (command, expected) in steps {
-        assert_eq!(rig.auth(command.clone()), expected, "{command:?}");
+        assert_eq!(fixture.auth(command.clone()), expected, "{command:?}");
     }
-    assert_eq!(rig.view().revision(), revision(1), "users and roles do not move the store's revision");
+    assert_eq!(fixture.view().revision(), revision(1), "users and roles do not move the store's revision");
 }
 
 fn revision(value: i64) -> types::Revision {
@@ -172,20 +172,20 @@ fn revision(value: i64) -> types::Revision {
 
 #[test]
 fn users_and_roles_outlive_a_restart() {
-    let mut rig = guarded();
-    rig.auth(AuthCommand::UserAdd { name: name("certified"), password: None }).expect("new");
-    rig.auth(user_add("gone")).expect("new");
-    rig.auth(AuthCommand::UserDelete { name: name("gone") }).expect("there");
-    let before = rig.view().auth();
-    rig.reopen();
-    assert_eq!(rig.view().auth(), before);
+    let mut fixture = with_auth();
+    fixture.auth(AuthCommand::UserAdd { name: name("certified"), password: None }).expect("new");
+    fixture.auth(user_add("gone")).expect("new");
+    fixture.auth(AuthCommand::UserDelete { name: name("gone") }).expect("there");
+    let before = fixture.view().auth();
+    fixture.reopen();
+    assert_eq!(fixture.view().auth(), before);
     let exported = Auth::new(
         before.is_enabled(),
         before.revision(),
         before.users().cloned().collect::<Vec<_>>(),
         before.roles().cloned().collect::<Vec<_>>(),
     );
-    let mut restored = Rig::in_memory();
+    let mut restored = Fixture::in_memory();
     restored.restore_auth(&exported);
     restored.reopen();
     assert_eq!(restored.view().auth(), exported.into());
@@ -195,88 +195,88 @@ fn users_and_roles_outlive_a_restart() {
 
 #[test]
 fn everything_is_permitted_while_auth_is_disabled() {
-    let mut rig = guarded();
-    rig.auth(AuthCommand::Disable).expect("enabled");
+    let mut fixture = with_auth();
+    fixture.auth(AuthCommand::Disable).expect("enabled");
     for actor in [Actor::Anonymous, Actor::User { name: "?".into(), revision: 0 }] {
-        allowed(&rig.run_as(&actor, put("x", "v")));
-        rig.view().auth().require_root(&actor).expect("disabled");
+        allowed(&fixture.run_as(&actor, put("x", "v")));
+        fixture.view().auth().require_root(&actor).expect("disabled");
     }
 }
 
 #[test]
-fn an_actor_is_judged_by_the_state_that_the_log_has_reached() {
-    let mut rig = guarded();
-    let early = rig.actor("user");
+fn permissions_are_checked_against_the_applied_state() {
+    let mut fixture = with_auth();
+    let early = fixture.actor("user");
     let revoke = AuthCommand::UserRevokeRole { user: name("user"), role: name("role") };
     // All in one batch. The put was permitted when it was proposed.
-    let outcomes = rig.apply_as(vec![
+    let outcomes = fixture.apply_as(vec![
         (early.clone(), put("w1", "v")),
         (Actor::Trusted, Command::Auth(revoke)),
         (early, put("w2", "v")),
         (Actor::Anonymous, put("w3", "v")),
         (Actor::Trusted, put("w4", "v")),
     ]);
-    let refusals: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
-    assert_eq!(refusals, [AuthRefusal::OldRevision.into(), AuthRefusal::UserEmpty.into()]);
-    assert_eq!(rig.show(KeyRange::all()), ["w1=v", "w4=v"]);
-    denied(&rig.run_by("user", put("w1", "v")));
-    denied(&rig.run_by("no user of that name", put("w1", "v")));
+    let rejections: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
+    assert_eq!(rejections, [AuthRejection::OldRevision.into(), AuthRejection::UserEmpty.into()]);
+    assert_eq!(fixture.pairs(KeyRange::all()), ["w1=v", "w4=v"]);
+    denied(&fixture.run_by("user", put("w1", "v")));
+    denied(&fixture.run_by("no user of that name", put("w1", "v")));
 }
 
 #[test]
 fn keys_need_the_permission_that_their_request_uses() {
-    let mut rig = guarded();
+    let mut fixture = with_auth();
     let prev_kv = |key: &str| Command::Put(Put { prev_kv: true, ..put_op(key, "v") });
     let delete_prev = |keys| Command::DeleteRange(DeleteRange { keys, prev_kv: true });
-    allowed(&rig.run_by("user", put("w1", "v")));
-    denied(&rig.run_by("user", put("r1", "v")));
-    allowed(&rig.run_by("user", delete(keys("w", "x"))));
-    denied(&rig.run_by("user", delete(keys("w", "x\0"))));
-    denied(&rig.run_by("user", delete(keys("w", "\0"))));
-    allowed(&rig.run_by("user", prev_kv("b1")));
-    allowed(&rig.run_by("user", delete_prev(keys("b", "c"))));
-    denied(&rig.run_by("user", prev_kv("w1")));
-    denied(&rig.run_by("user", delete_prev(keys("w", "x"))));
+    allowed(&fixture.run_by("user", put("w1", "v")));
+    denied(&fixture.run_by("user", put("r1", "v")));
+    allowed(&fixture.run_by("user", delete(keys("w", "x"))));
+    denied(&fixture.run_by("user", delete(keys("w", "x\0"))));
+    denied(&fixture.run_by("user", delete(keys("w", "\0"))));
+    allowed(&fixture.run_by("user", prev_kv("b1")));
+    allowed(&fixture.run_by("user", delete_prev(keys("b", "c"))));
+    denied(&fixture.run_by("user", prev_kv("w1")));
+    denied(&fixture.run_by("user", delete_prev(keys("w", "x"))));
     for (range, expected) in [(keys("r", "s"), true), (one("r"), true), (keys("r", "t"), false), (one("w"), false)] {
-        assert_eq!(rig.read_by("user", range.clone()).is_ok(), expected, "{range:?}");
-        assert!(rig.read_by(ROOT, range).is_ok());
+        assert_eq!(fixture.read_by("user", range.clone()).is_ok(), expected, "{range:?}");
+        assert!(fixture.read_by(ROOT, range).is_ok());
     }
 }
 
 #[test]
 fn roles_add_up() {
-    let mut rig = guarded();
+    let mut fixture = with_auth();
     for command in [
         AuthCommand::RoleAdd { name: name("more") },
         permit("more", PermissionKind::Read, "s", "t"),
         permit("more", PermissionKind::Read, "b", "c"),
         grant_role("user", "more"),
     ] {
-        rig.auth(command).expect("it is in order");
+        fixture.auth(command).expect("it is in order");
     }
-    assert!(rig.read_by("user", keys("r", "t")).is_ok());
-    rig.auth(permit("more", PermissionKind::Write, "s", "t")).expect("it replaces the read");
-    assert!(rig.read_by("user", keys("r", "t")).is_err());
-    rig.auth(AuthCommand::RoleDelete { name: name("role") }).expect("there");
-    assert!(rig.read_by("user", one("r")).is_err());
-    assert_eq!(rig.view().auth().user("user").expect("there").roles, ["more"]);
+    assert!(fixture.read_by("user", keys("r", "t")).is_ok());
+    fixture.auth(permit("more", PermissionKind::Write, "s", "t")).expect("it replaces the read");
+    assert!(fixture.read_by("user", keys("r", "t")).is_err());
+    fixture.auth(AuthCommand::RoleDelete { name: name("role") }).expect("there");
+    assert!(fixture.read_by("user", one("r")).is_err());
+    assert_eq!(fixture.view().auth().user("user").expect("there").roles, ["more"]);
 }
 
 #[test]
 fn only_root_administers() {
-    let mut rig = guarded();
-    allowed(&rig.run_by("user", put("b1", "v")));
+    let mut fixture = with_auth();
+    allowed(&fixture.run_by("user", put("b1", "v")));
     let compact = || Command::Compact(Compact { revision: 2 });
-    denied(&rig.run_by("user", Command::Auth(user_add("x"))));
-    denied(&rig.run_by("user", compact()));
-    let unknown = rig.run_by("no user of that name", Command::Auth(user_add("x")));
-    assert_eq!(unknown, Err(AuthRefusal::UserNotFound.into()));
-    assert_eq!(rig.run(Command::Auth(user_add("x"))), Err(AuthRefusal::UserEmpty.into()));
-    allowed(&rig.run_by(ROOT, compact()));
+    denied(&fixture.run_by("user", Command::Auth(user_add("x"))));
+    denied(&fixture.run_by("user", compact()));
+    let unknown = fixture.run_by("no user of that name", Command::Auth(user_add("x")));
+    assert_eq!(unknown, Err(AuthRejection::UserNotFound.into()));
+    assert_eq!(fixture.run(Command::Auth(user_add("x"))), Err(AuthRejection::UserEmpty.into()));
+    allowed(&fixture.run_by(ROOT, compact()));
     // The administrator can also propose these commands together.
-    let root = rig.actor(ROOT);
-    for outcome in
-        rig.apply_as(vec![(root.clone(), Command::Auth(user_add("x"))), (root.clone(), Command::Auth(user_add("y")))])
+    let root = fixture.actor(ROOT);
+    for outcome in fixture
+        .apply_as(vec![(root.clone(), Command::Auth(user_add("x"))), (root.clone(), Command::Auth(user_add("y")))])
     {
         allowed(&outcome);
     }
@@ -284,19 +284,21 @@ fn only_root_administers() {
 
 #[test]
 fn an_administrators_token_does_not_outlive_its_password() {
-    let mut rig = guarded();
-    let stolen = rig.actor(ROOT);
-    rig.auth(AuthCommand::UserChangePassword { name: name(ROOT), password: PasswordHash::new("new") }).expect("there");
-    let outcome = rig.run_as(&stolen, Command::Auth(user_add("x")));
-    assert_eq!(outcome, Err(AuthRefusal::OldRevision.into()));
-    rig.auth(user_add("y")).expect("new");
-    allowed(&rig.run_by(ROOT, Command::Auth(user_add("x"))));
+    let mut fixture = with_auth();
+    let stolen = fixture.actor(ROOT);
+    fixture
+        .auth(AuthCommand::UserChangePassword { name: name(ROOT), password: PasswordHash::new("new") })
+        .expect("there");
+    let outcome = fixture.run_as(&stolen, Command::Auth(user_add("x")));
+    assert_eq!(outcome, Err(AuthRejection::OldRevision.into()));
+    fixture.auth(user_add("y")).expect("new");
+    allowed(&fixture.run_by(ROOT, Command::Auth(user_add("x"))));
 }
 
 #[test]
 fn a_nested_transaction_is_checked_in_all_its_branches() {
-    let mut rig = guarded();
-    rig.apply_as(vec![(Actor::Trusted, put("secret", "v"))]);
+    let mut fixture = with_auth();
+    fixture.apply_as(vec![(Actor::Trusted, put("secret", "v"))]);
     for op in [
         range_op(one("secret")),
         Op::Put(put_op("secret", "mine")),
@@ -304,42 +306,42 @@ fn a_nested_transaction_is_checked_in_all_its_branches() {
         Op::DeleteRange(DeleteRange { keys: one("w"), prev_kv: true }),
         Op::Put(Put { prev_kv: true, ..put_op("w", "v") }),
     ] {
-        denied(&rig.run_by("user", nested(op.clone())));
-        denied(&rig.run_by("user", Command::Txn(txn(vec![], vec![op.clone()]))));
-        denied(&rig.run_by("user", Command::Txn(txn(vec![op], vec![]))));
+        denied(&fixture.run_by("user", nested(op.clone())));
+        denied(&fixture.run_by("user", Command::Txn(txn(vec![], vec![op.clone()]))));
+        denied(&fixture.run_by("user", Command::Txn(txn(vec![op], vec![]))));
     }
     let compare = |key| Compare { keys: one(key), result: CompareResult::Equal, target: CompareTarget::Version(0) };
     let comparing = |key| Txn { compares: vec![compare(key)], ..Txn::default() };
-    denied(&rig.run_by("user", Command::Txn(comparing("secret"))));
-    denied(&rig.run_by("user", nested(Op::Txn(comparing("secret")))));
-    allowed(&rig.run_by("user", Command::Txn(comparing("r"))));
-    allowed(&rig.run_by("user", nested(range_op(one("r")))));
-    allowed(&rig.run_by("user", nested(Op::Put(put_op("w", "v")))));
+    denied(&fixture.run_by("user", Command::Txn(comparing("secret"))));
+    denied(&fixture.run_by("user", nested(Op::Txn(comparing("secret")))));
+    allowed(&fixture.run_by("user", Command::Txn(comparing("r"))));
+    allowed(&fixture.run_by("user", nested(range_op(one("r")))));
+    allowed(&fixture.run_by("user", nested(Op::Put(put_op("w", "v")))));
     let read_only = txn(vec![range_op(one("r"))], vec![range_op(one("secret"))]).read_only().expect("it only reads");
-    let auth = rig.view().auth();
-    let access = auth.access(&rig.actor("user")).expect("a user");
-    assert_eq!(access.read_only(&read_only), Err(AuthRefusal::PermissionDenied));
-    assert_eq!(rig.show(one("secret")), ["secret=v"]);
+    let auth = fixture.view().auth();
+    let access = auth.access(&fixture.actor("user")).expect("a user");
+    assert_eq!(access.read_only(&read_only), Err(AuthRejection::PermissionDenied));
+    assert_eq!(fixture.pairs(one("secret")), ["secret=v"]);
 }
 
 #[test]
 fn previous_versions_require_read_permission() {
-    let mut rig = guarded();
-    allowed(&rig.run_by("user", put("w1", "v")));
-    denied(&rig.run_by("user", Command::Put(Put { prev_kv: true, ..put_op("w1", "v") })));
-    denied(&rig.run_by("user", Command::DeleteRange(DeleteRange { keys: one("w1"), prev_kv: true })));
+    let mut fixture = with_auth();
+    allowed(&fixture.run_by("user", put("w1", "v")));
+    denied(&fixture.run_by("user", Command::Put(Put { prev_kv: true, ..put_op("w1", "v") })));
+    denied(&fixture.run_by("user", Command::DeleteRange(DeleteRange { keys: one("w1"), prev_kv: true })));
 }
 
 #[test]
 fn attaching_a_lease_requires_write_permission_on_all_its_keys() {
-    let mut rig = guarded();
-    rig.apply_as(vec![(Actor::Trusted, grant(1)), (Actor::Trusted, put_with_lease("secret", 1))]);
+    let mut fixture = with_auth();
+    fixture.apply_as(vec![(Actor::Trusted, grant(1)), (Actor::Trusted, put_with_lease("secret", 1))]);
     let attach = Put { lease: PutLease::Set(Some(lease(1))), ..put_op("w1", "v") };
-    denied(&rig.run_by("user", Command::Put(attach.clone())));
-    denied(&rig.run_by("user", nested(Op::Put(attach))));
+    denied(&fixture.run_by("user", Command::Put(attach.clone())));
+    denied(&fixture.run_by("user", nested(Op::Put(attach))));
     // Attachments and detachments of the same batch count.
-    let user = rig.actor("user");
-    let outcomes = rig.apply_as(vec![
+    let user = fixture.actor("user");
+    let outcomes = fixture.apply_as(vec![
         (user.clone(), grant(2)),
         (user.clone(), put_with_lease("w1", 2)),
         (Actor::Trusted, put_with_lease("secret", 2)),
@@ -348,13 +350,13 @@ fn attaching_a_lease_requires_write_permission_on_all_its_keys() {
     ]);
     let permitted: Vec<bool> = outcomes.iter().map(Result::is_ok).collect();
     assert_eq!(permitted, [true, true, true, false, true]);
-    assert_eq!(rig.run_by("user", put_with_lease("w2", 9)), Err(Refusal::LeaseNotFound(lease(9))));
+    assert_eq!(fixture.run_by("user", put_with_lease("w2", 9)), Err(Rejection::LeaseNotFound(lease(9))));
 }
 
 #[test]
 fn revoking_or_renewing_a_lease_requires_write_permission_on_all_its_keys() {
-    let mut rig = guarded();
-    rig.apply_as(vec![
+    let mut fixture = with_auth();
+    fixture.apply_as(vec![
         (Actor::Trusted, grant(1)),
         (Actor::Trusted, put_with_lease("b1", 1)),
         (Actor::Trusted, put_with_lease("w1", 1)),
@@ -362,28 +364,28 @@ fn revoking_or_renewing_a_lease_requires_write_permission_on_all_its_keys() {
         (Actor::Trusted, put_with_lease("b2", 2)),
         (Actor::Trusted, put_with_lease("r1", 2)),
     ]);
-    let touch = |rig: &Rig, id| rig.view().may_touch_lease(&rig.actor("user"), lease(id)).is_ok();
-    assert!(touch(&rig, 1) && !touch(&rig, 2) && touch(&rig, 9));
-    let see = |rig: &Rig, id| {
-        let auth = rig.view().auth();
-        let access = auth.access(&rig.actor("user")).expect("a user");
-        rig.view().may_see_lease(&access, lease(id)).is_ok()
+    let touch = |fixture: &Fixture, id| fixture.view().check_lease_write(&fixture.actor("user"), lease(id)).is_ok();
+    assert!(touch(&fixture, 1) && !touch(&fixture, 2) && touch(&fixture, 9));
+    let see = |fixture: &Fixture, id| {
+        let auth = fixture.view().auth();
+        let access = auth.access(&fixture.actor("user")).expect("a user");
+        fixture.view().check_lease_read(&access, lease(id)).is_ok()
     };
-    assert!(!see(&rig, 1) && see(&rig, 2));
-    denied(&rig.run_by("user", revoke(&[2])));
-    denied(&rig.run_by("user", revoke(&[1, 2])));
-    assert_eq!(rig.run(revoke(&[1])), Err(AuthRefusal::UserEmpty.into()));
-    allowed(&rig.run_by("user", revoke(&[1])));
-    allowed(&rig.run_as(&Actor::Trusted, revoke(&[2])));
-    assert_eq!(rig.run_by("user", revoke(&[1])), Err(Refusal::LeaseNotFound(lease(1))));
+    assert!(!see(&fixture, 1) && see(&fixture, 2));
+    denied(&fixture.run_by("user", revoke(&[2])));
+    denied(&fixture.run_by("user", revoke(&[1, 2])));
+    assert_eq!(fixture.run(revoke(&[1])), Err(AuthRejection::UserEmpty.into()));
+    allowed(&fixture.run_by("user", revoke(&[1])));
+    allowed(&fixture.run_as(&Actor::Trusted, revoke(&[2])));
+    assert_eq!(fixture.run_by("user", revoke(&[1])), Err(Rejection::LeaseNotFound(lease(1))));
 }
 
 #[test]
 fn an_anonymous_caller_gets_no_lease() {
-    let mut rig = guarded();
-    denied(&rig.run_by("no user of that name", grant(1)));
-    assert_eq!(rig.run(grant(1)), Err(AuthRefusal::UserEmpty.into()));
-    allowed(&rig.run_by("user", grant(1)));
+    let mut fixture = with_auth();
+    denied(&fixture.run_by("no user of that name", grant(1)));
+    assert_eq!(fixture.run(grant(1)), Err(AuthRejection::UserEmpty.into()));
+    allowed(&fixture.run_by("user", grant(1)));
 }
 
 #[test]
@@ -403,20 +405,20 @@ proptest::proptest! {
         ranges in proptest::collection::vec(("[a-e]{1,2}", "[a-e]{0,2}"), 0..4),
         in_one_batch: bool,
     ) {
-        let mut rig = guarded();
+        let mut fixture = with_auth();
         for (key, end) in &ranges {
             // A range whose end is before its start is refused, and grants nothing.
-            let _ = rig.auth(permit("role", PermissionKind::Write, key, end));
+            let _ = fixture.auth(permit("role", PermissionKind::Write, key, end));
         }
         let mut entries = vec![(Actor::Trusted, grant(1))];
         entries.extend(attached.iter().map(|key| (Actor::Trusted, put_with_lease(key, 1))));
         if !in_one_batch {
-            rig.apply_as(std::mem::take(&mut entries));
+            fixture.apply_as(std::mem::take(&mut entries));
         }
-        entries.push((rig.actor("user"), revoke(&[1])));
-        let outcome = rig.apply_as(entries).pop().expect("one each");
-        let auth = rig.view().auth();
-        let access = auth.access(&rig.actor("user")).expect("a user");
+        entries.push((fixture.actor("user"), revoke(&[1])));
+        let outcome = fixture.apply_as(entries).pop().expect("one each");
+        let auth = fixture.view().auth();
+        let access = auth.access(&fixture.actor("user")).expect("a user");
         let expected = attached.iter().all(|key| access.write(&one(key)).is_ok());
         proptest::prop_assert_eq!(outcome.is_ok(), expected);
     }

@@ -15,8 +15,8 @@ use types::{KeyRange, Release};
 use self::reader::Reader;
 use crate::{
     Actor, Alarm, AlarmChange, Bounds, Command, Compact, Compare, CompareResult, CompareTarget, DecodeError,
-    DeleteRange, Entry, LeaseCheckpoint, LeaseGrant, LeaseRevoke, Op, Order, OrderBy, Put, PutLease, PutValue, Range,
-    Show, Txn, validate::TXN_DEPTH_MAX, varint,
+    DeleteRange, Entry, LeaseCheckpoint, LeaseGrant, LeaseRevoke, Op, Order, OrderBy, Projection, Put, PutLease,
+    PutValue, Range, Txn, validate::TXN_DEPTH_MAX, varint,
 };
 
 /// A command without an actor.
@@ -285,10 +285,10 @@ impl Write for Vec<u8> {
             OrderBy::Value => 5,
         });
         self.flag(descending);
-        self.push(match range.show {
-            Show::Whole => 1,
-            Show::KeysOnly => 2,
-            Show::CountOnly => 3,
+        self.push(match range.projection {
+            Projection::Whole => 1,
+            Projection::KeysOnly => 2,
+            Projection::CountOnly => 3,
         });
         for Bounds { min, max } in [range.mod_revisions, range.create_revisions] {
             self.optional(min);

@@ -10,7 +10,7 @@ use types::{KeyRange, LeaseId, Revision};
 use super::tag;
 use crate::{
     Alarm, AlarmChange, AlarmKind, Bounds, Compare, CompareResult, CompareTarget, DecodeError, DeleteRange, Op, Order,
-    OrderBy, Put, PutLease, PutValue, Range, Show, TokenDigest, Txn, varint,
+    OrderBy, Projection, Put, PutLease, PutValue, Range, TokenDigest, Txn, varint,
 };
 
 type Result<T> = std::result::Result<T, DecodeError>;
@@ -198,10 +198,10 @@ impl<'a> Reader<'a> {
             revision: self.revision()?,
             limit: NonZeroU64::new(self.number()?),
             order: self.order()?,
-            show: match self.byte()? {
-                1 => Show::Whole,
-                2 => Show::KeysOnly,
-                3 => Show::CountOnly,
+            projection: match self.byte()? {
+                1 => Projection::Whole,
+                2 => Projection::KeysOnly,
+                3 => Projection::CountOnly,
                 _ => return malformed("unknown kind of result"),
             },
             mod_revisions: self.bounds()?,

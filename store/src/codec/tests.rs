@@ -47,16 +47,16 @@ fn range() -> impl Strategy<Value = Range> {
         OrderBy::Value,
     ]);
     let order = (by, any::<bool>()).prop_map(|(by, descending)| Order { by, descending });
-    let show = proptest::sample::select(vec![Show::Whole, Show::KeysOnly, Show::CountOnly]);
+    let projection = proptest::sample::select(vec![Projection::Whole, Projection::KeysOnly, Projection::CountOnly]);
     let revision = any::<i64>().prop_map(Revision::new);
     let limit = any::<u64>().prop_map(NonZeroU64::new);
-    (keys(), revision, limit, order, show, bounds(), bounds()).prop_map(
-        |(keys, revision, limit, order, show, mod_revisions, create_revisions)| Range {
+    (keys(), revision, limit, order, projection, bounds(), bounds()).prop_map(
+        |(keys, revision, limit, order, projection, mod_revisions, create_revisions)| Range {
             keys,
             revision,
             limit,
             order,
-            show,
+            projection,
             mod_revisions,
             create_revisions,
         },
@@ -211,5 +211,5 @@ fn depth_is_bounded() {
     assert_eq!(validate(&deepest.command, &Limits::default()), Ok(()));
     let too_deep = nest(TXN_DEPTH_MAX + 1);
     assert!(Entry::decode(&too_deep.encode()).is_err());
-    assert_eq!(validate(&too_deep.command, &Limits::default()), Err(Refusal::TooManyOps));
+    assert_eq!(validate(&too_deep.command, &Limits::default()), Err(Rejection::TooManyOps));
 }

@@ -75,7 +75,7 @@ pub enum AuthCommand {
         /// The user's name.
         user: String,
         /// The auth revision at which the password was checked. The login fails with
-        /// [`OldRevision`](crate::AuthRefusal) if it is outdated.
+        /// [`OldRevision`](crate::AuthRejection) if it is outdated.
         checked_at: u64,
         /// Identifies the token that the user gets; `None` for tokens that are verified by their signature.
         token: Option<TokenDigest>,

@@ -13,7 +13,7 @@ use std::{num::NonZeroU64, time::Duration};
 use bytes::Bytes;
 use types::{KeyRange, LeaseId, Revision};
 
-use crate::{AlarmChange, Refusal};
+use crate::{AlarmChange, Rejection};
 pub use auth::{AuthCommand, TokenDigest};
 
 /// The command of a log [`Entry`](crate::Entry).
@@ -59,7 +59,7 @@ pub struct Put {
 pub enum PutValue {
     /// Sets this value.
     Set(Bytes),
-    /// Keeps the current value (`ignore_value`). [`Refusal::KeyNotFound`] if the key does not exist.
+    /// Keeps the current value (`ignore_value`). [`Rejection::KeyNotFound`] if the key does not exist.
     Keep,
 }
 
@@ -67,12 +67,12 @@ impl PutValue {
     /// Converts the wire format.
     ///
     /// # Errors
-    /// [`Refusal::ValueProvided`] if there is a value although it is to be ignored.
-    pub fn from_wire(value: Bytes, ignore: bool) -> Result<Self, Refusal> {
+    /// [`Rejection::ValueProvided`] if there is a value although it is to be ignored.
+    pub fn from_wire(value: Bytes, ignore: bool) -> Result<Self, Rejection> {
         match (ignore, value.is_empty()) {
             (false, _) => Ok(Self::Set(value)),
             (true, true) => Ok(Self::Keep),
-            (true, false) => Err(Refusal::ValueProvided),
+            (true, false) => Err(Rejection::ValueProvided),
         }
     }
 }
@@ -82,7 +82,7 @@ impl PutValue {
 pub enum PutLease {
     /// Attaches the key to this lease, or to none.
     Set(Option<LeaseId>),
-    /// Keeps the current lease (`ignore_lease`). [`Refusal::KeyNotFound`] if the key does not exist.
+    /// Keeps the current lease (`ignore_lease`). [`Rejection::KeyNotFound`] if the key does not exist.
     Keep,
 }
 
@@ -90,12 +90,12 @@ impl PutLease {
     /// Converts the wire format, where 0 means no lease.
     ///
     /// # Errors
-    /// [`Refusal::LeaseProvided`] if there is a lease although it is to be ignored.
-    pub fn from_wire(lease: i64, ignore: bool) -> Result<Self, Refusal> {
+    /// [`Rejection::LeaseProvided`] if there is a lease although it is to be ignored.
+    pub fn from_wire(lease: i64, ignore: bool) -> Result<Self, Rejection> {
         match (ignore, LeaseId::new(lease)) {
             (false, lease) => Ok(Self::Set(lease)),
             (true, None) => Ok(Self::Keep),
-            (true, Some(_)) => Err(Refusal::LeaseProvided),
+            (true, Some(_)) => Err(Rejection::LeaseProvided),
         }
     }
 }
@@ -196,7 +196,7 @@ pub struct LeaseGrant {
 /// Revokes leases: one on a client's request, or all that have expired.
 ///
 /// Each lease with keys takes its own revision, in the given order. Unknown leases are skipped; if all are unknown, the
-/// command is refused with [`Refusal::LeaseNotFound`]. The first lease is always revoked. Others are left for another
+/// command is refused with [`Rejection::LeaseNotFound`]. The first lease is always revoked. Others are left for another
 /// command if they have too many keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseRevoke {
@@ -223,7 +223,7 @@ pub struct Range {
     /// The order of the keys.
     pub order: Order,
     /// Which parts of each key to return.
-    pub show: Show,
+    pub projection: Projection,
     /// Returns only keys that were last written within these revisions.
     pub mod_revisions: Bounds,
     /// Returns only keys that were created within these revisions.
@@ -238,7 +238,7 @@ impl Range {
             revision: None,
             limit: None,
             order: Order::default(),
-            show: Show::Whole,
+            projection: Projection::Whole,
             mod_revisions: Bounds::default(),
             create_revisions: Bounds::default(),
         }
@@ -251,7 +251,7 @@ impl Range {
 
     /// Whether the read can stop before the end of the range, if the number of keys is known.
     pub(crate) fn may_end_early(&self) -> bool {
-        self.show == Show::CountOnly || (self.limit.is_some() && self.is_in_key_order())
+        self.projection == Projection::CountOnly || (self.limit.is_some() && self.is_in_key_order())
     }
 
     /// Whether the keys are returned in key order.
@@ -292,7 +292,7 @@ pub enum OrderBy {
 
 /// Which parts of each key a [`Range`] returns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Show {
+pub enum Projection {
     /// Key, metadata and value.
     #[default]
     Whole,

@@ -1,8 +1,8 @@
-//! Refusals of the authorization, one variant for each error of etcd.
+//! Rejections by authentication and authorization, one variant for each error of etcd.
 
 /// Why a request is not permitted, or a change of users and roles is invalid. Nothing was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AuthRefusal {
+pub enum AuthRejection {
     /// The client is not authenticated. Also returned for a new user without a name.
     #[error("user name is empty")]
     UserEmpty,

@@ -1,19 +1,19 @@
 //! Errors of the store.
 //!
-//! Owns: refusals, one variant for each error of etcd, and failures of the storage.
+//! Owns: rejections, one variant for each error of etcd, and failures of the storage.
 //!
-//! - A refusal is part of the log's outcome: it is the same on every member, and nothing was written.
+//! - A rejection is part of the log's outcome: it is the same on every member, and nothing was written.
 //! - A [`StoreError`] concerns only this member. If apply returns one, the member must stop.
 
 mod auth;
 
 use types::{LeaseId, Revision};
 
-pub use auth::AuthRefusal;
+pub use auth::AuthRejection;
 
 /// Why the store refused a request. Nothing was written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum Rejection {
     /// A key is empty.
     #[error("key is not provided")]
     KeyNotProvided,
@@ -71,7 +71,7 @@ pub enum Refusal {
     Corrupt,
     /// The user lacks permission, or a change of users and roles is invalid.
     #[error(transparent)]
-    Auth(#[from] AuthRefusal),
+    Auth(#[from] AuthRejection),
 }
 
 /// A failure of this member's storage.
@@ -101,21 +101,21 @@ pub enum StoreError {
 pub enum Failure {
     /// The request was refused.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Rejected(#[from] Rejection),
     /// This member's storage failed.
     #[error(transparent)]
-    Broken(#[from] StoreError),
+    Storage(#[from] StoreError),
 }
 
-impl From<AuthRefusal> for Failure {
-    fn from(refusal: AuthRefusal) -> Self {
-        Self::Refused(refusal.into())
+impl From<AuthRejection> for Failure {
+    fn from(rejection: AuthRejection) -> Self {
+        Self::Rejected(rejection.into())
     }
 }
 
 impl From<engine::EngineError> for Failure {
     fn from(error: engine::EngineError) -> Self {
-        Self::Broken(error.into())
+        Self::Storage(error.into())
     }
 }
 

@@ -55,7 +55,7 @@ impl View {
     /// Some is missing while the keys of a revoked lease are being deleted.
     pub async fn complete_history(&self, at: Option<Revision>) -> CompleteHistory {
         loop {
-            let shared = self.held();
+            let shared = self.shared_owned();
             let revision = shared.published().revision;
             if shared.history_is_complete(at.unwrap_or(revision).min(revision)).await {
                 return CompleteHistory { shared, revision, at };
@@ -68,7 +68,7 @@ impl CompleteHistory {
     /// Hashes the keys and their history. Reads all of it, and blocks on the disk.
     ///
     /// # Errors
-    /// [`Refusal::Compacted`](crate::Refusal) and [`Refusal::FutureRevision`](crate::Refusal); [`Failure::Broken`] if
+    /// [`Rejection::Compacted`](crate::Rejection) and [`Rejection::FutureRevision`](crate::Rejection); [`Failure::Storage`] if
     /// the disk fails.
     pub fn hash_keys(&self) -> Result<KeyHash, Failure> {
         HistoryHasher::start(&self.shared, self.revision, self.at)?.run()
@@ -190,8 +190,8 @@ impl<'a> HistoryHasher<'a> {
         if *deleted {
             return Ok(Entry::Bytes(etcd::deleted(*position, key)));
         }
-        let forgotten = position.revision.get() <= self.compacted.0;
-        let newest_at = if forgotten { self.newest_at } else { position.revision };
+        let is_compacted = position.revision.get() <= self.compacted.0;
+        let newest_at = if is_compacted { self.newest_at } else { position.revision };
         self.keys.seek(&layout::version_key(key, newest_at));
         let versions = layout::key_prefix(key);
         let row = match self.keys.entry() {
@@ -210,7 +210,7 @@ impl<'a> HistoryHasher<'a> {
                     Entry::Bytes(put)
                 })
             }
-            _ if forgotten => Ok(Entry::Nothing),
+            _ if is_compacted => Ok(Entry::Nothing),
             _ => {
                 self.keys.status()?;
                 Err(corrupt(KEYS, "the version of a put is missing"))

@@ -7,15 +7,15 @@ use proptest::{collection::vec, prelude::*};
 use super::*;
 use crate::{
     Command, Limits,
-    tests::{Rig, bytes, compact, delete, grant, one, put, put_with_lease, revision, revoke, strategy::command},
+    tests::{Fixture, bytes, compact, delete, grant, one, put, put_with_lease, revision, revoke, strategy::command},
 };
 
 /// All writes: the key, whether it was deleted, and the entry in etcd's bucket.
 type Log = BTreeMap<HistoryPosition, (Vec<u8>, bool, Vec<u8>)>;
 
 /// All writes of a store that was never swept.
-fn log(rig: &mut Rig) -> Log {
-    let versions: BTreeMap<_, _> = rig.rows(KEYS).into_iter().collect();
+fn log(fixture: &mut Fixture) -> Log {
+    let versions: BTreeMap<_, _> = fixture.rows(KEYS).into_iter().collect();
     let change = |(key, row): (Vec<u8>, Vec<u8>)| {
         let position = layout::decode_history_key(&key).expect("well formed");
         let HistoryRow { key, deleted, .. } = HistoryRow::decode(&row).expect("well formed");
@@ -25,7 +25,7 @@ fn log(rig: &mut Rig) -> Log {
         };
         (position, (key.to_vec(), deleted, bucket))
     };
-    rig.rows(layout::HISTORY).into_iter().map(change).collect()
+    fixture.rows(layout::HISTORY).into_iter().map(change).collect()
 }
 
 /// The last write of each key up to a revision.
@@ -64,20 +64,20 @@ proptest! {
     #[test]
     fn it_matches_etcds_hash_after_any_compaction_and_sweep(commands in vec(command(), 1..60), swept in vec(any::<bool>(), 60)) {
         let limits = Limits { sweep_rows: 3, ..Limits::default() };
-        let mut rig = Rig::with_limits(limits);
-        let mut unswept = Rig::in_memory();
+        let mut fixture = Fixture::with_limits(limits);
+        let mut unswept = Fixture::in_memory();
         for (command, sweep) in commands.into_iter().zip(swept) {
             unswept.run(command.clone()).ok();
-            rig.run(command).ok();
+            fixture.run(command).ok();
             if sweep {
-                rig.sweep();
+                fixture.sweep();
             }
         }
-        let view = rig.view();
+        let view = fixture.view();
         let log = log(&mut unswept);
         let compacted = view.compacted().map_or(-1, Revision::get);
         for at in compacted.max(1)..=view.revision().get() {
-            let hash = rig.hash_keys(Some(revision(at))).expect("readable");
+            let hash = fixture.hash_keys(Some(revision(at))).expect("readable");
             prop_assert_eq!(hash.hash, as_etcd_does(&log, at, compacted), "at {}, compacted {}", at, compacted);
         }
     }
@@ -86,8 +86,8 @@ proptest! {
 /// The result of etcd 3.5.30.
 #[test]
 fn it_matches_the_hash_of_a_real_etcd() {
-    let rig = Rig::in_memory();
-    let empty = rig.hash_keys(None).expect("readable");
+    let fixture = Fixture::in_memory();
+    let empty = fixture.hash_keys(None).expect("readable");
     assert_eq!((empty.hash, empty.compacted, empty.hashed), (1_084_519_789, -1, revision(1)));
     assert_eq!(crc32c::crc32c(b"key"), 1_084_519_789);
 }
@@ -95,42 +95,45 @@ fn it_matches_the_hash_of_a_real_etcd() {
 #[test]
 fn a_long_value_hashes_as_a_short_one_does() {
     let value = "x".repeat(3 * ENTRY_BYTES_MAX);
-    let mut rig = Rig::in_memory();
-    rig.apply(vec![put("a", "1"), put("long", &value), put("b", "2")]);
-    let log = log(&mut rig);
-    assert_eq!(rig.hash_keys(None).expect("readable").hash, as_etcd_does(&log, 4, -1));
+    let mut fixture = Fixture::in_memory();
+    fixture.apply(vec![put("a", "1"), put("long", &value), put("b", "2")]);
+    let log = log(&mut fixture);
+    assert_eq!(fixture.hash_keys(None).expect("readable").hash, as_etcd_does(&log, 4, -1));
 }
 
 #[test]
 fn more_changes_than_a_batch_holds_are_all_in_it() {
-    let mut rig = Rig::in_memory();
+    let mut fixture = Fixture::in_memory();
     let puts = WRITES_PER_BATCH + 7;
-    rig.apply((0..puts).map(|i| put(&format!("{:04}", (i * 7919) % 5000), "v")).collect());
-    let log = log(&mut rig);
-    let at = rig.view().revision();
-    assert_eq!(rig.hash_keys(None).expect("readable").hash, as_etcd_does(&log, at.get(), -1));
+    fixture.apply((0..puts).map(|i| put(&format!("{:04}", (i * 7919) % 5000), "v")).collect());
+    let log = log(&mut fixture);
+    let at = fixture.view().revision();
+    assert_eq!(fixture.hash_keys(None).expect("readable").hash, as_etcd_does(&log, at.get(), -1));
 }
 
 #[test]
 fn the_whole_hash_covers_leases() {
-    let mut rig = Rig::in_memory();
-    rig.apply(vec![put("a", "1")]);
-    let before = rig.hash_all().expect("readable");
-    rig.apply(vec![grant(7)]);
-    let after = rig.hash_all().expect("readable");
+    let mut fixture = Fixture::in_memory();
+    fixture.apply(vec![put("a", "1")]);
+    let before = fixture.hash_all().expect("readable");
+    fixture.apply(vec![grant(7)]);
+    let after = fixture.hash_all().expect("readable");
     assert_eq!(before.revision, after.revision);
     assert_ne!(before.hash, after.hash);
 }
 
 #[test]
 fn revisions_that_cannot_be_read_cannot_be_hashed() {
-    let mut rig = Rig::in_memory();
+    let mut fixture = Fixture::in_memory();
     let commands: Vec<Command> = vec![put("a", "1"), grant(1), put_with_lease("b", 1), delete(one("a")), compact(3)];
-    rig.apply(commands);
-    let view = rig.view();
-    assert!(matches!(rig.hash_keys(Some(revision(2))), Err(Failure::Refused(crate::Refusal::Compacted { .. }))));
-    assert!(matches!(rig.hash_keys(Some(revision(5))), Err(Failure::Refused(crate::Refusal::FutureRevision { .. }))));
-    assert_eq!(rig.hash_keys(Some(revision(3))).expect("readable").compacted, 3);
+    fixture.apply(commands);
+    let view = fixture.view();
+    assert!(matches!(fixture.hash_keys(Some(revision(2))), Err(Failure::Rejected(crate::Rejection::Compacted { .. }))));
+    assert!(matches!(
+        fixture.hash_keys(Some(revision(5))),
+        Err(Failure::Rejected(crate::Rejection::FutureRevision { .. }))
+    ));
+    assert_eq!(fixture.hash_keys(Some(revision(3))).expect("readable").compacted, 3);
     assert!(view.range(&crate::Range::new(KeyRange::One(bytes("b")))).is_ok());
 }
 
@@ -138,14 +141,14 @@ fn revisions_that_cannot_be_read_cannot_be_hashed() {
 /// lease.
 #[tokio::test]
 async fn a_hash_waits_for_a_revoked_lease_without_blocking_its_thread() {
-    let mut rig = Rig::in_memory();
-    rig.apply(vec![grant(1)]);
-    rig.apply(["a", "b", "c"].map(|key| put_with_lease(key, 1)).to_vec());
-    rig.apply_alone(vec![revoke(&[1])]);
-    let view = rig.view();
+    let mut fixture = Fixture::in_memory();
+    fixture.apply(vec![grant(1)]);
+    fixture.apply(["a", "b", "c"].map(|key| put_with_lease(key, 1)).to_vec());
+    fixture.apply_without_cleanup(vec![revoke(&[1])]);
+    let view = fixture.view();
     let hash = tokio::spawn(async move { view.complete_history(None).await.hash_keys().expect("readable") });
     tokio::task::yield_now().await;
     assert!(!hash.is_finished(), "the keys of the lease are not deleted yet");
-    rig.clean_up_leases();
-    assert_eq!(hash.await.expect("it went on"), rig.hash_keys(None).expect("readable"));
+    fixture.clean_up_leases();
+    assert_eq!(hash.await.expect("it went on"), fixture.hash_keys(None).expect("readable"));
 }

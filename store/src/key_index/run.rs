@@ -56,17 +56,18 @@ impl<T> Run<T> {
         }
         let head = head(key, self.shared);
         let from = self.heads.partition_point(|other| *other < head);
-        let alike = self.heads[from..].partition_point(|other| *other == head);
-        let found = self.entries[from..from + alike]
+        let equal = self.heads[from..].partition_point(|other| *other == head);
+        let found = self.entries[from..from + equal]
             .binary_search_by(|entry| entry.key[self.shared..].cmp(&key[self.shared..]));
         found.map(|at| from + at).map_err(|at| from + at)
     }
 
     /// Inserts a key at the index that [`Run::search`] returned.
     pub(super) fn insert(&mut self, at: usize, key: Arc<[u8]>, value: T) {
-        let shared = self.entries.first().map_or(key.len(), |first| self.shared.min(alike(&first.key, &key)));
+        let shared =
+            self.entries.first().map_or(key.len(), |first| self.shared.min(common_prefix_len(&first.key, &key)));
         if shared != self.shared {
-            self.share(shared);
+            self.set_prefix_len(shared);
         }
         if self.entries.len() == self.entries.capacity() {
             self.heads.reserve_exact(SPARE_KEYS);
@@ -79,7 +80,7 @@ impl<T> Run<T> {
     /// Replaces the first key by a smaller one and keeps its value.
     pub(super) fn rename_first(&mut self, key: Arc<[u8]>) {
         self.entries[0].key = key;
-        self.share_all();
+        self.update_prefix();
     }
 
     pub(super) fn remove(&mut self, at: usize) {
@@ -97,8 +98,8 @@ impl<T> Run<T> {
             Self { shared: self.shared, heads: self.heads.split_off(at), entries: self.entries.split_off(at) };
         self.heads.shrink_to_fit();
         self.entries.shrink_to_fit();
-        self.share_all();
-        tail.share_all();
+        self.update_prefix();
+        tail.update_prefix();
         tail
     }
 
@@ -106,17 +107,17 @@ impl<T> Run<T> {
     pub(super) fn append(&mut self, mut tail: Self) {
         self.heads.append(&mut tail.heads);
         self.entries.append(&mut tail.entries);
-        self.share_all();
+        self.update_prefix();
     }
 
     /// The common prefix of the first and the last key is that of all keys.
-    fn share_all(&mut self) {
+    fn update_prefix(&mut self) {
         if let (Some(first), Some(last)) = (self.entries.first(), self.entries.last()) {
-            self.share(alike(&first.key, &last.key));
+            self.set_prefix_len(common_prefix_len(&first.key, &last.key));
         }
     }
 
-    fn share(&mut self, bytes: usize) {
+    fn set_prefix_len(&mut self, bytes: usize) {
         self.shared = bytes;
         for (kept, entry) in self.heads.iter_mut().zip(&self.entries) {
             *kept = head(&entry.key, bytes);
@@ -142,6 +143,6 @@ fn head(key: &[u8], from: usize) -> u64 {
 }
 
 /// The length of the common prefix of two keys.
-fn alike(one: &[u8], other: &[u8]) -> usize {
+fn common_prefix_len(one: &[u8], other: &[u8]) -> usize {
     one.iter().zip(other).take_while(|(one, other)| one == other).count()
 }

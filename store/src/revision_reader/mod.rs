@@ -19,7 +19,7 @@ use types::{KeyRange, LeaseId, Revision};
 
 pub(crate) use self::selection::{KeySelector, Outcome};
 use crate::{
-    Compare, CompareResult, CompareTarget, Failure, KeyValue, Range, RangeResponse, Refusal, Show, StoreError,
+    Compare, CompareResult, CompareTarget, Failure, KeyValue, Projection, Range, RangeResponse, Rejection, StoreError,
     layout::{self, Compacted, Meta, Row},
     lease_cleanup::LeaseCleanups,
     merged_rows::MergedRows,
@@ -90,7 +90,7 @@ impl<'a> RevisionReader<'a> {
     }
 
     /// The requested revision if it is readable, or the latest one.
-    pub(crate) fn at(&self, requested: Option<Revision>) -> Result<Revision, Refusal> {
+    pub(crate) fn at(&self, requested: Option<Revision>) -> Result<Revision, Rejection> {
         requested.map_or(Ok(self.revision), |requested| check_readable(requested, self.revision, self.compacted))
     }
 
@@ -112,7 +112,7 @@ impl<'a> RevisionReader<'a> {
         let mut selector = KeySelector::new(range, (keys_max, bytes_max), None);
         self.scan(&range.keys, at, |found| {
             selector.add(&found)?;
-            let has_all = range.show == Show::CountOnly || selector.has_left_out();
+            let has_all = range.projection == Projection::CountOnly || selector.has_left_out();
             Ok(if selector.is_too_long() || (has_all && count.is_some()) { Break(()) } else { Continue(()) })
         })?;
         let mut selected = selector.finish();
@@ -196,11 +196,11 @@ pub(crate) fn check_readable(
     requested: Revision,
     current: Revision,
     compacted: Compacted,
-) -> Result<Revision, Refusal> {
+) -> Result<Revision, Rejection> {
     if requested > current {
-        Err(Refusal::FutureRevision { requested: requested.get(), current })
+        Err(Rejection::FutureRevision { requested: requested.get(), current })
     } else if compacted.discards(requested) {
-        Err(Refusal::Compacted { requested: requested.get(), oldest: compacted.0 })
+        Err(Rejection::Compacted { requested: requested.get(), oldest: compacted.0 })
     } else {
         Ok(requested)
     }

@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 use types::Revision;
 
 use super::Found;
-use crate::{KeyValue, Order, OrderBy, Range, RangeResponse, Show, StoreError};
+use crate::{KeyValue, Order, OrderBy, Projection, Range, RangeResponse, StoreError};
 
 /// Size of collected keys before they are sorted and cut to the limit.
 const UNSORTED_BYTES_MAX: usize = 4 << 20;
@@ -68,8 +68,8 @@ impl<'a> KeySelector<'a> {
 
     pub(crate) fn add(&mut self, found: &Found<'_>) -> Result<(), StoreError> {
         self.count += 1;
-        let Range { mod_revisions, create_revisions, show, order, .. } = self.range;
-        if *show == Show::CountOnly
+        let Range { mod_revisions, create_revisions, projection, order, .. } = self.range;
+        if *projection == Projection::CountOnly
             || !mod_revisions.contains(found.modified)
             || !create_revisions.contains(found.meta.created)
         {
@@ -78,7 +78,7 @@ impl<'a> KeySelector<'a> {
         if self.range.is_in_key_order() {
             self.passed += 1;
             if self.kept.len() < self.keys_max && self.kept_bytes < self.bytes_max {
-                self.keep(if *show == Show::Whole { found.whole()? } else { found.without_value()? });
+                self.keep(if *projection == Projection::Whole { found.whole()? } else { found.without_value()? });
             }
             return Ok(());
         }
@@ -91,7 +91,7 @@ impl<'a> KeySelector<'a> {
         if self.last.as_ref().is_some_and(|last| order.compare(&kv, last).is_gt()) {
             return Ok(());
         }
-        if *show == Show::Whole && !is_by_value {
+        if *projection == Projection::Whole && !is_by_value {
             kv.value = found.value();
         }
         self.keep(kv);
@@ -117,7 +117,7 @@ impl<'a> KeySelector<'a> {
         }
         let last = self.kept.last().cloned();
         let more = self.has_left_out();
-        if self.range.show == Show::KeysOnly {
+        if self.range.projection == Projection::KeysOnly {
             self.kept.iter_mut().for_each(|kv| kv.value.clear());
         }
         SelectedKeys { kvs: self.kept, last, more, count: self.count }

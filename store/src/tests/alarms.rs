@@ -38,59 +38,62 @@ fn commands() -> Vec<(Command, bool)> {
     ]
 }
 
-fn rig() -> Rig {
-    let mut rig = Rig::in_memory();
-    rig.apply(vec![put("a", "1"), put("b", "1"), grant(1)]);
-    rig
+fn fixture() -> Fixture {
+    let mut fixture = Fixture::in_memory();
+    fixture.apply(vec![put("a", "1"), put("b", "1"), grant(1)]);
+    fixture
 }
 
 #[test]
 fn the_nospace_alarm_rejects_only_commands_that_may_grow_the_store() {
-    let mut rig = rig();
-    rig.run(change(alarm(AlarmKind::NoSpace, 5), true)).expect("raised");
+    let mut fixture = fixture();
+    fixture.run(change(alarm(AlarmKind::NoSpace, 5), true)).expect("raised");
     for (command, passes) in commands() {
-        let response = rig.run(command.clone());
-        assert_eq!(response == Err(Refusal::NoSpace), !passes, "{command:?}: {response:?}");
+        let response = fixture.run(command.clone());
+        assert_eq!(response == Err(Rejection::NoSpace), !passes, "{command:?}: {response:?}");
     }
-    rig.run(change(alarm(AlarmKind::NoSpace, 5), false)).expect("cleared");
-    rig.run(put("a", "2")).expect("space is back");
+    fixture.run(change(alarm(AlarmKind::NoSpace, 5), false)).expect("cleared");
+    fixture.run(put("a", "2")).expect("space is back");
 }
 
 #[test]
 fn the_corrupt_alarm_rejects_writes_and_allows_reads() {
-    let mut rig = rig();
-    rig.apply(vec![change(alarm(AlarmKind::NoSpace, 5), true), change(alarm(AlarmKind::Corrupt, 6), true)]);
+    let mut fixture = fixture();
+    fixture.apply(vec![change(alarm(AlarmKind::NoSpace, 5), true), change(alarm(AlarmKind::Corrupt, 6), true)]);
     for (command, _) in commands() {
-        assert_eq!(rig.run(command.clone()), Err(Refusal::Corrupt), "{command:?}");
+        assert_eq!(fixture.run(command.clone()), Err(Rejection::Corrupt), "{command:?}");
     }
-    assert_eq!(rig.show(KeyRange::all()), ["a=1", "b=1"]);
+    assert_eq!(fixture.pairs(KeyRange::all()), ["a=1", "b=1"]);
 }
 
 #[test]
 fn an_alarm_takes_effect_at_its_log_index_and_survives_a_restart() {
-    let mut rig = rig();
+    let mut fixture = fixture();
     let no_space = alarm(AlarmKind::NoSpace, 5);
-    let responses = rig.apply(vec![put("a", "2"), change(no_space, true), put("a", "3"), change(no_space, true)]);
-    assert_eq!(responses[2], Err(Refusal::NoSpace));
+    let responses = fixture.apply(vec![put("a", "2"), change(no_space, true), put("a", "3"), change(no_space, true)]);
+    assert_eq!(responses[2], Err(Rejection::NoSpace));
     let raised = AlarmResponse { revision: revision(4), alarm: Some(no_space) };
     assert_eq!(
         (&responses[1], &responses[3]),
         (&Ok(CommandResponse::Alarm(raised.clone())), &Ok(CommandResponse::Alarm(raised.clone())))
     );
-    rig.reopen();
-    assert_eq!(rig.view().alarms(), [no_space]);
-    assert_eq!(rig.run(put("a", "3")), Err(Refusal::NoSpace));
-    assert_eq!(rig.run(change(no_space, false)), Ok(CommandResponse::Alarm(raised.clone())));
-    assert_eq!(rig.run(change(no_space, false)), Ok(CommandResponse::Alarm(AlarmResponse { alarm: None, ..raised })));
-    rig.reopen();
-    assert_eq!(rig.view().alarms(), []);
+    fixture.reopen();
+    assert_eq!(fixture.view().alarms(), [no_space]);
+    assert_eq!(fixture.run(put("a", "3")), Err(Rejection::NoSpace));
+    assert_eq!(fixture.run(change(no_space, false)), Ok(CommandResponse::Alarm(raised.clone())));
+    assert_eq!(
+        fixture.run(change(no_space, false)),
+        Ok(CommandResponse::Alarm(AlarmResponse { alarm: None, ..raised }))
+    );
+    fixture.reopen();
+    assert_eq!(fixture.view().alarms(), []);
 }
 
 #[test]
 fn one_members_alarm_is_not_anothers() {
-    let mut rig = rig();
+    let mut fixture = fixture();
     let (one, other) = (alarm(AlarmKind::NoSpace, 1), alarm(AlarmKind::NoSpace, 2));
-    rig.apply(vec![change(other, true), change(one, true), change(other, false)]);
-    assert_eq!(rig.view().alarms(), [one]);
-    assert_eq!(rig.run(put("a", "2")), Err(Refusal::NoSpace));
+    fixture.apply(vec![change(other, true), change(one, true), change(other, false)]);
+    assert_eq!(fixture.view().alarms(), [one]);
+    assert_eq!(fixture.run(put("a", "2")), Err(Rejection::NoSpace));
 }

@@ -1,10 +1,10 @@
 //! Tests of the whole store, mostly against a simple model.
 
-pub(crate) mod agreement;
 #[cfg(test)]
 mod alarms;
 #[cfg(test)]
 mod commands;
+pub(crate) mod differential;
 #[cfg(test)]
 mod leases;
 pub(crate) mod model;
@@ -29,7 +29,7 @@ use types::{KeyRange, LeaseId, Revision};
 use crate::*;
 
 /// A store with its engine, in memory or in a temporary directory.
-pub(crate) struct Rig {
+pub(crate) struct Fixture {
     dir: Option<TempDir>,
     parts: Option<Parts>,
     limits: Limits,
@@ -42,7 +42,7 @@ struct Parts {
     sweeper: Sweeper,
 }
 
-impl Rig {
+impl Fixture {
     pub(crate) fn in_memory() -> Self {
         Self::with_limits(Limits::default())
     }
@@ -92,8 +92,8 @@ impl Rig {
     }
 
     /// Applies, writes and publishes commands as one batch. Then deletes the keys of revoked leases.
-    pub(crate) fn apply(&mut self, commands: Vec<Command>) -> Vec<Result<CommandResponse, Refusal>> {
-        let responses = self.apply_alone(commands);
+    pub(crate) fn apply(&mut self, commands: Vec<Command>) -> Vec<Result<CommandResponse, Rejection>> {
+        let responses = self.apply_without_cleanup(commands);
         self.clean_up_leases();
         responses
     }
@@ -106,19 +106,19 @@ impl Rig {
     }
 
     /// Applies, writes and publishes commands as one batch.
-    pub(crate) fn apply_alone(&mut self, commands: Vec<Command>) -> Vec<Result<CommandResponse, Refusal>> {
+    pub(crate) fn apply_without_cleanup(&mut self, commands: Vec<Command>) -> Vec<Result<CommandResponse, Rejection>> {
         self.apply_entries(commands.into_iter().map(Entry::from).collect())
     }
 
-    /// Like [`Rig::apply`], on behalf of actors.
-    pub(crate) fn apply_as(&mut self, entries: Vec<(Actor, Command)>) -> Vec<Result<CommandResponse, Refusal>> {
+    /// Like [`Fixture::apply`], on behalf of actors.
+    pub(crate) fn apply_as(&mut self, entries: Vec<(Actor, Command)>) -> Vec<Result<CommandResponse, Rejection>> {
         let entries = entries.into_iter().map(|(actor, command)| Entry { actor, command });
         let responses = self.apply_entries(entries.collect());
         self.clean_up_leases();
         responses
     }
 
-    pub(crate) fn apply_entries(&mut self, entries: Vec<Entry>) -> Vec<Result<CommandResponse, Refusal>> {
+    pub(crate) fn apply_entries(&mut self, entries: Vec<Entry>) -> Vec<Result<CommandResponse, Rejection>> {
         let Parts { engine, store, .. } = self.parts();
         let mut batch = Batch::new();
         let apply = |entry| store.apply(&mut batch, entry).expect("the engine works");
@@ -128,18 +128,18 @@ impl Rig {
         responses
     }
 
-    pub(crate) fn run_as(&mut self, actor: &Actor, command: Command) -> Result<CommandResponse, Refusal> {
+    pub(crate) fn run_as(&mut self, actor: &Actor, command: Command) -> Result<CommandResponse, Rejection> {
         self.apply_as(vec![(actor.clone(), command)]).remove(0)
     }
 
-    /// Writes users and roles like an import. They take effect after [`Rig::reopen`].
+    /// Writes users and roles like an import. They take effect after [`Fixture::reopen`].
     pub(crate) fn restore_auth(&mut self, auth: &Auth) {
         let mut batch = Batch::new();
         auth.write(&mut batch);
         self.parts().engine.write(batch, Durability::Buffered).expect("the engine works");
     }
 
-    pub(crate) fn run(&mut self, command: Command) -> Result<CommandResponse, Refusal> {
+    pub(crate) fn run(&mut self, command: Command) -> Result<CommandResponse, Rejection> {
         self.apply(vec![command]).remove(0)
     }
 
@@ -150,7 +150,7 @@ impl Rig {
 
     pub(crate) fn sweep_all(&mut self) {
         while self.sweep() == Sweep::More {}
-        // A sweep that was under way had an older target.
+        // A sweep that was in progress had an older target.
         while self.sweep() == Sweep::More {}
     }
 
@@ -160,13 +160,13 @@ impl Rig {
     }
 
     /// The current keys of a range, as `key=value`.
-    pub(crate) fn show(&self, keys: KeyRange) -> Vec<String> {
+    pub(crate) fn pairs(&self, keys: KeyRange) -> Vec<String> {
         self.view().range(&Range::new(keys)).expect("readable").kvs.iter().map(text).collect()
     }
 }
 
 #[cfg(test)]
-impl Rig {
+impl Fixture {
     /// The complete history. Panics if keys of a revoked lease are not deleted yet.
     fn history(&self, at: Option<Revision>) -> CompleteHistory {
         let view = self.view();
@@ -187,7 +187,7 @@ impl Rig {
     }
 
     /// Replaces the state by that of another store, which has applied more of the same log.
-    pub(crate) fn replace_state(&mut self, from: &Rig) {
+    pub(crate) fn replace_state(&mut self, from: &Fixture) {
         let engine = from.copy_engine();
         let parts = self.parts();
         parts.store.reopen(engine.clone()).expect("a later state");

@@ -13,14 +13,14 @@ use crate::{apply::lease_cleanup::KEYS_PER_CLEANUP, *};
 type Keys = BTreeMap<Bytes, KeyValue>;
 
 /// The change of one key at one revision: its new version, or `None` if it was deleted.
-pub(crate) type Happened = (Bytes, Option<KeyValue>);
+pub(crate) type ModelEvent = (Bytes, Option<KeyValue>);
 
 #[derive(Clone)]
 pub(crate) struct Model {
     /// All keys after each revision, starting with revision 1.
     pub(crate) states: Vec<Keys>,
     /// The changes of each revision in order, starting with revision 1, which has none.
-    pub(crate) events: Vec<Vec<Happened>>,
+    pub(crate) events: Vec<Vec<ModelEvent>>,
     pub(crate) compacted: i64,
     pub(crate) leases: BTreeMap<LeaseId, Lease>,
 }
@@ -28,7 +28,7 @@ pub(crate) struct Model {
 /// A revision that is being written.
 struct Draft {
     keys: Keys,
-    events: Vec<Happened>,
+    events: Vec<ModelEvent>,
     before: Revision,
 }
 
@@ -51,7 +51,7 @@ impl Model {
         self.keys().values().filter(|kv| kv.lease == Some(id)).map(|kv| kv.key.clone()).collect()
     }
 
-    pub(crate) fn apply(&mut self, command: &Command) -> Result<CommandResponse, Refusal> {
+    pub(crate) fn apply(&mut self, command: &Command) -> Result<CommandResponse, Rejection> {
         match command {
             Command::Put(put) => {
                 self.check_put(put)?;
@@ -70,7 +70,7 @@ impl Model {
             Command::Compact(compact) => self.compact(compact.revision),
             Command::LeaseGrant(LeaseGrant { id, ttl }) => {
                 if self.leases.contains_key(id) {
-                    return Err(Refusal::LeaseExists(*id));
+                    return Err(Rejection::LeaseExists(*id));
                 }
                 self.leases.insert(*id, Lease { id: *id, ttl: *ttl, remaining: None });
                 Ok(CommandResponse::LeaseGrant(LeaseGrantResponse { revision: self.revision(), id: *id, ttl: *ttl }))
@@ -85,7 +85,7 @@ impl Model {
         }
     }
 
-    fn revoke(&mut self, ids: &[LeaseId]) -> Result<CommandResponse, Refusal> {
+    fn revoke(&mut self, ids: &[LeaseId]) -> Result<CommandResponse, Rejection> {
         let mut revoked = Vec::new();
         let mut left = Vec::new();
         let mut budget = KEYS_PER_CLEANUP;
@@ -104,7 +104,7 @@ impl Model {
             }
         }
         match ids.first() {
-            Some(id) if revoked.is_empty() => Err(Refusal::LeaseNotFound(*id)),
+            Some(id) if revoked.is_empty() => Err(Rejection::LeaseNotFound(*id)),
             _ => Ok(CommandResponse::LeaseRevoke(LeaseRevokeResponse { revision: self.revision(), revoked, left })),
         }
     }
@@ -119,18 +119,18 @@ impl Model {
         CommandResponse::LeaseCheckpoint(LeaseCheckpointResponse { revision: self.revision(), remaining: known })
     }
 
-    fn compact(&mut self, requested: i64) -> Result<CommandResponse, Refusal> {
+    fn compact(&mut self, requested: i64) -> Result<CommandResponse, Rejection> {
         if requested <= self.compacted {
-            return Err(Refusal::Compacted { requested, oldest: self.compacted });
+            return Err(Rejection::Compacted { requested, oldest: self.compacted });
         }
         if requested > self.revision().get() {
-            return Err(Refusal::FutureRevision { requested, current: self.revision() });
+            return Err(Rejection::FutureRevision { requested, current: self.revision() });
         }
         self.compacted = requested;
         Ok(CommandResponse::Compact(CompactResponse { revision: self.revision() }))
     }
 
-    fn txn(&mut self, txn: &Txn) -> Result<TxnResponse, Refusal> {
+    fn txn(&mut self, txn: &Txn) -> Result<TxnResponse, Rejection> {
         validate::no_double_write(txn)?;
         let before = self.keys().clone();
         self.check_ops(txn, &before)?;
@@ -145,7 +145,7 @@ impl Model {
         (holds, if holds { &txn.success } else { &txn.failure })
     }
 
-    fn check_ops(&self, txn: &Txn, before: &Keys) -> Result<(), Refusal> {
+    fn check_ops(&self, txn: &Txn, before: &Keys) -> Result<(), Rejection> {
         Self::branch(txn, before).1.iter().try_for_each(|op| match op {
             Op::Range(range) => self.at(range.revision).map(drop),
             Op::Put(put) => self.check_put(put),
@@ -170,29 +170,29 @@ impl Model {
         TxnResponse { revision: draft.revision(), succeeded, ops }
     }
 
-    fn check_put(&self, put: &Put) -> Result<(), Refusal> {
+    fn check_put(&self, put: &Put) -> Result<(), Rejection> {
         match put.lease {
-            PutLease::Set(Some(id)) if !self.leases.contains_key(&id) => return Err(Refusal::LeaseNotFound(id)),
+            PutLease::Set(Some(id)) if !self.leases.contains_key(&id) => return Err(Rejection::LeaseNotFound(id)),
             PutLease::Set(_) | PutLease::Keep => {}
         }
         let keeps = put.value == PutValue::Keep || put.lease == PutLease::Keep;
         if keeps && !self.keys().contains_key(&put.key) {
-            return Err(Refusal::KeyNotFound);
+            return Err(Rejection::KeyNotFound);
         }
         Ok(())
     }
 
-    pub(crate) fn range(&self, range: &Range) -> Result<RangeResponse, Refusal> {
+    pub(crate) fn range(&self, range: &Range) -> Result<RangeResponse, Rejection> {
         Ok(select(range, self.at(range.revision)?, self.revision()))
     }
 
-    fn at(&self, requested: Option<Revision>) -> Result<&Keys, Refusal> {
+    fn at(&self, requested: Option<Revision>) -> Result<&Keys, Rejection> {
         let Some(requested) = requested else { return Ok(self.keys()) };
         if requested > self.revision() {
-            return Err(Refusal::FutureRevision { requested: requested.get(), current: self.revision() });
+            return Err(Rejection::FutureRevision { requested: requested.get(), current: self.revision() });
         }
         if requested.get() < self.compacted {
-            return Err(Refusal::Compacted { requested: requested.get(), oldest: self.compacted });
+            return Err(Rejection::Compacted { requested: requested.get(), oldest: self.compacted });
         }
         Ok(&self.states[usize::try_from(requested.get() - 1).expect("positive")])
     }
@@ -251,7 +251,7 @@ impl Draft {
 fn select(range: &Range, keys: &Keys, revision: Revision) -> RangeResponse {
     let all: Vec<&KeyValue> = keys.values().filter(|kv| range.keys.contains(&kv.key)).collect();
     let count = all.len() as u64;
-    if range.show == Show::CountOnly {
+    if range.projection == Projection::CountOnly {
         return RangeResponse { revision, kvs: Vec::new(), more: false, count };
     }
     let mut kvs: Vec<KeyValue> = all
@@ -275,7 +275,7 @@ fn select(range: &Range, keys: &Keys, revision: Revision) -> RangeResponse {
     let limit = range.limit.map_or(usize::MAX, |limit| usize::try_from(limit.get()).expect("small"));
     let more = kvs.len() > limit;
     kvs.truncate(limit);
-    if range.show == Show::KeysOnly {
+    if range.projection == Projection::KeysOnly {
         for kv in &mut kvs {
             kv.value = Bytes::new();
         }
@@ -291,19 +291,19 @@ fn compare_holds(compare: &Compare, keys: &Keys) -> bool {
             CompareTarget::Version(number)
             | CompareTarget::CreateRevision(number)
             | CompareTarget::ModRevision(number)
-            | CompareTarget::Lease(number) => stands(&0, compare.result, number),
+            | CompareTarget::Lease(number) => satisfies(&0, compare.result, number),
         };
     }
     matching.all(|kv| match &compare.target {
-        CompareTarget::Value(value) => stands(&kv.value, compare.result, value),
-        CompareTarget::Version(number) => stands(&kv.version, compare.result, number),
-        CompareTarget::CreateRevision(number) => stands(&kv.create_revision.get(), compare.result, number),
-        CompareTarget::ModRevision(number) => stands(&kv.mod_revision.get(), compare.result, number),
-        CompareTarget::Lease(number) => stands(&kv.lease.map_or(0, LeaseId::get), compare.result, number),
+        CompareTarget::Value(value) => satisfies(&kv.value, compare.result, value),
+        CompareTarget::Version(number) => satisfies(&kv.version, compare.result, number),
+        CompareTarget::CreateRevision(number) => satisfies(&kv.create_revision.get(), compare.result, number),
+        CompareTarget::ModRevision(number) => satisfies(&kv.mod_revision.get(), compare.result, number),
+        CompareTarget::Lease(number) => satisfies(&kv.lease.map_or(0, LeaseId::get), compare.result, number),
     })
 }
 
-fn stands<T: Ord>(field: &T, result: CompareResult, other: &T) -> bool {
+fn satisfies<T: Ord>(field: &T, result: CompareResult, other: &T) -> bool {
     match result {
         CompareResult::Equal => field == other,
         CompareResult::Greater => field > other,

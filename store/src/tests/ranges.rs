@@ -6,15 +6,15 @@ use types::KeyRange;
 
 use super::*;
 
-fn fruit() -> Rig {
-    let mut rig = Rig::in_memory();
-    rig.apply(vec![put("apple", "3"), put("cherry", "1"), put("banana", "2"), put("apple", "4"), put("date", "0")]);
-    rig
+fn fruit() -> Fixture {
+    let mut fixture = Fixture::in_memory();
+    fixture.apply(vec![put("apple", "3"), put("cherry", "1"), put("banana", "2"), put("apple", "4"), put("date", "0")]);
+    fixture
 }
 
 #[test]
 fn count_ignores_limit_and_filters_and_more_reports_truncation() {
-    let rig = fruit();
+    let fixture = fruit();
     let all = || Range::new(KeyRange::all());
     let filtered = Range { mod_revisions: Bounds::from_wire(4, 5), ..all() };
     let limit = |range: Range, limit| Range { limit: NonZeroU64::new(limit), ..range };
@@ -24,7 +24,7 @@ fn count_ignores_limit_and_filters_and_more_reports_truncation() {
         (limit(all(), 4), vec!["apple=4", "banana=2", "cherry=1", "date=0"], false),
         (filtered.clone(), vec!["apple=4", "banana=2"], false),
         (limit(filtered, 1), vec!["apple=4"], true),
-        (Range { show: Show::CountOnly, ..limit(all(), 1) }, vec![], false),
+        (Range { projection: Projection::CountOnly, ..limit(all(), 1) }, vec![], false),
         (
             Range { order: Order { by: OrderBy::Value, descending: false }, ..limit(all(), 2) },
             vec!["date=0", "cherry=1"],
@@ -33,7 +33,7 @@ fn count_ignores_limit_and_filters_and_more_reports_truncation() {
         (Range { revision: Some(revision(3)), ..all() }, vec!["apple=3", "cherry=1"], false),
     ];
     for (range, expected, more) in cases {
-        let response = rig.view().range(&range).expect("readable");
+        let response = fixture.view().range(&range).expect("readable");
         assert_eq!(response.kvs.iter().map(text).collect::<Vec<_>>(), expected, "{range:?}");
         let count = if range.revision.is_some() { 2 } else { 4 };
         assert_eq!((response.more, response.count, response.revision), (more, count, revision(6)), "{range:?}");
@@ -41,35 +41,35 @@ fn count_ignores_limit_and_filters_and_more_reports_truncation() {
 }
 
 #[test]
-fn many_old_versions_are_passed_over() {
-    let mut rig = Rig::in_memory();
+fn many_old_versions_are_skipped() {
+    let mut fixture = Fixture::in_memory();
     for round in 0..100 {
-        rig.apply(vec![put("a", &round.to_string()), put("b", &round.to_string())]);
+        fixture.apply(vec![put("a", &round.to_string()), put("b", &round.to_string())]);
     }
     let at = |value| Range { revision: Some(revision(value)), ..Range::new(KeyRange::all()) };
     for (requested, expected) in
         [(2, vec!["a=0"]), (3, vec!["a=0", "b=0"]), (100, vec!["a=49", "b=48"]), (201, vec!["a=99", "b=99"])]
     {
-        let response = rig.view().range(&at(requested)).expect("readable");
+        let response = fixture.view().range(&at(requested)).expect("readable");
         assert_eq!(response.kvs.iter().map(text).collect::<Vec<_>>(), expected, "{requested}");
     }
 }
 
 #[test]
 fn only_readable_revisions_are_read() {
-    let mut rig = fruit();
-    rig.run(compact(4)).expect("not yet compacted");
-    let read = |value| rig.view().range(&Range { revision: Some(revision(value)), ..Range::new(one("apple")) });
-    assert!(matches!(read(3), Err(Failure::Refused(Refusal::Compacted { requested: 3, oldest: 4 }))));
+    let mut fixture = fruit();
+    fixture.run(compact(4)).expect("not yet compacted");
+    let read = |value| fixture.view().range(&Range { revision: Some(revision(value)), ..Range::new(one("apple")) });
+    assert!(matches!(read(3), Err(Failure::Rejected(Rejection::Compacted { requested: 3, oldest: 4 }))));
     assert_eq!(read(4).expect("readable").kvs.len(), 1);
-    assert!(matches!(read(7), Err(Failure::Refused(Refusal::FutureRevision { requested: 7, .. }))));
+    assert!(matches!(read(7), Err(Failure::Rejected(Rejection::FutureRevision { requested: 7, .. }))));
 }
 
 #[test]
 fn a_view_sees_nothing_before_it_is_published() {
-    let mut rig = Rig::in_memory();
-    let view = rig.view();
-    let Parts { engine, store, .. } = rig.parts();
+    let mut fixture = Fixture::in_memory();
+    let view = fixture.view();
+    let Parts { engine, store, .. } = fixture.parts();
     let mut batch = Batch::new();
     store.apply(&mut batch, put("a", "1")).expect("the engine works").expect("a put");
     store.apply(&mut batch, grant(1)).expect("the engine works").expect("a grant");
@@ -85,37 +85,37 @@ fn a_view_sees_nothing_before_it_is_published() {
 
 #[test]
 fn recently_read_keys_and_their_updates_are_served_from_the_cache() {
-    let mut rig = Rig::on_disk();
-    rig.apply((0..10).map(|number| put(&format!("k{number}"), "value")).collect());
+    let mut fixture = Fixture::on_disk();
+    fixture.apply((0..10).map(|number| put(&format!("k{number}"), "value")).collect());
     let all = Range::new(KeyRange::AtLeast(bytes("k")));
-    let at_once = |rig: &Rig, keys_max| {
-        let response = rig.view().range_from_memory(&all, keys_max).expect("the engine works");
+    let at_once = |fixture: &Fixture, keys_max| {
+        let response = fixture.view().range_from_memory(&all, keys_max).expect("the engine works");
         response.map(|response| response.kvs.iter().map(text).collect::<Vec<_>>())
     };
-    assert_eq!(at_once(&rig, 10), None, "only the disk has them");
-    let read = rig.show(KeyRange::AtLeast(bytes("k")));
-    assert_eq!(at_once(&rig, 10), Some(read));
-    assert_eq!(at_once(&rig, 9), None, "too many");
+    assert_eq!(at_once(&fixture, 10), None, "only the disk has them");
+    let read = fixture.pairs(KeyRange::AtLeast(bytes("k")));
+    assert_eq!(at_once(&fixture, 10), Some(read));
+    assert_eq!(at_once(&fixture, 9), None, "too many");
 
-    rig.apply(vec![put("k3", "once"), put("k3", "twice"), put("k5", "once")]);
-    let now = at_once(&rig, 10).expect("all are in memory");
-    assert_eq!(now, rig.show(KeyRange::AtLeast(bytes("k"))));
-    rig.reopen();
-    assert_eq!(at_once(&rig, 10), None, "only the disk has them");
+    fixture.apply(vec![put("k3", "once"), put("k3", "twice"), put("k5", "once")]);
+    let now = at_once(&fixture, 10).expect("all are in memory");
+    assert_eq!(now, fixture.pairs(KeyRange::AtLeast(bytes("k"))));
+    fixture.reopen();
+    assert_eq!(at_once(&fixture, 10), None, "only the disk has them");
 }
 
 #[test]
-fn history_is_read_for_a_count_only_if_that_is_shorter_than_a_visit() {
-    let mut rig = Rig::in_memory();
+fn history_is_read_for_a_count_only_if_that_is_cheaper_than_a_scan() {
+    let mut fixture = Fixture::in_memory();
     let of = |letter, number| (0..number).map(move |number| put(&format!("{letter}{number}"), ""));
-    rig.apply(of("a", 10).chain(of("b", 20)).collect());
-    let view = rig.view();
+    fixture.apply(of("a", 10).chain(of("b", 20)).collect());
+    let view = fixture.view();
     let keys = KeyRange::prefix("a");
     let at = view.revision();
     let count = || indexed_read::count(&view.shared(), &keys, at).expect("the engine works");
-    rig.apply(vec![put("a0", "again"), put("a", "")]);
+    fixture.apply(vec![put("a0", "again"), put("a", "")]);
     assert_eq!(count(), Some(10));
-    rig.apply(vec![delete(KeyRange::prefix("b"))]);
+    fixture.apply(vec![delete(KeyRange::prefix("b"))]);
     assert_eq!(count(), None, "one revision, and twenty writes");
     let page = Range { revision: Some(at), limit: NonZeroU64::new(3), ..Range::new(keys.clone()) };
     assert_eq!(view.range(&page).expect("readable").count, 10);

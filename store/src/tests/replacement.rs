@@ -9,9 +9,9 @@ use proptest::{collection::vec, prelude::*};
 use types::{KeyRange, Revision};
 
 use super::{
-    Rig,
-    agreement::same_view,
-    bytes, compact, delete, grant, lease,
+    Fixture, bytes, compact, delete,
+    differential::assert_same_view,
+    grant, lease,
     model::Model,
     one, put, put_op, put_with_lease, revision, revoke,
     strategy::{command, range},
@@ -22,52 +22,52 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn adopting_is_as_good_as_applying(
+    fn installing_a_snapshot_equals_applying_the_log(
         commands in vec(command(), 1..60), cuts in (any::<prop::sample::Index>(), any::<prop::sample::Index>()),
         sweeps in (0..4_usize, 0..4_usize), ranges in vec(range(), 8),
     ) {
         let cuts = (cuts.0.index(commands.len() + 1), cuts.1.index(commands.len() + 1));
         let (here, there) = (cuts.0.min(cuts.1), cuts.0.max(cuts.1));
         let limits = Limits { sweep_rows: 3, ..Limits::default() };
-        let (mut rig, mut other) = (Rig::with_limits(limits.clone()), Rig::with_limits(limits));
+        let (mut fixture, mut other) = (Fixture::with_limits(limits.clone()), Fixture::with_limits(limits));
         let mut model = Model::default();
         for command in &commands {
             let _response = model.apply(command);
         }
-        let view = rig.view();
-        rig.apply(commands[..here].to_vec());
+        let view = fixture.view();
+        fixture.apply(commands[..here].to_vec());
         for _ in 0..sweeps.0 {
-            rig.sweep();
+            fixture.sweep();
         }
-        other.apply_alone(commands[..there].to_vec());
+        other.apply_without_cleanup(commands[..there].to_vec());
         for _ in 0..sweeps.1 {
             other.sweep();
         }
 
-        rig.replace_state(&other);
-        for rig in [&mut rig, &mut other] {
-            rig.apply(commands[there..].to_vec());
+        fixture.replace_state(&other);
+        for fixture in [&mut fixture, &mut other] {
+            fixture.apply(commands[there..].to_vec());
         }
-        same_view(&view, &model, &ranges);
+        assert_same_view(&view, &model, &ranges);
         for at in view.compacted().map_or(1, Revision::get)..=view.revision().get() {
-            let hash = |rig: &Rig| rig.hash_keys(Some(revision(at))).expect("readable");
-            prop_assert_eq!(hash(&rig), hash(&other), "at {}", at);
+            let hash = |fixture: &Fixture| fixture.hash_keys(Some(revision(at))).expect("readable");
+            prop_assert_eq!(hash(&fixture), hash(&other), "at {}", at);
         }
-        prop_assert_eq!(rig.hash_all().expect("readable"), other.hash_all().expect("readable"));
-        rig.sweep_all();
+        prop_assert_eq!(fixture.hash_all().expect("readable"), other.hash_all().expect("readable"));
+        fixture.sweep_all();
         other.sweep_all();
         for &space in Store::SPACES {
-            prop_assert_eq!(rig.rows(space), other.rows(space), "{}", space.name());
+            prop_assert_eq!(fixture.rows(space), other.rows(space), "{}", space.name());
         }
     }
 }
 
 #[test]
 fn leases_alarms_and_users_are_those_of_the_new_state() {
-    let (mut rig, mut other) = (Rig::in_memory(), Rig::in_memory());
-    let view = rig.view();
+    let (mut fixture, mut other) = (Fixture::in_memory(), Fixture::in_memory());
+    let view = fixture.view();
     let alarm = Alarm { kind: AlarmKind::NoSpace, member: 7 };
-    rig.apply(vec![grant(1), grant(2), put_with_lease("a", 1)]);
+    fixture.apply(vec![grant(1), grant(2), put_with_lease("a", 1)]);
     other.apply(vec![
         grant(1),
         grant(2),
@@ -77,38 +77,38 @@ fn leases_alarms_and_users_are_those_of_the_new_state() {
         Command::Auth(AuthCommand::RoleAdd { name: "r".to_owned() }),
         Command::Alarm(AlarmChange { alarm, raised: true }),
     ]);
-    rig.replace_state(&other);
+    fixture.replace_state(&other);
     assert_eq!(view.leases(), other.view().leases());
     assert_eq!((view.lease(lease(1)), view.lease_keys(lease(2)).expect("it exists")), (None, vec![bytes("b")]));
     assert_eq!(view.alarms(), vec![alarm]);
     assert_eq!(view.auth(), other.view().auth());
     assert!(view.auth().role("r").is_some());
-    assert_eq!(rig.run(put("c", "1")), Err(Refusal::NoSpace), "the alarm counts at apply, too");
+    assert_eq!(fixture.run(put("c", "1")), Err(Rejection::NoSpace), "the alarm counts at apply, too");
 }
 
 #[test]
 fn an_earlier_state_is_refused() {
-    let (mut rig, other) = (Rig::in_memory(), Rig::in_memory());
-    rig.apply(vec![put("a", "1")]);
+    let (mut fixture, other) = (Fixture::in_memory(), Fixture::in_memory());
+    fixture.apply(vec![put("a", "1")]);
     let copy = other.copy_engine();
-    assert!(rig.parts().store.reopen(copy).is_err());
-    assert_eq!(rig.show(one("a")), ["a=1"]);
+    assert!(fixture.parts().store.reopen(copy).is_err());
+    assert_eq!(fixture.pairs(one("a")), ["a=1"]);
 }
 
 /// Each transaction writes the same value to both keys, and old versions are compacted and swept at once. A reader that
 /// mixes two states finds missing rows or different values.
 #[test]
-fn no_reader_sees_half_of_both() {
+fn no_reader_sees_a_mix_of_two_states() {
     const ROUNDS: i64 = 300;
-    let (mut rig, mut other) = (Rig::in_memory(), Rig::in_memory());
+    let (mut fixture, mut other) = (Fixture::in_memory(), Fixture::in_memory());
     let both = |value: i64| {
         let value = value.to_string();
         let success = ["a", "b"].map(|key| Op::Put(put_op(key, &value))).to_vec();
         Command::Txn(Txn { compares: vec![], success, failure: vec![] })
     };
     other.apply(vec![both(0), put("c", "0")]);
-    rig.replace_state(&other);
-    let view = rig.view();
+    fixture.replace_state(&other);
+    let view = fixture.view();
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for _ in 0..2 {
@@ -143,18 +143,18 @@ fn no_reader_sees_half_of_both() {
             other.apply(vec![both(round), put("c", "x"), both(round)]);
             other.run(compact(other.view().revision().get())).expect("not compacted yet");
             other.sweep_all();
-            rig.replace_state(&other);
+            fixture.replace_state(&other);
         }
         done.store(true, Ordering::Relaxed);
     });
-    assert_eq!(rig.show(one("a")), [format!("a={ROUNDS}")]);
+    assert_eq!(fixture.pairs(one("a")), [format!("a={ROUNDS}")]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiters_on_the_old_state_move_to_the_new_one() {
-    let (mut rig, mut other) = (Rig::in_memory(), Rig::in_memory());
-    let view = rig.view();
-    let sweeping = tokio::spawn(rig.take_sweeper().run());
+    let (mut fixture, mut other) = (Fixture::in_memory(), Fixture::in_memory());
+    let view = fixture.view();
+    let sweeping = tokio::spawn(fixture.take_sweeper().run());
     let cleanup_needed = tokio::spawn({
         let view = view.clone();
         async move { view.lease_cleanup_needed().await }
@@ -162,8 +162,8 @@ async fn waiters_on_the_old_state_move_to_the_new_one() {
     other.apply(vec![grant(1)]);
     other.apply((0..5).map(|key| put_with_lease(&format!("k{key}"), 1)).collect());
     other.apply(vec![put("a", "1"), put("a", "2")]);
-    other.apply_alone(vec![revoke(&[1]), compact(8)]);
-    rig.replace_state(&other);
+    other.apply_without_cleanup(vec![revoke(&[1]), compact(8)]);
+    fixture.replace_state(&other);
     cleanup_needed.await.expect("it was notified of the lease that is about to be revoked");
 
     let hash = tokio::spawn({
@@ -172,11 +172,11 @@ async fn waiters_on_the_old_state_move_to_the_new_one() {
     });
     tokio::task::yield_now().await;
     other.clean_up_leases();
-    rig.replace_state(&other);
+    fixture.replace_state(&other);
     assert_eq!(hash.await.expect("it went on"), other.hash_keys(None).expect("readable"));
-    rig.run(delete(one("a"))).expect("applied");
-    rig.run(compact(rig.view().revision().get())).expect("not compacted yet");
+    fixture.run(delete(one("a"))).expect("applied");
+    fixture.run(compact(fixture.view().revision().get())).expect("not compacted yet");
     tokio::time::timeout(Duration::from_secs(30), view.swept()).await.expect("the sweeper went on");
     sweeping.abort();
-    assert!(rig.rows(layout::KEYS).len() <= 1);
+    assert!(fixture.rows(layout::KEYS).len() <= 1);
 }

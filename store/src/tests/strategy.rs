@@ -53,16 +53,17 @@ pub(crate) fn range() -> impl Strategy<Value = Range> {
     );
     let order =
         prop_oneof![Just(Order::default()), (by, any::<bool>()).prop_map(|(by, descending)| Order { by, descending }),];
-    let show = select([Show::Whole, Show::Whole, Show::KeysOnly, Show::CountOnly].as_slice());
+    let projection =
+        select([Projection::Whole, Projection::Whole, Projection::KeysOnly, Projection::CountOnly].as_slice());
     let revision = option::of((1..40_i64).prop_map(|value| Revision::new(value).expect("positive")));
     let limit = option::of(1..5_u64).prop_map(|limit| limit.and_then(NonZeroU64::new));
-    (keys(), revision, limit, order, show, bounds(), bounds()).prop_map(
-        |(keys, revision, limit, order, show, mod_revisions, create_revisions)| Range {
+    (keys(), revision, limit, order, projection, bounds(), bounds()).prop_map(
+        |(keys, revision, limit, order, projection, mod_revisions, create_revisions)| Range {
             keys,
             revision,
             limit,
             order,
-            show,
+            projection,
             mod_revisions,
             create_revisions,
         },

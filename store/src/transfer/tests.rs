@@ -7,9 +7,9 @@ use types::{KeyRange, LeaseId, Revision};
 
 use super::*;
 use crate::{
-    KeyValue, Limits, Range, Refusal, Store, View,
+    KeyValue, Limits, Range, Rejection, Store, View,
     tests::{
-        Rig,
+        Fixture,
         strategy::{command, range},
     },
 };
@@ -62,34 +62,34 @@ proptest! {
     fn it_returns_the_same_for_every_read(
         commands in vec(command(), 1..60), sweeps in vec(any::<bool>(), 60), ranges in vec(range(), 4), later in vec(command(), 1..8),
     ) {
-        let mut rig = Rig::with_limits(Limits { sweep_rows: 3, ..Limits::default() });
+        let mut fixture = Fixture::with_limits(Limits { sweep_rows: 3, ..Limits::default() });
         for (command, sweep) in commands.into_iter().zip(sweeps) {
-            rig.run(command).ok();
+            fixture.run(command).ok();
             if sweep {
-                rig.sweep();
+                fixture.sweep();
             }
         }
         let ranges: Vec<_> = ranges.into_iter().chain([Range::new(KeyRange::AtLeast(Bytes::new()))]).collect();
-        let (engine, _) = moved(&rig.engine());
-        prop_assert_eq!(reads(&open(&engine).1, &ranges), reads(&rig.view(), &ranges));
-        let mut moved = Rig::on(engine);
+        let (engine, _) = moved(&fixture.engine());
+        prop_assert_eq!(reads(&open(&engine).1, &ranges), reads(&fixture.view(), &ranges));
+        let mut moved = Fixture::on(engine);
         for command in later {
-            prop_assert_eq!(moved.run(command.clone()), rig.run(command));
+            prop_assert_eq!(moved.run(command.clone()), fixture.run(command));
         }
         moved.sweep_all();
-        rig.sweep_all();
-        prop_assert_eq!(reads(&moved.view(), &ranges), reads(&rig.view(), &ranges));
+        fixture.sweep_all();
+        prop_assert_eq!(reads(&moved.view(), &ranges), reads(&fixture.view(), &ranges));
     }
 
     #[test]
     fn without_a_sweep_the_rows_are_identical(commands in vec(command(), 1..60)) {
-        let mut rig = Rig::in_memory();
+        let mut fixture = Fixture::in_memory();
         for command in commands {
-            rig.run(command).ok();
+            fixture.run(command).ok();
         }
-        let mut moved = Rig::on(moved(&rig.engine()).0);
+        let mut moved = Fixture::on(moved(&fixture.engine()).0);
         for &space in Store::SPACES {
-            prop_assert_eq!(moved.rows(space), rig.rows(space), "{}", space.name());
+            prop_assert_eq!(moved.rows(space), fixture.rows(space), "{}", space.name());
         }
     }
 }
@@ -138,14 +138,14 @@ fn the_last_write_of_a_key_in_a_revision_wins() {
 fn a_compaction_above_the_last_write_is_the_revision() {
     let (engine, loaded) = loaded(&[put("a", 2, 0, 1, None)], Some(1_000_000)).expect("loads");
     assert_eq!(loaded.revision, revision(1_000_000));
-    let mut rig = Rig::on(engine);
-    rig.sweep_all();
-    assert_eq!(rig.show(KeyRange::AtLeast(Bytes::new())).len(), 1);
+    let mut fixture = Fixture::on(engine);
+    fixture.sweep_all();
+    assert_eq!(fixture.pairs(KeyRange::AtLeast(Bytes::new())).len(), 1);
     let old = Range { revision: Some(revision(2)), ..Range::new(KeyRange::One("a".into())) };
-    assert!(matches!(rig.view().range(&old), Err(crate::Failure::Refused(Refusal::Compacted { .. }))));
-    rig.reopen();
-    assert_eq!(rig.view().revision(), revision(1_000_000));
-    assert_eq!(moved(&rig.engine()).1.revision, revision(1_000_000));
+    assert!(matches!(fixture.view().range(&old), Err(crate::Failure::Rejected(Rejection::Compacted { .. }))));
+    fixture.reopen();
+    assert_eq!(fixture.view().revision(), revision(1_000_000));
+    assert_eq!(moved(&fixture.engine()).1.revision, revision(1_000_000));
 }
 
 #[test]

@@ -54,11 +54,11 @@ impl EventBatch {
         &self.events
     }
 
-    /// The batch without its first `passed` events.
-    pub(super) fn after(self: &Arc<Self>, passed: usize) -> Arc<Self> {
-        match passed {
+    /// The batch without its first `skipped` events.
+    pub(super) fn after(self: &Arc<Self>, skipped: usize) -> Arc<Self> {
+        match skipped {
             0 => Arc::clone(self),
-            _ => Arc::new(Self::new(self.events[passed..].to_vec(), self.prev_kv)),
+            _ => Arc::new(Self::new(self.events[skipped..].to_vec(), self.prev_kv)),
         }
     }
 

@@ -110,10 +110,10 @@ impl Event {
             return Ok(());
         }
         let key = self.change.key();
-        let is_forgotten = shared.published().compacted.0 >= self.change.revision().get();
+        let is_compacted = shared.published().compacted.0 >= self.change.revision().get();
         let read = match self.replaced {
             // etcd reads it at the previous revision, which fails if this revision is compacted.
-            _ if is_forgotten => None,
+            _ if is_compacted => None,
             Replaced::Nothing => None,
             Replaced::By(revision) => layout::version(&shared.engine, key, revision)?,
             Replaced::Newest => layout::version_before(&shared.engine, key, self.change.revision())?,
@@ -129,7 +129,7 @@ pub(crate) enum WatchUpdate {
     /// All events.
     Events(Arc<RevisionEvents>),
     /// A lease was revoked with so many keys that the dispatcher has to read the events itself.
-    LeaseEnded {
+    LeaseRevoked {
         /// The revision at which the keys are deleted.
         revision: Revision,
         lease: LeaseId,
@@ -140,14 +140,14 @@ impl WatchUpdate {
     pub(super) fn revision(&self) -> Revision {
         match self {
             Self::Events(events) => events.revision,
-            Self::LeaseEnded { revision, .. } => *revision,
+            Self::LeaseRevoked { revision, .. } => *revision,
         }
     }
 
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Events(events) => events.bytes,
-            Self::LeaseEnded { .. } => 0,
+            Self::LeaseRevoked { .. } => 0,
         }
     }
 }

@@ -194,12 +194,12 @@ impl WatchHub {
     /// revisions must be dispatched.
     pub(super) fn skip_if_no_streams(&self, through: Revision) -> bool {
         let mut registry = self.core.registry.lock();
-        let is_alone = registry.inboxes.is_empty();
-        if is_alone {
+        let has_no_streams = registry.inboxes.is_empty();
+        if has_no_streams {
             registry.dispatched = through;
             self.core.dispatched.send_replace(through);
         }
-        is_alone
+        has_no_streams
     }
 
     /// Queues published revisions for the streams that watch their keys.
@@ -226,8 +226,8 @@ impl WatchHub {
     fn events(&self, update: &WatchUpdate) -> Option<Arc<RevisionEvents>> {
         match update {
             WatchUpdate::Events(events) => Some(Arc::clone(events)),
-            WatchUpdate::LeaseEnded { .. } if self.core.registry.lock().inboxes.is_empty() => None,
-            WatchUpdate::LeaseEnded { revision, lease } => {
+            WatchUpdate::LeaseRevoked { .. } if self.core.registry.lock().inboxes.is_empty() => None,
+            WatchUpdate::LeaseRevoked { revision, lease } => {
                 match history::deletes_of_lease(&self.shared(), *revision, *lease) {
                     Ok(events) => events,
                     Err(error) => {

@@ -3,7 +3,7 @@
 //! Owns: key intervals with their subscribers.
 //!
 //! - A lookup takes logarithmic time for each interval found, however they overlap.
-//! - A node's `reach` is the greatest end of all intervals in its subtree.
+//! - A node's `max_end` is the greatest end of all intervals in its subtree.
 //! - The tree is a treap: a search tree by interval, and a heap by a keyed hash. So clients cannot unbalance it.
 
 use std::{
@@ -45,7 +45,7 @@ struct Node<T> {
     interval: Interval,
     subscribers: BTreeSet<T>,
     priority: u64,
-    reach: End,
+    max_end: End,
     left: Tree<T>,
     right: Tree<T>,
 }
@@ -65,9 +65,9 @@ impl<T: Ord + Copy> IntervalTree<T> {
         }
         let priority = self.hasher.hash_one(&interval);
         let (less, more) = split(self.root.take(), &interval);
-        let reach = interval.1.clone();
+        let max_end = interval.1.clone();
         let node =
-            Node { interval, subscribers: BTreeSet::from([subscriber]), priority, reach, left: None, right: None };
+            Node { interval, subscribers: BTreeSet::from([subscriber]), priority, max_end, left: None, right: None };
         self.root = merge(merge(less, Some(Box::new(node))), more);
         true
     }
@@ -96,10 +96,10 @@ impl<T: Ord + Copy> IntervalTree<T> {
 }
 
 impl<T> Node<T> {
-    /// Recomputes `reach` after a child changed.
-    fn with_reach(mut self: Box<Self>) -> Box<Self> {
-        let children = [&self.left, &self.right].into_iter().flatten().map(|child| &child.reach);
-        self.reach = children.chain([&self.interval.1]).max().cloned().unwrap_or(End::Open);
+    /// Recomputes `max_end` after a child changed.
+    fn with_max_end(mut self: Box<Self>) -> Box<Self> {
+        let children = [&self.left, &self.right].into_iter().flatten().map(|child| &child.max_end);
+        self.max_end = children.chain([&self.interval.1]).max().cloned().unwrap_or(End::Open);
         self
     }
 }
@@ -122,11 +122,11 @@ fn split<T>(tree: Tree<T>, at: &Interval) -> (Tree<T>, Tree<T>) {
     if node.interval < *at {
         let (less, more) = split(node.right.take(), at);
         node.right = less;
-        (Some(node.with_reach()), more)
+        (Some(node.with_max_end()), more)
     } else {
         let (less, more) = split(node.left.take(), at);
         node.left = more;
-        (less, Some(node.with_reach()))
+        (less, Some(node.with_max_end()))
     }
 }
 
@@ -136,11 +136,11 @@ fn merge<T>(less: Tree<T>, more: Tree<T>) -> Tree<T> {
         (None, tree) | (tree, None) => tree,
         (Some(mut less), Some(more)) if less.priority >= more.priority => {
             less.right = merge(less.right.take(), Some(more));
-            Some(less.with_reach())
+            Some(less.with_max_end())
         }
         (less, Some(mut more)) => {
             more.left = merge(less, more.left.take());
-            Some(more.with_reach())
+            Some(more.with_max_end())
         }
     }
 }
@@ -152,11 +152,11 @@ fn without<T>(tree: Tree<T>, interval: &Interval) -> Tree<T> {
         std::cmp::Ordering::Greater => node.right = without(node.right.take(), interval),
         std::cmp::Ordering::Equal => return merge(node.left.take(), node.right.take()),
     }
-    Some(node.with_reach())
+    Some(node.with_max_end())
 }
 
 fn stab<T: Copy>(node: Option<&Node<T>>, key: &[u8], visit: &mut impl FnMut(T)) {
-    let Some(node) = node.filter(|node| node.reach.is_after(key)) else { return };
+    let Some(node) = node.filter(|node| node.max_end.is_after(key)) else { return };
     stab(node.left.as_deref(), key, visit);
     let (start, end) = &node.interval;
     if &start[..] <= key {

@@ -35,7 +35,7 @@ pub struct WatchStream {
     inbox: Arc<Inbox>,
     interest: WatcherIndex<GroupId>,
     groups: HashMap<GroupId, Group>,
-    group_ids: HashMap<Wanted, GroupId>,
+    group_ids: HashMap<GroupKey, GroupId>,
     groups_made: GroupId,
     watchers: BTreeMap<WatchId, Watcher>,
     lagging: BTreeSet<WatchId>,
@@ -48,7 +48,7 @@ pub struct WatchStream {
 type GroupId = u64;
 
 /// The request of a group's watchers: range, filter, and whether replaced versions are included.
-type Wanted = (KeyRange, Filter, bool);
+type GroupKey = (KeyRange, Filter, bool);
 
 /// Watchers with the same request. They share batches as long as they are equally far.
 #[derive(Debug)]
@@ -60,7 +60,7 @@ struct Group {
 
 #[derive(Debug)]
 struct Watcher {
-    wanted: Wanted,
+    wanted: GroupKey,
     start: WatchStart,
     next: Revision,
     /// The last revision that must come from history; `None` if the watcher is caught up.
@@ -72,7 +72,7 @@ struct Watcher {
 pub enum Delivery {
     /// Events for a watcher.
     Events(Events),
-    /// The watcher needs a compacted revision, and has ended.
+    /// The watcher needs a compacted revision, and is cancelled.
     Compacted {
         /// The watcher.
         watcher: WatchId,
@@ -132,12 +132,12 @@ impl WatchStream {
             self.lagging.insert(id);
         }
         self.watchers.insert(id, Watcher { wanted, start: request.start, next, behind });
-        self.end_if_compacted(id);
+        self.cancel_if_compacted(id);
         Ok(subscribed.published)
     }
 
     /// Adds a watcher to its group. Returns whether the stream did not watch the range before.
-    fn join(&mut self, wanted: &Wanted, id: WatchId) -> bool {
+    fn join(&mut self, wanted: &GroupKey, id: WatchId) -> bool {
         if let Some(group) = self.group_ids.get(wanted).and_then(|group| self.groups.get_mut(group)) {
             group.watchers.insert(id);
             return false;
@@ -150,7 +150,7 @@ impl WatchStream {
     }
 
     /// Removes a watcher from its group. Returns whether the stream does not watch the range any more.
-    fn leave(&mut self, wanted: &Wanted, id: WatchId) -> bool {
+    fn leave(&mut self, wanted: &GroupKey, id: WatchId) -> bool {
         let Some(&group_id) = self.group_ids.get(wanted) else { return false };
         let Some(group) = self.groups.get_mut(&group_id) else { return false };
         group.watchers.remove(&id);
@@ -162,7 +162,7 @@ impl WatchStream {
         self.interest.remove(&wanted.0, group_id)
     }
 
-    /// Ends a watcher and drops its undelivered messages. Returns whether it existed.
+    /// Cancels a watcher and drops its undelivered messages. Returns whether it existed.
     pub fn cancel(&mut self, id: WatchId) -> bool {
         self.ready.retain(|delivery| delivery.watcher() != Some(id));
         self.remove(id)
@@ -257,17 +257,17 @@ impl WatchStream {
         for (group, events) in self.wanted(revisions) {
             let group = &self.groups[&group];
             let batch = Arc::new(EventBatch::new(events, group.prev_kv));
-            let mut takers = Vec::with_capacity(group.watchers.len());
+            let mut recipients = Vec::with_capacity(group.watchers.len());
             for &id in &group.watchers {
                 let watcher = self.watchers.get_mut(&id).expect("groups have only existing watchers");
-                takers.extend(watcher.takes(batch.events(), source).map(|passed| (id, passed)));
+                recipients.extend(watcher.accept(batch.events(), source).map(|skipped| (id, skipped)));
             }
-            if takers.is_empty() {
+            if recipients.is_empty() {
                 continue;
             }
             batch.read_previous(&self.hub.shared())?;
-            let events = |(watcher, passed)| Delivery::Events(Events { watcher, batch: batch.after(passed) });
-            self.ready.extend(takers.into_iter().map(events));
+            let events = |(watcher, skipped)| Delivery::Events(Events { watcher, batch: batch.after(skipped) });
+            self.ready.extend(recipients.into_iter().map(events));
         }
         Ok(())
     }
@@ -304,14 +304,14 @@ impl WatchStream {
     /// Reads the next chunk of history for lagging watchers.
     fn catch_up(&mut self) -> Result<(), StoreError> {
         for id in self.lagging.clone() {
-            self.end_if_compacted(id);
+            self.cancel_if_compacted(id);
         }
         let Some((from, to)) = self.missing() else { return Ok(()) };
         let shared = self.hub.shared();
         let Some(to) = shared.last_complete_revision(to).filter(|to| from <= *to) else { return Ok(()) };
         let chunk = history::read(&shared, from, to, |key| self.interest.has_match(key))?;
         if shared.published().compacted.0 > from.get() {
-            return Ok(()); // A sweep may have deleted rows during the read. The next call ends the affected watchers.
+            return Ok(()); // A sweep may have deleted rows during the read. The next call cancels the affected watchers.
         }
         self.offer(&chunk.revisions, Source::History)?;
         let next = chunk.through.next();
@@ -328,11 +328,11 @@ impl WatchStream {
         Some((from, to))
     }
 
-    /// Ends a watcher that needs a compacted revision. It is removed when the message is delivered.
-    fn end_if_compacted(&mut self, id: WatchId) {
+    /// Cancels a watcher that needs a compacted revision. It is removed when the message is delivered.
+    fn cancel_if_compacted(&mut self, id: WatchId) {
         let Some(oldest) = Revision::new(self.hub.compacted()) else { return };
         if let Some(watcher) = self.watchers.get_mut(&id).filter(|watcher| watcher.next < oldest) {
-            if Bug::CompactedPassedOver.is_planted() {
+            if Bug::CompactedEventsSkipped.is_planted() {
                 watcher.next = oldest;
                 return;
             }
@@ -367,9 +367,9 @@ enum Source {
 
 impl Watcher {
     /// Accepts events and marks them as processed. Returns how many events at the start to skip, or `None` to skip all.
-    fn takes(&mut self, events: &[EventRef], source: Source) -> Option<usize> {
-        let passed = events.partition_point(|event| event.revision() < self.next);
-        let last = events[passed..].last()?.revision();
+    fn accept(&mut self, events: &[EventRef], source: Source) -> Option<usize> {
+        let skipped = events.partition_point(|event| event.revision() < self.next);
+        let last = events[skipped..].last()?.revision();
         match (source, &mut self.behind) {
             (Source::History, None) => return None,
             (Source::Queue, Some(behind)) => {
@@ -379,7 +379,7 @@ impl Watcher {
             (Source::History, Some(_)) | (Source::Queue, None) => {}
         }
         self.next = last.next();
-        Some(passed)
+        Some(skipped)
     }
 
     /// Marks revisions before `next` as read from history. Returns whether the watcher is caught up.

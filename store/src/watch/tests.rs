@@ -11,7 +11,7 @@ use std::{
 };
 
 use super::*;
-use crate::tests::Rig;
+use crate::tests::Fixture;
 
 /// What a watcher received: the revision, and each change as text.
 pub(super) type Received = (i64, Vec<String>);
@@ -36,8 +36,8 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) fn new(rig: &Rig) -> Self {
-        Self { stream: rig.view().watches().stream(), waiting: BTreeMap::new() }
+    pub(super) fn new(fixture: &Fixture) -> Self {
+        Self { stream: fixture.view().watches().stream(), waiting: BTreeMap::new() }
     }
 }
 
@@ -84,7 +84,7 @@ fn received_from(events: &Events) -> Vec<Received> {
 }
 
 /// Waits until everything published is dispatched.
-pub(super) async fn dispatched(rig: &Rig) {
-    let hub = rig.view().watches();
+pub(super) async fn dispatched(fixture: &Fixture) {
+    let hub = fixture.view().watches();
     soon(hub.dispatched(hub.published())).await;
 }

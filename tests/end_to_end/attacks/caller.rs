@@ -1,10 +1,10 @@
-//! A caller that speaks HTTP/2 as it likes.
+//! A caller that sends arbitrary HTTP/2 frames.
 
 use std::{fs, future::poll_fn, net::SocketAddr, path::Path, time::Duration};
 
 use bytes::Bytes;
 use h2::{SendStream, client::SendRequest};
-use tls::{Credentials, Expect, H2, TrustBundle};
+use tls::{Credentials, ExpectedPeer, H2, TrustBundle};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
@@ -35,7 +35,7 @@ impl Caller {
     pub(crate) async fn tls(address: SocketAddr, roots: &Path) -> Self {
         let bundle = TrustBundle::from_pem(&fs::read(roots).expect("readable")).expect("roots");
         let credentials = Credentials::new(bundle, None).expect("no certificate is needed");
-        let connector = TlsConnector::from(tls::client_config(&credentials, Expect::OwnTrustDomain, H2));
+        let connector = TlsConnector::from(tls::client_config(&credentials, ExpectedPeer::OwnTrustDomain, H2));
         let socket = TcpStream::connect(address).await.expect("connected");
         let name = ServerName::try_from("localhost").expect("a name");
         Self::over(connector.connect(name, socket).await.expect("a handshake")).await

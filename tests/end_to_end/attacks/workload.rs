@@ -1,20 +1,26 @@
 //! What a workload can cost others with its own certificate.
 
-use std::fs;
+use std::{cell::Cell, fs};
 
-use harness::Mesh;
+use harness::{Mesh, eventually};
 use net::Connector;
 use proto::{
+    ca::{CreateJwtSvidRequest, workload_tokens_client::WorkloadTokensClient},
     envoy::{
         config::core::v3::Node,
         service::discovery::v3::{
             DeltaDiscoveryRequest, aggregated_discovery_service_client::AggregatedDiscoveryServiceClient,
         },
     },
-    google::protobuf::{Struct, Value, value::Kind},
+    etcdserverpb::{PutRequest, kv_client::KvClient},
+    google::protobuf::{ListValue, Struct, Value, value::Kind},
     mesh::{RegisterRequest, Workload, register_request::Request, workloads_client::WorkloadsClient},
+    opentelemetry::{
+        collector::trace::v1::{ExportTraceServiceRequest, trace_service_client::TraceServiceClient},
+        trace::v1::{ResourceSpans, ScopeSpans, Span},
+    },
 };
-use tls::{Credentials, Expect, H2, Svid, TrustBundle};
+use tls::{Credentials, ExpectedPeer, H2, Svid, TrustBundle};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{
@@ -31,7 +37,7 @@ async fn connect(mesh: &Mesh, account: &str) -> Channel {
     let files = obtain(mesh.address(), &mesh.roots(), token.trim()).await;
     let svid = Svid::from_pem(files.chain.as_bytes(), files.key.as_bytes()).unwrap();
     let credentials = Credentials::new(TrustBundle::from_file(&mesh.roots()).unwrap(), Some(svid)).unwrap();
-    let connector = Connector::tls(tls::client_config(&credentials, Expect::OwnTrustDomain, H2));
+    let connector = Connector::tls(tls::client_config(&credentials, ExpectedPeer::OwnTrustDomain, H2));
     let endpoint = Endpoint::from_shared(format!("https://{}", mesh.address())).unwrap();
     endpoint.connect_with_connector(connector).await.unwrap()
 }
@@ -49,15 +55,15 @@ fn workload(account: &str, name: String, labels: usize) -> RegisterRequest {
     RegisterRequest { request: Some(Request::Workload(workload)) }
 }
 
-/// Registers workloads on one stream until one is refused. Returns the number of the others.
+/// Registers workloads on one stream until one is rejected. Returns the number of the others.
 async fn register(mesh: &Mesh, account: &str, workloads: usize, labels: usize) -> (usize, Option<tonic::Status>) {
     let (requests, outgoing) = mpsc::channel(1);
     requests.send(workload(account, "w-0".to_owned(), labels)).await.unwrap();
     let mut api = WorkloadsClient::new(connect(mesh, account).await);
     let mut responses = api.register(ReceiverStream::new(outgoing)).await.unwrap().into_inner();
     for number in 1..=workloads {
-        if let Err(refused) = responses.message().await {
-            return (number - 1, Some(refused));
+        if let Err(rejection) = responses.message().await {
+            return (number - 1, Some(rejection));
         }
         let _ = requests.send(workload(account, format!("w-{number}"), labels)).await;
     }
@@ -68,13 +74,13 @@ async fn register(mesh: &Mesh, account: &str, workloads: usize, labels: usize) -
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workload_cannot_fill_the_store() {
     let mesh = Mesh::start_with(&["noisy", "quiet"], &["--limit", "account-registration-bytes-max=1MiB"]).await;
-    let (written, refused) = register(&mesh, "noisy", 100, 100).await;
-    let refused = refused.expect("refused");
-    assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
-    assert!(refused.message().contains("/sa/noisy has changed too many registrations: try again in"), "{refused}");
+    let (written, rejection) = register(&mesh, "noisy", 100, 100).await;
+    let rejection = rejection.expect("refused");
+    assert_eq!(rejection.code(), Code::ResourceExhausted, "{rejection}");
+    assert!(rejection.message().contains("/sa/noisy has changed too many registrations: try again in"), "{rejection}");
     assert!((10..100).contains(&written), "{written} were written");
-    let (_, refused) = register(&mesh, "quiet", 3, 1).await;
-    assert!(refused.is_none(), "another account: {refused:?}");
+    let (_, rejection) = register(&mesh, "quiet", 3, 1).await;
+    assert!(rejection.is_none(), "another account: {rejection:?}");
 }
 
 /// Before, 1.2 GB of names were kept.
@@ -85,7 +91,7 @@ async fn a_workload_cannot_fill_the_memory_of_a_member() {
     let before = memory(mesh.server_id());
     let channel = connect(&mesh, "noisy").await;
     let mut open = Vec::new();
-    let mut refused = 0;
+    let mut rejection = 0;
     for stream in 0..20 {
         let (requests, outgoing) = mpsc::channel(1);
         requests.send(subscription(Some(node("noisy")), Vec::new())).await.unwrap();
@@ -95,15 +101,110 @@ async fn a_workload_cannot_fill_the_memory_of_a_member() {
             let names = (0..NAMES).map(|name| format!("{stream}-{request}-{name}-{}", "a".repeat(1000)));
             let _ = requests.send(subscription(None, names.collect())).await;
             if responses.message().await.is_err() {
-                refused += 1;
+                rejection += 1;
                 break;
             }
         }
         open.push((requests, responses));
     }
-    assert!(refused > 0);
+    assert!(rejection > 0);
     let rise = memory(mesh.server_id()).saturating_sub(before);
     assert!(rise < RISE_MAX_BYTES, "memory rose by {} MiB", rise >> 20);
+}
+
+/// Before, these 4 MB took a gigabyte.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_of_empty_items_is_not_decoded() {
+    let mesh = Mesh::start(&["noisy"]).await;
+    let mut api = TraceServiceClient::new(connect(&mesh, "noisy").await);
+    let spans = |scopes| {
+        let scope_spans = vec![ScopeSpans { spans: vec![Span::default(); 1000], ..ScopeSpans::default() }; scopes];
+        ExportTraceServiceRequest { resource_spans: vec![ResourceSpans { scope_spans, ..ResourceSpans::default() }] }
+    };
+    let rejection = api.export(spans(500)).await.unwrap_err();
+    assert!(rejection.code() == Code::ResourceExhausted && rejection.message().contains("fields"), "{rejection}");
+    api.export(spans(100)).await.expect("within the limit");
+}
+
+/// Before, 320 MiB were logged in 4 seconds.
+#[tokio::test(flavor = "multi_thread")]
+async fn denied_requests_do_not_fill_the_log() {
+    const SELECTOR_BYTES: usize = 4000;
+    let mesh = Mesh::start(&["noisy"]).await;
+    let mut api = WorkloadTokensClient::new(connect(&mesh, "noisy").await);
+    let request = CreateJwtSvidRequest {
+        spiffe_id: "spiffe://cluster.local/ns/default/sa/other".to_owned(),
+        audience: vec!["a".to_owned()],
+        selectors: (0..16).map(|number| format!("unix:path:/{number}/{}", "a".repeat(SELECTOR_BYTES))).collect(),
+    };
+    for _ in 0..100 {
+        api.create_jwt_svid(request.clone()).await.unwrap_err();
+    }
+    let log = mesh.server_log();
+    assert!(log.len() < 1 << 20, "{} bytes", log.len());
+}
+
+/// Before, NOSPACE also blocked the policy that would have stopped its cause.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_store_accepts_policies_and_revocations() {
+    let mesh = Mesh::start_with(&["noisy"], &["--quota-backend-bytes", "1000000"]).await;
+    mesh.command("host", &["invite", "vm", "--service-accounts", "web"]).await.unwrap();
+    let mut store =
+        KvClient::new(Endpoint::from_shared(format!("http://{}", mesh.client_address())).unwrap().connect_lazy());
+    let filler = || PutRequest { key: "a".into(), value: vec![7; 1_200_000].into(), ..PutRequest::default() };
+    assert_eq!(store.put(filler()).await.unwrap_err().code(), Code::ResourceExhausted);
+    assert!(register(&mesh, "noisy", 1, 0).await.1.is_some(), "the alarm is raised");
+    let deny_all = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: none}, spec: {}}";
+    mesh.apply_text("policy.yaml", deny_all).await;
+    mesh.mesh(&["delete", "authorizationpolicy", "none"]).await.unwrap();
+    mesh.command("identity", &["revoke", "default/noisy", "--reason", "test"]).await.unwrap();
+    mesh.command("host", &["remove", "vm"]).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn apply_warns_when_a_proxy_rejects_a_policy() {
+    let mesh = Mesh::start(&["noisy"]).await;
+    let listeners = |node| DeltaDiscoveryRequest {
+        type_url: "type.googleapis.com/envoy.config.listener.v3.Listener".to_owned(),
+        ..subscription(node, Vec::new())
+    };
+    let mut node = node("noisy");
+    let fields = [("name", "http"), ("protocol", "http"), ("bind", "127.0.0.1"), ("port", "1"), ("app_port", "2")];
+    let fields = fields.map(|(name, text)| (name.to_owned(), Value { kind: Some(Kind::StringValue(text.to_owned())) }));
+    let values = vec![Value { kind: Some(Kind::StructValue(Struct { fields: fields.into() })) }];
+    let inbound = Value { kind: Some(Kind::ListValue(ListValue { values })) };
+    node.metadata.as_mut().unwrap().fields.insert("MESHSTORE_INBOUND".to_owned(), inbound);
+    let (requests, outgoing) = mpsc::channel(2);
+    requests.send(listeners(Some(node))).await.unwrap();
+    let mut api = AggregatedDiscoveryServiceClient::new(connect(&mesh, "noisy").await);
+    let mut responses = api.delta_aggregated_resources(ReceiverStream::new(outgoing)).await.unwrap().into_inner();
+    let mut respond = async |error: Option<&str>| {
+        let response_nonce = responses.message().await.unwrap().unwrap().nonce;
+        let error_detail = error.map(|text| proto::google::rpc::Status { message: text.into(), ..Default::default() });
+        requests.send(DeltaDiscoveryRequest { response_nonce, error_detail, ..listeners(None) }).await.unwrap();
+    };
+    respond(None).await;
+    let rejecting = async {
+        loop {
+            respond(Some("unknown filter")).await;
+        }
+    };
+    // On a busy machine the command may stop waiting for the proxy.
+    let attempts = Cell::new(0);
+    let warned = eventually("the warning", || async {
+        attempts.update(|count| count + 1);
+        let spec = format!("{{rules: [{{to: [{{operation: {{paths: [/{}]}}}}]}}]}}", attempts.get());
+        let policy = format!(
+            "{{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {{name: a}}, spec: {spec}}}"
+        );
+        fs::write(mesh.path("policy.yaml"), policy).unwrap();
+        let applied = mesh.mesh(&["apply", "-f", &mesh.path("policy.yaml"), "-o", "json"]).await.unwrap();
+        applied.contains("still enforces its earlier policies: unknown filter").then_some(())
+    });
+    tokio::select! {
+        () = warned => {}
+        () = rejecting => {}
+    }
 }
 
 fn subscription(node: Option<Node>, names: Vec<String>) -> DeltaDiscoveryRequest {

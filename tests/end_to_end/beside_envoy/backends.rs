@@ -34,7 +34,7 @@ use super::{
     outcome::{Expected, headers},
 };
 
-/// How long the record of a request may take to be as expected. Copies arrive after the response.
+/// How long the record of a request may take to be as expected. Mirrored requests arrive after the response.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The backends that speak TLS, each with the certificate of its name.
 const SECURE: [&str; 2] = ["secure", "revoked"];
@@ -74,7 +74,7 @@ impl Backends {
         self.addresses.iter().map(|(name, address)| (*name, address.port()))
     }
 
-    /// What all backends received for one request, in order of their names. Waits for copies that are expected.
+    /// What all backends received for one request, in order of their names. Waits for expected mirrored requests.
     pub(super) async fn seen_requests(&self, id: &str, expected: &Expected) -> Vec<SeenRequest> {
         let sorted = || {
             let mut seen_requests = self.record.lock().unwrap().get(id).cloned().unwrap_or_default();
@@ -97,11 +97,11 @@ async fn serve(name: &'static str, listener: TcpListener, record: Record) {
         let record = record.clone();
         tokio::spawn(async move {
             if !SECURE.contains(&name) {
-                converse(name, stream, record, None).await;
+                handle_connection(name, stream, record, None).await;
             } else if let Ok(stream) = acceptor(name).accept(stream).await {
-                let shown = stream.get_ref().1.peer_certificates();
-                let client = shown.map(|chain| ("client", certificates::name_of(&chain[0]).to_owned()));
-                converse(name, stream, record, client).await;
+                let presented = stream.get_ref().1.peer_certificates();
+                let client = presented.map(|chain| ("client", certificates::name_of(&chain[0]).to_owned()));
+                handle_connection(name, stream, record, client).await;
             }
         });
     }
@@ -114,14 +114,14 @@ fn acceptor(name: &str) -> TlsAcceptor {
     Arc::new(builder.with_cert_resolver(certificates::identity(name))).into()
 }
 
-async fn converse(
+async fn handle_connection(
     name: &'static str,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     record: Record,
     origin: Origin,
 ) {
     let service = service_fn(move |request| respond(name, request, record.clone(), origin.clone()));
-    // Fails where a request asks for that.
+    // Fails where a request's `x-do` says so.
     let _ =
         auto::Builder::new(TokioExecutor::new()).serve_connection_with_upgrades(TokioIo::new(stream), service).await;
 }
@@ -130,7 +130,7 @@ async fn converse(
 fn tunnel(name: &'static str, request: Request<Incoming>, record: Record) -> Response<BoxBody<Bytes, Infallible>> {
     let target = Some(("tunnel", request.uri().to_string()));
     tokio::spawn(async move {
-        converse(name, TokioIo::new(hyper::upgrade::on(request).await.unwrap()), record, target).await;
+        handle_connection(name, TokioIo::new(hyper::upgrade::on(request).await.unwrap()), record, target).await;
     });
     Response::default()
 }
@@ -156,7 +156,8 @@ async fn respond(
     }
     let (head, body) = request.into_parts();
     let id = head.headers.get(ID).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
-    let orders = head.headers.get("x-do").and_then(|orders| orders.to_str().ok()).unwrap_or_default().to_owned();
+    let directives =
+        head.headers.get("x-do").and_then(|directives| directives.to_str().ok()).unwrap_or_default().to_owned();
     let body_bytes = body.collect().await.map_or(0, |body| body.to_bytes().len());
     let path = head.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
     let mut seen = headers(&head.headers);
@@ -174,22 +175,22 @@ async fn respond(
 
     let content_type = if is_grpc { "application/grpc" } else { "text/plain" };
     let mut response = Response::builder().header("backend", name).header("content-type", content_type);
-    let orders = orders.split(',').filter_map(|order| order.strip_suffix(name)?.strip_suffix('@'));
-    for order in
-        orders.filter_map(|order| order.strip_prefix("once-").map_or(Some(order), |once| is_first.then_some(once)))
-    {
-        if order == "close" {
-            return Err("asked to close".to_owned());
-        } else if order == "connection" {
+    let directives = directives.split(',').filter_map(|directive| directive.strip_suffix(name)?.strip_suffix('@'));
+    for directive in directives.filter_map(|directive| {
+        directive.strip_prefix("once-").map_or(Some(directive), |once| is_first.then_some(once))
+    }) {
+        if directive == "close" {
+            return Err("closed by x-do".to_owned());
+        } else if directive == "connection" {
             for (name, value) in origin.clone().into_iter().chain([("version", format!("{:?}", head.version))]) {
                 response = response.header(name, value);
             }
-        } else if let Some(time) = order.strip_suffix("ms") {
+        } else if let Some(time) = directive.strip_suffix("ms") {
             tokio::time::sleep(Duration::from_millis(time.parse().unwrap())).await;
-        } else if let Some((name, value)) = order.split_once('=') {
+        } else if let Some((name, value)) = directive.split_once('=') {
             response = response.header(name, value);
         } else {
-            response = response.status(order.parse::<u16>().unwrap());
+            response = response.status(directive.parse::<u16>().unwrap());
         }
     }
     // The messages SERVING and NOT_SERVING.

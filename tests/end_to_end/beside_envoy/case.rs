@@ -14,18 +14,18 @@
 //! Before `=>`: `50x` repeats the request. `gateway` sends it to the gateway's port 80, `gateway:8080` to another; otherwise it
 //! goes through the sidecar of a client. `NAME:VALUE` is a header, and `body:N` sends N bytes. Quotes hold a value with spaces.
 //! `text:TEXT` sends this body, and `http:2` speaks HTTP/2. A URL with `https://` speaks TLS: `sni:NAME` requests
-//! another name than the host, and `cert:alice` shows a certificate. `tls:1.2`, `cipher:AES_128` and `curve:X25519`
+//! another name than the host, and `cert:alice` presents a certificate. `tls:1.2`, `cipher:AES_128` and `curve:X25519`
 //! offer only what has this in its name. `connect:HOST:PORT` sends the request through a tunnel. There and in the URL,
 //! `{v1}` is a backend's port.
 //!
-//! After `=>`: the status or `closed`, and then, as far as they matter, the backend that responds, `asked:v1,v2` for
+//! After `=>`: the status or `closed`, and then, as far as they matter, the backend that responds, `upstreams:v1,v2` for
 //! all backends that got the request, retried or mirrored; `NAME:VALUE` for a header of the response, `>NAME:VALUE` for
 //! one that the backend saw, `>NAME` for one that it did not, and `>path:PATH`. `<NAME` is a header that the response
-//! lacks, `text:PART` a part of its body, and `cert:shop` and `tls:1.3` are what the gateway chose. `asked:none` says
+//! lacks, `text:PART` a part of its body, and `cert:shop` and `tls:1.3` are what the gateway chose. `upstreams:none` says
 //! that no backend got the request.
 //!
 //! The backends are in `shared.yaml`. The header `x-do:503@v1` makes v1 respond with this status, `x-do:300ms@v1` lets
-//! it wait, and `x-do:close@v1` lets it close the connection without a response. `x-do:once-503@v1` holds for the first
+//! it wait, and `x-do:close@v1` lets it close the connection without a response. `x-do:once-503@v1` applies to the first
 //! attempt only. With `x-do:connection@v1` the response reports the HTTP `version`, the `client` certificate and the
 //! `tunnel` that v1 saw. The backends `secure` and `revoked` speak TLS. `certificates.rs` says how the configuration
 //! names certificates.
@@ -48,7 +48,7 @@ use std::{
 use regex::Regex;
 use serde::Deserialize;
 
-use super::{Peer, backends::Backends, outcome::Expected};
+use super::{Proxy, backends::Backends, outcome::Expected};
 
 /// The words of a request that look like headers, and say how it is sent.
 const OPTIONS: [&str; 9] = ["body", "cert", "cipher", "connect", "curve", "http", "sni", "text", "tls"];
@@ -180,11 +180,11 @@ impl Case {
     }
 
     /// Where the request is sent.
-    pub(super) fn address(&self, peer: &Peer) -> SocketAddr {
+    pub(super) fn address(&self, proxy: &Proxy) -> SocketAddr {
         match self.via {
-            Via::Sidecar => peer.sidecar,
+            Via::Sidecar => proxy.sidecar,
             Via::Gateway(port) => {
-                *peer.gateway.get(&port).unwrap_or_else(|| panic!("{self}: no gateway has this port"))
+                *proxy.gateway.get(&port).unwrap_or_else(|| panic!("{self}: no gateway has this port"))
             }
         }
     }
@@ -214,16 +214,17 @@ fn ports() -> Regex {
 }
 
 /// Fills in the ports, and repeats the documents that are for one gateway each.
-pub(super) fn render(config: &str, backends: &Backends, peers: &[Peer]) -> String {
+pub(super) fn render(config: &str, backends: &Backends, proxies: &[Proxy]) -> String {
     let mut documents = Vec::new();
     for document in config.split("\n---\n") {
         if !document.contains("{proxy}") {
             documents.push(document.to_owned());
             continue;
         }
-        for peer in peers {
-            let port = |found: &regex::Captures<'_>| peer.gateway[&found[1].parse::<u16>().unwrap()].port().to_string();
-            documents.push(ports().replace_all(document, port).replace("{proxy}", peer.name));
+        for proxy in proxies {
+            let port =
+                |found: &regex::Captures<'_>| proxy.gateway[&found[1].parse::<u16>().unwrap()].port().to_string();
+            documents.push(ports().replace_all(document, port).replace("{proxy}", proxy.name));
         }
     }
     backends

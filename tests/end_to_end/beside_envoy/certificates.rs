@@ -1,4 +1,4 @@
-//! The certificates of the cases, made anew in each run. The CA `ca` issues all but `stranger`, and has revoked
+//! The certificates of the cases, made anew in each run. The CA `ca` issues all but `untrusted`, and has revoked
 //! `revoked`.
 //!
 //! The certificate `NAME` is for `NAME.test` and `NAME.tls.localhost`, and `bob` and `secure` also for `spiffe://partner.test/NAME`.
@@ -23,7 +23,7 @@ use tokio_rustls::rustls::{
     sign::{CertifiedKey, SingleCertAndKey},
 };
 
-const NAMES: [&str; 8] = ["alice", "bob", "other", "revoked", "rsa", "secure", "shop", "stranger"];
+const NAMES: [&str; 8] = ["alice", "bob", "other", "revoked", "rsa", "secure", "shop", "untrusted"];
 
 /// `NAME.crt`, `NAME.key` and `ca.crl` in PEM; `NAME.hash` and `NAME.spki` as a Gateway names a client.
 static TEXTS: LazyLock<BTreeMap<String, String>> = LazyLock::new(|| {
@@ -32,7 +32,7 @@ static TEXTS: LazyLock<BTreeMap<String, String>> = LazyLock::new(|| {
     for name in NAMES {
         let algorithm = if name == "rsa" { &rcgen::PKCS_RSA_SHA256 } else { &rcgen::PKCS_ECDSA_P256_SHA256 };
         let key = KeyPair::generate_for(algorithm).unwrap();
-        let certificate = wanted(name).signed_by(&key, if name == "stranger" { &unknown } else { &ca }).unwrap();
+        let certificate = params(name).signed_by(&key, if name == "untrusted" { &unknown } else { &ca }).unwrap();
         let hash: Vec<_> = Sha256::digest(certificate.der()).iter().map(|byte| format!("{byte:02X}")).collect();
         let spki = STANDARD.encode(Sha256::digest(key.subject_public_key_info()));
         let parts =
@@ -42,21 +42,21 @@ static TEXTS: LazyLock<BTreeMap<String, String>> = LazyLock::new(|| {
     texts
 });
 
-fn wanted(name: &str) -> CertificateParams {
-    let mut wanted = CertificateParams::new([format!("{name}.test"), format!("{name}.tls.localhost")]).unwrap();
+fn params(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::new([format!("{name}.test"), format!("{name}.tls.localhost")]).unwrap();
     if matches!(name, "bob" | "secure") {
-        wanted.subject_alt_names.push(SanType::URI(format!("spiffe://partner.test/{name}").try_into().unwrap()));
+        params.subject_alt_names.push(SanType::URI(format!("spiffe://partner.test/{name}").try_into().unwrap()));
     }
-    wanted.distinguished_name.push(DnType::CommonName, name);
-    wanted.distinguished_name.push(DnType::OrganizationName, "Partner");
-    wanted.serial_number = Some(SerialNumber::from_slice(name.as_bytes()));
-    wanted
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.distinguished_name.push(DnType::OrganizationName, "Partner");
+    params.serial_number = Some(SerialNumber::from_slice(name.as_bytes()));
+    params
 }
 
 fn new_ca(name: &str) -> CertifiedIssuer<'static, KeyPair> {
-    let mut wanted = wanted(name);
-    wanted.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    CertifiedIssuer::self_signed(wanted, KeyPair::generate().unwrap()).unwrap()
+    let mut params = params(name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
 }
 
 fn revocations(ca: &CertifiedIssuer<'_, KeyPair>) -> String {
@@ -96,7 +96,7 @@ fn certificate(name: &str) -> CertificateDer<'static> {
 
 /// The CA `ca`.
 pub(super) fn roots() -> RootCertStore {
-    tls::web::authorities(TEXTS["ca.crt"].as_bytes()).unwrap()
+    tls::web::ca_certificates(TEXTS["ca.crt"].as_bytes()).unwrap()
 }
 
 /// A certificate with its key, for a client or a server.

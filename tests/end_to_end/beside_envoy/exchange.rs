@@ -40,8 +40,8 @@ pub(super) async fn exchange(case: &Case, to: &SocketAddr, id: &str) -> Result<O
 async fn send(case: &Case, to: &SocketAddr, id: &str) -> Result<ObservedResponse, String> {
     let stream = TcpStream::connect(to).await.map_err(|_| "no connection".to_owned())?;
     let (response, mut all) = if case.is_https {
-        let (stream, agreed) = tls_client::connect(case, stream).await.ok_or(CLOSED)?;
-        (send_request(case, stream, id).await, agreed)
+        let (stream, negotiated) = tls_client::connect(case, stream).await.ok_or(CLOSED)?;
+        (send_request(case, stream, id).await, negotiated)
     } else if let Some(authority) = case.option("connect") {
         let tunnel = tunnel(stream, authority).await.map_err(|_| CLOSED)?;
         (send_request(case, TokioIo::new(tunnel), id).await, BTreeMap::new())

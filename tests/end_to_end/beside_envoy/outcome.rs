@@ -1,4 +1,4 @@
-//! What came of a request, and what should have.
+//! The actual and the expected outcome of a request.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,7 +32,7 @@ const IGNORED: &[&str] = &[
 /// Of these headers, only the presence counts. Their value is written as `*`.
 const PRESENT: &[&str] = &["x-envoy-upstream-service-time", "x-request-id"];
 
-/// What came of all requests of a case.
+/// The outcomes of all requests of a case.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Outcome {
     responses: BTreeSet<Result<ObservedResponse, String>>,
@@ -79,8 +79,8 @@ impl Expected {
                     Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
                     None => (seen.to_owned(), None),
                 }),
-                (None, Some(("asked", "none"))) => expected.seen_requests = Some(Vec::new()),
-                (None, Some(("asked", backends))) => {
+                (None, Some(("upstreams", "none"))) => expected.seen_requests = Some(Vec::new()),
+                (None, Some(("upstreams", backends))) => {
                     expected.seen_requests.insert(backends.split(',').map(str::to_owned).collect()).sort();
                 }
                 (None, Some(("text", part))) => part.clone_into(&mut expected.text),
@@ -126,7 +126,7 @@ impl Outcome {
     }
 
     /// What is not as expected.
-    pub(super) fn unlike(&self, expected: &Expected) -> Option<String> {
+    pub(super) fn mismatch(&self, expected: &Expected) -> Option<String> {
         let mut backends = BTreeSet::new();
         for response in &self.responses {
             let response = match response {
@@ -151,11 +151,11 @@ impl Outcome {
         if !expected.backends.is_empty() && backends != expected.backends {
             return Some(format!("responses of {backends:?} instead of {:?}", expected.backends));
         }
-        self.seen_requests.iter().find_map(|seen_requests| unlike(seen_requests, expected))
+        self.seen_requests.iter().find_map(|seen_requests| mismatch(seen_requests, expected))
     }
 }
 
-fn unlike(seen_requests: &[SeenRequest], expected: &Expected) -> Option<String> {
+fn mismatch(seen_requests: &[SeenRequest], expected: &Expected) -> Option<String> {
     let backends: Vec<_> = seen_requests.iter().map(|seen_requests| seen_requests.backend).collect();
     if expected.seen_requests.as_ref().is_some_and(|seen_requests| backends != *seen_requests) {
         return Some(format!("the backends {backends:?} received requests instead of {:?}", expected.seen_requests));
@@ -186,7 +186,7 @@ impl fmt::Display for Outcome {
         for seen_requests in self.seen_requests.iter().flatten() {
             write!(
                 f,
-                "\n         asked {}: {} {} {:?}",
+                "\n         upstream {}: {} {} {:?}",
                 seen_requests.backend, seen_requests.method, seen_requests.path, seen_requests.headers
             )?;
         }

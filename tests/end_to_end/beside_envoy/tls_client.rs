@@ -1,4 +1,4 @@
-//! The TLS handshake of a case. The client accepts every server, and the outcome names the certificate that it showed.
+//! The TLS handshake of a case. The client accepts every server, and the outcome names the certificate that it presented.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,7 +16,7 @@ use tokio_rustls::{
 
 use super::{case::Case, certificates};
 
-/// The connection, and what the handshake agreed on, as headers.
+/// The connection, and what the handshake negotiated, as headers.
 pub(super) async fn connect(
     case: &Case,
     stream: TcpStream,
@@ -25,8 +25,8 @@ pub(super) async fn connect(
     let stream = TlsConnector::from(Arc::new(config(case))).connect(name, stream).await.ok()?;
     let (_, session) = stream.get_ref();
     let version = if session.protocol_version()? == TLS13.version { "1.3" } else { "1.2" };
-    let agreed = [("tls", version), ("cert", certificates::name_of(&session.peer_certificates()?[0]))];
-    Some((stream, agreed.map(|(name, value)| (name.to_owned(), value.to_owned())).into()))
+    let negotiated = [("tls", version), ("cert", certificates::name_of(&session.peer_certificates()?[0]))];
+    Some((stream, negotiated.map(|(name, value)| (name.to_owned(), value.to_owned())).into()))
 }
 
 fn config(case: &Case) -> ClientConfig {

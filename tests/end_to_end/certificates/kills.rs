@@ -18,7 +18,7 @@ use client::{
 };
 use harness::{Cluster, eventually};
 use rcgen::{CertificateParams, KeyPair};
-use tls::{Credentials, Expect, H2};
+use tls::{Credentials, ExpectedPeer, H2};
 use tokio::task::JoinSet;
 
 const CERTIFICATES: usize = 3000;
@@ -31,7 +31,7 @@ fn administrator(cluster: &Cluster, members: impl IntoIterator<Item = usize>) ->
     let file = |name: &str| cluster.path(&format!("credentials/{name}"));
     let [certificate, key, roots] = ["admin.crt", "admin.key", "ca.crt"].map(file);
     let credentials = Credentials::from_files(Path::new(&certificate), Path::new(&key), Path::new(&roots)).unwrap();
-    let tls = tls::client_config(&credentials, Expect::OwnTrustDomain, H2);
+    let tls = tls::client_config(&credentials, ExpectedPeer::OwnTrustDomain, H2);
     let endpoints = members.into_iter().map(|at| cluster.member(at).mesh.to_string());
     Client::connect(&Config { tls: Some(tls), ..Config::new(endpoints) }).unwrap()
 }

@@ -23,10 +23,10 @@ async fn connect(server: &Server, options: Option<ConnectOptions>) -> Client {
     Client::connect([server.endpoint()], options).await.unwrap()
 }
 
-/// The error text of a refused call.
-fn refused<T>(outcome: Result<T, Error>) -> String {
+/// The error text of a rejected call.
+fn error_text<T>(outcome: Result<T, Error>) -> String {
     match outcome {
-        Ok(_) => panic!("the call was not refused"),
+        Ok(_) => panic!("the call was not rejected"),
         Err(Error::GRpcStatus(status)) => status.message().to_owned(),
         Err(other) => other.to_string(),
     }
@@ -64,7 +64,7 @@ async fn keys_ranges_and_history() {
 
     client.compact(first + 1, None).await.unwrap();
     let compacted = client.get("k", Some(GetOptions::new().with_revision(first))).await;
-    assert_eq!(refused(compacted), "etcdserver: mvcc: required revision has been compacted");
+    assert_eq!(error_text(compacted), "etcdserver: mvcc: required revision has been compacted");
 }
 
 #[tokio::test]
@@ -90,7 +90,7 @@ async fn transactions() {
     assert!(!not_done.succeeded());
     assert!(matches!(&not_done.op_responses()[..], [TxnOpResponse::Get(got)] if got.kvs()[0].value() == b"2"));
     let twice = Txn::new().and_then([TxnOp::put("x", "1", None), TxnOp::put("x", "2", None)]);
-    assert_eq!(refused(client.txn(twice).await), "etcdserver: duplicate key given in txn request");
+    assert_eq!(error_text(client.txn(twice).await), "etcdserver: duplicate key given in txn request");
 }
 
 #[tokio::test]
@@ -188,7 +188,7 @@ async fn locks_and_elections() {
     assert_eq!(observed.message().await.unwrap().unwrap().kv().unwrap().value(), b"second");
     assert_eq!(client.leader("office").await.unwrap().kv().unwrap().key(), leader.key());
     client.resign(Some(ResignOptions::new().with_leader(leader))).await.unwrap();
-    assert_eq!(refused(client.leader("office").await), "election: no leader");
+    assert_eq!(error_text(client.leader("office").await), "election: no leader");
 }
 
 #[tokio::test]
@@ -212,7 +212,7 @@ async fn the_cluster_and_its_maintenance() {
     }
     // The file has pages of 512 bytes and a checksum of 32 bytes.
     assert_eq!(bytes % 512, 32);
-    assert_eq!(refused(client.member_remove(1).await), "etcdserver: member not found");
+    assert_eq!(error_text(client.member_remove(1).await), "etcdserver: member not found");
 }
 
 #[tokio::test]
@@ -225,21 +225,21 @@ async fn authentication() {
     client.user_add("ann", "ann's", None).await.unwrap();
     client.user_grant_role("ann", "reader").await.unwrap();
     client.auth_enable().await.unwrap();
-    assert_eq!(refused(client.put("p/1", "1", None).await), "etcdserver: user name is empty");
+    assert_eq!(error_text(client.put("p/1", "1", None).await), "etcdserver: user name is empty");
 
     let wrong = Client::connect([server.endpoint()], Some(ConnectOptions::new().with_user("ann", "root's"))).await;
-    assert_eq!(refused(wrong), "etcdserver: authentication failed, invalid user ID or password");
+    assert_eq!(error_text(wrong), "etcdserver: authentication failed, invalid user ID or password");
     let mut root = connect(&server, Some(ConnectOptions::new().with_user("root", "secret"))).await;
     root.put("p/1", "1", None).await.unwrap();
     let options = ConnectOptions::new().with_user("ann", "ann's").with_auto_token_refresh(true);
     let mut ann = connect(&server, Some(options)).await;
     assert_eq!(ann.get("p/1", None).await.unwrap().count(), 1);
-    assert_eq!(refused(ann.put("p/1", "2", None).await), "etcdserver: permission denied");
-    assert_eq!(refused(ann.get("q", None).await), "etcdserver: permission denied");
+    assert_eq!(error_text(ann.put("p/1", "2", None).await), "etcdserver: permission denied");
+    assert_eq!(error_text(ann.get("q", None).await), "etcdserver: permission denied");
 
     // After its token expires, only a client that gets a new one by itself still works.
     tokio::time::sleep(2 * TOKEN_TTL).await;
-    assert_eq!(refused(root.get("p/1", None).await), "etcdserver: invalid auth token");
+    assert_eq!(error_text(root.get("p/1", None).await), "etcdserver: invalid auth token");
     assert_eq!(ann.get("p/1", None).await.unwrap().count(), 1);
     let mut root = connect(&server, Some(ConnectOptions::new().with_user("root", "secret"))).await;
     root.auth_disable().await.unwrap();

@@ -46,12 +46,12 @@ class Aetcd(unittest.IsolatedAsyncioTestCase):
     async def test_transactions(self):
         t = self.client.transactions
         await self.client.put(b"a", b"1")
-        taken, responses = await self.client.transaction(
+        succeeded, responses = await self.client.transaction(
             compare=[t.value(b"a") == b"1", t.version(b"a") > 0, t.create(b"b") == 0],
             success=[t.put(b"b", b"2"), t.get(b"a"), t.txn(compare=[t.mod(b"a") > 0], success=[t.delete(b"a")], failure=[])],
             failure=[t.put(b"b", b"3")],
         )
-        self.assertTrue(taken)
+        self.assertTrue(succeeded)
         self.assertEqual(responses[1][0][0], b"1")
         self.assertIsNone(await self.client.get(b"a"))
         self.assertEqual((await self.client.get(b"b")).value, b"2")

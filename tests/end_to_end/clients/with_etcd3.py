@@ -14,16 +14,16 @@ class Etcd3(unittest.TestCase):
     def setUp(self):
         self.client = etcd3.client(host=HOST, port=int(PORT), timeout=20)
         self.addCleanup(self.client.close)
-        for _, about in self.client.get_all():
-            self.client.delete(about.key)
+        for _, metadata in self.client.get_all():
+            self.client.delete(metadata.key)
 
     def test_keys(self):
         self.assertEqual(self.client.get("k"), (None, None))
         self.client.put("k", "1")
         put = self.client.put("k", b"\x00\xff", prev_kv=True)
         self.assertEqual(put.prev_kv.value, b"1")
-        value, about = self.client.get("k")
-        self.assertEqual((value, about.key, about.version), (b"\x00\xff", b"k", 2))
+        value, metadata = self.client.get("k")
+        self.assertEqual((value, metadata.key, metadata.version), (b"\x00\xff", b"k", 2))
         self.assertFalse(self.client.put_if_not_exists("k", "2"))
         self.assertTrue(self.client.replace("k", b"\x00\xff", "3"))
         self.assertFalse(self.client.replace("k", "2", "4"))
@@ -34,7 +34,7 @@ class Etcd3(unittest.TestCase):
         for number in range(5):
             self.client.put(f"p/{number}", str(9 - number))
         found = self.client.get_prefix("p/", sort_order="descend")
-        self.assertEqual([about.key for _, about in found], [b"p/4", b"p/3", b"p/2", b"p/1", b"p/0"])
+        self.assertEqual([metadata.key for _, metadata in found], [b"p/4", b"p/3", b"p/2", b"p/1", b"p/0"])
         found = self.client.get_prefix("p/", sort_order="ascend", sort_target="value")
         self.assertEqual([value for value, _ in found], [b"5", b"6", b"7", b"8", b"9"])
         self.assertEqual([value for value, _ in self.client.get_range("p/1", "p/3")], [b"8", b"7"])
@@ -44,17 +44,17 @@ class Etcd3(unittest.TestCase):
     def test_transactions(self):
         t = self.client.transactions
         self.client.put("a", "1")
-        taken, responses = self.client.transaction(
+        succeeded, responses = self.client.transaction(
             compare=[t.value("a") == "1", t.version("a") > 0, t.create("b") == 0],
             success=[t.put("b", "2"), t.get("a"), t.delete("a")],
             failure=[t.put("b", "3")],
         )
-        self.assertTrue(taken)
+        self.assertTrue(succeeded)
         self.assertEqual(responses[1][0][0], b"1")
         self.assertEqual(self.client.get("a"), (None, None))
         self.assertEqual(self.client.get("b")[0], b"2")
-        taken, _ = self.client.transaction(compare=[t.mod("b") == 1], success=[], failure=[t.delete("b")])
-        self.assertFalse(taken)
+        succeeded, _ = self.client.transaction(compare=[t.mod("b") == 1], success=[], failure=[t.delete("b")])
+        self.assertFalse(succeeded)
         self.assertEqual(self.client.get("b"), (None, None))
 
     def test_watches(self):
@@ -108,9 +108,9 @@ class Etcd3(unittest.TestCase):
         self.addCleanup(self.client.disarm_alarm)
         self.assertEqual([alarm.alarm_type for alarm in self.client.create_alarm()], [1])
         with self.assertRaises(Exception):
-            self.client.put("k", "no room")
+            self.client.put("k", "no space")
         self.client.disarm_alarm()
-        self.client.put("k", "room again")
+        self.client.put("k", "space again")
         self.client.defragment()
         snapshot = io.BytesIO()
         self.client.snapshot(snapshot)

@@ -22,8 +22,8 @@ class Etcd3gw(unittest.TestCase):
         self.assertEqual(self.client.get("k"), [b"\x00\xff"])
         self.assertTrue(self.client.replace("k", b"\x00\xff", "2"))
         self.assertFalse(self.client.replace("k", "1", "3"))
-        value, about = self.client.get("k", metadata=True)[0]
-        self.assertEqual((value, about["version"]), (b"2", "2"))
+        value, metadata = self.client.get("k", metadata=True)[0]
+        self.assertEqual((value, metadata["version"]), (b"2", "2"))
         self.assertTrue(self.client.delete("k"))
         self.assertFalse(self.client.delete("k"))
 
@@ -31,7 +31,7 @@ class Etcd3gw(unittest.TestCase):
         for number in range(5):
             self.client.put(f"p/{number}", str(9 - number))
         found = self.client.get_prefix("p/", sort_order="descend")
-        self.assertEqual([about["key"] for _, about in found], [b"p/4", b"p/3", b"p/2", b"p/1", b"p/0"])
+        self.assertEqual([metadata["key"] for _, metadata in found], [b"p/4", b"p/3", b"p/2", b"p/1", b"p/0"])
         found = self.client.get_prefix("p/", sort_order="ascend", sort_target="value")
         self.assertEqual([value for value, _ in found], [b"5", b"6", b"7", b"8", b"9"])
         self.assertEqual(len(self.client.get_all()), 5)

@@ -25,7 +25,7 @@ async fn start_on_copy(cluster: &mut Cluster, at: usize, copy: &Path) -> String 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_old_copy_is_refused_and_no_acknowledged_write_is_lost() {
+async fn an_old_copy_is_rejected_and_no_acknowledged_write_is_lost() {
     let mut cluster = Cluster::of_three().await;
     let (stopped, running) =
         (Path::new(&cluster.path("stopped")).to_owned(), Path::new(&cluster.path("running")).to_owned());
@@ -120,7 +120,7 @@ async fn a_stopped_member_is_exported_without_contacting_the_cluster() {
     assert_eq!(known(&cluster).await, before);
 
     std::fs::create_dir(&empty).unwrap();
-    let refused = cluster.run(&["snapshot", "export", &file, "--data-dir", &empty]).await.unwrap_err();
-    assert!(refused.contains("is not a member's data directory"), "{refused}");
+    let rejection = cluster.run(&["snapshot", "export", &file, "--data-dir", &empty]).await.unwrap_err();
+    assert!(rejection.contains("is not a member's data directory"), "{rejection}");
     assert_eq!(std::fs::read_dir(&empty).unwrap().count(), 0);
 }

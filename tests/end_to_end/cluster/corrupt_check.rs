@@ -11,8 +11,8 @@ use store::Store;
 /// Replaces `from` by `to`, of equal length, in all keys and values of a stopped member. The checksums stay right.
 pub(super) fn rewrite(data: &Path, from: &[u8], to: &[u8]) {
     let spaces = [Store::SPACES, Ledger::SPACES, &[Space::new("raft")]].concat();
-    let home = EngineDir::open(&data.join("state"), &spaces, &Options::default()).unwrap();
-    let engine = home.engine();
+    let engine_dir = EngineDir::open(&data.join("state"), &spaces, &Options::default()).unwrap();
+    let engine = engine_dir.engine();
     let mut batch = Batch::new();
     let mut rewritten = 0;
     for &space in Store::SPACES {
@@ -55,8 +55,8 @@ async fn the_alarm_names_the_member_whose_data_differs() {
         Some(listed).filter(|listed| !listed.trim().is_empty())
     };
     assert_eq!(eventually("an alarm", alarms).await.trim(), format!("memberID:{id} alarm:CORRUPT"));
-    let refused = cluster.client().put(Put::new("k", "something else")).await.unwrap_err();
-    assert!(refused.to_string().contains("corrupt cluster"), "{refused}");
+    let rejection = cluster.client().put(Put::new("k", "something else")).await.unwrap_err();
+    assert!(rejection.to_string().contains("corrupt cluster"), "{rejection}");
 
     cluster.stop(2).await;
     let line = cluster.invite(&["replace", &name]).await.unwrap();

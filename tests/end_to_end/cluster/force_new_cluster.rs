@@ -1,4 +1,4 @@
-//! `--force-new-cluster`: one member continues alone after the quorum is lost for good.
+//! `--force-new-cluster`: one member continues alone after the quorum is lost permanently.
 
 use std::{
     collections::BTreeSet,
@@ -40,8 +40,8 @@ async fn hash(cluster: &Cluster, at: usize, revision: Option<Revision>) -> Optio
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_member_continues_with_all_its_data() {
     let mut cluster = Cluster::of_three().await;
-    let left = (cluster.leader().await + 1) % 3;
-    let lost: Vec<_> = (0..3).filter(|at| *at != left).collect();
+    let survivor = (cluster.leader().await + 1) % 3;
+    let lost: Vec<_> = (0..3).filter(|at| *at != survivor).collect();
     let acknowledged = Arc::<Mutex<BTreeSet<String>>>::default();
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
@@ -50,20 +50,20 @@ async fn the_last_member_continues_with_all_its_data() {
     eventually("300 acknowledged puts", || async { (acknowledged.lock().unwrap().len() > 300).then_some(()) }).await;
     let promised = acknowledged.lock().unwrap().clone();
     // After a linearizable read the member has all acknowledged keys.
-    cluster.client_of(left).get(Get::key("0/000000")).await.unwrap();
+    cluster.client_of(survivor).get(Get::key("0/000000")).await.unwrap();
     for at in &lost {
         cluster.kill(*at);
     }
     writers.shutdown().await;
-    let before = keys_of(&cluster, left).await;
+    let before = keys_of(&cluster, survivor).await;
     assert!(promised.is_subset(&before));
-    let (hashed, revision) = eventually("a hash", || hash(&cluster, left, None)).await;
-    cluster.kill(left);
+    let (hashed, revision) = eventually("a hash", || hash(&cluster, survivor, None)).await;
+    cluster.kill(survivor);
 
-    cluster.member_mut(left).add_flag(FORCE);
-    cluster.start(left).await;
+    cluster.member_mut(survivor).add_flag(FORCE);
+    cluster.start(survivor).await;
     let report = cluster.wait_for_voters(1).await;
-    let log = cluster.member_mut(left).process().unwrap().log();
+    let log = cluster.member_mut(survivor).process().unwrap().log();
     for at in &lost {
         let name = &cluster.member(*at).name;
         assert!(
@@ -71,11 +71,11 @@ async fn the_last_member_continues_with_all_its_data() {
             "{log}"
         );
     }
-    assert_eq!(report["members"][0]["name"].as_str(), Some(cluster.member(left).name.as_str()));
+    assert_eq!(report["members"][0]["name"].as_str(), Some(cluster.member(survivor).name.as_str()));
     cluster.client().put(Put::new("after", "1")).await.unwrap();
-    let now = keys_of(&cluster, left).await;
+    let now = keys_of(&cluster, survivor).await;
     assert!(before.is_subset(&now) && now.contains("after"));
-    let same = eventually("a hash", || hash(&cluster, left, Some(revision))).await;
+    let same = eventually("a hash", || hash(&cluster, survivor, Some(revision))).await;
     assert_eq!(same.0, hashed, "earlier data has changed");
 
     // The two old members would be a quorum of the old cluster.
@@ -86,25 +86,25 @@ async fn the_last_member_continues_with_all_its_data() {
         let (code, log) = cluster.wait_for_exit(*at).await;
         assert!(code != Some(0) && log.contains("was removed from the cluster"), "{code:?} {log}");
     }
-    cluster.client_of(left).put(Put::new("undisturbed", "1")).await.unwrap();
+    cluster.client_of(survivor).put(Put::new("undisturbed", "1")).await.unwrap();
 
     let line = cluster.invite(&["add", "new"]).await.unwrap();
     let new = cluster.join(&line, "new").await.unwrap();
     cluster.wait_for_voters(2).await;
     let equal = || async {
-        let (first, second) = (hash(&cluster, left, None).await?, hash(&cluster, new, None).await?);
+        let (first, second) = (hash(&cluster, survivor, None).await?, hash(&cluster, new, None).await?);
         (first == second).then_some(())
     };
     eventually("equal hashes", equal).await;
     assert!(before.is_subset(&keys_of(&cluster, new).await));
 
     // The operator forgot to remove the flag.
-    cluster.kill(left);
-    cluster.spawn(left);
-    let (code, log) = cluster.wait_for_exit(left).await;
+    cluster.kill(survivor);
+    cluster.spawn(survivor);
+    let (code, log) = cluster.wait_for_exit(survivor).await;
     assert!(code != Some(0) && log.contains("others have joined since"), "{code:?} {log}");
-    cluster.member_mut(left).remove_flag(FORCE);
-    cluster.start(left).await;
+    cluster.member_mut(survivor).remove_flag(FORCE);
+    cluster.start(survivor).await;
     cluster.wait_for_voters(2).await;
 }
 
@@ -112,7 +112,7 @@ async fn the_last_member_continues_with_all_its_data() {
 async fn an_empty_data_directory_cannot_be_forced() {
     let cluster = Cluster::bootstrap().await;
     let empty = cluster.path("empty");
-    let refusal = cluster.run(&["server", "--data-dir", &empty, FORCE]).await.unwrap_err();
-    assert!(refusal.contains("is empty") && refusal.contains("--data-dir"), "{refusal}");
+    let rejection = cluster.run(&["server", "--data-dir", &empty, FORCE]).await.unwrap_err();
+    assert!(rejection.contains("is empty") && rejection.contains("--data-dir"), "{rejection}");
     assert!(!std::path::Path::new(&empty).join("state").exists());
 }

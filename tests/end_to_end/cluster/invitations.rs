@@ -5,47 +5,50 @@ use std::fs;
 use harness::{Cluster, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_invitation_is_good_for_one_member_with_one_name_in_one_cluster() {
+async fn an_invitation_is_valid_for_one_member_with_one_name_in_one_cluster() {
     let mut cluster = Cluster::bootstrap().await;
     let line = cluster.invite(&["add", "c"]).await.unwrap();
     let token = line.split(' ').find(|word| word.starts_with("meshstore-join-")).unwrap().to_owned();
 
     let wrong = line.replace(&token, &format!("{token}x"));
-    let refusal = cluster.join_as(&wrong, &cluster.new_member("c")).await.unwrap_err();
-    assert!(refusal.contains("no such invitation") && refusal.contains("cluster add"), "{refusal}");
+    let rejection = cluster.join_as(&wrong, &cluster.new_member("c")).await.unwrap_err();
+    assert!(rejection.contains("no such invitation") && rejection.contains("cluster add"), "{rejection}");
 
-    let refusal = cluster.join_as(&line.replace("--name c", "--name d"), &cluster.new_member("d")).await.unwrap_err();
-    assert!(refusal.contains("is for a member named c"), "{refusal}");
+    let rejection = cluster.join_as(&line.replace("--name c", "--name d"), &cluster.new_member("d")).await.unwrap_err();
+    assert!(rejection.contains("is for a member named c"), "{rejection}");
 
     let other = Cluster::bootstrap().await;
     let theirs = other.invite(&["add", "c"]).await.unwrap();
     let ca_cert_hash = |line: &str| line.split(' ').next_back().unwrap().to_owned();
     let foreign = line.replace(&ca_cert_hash(&line), &ca_cert_hash(&theirs));
-    let refusal = cluster.join_as(&foreign, &cluster.new_member("c")).await.unwrap_err();
-    assert!(refusal.contains("another CA than --ca-cert-hash"), "{refusal}");
+    let rejection = cluster.join_as(&foreign, &cluster.new_member("c")).await.unwrap_err();
+    assert!(rejection.contains("another CA than --ca-cert-hash"), "{rejection}");
 
     let as_a = format!("{line} --initial-advertise-peer-urls {}", cluster.member(0).peer_url());
-    let refusal = cluster.join_as(&as_a, &cluster.new_member("c")).await.unwrap_err();
-    assert!(refusal.contains("has the peer address") && refusal.contains("--initial-advertise-peer-urls"), "{refusal}");
+    let rejection = cluster.join_as(&as_a, &cluster.new_member("c")).await.unwrap_err();
+    assert!(
+        rejection.contains("has the peer address") && rejection.contains("--initial-advertise-peer-urls"),
+        "{rejection}"
+    );
 
     // A new invitation replaces a lost one.
     let lost = line;
     let line = cluster.invite(&["add", "c"]).await.unwrap();
-    let refusal = cluster.join_as(&lost, &cluster.new_member("c")).await.unwrap_err();
-    assert!(refusal.contains("was withdrawn"), "{refusal}");
+    let rejection = cluster.join_as(&lost, &cluster.new_member("c")).await.unwrap_err();
+    assert!(rejection.contains("was withdrawn"), "{rejection}");
     let at = cluster.join(&line, "c").await.unwrap();
     cluster.wait_for_voters(2).await;
-    let refusal = cluster.join_as(&line, &cluster.new_member("c")).await.unwrap_err();
-    assert!(refusal.contains("member named c already") || refusal.contains("used already"), "{refusal}");
-    let refusal = cluster.invite(&["add", "c"]).await.unwrap_err();
-    assert!(refusal.contains("a member named c already") && refusal.contains("cluster replace"), "{refusal}");
-    let refusal = cluster.join_as(&theirs, cluster.member(at)).await.unwrap_err();
-    assert!(refusal.contains("belongs to member c already"), "{refusal}");
+    let rejection = cluster.join_as(&line, &cluster.new_member("c")).await.unwrap_err();
+    assert!(rejection.contains("member named c already") || rejection.contains("used already"), "{rejection}");
+    let rejection = cluster.invite(&["add", "c"]).await.unwrap_err();
+    assert!(rejection.contains("a member named c already") && rejection.contains("cluster replace"), "{rejection}");
+    let rejection = cluster.join_as(&theirs, cluster.member(at)).await.unwrap_err();
+    assert!(rejection.contains("belongs to member c already"), "{rejection}");
 
     let expiring = cluster.invite(&["add", "e", "--ttl", "1s"]).await.unwrap();
     let expired = || async {
-        let refusal = cluster.join_as(&expiring, &cluster.new_member("e")).await.err();
-        refusal.filter(|refusal| refusal.contains("expired"))
+        let rejection = cluster.join_as(&expiring, &cluster.new_member("e")).await.err();
+        rejection.filter(|rejection| rejection.contains("expired"))
     };
     tokio::time::sleep(std::time::Duration::from_millis(1_500)).await;
     eventually("the invitation expires", expired).await;

@@ -65,7 +65,7 @@ async fn members_join_are_replaced_and_removed() {
     cluster.wait_for_voters(4).await;
     assert_keys_on(&cluster, &["before", "during"], &[fourth]).await;
 
-    // A member is lost for good. A new one replaces it under the same name.
+    // A member is lost permanently. A new one replaces it under the same name.
     let lost = cluster.len() - 2;
     let name = cluster.member(lost).name.clone();
     cluster.kill(lost);
@@ -93,20 +93,20 @@ async fn an_interrupted_join_can_be_repeated() {
     let member = cluster.new_member("c");
     let data_dir = Path::new(member.data_dir());
     // After a crash between the request and its response, only the request's nonce is on the disk.
-    let cut_short = || {
+    let interrupt = || {
         if data_dir.exists() {
             fs::remove_dir_all(data_dir).unwrap();
         }
         fs::create_dir(data_dir).unwrap();
         fs::write(data_dir.join("joining.nonce"), [7; 32]).unwrap();
     };
-    cut_short();
+    interrupt();
     let first = cluster.join_as(&line, &member).await.unwrap();
-    cut_short();
+    interrupt();
     assert_eq!(cluster.join_as(&line, &member).await.unwrap(), first, "the second join created another member");
     assert!(!data_dir.join("joining.nonce").exists());
-    let refusal = cluster.join_as(&line, &cluster.new_member("c")).await.unwrap_err();
-    assert!(refusal.contains("with the same --data-dir") || refusal.contains("already"), "{refusal}");
+    let rejection = cluster.join_as(&line, &cluster.new_member("c")).await.unwrap_err();
+    assert!(rejection.contains("with the same --data-dir") || rejection.contains("already"), "{rejection}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -129,6 +129,6 @@ async fn leases_work_through_every_member() {
     let short = client.lease_grant(std::time::Duration::from_secs(2), None).await.unwrap();
     client.put(Put { lease: Some(short.id), ..Put::new("short", "1") }).await.unwrap();
     let gone = || async { client.get(Get::key("short")).await.ok().filter(|got| got.kvs.is_empty()) };
-    eventually("the lease ends", gone).await;
+    eventually("the lease expires", gone).await;
     assert_eq!(client.get(Get::key("leased")).await.unwrap().kvs.len(), 1);
 }

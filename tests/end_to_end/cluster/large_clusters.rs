@@ -63,7 +63,7 @@ async fn assert_tolerates(cluster: &mut Cluster, count: usize) {
     let lost = kill_leader_and_others(cluster, count).await;
     load.more(200).await;
     let report = cluster.report().await.unwrap();
-    assert_eq!(report["votersAnswering"], cluster.len() - count);
+    assert_eq!(report["votersHealthy"], cluster.len() - count);
     for at in &lost {
         cluster.start(*at).await;
     }
@@ -77,7 +77,7 @@ async fn assert_needs_a_quorum(cluster: &mut Cluster, count: usize) {
     let before = keys(&cluster.client()).await;
     let lost = kill_leader_and_others(cluster, count).await;
     let left: Vec<_> = (0..cluster.len()).filter(|at| !lost.contains(at)).collect();
-    join_all(left.iter().map(|at| assert_refuses(cluster.client_of(*at), &before))).await;
+    join_all(left.iter().map(|at| assert_rejects_requests(cluster.client_of(*at), &before))).await;
 
     restart(cluster, &lost).await;
     let after = keys(&cluster.client()).await;
@@ -85,7 +85,7 @@ async fn assert_needs_a_quorum(cluster: &mut Cluster, count: usize) {
 }
 
 /// Checks one member without a quorum.
-async fn assert_refuses(client: Client, before: &BTreeSet<Vec<u8>>) {
+async fn assert_rejects_requests(client: Client, before: &BTreeSet<Vec<u8>>) {
     let written = client.put(Put::new("without a quorum", "1")).await;
     assert!(written.is_err(), "a write without a quorum was acknowledged: {written:?}");
     let read = client.get(Get { limit: Some(1), ..Get::prefix("") }).await;

@@ -18,7 +18,7 @@ async fn page(address: SocketAddr, path: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_quorum_a_member_reports_no_leader_and_ends_watches() {
+async fn without_a_quorum_a_member_reports_no_leader_and_cancels_watches() {
     let mut cluster = Cluster::of_three().await;
     let left = cluster.leader().await;
     let dir = tempfile::tempdir().unwrap();
@@ -54,7 +54,7 @@ async fn a_member_without_its_disk_does_not_create_a_new_cluster() {
     let cluster = Cluster::bootstrap().await;
     let empty = cluster.path("empty");
     let args = ["server", "--data-dir", &empty, "--initial-cluster-state", "existing"];
-    let refusal = cluster.run(&args).await.unwrap_err();
-    assert!(refusal.contains("is empty") && refusal.contains("cluster replace"), "{refusal}");
+    let rejection = cluster.run(&args).await.unwrap_err();
+    assert!(rejection.contains("is empty") && rejection.contains("cluster replace"), "{rejection}");
     assert!(!std::path::Path::new(&empty).join("state").exists());
 }

@@ -20,12 +20,12 @@ async fn join_by_token(cluster: &Cluster, token: &str) -> String {
 
 /// Tries to use both, which must fail.
 async fn assert_revoked(cluster: &Cluster, line: &str, token: &str) {
-    let refusal = cluster.join_as(line, &cluster.new_member("c")).await.unwrap_err();
-    assert!(refusal.contains("no such invitation") && refusal.contains("cluster add"), "{refusal}");
-    let refusal = join_by_token(cluster, token).await;
+    let rejection = cluster.join_as(line, &cluster.new_member("c")).await.unwrap_err();
+    assert!(rejection.contains("no such invitation") && rejection.contains("cluster add"), "{rejection}");
+    let rejection = join_by_token(cluster, token).await;
     assert!(
-        refusal.contains("was used, has expired or was revoked") && refusal.contains("cluster token create"),
-        "{refusal}"
+        rejection.contains("was used, has expired or was revoked") && rejection.contains("cluster token create"),
+        "{rejection}"
     );
 }
 

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 /// A registration expires after 10 s without its proxy.
 const REGISTRATION_TTL: Duration = Duration::from_secs(10);
 
-/// A service whose failed requests are not repeated.
+/// A service whose failed requests are not retried.
 const SERVICE: &str = "
 apiVersion: v1
 kind: Service

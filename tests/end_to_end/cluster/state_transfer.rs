@@ -15,8 +15,8 @@ const KILLS: usize = 3;
 
 /// Bytes received of an incomplete checkpoint.
 fn incoming_bytes(data: &Path) -> u64 {
-    let Ok(images) = fs::read_dir(data.join("state/incoming")) else { return 0 };
-    let files = images.flatten().filter_map(|image| fs::read_dir(image.path()).ok()).flatten().flatten();
+    let Ok(snapshots) = fs::read_dir(data.join("state/incoming")) else { return 0 };
+    let files = snapshots.flatten().filter_map(|snapshot| fs::read_dir(snapshot.path()).ok()).flatten().flatten();
     files.filter_map(|file| file.metadata().ok()).map(|metadata| metadata.len()).sum()
 }
 

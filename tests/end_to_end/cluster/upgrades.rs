@@ -66,10 +66,10 @@ async fn a_cluster_is_upgraded_member_by_member_under_load() {
         }
         // While an old member remains, no entry is written that it cannot read.
         load.more(500).await;
-        let refusal = probe(&cluster, at).await.unwrap_err();
-        assert!(refusal.contains(&format!("all members must run release {this} for this")), "{refusal}");
+        let rejection = probe(&cluster, at).await.unwrap_err();
+        assert!(rejection.contains(&format!("all members must run release {this} for this")), "{rejection}");
         for name in &still {
-            assert!(refusal.contains(&format!("{name} runs {before}")), "{refusal}");
+            assert!(rejection.contains(&format!("{name} runs {before}")), "{rejection}");
         }
         assert!(versions(&cluster).await.iter().flatten().all(|version| *version == before));
         let own = &cluster.member(at).name;

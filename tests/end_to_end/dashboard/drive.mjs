@@ -11,7 +11,7 @@ const text = { type: "string" };
 const { values, positionals } = parseArgs({ options: { dashboard: text, stop: text }, allowPositionals: true });
 
 /** For what takes traffic and time in the mesh. */
-const PATIENCE = { timeout: 60_000 };
+const TIMEOUT = { timeout: 60_000 };
 /** A change of a route is shown within this time. */
 const CHANGE_MAX = { timeout: 5_000 };
 const OFFLINE = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-first-run"];
@@ -62,7 +62,7 @@ async function showsEdges(page) {
     await page
       .getByRole("button", { name: new RegExp(call) })
       .first()
-      .waitFor(PATIENCE);
+      .waitFor(TIMEOUT);
     step(`the map shows: ${call.replaceAll(".*", "")}`);
   }
 }
@@ -73,9 +73,9 @@ async function findsAService(page) {
   await page
     .getByRole("option", { name: /reviews/ })
     .first()
-    .waitFor(PATIENCE);
+    .waitFor(TIMEOUT);
   await page.keyboard.press("Enter");
-  await page.getByRole("heading", { level: 1, name: /^reviews/ }).waitFor(PATIENCE);
+  await page.getByRole("heading", { level: 1, name: /^reviews/ }).waitFor(TIMEOUT);
   step("search finds a service and opens it");
 }
 
@@ -92,8 +92,8 @@ async function showsAChangedRoute(page) {
 async function showsLiveRequests(page) {
   await page.getByRole("button", { name: "Start" }).click();
   const request = page.getByRole("group").filter({ hasText: /GET \/reviews/ });
-  await request.first().click(PATIENCE);
-  await page.locator("details[open]").getByText("Request ID").waitFor(PATIENCE);
+  await request.first().click(TIMEOUT);
+  await page.locator("details[open]").getByText("Request ID").waitFor(TIMEOUT);
   step("live requests show their details");
 }
 
@@ -102,7 +102,7 @@ async function showsAFailure(page) {
   process.kill(Number(values.stop), "SIGSTOP");
   const card = page.locator(".card").filter({ hasText: "ratings" });
   const mark = card.getByRole("img", { name: /Down|Failing/ });
-  await mark.first().waitFor(PATIENCE);
+  await mark.first().waitFor(TIMEOUT);
   const [red, green, blue] = await mark
     .first()
     .evaluate((one) => getComputedStyle(one).backgroundColor.match(/\d+/g).map(Number));
@@ -112,7 +112,7 @@ async function showsAFailure(page) {
   await page
     .getByRole("complementary", { name: "Details" })
     .getByText(/Down|Failing/)
-    .waitFor(PATIENCE);
+    .waitFor(TIMEOUT);
   step("a click says why");
 }
 
@@ -120,7 +120,7 @@ async function fitsAPhone(page) {
   await page.setViewportSize({ width: 400, height: 800 });
   for (const path of ["#/", "#/services", "#/service/default/reviews", "#/mesh"]) {
     await page.evaluate((hash) => (location.hash = hash), path);
-    await page.getByRole("heading", { level: 1 }).waitFor({ state: "attached", ...PATIENCE });
+    await page.getByRole("heading", { level: 1 }).waitFor({ state: "attached", ...TIMEOUT });
     const width = await page.evaluate(() => document.documentElement.scrollWidth);
     if (width > 400) throw new Error(`${path} is ${width} pixels wide`);
   }

@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use proto::etcdserverpb::{self as pb, request_op::Request};
 use tonic::Code;
 
-use super::{operation::Operation, peer::Reply, users::About};
+use super::{operation::Operation, server::Reply, users::AuthOp};
 
 /// A deliberate difference, by its heading in the document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Difference {
-    OverlookedDuplicate,
+    NestedDuplicateKey,
     UnknownSort,
     UnknownCompare,
     NegativeRevision,
-    SeveralFaults,
+    SeveralErrors,
     Ties,
     EndedWatch,
     ForbiddenWatch,
@@ -22,17 +22,17 @@ pub(crate) enum Difference {
     NestedPuts,
     CurrentHash,
     PublicStatus,
-    SilentLogin,
+    UniformLoginError,
     MissingPermission,
 }
 
 impl Difference {
     pub(crate) const ALL: [Self; 14] = [
-        Self::OverlookedDuplicate,
+        Self::NestedDuplicateKey,
         Self::UnknownSort,
         Self::UnknownCompare,
         Self::NegativeRevision,
-        Self::SeveralFaults,
+        Self::SeveralErrors,
         Self::Ties,
         Self::EndedWatch,
         Self::ForbiddenWatch,
@@ -40,40 +40,40 @@ impl Difference {
         Self::NestedPuts,
         Self::CurrentHash,
         Self::PublicStatus,
-        Self::SilentLogin,
+        Self::UniformLoginError,
         Self::MissingPermission,
     ];
 
     /// Its heading in the document.
     pub(crate) fn heading(self) -> &'static str {
         match self {
-            Self::OverlookedDuplicate => "A key written twice by nested transactions is refused",
+            Self::NestedDuplicateKey => "A key written twice by nested transactions is refused",
             Self::UnknownSort => "An unknown sort order or target is refused",
             Self::UnknownCompare => "An unknown compare result or target is refused",
             Self::NegativeRevision => "A range at a negative revision inside a transaction is refused",
-            Self::SeveralFaults => "A request with several errors gets any one of them",
+            Self::SeveralErrors => "A request with several errors gets any one of them",
             Self::Ties => "Equal keys of a sorted range are in key order",
             Self::EndedWatch => "A watch ends when its revision is compacted",
             Self::ForbiddenWatch => "A watch ends when its user loses the permission",
             Self::LimitBeforeOrder => "A limit applies after sorting",
             Self::NestedPuts => "Puts in nested transactions need space too",
             Self::CurrentHash => "`HashKV` always hashes the current data",
-            Self::SilentLogin => "A failed login reveals nothing about the user",
+            Self::UniformLoginError => "A failed login reveals nothing about the user",
             Self::PublicStatus => "Everybody can read whether authentication is enabled",
             Self::MissingPermission => "Missing permissions are reported before other errors",
         }
     }
 
-    /// The difference because of which a request that we refused must not reach etcd, which would accept it or crash.
+    /// The difference because of which a request that we rejected must not reach etcd, which would accept it or crash.
     pub(crate) fn before_etcd(operation: &Operation, ours: &Reply) -> Option<Self> {
-        let Reply::Refused { text, .. } = ours else { return None };
-        let faults = Faults::of(operation);
+        let Reply::Rejected { text, .. } = ours else { return None };
+        let errors = RequestErrors::of(operation);
         match text.as_str() {
             "etcdserver: duplicate key given in txn request" => {
                 let Operation::Txn(txn) = operation else { return None };
-                (!etcd_sees_duplicate(txn)).then_some(Self::OverlookedDuplicate)
+                (!etcd_sees_duplicate(txn)).then_some(Self::NestedDuplicateKey)
             }
-            "etcdserver: mvcc: required revision has been compacted" if faults.negative_revision => {
+            "etcdserver: mvcc: required revision has been compacted" if errors.negative_revision => {
                 Some(Self::NegativeRevision)
             }
             "etcdserver: mvcc: database space exceeded" => {
@@ -82,14 +82,14 @@ impl Difference {
                 (!txn.success.iter().chain(&txn.failure).any(is_put)).then_some(Self::NestedPuts)
             }
             text if text.starts_with("etcdserver: Compare.") => Some(Self::UnknownCompare),
-            // Whatever the reason of our refusal, etcd must not receive this.
-            _ => faults.sort.then_some(Self::UnknownSort),
+            // Whatever the reason of our rejection, etcd must not receive this.
+            _ => errors.sort.then_some(Self::UnknownSort),
         }
     }
 
     /// The deliberate difference that explains two different responses.
     pub(crate) fn between(operation: &Operation, etcd: &Reply, ours: &Reply) -> Option<Self> {
-        const FAULTS: [Code; 6] = [
+        const ERROR_CODES: [Code; 6] = [
             Code::DataLoss,
             Code::InvalidArgument,
             Code::NotFound,
@@ -100,21 +100,23 @@ impl Difference {
         if let (Reply::HashKv(etcd), Reply::HashKv(ours)) = (etcd, ours) {
             return (etcd.compact_revision < ours.compact_revision).then_some(Self::CurrentHash);
         }
-        if let (Operation::About(About::Status(_)), Reply::Refused { .. }, Reply::About(_)) = (operation, etcd, ours) {
+        if let (Operation::AuthOp(AuthOp::Status(_)), Reply::Rejected { .. }, Reply::AuthOp(_)) =
+            (operation, etcd, ours)
+        {
             return Some(Self::PublicStatus);
         }
-        if matches!(etcd, Reply::Refused { text, .. } if text.ends_with("password was given for no password user"))
-            && matches!(ours, Reply::Refused { text, .. } if text.ends_with("invalid user ID or password"))
+        if matches!(etcd, Reply::Rejected { text, .. } if text.ends_with("password was given for no password user"))
+            && matches!(ours, Reply::Rejected { text, .. } if text.ends_with("invalid user ID or password"))
         {
-            return Some(Self::SilentLogin);
+            return Some(Self::UniformLoginError);
         }
-        if let (Operation::Txn(txn), Reply::Txn(_), Reply::Refused { text, .. }) = (operation, etcd, ours)
+        if let (Operation::Txn(txn), Reply::Txn(_), Reply::Rejected { text, .. }) = (operation, etcd, ours)
             && names_no_key(txn)
             && text == "etcdserver: user name is empty"
         {
             return Some(Self::MissingPermission);
         }
-        let refused = |reply: &Reply| matches!(reply, Reply::Refused { code, .. } if FAULTS.contains(code));
+        let is_error = |reply: &Reply| matches!(reply, Reply::Rejected { code, .. } if ERROR_CODES.contains(code));
         let composed = match operation {
             Operation::Txn(_) | Operation::Put(_) | Operation::Range(_) => true,
             Operation::LeaseRevoke(request) => request.id == 0,
@@ -122,11 +124,11 @@ impl Difference {
         };
         // We check the caller first; etcd checks the request first.
         let unknown = match ours {
-            Reply::Refused { code: Code::Unauthenticated | Code::PermissionDenied, .. } => true,
-            Reply::Refused { text, .. } => text == "etcdserver: user name is empty",
+            Reply::Rejected { code: Code::Unauthenticated | Code::PermissionDenied, .. } => true,
+            Reply::Rejected { text, .. } => text == "etcdserver: user name is empty",
             _ => false,
         };
-        ((composed || unknown) && refused(etcd) && refused(ours)).then_some(Self::SeveralFaults)
+        ((composed || unknown) && is_error(etcd) && is_error(ours)).then_some(Self::SeveralErrors)
     }
 }
 
@@ -136,22 +138,22 @@ fn names_no_key(txn: &pb::TxnRequest) -> bool {
     txn.compare.is_empty() && txn.success.iter().chain(&txn.failure).all(is_nothing)
 }
 
-/// Faults in a request that etcd would accept.
+/// Errors in a request that etcd would accept.
 #[derive(Default)]
-struct Faults {
+struct RequestErrors {
     sort: bool,
     negative_revision: bool,
 }
 
-impl Faults {
+impl RequestErrors {
     fn of(operation: &Operation) -> Self {
-        let mut faults = Self::default();
+        let mut errors = Self::default();
         match operation {
-            Operation::Range(range) => faults.sort = has_unknown_sort(range),
-            Operation::Txn(txn) => faults.txn(txn),
+            Operation::Range(range) => errors.sort = has_unknown_sort(range),
+            Operation::Txn(txn) => errors.txn(txn),
             _ => {}
         }
-        faults
+        errors
     }
 
     fn txn(&mut self, txn: &pb::TxnRequest) {
@@ -174,7 +176,7 @@ pub(super) fn has_unknown_sort(range: &pb::RangeRequest) -> bool {
     SortOrder::try_from(range.sort_order).is_err() || SortTarget::try_from(range.sort_target).is_err()
 }
 
-/// Whether etcd refuses a transaction because it may write a key twice. It compares the puts of a level with the
+/// Whether etcd rejects a transaction because it may write a key twice. It compares the puts of a level with the
 /// deletes of that level and below. It does not compare puts of one nested transaction with deletes of the next one,
 /// nor any put with a delete that has an open end.
 fn etcd_sees_duplicate(txn: &pb::TxnRequest) -> bool {

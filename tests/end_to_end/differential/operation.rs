@@ -10,7 +10,7 @@ use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus, seq::IndexedRandom};
 
 use super::{
     difference::has_unknown_sort,
-    users::{About, Caller, Draw},
+    users::{AuthOp, Caller, Generate},
 };
 
 /// The state of the store from which an operation is generated.
@@ -47,7 +47,7 @@ pub(crate) enum Operation {
     HashKv(pb::HashKvRequest),
     Alarm(pb::AlarmRequest),
     /// A call about users and roles.
-    About(About),
+    AuthOp(AuthOp),
 }
 
 /// Zero bytes, prefixes of each other and the ends of the order: typical errors in escapes and bounds.
@@ -90,12 +90,12 @@ impl Operation {
     }
 
     /// Whether the events of watches depend on their progress when this operation runs.
-    pub(crate) fn needs_quiet_watches(&self) -> bool {
-        matches!(self, Self::Compact(_) | Self::WatchCancel(_) | Self::WatchProgress | Self::About(About::Enable(_)))
+    pub(crate) fn needs_synced_watches(&self) -> bool {
+        matches!(self, Self::Compact(_) | Self::WatchCancel(_) | Self::WatchProgress | Self::AuthOp(AuthOp::Enable(_)))
     }
 
-    /// Whether etcd may accept this operation or crash, where it should refuse it.
-    pub(crate) fn may_harm_etcd(&self) -> bool {
+    /// Whether etcd may accept this operation or crash, where it should reject it.
+    pub(crate) fn may_crash_etcd(&self) -> bool {
         match self {
             Self::Txn(_) => true,
             Self::Range(range) => has_unknown_sort(range),
@@ -109,7 +109,7 @@ struct Generator<'a> {
     state: &'a StoreState,
 }
 
-impl Draw for Generator<'_> {
+impl Generate for Generator<'_> {
     fn below(&mut self, end: u32) -> u32 {
         self.rng.random_range(0..end)
     }
@@ -148,7 +148,7 @@ impl Generator<'_> {
 
     fn operation(&mut self) -> Operation {
         if self.state.users && self.one_in(8) {
-            return Operation::About(self.about());
+            return Operation::AuthOp(self.auth_op());
         }
         // Not with users: while an alarm is raised, etcd does not check their permissions.
         if !self.state.users && self.one_in(if self.state.alarm.is_some() { 8 } else { 800 }) {
@@ -165,12 +165,14 @@ impl Generator<'_> {
             162 => Operation::Compact(self.compact()),
             163..170 => Operation::LeaseGrant(self.lease_grant()),
             170..174 => Operation::LeaseRevoke(pb::LeaseRevokeRequest { id: self.lease() }),
-            174..179 => Operation::LeaseTimeToLive(pb::LeaseTimeToLiveRequest { id: self.lease(), keys: self.even() }),
+            174..179 => {
+                Operation::LeaseTimeToLive(pb::LeaseTimeToLiveRequest { id: self.lease(), keys: self.coin_flip() })
+            }
             179..181 => Operation::LeaseLeases(pb::LeaseLeasesRequest {}),
             181..185 => Operation::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id: self.lease() }),
             185..193 if self.state.watches.len() < WATCHES_MAX => Operation::WatchCreate(self.watch()),
             185..199 => Operation::WatchCancel(pb::WatchCancelRequest { watch_id: self.watch_id() }),
-            _ if self.even() => Operation::WatchProgress,
+            _ if self.coin_flip() => Operation::WatchProgress,
             _ => Operation::HashKv(pb::HashKvRequest { revision: self.revision().max(0) }),
         }
     }
@@ -179,7 +181,7 @@ impl Generator<'_> {
         self.below(of) == 0
     }
 
-    fn even(&mut self) -> bool {
+    fn coin_flip(&mut self) -> bool {
         self.one_in(2)
     }
 
@@ -199,8 +201,8 @@ impl Generator<'_> {
         pb::PutRequest {
             key: self.key(),
             value: if ignore_value && !self.is_invalid() { Bytes::new() } else { self.value() },
-            lease: if (ignore_lease && !self.is_invalid()) || self.even() { 0 } else { self.lease() },
-            prev_kv: self.even(),
+            lease: if (ignore_lease && !self.is_invalid()) || self.coin_flip() { 0 } else { self.lease() },
+            prev_kv: self.coin_flip(),
             ignore_value,
             ignore_lease,
         }
@@ -208,7 +210,7 @@ impl Generator<'_> {
 
     fn delete_range(&mut self) -> pb::DeleteRangeRequest {
         let key = self.key();
-        pb::DeleteRangeRequest { range_end: self.range_end(&key), key, prev_kv: self.even() }
+        pb::DeleteRangeRequest { range_end: self.range_end(&key), key, prev_kv: self.coin_flip() }
     }
 
     /// The current revision, a past, compacted or future one, or one at the limits.
@@ -237,7 +239,7 @@ impl Generator<'_> {
         pb::RangeRequest {
             range_end: self.range_end(&key),
             key,
-            limit: if self.even() { 0 } else { self.rng.random_range(-1..8) },
+            limit: if self.coin_flip() { 0 } else { self.rng.random_range(-1..8) },
             sort_order: if self.is_invalid() { 7 } else { self.rng.random_range(0..3) },
             sort_target: if self.is_invalid() { 9 } else { self.rng.random_range(0..5) },
             serializable: self.one_in(4),
@@ -310,7 +312,7 @@ impl Generator<'_> {
             2 => self.rng.random_range(-1..=compacted.max(0)),
             _ => self.rng.random_range(compacted.max(0)..=revision),
         };
-        pb::CompactionRequest { revision: at, physical: self.even() }
+        pb::CompactionRequest { revision: at, physical: self.coin_flip() }
     }
 
     fn lease(&mut self) -> i64 {
@@ -364,8 +366,8 @@ impl Generator<'_> {
             },
             progress_notify: self.one_in(3),
             filters: (0..2).filter(|_| self.one_in(4)).collect(),
-            prev_kv: self.even(),
-            watch_id: if self.even() { 0 } else { self.rng.random_range(0..30) },
+            prev_kv: self.coin_flip(),
+            watch_id: if self.coin_flip() { 0 } else { self.rng.random_range(0..30) },
             fragment: self.one_in(3),
         }
     }

@@ -10,7 +10,7 @@ use proto::{
     mvccpb::KeyValue,
 };
 
-use super::{difference::Difference, operation::Operation, peer::Reply};
+use super::{difference::Difference, operation::Operation, server::Reply};
 
 /// Copies keys from `ours` to `theirs` where they differ deliberately. Returns these differences.
 pub(super) fn align(operation: &Operation, theirs: &mut Reply, ours: &Reply) -> Vec<Difference> {

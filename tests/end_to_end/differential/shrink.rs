@@ -10,23 +10,23 @@ const BUDGET: Duration = Duration::from_secs(90);
 /// The shortest failing sequence found, and its failure. `numbers` fails at its last operation.
 pub(super) async fn shortest(mut numbers: Vec<u64>, users: bool, mut mismatch: Mismatch) -> Mismatch {
     let deadline = Instant::now() + BUDGET;
-    let mut cut = numbers.len() / 2;
-    while cut > 0 {
+    let mut chunk_len = numbers.len() / 2;
+    while chunk_len > 0 {
         let mut start = 0;
-        while start + cut < numbers.len() {
+        while start + chunk_len < numbers.len() {
             if Instant::now() > deadline {
                 return mismatch;
             }
-            let mut shorter = [&numbers[..start], &numbers[start + cut..]].concat();
+            let mut shorter = [&numbers[..start], &numbers[start + chunk_len..]].concat();
             match run(&shorter, users, &mut KnownDifferences::new()).await {
-                Ok(()) => start += cut,
+                Ok(()) => start += chunk_len,
                 Err(again) => {
                     shorter.truncate(again.operations.len());
                     (numbers, mismatch) = (shorter, again);
                 }
             }
         }
-        cut /= 2;
+        chunk_len /= 2;
     }
     mismatch
 }

@@ -7,7 +7,7 @@ use proto::{
 };
 use tonic::{Request, Response, Status, transport::Channel};
 
-use super::peer::comparable_header;
+use super::server::comparable_header;
 
 /// The user who makes a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,7 +34,7 @@ impl Caller {
 
 /// A call of etcd's `Auth` service.
 #[derive(Clone, Debug)]
-pub(crate) enum About {
+pub(crate) enum AuthOp {
     Enable(pb::AuthEnableRequest),
     Disable(pb::AuthDisableRequest),
     Status(pb::AuthStatusRequest),
@@ -54,7 +54,7 @@ pub(crate) enum About {
     RoleRevokePermission(pb::AuthRoleRevokePermissionRequest),
 }
 
-impl About {
+impl AuthOp {
     /// Makes the call. Returns the response as text, and the token if there is one.
     pub(crate) async fn call(
         self,
@@ -113,28 +113,28 @@ pub(crate) fn with_token<T>(request: T, token: Option<&str>) -> Request<T> {
 }
 
 /// Creates users with overlapping permissions and enables authentication.
-pub(crate) fn setup() -> Vec<About> {
+pub(crate) fn setup() -> Vec<AuthOp> {
     let password = || "p".to_owned();
     let mut steps = Vec::new();
     for caller in CALLERS {
         let (user, role) = (caller.name().to_owned(), caller.name().to_owned());
-        steps.push(About::UserAdd(pb::AuthUserAddRequest {
+        steps.push(AuthOp::UserAdd(pb::AuthUserAddRequest {
             name: user.clone(),
             password: password(),
             ..Default::default()
         }));
-        steps.push(About::RoleAdd(pb::AuthRoleAddRequest { name: role.clone() }));
-        steps.push(About::UserGrantRole(pb::AuthUserGrantRoleRequest { user, role }));
+        steps.push(AuthOp::RoleAdd(pb::AuthRoleAddRequest { name: role.clone() }));
+        steps.push(AuthOp::UserGrantRole(pb::AuthUserGrantRoleRequest { user, role }));
     }
     let grants = [("one", "a", "c", 2), ("one", "n", "o", 2), ("two", "b", "\0", 0), ("two", "a", "", 1)];
     for (role, key, range_end, kind) in grants {
         let perm = authpb::Permission { perm_type: kind, key: key.into(), range_end: range_end.into() };
         let name = role.to_owned();
-        steps.push(About::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest { name, perm: Some(perm) }));
+        steps.push(AuthOp::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest { name, perm: Some(perm) }));
     }
-    steps.push(About::Enable(pb::AuthEnableRequest {}));
+    steps.push(AuthOp::Enable(pb::AuthEnableRequest {}));
     for caller in CALLERS {
-        steps.push(About::Authenticate(pb::AuthenticateRequest {
+        steps.push(AuthOp::Authenticate(pb::AuthenticateRequest {
             name: caller.name().to_owned(),
             password: password(),
         }));
@@ -143,7 +143,7 @@ pub(crate) fn setup() -> Vec<About> {
 }
 
 /// Generates calls.
-pub(crate) trait Draw {
+pub(crate) trait Generate {
     fn below(&mut self, end: u32) -> u32;
     fn key(&mut self) -> Bytes;
     fn range_end(&mut self, key: &[u8]) -> Bytes;
@@ -156,45 +156,45 @@ pub(crate) trait Draw {
         ["p", "p", "p", "q", ""][usize::try_from(self.below(25) / 6).unwrap()].to_owned()
     }
 
-    fn about(&mut self) -> About {
+    fn auth_op(&mut self) -> AuthOp {
         let user = self.user();
         let role = self.user();
         let password = self.password();
         match self.below(34) {
-            0..2 => About::Enable(pb::AuthEnableRequest {}),
-            2 => About::Disable(pb::AuthDisableRequest {}),
-            3..5 => About::Status(pb::AuthStatusRequest {}),
-            5..14 => About::Authenticate(pb::AuthenticateRequest { name: user, password }),
+            0..2 => AuthOp::Enable(pb::AuthEnableRequest {}),
+            2 => AuthOp::Disable(pb::AuthDisableRequest {}),
+            3..5 => AuthOp::Status(pb::AuthStatusRequest {}),
+            5..14 => AuthOp::Authenticate(pb::AuthenticateRequest { name: user, password }),
             14..16 => {
                 let options = (self.below(4) == 0).then_some(authpb::UserAddOptions { no_password: true });
-                About::UserAdd(pb::AuthUserAddRequest { name: user, password, options, ..Default::default() })
+                AuthOp::UserAdd(pb::AuthUserAddRequest { name: user, password, options, ..Default::default() })
             }
-            16..18 => About::UserGet(pb::AuthUserGetRequest { name: user }),
-            18 => About::UserList(pb::AuthUserListRequest {}),
-            19 => About::UserDelete(pb::AuthUserDeleteRequest { name: user }),
-            20 => About::UserChangePassword(pb::AuthUserChangePasswordRequest {
+            16..18 => AuthOp::UserGet(pb::AuthUserGetRequest { name: user }),
+            18 => AuthOp::UserList(pb::AuthUserListRequest {}),
+            19 => AuthOp::UserDelete(pb::AuthUserDeleteRequest { name: user }),
+            20 => AuthOp::UserChangePassword(pb::AuthUserChangePasswordRequest {
                 name: user,
                 password,
                 ..Default::default()
             }),
-            21..23 => About::UserGrantRole(pb::AuthUserGrantRoleRequest { user, role }),
-            23 => About::UserRevokeRole(pb::AuthUserRevokeRoleRequest { name: user, role }),
-            24..26 => About::RoleAdd(pb::AuthRoleAddRequest { name: role }),
+            21..23 => AuthOp::UserGrantRole(pb::AuthUserGrantRoleRequest { user, role }),
+            23 => AuthOp::UserRevokeRole(pb::AuthUserRevokeRoleRequest { name: user, role }),
+            24..26 => AuthOp::RoleAdd(pb::AuthRoleAddRequest { name: role }),
             // Since 3.5, etcd shows the permissions of root.
-            26..28 if role != "root" => About::RoleGet(pb::AuthRoleGetRequest { role }),
-            26..29 => About::RoleList(pb::AuthRoleListRequest {}),
-            29 => About::RoleDelete(pb::AuthRoleDeleteRequest { role }),
+            26..28 if role != "root" => AuthOp::RoleGet(pb::AuthRoleGetRequest { role }),
+            26..29 => AuthOp::RoleList(pb::AuthRoleListRequest {}),
+            29 => AuthOp::RoleDelete(pb::AuthRoleDeleteRequest { role }),
             30..33 => {
                 let key = self.key();
                 let range_end = self.range_end(&key);
                 let perm_type = self.below(3).try_into().unwrap();
                 let perm = Some(authpb::Permission { perm_type, key, range_end });
-                About::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest { name: role, perm })
+                AuthOp::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest { name: role, perm })
             }
             _ => {
                 let key = self.key();
                 let range_end = self.range_end(&key);
-                About::RoleRevokePermission(pb::AuthRoleRevokePermissionRequest { role, key, range_end })
+                AuthOp::RoleRevokePermission(pb::AuthRoleRevokePermissionRequest { role, key, range_end })
             }
         }
     }

@@ -10,12 +10,12 @@ use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Streaming, transport::Channel};
 
-use super::peer::comparable_header;
+use super::server::comparable_header;
 
 /// Longest wait for a response.
 const DEADLINE: Duration = Duration::from_secs(20);
 /// Time between two progress requests: etcd ignores them while a watch catches up.
-const PROGRESS_PAUSE: Duration = Duration::from_millis(20);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(20);
 
 const QUEUE: usize = 64;
 /// An ID that no operation uses.
@@ -34,7 +34,7 @@ pub(crate) struct Received {
 
 /// An open watch, with what its next events must satisfy.
 #[derive(Debug)]
-struct Alive {
+struct OpenWatch {
     /// Index in `received`.
     index: usize,
     /// The last revision received. More of it follows if the response was a fragment.
@@ -52,17 +52,17 @@ pub(crate) struct Watches {
     responses: Streaming<pb::WatchResponse>,
     /// All watches, in the order of their creation.
     pub(crate) received: Vec<Received>,
-    alive: BTreeMap<i64, Alive>,
+    active: BTreeMap<i64, OpenWatch>,
     progress: i64,
     /// The server keeps a watch that was ended by a compaction until it is cancelled, and sends no progress until then.
-    keeps_ended: bool,
+    keeps_compacted: bool,
     /// Such a watch, until it is cancelled.
-    ended_twice: Option<i64>,
+    pending_cancel: Option<i64>,
 }
 
 impl Watches {
     /// Opens the stream with a watch that is cancelled at once: etcd accepts the call only with the first message.
-    pub(crate) async fn open(channel: Channel, keeps_ended: bool) -> Self {
+    pub(crate) async fn open(channel: Channel, keeps_compacted: bool) -> Self {
         let (requests, queue) = mpsc::channel(QUEUE);
         let first = pb::WatchCreateRequest { key: "first".into(), watch_id: FIRST, ..Default::default() };
         let first = pb::watch_request::RequestUnion::CreateRequest(first);
@@ -73,10 +73,10 @@ impl Watches {
             requests,
             responses,
             received: Vec::new(),
-            alive: BTreeMap::new(),
+            active: BTreeMap::new(),
             progress: 0,
-            keeps_ended,
-            ended_twice: None,
+            keeps_compacted,
+            pending_cancel: None,
         };
         while watches.received.is_empty() {
             watches.receive().await.unwrap();
@@ -86,47 +86,51 @@ impl Watches {
     }
 
     /// The IDs of open watches.
-    pub(crate) fn alive(&self) -> Vec<i64> {
-        self.alive.keys().copied().collect()
+    pub(crate) fn active(&self) -> Vec<i64> {
+        self.active.keys().copied().collect()
     }
 
-    /// Creates a watch and waits for the response, which becomes the last one in `received`. With `ends`, waits for its
+    /// Creates a watch and waits for the response, which becomes the last one in `received`. With `is_compacted`, waits for its
     /// end too.
-    pub(crate) async fn create(&mut self, request: pb::WatchCreateRequest, ends: bool) -> Result<(), Violation> {
+    pub(crate) async fn create(
+        &mut self,
+        request: pb::WatchCreateRequest,
+        is_compacted: bool,
+    ) -> Result<(), Violation> {
         let index = self.received.len();
         let start = request.start_revision;
         self.send(pb::watch_request::RequestUnion::CreateRequest(request)).await;
         while self
             .received
             .get(index)
-            .is_none_or(|received| ends && received.ended.is_none() && !received.created.canceled)
+            .is_none_or(|received| is_compacted && received.ended.is_none() && !received.created.canceled)
         {
             self.receive().await?;
         }
-        if let (true, Some(ended)) = (self.keeps_ended, &self.received[index].ended) {
+        if let (true, Some(ended)) = (self.keeps_compacted, &self.received[index].ended) {
             let watch_id = ended.watch_id;
             self.send(pb::watch_request::RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })).await;
-            self.ended_twice = Some(watch_id);
-            while self.ended_twice.is_some() {
+            self.pending_cancel = Some(watch_id);
+            while self.pending_cancel.is_some() {
                 self.receive().await?;
             }
         }
-        if let Some(alive) = self.alive.values_mut().find(|alive| alive.index == index) {
-            alive.start = start;
+        if let Some(active) = self.active.values_mut().find(|active| active.index == index) {
+            active.start = start;
         }
         Ok(())
     }
 
     /// Whether a watch starts after `revision`. Then the server sends no progress.
     pub(crate) fn waits_beyond(&self, revision: i64) -> bool {
-        self.alive.values().any(|alive| alive.start > revision)
+        self.active.values().any(|active| active.start > revision)
     }
 
     /// Cancels a watch and waits for the response, if there is such a watch.
     pub(crate) async fn cancel(&mut self, request: pb::WatchCancelRequest) -> Result<(), Violation> {
         let id = request.watch_id;
         self.send(pb::watch_request::RequestUnion::CancelRequest(request)).await;
-        while self.alive.contains_key(&id) {
+        while self.active.contains_key(&id) {
             self.receive().await?;
         }
         Ok(())
@@ -134,14 +138,14 @@ impl Watches {
 
     /// Waits until all watches have received all events up to `revision`.
     pub(crate) async fn progress(&mut self, revision: i64) -> Result<(), Violation> {
-        if self.alive.is_empty() {
+        if self.active.is_empty() {
             return Ok(());
         }
         self.progress = 0;
         let requested = async {
             while self.progress < revision {
                 self.send(pb::watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
-                while let Ok(received) = timeout(PROGRESS_PAUSE, self.receive()).await {
+                while let Ok(received) = timeout(PROGRESS_INTERVAL, self.receive()).await {
                     received?;
                     if self.progress >= revision {
                         break;
@@ -151,7 +155,7 @@ impl Watches {
             Ok(())
         };
         let outcome = timeout(DEADLINE, requested).await;
-        outcome.map_err(|_elapsed| format!("no progress to {revision} within {DEADLINE:?}: {:?}", self.alive))?
+        outcome.map_err(|_elapsed| format!("no progress to {revision} within {DEADLINE:?}: {:?}", self.active))?
     }
 
     async fn send(&self, request: pb::watch_request::RequestUnion) {
@@ -169,17 +173,17 @@ impl Watches {
         } else if response.canceled {
             self.canceled(response)
         } else if response.events.is_empty() {
-            self.progressed(&response)
+            self.on_progress(&response)
         } else {
-            self.happened(response)
+            self.on_events(response)
         }
     }
 
     fn created(&mut self, mut response: pb::WatchResponse) -> Result<(), Violation> {
         comparable_header(&mut response.header);
         if !response.canceled {
-            let alive = Alive { index: self.received.len(), last: 0, unfinished: false, progress: 0, start: 0 };
-            if self.alive.insert(response.watch_id, alive).is_some() {
+            let active = OpenWatch { index: self.received.len(), last: 0, unfinished: false, progress: 0, start: 0 };
+            if self.active.insert(response.watch_id, active).is_some() {
                 return Err(format!("watch {} is created twice", response.watch_id));
             }
         }
@@ -188,43 +192,43 @@ impl Watches {
     }
 
     fn canceled(&mut self, mut response: pb::WatchResponse) -> Result<(), Violation> {
-        if self.ended_twice.take_if(|id| *id == response.watch_id).is_some() {
+        if self.pending_cancel.take_if(|id| *id == response.watch_id).is_some() {
             return Ok(());
         }
         comparable_header(&mut response.header);
-        let alive = self.alive.remove(&response.watch_id);
-        let alive = alive.ok_or_else(|| format!("a watch ends that there is not: {response:?}"))?;
-        self.received[alive.index].ended = Some(response);
+        let active = self.active.remove(&response.watch_id);
+        let active = active.ok_or_else(|| format!("an unknown watch is cancelled: {response:?}"))?;
+        self.received[active.index].ended = Some(response);
         Ok(())
     }
 
-    fn progressed(&mut self, response: &pb::WatchResponse) -> Result<(), Violation> {
+    fn on_progress(&mut self, response: &pb::WatchResponse) -> Result<(), Violation> {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if response.watch_id != -1 {
             return Err(format!("unexpected progress response: {response:?}"));
         }
         self.progress = revision;
-        self.alive.values_mut().for_each(|alive| alive.progress = alive.progress.max(revision));
+        self.active.values_mut().for_each(|active| active.progress = active.progress.max(revision));
         Ok(())
     }
 
-    fn happened(&mut self, response: pb::WatchResponse) -> Result<(), Violation> {
-        let alive = self.alive.get_mut(&response.watch_id);
-        let alive = alive.ok_or_else(|| format!("events of a watch that there is not: {response:?}"))?;
+    fn on_events(&mut self, response: pb::WatchResponse) -> Result<(), Violation> {
+        let active = self.active.get_mut(&response.watch_id);
+        let active = active.ok_or_else(|| format!("events of an unknown watch: {response:?}"))?;
         let at = |event: &mvccpb::Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
         let (first, last) = (at(&response.events[0]), at(response.events.last().unwrap()));
-        let follows = if alive.unfinished { first >= alive.last } else { first > alive.last };
+        let follows = if active.unfinished { first >= active.last } else { first > active.last };
         if !follows || !response.events.is_sorted_by_key(at) {
-            return Err(format!("events out of order, or a revision split, after {}: {response:?}", alive.last));
+            return Err(format!("events out of order, or a revision split, after {}: {response:?}", active.last));
         }
-        if first <= alive.progress {
-            return Err(format!("events after progress to {}: {response:?}", alive.progress));
+        if first <= active.progress {
+            return Err(format!("events after progress to {}: {response:?}", active.progress));
         }
         if response.header.as_ref().is_none_or(|header| header.revision < last) {
             return Err(format!("a header older than its events: {response:?}"));
         }
-        (alive.last, alive.unfinished) = (last, response.fragment);
-        self.received[alive.index].events.extend(response.events);
+        (active.last, active.unfinished) = (last, response.fragment);
+        self.received[active.index].events.extend(response.events);
         Ok(())
     }
 }

@@ -192,7 +192,7 @@ async fn our_proxy_and_envoy_give_the_same_verdict() {
         );
         mesh.apply_text("policy.yaml", &policy).await;
         for (request, allowed) in *requests {
-            assert_eq!(checked(&mesh, request).await, *allowed, "mesh check: {request} for {policy}");
+            assert_eq!(check_verdict(&mesh, request).await, *allowed, "mesh check: {request} for {policy}");
         }
         for callee in [&ours, &envoy] {
             // A connection that was open before may follow the earlier policy for a moment, so all requests are tried
@@ -236,8 +236,8 @@ async fn a_pooled_connection_to_envoy_does_not_keep_the_old_policy() {
     assert_eq!(on_pooled_connection().await, Some(403));
 }
 
-/// What `mesh check` says of a request to our proxy.
-async fn checked(mesh: &Mesh, request: &str) -> bool {
+/// What `mesh check` decides for a request to our proxy.
+async fn check_verdict(mesh: &Mesh, request: &str) -> bool {
     let plain = request.strip_prefix("plain ");
     let (words, headers): (Vec<_>, Vec<_>) = plain.unwrap_or(request).split(' ').partition(|word| !word.contains(':'));
     let line = words.join(" ");

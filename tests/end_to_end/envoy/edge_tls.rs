@@ -1,4 +1,4 @@
-//! TLS at gateways: our proxy and Envoy show the same certificates, and admit the same clients.
+//! TLS at gateways: our proxy and Envoy present the same certificates, and admit the same clients.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -33,8 +33,8 @@ struct Certificate {
 impl Certificate {
     /// A server's certificate for one host.
     fn of_server(host: &str) -> Self {
-        let made = generate_simple_self_signed([host.to_owned()]).unwrap();
-        Self { der: made.cert.der().clone(), pem: made.cert.pem(), key: made.signing_key }
+        let generated = generate_simple_self_signed([host.to_owned()]).unwrap();
+        Self { der: generated.cert.der().clone(), pem: generated.cert.pem(), key: generated.signing_key }
     }
 
     /// The `Secret` NAME with it.
@@ -87,7 +87,7 @@ metadata: {name: all}
 spec: {hosts: ['*'], gateways: [ours, envoy], http: [{directResponse: {status: 200}}]}
 ";
 
-/// Connects and requests `name`. `known`: the certificates that servers may show.
+/// Connects and requests `name`. `known`: the certificates that servers may present.
 async fn connect(
     to: SocketAddr,
     name: &str,
@@ -132,7 +132,14 @@ async fn the_server_name_selects_the_certificate() {
     let gateways = [("ours", None, free_port()), ("envoy", Some(program()), free_port())];
     for (name, program, address) in &gateways {
         mesh.apply_text("gateway.yaml", &gateway(name, *address)).await;
-        start_proxy(&mut mesh, "gateway", name, program.as_deref(), &[format!("--labels=gateway={name}")]).await;
+        start_proxy(
+            &mut mesh,
+            "gateway",
+            name,
+            program.as_deref(),
+            &[format!("--labels=istio=gateway,gateway={name}")],
+        )
+        .await;
     }
     mesh.apply_text("routes.yaml", ROUTES).await;
 
@@ -140,9 +147,9 @@ async fn the_server_name_selects_the_certificate() {
     for (name, _, address) in &gateways {
         let response = async |server_name: &str, client: Option<&Certificate>, host: &str| {
             let mut stream = connect(*address, server_name, client, &known).await?;
-            let shown = stream.get_ref().1.peer_certificates()?[0].clone();
-            let shown = known.iter().position(|one| one.der == shown)?;
-            Some((shown, status(&mut stream, host).await?))
+            let presented = stream.get_ref().1.peer_certificates()?[0].clone();
+            let presented = known.iter().position(|one| one.der == presented)?;
+            Some((presented, status(&mut stream, host).await?))
         };
         eventually(&format!("{name} has its routes"), || async {
             response("shop.example.com", None, "shop.example.com").await.filter(|(_, status)| *status == 200)
@@ -161,7 +168,7 @@ async fn the_server_name_selects_the_certificate() {
         }
     }
 
-    // A renewed certificate reaches new connections, and those that are open go on.
+    // A renewed certificate reaches new connections, and those that are open continue.
     let renewed = Certificate::of_server("shop.example.com");
     let mut open = Vec::new();
     for (name, _, address) in &gateways {
@@ -169,7 +176,7 @@ async fn the_server_name_selects_the_certificate() {
     }
     mesh.apply_text("secret.yaml", &renewed.secret("shop", None)).await;
     for (name, _, address) in &gateways {
-        eventually(&format!("{name} shows the renewed certificate"), || async {
+        eventually(&format!("{name} presents the renewed certificate"), || async {
             let both = [&shop, &renewed];
             let stream =
                 connect(*address, "shop.example.com", None, &both).await.expect("no handshake fails meanwhile");

@@ -40,7 +40,7 @@ use tokio::{
 
 use super::{headers::start_proxy, program};
 
-/// The providers, and where they are. `{port}` is the port of the service that the test runs, and `{away}` a closed
+/// The providers, and where they are. `{port}` is the port of the service that the test runs, and `{down}` a closed
 /// one.
 const PROVIDERS: &str = r#"
 apiVersion: networking.istio.io/v1
@@ -49,8 +49,8 @@ metadata: {name: check}
 spec:
   hosts: [check.example.com]
   resolution: STATIC
-  ports: [{number: 80, name: http}, {number: 81, name: grpc}, {number: 82, name: http-away}]
-  endpoints: [{address: 127.0.0.1, ports: {http: {port}, grpc: {port}, http-away: {away}}}]
+  ports: [{number: 80, name: http}, {number: 81, name: grpc}, {number: 82, name: http-down}]
+  endpoints: [{address: 127.0.0.1, ports: {http: {port}, grpc: {port}, http-down: {down}}}]
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -74,9 +74,9 @@ data:
         service: check.example.com
         port: 81
         includeRequestBodyInCheck: {maxRequestBytes: 5, allowPartialMessage: true}
-    - name: away
+    - name: down
       envoyExtAuthzHttp: {service: check.example.com, port: 82, statusOnError: "503"}
-    - name: away-open
+    - name: down-open
       envoyExtAuthzHttp: {service: check.example.com, port: 82, failOpen: true}
 "#;
 
@@ -262,7 +262,7 @@ async fn apply(mesh: &Mesh, provider: &str, name: &str, more: &str) {
     mesh.apply_text("policy.yaml", &policy).await;
 }
 
-/// What became of a request: its status, the headers of interest, and the body. Names of the callee are left out.
+/// The outcome of a request: its status, the headers of interest, and the body. Names of the callee are left out.
 async fn send(outbound: SocketAddr, callee: &Callee, path: &str, decide: &str) -> Option<(u16, Vec<String>)> {
     let client = Client::builder(TokioExecutor::new()).build_http::<Full<Bytes>>();
     let request = Request::post(format!("http://{outbound}{path}")).header("host", callee.name);
@@ -309,11 +309,11 @@ async fn our_proxy_and_envoy_send_the_same_checks_and_enforce_the_decisions() {
     .await;
     let (callees, outbound) = start(&mut mesh, "http", app).await;
     let providers = PROVIDERS.replace("{port}", &service.port().to_string());
-    mesh.apply_text("providers.yaml", &providers.replace("{away}", &free_port().port().to_string())).await;
+    mesh.apply_text("providers.yaml", &providers.replace("{down}", &free_port().port().to_string())).await;
 
     let mut differences = Vec::new();
     for provider in ["http", "grpc"] {
-        apply(&mesh, provider, "asked", "").await;
+        apply(&mesh, provider, "ext-authz", "").await;
         for (decision, status) in DECISIONS {
             let mut found = Vec::new();
             for callee in &callees {
@@ -339,9 +339,9 @@ async fn our_proxy_and_envoy_send_the_same_checks_and_enforce_the_decisions() {
         assert_eq!(verdict, Err(String::new()), "a service has to decide");
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
-    // Without the service: refused with the status of the settings, or allowed. What no rule matches is never refused.
-    for (provider, status) in [("away", 503), ("away-open", 200), ("unknown", 403)] {
-        apply(&mesh, provider, "asked", "").await;
+    // Without the service: denied with the status of the settings, or allowed. What no rule matches is never denied.
+    for (provider, status) in [("down", 503), ("down-open", 200), ("unknown", 403)] {
+        apply(&mesh, provider, "ext-authz", "").await;
         for callee in &callees {
             eventually(&format!("{} returns {status} with the provider {provider}", callee.name), || async {
                 let (checked, _) = send(outbound, callee, "/a", "allow").await?;
@@ -352,10 +352,10 @@ async fn our_proxy_and_envoy_send_the_same_checks_and_enforce_the_decisions() {
         }
     }
     // In a dry run, the service is called, and its denial has no effect. Two enforced providers exclude each other.
-    apply(&mesh, "http", "asked", ", annotations: {istio.io/dry-run: 'true'}").await;
+    apply(&mesh, "http", "ext-authz", ", annotations: {istio.io/dry-run: 'true'}").await;
     for (expected, second) in [(200, None), (401, Some("grpc")), (403, Some("http"))] {
         if let Some(provider) = second {
-            apply(&mesh, provider, if provider == "http" { "asked" } else { "second" }, "").await;
+            apply(&mesh, provider, if provider == "http" { "ext-authz" } else { "second" }, "").await;
         }
         for callee in &callees {
             eventually(&format!("{} returns {expected} with {second:?}", callee.name), || async {
@@ -407,8 +407,8 @@ async fn both_proxies_send_check_requests_for_connections() {
     .await;
     let (callees, _) = start(&mut mesh, "tcp", app).await;
     let providers = PROVIDERS.replace("{port}", &service.port().to_string());
-    mesh.apply_text("providers.yaml", &providers.replace("{away}", &free_port().port().to_string())).await;
-    // A provider that is asked by HTTP decides about requests only, and the last one is not there.
+    mesh.apply_text("providers.yaml", &providers.replace("{down}", &free_port().port().to_string())).await;
+    // A provider that is called by HTTP decides about requests only, and the last one is not there.
     for (provider, open, expected) in [
         ("grpc", true, true),
         ("grpc", false, false),
@@ -417,7 +417,7 @@ async fn both_proxies_send_check_requests_for_connections() {
         ("unknown", true, false),
     ] {
         is_open.store(open, Relaxed);
-        apply(&mesh, provider, "asked", "").await;
+        apply(&mesh, provider, "ext-authz", "").await;
         for callee in &callees {
             eventually(&format!("{}, {provider}, {open}: {expected}", callee.name), || async {
                 (echoes(callee.inbound).await? == expected).then_some(())

@@ -1,4 +1,4 @@
-//! What gateways believe of a client's address and protocol: our proxy and Envoy follow the mesh's settings in the same
+//! How gateways determine a client's address and protocol: our proxy and Envoy follow the mesh's settings in the same
 //! way.
 
 use std::net::SocketAddr;
@@ -10,11 +10,11 @@ use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 
 use super::{headers::start_proxy, program};
 
-/// What a request says of its way, the path, and the expected status.
-type Visit = (&'static str, &'static str, u16);
+/// `x-forwarded-for`, `x-forwarded-proto`, and the expected status.
+type Probe = (&'static str, &'static str, u16);
 
 /// The settings of the mesh, and the status for `x-forwarded-for` and `x-forwarded-proto` of a request.
-const CASES: [(&str, [Visit; 3]); 2] = [
+const CASES: [(&str, [Probe; 3]); 2] = [
     ("", [("203.0.113.9", "https", 301), ("198.51.100.1", "https", 301), ("198.51.100.1", "http", 301)]),
     (
         "defaultConfig: {gatewayTopology: {numTrustedProxies: 1}}",
@@ -55,13 +55,20 @@ spec:
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn gateways_believe_trusted_proxies_only() {
+async fn gateways_use_forwarded_headers_of_trusted_proxies_only() {
     let mut mesh = Mesh::start(&[]).await;
     let gateways = [("ours", None), ("envoy", Some(program()))].map(|(name, program)| (name, program, free_port()));
     let resources: String = gateways.iter().map(|(name, _, address)| gateway(name, *address)).collect();
     mesh.apply_text("gateways.yaml", &(resources + "---" + RULES)).await;
     for (name, program, _) in &gateways {
-        start_proxy(&mut mesh, "gateway", name, program.as_deref(), &[format!("--labels=gateway={name}")]).await;
+        start_proxy(
+            &mut mesh,
+            "gateway",
+            name,
+            program.as_deref(),
+            &[format!("--labels=istio=gateway,gateway={name}")],
+        )
+        .await;
     }
     for (settings, expected) in CASES {
         let map = format!(

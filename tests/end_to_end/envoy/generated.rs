@@ -31,17 +31,17 @@ async fn proxies_accept_what_the_server_accepts() {
         accepted += apply(&mesh, lines, &marker).await;
         for outbound in [ours.outbound, envoy.outbound] {
             eventually(&format!("the routes of {marker}, seed {seed}"), || async {
-                let refused = envoy.rejected_updates().await;
-                assert!(refused.is_empty(), "Envoy refuses resources, seed {seed}: {refused:?}");
+                let rejected = envoy.rejected_updates().await;
+                assert!(rejected.is_empty(), "Envoy rejects resources, seed {seed}: {rejected:?}");
                 (get(outbound, "marker.example.com", "/").await?.1 == marker).then_some(())
             })
             .await;
         }
     }
-    assert!(accepted > HOSTS, "the server refuses nearly everything, seed {seed}");
+    assert!(accepted > HOSTS, "the server rejects nearly everything, seed {seed}");
     let metrics = get(ours.admin, "ratings", "/metrics").await.unwrap().1;
-    let refused = metrics.lines().find(|line| line.starts_with("meshstore_xds_rejected") && !line.ends_with(" 0"));
-    assert_eq!(refused, None, "our proxy refuses resources: see its log. Seed {seed}");
+    let rejected = metrics.lines().find(|line| line.starts_with("meshstore_xds_rejected") && !line.ends_with(" 0"));
+    assert_eq!(rejected, None, "our proxy rejects resources: see its log. Seed {seed}");
 }
 
 /// Applies the valid ones of `lines` and a route that responds with `marker`. Returns the number of valid ones.
@@ -106,7 +106,7 @@ const REGEXES: &[&str] = &[
 const TEXTS: &[&str] = &["a", "A-b_c", "a b", "é", "x:y", "100%", "a\tb", "a\nb", "", "\"q\"", "*"];
 const NAMES: &[&str] =
     &["x-a", "X-B", "end-user", "cookie", "host", ":authority", ":path", "a b", "content-length", "te"];
-const SPANS: &[&str] = &["0s", "1ms", "1s", "90s", "32767s", "32768s", "24h", "25h", "0.1ms", "1.5s"];
+const DURATIONS: &[&str] = &["0s", "1ms", "1s", "90s", "32767s", "32768s", "24h", "25h", "0.1ms", "1.5s"];
 const NUMBERS: &[u64] = &[0, 1, 2, 10, 99, 100, 101, 127, 128, 599, 600, 65_535, 65_536, 4_294_967_295, 4_294_967_296];
 const CONDITIONS: &[&str] = &[
     "5xx",
@@ -171,26 +171,27 @@ impl Random {
     }
 
     fn policy(&mut self) -> Value {
-        let span = |random: &mut Self| json!(random.one(SPANS));
+        let duration = |random: &mut Self| json!(random.one(DURATIONS));
         let number = |random: &mut Self| json!(random.one(NUMBERS));
-        let keepalive = vec![("probes", number(self)), ("time", span(self)), ("interval", span(self))];
+        let keepalive = vec![("probes", number(self)), ("time", duration(self)), ("interval", duration(self))];
         let keepalive = self.some(keepalive);
-        let tcp = vec![("maxConnections", number(self)), ("connectTimeout", span(self)), ("tcpKeepalive", keepalive)];
+        let tcp =
+            vec![("maxConnections", number(self)), ("connectTimeout", duration(self)), ("tcpKeepalive", keepalive)];
         let tcp = self.some(tcp);
         let http = vec![
             ("http1MaxPendingRequests", number(self)),
             ("http2MaxRequests", number(self)),
             ("maxRequestsPerConnection", number(self)),
             ("maxRetries", number(self)),
-            ("idleTimeout", span(self)),
+            ("idleTimeout", duration(self)),
             ("h2UpgradePolicy", json!(self.one(&["DEFAULT", "UPGRADE", "DO_NOT_UPGRADE"]))),
         ];
         let http = self.some(http);
         let outliers = vec![
             ("consecutive5xxErrors", number(self)),
             ("consecutiveGatewayErrors", number(self)),
-            ("interval", span(self)),
-            ("baseEjectionTime", span(self)),
+            ("interval", duration(self)),
+            ("baseEjectionTime", duration(self)),
             ("maxEjectionPercent", number(self)),
             ("minHealthPercent", number(self)),
         ];
@@ -278,15 +279,15 @@ impl Random {
         let targets = (0..self.0.random_range(1..4)).map(|_| to(self)).collect::<Vec<_>>();
         let conditions = (0..self.0.random_range(0..4)).map(|_| self.one(CONDITIONS)).collect::<Vec<_>>().join(",");
         let retries = vec![
-            ("perTryTimeout", json!(self.one(SPANS))),
-            ("backoff", json!(self.one(SPANS))),
+            ("perTryTimeout", json!(self.one(DURATIONS))),
+            ("backoff", json!(self.one(DURATIONS))),
             ("retryOn", json!(conditions)),
         ];
         let mut retries = self.some(retries);
         retries["attempts"] = json!(self.one(&[1, 3, 0, 100, 101]));
         let share = json!({ "value": self.one(&[0.0, 0.01, 50.0, 100.0, 100.1]) });
         let fault = vec![
-            ("delay", json!({ "fixedDelay": self.one(SPANS), "percentage": share })),
+            ("delay", json!({ "fixedDelay": self.one(DURATIONS), "percentage": share })),
             ("abort", json!({ "httpStatus": self.one(&[503, 200, 600]), "percentage": share })),
         ];
         let fault = self.some(fault);
@@ -299,7 +300,7 @@ impl Random {
         let rewrite = vec![rewrite, ("authority", self.text())];
         let rewrite = self.some(rewrite);
         let fields =
-            vec![("timeout", json!(self.one(SPANS))), ("retries", retries), ("fault", fault), ("rewrite", rewrite)];
+            vec![("timeout", json!(self.one(DURATIONS))), ("retries", retries), ("fault", fault), ("rewrite", rewrite)];
         let mut route = self.some(fields);
         route["route"] = json!(targets);
         route

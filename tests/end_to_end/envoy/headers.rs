@@ -113,7 +113,14 @@ async fn clients_cannot_use_the_headers_of_proxies() {
         let outbound = outbound.port();
         let sidecar = [inbound, format!("--http-outbound={outbound}"), "--health=none".to_owned()];
         start_proxy(&mut mesh, "sidecar", name, program.as_deref(), &sidecar).await;
-        start_proxy(&mut mesh, "gateway", name, program.as_deref(), &[format!("--labels=gateway={name}")]).await;
+        start_proxy(
+            &mut mesh,
+            "gateway",
+            name,
+            program.as_deref(),
+            &[format!("--labels=istio=gateway,gateway={name}")],
+        )
+        .await;
     }
     for (at, position) in ["gateway", "inbound", "outbound"].into_iter().enumerate() {
         let [ours, envoy] = [received(ours.2[at]).await, received(envoy.2[at]).await];

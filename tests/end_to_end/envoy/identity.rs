@@ -5,7 +5,7 @@ use std::{net::SocketAddr, path::Path};
 use net::Connector;
 use proto::istio_ca::{IstioCertificateRequest, istio_certificate_service_client::IstioCertificateServiceClient};
 use rcgen::{CertificateParams, KeyPair};
-use tls::{Credentials, Expect, H2, TrustBundle};
+use tls::{Credentials, ExpectedPeer, H2, TrustBundle};
 use tonic::{Request, transport::Endpoint};
 use types::SpiffeId;
 
@@ -25,7 +25,7 @@ pub(crate) struct Svid {
 pub(crate) async fn obtain(mesh: SocketAddr, roots: &Path, token: &str) -> Svid {
     let credentials = Credentials::new(TrustBundle::from_file(roots).unwrap(), None).unwrap();
     let server = SpiffeId::parse(SERVER).unwrap();
-    let connector = Connector::tls(tls::client_config(&credentials, Expect::OneOf(vec![server]), H2));
+    let connector = Connector::tls(tls::client_config(&credentials, ExpectedPeer::OneOf(vec![server]), H2));
     let endpoint = Endpoint::from_shared(format!("https://{mesh}")).unwrap();
     let channel = endpoint.connect_with_connector(connector).await.unwrap();
 

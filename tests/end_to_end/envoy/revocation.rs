@@ -8,7 +8,7 @@ use harness::{Mesh, eventually, free_port};
 use http_body_util::{BodyExt, Empty};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
-use tls::{Credentials, Expect, Svid, TrustBundle};
+use tls::{Credentials, ExpectedPeer, Svid, TrustBundle};
 use tokio::{net::TcpStream, task::JoinHandle};
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
@@ -49,13 +49,13 @@ impl Workload {
     }
 
     pub(crate) async fn connect(&self, to: SocketAddr) -> Option<Connection> {
-        let config = tls::client_config(&self.0, Expect::OwnTrustDomain, &[b"http/1.1"]);
+        let config = tls::client_config(&self.0, ExpectedPeer::OwnTrustDomain, &[b"http/1.1"]);
         let name = ServerName::try_from("echo").unwrap();
         let stream = TlsConnector::from(config).connect(name, TcpStream::connect(to).await.ok()?).await.ok()?;
         let (sender, connection) = handshake(TokioIo::new(stream)).await.ok()?;
         let driver = tokio::spawn(async move { drop(connection.await) });
         let mut connection = Connection { sender, driver };
-        // In TLS 1.3, a client learns by the first response that it is refused.
+        // In TLS 1.3, a client learns by the first response that it is rejected.
         connection.get().await.is_some_and(|status| status < 500).then_some(connection)
     }
 }
@@ -83,7 +83,7 @@ impl Connection {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revoked_workload_is_shut_out_and_no_other() {
+async fn only_the_revoked_workload_is_rejected() {
     let mut mesh = Mesh::start(&["ours", "envoy"]).await;
     mesh.apply_text("echo.yaml", SERVICE).await;
     let app = start_echo().await;
@@ -94,15 +94,15 @@ async fn a_revoked_workload_is_shut_out_and_no_other() {
     }
     let servers = servers.map(|(name, _, inbound)| (name, inbound));
     let (stolen, honest) = (Workload::join(&mesh, "shop").await, Workload::join(&mesh, "orders").await);
-    let mut live = Vec::new();
+    let mut connections = Vec::new();
     for (name, inbound) in servers {
         for workload in [&stolen, &honest] {
             let connected = || workload.connect(inbound);
-            live.push(eventually(&format!("a connection to {name}"), connected).await);
+            connections.push(eventually(&format!("a connection to {name}"), connected).await);
         }
     }
-    let [stolen_live, mut honest_live, _stolen_at_envoy, mut honest_at_envoy] =
-        <[Connection; 4]>::try_from(live).ok().unwrap();
+    let [stolen_at_ours, mut honest_at_ours, _stolen_at_envoy, mut honest_at_envoy] =
+        <[Connection; 4]>::try_from(connections).ok().unwrap();
 
     let load = {
         let honest = honest.clone();
@@ -116,21 +116,21 @@ async fn a_revoked_workload_is_shut_out_and_no_other() {
         printed.starts_with("Revoked: 1 certificate\n") && printed.contains("token create default/shop"),
         "{printed}"
     );
-    let closed = tokio::time::timeout(Duration::from_secs(20), stolen_live.closed()).await;
-    closed.expect("our proxy closes the live connection");
+    let closed = tokio::time::timeout(Duration::from_secs(20), stolen_at_ours.closed()).await;
+    closed.expect("our proxy closes the open connection");
     for (name, inbound) in servers {
-        eventually(&format!("{name} refuses the workload"), || async {
+        eventually(&format!("{name} rejects the workload"), || async {
             stolen.connect(inbound).await.is_none().then_some(())
         })
         .await;
     }
-    for connection in [&mut honest_live, &mut honest_at_envoy] {
+    for connection in [&mut honest_at_ours, &mut honest_at_envoy] {
         assert_eq!(connection.get().await, Some(200), "the connection of another workload stays");
     }
     let sent = load.sent.load(Ordering::Relaxed);
     eventually("more requests of others", || async { (load.sent.load(Ordering::Relaxed) > sent + 20).then_some(()) })
         .await;
-    let (sent, failures) = load.end().await;
+    let (sent, failures) = load.stop().await;
     assert!(
         failures.is_empty(),
         "{} of {sent} requests failed: {:?}",
@@ -138,7 +138,7 @@ async fn a_revoked_workload_is_shut_out_and_no_other() {
         &failures[..failures.len().min(5)]
     );
 
-    // It holds after a restart, and a new token brings the workload back.
+    // The revocation persists after a restart, and a new token brings the workload back.
     mesh.restart_server().await;
     let listed = mesh.command("identity", &["list", "default/shop"]).await.unwrap();
     assert!(listed.contains("revoked by admin: stolen"), "{listed}");

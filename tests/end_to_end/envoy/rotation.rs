@@ -33,9 +33,9 @@ fn gateway(name: &str, address: SocketAddr) -> String {
     )
 }
 
-/// Requests that go on until the end of the test.
+/// Requests that continue until the end of the test.
 pub(super) struct Load {
-    on: Arc<AtomicBool>,
+    running: Arc<AtomicBool>,
     pub(super) sent: Arc<AtomicUsize>,
     failures: Arc<Mutex<Vec<String>>>,
     senders: Vec<tokio::task::JoinHandle<()>>,
@@ -55,15 +55,15 @@ impl Load {
         servers: &[(&'static str, SocketAddr)],
         request: impl Fn(SocketAddr) -> F + Clone + Send + Sync + 'static,
     ) -> Self {
-        let on = Arc::new(AtomicBool::new(true));
+        let running = Arc::new(AtomicBool::new(true));
         let sent = Arc::default();
         let failures = Arc::default();
-        let mut load = Self { on, sent, failures, senders: Vec::new() };
+        let mut load = Self { running, sent, failures, senders: Vec::new() };
         for (name, address) in servers.iter().copied() {
-            let (on, sent, failures) = (load.on.clone(), load.sent.clone(), load.failures.clone());
+            let (running, sent, failures) = (load.running.clone(), load.sent.clone(), load.failures.clone());
             let request = request.clone();
             load.senders.push(tokio::spawn(async move {
-                while on.load(Ordering::Relaxed) {
+                while running.load(Ordering::Relaxed) {
                     let response = request(address).await;
                     if response != Some(200) {
                         failures.lock().unwrap().push(format!("{name}: {response:?}"));
@@ -76,8 +76,8 @@ impl Load {
     }
 
     /// Stops the load. Returns how many requests were sent, and those that failed.
-    pub(super) async fn end(self) -> (usize, Vec<String>) {
-        self.on.store(false, Ordering::Relaxed);
+    pub(super) async fn stop(self) -> (usize, Vec<String>) {
+        self.running.store(false, Ordering::Relaxed);
         for sender in self.senders {
             sender.await.unwrap();
         }
@@ -93,7 +93,14 @@ async fn no_request_fails_during_a_ca_rotation() {
     let gateways = [("ours", None, free_port()), ("envoy", Some(program()), free_port())];
     for (name, program, address) in &gateways {
         mesh.apply_text("gateway.yaml", &gateway(name, *address)).await;
-        start_proxy(&mut mesh, "gateway", name, program.as_deref(), &[format!("--labels=gateway={name}")]).await;
+        start_proxy(
+            &mut mesh,
+            "gateway",
+            name,
+            program.as_deref(),
+            &[format!("--labels=istio=gateway,gateway={name}")],
+        )
+        .await;
     }
     mesh.apply_text("routes.yaml", ROUTES).await;
     let gateways = gateways.map(|(name, _, address)| (name, address));
@@ -126,7 +133,7 @@ async fn no_request_fails_during_a_ca_rotation() {
         (load.sent.load(Ordering::Relaxed) > at_the_end + 100).then_some(())
     })
     .await;
-    let (sent, failures) = load.end().await;
+    let (sent, failures) = load.stop().await;
     assert!(
         failures.is_empty(),
         "{} of {sent} requests failed: {:?}",

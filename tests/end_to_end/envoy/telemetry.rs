@@ -22,10 +22,10 @@ spec:
   - randomSamplingPercentage: 100
     useRequestIdForTraceSampling: false
     customTags:
-      user: {header: {name: end-user, defaultValue: nobody}}
+      user: {header: {name: end-user, defaultValue: anonymous}}
       home: {environment: {name: HOME, defaultValue: none}}
       region: {literal: {value: eu}}
-      asked: {formatter: {value: '%REQ(:PATH)%'}}
+      path: {formatter: {value: '%REQ(:PATH)%'}}
   accessLogging:
   - providers: [{name: disk}]
     filter:
@@ -56,8 +56,8 @@ async fn an_envoys_traffic_spans_and_logs_arrive() {
         let messages: Vec<Value> =
             fs::read_to_string(&file).ok()?.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         let texts: Vec<_> = messages.iter().map(Value::to_string).collect();
-        let has = |kind: &str, args: &[&str]| {
-            texts.iter().any(|text| text.contains(kind) && args.iter().all(|word| text.contains(word)))
+        let has = |kind: &str, parts: &[&str]| {
+            texts.iter().any(|text| text.contains(kind) && parts.iter().all(|part| text.contains(part)))
         };
         let spans = has(
             "resourceSpans",

@@ -47,8 +47,8 @@ const CASES: &[(&str, &[(&str, u16)])] = &[
             ("expired", 401),
             ("forged", 401),
             ("opaque", 401),
-            ("stranger", 401),
-            ("for others", 403),
+            ("unknown issuer", 401),
+            ("other audience", 403),
         ],
     ),
     ("[{from: [{source: {requestPrincipals: ['*']}}]}]", &[("none", 403), ("alice", 200), ("bot", 200)]),
@@ -85,8 +85,8 @@ fn tokens() -> BTreeMap<&'static str, String> {
         ("forged", sign("thief", &alice)),
         ("bot", sign("secret", &json!({"iss": "partner", "sub": "bot", "groups": ["users", "admins"]}))),
         ("expired", sign("secret", &json!({"iss": "partner", "sub": "bot", "exp": 1_000_000_000}))),
-        ("stranger", sign("secret", &json!({"iss": "stranger", "sub": "bot"}))),
-        ("for others", sign("secret", &json!({"iss": issuer, "sub": "alice", "aud": "bank"}))),
+        ("unknown issuer", sign("secret", &json!({"iss": "unknown", "sub": "bot"}))),
+        ("other audience", sign("secret", &json!({"iss": issuer, "sub": "alice", "aud": "bank"}))),
         ("opaque", "opaque".to_owned()),
     ])
 }
@@ -118,7 +118,7 @@ async fn our_proxy_and_envoy_accept_the_same_tokens() {
             .await;
         }
     }
-    // The last policy admits alice. The workload gets what her token says, and not the token.
+    // The last policy admits alice. The workload gets her token's claims, and not the token.
     let seen = |inbound| send(inbound, tokens.get("alice"));
     let [ours, envoy] = [seen(proxies[0].2).await.unwrap(), seen(proxies[1].2).await.unwrap()];
     assert_eq!(ours, envoy);
@@ -129,8 +129,8 @@ async fn our_proxy_and_envoy_accept_the_same_tokens() {
                        spec: {jwtRules: [{issuer: elsewhere, jwksUri: 'https://issuer.invalid/keys'}]}}";
     mesh.apply_text("authentication.yaml", unreachable).await;
     for (name, _, inbound) in &proxies {
-        let is_refused = || async { (seen(*inbound).await?.0 == 401).then_some(()) };
-        eventually(&format!("{name} accepts a listener whose JWKS is not fetched"), is_refused).await;
+        let is_rejected = || async { (seen(*inbound).await?.0 == 401).then_some(()) };
+        eventually(&format!("{name} accepts a listener whose JWKS is not fetched"), is_rejected).await;
     }
 }
 
@@ -166,7 +166,14 @@ async fn gateways_route_by_the_claims_of_tokens() {
     let resources: String = gateways.iter().map(|(name, _, address)| gateway(name, address.port())).collect();
     mesh.apply_text("routes.yaml", &format!("{resources}---{ROUTES}---{AUTHENTICATION}")).await;
     for (name, program, _) in &gateways {
-        start_proxy(&mut mesh, "gateway", name, program.as_deref(), &[format!("--labels=gateway={name}")]).await;
+        start_proxy(
+            &mut mesh,
+            "gateway",
+            name,
+            program.as_deref(),
+            &[format!("--labels=istio=gateway,gateway={name}")],
+        )
+        .await;
     }
     let mut tokens = tokens();
     tokens.insert("carol", sign("secret", &json!({"iss": "partner", "sub": "carol"})));

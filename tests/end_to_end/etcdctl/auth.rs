@@ -10,13 +10,13 @@ const ROOT: &str = "root:rootpw";
 const ALICE: &str = "alice:secret";
 
 /// etcdctl with a user's credentials.
-struct As<'a> {
+struct UserSession<'a> {
     etcdctl: &'a Etcdctl,
     user: Option<&'a str>,
 }
 
-impl As<'_> {
-    fn run(&self, arguments: &[&str], input: &str) -> Printed {
+impl UserSession<'_> {
+    fn run(&self, arguments: &[&str], input: &str) -> CommandOutput {
         let user = self.user.map(|user| ["--user", user]);
         self.etcdctl.run_with_input(&[user.as_ref().map_or(&[][..], |user| &user[..]), arguments].concat(), input)
     }
@@ -34,7 +34,7 @@ impl As<'_> {
     }
 
     #[track_caller]
-    fn refused(&self, arguments: &[&str], expected: &str) {
+    fn fails(&self, arguments: &[&str], expected: &str) {
         let printed = self.run(arguments, "");
         // If the login fails, etcdctl exits with another code.
         let code = if expected == FAILED { 2 } else { 1 };
@@ -49,7 +49,7 @@ impl As<'_> {
 }
 
 /// Creates root and alice, who may change `app/…` and read `shared`. Enables auth.
-fn enable(anonymous: &As<'_>) {
+fn enable(anonymous: &UserSession<'_>) {
     anonymous.ok(&["user", "add", ROOT], "User root created\n");
     anonymous.ok(&["user", "add", ALICE], "User alice created\n");
     anonymous.ok(&["role", "add", "app"], "Role app created\n");
@@ -66,20 +66,20 @@ const APP: &str =
 async fn users_do_what_their_roles_permit() {
     let server = Server::start().await;
     let etcdctl = Etcdctl::new(&server);
-    let by = |user| As { etcdctl: &etcdctl, user };
+    let by = |user| UserSession { etcdctl: &etcdctl, user };
     let (anonymous, alice, root) = (by(None), by(Some(ALICE)), by(Some(ROOT)));
     enable(&anonymous);
 
-    anonymous.refused(&["get", "app/x"], "etcdserver: user name is empty");
-    by(Some("alice:wrong")).refused(&["get", "app/x"], FAILED);
-    by(Some("nobody:secret")).refused(&["get", "app/x"], FAILED);
+    anonymous.fails(&["get", "app/x"], "etcdserver: user name is empty");
+    by(Some("alice:wrong")).fails(&["get", "app/x"], FAILED);
+    by(Some("nobody:secret")).fails(&["get", "app/x"], FAILED);
 
     alice.ok(&["put", "app/x", "1"], "OK\n");
     alice.ok(&["get", "--prefix", "app/"], "app/x\n1\n");
     alice.ok(&["get", "shared"], "");
-    alice.refused(&["put", "shared", "1"], DENIED);
-    alice.refused(&["get", "app/", "app1"], DENIED);
-    alice.refused(&["get", "--prefix", ""], DENIED);
+    alice.fails(&["put", "shared", "1"], DENIED);
+    alice.fails(&["get", "app/", "app1"], DENIED);
+    alice.fails(&["get", "--prefix", ""], DENIED);
     alice.ok(&["del", "--prefix", "app/", "--prev-kv"], "1\napp/x\n1\n");
     let hidden = alice.run(&["txn"], "\nput app/x 2\n\nget secret\n\n");
     assert_eq!(hidden.error.lines().last(), Some("Error: etcdserver: permission denied"));
@@ -98,7 +98,7 @@ async fn users_do_what_their_roles_permit() {
         &["compact", "1"],
         &["auth", "disable"],
     ] {
-        alice.refused(admin_command, DENIED);
+        alice.fails(admin_command, DENIED);
     }
     root.ok(&["put", "secret", "1"], "OK\n");
     root.ok(&["get", "secret"], "secret\n1\n");
@@ -108,30 +108,30 @@ async fn users_do_what_their_roles_permit() {
 async fn root_administers_and_cannot_be_removed() {
     let server = Server::start().await;
     let etcdctl = Etcdctl::new(&server);
-    let by = |user| As { etcdctl: &etcdctl, user };
+    let by = |user| UserSession { etcdctl: &etcdctl, user };
     let (anonymous, alice, root) = (by(None), by(Some(ALICE)), by(Some(ROOT)));
-    anonymous.refused(&["user", "grant-role", "alice", "app"], "etcdserver: user name not found");
-    anonymous.refused(&["role", "get", "app"], "etcdserver: role name not found");
+    anonymous.fails(&["user", "grant-role", "alice", "app"], "etcdserver: user name not found");
+    anonymous.fails(&["role", "get", "app"], "etcdserver: role name not found");
     enable(&anonymous);
 
     root.ok(&["user", "list"], "alice\nroot\n");
     root.ok(&["role", "list"], "app\nroot\n");
-    root.refused(&["user", "add", "alice:other"], "etcdserver: user name already exists");
-    root.refused(&["role", "add", "app"], "etcdserver: role name already exists");
-    for suicide in
+    root.fails(&["user", "add", "alice:other"], "etcdserver: user name already exists");
+    root.fails(&["role", "add", "app"], "etcdserver: role name already exists");
+    for remove_root in
         [&["user", "delete", "root"][..], &["user", "revoke-role", "root", "root"], &["role", "delete", "root"]]
     {
-        root.refused(suicide, "etcdserver: invalid auth management");
+        root.fails(remove_root, "etcdserver: invalid auth management");
     }
     root.ok(&["user", "revoke-role", "alice", "app"], "Role app is revoked from user alice\n");
-    alice.refused(&["get", "app/x"], DENIED);
-    root.refused(&["user", "revoke-role", "alice", "app"], "etcdserver: role is not granted to the user");
+    alice.fails(&["get", "app/x"], DENIED);
+    root.fails(&["user", "revoke-role", "alice", "app"], "etcdserver: role is not granted to the user");
     let revoke = ["role", "revoke-permission", "app", "shared"];
     root.ok(&revoke, "Permission of key shared is revoked from role app\n");
-    root.refused(&revoke, "etcdserver: permission is not granted to the role");
+    root.fails(&revoke, "etcdserver: permission is not granted to the role");
     root.ok(&["role", "delete", "app"], "Role app deleted\n");
     root.ok(&["user", "delete", "alice"], "User alice deleted\n");
-    alice.refused(&["get", "app/x"], FAILED);
+    alice.fails(&["get", "app/x"], FAILED);
     root.ok(&["auth", "disable"], "Authentication Disabled\n");
     anonymous.ok(&["put", "app/x", "1"], "OK\n");
 }
@@ -139,10 +139,10 @@ async fn root_administers_and_cannot_be_removed() {
 #[tokio::test]
 async fn users_survive_a_crash() {
     let mut server = Server::start().await;
-    enable(&As { etcdctl: &Etcdctl::new(&server), user: None });
+    enable(&UserSession { etcdctl: &Etcdctl::new(&server), user: None });
     server.crash_and_restart().await;
     let etcdctl = Etcdctl::new(&server);
-    As { etcdctl: &etcdctl, user: Some(ALICE) }.ok(&["put", "app/x", "1"], "OK\n");
-    As { etcdctl: &etcdctl, user: Some(ALICE) }.refused(&["get", "secret"], DENIED);
-    As { etcdctl: &etcdctl, user: None }.refused(&["get", "secret"], "etcdserver: user name is empty");
+    UserSession { etcdctl: &etcdctl, user: Some(ALICE) }.ok(&["put", "app/x", "1"], "OK\n");
+    UserSession { etcdctl: &etcdctl, user: Some(ALICE) }.fails(&["get", "secret"], DENIED);
+    UserSession { etcdctl: &etcdctl, user: None }.fails(&["get", "secret"], "etcdserver: user name is empty");
 }

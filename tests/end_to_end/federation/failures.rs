@@ -2,11 +2,11 @@
 
 use super::{
     blocks,
-    site::{OF_EAST, Site},
+    site::{EAST_REVIEWS, Site},
 };
 use harness::quick_or_long;
 
-const OF_NORTH: &str = "reviews.default.north.mesh";
+const NORTH_REVIEWS: &str = "reviews.default.north.mesh";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_that_loses_a_peer_loses_nothing_else() {
@@ -15,25 +15,32 @@ async fn a_cluster_that_loses_a_peer_loses_nothing_else() {
     };
     east.federate(&west).await;
     west.federate(&north).await;
-    tokio::join!(east.offer_reviews(""), north.offer_reviews(""), west.start_shop());
+    tokio::join!(east.export_reviews(""), north.export_reviews(""), west.start_shop());
     west.admin("federation export reviews --merge").await;
-    for (host, cluster) in [(OF_EAST, "east"), (OF_NORTH, "north"), ("reviews", "east"), ("reviews", "north")] {
-        west.gets(host, cluster).await;
+    for (host, cluster) in [(EAST_REVIEWS, "east"), (NORTH_REVIEWS, "north"), ("reviews", "east"), ("reviews", "north")]
+    {
+        west.expect_response(host, cluster).await;
     }
     assert!(!north.admin("federation list").await.contains("east"), "the west passes nothing on");
 
     partition(&east, &mut west).await;
     moving_gateway(&mut east, &mut west).await;
 
-    // Without the north's servers, its gateway and its workloads go on.
+    // Without the north's servers, its gateway and its workloads keep running.
     (0..north.members).for_each(|at| north.process(&format!("member-{at}")).kill());
-    west.sees("north", "no link", |north| north["state"] == "unreachable" && north["reachableGateways"] == 1).await;
-    assert_eq!(west.call(OF_NORTH).await, "north");
+    west.expect_peer_status("north", "no link", |north| {
+        north["state"] == "unreachable" && north["reachableGateways"] == 1
+    })
+    .await;
+    assert_eq!(west.call(NORTH_REVIEWS).await, "north");
 }
 
 async fn partition(east: &Site, west: &mut Site) {
-    east.cut_off().await;
-    west.sees("east", "no way", |east| east["state"] == "unreachable" && east["reachableGateways"] == 0).await;
+    east.isolate().await;
+    west.expect_peer_status("east", "no route", |east| {
+        east["state"] == "unreachable" && east["reachableGateways"] == 0
+    })
+    .await;
     for _ in 0..10 {
         assert_eq!(west.call("reviews").await, "north");
     }
@@ -42,20 +49,22 @@ async fn partition(east: &Site, west: &mut Site) {
         west.process(&format!("member-{at}")).kill();
         west.start_member(at);
     }
-    west.sees("east", "its service", |east| east["imports"][0] == OF_EAST && east["lagSeconds"].as_u64() > Some(0))
-        .await;
+    west.expect_peer_status("east", "its service", |east| {
+        east["imports"][0] == EAST_REVIEWS && east["lagSeconds"].as_u64() > Some(0)
+    })
+    .await;
     west.start_reviews().await;
-    west.gets("reviews", "west").await;
+    west.expect_response("reviews", "west").await;
     west.apply(&blocks("yaml")[1].replace("weight: 90", "weight: 10")).await;
     let dashboard = west.run("curl -s 127.0.0.1:3370/v1/mesh/status").await.unwrap();
     assert!(dashboard.contains(r#""trustDomain":"east.example","state":"unreachable""#), "{dashboard}");
 
     east.reconnect().await;
-    west.sees("east", "the link", |east| east["state"] == "connected").await;
+    west.expect_peer_status("east", "the link", |east| east["state"] == "connected").await;
     let resumed = west.run("grep -h 'linked to another cluster' member-*.log").await.unwrap();
     assert!(resumed.lines().all(|line| line.contains("changed_services=0")), "{resumed}");
-    west.gets("reviews", "east").await;
-    west.gets("reviews", "west").await;
+    west.expect_response("reviews", "east").await;
+    west.expect_response("reviews", "west").await;
 }
 
 /// The gateway gets another port, just when the member that runs the links has died.
@@ -65,7 +74,31 @@ async fn moving_gateway(east: &mut Site, west: &mut Site) {
     west.process(&holder).kill();
     east.start_gateway(15444).await;
     east.process("gateway-15443").terminate();
-    west.sees("east", "the new gateway", |east| east["gateways"] == serde_json::json!(["10.0.0.1:15444"])).await;
+    west.expect_peer_status("east", "the new gateway", |east| {
+        east["gateways"] == serde_json::json!(["10.0.0.1:15444"])
+    })
+    .await;
     east.process("gateway-15443").kill();
-    west.gets(OF_EAST, "east").await;
+    west.expect_response(EAST_REVIEWS, "east").await;
+}
+
+/// The services also need more than one update.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_cannot_fill_the_members_with_ports() {
+    let Some([east, mut west]) = Site::several([1, 1]).await else { return };
+    west.process("member-0").kill();
+    west.server_flags = "--limit peer-service-items-max=440";
+    west.start_member(0);
+    harness::eventually("the mesh API", || async { west.try_admin("mesh status").await.ok() }).await;
+    let exported = |number| {
+        format!(
+            "---\n{{apiVersion: v1, kind: Service, metadata: {{name: s{number}}}, spec: {{selector: {{app: a}}, ports: [{{port: 80}}]}}}}\n\
+             ---\n{{apiVersion: meshstore.io/v1, kind: ServiceExport, metadata: {{name: s{number}}}}}\n"
+        )
+    };
+    east.apply(&(0..250).map(exported).collect::<String>()).await;
+    east.federate(&west).await;
+    west.expect_peer_status("east", "the limit", |east| east.to_string().contains("peer-service-items-max")).await;
+    // Each has one port, with the subset of all its endpoints.
+    assert_eq!(west.admin("mesh get serviceimports").await.lines().skip(1).count(), 220);
 }

@@ -2,21 +2,21 @@
 
 use std::cell::Cell;
 
-use super::site::{OF_EAST, Site};
+use super::site::{EAST_REVIEWS, Site};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_roots_and_revocations_reach_the_peer_first() {
     let Some([mut east, mut west]) = Site::several([1, 1]).await else { return };
     east.federate(&west).await;
-    tokio::join!(east.offer_reviews(""), west.start_shop());
-    west.gets(OF_EAST, "east").await;
+    tokio::join!(east.export_reviews(""), west.start_shop());
+    west.expect_response(EAST_REVIEWS, "east").await;
 
-    west.cut_off().await;
+    west.isolate().await;
     east.admin("identity rotate --follow 0").await;
     let waiting = east.admin("identity rotate --status").await;
     assert!(waiting.contains("cluster west"), "{waiting}");
     west.reconnect().await;
-    west.gets(OF_EAST, "east").await;
+    west.expect_response(EAST_REVIEWS, "east").await;
 
     let is_done = Cell::new(false);
     let rotate = async {
@@ -26,17 +26,17 @@ async fn new_roots_and_revocations_reach_the_peer_first() {
     };
     let call = async {
         while !is_done.get() {
-            assert_eq!(west.call(OF_EAST).await, "east");
+            assert_eq!(west.call(EAST_REVIEWS).await, "east");
         }
     };
     tokio::join!(rotate, call);
     // A new proxy has no connection from before the rotations.
     west.process("shop").kill();
     west.start_shop().await;
-    west.gets(OF_EAST, "east").await;
+    west.expect_response(EAST_REVIEWS, "east").await;
 
     east.admin("identity revoke default/reviews --reason stolen").await;
-    assert_eq!(west.call(OF_EAST).await, "503");
+    assert_eq!(west.call(EAST_REVIEWS).await, "503");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -53,7 +53,10 @@ async fn a_cluster_that_returns_to_an_old_state_is_followed_and_reported() {
     west.write("batch.crt", &east.run("cat batch/tls.crt").await.unwrap());
     let verified = west.admin("federation verify batch.crt").await;
     let size: u64 = verified.split_whitespace().last().unwrap().parse().unwrap();
-    west.sees("east", "its ledger", |east| east["ledgerSize"] == size && east["imports"][0] == OF_EAST).await;
+    west.expect_peer_status("east", "its ledger", |east| {
+        east["ledgerSize"] == size && east["imports"][0] == EAST_REVIEWS
+    })
+    .await;
 
     east.process("member-0").kill();
     let member = "--data-dir data-0 --name m0 --initial-advertise-peer-urls https://127.0.0.1:3380";
@@ -63,15 +66,22 @@ async fn a_cluster_that_returns_to_an_old_state_is_followed_and_reported() {
     );
     east.run(&restore).await.unwrap();
     east.start_member(0);
-    west.sees("east", "the old exports", |east| east["state"] == "connected" && east["imports"][0].is_null()).await;
-    west.sees("east", "another ledger", |east| east["problems"].to_string().contains("the ledger was changed")).await;
+    west.expect_peer_status("east", "the old exports", |east| {
+        east["state"] == "connected" && east["imports"][0].is_null()
+    })
+    .await;
+    west.expect_peer_status("east", "another ledger", |east| {
+        east["problems"].to_string().contains("the ledger was changed")
+    })
+    .await;
     assert!(west.try_admin("federation verify batch.crt").await.unwrap_err().contains("has no certificate"));
 
     // One side alone removes the other, and they join again.
     west.admin("federation remove east").await;
     west.expect("meshstore get --prefix /mesh/ --keys-only --endpoints 127.0.0.1:3370 | grep -c east || true", "0")
         .await;
-    east.sees("west", "no link", |west| west["state"] != "connected").await;
+    east.expect_peer_status("west", "no link", |west| west["state"] != "connected").await;
     east.federate(&west).await;
-    west.sees("east", "a new link", |east| east["state"] == "connected" && east["problems"][0].is_null()).await;
+    west.expect_peer_status("east", "a new link", |east| east["state"] == "connected" && east["problems"][0].is_null())
+        .await;
 }

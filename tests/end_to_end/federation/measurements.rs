@@ -4,18 +4,18 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use super::site::{OF_EAST, Site};
+use super::site::{EAST_REVIEWS, Site};
 
 const SERVICES: usize = 1000;
 
-/// Sends a request each 10 ms for eight seconds, each on a thread of its own. Prints how long requests went unanswered.
+/// Sends a request each 10 ms for eight seconds, each on a thread of its own. Prints how long requests got no response.
 const LOAD: &str = "
 import concurrent.futures as futures, time, urllib.request as request
 opener = request.build_opener(request.ProxyHandler({'http': '127.0.0.1:15001'}))
 def failed_at():
-    begun = time.monotonic()
+    start = time.monotonic()
     try: opener.open('http://reviews/', timeout=1).read()
-    except OSError: return begun
+    except OSError: return start
 with futures.ThreadPoolExecutor(200) as pool:
     sent = [time.sleep(0.01) or pool.submit(failed_at) for _ in range(800)]
 failed = [one.result() for one in sent if one.result()]
@@ -28,7 +28,7 @@ async fn measure() {
     let Some([mut east, mut west, mut north]) = Site::several([1, 1, 1]).await else { return };
     east.federate(&west).await;
     north.federate(&west).await;
-    tokio::join!(east.offer_reviews(""), north.offer_reviews(""), west.start_shop());
+    tokio::join!(east.export_reviews(""), north.export_reviews(""), west.start_shop());
     first_request(&east, &west).await;
     failover(&north, &west).await;
     idle_link(&east, &west).await;
@@ -38,11 +38,11 @@ async fn first_request(east: &Site, west: &Site) {
     let mut times = Vec::new();
     for _ in 0..9 {
         east.admin("federation unexport reviews").await;
-        west.sees("east", "no service", |east| east["imports"][0].is_null()).await;
-        let begun = Instant::now();
+        west.expect_peer_status("east", "no service", |east| east["imports"][0].is_null()).await;
+        let start = Instant::now();
         east.admin("federation export reviews").await;
-        while west.call(OF_EAST).await != "east" {}
-        times.push(begun.elapsed());
+        while west.call(EAST_REVIEWS).await != "east" {}
+        times.push(start.elapsed());
     }
     times.sort();
     eprintln!("from the start of 'federation export' to the first response: {times:.0?}");
@@ -50,17 +50,17 @@ async fn first_request(east: &Site, west: &Site) {
 
 async fn failover(north: &Site, west: &Site) {
     west.admin("federation export reviews --merge").await;
-    west.gets("reviews", "north").await;
+    west.expect_response("reviews", "north").await;
     west.write("measure.py", LOAD);
     let lose = async {
         sleep(Duration::from_secs(2)).await;
-        north.cut_off().await;
-        let begun = Instant::now();
-        west.sees("north", "no gateway", |north| north["reachableGateways"] == 0).await;
-        begun.elapsed()
+        north.isolate().await;
+        let start = Instant::now();
+        west.expect_peer_status("north", "no gateway", |north| north["reachableGateways"] == 0).await;
+        start.elapsed()
     };
     let (load, marked) = tokio::join!(west.run("python3 measure.py"), lose);
-    eprintln!("one of two serving clusters falls silent: marked after {marked:.1?}; {}", load.unwrap().trim());
+    eprintln!("one of two serving clusters becomes unreachable: marked after {marked:.1?}; {}", load.unwrap().trim());
 }
 
 async fn idle_link(east: &Site, west: &Site) {
@@ -73,8 +73,8 @@ async fn idle_link(east: &Site, west: &Site) {
     for numbers in (1..SERVICES).collect::<Vec<_>>().chunks(250) {
         east.apply(&numbers.iter().copied().map(exported).collect::<Vec<_>>().join("---\n")).await;
     }
-    west.sees("east", "all services", |east| east["imports"][SERVICES - 1].is_string()).await;
-    west.gets(OF_EAST, "east").await;
+    west.expect_peer_status("east", "all services", |east| east["imports"][SERVICES - 1].is_string()).await;
+    west.expect_response(EAST_REVIEWS, "east").await;
     let bytes = async || -> u64 {
         let counters = east.run("cat /sys/class/net/eth0/statistics/[rt]x_bytes").await.unwrap();
         counters.lines().map(|count| count.parse::<u64>().unwrap()).sum()

@@ -6,12 +6,12 @@ use client::{Client, ClientError, Code, Config, mesh::GetRequest};
 use harness::{Mesh, eventually};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType};
 use serde_json::json;
-use tls::{Credentials, Expect, Svid, TrustBundle};
+use tls::{Credentials, ExpectedPeer, Svid, TrustBundle};
 use tokio_rustls::rustls::ClientConfig;
 
 use super::{
     blocks,
-    site::{OF_EAST, Site},
+    site::{EAST_REVIEWS, Site},
 };
 
 const LOCAL_CALLERS: &str = "
@@ -42,8 +42,8 @@ async fn exports_and_policies(uses_envoy: bool) {
     let Some([mut east, mut west]) = Site::several([1, 1]).await else { return };
     (east.uses_envoy, west.uses_envoy) = (uses_envoy, uses_envoy);
     east.federate(&west).await;
-    tokio::join!(east.offer_reviews("--to nobody"), west.start_shop());
-    // A peer that knows the workload's address, and the server name, gets no further than one that asks the gateway.
+    tokio::join!(east.export_reviews("--to nobody"), west.start_shop());
+    // A peer that knows the workload's address, and the server name, gets no further than one that calls the gateway.
     west.admin("identity issue default/batch --out batch").await;
     let direct = |name: &str| {
         let client = "curl -skf -m 5 --cert batch/tls.crt --key batch/tls.key";
@@ -52,29 +52,29 @@ async fn exports_and_policies(uses_envoy: bool) {
     let as_peer = direct("80.reviews.default.west.peer");
     assert_eq!(west.run(&as_peer).await.unwrap().trim(), "refused");
     east.admin("federation export reviews --to west").await;
-    west.gets(OF_EAST, "east").await;
+    west.expect_response(EAST_REVIEWS, "east").await;
     west.expect(&as_peer, "east").await;
     assert_eq!(west.run(&direct("reviews")).await.unwrap().trim(), "refused", "the chain for local callers");
 
     assert_eq!(west.call("reviews").await, "503", "only the west itself merges its service");
     west.apply(TO_SUBSET).await;
     west.admin("federation export reviews --merge").await;
-    west.gets("reviews", "east").await;
+    west.expect_response("reviews", "east").await;
 
     east.apply(LOCAL_CALLERS).await;
-    west.gets(OF_EAST, "403").await;
+    west.expect_response(EAST_REVIEWS, "403").await;
     east.apply(blocks("yaml")[0]).await;
-    west.gets(OF_EAST, "east").await;
+    west.expect_response(EAST_REVIEWS, "east").await;
     assert_eq!(west.run(&as_peer).await.unwrap().trim(), "refused", "the policy names the shop only");
 
     east.admin("mesh delete authorizationpolicy local reviews-for-west").await;
     west.expect(&as_peer, "east").await;
     west.admin("identity revoke default/batch --reason stolen").await;
     assert_eq!(west.run(&as_peer).await.unwrap().trim(), "refused");
-    west.gets(OF_EAST, "east").await;
+    west.expect_response(EAST_REVIEWS, "east").await;
     forged_identities(&east).await;
     east.admin("federation unexport reviews").await;
-    west.gets("reviews", "503").await;
+    west.expect_response("reviews", "503").await;
 }
 
 /// A peer that may call the service still cannot do so in the name of another cluster.
@@ -105,7 +105,7 @@ async fn forged_identities(east: &Site) {
     east.expect(&call("hostile", &[&own]), "refused").await;
 }
 
-/// The CA of a peer that signs whatever it likes.
+/// The CA of a peer that signs any identity.
 struct Hostile(Issuer<'static, KeyPair>);
 
 impl Hostile {
@@ -139,7 +139,7 @@ impl Hostile {
         let own = TrustBundle::new(svid.id().trust_domain().clone(), servers.roots().to_vec()).unwrap();
         let credentials = Credentials::new(own, Some(svid)).unwrap();
         credentials.replace_federated(&[servers]);
-        tls::client_config(&credentials, Expect::AnyTrustDomain, tls::H2)
+        tls::client_config(&credentials, ExpectedPeer::AnyTrustDomain, tls::H2)
     }
 }
 

@@ -21,7 +21,7 @@ spec: {host: reviews, subsets: [{name: v1, labels: {version: v1}}]}
 ";
 
 /// The reviews of the first cluster, as its peers call them.
-pub(super) const OF_EAST: &str = "reviews.default.east.mesh";
+pub(super) const EAST_REVIEWS: &str = "reviews.default.east.mesh";
 
 pub(super) struct Site {
     host: Host,
@@ -30,6 +30,8 @@ pub(super) struct Site {
     pub(super) members: usize,
     /// Whether proxies that start from now on are Envoys.
     pub(super) uses_envoy: bool,
+    /// More flags for members that start from now on.
+    pub(super) server_flags: &'static str,
 }
 
 impl Deref for Site {
@@ -52,7 +54,7 @@ impl Site {
         let mut places = ["east", "west", "north"].into_iter().zip(members).zip(1..);
         let mut sites = Host::several::<COUNT>(User::Root)?.map(|host| {
             let ((name, members), last) = places.next().unwrap();
-            Self { host, name, address: format!("10.0.0.{last}"), members, uses_envoy: false }
+            Self { host, name, address: format!("10.0.0.{last}"), members, uses_envoy: false, server_flags: "" }
         });
         join_all(sites.iter_mut().map(Self::bootstrap)).await;
         Some(sites)
@@ -78,20 +80,20 @@ impl Site {
         let mesh = 15012 + at;
         let command = format!(
             "meshstore server --data-dir data-{at} --initial-cluster-state existing --open-dashboard --listen-client-urls {clients} \
-             --advertise-client-urls {clients} --listen-mesh-addr 0.0.0.0:{mesh} --advertise-mesh-addr {}:{mesh}",
-            self.address
+             --advertise-client-urls {clients} --listen-mesh-addr 0.0.0.0:{mesh} --advertise-mesh-addr {}:{mesh} {}",
+            self.address, self.server_flags
         );
         self.start(&format!("member-{at}"), &command);
     }
 
     /// Runs `meshstore` as the administrator.
-    pub(super) async fn try_admin(&self, words: &str) -> Result<String, String> {
+    pub(super) async fn try_admin(&self, args: &str) -> Result<String, String> {
         let servers: Vec<_> = (0..self.members).map(|at| format!("127.0.0.1:{}", 15012 + at)).collect();
-        self.run(&format!("MESHSTORE_MESH_ENDPOINT={} meshstore {words}", servers.join(","))).await
+        self.run(&format!("MESHSTORE_MESH_ENDPOINT={} meshstore {args}", servers.join(","))).await
     }
 
-    pub(super) async fn admin(&self, words: &str) -> String {
-        self.try_admin(words).await.unwrap_or_else(|error| panic!("{}: {words}: {error}", self.name))
+    pub(super) async fn admin(&self, args: &str) -> String {
+        self.try_admin(args).await.unwrap_or_else(|error| panic!("{}: {args}: {error}", self.name))
     }
 
     pub(super) async fn federate(&self, other: &Self) {
@@ -132,7 +134,7 @@ impl Site {
     }
 
     /// Starts reviews and a gateway, and exports the service.
-    pub(super) async fn offer_reviews(&mut self, flags: &str) {
+    pub(super) async fn export_reviews(&mut self, flags: &str) {
         self.start_reviews().await;
         self.start_gateway(15443).await;
         self.admin(&format!("federation export reviews {flags}")).await;
@@ -144,21 +146,21 @@ impl Site {
     }
 
     /// Repeats [`call`](Self::call) until it has this result.
-    pub(super) async fn gets(&self, host: &str, expected: &str) {
+    pub(super) async fn expect_response(&self, host: &str, expected: &str) {
         self.expect(&request(host), expected).await;
     }
 
-    /// Waits until the status of a peer fits.
-    pub(super) async fn sees(&self, peer: &str, what: &str, fits: impl Fn(&Value) -> bool) {
+    /// Waits until the status of a peer matches.
+    pub(super) async fn expect_peer_status(&self, peer: &str, what: &str, matches: impl Fn(&Value) -> bool) {
         let status = || async {
             let all: Value = serde_json::from_str(&self.try_admin("federation status -o json").await.ok()?).unwrap();
-            all["peers"].as_array()?.iter().any(|one| one["name"] == peer && fits(one)).then_some(())
+            all["peers"].as_array()?.iter().any(|one| one["name"] == peer && matches(one)).then_some(())
         };
         eventually(&format!("{} sees of {peer}: {what}", self.name), status).await;
     }
 
     /// Silently drops all packets from and to other hosts.
-    pub(super) async fn cut_off(&self) {
+    pub(super) async fn isolate(&self) {
         let rules = "table inet cut { chain in { type filter hook input priority 0; iifname eth0 drop; }; \
                      chain out { type filter hook output priority 0; oifname eth0 drop; }; }";
         self.run(&format!("nft '{rules}'")).await.unwrap();

@@ -45,9 +45,9 @@ async fn every_command_of_the_guide_works() {
 }
 
 /// `scp FILE… HOST:`
-fn copy(site: &Site, from: Ipv4Addr, words: &str) {
-    let words: Vec<_> = words.split_whitespace().collect();
-    let (to, files) = words.split_last().expect("a target");
+fn copy(site: &Site, from: Ipv4Addr, args: &str) {
+    let args: Vec<_> = args.split_whitespace().collect();
+    let (to, files) = args.split_last().expect("a target");
     let to = to.strip_suffix(':').expect("a host").parse().expect("an address");
     for file in files {
         site.copy(from, file, to);

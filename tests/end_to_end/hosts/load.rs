@@ -17,7 +17,7 @@ use harness::eventually;
 /// A request without a response fails after this time.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// Time between two requests of a client.
-const PAUSE: Duration = Duration::from_millis(2);
+const INTERVAL: Duration = Duration::from_millis(2);
 
 /// Clients of one host that request the same URL until the load is dropped.
 pub(super) struct Load {
@@ -44,7 +44,7 @@ impl Load {
                         Ok(()) => drop(shared.succeeded.fetch_add(1, Relaxed)),
                         Err(failure) => shared.failures.lock().unwrap().push(failure),
                     }
-                    thread::sleep(PAUSE);
+                    thread::sleep(INTERVAL);
                 }
             })
         };

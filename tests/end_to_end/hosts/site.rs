@@ -27,7 +27,7 @@ struct Program {
 
 /// Hosts that only reach each other.
 pub(super) struct Site {
-    /// The programs by name. Dropped first: they end before their network.
+    /// The programs by name. Dropped first: they exit before their network.
     programs: BTreeMap<String, Program>,
     hosts: Vec<Ipv4Addr>,
     network: Arc<Namespaces>,
@@ -53,8 +53,8 @@ impl Site {
         self.hosts.iter().position(|one| *one == host).expect("a host of the site")
     }
 
-    /// The words that run a shell script on a host, in its directory.
-    fn words(&self, host: Ipv4Addr, script: &str) -> Vec<String> {
+    /// The arguments that run a shell script on a host, in its directory.
+    fn argv(&self, host: Ipv4Addr, script: &str) -> Vec<String> {
         let path = search_path();
         let script = format!("cd '{}'\nexport PATH='{path}'\n{script}", self.dir(host).display());
         self.network
@@ -67,8 +67,8 @@ impl Site {
     /// Starts a program on a host. It runs until the site is dropped.
     pub(super) fn start(&mut self, name: &str, host: Ipv4Addr, command: &str) {
         // `exec` replaces the shell, so that signals reach the program.
-        let words = self.words(host, &format!("exec {command}"));
-        let process = Process::start(name, &words[0], &words[1..], self.dir.path());
+        let argv = self.argv(host, &format!("exec {command}"));
+        let process = Process::start(name, &argv[0], &argv[1..], self.dir.path());
         self.programs.insert(name.to_owned(), Program { host, command: command.to_owned(), process });
     }
 
@@ -121,8 +121,8 @@ impl Site {
 
     /// Runs a command on a host. Returns its output, or its error output if it fails.
     pub(super) async fn run(&self, host: Ipv4Addr, command: &str) -> Result<String, String> {
-        let words = self.words(host, command);
-        harness::outcome(Command::new(&words[0]).args(&words[1..])).await
+        let argv = self.argv(host, command);
+        harness::outcome(Command::new(&argv[0]).args(&argv[1..])).await
     }
 
     /// Repeats a command until it succeeds and `expected` accepts its output.

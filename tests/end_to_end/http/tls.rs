@@ -36,7 +36,7 @@ async fn connect(address: SocketAddr, ca: &Path, alpn: &[u8]) -> Option<TlsStrea
     TlsConnector::from(config).connect(ServerName::try_from("localhost").unwrap(), socket).await.ok()
 }
 
-fn shown(stream: &TlsStream<TcpStream>) -> Vec<u8> {
+fn presented(stream: &TlsStream<TcpStream>) -> Vec<u8> {
     stream.get_ref().1.peer_certificates().unwrap()[0].to_vec()
 }
 
@@ -59,7 +59,7 @@ async fn http_1_and_2_work_over_tls_and_use_a_replaced_certificate() {
     let server = Server::start_with(&["--listen-client-urls", &url, "--cert-file", &cert, "--key-file", &key]).await;
 
     let stream = eventually("TLS", || connect(secure, &ca, b"http/1.1")).await;
-    assert_eq!(shown(&stream), first);
+    assert_eq!(presented(&stream), first);
     let (mut one, serving) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
     tokio::spawn(serving);
     let response = one.send_request(health()).await.unwrap();
@@ -74,9 +74,9 @@ async fn http_1_and_2_work_over_tls_and_use_a_replaced_certificate() {
     assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), r#"{"health":"true","reason":""}"#);
 
     let second = certify(&issuer, dir.path());
-    eventually("the new certificate is shown", || async {
+    eventually("the new certificate is presented", || async {
         tokio::time::sleep(Duration::from_millis(200)).await;
-        connect(secure, &ca, b"h2").await.filter(|stream| shown(stream) == second)
+        connect(secure, &ca, b"h2").await.filter(|stream| presented(stream) == second)
     })
     .await;
     drop(server);
@@ -87,10 +87,10 @@ async fn auto_tls_creates_a_certificate() {
     let secure = free_port();
     let url = format!("https://{secure}");
     let mut server = Server::start_with(&["--listen-client-urls", &url, "--auto-tls"]).await;
-    let made = server.file("fixtures/client/cert.pem");
-    let first = shown(&eventually("TLS", || connect(secure, &made, b"h2")).await);
+    let generated = server.file("fixtures/client/cert.pem");
+    let first = presented(&eventually("TLS", || connect(secure, &generated, b"h2")).await);
     for trust in
-        [&["--cacert", made.to_str().unwrap()][..], &["--insecure-transport=false", "--insecure-skip-tls-verify"]]
+        [&["--cacert", generated.to_str().unwrap()][..], &["--insecure-transport=false", "--insecure-skip-tls-verify"]]
     {
         let mut etcdctl = Command::new("etcdctl");
         etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", &url, "put", "k", "v"]).args(trust);
@@ -98,6 +98,6 @@ async fn auto_tls_creates_a_certificate() {
         assert_eq!(String::from_utf8_lossy(&output.stdout), "OK\n", "{trust:?}: {output:?}");
     }
     server.crash_and_restart().await;
-    let again = shown(&eventually("TLS", || connect(secure, &made, b"h2")).await);
+    let again = presented(&eventually("TLS", || connect(secure, &generated, b"h2")).await);
     assert_eq!(again, first);
 }

@@ -114,8 +114,8 @@ impl Host {
         fs::write(self.dir.path().join(name), text).unwrap();
     }
 
-    /// The words that run a shell command on the host as its user.
-    fn words(&self, command: &str) -> Vec<String> {
+    /// The arguments that run a shell command on the host as its user.
+    fn argv(&self, command: &str) -> Vec<String> {
         let id = self.user.id();
         let user = ["setpriv", "--reuid", id, "--regid", id, "--clear-groups", "env", "-i"].map(str::to_owned);
         let shell = ["sh", "-c", &format!("cd {} && {command}", self.dir.path().display())].map(str::to_owned);
@@ -124,15 +124,15 @@ impl Host {
 
     /// Starts a command in the background. It replaces its shell.
     pub(crate) fn start(&mut self, name: &str, command: &str) {
-        let words = self.words(&format!("exec {command}"));
-        let process = Process::start(name, &words[0], &words[1..], Path::new(self.dir.path()));
+        let argv = self.argv(&format!("exec {command}"));
+        let process = Process::start(name, &argv[0], &argv[1..], Path::new(self.dir.path()));
         self.processes.insert(name.to_owned(), process);
     }
 
     /// Runs a command, and returns its output, or its error output if it fails.
     pub(crate) async fn run(&self, command: &str) -> Result<String, String> {
-        let words = self.words(command);
-        harness::outcome(Command::new(&words[0]).args(&words[1..])).await
+        let argv = self.argv(command);
+        harness::outcome(Command::new(&argv[0]).args(&argv[1..])).await
     }
 
     /// A process that [`start`](Self::start) has started.
@@ -145,7 +145,7 @@ impl Host {
         self.processes[name].log()
     }
 
-    /// SIGTERM. Waits until it has ended.
+    /// SIGTERM. Waits until it has exited.
     pub(crate) async fn terminate(&mut self, name: &str) {
         self.process(name).terminate();
         let mut process = self.processes.remove(name).unwrap();

@@ -32,7 +32,7 @@ async fn a_killed_process_leaves_nothing() {
                 let registered = host.run("meshstore mesh get workloadentries").await.ok()?;
                 (!registered.contains("reviews-")).then_some(())
             };
-            eventually("the registration ends", is_gone).await;
+            eventually("the workload is deregistered", is_gone).await;
         }
     }
 }

@@ -12,8 +12,8 @@ async fn programs_of_all_kinds_call_each_other_across_hosts() {
     second.join(&join).await;
     let again = first.run(&format!("{} --host-dir other", join.trim())).await.unwrap_err();
     assert!(again.contains("the invitation was used"), "{again}");
-    let refused = second.run("meshstore run --service bank -- true").await.unwrap_err();
-    assert!(refused.contains("no HostGrant lets the host second run"), "{refused}");
+    let rejection = second.run("meshstore run --service bank -- true").await.unwrap_err();
+    assert!(rejection.contains("no HostGrant lets the host second run"), "{rejection}");
 
     let cache = format!("{}/go", env!("CARGO_TARGET_TMPDIR"));
     second.run(&format!("CGO_ENABLED=0 GOCACHE={cache} go build hop.go")).await.unwrap();

@@ -35,7 +35,7 @@ async fn stop_load(host: &mut Host) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_survive_quick_changes_and_the_end_of_an_endpoint() {
+async fn requests_survive_quick_changes_and_the_removal_of_an_endpoint() {
     let Some(mut host) = Host::new(User::Root) else { return };
     host.start("server", "meshstore server");
     host.serve("web", "--port 8080 -- python3 web.py").await;
@@ -73,7 +73,7 @@ async fn a_running_service_is_captured_and_its_proxy_upgraded() {
     second.expect(&call_orders, "python, called by web").await;
     second.run("curl --silent --proxy 127.0.0.1:15001 http://orders:8080/").await.expect_err("another user is not web");
 
-    // This client has no proxy that would repeat a request.
+    // This client has no proxy that would retry a request.
     first.start("load", "python3 load.py 10.0.0.2:8080");
     served(&first).await;
     let entries = "meshstore mesh get workloadentries -o json | grep resourceVersion";
@@ -101,5 +101,5 @@ async fn a_running_service_is_captured_and_its_proxy_upgraded() {
     second.expect("nft list tables | grep -vc meshstore-guard || true", "0").await;
     assert_eq!(first.run(plain).await.unwrap(), "refused\n", "a successor's rules fail closed, too");
     second.run("meshstore proxy release $(nft list tables | cut -d . -f 3)").await.unwrap();
-    first.expect(plain, "python, called by nobody").await;
+    first.expect(plain, "python, called by anonymous").await;
 }

@@ -12,7 +12,7 @@ while True:
         client.sendall(b'hello ')
         client.sendall(client.recv(100).upper())
     except OSError:
-        pass # somebody only checked the port
+        pass # a probe only checked the port
     client.close()
 ";
 
@@ -91,9 +91,9 @@ async fn late_long_and_large_requests_are_requests() {
     host.serve("web", "--port 8080 -- python3 web.py").await;
     host.apply(ONLY_REQUESTS).await;
     host.expect("curl --silent -X PUT -o /dev/null -w '%{http_code}' http://127.0.0.1:8080/", "403").await;
-    host.write("hesitant.py", SLOW_CLIENT);
+    host.write("slow_client.py", SLOW_CLIENT);
     assert_eq!(
-        host.run("meshstore run --service shop -- python3 hesitant.py").await.unwrap(),
+        host.run("meshstore run --service shop -- python3 slow_client.py").await.unwrap(),
         "python, called by shop\n"
     );
     let upload =

@@ -7,13 +7,13 @@ use harness::eventually;
 const SLOW: &str = "import http.server, signal, sys, time, urllib.request
 class Slow(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
-        print('asked', flush=True)
+        print('requested', flush=True)
         time.sleep(2)
         self.send_response(200)
         self.end_headers()
-        self.wfile.write(b'answered')
+        self.wfile.write(b'responded')
 def end(*_):
-    print('reviews said', urllib.request.urlopen('http://reviews:9080/').status, flush=True)
+    print('reviews returned', urllib.request.urlopen('http://reviews:9080/').status, flush=True)
     sys.exit(3)
 signal.signal(signal.SIGTERM, end)
 http.server.ThreadingHTTPServer(('', 8000), Slow).serve_forever()
@@ -33,12 +33,12 @@ async fn a_program_serves_its_last_requests_and_may_call_others_until_it_exits()
     eventually("slow is registered", registered).await;
 
     host.start("caller", "meshstore run --service shop -- curl --fail --silent http://slow:8000/");
-    eventually("slow has a request", || async { host.log("slow").contains("asked").then_some(()) }).await;
+    eventually("slow has a request", || async { host.log("slow").contains("requested").then_some(()) }).await;
     host.process("slow").terminate();
     assert!(host.process("caller").wait().success());
-    assert_eq!(host.log("caller"), "answered");
+    assert_eq!(host.log("caller"), "responded");
     assert_eq!(host.process("slow").wait().code(), Some(3), "the program's exit status");
-    assert!(host.log("slow").contains("reviews said 200"), "{}", host.log("slow"));
+    assert!(host.log("slow").contains("reviews returned 200"), "{}", host.log("slow"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -50,6 +50,6 @@ async fn a_token_admits_a_program_where_there_are_no_credentials() {
     let flags = "--service shop --server 127.0.0.1:15012 --trust-bundle credentials/ca.crt --token-file shop.token";
     let run = format!("MESHSTORE_CREDENTIALS=/nowhere meshstore run {flags} -- echo joined");
     assert_eq!(host.run(&run).await.unwrap(), "joined\n");
-    let refused = host.run("MESHSTORE_CREDENTIALS=/nowhere meshstore run --service shop -- true").await.unwrap_err();
-    assert!(refused.contains("there are no administrator's credentials here"), "{refused}");
+    let rejection = host.run("MESHSTORE_CREDENTIALS=/nowhere meshstore run --service shop -- true").await.unwrap_err();
+    assert!(rejection.contains("there are no administrator's credentials here"), "{rejection}");
 }

@@ -1,4 +1,4 @@
-//! Certificates descend, expire and heal; hosts are drained and removed; labels and names are not believed.
+//! Certificates are renewed, expire and are reissued; hosts are drained and removed; labels and names are verified.
 
 use std::{
     cell::RefCell,
@@ -20,7 +20,7 @@ use proto::{
     istio_ca::{IstioCertificateRequest, istio_certificate_service_client::IstioCertificateServiceClient},
     mesh::{RegisterRequest, Workload, register_request, workloads_client::WorkloadsClient},
 };
-use tls::{Credentials, Expect, H2, Svid, TrustBundle};
+use tls::{Credentials, ExpectedPeer, H2, Svid, TrustBundle};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -38,7 +38,7 @@ fn credentials(mesh: &Mesh, svid: &Svid) -> Credentials {
 }
 
 fn connect(mesh: &Mesh, svid: &Svid) -> Channel {
-    let connector = Connector::tls(tls::client_config(&credentials(mesh, svid), Expect::OwnTrustDomain, H2));
+    let connector = Connector::tls(tls::client_config(&credentials(mesh, svid), ExpectedPeer::OwnTrustDomain, H2));
     Endpoint::from_shared(format!("https://{}", mesh.address())).unwrap().connect_with_connector_lazy(connector)
 }
 
@@ -73,7 +73,7 @@ async fn register(mesh: &Mesh, svid: &Svid, labels: &[(&str, &str)]) -> Result<(
     responses.into_inner().message().await.map(drop)
 }
 
-/// Asks for the configuration of a node of `default/blog`.
+/// Requests the configuration of a node of `default/blog`.
 async fn discover(mesh: &Mesh, svid: &Svid, id: &str, labels: &[(&str, &str)]) -> Result<(), Status> {
     let field =
         |(key, value): (&str, &str)| (key.to_owned(), Value { kind: Some(Kind::StringValue(value.to_owned())) });
@@ -116,8 +116,8 @@ impl Sidecar {
         let inbound = format!("--inbound=http={}:{}", free_port(), app.local_addr().unwrap().port());
         let state = mesh.path(&format!("{name}-{account}"));
         let own = ["proxy", "sidecar", "--admin=127.0.0.1:0", "--name", name, "--service-account", account];
-        let words = [&own[..], &[&inbound, "--state-dir", &state], flags].concat();
-        let process = Process::start(&format!("{name}-{account}"), meshstore(), words, Path::new(&mesh.path("")));
+        let args = [&own[..], &[&inbound, "--state-dir", &state], flags].concat();
+        let process = Process::start(&format!("{name}-{account}"), meshstore(), args, Path::new(&mesh.path("")));
         Self { process: process.into(), _app: app }
     }
 
@@ -137,15 +137,15 @@ async fn is_registered(mesh: &Mesh, name: &str) -> bool {
     mesh.mesh(&["get", "workloadentries"]).await.unwrap().contains(name)
 }
 
-async fn until_registered(mesh: &Mesh, name: &str, wanted: bool) {
+async fn wait_for_registration(mesh: &Mesh, name: &str, wanted: bool) {
     eventually(name, || async { (is_registered(mesh, name).await == wanted).then_some(()) }).await;
 }
 
-/// Leases outlast each test, so only an eviction ends a registration.
+/// Leases outlast each test, so only an eviction removes a registration.
 const LONG_LEASES: [&str; 2] = ["--limit", "workload-ttl=1h"];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revocation_covers_renewals_and_ends_their_registrations() {
+async fn a_revocation_covers_renewals_and_deregisters_their_workloads() {
     let mut mesh = Mesh::start_with(&[], &LONG_LEASES).await;
     let stolen = joined(&mesh, "blog", &[]).await;
     let other = joined(&mesh, "blog", &[]).await;
@@ -159,7 +159,7 @@ async fn a_revocation_covers_renewals_and_ends_their_registrations() {
     assert!(printed.starts_with("Revoked: 3 certificates"), "{printed}");
     assert!(renew(&mesh, &renewed).await.is_err());
     renew(&mesh, &other).await.unwrap();
-    until_registered(&mesh, "w.blog", false).await;
+    wait_for_registration(&mesh, "w.blog", false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -167,8 +167,8 @@ async fn an_issued_certificate_does_not_renew_itself() {
     let mesh = Mesh::start(&[]).await;
     mesh.command("identity", &["issue", "default/batch", "--out", "batch", "--ttl", "5m"]).await.unwrap();
     let [chain, key] = ["batch/tls.crt", "batch/tls.key"].map(|name| mesh.path(name));
-    let refused = renew(&mesh, &Svid::from_files(chain.as_ref(), key.as_ref()).unwrap()).await.unwrap_err();
-    assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
+    let rejection = renew(&mesh, &Svid::from_files(chain.as_ref(), key.as_ref()).unwrap()).await.unwrap_err();
+    assert_eq!(rejection.code(), Code::PermissionDenied, "{rejection}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -177,8 +177,8 @@ async fn one_host_is_drained_and_removed() {
     let one = join_host(&mesh, "one", &["--service-accounts=web"]).await;
     join_host(&mesh, "two", &["--service-accounts=web"]).await;
     let [first, _second] = ["one", "two"].map(|host| Sidecar::on_host(&mesh, host, "web", &[]));
-    until_registered(&mesh, "one.web", true).await;
-    until_registered(&mesh, "two.web", true).await;
+    wait_for_registration(&mesh, "one.web", true).await;
+    wait_for_registration(&mesh, "two.web", true).await;
 
     mesh.command("host", &["drain", "one"]).await.unwrap();
     assert!(!is_registered(&mesh, "one.web").await);
@@ -187,7 +187,7 @@ async fn one_host_is_drained_and_removed() {
     let hosts = &serde_json::from_str::<serde_json::Value>(&listed).unwrap()["hosts"];
     assert!(hosts[0]["state"] == "drained" && hosts[1]["workloads"][0] == "default/two.web", "{listed}");
     mesh.command("host", &["drain", "one", "--undo"]).await.unwrap();
-    until_registered(&mesh, "one.web", true).await;
+    wait_for_registration(&mesh, "one.web", true).await;
 
     let printed = mesh.command("host", &["remove", "one"]).await.unwrap();
     assert!(printed.contains("certificates revoked: 2, workloads deregistered: 1"), "{printed}");
@@ -199,15 +199,15 @@ async fn one_host_is_drained_and_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn certificates_end_with_their_grant() {
+async fn certificates_are_revoked_with_their_grant() {
     let mesh = Mesh::start_with(&[], &LONG_LEASES).await;
     let host = join_host(&mesh, "vm", &["--service-accounts=web,db"]).await;
     let [web, db] = ["web", "db"].map(|account| Sidecar::on_host(&mesh, "vm", account, &[]));
-    until_registered(&mesh, "vm.web", true).await;
-    until_registered(&mesh, "vm.db", true).await;
+    wait_for_registration(&mesh, "vm.web", true).await;
+    wait_for_registration(&mesh, "vm.db", true).await;
     mesh.command("host", &["invite", "vm", "--service-accounts=web"]).await.unwrap();
     db.fails().await;
-    until_registered(&mesh, "vm.db", false).await;
+    wait_for_registration(&mesh, "vm.db", false).await;
     assert!(is_registered(&mesh, "vm.web").await);
 
     mesh.mesh(&["delete", "hostgrant", "vm"]).await.unwrap();
@@ -217,7 +217,7 @@ async fn certificates_end_with_their_grant() {
 
 /// Whether the holder of `svid` gets any HTTP response from an inbound port.
 async fn is_served(mesh: &Mesh, svid: &Svid, inbound: SocketAddr) -> bool {
-    let config = tls::client_config(&credentials(mesh, svid), Expect::OwnTrustDomain, &[b"http/1.1"]);
+    let config = tls::client_config(&credentials(mesh, svid), ExpectedPeer::OwnTrustDomain, &[b"http/1.1"]);
     let exchange = async {
         let stream = TcpStream::connect(inbound).await?;
         let mut stream = tokio_rustls::TlsConnector::from(config).connect("web".try_into().unwrap(), stream).await?;
@@ -244,7 +244,7 @@ async fn hosts_and_administrators_cannot_call_workloads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn labels_roles_and_names_are_not_believed() {
+async fn claimed_labels_roles_and_names_are_verified() {
     const SIDECAR: &str = "sidecar~127.0.0.1~w.default~default.svc.cluster.local";
     const ROUTER: &str = "router~127.0.0.1~w.default~default.svc.cluster.local";
     let mesh = Mesh::start(&[]).await;
@@ -276,12 +276,12 @@ async fn a_grant_binds_labels_and_the_limits_count_the_host() {
         "{log}"
     );
     let _first = Sidecar::on_host(&mesh, "vm", "b", &["--labels=tier=gold"]);
-    until_registered(&mesh, "vm.b", true).await;
+    wait_for_registration(&mesh, "vm.b", true).await;
     Sidecar::on_host(&mesh, "vm", "c", &[]).logs("meshstore-hosts/sa/vm has 1 workloads").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_expired_certificate_heals_or_the_proxy_exits() {
+async fn an_expired_certificate_is_reissued_or_the_proxy_exits() {
     let mut mesh = Mesh::start_with(&[], &["--limit", "svid-ttl=1m"]).await;
     join_host(&mesh, "vm", &["--service-accounts=web"]).await;
     let token = mesh.create_token("default/db", &[]).await;

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, net::IpAddr};
 use bytes::Bytes;
 use harness::{Mesh, eventually, meshstore, outcome, repository};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, KeyUsagePurpose, SanType};
-use tls::{Credentials, Expect, H2, Svid, TrustBundle};
+use tls::{Credentials, ExpectedPeer, H2, Svid, TrustBundle};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpSocket, TcpStream},
@@ -153,7 +153,7 @@ async fn each_caller_reaches_only_its_dashboard_paths() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_survives_a_restart_and_ends_with_its_credential() {
+async fn a_session_survives_a_restart_and_is_revoked_with_its_credential() {
     let mut mesh = with_users().await;
     let token = run_as(&mesh, "credentials-vera", &["dashboard", "--token"]).await.unwrap();
     mesh.restart_server().await;
@@ -197,6 +197,24 @@ async fn an_editor_changes_only_its_namespaces_and_only_while_it_has_a_grant() {
     mesh.mesh(&["delete", "editorgrant", "ed", "-n", "shop"]).await.unwrap();
     tap.read_to_end(&mut Vec::new()).await.expect("the open tap ends");
     assert!(apply("credentials-ed", "shop").await.unwrap_err().contains("no EditorGrant"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_editor_cannot_fill_the_store() {
+    let mesh = Mesh::start_with(&[], &["--limit", "editor-written-bytes-max=10KiB"]).await;
+    mesh.command("cluster", &["credential", "create", "ed", "--role", "editor", "--namespaces", "shop"]).await.unwrap();
+    let apply = async |dir, letter: &str| {
+        let data = letter.repeat(6000);
+        let text = format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: a}}, data: {{ca.crt: {data}}}}}");
+        fs::write(mesh.path("map.yaml"), text).unwrap();
+        run_as(&mesh, dir, &["mesh", "apply", "-f", "map.yaml", "-n", "shop"]).await
+    };
+    for letter in ["a", "a", "a", "b"] {
+        apply("credentials-ed", letter).await.unwrap();
+    }
+    assert!(apply("credentials-ed", "c").await.unwrap_err().contains("editor-written-bytes-max"));
+    apply("credentials", "c").await.unwrap();
+    run_as(&mesh, "credentials-ed", &["mesh", "delete", "configmap", "a", "-n", "shop"]).await.unwrap();
 }
 
 /// A mesh with the viewer `vera`, and `ed`, the editor of `shop`.
@@ -254,7 +272,7 @@ fn with_svid(mesh: &Mesh, svid: Option<Svid>) -> Credentials {
 /// The status with which a method begins its response to a message that it cannot decode. So no call has an effect.
 async fn call(mesh: &Mesh, credentials: &Credentials, path: &str) -> Option<Code> {
     let server = SpiffeId::parse("spiffe://cluster.local/ns/meshstore-system/sa/server").unwrap();
-    let connector = TlsConnector::from(tls::client_config(credentials, Expect::OneOf(vec![server]), H2));
+    let connector = TlsConnector::from(tls::client_config(credentials, ExpectedPeer::OneOf(vec![server]), H2));
     let socket = TcpStream::connect(mesh.address()).await.ok()?;
     let stream = connector.connect(ServerName::try_from("localhost").unwrap(), socket).await.ok()?;
     let (mut requests, connection) = h2::client::handshake(stream).await.ok()?;

@@ -117,7 +117,7 @@ async fn hashes(store: &Store, revisions: impl Iterator<Item = i64>) -> Option<B
 }
 
 /// Makes random writes of every kind and one compaction. A seed always gives the same writes.
-pub(crate) async fn work(store: &Store, seed: u64, writes: usize) {
+pub(crate) async fn write_randomly(store: &Store, seed: u64, writes: usize) {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
     let mut kv = KvClient::new(store.channel());
     let mut lease = LeaseClient::new(store.channel());

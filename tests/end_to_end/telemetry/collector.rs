@@ -104,7 +104,7 @@ fn services(spans: &[(String, Span)]) -> BTreeSet<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_collector_slows_nothing_and_gets_what_waited() {
+async fn an_unavailable_collector_slows_nothing_and_gets_the_queued_spans() {
     let (mesh, details) = two_services().await;
     let collector = Collector::default();
     let address = free_port();

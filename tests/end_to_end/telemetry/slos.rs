@@ -41,7 +41,7 @@ async fn each_rollout_that_burns_the_budget_is_rolled_back() {
         slo(&mesh).await.filter(|slo| slo["requests"].as_u64() > Some(0))
     })
     .await;
-    assert_eq!((&healthy["state"], &healthy["seenPercent"]), (&"ok".into(), &100.0.into()), "{healthy}");
+    assert_eq!((&healthy["state"], &healthy["observedPercent"]), (&"ok".into(), &100.0.into()), "{healthy}");
 
     mesh.apply_text("route.yaml", &route(100)).await;
     wait_for_ratings(details, 500).await;

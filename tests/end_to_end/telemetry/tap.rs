@@ -18,7 +18,7 @@ spec:
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tap_shows_a_refused_request_with_its_reason() {
+async fn a_tap_shows_a_denied_request_with_its_reason() {
     let (mesh, details) = two_services().await;
     let all = tap(&mesh, "all", &["-o", "json"]);
     let failed = tap(&mesh, "failed", &["ratings", "--failed"]);
@@ -29,7 +29,7 @@ async fn a_tap_shows_a_refused_request_with_its_reason() {
 
     mesh.apply_text("deny.yaml", DENY).await;
     wait_for_ratings(details, 403).await;
-    let line = eventually("the refused request", || async {
+    let line = eventually("the denied request", || async {
         get(details, "ratings:9080", "/ratings/8").await?;
         failed.log().lines().find(|line| line.contains("/ratings/8")).map(str::to_owned)
     })

@@ -1,4 +1,4 @@
-//! Runs commands to their end: ours, and those of the system, some of which need privileges.
+//! Runs commands to completion: ours, and those of the system, some of which need privileges.
 
 use std::process::{Command, Output};
 

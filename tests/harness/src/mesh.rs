@@ -8,7 +8,7 @@ use std::{
 
 use client::{Client, Config};
 use tempfile::TempDir;
-use tls::{Credentials, Expect, H2};
+use tls::{Credentials, ExpectedPeer, H2};
 use tokio::process::Command;
 
 use super::{DEADLINE, Process, eventually, free_port, listening, meshstore, repository};
@@ -88,7 +88,7 @@ impl Mesh {
         let [chain, key, roots] =
             ["admin.crt", "admin.key", "ca.crt"].map(|name| self.path(&format!("credentials/{name}")));
         let credentials = Credentials::from_files(chain.as_ref(), key.as_ref(), roots.as_ref()).unwrap();
-        let tls = Some(tls::client_config(&credentials, Expect::OwnTrustDomain, H2));
+        let tls = Some(tls::client_config(&credentials, ExpectedPeer::OwnTrustDomain, H2));
         Client::connect(&Config { tls, request_timeout: 3 * DEADLINE, ..Config::new([self.address.to_string()]) })
             .unwrap()
     }
@@ -103,6 +103,11 @@ impl Mesh {
         self.kill_server();
         self.processes[0] = Process::start("server-again", &self.program, &self.server, self.dir.path());
         self.wait_until_ready().await;
+    }
+
+    /// What the server has logged since its last start.
+    pub fn server_log(&self) -> String {
+        self.processes[0].log()
     }
 
     /// The process ID of the server.

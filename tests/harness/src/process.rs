@@ -92,7 +92,7 @@ impl Drop for Process {
         // Both fail only if the process has exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
-        // An Envoy of a killed proxy would go on.
+        // An Envoy of a killed proxy would keep running.
         for child in started {
             let _ = rustix::process::kill_process(child, Signal::KILL);
         }

@@ -58,7 +58,7 @@ impl SyncFault {
 
 impl Drop for SyncFault {
     fn drop(&mut self) {
-        // Both fail only if strace has ended already.
+        // Both fail only if strace has exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

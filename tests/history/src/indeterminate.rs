@@ -17,7 +17,7 @@ pub(crate) struct Assignment {
     /// The revision of each indeterminate operation, by its index. Operations that are missing here were not applied.
     pub revisions: BTreeMap<usize, i64>,
     /// The revisions at which a lease expired, without a request.
-    pub ended: Vec<i64>,
+    pub lease_expiries: Vec<i64>,
     pub violations: Vec<Violation>,
 }
 
@@ -25,9 +25,9 @@ pub(crate) struct Assignment {
 struct UnclaimedRevision<'a> {
     revision: i64,
     events: &'a [Event],
-    is_end_of_lease: bool,
+    is_lease_expiry: bool,
     /// Indeterminate writes that were called earlier and would have made exactly these changes.
-    fitting: Vec<usize>,
+    matches: Vec<usize>,
 }
 
 /// Assigns each unclaimed revision to an indeterminate write that was called earlier and makes exactly these changes.
@@ -40,19 +40,19 @@ pub(crate) fn assign(log: &Log, operations: &[Operation], known_revisions: &Know
     let mut before = State::default();
     for (revision, events) in log.iter() {
         if !claimed.contains(&revision) {
-            let fitting = candidates.fitting(&before, events, |operation| known_revisions.of(operation) < revision);
-            let is_end_of_lease = is_end_of_lease(&before, events);
-            unclaimed.push(UnclaimedRevision { revision, events, is_end_of_lease, fitting });
+            let matches = candidates.matches(&before, events, |operation| known_revisions.of(operation) < revision);
+            let is_lease_expiry = is_lease_expiry(&before, events);
+            unclaimed.push(UnclaimedRevision { revision, events, is_lease_expiry, matches });
         }
         before.apply(events);
     }
-    let makers = matching(&unclaimed);
-    let revisions = makers.iter().map(|(id, at)| (*id, unclaimed[*at].revision)).collect();
+    let matched = matching(&unclaimed);
+    let revisions = matched.iter().map(|(id, at)| (*id, unclaimed[*at].revision)).collect();
     let mut found = Assignment { revisions, ..Assignment::default() };
-    let made: BTreeSet<_> = makers.into_values().collect();
+    let made: BTreeSet<_> = matched.into_values().collect();
     for (_, left) in unclaimed.iter().enumerate().filter(|(at, _)| !made.contains(at)) {
-        if left.is_end_of_lease {
-            found.ended.push(left.revision);
+        if left.is_lease_expiry {
+            found.lease_expiries.push(left.revision);
         } else {
             found.violations.push(unrequested(operations, &found.revisions, left.revision, left.events));
         }
@@ -63,27 +63,27 @@ pub(crate) fn assign(log: &Log, operations: &[Operation], known_revisions: &Know
 /// A maximum bipartite matching between operations and revisions, by augmenting paths. Maps operations to indexes in
 /// `unclaimed`.
 fn matching(unclaimed: &[UnclaimedRevision<'_>]) -> BTreeMap<usize, usize> {
-    fn position(
+    fn augment(
         at: usize,
         unclaimed: &[UnclaimedRevision<'_>],
-        makers: &mut BTreeMap<usize, usize>,
-        requested: &mut BTreeSet<usize>,
+        matched: &mut BTreeMap<usize, usize>,
+        visited: &mut BTreeSet<usize>,
     ) -> bool {
-        for &id in &unclaimed[at].fitting {
-            if requested.insert(id)
-                && makers.get(&id).copied().is_none_or(|other| position(other, unclaimed, makers, requested))
+        for &id in &unclaimed[at].matches {
+            if visited.insert(id)
+                && matched.get(&id).copied().is_none_or(|other| augment(other, unclaimed, matched, visited))
             {
-                makers.insert(id, at);
+                matched.insert(id, at);
                 return true;
             }
         }
         false
     }
-    let mut makers = BTreeMap::new();
+    let mut matched = BTreeMap::new();
     for at in 0..unclaimed.len() {
-        position(at, unclaimed, &mut makers, &mut BTreeSet::new());
+        augment(at, unclaimed, &mut matched, &mut BTreeSet::new());
     }
-    makers
+    matched
 }
 
 /// Indeterminate writes, indexed by their values.
@@ -105,11 +105,11 @@ impl<'a> Candidates<'a> {
         candidates
     }
 
-    /// All writes that turn the state `before` into these `events`, and that satisfy `may`.
-    fn fitting(&self, before: &State, events: &[Event], may: impl Fn(&Operation) -> bool) -> Vec<usize> {
+    /// All writes that turn the state `before` into these `events`, and that satisfy `is_eligible`.
+    fn matches(&self, before: &State, events: &[Event], is_eligible: impl Fn(&Operation) -> bool) -> Vec<usize> {
         let fits = |id: &usize| {
             let operation = &self.operations[*id];
-            may(operation) && same(&before.clone().run(&operation.request).1, events)
+            is_eligible(operation) && same(&before.clone().run(&operation.request).1, events)
         };
         let put = events.iter().find_map(|event| match &event.change {
             Change::Put(kv) => Some(kv.value.as_str()),
@@ -140,7 +140,7 @@ fn deletes(request: &Request) -> bool {
 }
 
 /// Whether the events delete exactly the keys of one lease.
-fn is_end_of_lease(before: &State, events: &[Event]) -> bool {
+fn is_lease_expiry(before: &State, events: &[Event]) -> bool {
     let lease = before.get(events[0].key()).map_or(0, |kv| kv.lease);
     let deleted: Vec<_> = events.iter().filter(|event| matches!(event.change, Change::Delete(_))).collect();
     let mut keys: Vec<_> = deleted.iter().map(|event| event.key().to_owned()).collect();

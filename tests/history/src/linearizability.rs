@@ -21,10 +21,12 @@ type Timed<'a> = porcupine_rs::Operation<StoreModel<'a>>;
 
 /// Searches for an order. If there is none, the violation says how far the search came.
 pub(crate) fn check(log: &Log, operations: &[Operation], found: &Assignment) -> Option<Violation> {
-    let ended: Vec<_> = found.ended.iter().map(|revision| (*revision, deletions(log.at(*revision)))).collect();
+    let lease_expiries: Vec<_> =
+        found.lease_expiries.iter().map(|revision| (*revision, deletions(log.at(*revision)))).collect();
     let responded = operations.iter().filter_map(|operation| Step::of(operation, found));
-    let steps: Vec<_> =
-        responded.chain(ended.iter().map(|(revision, request)| Step::ended(*revision, request))).collect();
+    let steps: Vec<_> = responded
+        .chain(lease_expiries.iter().map(|(revision, request)| Step::lease_expiry(*revision, request)))
+        .collect();
     if check_operations(&steps) {
         return None;
     }
@@ -68,7 +70,7 @@ impl<'a> Step<'a> {
     }
 
     /// The expiry of a lease, at any time.
-    fn ended(revision: i64, request: &'a Request) -> Timed<'a> {
+    fn lease_expiry(revision: i64, request: &'a Request) -> Timed<'a> {
         Self { request, revision, result: None }.between(0, u64::MAX)
     }
 

@@ -26,7 +26,7 @@ impl Log {
         for watch in watches.iter().filter(|watch| watch.spec.keys == Keys::All && watch.spec.filter.is_none()) {
             let events: Vec<_> = watch.events().collect();
             for events in events.chunk_by(|one, other| one.revision == other.revision) {
-                log.learn(events);
+                log.add_revision(events);
             }
         }
         if let Some(at) = log.revisions.iter().position(Vec::is_empty) {
@@ -38,7 +38,7 @@ impl Log {
 
     /// Adds the events of one revision, unless it is known. A key changes only once in a revision, so repeated events
     /// are an error of the watch.
-    fn learn(&mut self, events: &[&Event]) {
+    fn add_revision(&mut self, events: &[&Event]) {
         let Some(at) = position(events[0].revision) else { return };
         if self.revisions.len() <= at {
             self.revisions.resize(at + 1, Vec::new());

@@ -63,15 +63,15 @@ fn known_revisions_before<'a>(
     operations: impl Iterator<Item = &'a Operation>,
     learned: impl Iterator<Item = (Moment, i64)>,
 ) -> Vec<(usize, i64)> {
-    enum What {
+    enum TimedEvent {
         Called(usize),
         Learned(i64),
     }
-    let mut moments: Vec<_> = learned.map(|(at, revision)| (at, What::Learned(revision))).collect();
+    let mut moments: Vec<_> = learned.map(|(at, revision)| (at, TimedEvent::Learned(revision))).collect();
     for operation in operations {
-        moments.push((operation.called, What::Called(operation.id)));
+        moments.push((operation.called, TimedEvent::Called(operation.id)));
         if let (Some(at), Some(response)) = (operation.returned, operation.response()) {
-            moments.push((at, What::Learned(response.revision)));
+            moments.push((at, TimedEvent::Learned(response.revision)));
         }
     }
     moments.sort_by_key(|(at, _)| *at);
@@ -79,8 +79,8 @@ fn known_revisions_before<'a>(
     let mut known_revisions = Vec::new();
     for (_, what) in moments {
         match what {
-            What::Called(id) => known_revisions.push((id, known)),
-            What::Learned(revision) => known = known.max(revision),
+            TimedEvent::Called(id) => known_revisions.push((id, known)),
+            TimedEvent::Learned(revision) => known = known.max(revision),
         }
     }
     known_revisions

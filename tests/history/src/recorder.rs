@@ -14,7 +14,7 @@ use super::{
     watch::{Notification, Watch, WatchSpec},
 };
 
-/// A point in time. `order` is unique and defines the order; `ns` is only for people.
+/// A point in time. `order` is unique and defines the order; `ns` is only for display.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Moment {
     /// Its position among all moments of the history.

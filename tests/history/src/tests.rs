@@ -83,7 +83,7 @@ fn bookmark(watch: &Watch) -> usize {
 }
 
 /// Removes the events of one revision from the watch of all keys.
-fn forget(history: &mut History, revision: i64) {
+fn drop_revision(history: &mut History, revision: i64) {
     for (_, notification) in &mut history.watches[0].notifications {
         if let Notification::Events { events, .. } = notification {
             events.retain(|event| event.revision != revision);
@@ -102,14 +102,14 @@ type Plant = fn(&mut History);
 
 /// Changes that make the history incorrect, with the rule that each one breaks.
 const PLANTED: &[(Rule, &str, Plant)] = &[
-    (Rule::Complete, "a revision that no watcher received", |history| forget(history, 5)),
+    (Rule::Complete, "a revision that no watcher received", |history| drop_revision(history, 5)),
     (Rule::Complete, "watchers that receive different changes", |history| {
         let Change::Put(kv) = &mut events_mut(&mut history.watches[1], 0)[0].change else { panic!() };
         kv.value = "other".into();
     }),
     (Rule::Kept, "a lost acknowledged write at the end", |history| {
-        forget(history, 8);
-        forget(history, 7);
+        drop_revision(history, 8);
+        drop_revision(history, 7);
     }),
     (Rule::Kept, "an acknowledged write that was stored with another value", |history| {
         writer(history, "second").request = Request::put("b", "written over");
@@ -354,14 +354,14 @@ fn a_lease_expires_without_a_request_but_only_as_a_whole() {
     store.watch(WatchSpec::everything());
     store.issue(&leased("a", "1"));
     store.issue(&leased("b", "2"));
-    store.happen(&Request::Delete { keys: Keys::All, prev: false });
+    store.apply(&Request::Delete { keys: Keys::All, prev: false });
     check(&store.history()).unwrap();
 
     let mut store = CorrectStore::new();
     store.watch(WatchSpec::everything());
     store.issue(&leased("a", "1"));
     store.issue(&leased("b", "2"));
-    store.happen(&Request::Delete { keys: Keys::One("a".into()), prev: false });
+    store.apply(&Request::Delete { keys: Keys::One("a".into()), prev: false });
     assert_eq!(check(&store.history()).unwrap_err()[0].rule, Rule::Requested);
 }
 

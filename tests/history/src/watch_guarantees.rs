@@ -21,10 +21,10 @@ fn check_one(log: &Log, watch: &Watch) -> Vec<Violation> {
     violations.into_iter().map(|(rule, what)| Violation::new(rule, format!("{}: {what}", watch.name()))).collect()
 }
 
-type Broken = (Rule, String);
+type RuleViolation = (Rule, String);
 
 /// Checks each event by itself.
-fn one_by_one(log: &Log, watch: &Watch) -> Vec<Broken> {
+fn one_by_one(log: &Log, watch: &Watch) -> Vec<RuleViolation> {
     let first = watch.first().unwrap_or(i64::MAX);
     let check = |event: &Event| {
         let of = |rule, why: &str| Some((rule, format!("{why}: {event:?}")));
@@ -55,7 +55,7 @@ fn same_but_for_creation(one: &Change, other: &Change) -> bool {
 }
 
 /// Checks the order of events, repetitions, events after a progress response, and split revisions.
-fn in_sequence(watch: &Watch) -> Vec<Broken> {
+fn in_sequence(watch: &Watch) -> Vec<RuleViolation> {
     let mut broken = Vec::new();
     let mut seen = HashSet::new();
     let (mut last, mut bookmark) = (0, 0);
@@ -88,7 +88,7 @@ fn in_sequence(watch: &Watch) -> Vec<Broken> {
 }
 
 /// Checks that no event up to the last one is missing.
-fn without_gaps(log: &Log, watch: &Watch) -> Vec<Broken> {
+fn without_gaps(log: &Log, watch: &Watch) -> Vec<RuleViolation> {
     let (Some(first), Some(last)) = (watch.first(), watch.events().map(|event| event.revision).max()) else {
         return Vec::new();
     };
@@ -102,7 +102,7 @@ fn without_gaps(log: &Log, watch: &Watch) -> Vec<Broken> {
 }
 
 /// Checks that all earlier events were delivered before a progress response.
-fn bookmarks(log: &Log, watch: &Watch) -> Vec<Broken> {
+fn bookmarks(log: &Log, watch: &Watch) -> Vec<RuleViolation> {
     let Some(first) = watch.first() else { return Vec::new() };
     let mut delivered = first - 1;
     let mut broken = Vec::new();

@@ -16,7 +16,7 @@ use crate::context::RunContext;
 pub(crate) const PAUSE: Duration = Duration::from_millis(100);
 
 /// The hosts of the current members.
-pub(crate) async fn members(context: &RunContext, until: Instant) -> Result<Vec<String>, String> {
+pub(crate) async fn members(context: &RunContext, deadline: Instant) -> Result<Vec<String>, String> {
     let client = context.client(0);
     loop {
         match client.member_list().await {
@@ -27,7 +27,7 @@ pub(crate) async fn members(context: &RunContext, until: Instant) -> Result<Vec<
                 let started = context.hosts();
                 return Ok(hosts.filter(|host| started.contains(host)).collect());
             }
-            Err(error) if Instant::now() > until => return Err(format!("no member serves: {error}")),
+            Err(error) if Instant::now() > deadline => return Err(format!("no member serves: {error}")),
             Err(_) => sleep(PAUSE).await,
         }
     }

@@ -7,13 +7,13 @@ use raft::{ClusterId, MemberId};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use tokio::time::sleep;
 
-use crate::{clients::Ended, context::RunContext, machine::peer_urls};
+use crate::{clients::TaskResult, context::RunContext, machine::peer_urls};
 
 /// Most members that are added in one run.
 const ADDED_MAX: usize = 2;
 
 /// Adds and removes members until the faults end.
-pub(crate) async fn churn(context: RunContext, client_id: u32) -> Ended {
+pub(crate) async fn churn(context: RunContext, client_id: u32) -> TaskResult {
     let mut rng = StdRng::seed_from_u64(context.plan().seed.rotate_left(32) ^ u64::from(client_id));
     let client = context.client(client_id as usize);
     let mut number = context.plan().members;

@@ -13,10 +13,10 @@ use types::{LeaseId, Revision};
 use crate::{calls::call, context::RunContext, leases};
 
 /// What a client's or member's task returns.
-pub(crate) type Ended = Result<(), Box<dyn Error>>;
+pub(crate) type TaskResult = Result<(), Box<dyn Error>>;
 
 /// Reads and writes until the faults end.
-pub(crate) async fn read_and_write(context: RunContext, client_id: u32) -> Ended {
+pub(crate) async fn read_and_write(context: RunContext, client_id: u32) -> TaskResult {
     let client = context.client(client_id as usize);
     let mut client_state = ReaderWriter { rng: rng(&context, client_id), client_id, values: 0, seen: Vec::new() };
     while !context.are_faults_over() {
@@ -99,7 +99,7 @@ impl ReaderWriter {
 }
 
 /// Holds one lease after another, each with its own keys.
-pub(crate) async fn hold_leases(context: RunContext, client_id: u32) -> Ended {
+pub(crate) async fn hold_leases(context: RunContext, client_id: u32) -> TaskResult {
     let client = context.client(client_id as usize);
     let mut rng = rng(&context, client_id);
     let mut held = 0;
@@ -119,12 +119,12 @@ async fn hold_lease(context: &RunContext, client: &Client, client_id: u32, keys:
     let ttl = Duration::from_secs(rng.random_range(1..=3));
     context.leases().borrow_mut().request(lease, ttl);
     let Ok(granted) = client.lease_grant(ttl, Some(lease)).await else { return };
-    let mut until = called + granted.ttl;
+    let mut expires_at = called + granted.ttl;
     let put = |key: &String| Request::Put { key: key.clone(), value: key.clone(), lease: lease.get(), prev: false };
     let puts = Request::Txn { compares: Vec::new(), success: keys.iter().map(put).collect(), failure: Vec::new() };
     match call(context, client, client_id, puts).await {
         Ok(_) => context.leases().borrow_mut().promise(&keys, called, granted.ttl),
-        Err(error) => return check_lease_was_due(context, &keys, until, &error),
+        Err(error) => return check_lease_was_due(context, &keys, expires_at, &error),
     }
     for _ in 0..rng.random_range(0..=4) {
         sleep(granted.ttl.mul_f64(rng.random_range(0.2..0.9))).await;
@@ -134,10 +134,10 @@ async fn hold_lease(context: &RunContext, client: &Client, client_id: u32, keys:
         called = context.now();
         match client.lease_keep_alive_once(lease).await {
             Ok(renewed) => {
-                until = called + renewed.ttl;
+                expires_at = called + renewed.ttl;
                 context.leases().borrow_mut().promise(&keys, called, renewed.ttl);
             }
-            Err(error) => return check_lease_was_due(context, &keys, until, &error),
+            Err(error) => return check_lease_was_due(context, &keys, expires_at, &error),
         }
     }
     if rng.random_bool(0.3) {
@@ -148,15 +148,17 @@ async fn hold_lease(context: &RunContext, client: &Client, client_id: u32, keys:
 }
 
 /// Reports a violation if a lease is gone before its time.
-fn check_lease_was_due(context: &RunContext, keys: &[String], until: Duration, error: &ClientError) {
+fn check_lease_was_due(context: &RunContext, keys: &[String], expires_at: Duration, error: &ClientError) {
     let now = context.now();
-    if error.code() == Some(Code::NotFound) && now < until {
-        context.report(format!("the lease of {keys:?} expired by {now:?}, but was promised until {until:?}: {error}"));
+    if error.code() == Some(Code::NotFound) && now < expires_at {
+        context.report(format!(
+            "the lease of {keys:?} expired by {now:?}, but was promised until {expires_at:?}: {error}"
+        ));
     }
 }
 
 /// Compacts revisions that the observers have already seen.
-pub(crate) async fn compact(context: RunContext, client_id: u32) -> Ended {
+pub(crate) async fn compact(context: RunContext, client_id: u32) -> TaskResult {
     let client = context.client(client_id as usize);
     let mut rng = rng(&context, client_id);
     while !context.are_faults_over() {

@@ -69,7 +69,7 @@ impl FaultInjector {
                 }
             }
             Fault::Restart => {
-                victim.leave();
+                victim.request_shutdown();
                 self.keep_down(victim, now + Duration::from_secs(1));
             }
             Fault::Partition => {
@@ -97,7 +97,7 @@ impl FaultInjector {
             Fault::SlowDisk => {
                 let sync = *[20, 100, 1_000, 4_000].choose(&mut self.rng).expect("there are some");
                 victim.slow_disk(Some(Duration::from_millis(sync)));
-                let until = now + self.a_while();
+                let until = now + self.fault_duration();
                 self.slow.push((until, victim.clone()));
             }
             Fault::Clock => {
@@ -113,17 +113,17 @@ impl FaultInjector {
         }
     }
 
-    fn a_while(&mut self) -> Duration {
+    fn fault_duration(&mut self) -> Duration {
         self.plan.election_timeout.mul_f64(self.rng.random_range(0.3..4.0))
     }
 
     fn keep_down(&mut self, machine: &Machine, from: Duration) {
-        let until = from + self.a_while();
+        let until = from + self.fault_duration();
         self.down.insert(machine.name().to_owned(), until);
     }
 
     fn cut(&mut self, now: Duration) {
-        let until = now + self.a_while();
+        let until = now + self.fault_duration();
         self.cut_until = Some(self.cut_until.map_or(until, |before| before.max(until)));
     }
 

@@ -10,7 +10,7 @@ use types::Revision;
 
 use crate::{
     calls::{PAUSE, call, members},
-    clients::Ended,
+    clients::TaskResult,
     context::RunContext,
     leases, users,
 };
@@ -19,40 +19,40 @@ use crate::{
 const RECOVERY_MAX: Duration = Duration::from_mins(1);
 
 /// Runs all checks. Repeats those that may fail during the recovery.
-pub(crate) async fn check_cluster(context: RunContext, client_id: u32) -> Ended {
-    let until = Instant::now() + RECOVERY_MAX;
+pub(crate) async fn check_cluster(context: RunContext, client_id: u32) -> TaskResult {
+    let deadline = Instant::now() + RECOVERY_MAX;
     let mut puts = 0;
     loop {
-        let members = members(&context, until).await?;
+        let members = members(&context, deadline).await?;
         match check_all_serve(&context, &members, client_id, &mut puts).await {
             Ok(()) => break,
-            Err(why) if Instant::now() > until => return Err(why.into()),
+            Err(why) if Instant::now() > deadline => return Err(why.into()),
             Err(_) => sleep(PAUSE).await,
         }
     }
     while context.is_busy() {
-        if Instant::now() > until {
+        if Instant::now() > deadline {
             return Err("clients are still waiting although every member serves".into());
         }
         sleep(PAUSE).await;
     }
     if context.plan().has_users {
-        users::check_permissions(&context, &members(&context, until).await?, until).await?;
+        users::check_permissions(&context, &members(&context, deadline).await?, deadline).await?;
     }
-    leases::wait_until_all_expire(&context, until).await?;
+    leases::wait_until_all_expire(&context, deadline).await?;
     let last = loop {
-        let members = members(&context, until).await?;
+        let members = members(&context, deadline).await?;
         match check_same_data(&context, &members, client_id).await {
             Ok(last) => break last,
-            Err(why) if Instant::now() > until => return Err(why.into()),
+            Err(why) if Instant::now() > deadline => return Err(why.into()),
             // A member may have been removed since it was listed.
             Err(_) => sleep(PAUSE).await,
         }
     };
     context.finish_at(last);
-    let until = Instant::now() + RECOVERY_MAX;
+    let deadline = Instant::now() + RECOVERY_MAX;
     while !context.is_fully_observed() {
-        if Instant::now() > until {
+        if Instant::now() > deadline {
             return Err(format!("observers received events up to {}, not to {last}", context.observed()).into());
         }
         sleep(PAUSE).await;

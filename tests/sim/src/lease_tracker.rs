@@ -31,8 +31,8 @@ impl LeaseTracker {
     /// Records that the lease of these keys was granted or renewed, by a call that began at `called`.
     pub(crate) fn promise(&mut self, keys: &[String], called: Duration, ttl: Duration) {
         for key in keys {
-            let until = self.promised.entry(key.clone()).or_default();
-            *until = (*until).max(called + ttl);
+            let expires_at = self.promised.entry(key.clone()).or_default();
+            *expires_at = (*expires_at).max(called + ttl);
         }
     }
 
@@ -49,10 +49,10 @@ impl LeaseTracker {
             for event in events {
                 let Change::Delete(key) = &event.change else { continue };
                 let seen_at = Duration::from_nanos(at.ns);
-                if let Some(until) = self.promised.get(key).filter(|until| seen_at < **until) {
+                if let Some(expires_at) = self.promised.get(key).filter(|expires_at| seen_at < **expires_at) {
                     let revision = event.revision;
                     early.push(format!(
-                        "{key} expired by {seen_at:?} (revision {revision}), but was promised until {until:?}"
+                        "{key} expired by {seen_at:?} (revision {revision}), but was promised until {expires_at:?}"
                     ));
                 }
             }
@@ -62,7 +62,7 @@ impl LeaseTracker {
 
     /// The longest time that a lease may remain without renewals and changes of leaders. A new leader gives each lease
     /// its full TTL again, and an election timeout more.
-    pub(crate) fn stays(&self, lease: LeaseId, election_timeout: Duration) -> Option<Duration> {
+    pub(crate) fn lifetime_max(&self, lease: LeaseId, election_timeout: Duration) -> Option<Duration> {
         Some(*self.requested.get(&lease)? + election_timeout + LATE_MAX)
     }
 }

@@ -16,8 +16,8 @@ pub(crate) const KEYS: &str = "l";
 /// limit, counted from now or from the last change of leaders, and its keys must disappear with it.
 ///
 /// # Errors
-/// Describes the lease or key that did not disappear, or why no member could be reached by `until`.
-pub(crate) async fn wait_until_all_expire(context: &RunContext, until: Instant) -> Result<(), String> {
+/// Describes the lease or key that did not disappear, or why no member could be reached by `deadline`.
+pub(crate) async fn wait_until_all_expire(context: &RunContext, deadline: Instant) -> Result<(), String> {
     let client = context.client(0);
     let mut term = 0;
     let mut since = Instant::now();
@@ -30,7 +30,7 @@ pub(crate) async fn wait_until_all_expire(context: &RunContext, until: Instant) 
                 }
                 overdue(context, &left, since.elapsed())?;
             }
-            Err(error) if Instant::now() > until => return Err(format!("no member lists leases: {error}")),
+            Err(error) if Instant::now() > deadline => return Err(format!("no member lists leases: {error}")),
             Err(_) => {}
         }
         sleep(PAUSE).await;
@@ -38,7 +38,7 @@ pub(crate) async fn wait_until_all_expire(context: &RunContext, until: Instant) 
 }
 
 /// The remaining leases and their keys.
-struct Left {
+struct RemainingLeases {
     /// The leader's term.
     term: u64,
     leases: Vec<LeaseId>,
@@ -46,27 +46,29 @@ struct Left {
     keys: Vec<(String, Option<LeaseId>)>,
 }
 
-async fn left(client: &Client) -> Result<Left, client::ClientError> {
+async fn left(client: &Client) -> Result<RemainingLeases, client::ClientError> {
     let leases = client.leases().await?;
     let keys = client.get(Get::prefix(KEYS)).await?;
     let key = |kv: &client::KeyValue| (String::from_utf8_lossy(&kv.key).into_owned(), kv.lease);
     let term = leases.header.raft_term.max(keys.header.raft_term);
-    Ok(Left { term, leases: leases.leases, keys: keys.kvs.iter().map(key).collect() })
+    Ok(RemainingLeases { term, leases: leases.leases, keys: keys.kvs.iter().map(key).collect() })
 }
 
-/// Fails if a lease is overdue, `spent` after the last renewal.
-fn overdue(context: &RunContext, left: &Left, spent: Duration) -> Result<(), String> {
+/// Fails if a lease is overdue, `elapsed` after the last renewal.
+fn overdue(context: &RunContext, left: &RemainingLeases, elapsed: Duration) -> Result<(), String> {
     let election_timeout = context.plan().election_timeout;
     for &lease in &left.leases {
-        let stays = context.leases().borrow().stays(lease, election_timeout);
-        let stays = stays.ok_or_else(|| format!("no client requested the lease {lease}"))?;
-        if spent > stays {
-            return Err(format!("the unused lease {lease} still exists after {spent:?}, instead of {stays:?}"));
+        let lifetime_max = context.leases().borrow().lifetime_max(lease, election_timeout);
+        let lifetime_max = lifetime_max.ok_or_else(|| format!("no client requested the lease {lease}"))?;
+        if elapsed > lifetime_max {
+            return Err(format!(
+                "the unused lease {lease} still exists after {elapsed:?}, instead of {lifetime_max:?}"
+            ));
         }
     }
     let outlives = |lease: &Option<LeaseId>| lease.is_none_or(|lease| !left.leases.contains(&lease));
     match left.keys.iter().find(|(_, lease)| outlives(lease)) {
-        Some((key, lease)) => Err(format!("{key} still exists after {spent:?}, but its lease {lease:?} does not")),
+        Some((key, lease)) => Err(format!("{key} still exists after {elapsed:?}, but its lease {lease:?} does not")),
         None => Ok(()),
     }
 }

@@ -41,7 +41,7 @@ struct Inner {
     speed: Arc<Speed>,
     wall_clock: WallClock,
     /// Asks the member to shut down.
-    leave: Notify,
+    shutdown_requested: Notify,
     /// The member stopped because it was removed.
     removed: AtomicBool,
     /// The member's last response: whether its voters are changing.
@@ -79,16 +79,16 @@ impl Machine {
 
     fn new(number: usize, initial: InitialCluster, joined: Option<(ClusterId, MemberId)>, plan: &Plan) -> Self {
         let speed = Arc::new(Speed { sync_micros_max: AtomicU64::new(SYNC_MICROS) });
-        let pace = {
+        let latency = {
             let speed = Arc::clone(&speed);
             DiskLatency::new(move || {
                 let speed = Arc::clone(&speed);
                 Box::pin(async move { speed.wait().await })
             })
         };
-        let (disk, plan, wall_clock) = (SimulatedDisk::new(&pace), plan.clone(), WallClock::new(plan.seed, number));
+        let (disk, plan, wall_clock) = (SimulatedDisk::new(&latency), plan.clone(), WallClock::new(plan.seed, number));
         let name = name(number);
-        let leave = Notify::new();
+        let shutdown_requested = Notify::new();
         let removed = AtomicBool::new(false);
         let is_changing_voters = AtomicBool::new(false);
         Self(Arc::new(Inner {
@@ -99,7 +99,7 @@ impl Machine {
             disk,
             speed,
             wall_clock,
-            leave,
+            shutdown_requested,
             removed,
             is_changing_voters,
         }))
@@ -113,19 +113,19 @@ impl Machine {
     /// Runs the member, at each start of the host. Returns after a requested shutdown, and fails if the member stopped
     /// by an error.
     pub(crate) async fn run(self) -> Result<(), Box<dyn Error>> {
-        self.0.wall_clock.show_here();
+        self.0.wall_clock.install();
         match self.run_member().await {
             Err(ServerError::Raft(RaftError::Removed)) => {
                 self.0.removed.store(true, Ordering::Relaxed);
                 Ok(())
             }
-            ended => ended.map_err(|error| format!("member {} stopped: {error}", self.name()).into()),
+            result => result.map_err(|error| format!("member {} stopped: {error}", self.name()).into()),
         }
     }
 
     async fn run_member(&self) -> Result<(), ServerError> {
         // Discards a shutdown request that was meant for the previous process.
-        let _stale = self.0.leave.notified().now_or_never();
+        let _stale = self.0.shutdown_requested.notified().now_or_never();
         let config = self.config();
         let raft = raft::Config {
             heartbeat: config.heartbeat,
@@ -134,16 +134,16 @@ impl Machine {
         };
         let member = Member::simulated(config, &self.0.disk, self.0.joined, Arc::new(Dial(raft))).await?;
         let ports = [serving(PEER_PORT, member.simulated_peer_routes()), serving(CLIENT_PORT, member.routes())];
-        let ended = tokio::select! {
+        let result = tokio::select! {
             error = member.fatal() => {
                 drop(member.shutdown().await);
                 Err(error)
             }
-            () = self.0.leave.notified() => member.shutdown().await,
+            () = self.0.shutdown_requested.notified() => member.shutdown().await,
             () = self.watch_voters(&member) => Ok(()),
         };
         ports.iter().for_each(tokio::task::JoinHandle::abort);
-        ended
+        result
     }
 
     /// Runs until it is dropped.
@@ -186,8 +186,8 @@ impl Machine {
     }
 
     /// Asks the member to shut down.
-    pub(crate) fn leave(&self) {
-        self.0.leave.notify_one();
+    pub(crate) fn request_shutdown(&self) {
+        self.0.shutdown_requested.notify_one();
     }
 
     /// Whether the member stopped because it was removed.

@@ -31,7 +31,7 @@ pub(crate) fn user(name: &str) -> User {
 
 /// What an operation does with keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Need {
+pub(crate) enum AccessKind {
     Read,
     Write,
 }
@@ -49,10 +49,10 @@ impl Grant {
     pub(crate) const WRITE: Self = Self { read: false, write: true };
     pub(crate) const ALL: Self = Self { read: true, write: true };
 
-    fn has(self, need: Need) -> bool {
+    fn has(self, need: AccessKind) -> bool {
         match need {
-            Need::Read => self.read,
-            Need::Write => self.write,
+            AccessKind::Read => self.read,
+            AccessKind::Write => self.write,
         }
     }
 }
@@ -70,7 +70,7 @@ pub(crate) enum Subject {
 #[derive(Clone, Debug)]
 struct Change {
     subject: Subject,
-    may: Grant,
+    grant: Grant,
     requested: Duration,
     /// When it was acknowledged. `None` if its outcome is unknown.
     acknowledged: Option<Duration>,
@@ -87,7 +87,7 @@ pub(crate) struct PermissionTracker {
     /// Counts ranges, so that each gets a new name.
     named: usize,
     /// Ranges that lost their write permission, in the order of the acknowledgements.
-    taken: Vec<String>,
+    revoked: Vec<String>,
 }
 
 impl PermissionTracker {
@@ -118,23 +118,29 @@ impl PermissionTracker {
     }
 
     /// Records a change that was made, or whose outcome is unknown.
-    pub(crate) fn change(&mut self, subject: Subject, may: Grant, requested: Duration, acknowledged: Option<Duration>) {
+    pub(crate) fn change(
+        &mut self,
+        subject: Subject,
+        grant: Grant,
+        requested: Duration,
+        acknowledged: Option<Duration>,
+    ) {
         match &subject {
-            Subject::Range(range) if acknowledged.is_some() && !may.write => self.taken.push(range.clone()),
+            Subject::Range(range) if acknowledged.is_some() && !grant.write => self.revoked.push(range.clone()),
             Subject::Range(_) | Subject::Role => {}
         }
-        self.changes.push(Change { subject, may, requested, acknowledged });
+        self.changes.push(Change { subject, grant, requested, acknowledged });
     }
 
     /// The range that was revoked last, and the number of revocations so far.
-    pub(crate) fn taken(&self) -> (usize, Option<&str>) {
-        (self.taken.len(), self.taken.last().map(String::as_str))
+    pub(crate) fn revoked(&self) -> (usize, Option<&str>) {
+        (self.revoked.len(), self.revoked.last().map(String::as_str))
     }
 
     /// The current permissions of a subject. `None` if they are unknown.
     pub(crate) fn settled(&self, subject: &Subject) -> Option<Grant> {
         let mut changes = self.changes.iter().filter(|change| change.subject == *subject);
-        changes.try_fold(Grant::NOTHING, |_, change| change.acknowledged.map(|_| change.may))
+        changes.try_fold(Grant::NOTHING, |_, change| change.acknowledged.map(|_| change.grant))
     }
 
     /// Operations that were wrongly permitted.
@@ -150,7 +156,7 @@ impl PermissionTracker {
     fn violation(&self, operation: &Operation) -> Option<String> {
         let requested = Duration::from_nanos(operation.called.ns);
         let done = operation.response().and(operation.returned).map_or(Duration::MAX, |at| Duration::from_nanos(at.ns));
-        let forbidden = |(need, keys): &(Need, Keys)| !self.may(*need, keys, (requested, done));
+        let forbidden = |(need, keys): &(AccessKind, Keys)| !self.is_permitted(*need, keys, (requested, done));
         let (need, keys) = needs(&operation.request).into_iter().find(forbidden)?;
         Some(format!(
             "{need:?} of {keys:?} was not permitted between {requested:?} and {done:?}: {}",
@@ -159,22 +165,27 @@ impl PermissionTracker {
     }
 
     /// Whether an access can have been permitted at some moment of a span.
-    fn may(&self, need: Need, keys: &Keys, span: (Duration, Duration)) -> bool {
+    fn is_permitted(&self, need: AccessKind, keys: &Keys, span: (Duration, Duration)) -> bool {
         let covers = |subject: &Subject| match (subject, keys) {
             (Subject::Role, _) | (Subject::Range(_), Keys::All) => false,
             (Subject::Range(range), Keys::One(key) | Keys::Prefix(key)) => key.starts_with(range.as_str()),
         };
-        self.can_be(need, |subject| *subject == Subject::Role, span) && self.can_be(need, covers, span)
+        self.may_be_granted(need, |subject| *subject == Subject::Role, span) && self.may_be_granted(need, covers, span)
     }
 
-    fn can_be(&self, need: Need, is_meant: impl Fn(&Subject) -> bool, (requested, done): (Duration, Duration)) -> bool {
+    fn may_be_granted(
+        &self,
+        need: AccessKind,
+        applies_to: impl Fn(&Subject) -> bool,
+        (requested, done): (Duration, Duration),
+    ) -> bool {
         self.changes.iter().enumerate().any(|(at, given)| {
-            let is_taken = |later: &Change| {
+            let is_revoked = |later: &Change| {
                 let is_in_force = later.acknowledged.is_some_and(|at| at < requested);
-                given.acknowledged.is_some() && later.subject == given.subject && !later.may.has(need) && is_in_force
+                given.acknowledged.is_some() && later.subject == given.subject && !later.grant.has(need) && is_in_force
             };
-            let in_time = given.may.has(need) && given.requested <= done;
-            is_meant(&given.subject) && in_time && !self.changes[at + 1..].iter().any(is_taken)
+            let in_time = given.grant.has(need) && given.requested <= done;
+            applies_to(&given.subject) && in_time && !self.changes[at + 1..].iter().any(is_revoked)
         })
     }
 }
@@ -203,22 +214,22 @@ fn values(request: &Request) -> Vec<&str> {
 }
 
 /// The permissions that a request needs, in all of its branches.
-fn needs(request: &Request) -> Vec<(Need, Keys)> {
+fn needs(request: &Request) -> Vec<(AccessKind, Keys)> {
     match request {
-        Request::Range { keys, .. } => vec![(Need::Read, keys.clone())],
+        Request::Range { keys, .. } => vec![(AccessKind::Read, keys.clone())],
         Request::Put { key, prev, .. } => written(&Keys::One(key.clone()), *prev),
         Request::Delete { keys, prev } => written(keys, *prev),
         Request::Txn { compares, success, failure } => {
-            let compared = compares.iter().map(|compare| (Need::Read, Keys::One(compare.key.clone())));
+            let compared = compares.iter().map(|compare| (AccessKind::Read, Keys::One(compare.key.clone())));
             compared.chain(success.iter().chain(failure).flat_map(needs)).collect()
         }
     }
 }
 
 /// A write that returns the previous value also needs read permission.
-fn written(keys: &Keys, prev: bool) -> Vec<(Need, Keys)> {
-    let read = prev.then(|| (Need::Read, keys.clone()));
-    [(Need::Write, keys.clone())].into_iter().chain(read).collect()
+fn written(keys: &Keys, prev: bool) -> Vec<(AccessKind, Keys)> {
+    let read = prev.then(|| (AccessKind::Read, keys.clone()));
+    [(AccessKind::Write, keys.clone())].into_iter().chain(read).collect()
 }
 
 #[cfg(test)]
@@ -242,15 +253,15 @@ mod tests {
         tracker
     }
 
-    fn may(tracker: &PermissionTracker, from: u64, to: u64) -> bool {
-        tracker.may(Need::Write, &Keys::One("p1.0".to_owned()), (at(from), at(to)))
+    fn is_permitted(tracker: &PermissionTracker, from: u64, to: u64) -> bool {
+        tracker.is_permitted(AccessKind::Write, &Keys::One("p1.0".to_owned()), (at(from), at(to)))
     }
 
     #[test]
     fn a_permission_lasts_from_its_request_to_the_acknowledged_revocation() {
         let spans = [(5, 9, false), (5, 10, true), (12, 13, true), (21, 22, true), (22, 30, false)];
         for (from, to, expected) in spans {
-            assert_eq!(may(&tracker(), from, to), expected, "{from}..{to}");
+            assert_eq!(is_permitted(&tracker(), from, to), expected, "{from}..{to}");
         }
     }
 
@@ -259,7 +270,7 @@ mod tests {
         let mut tracker = tracker();
         tracker.change(range(), Grant::ALL, at(30), None);
         tracker.change(range(), Grant::NOTHING, at(40), Some(at(41)));
-        assert!(!may(&tracker, 22, 29) && may(&tracker, 50, 51));
+        assert!(!is_permitted(&tracker, 22, 29) && is_permitted(&tracker, 50, 51));
         assert_eq!(tracker.settled(&range()), None);
     }
 
@@ -268,9 +279,9 @@ mod tests {
         let tracker = tracker();
         let span = (at(12), at(13));
         let one = |key: &str| Keys::One(key.to_owned());
-        assert!(tracker.may(Need::Read, &Keys::Prefix("p1.".to_owned()), span));
+        assert!(tracker.is_permitted(AccessKind::Read, &Keys::Prefix("p1.".to_owned()), span));
         for keys in [one("p2.0"), one("p"), one("k0"), Keys::Prefix("p".to_owned()), Keys::All] {
-            assert!(!tracker.may(Need::Read, &keys, span), "{keys:?}");
+            assert!(!tracker.is_permitted(AccessKind::Read, &keys, span), "{keys:?}");
         }
         assert_eq!(tracker.settled(&Subject::Range("p9.".to_owned())), Some(Grant::NOTHING));
     }
@@ -281,12 +292,12 @@ mod tests {
         tracker.change(Subject::Role, Grant::ALL, at(1), Some(at(2)));
         tracker.change(range(), Grant::ALL, at(3), Some(at(4)));
         tracker.change(Subject::Role, Grant::NOTHING, at(5), Some(at(6)));
-        assert!(may(&tracker, 6, 7) && !may(&tracker, 7, 8));
+        assert!(is_permitted(&tracker, 6, 7) && !is_permitted(&tracker, 7, 8));
         tracker.change(Subject::Role, Grant::ALL, at(8), Some(at(9)));
-        assert!(may(&tracker, 9, 10));
+        assert!(is_permitted(&tracker, 9, 10));
         tracker.change(range(), Grant::READ, at(11), Some(at(12)));
-        assert!(!may(&tracker, 13, 14));
-        assert!(tracker.may(Need::Read, &Keys::One("p1.0".to_owned()), (at(13), at(14))));
+        assert!(!is_permitted(&tracker, 13, 14));
+        assert!(tracker.is_permitted(AccessKind::Read, &Keys::One("p1.0".to_owned()), (at(13), at(14))));
         assert_eq!(tracker.settled(&range()), Some(Grant::READ));
     }
 
@@ -296,7 +307,7 @@ mod tests {
         let delete = Request::Delete { keys: Keys::One(key()), prev: false };
         let success = vec![Request::put(key(), "v"), delete];
         let txn = Request::Txn { compares: Vec::new(), success, failure: vec![Request::read(Keys::All)] };
-        let needed: Vec<Need> = needs(&txn).into_iter().map(|(need, _)| need).collect();
-        assert_eq!(needed, [Need::Write, Need::Read, Need::Write, Need::Read]);
+        let needed: Vec<AccessKind> = needs(&txn).into_iter().map(|(need, _)| need).collect();
+        assert_eq!(needed, [AccessKind::Write, AccessKind::Read, AccessKind::Write, AccessKind::Read]);
     }
 }

@@ -78,7 +78,7 @@ struct Timespec {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: c_int, time: *mut Timespec) -> c_int {
     let reported = match clock {
-        0 if STATE.get().is_some() => shown(),
+        0 if STATE.get().is_some() => caller_time(),
         0 => real(ClockId::Realtime),
         1 => real(ClockId::Monotonic),
         2 => real(ClockId::ProcessCPUTime),
@@ -92,8 +92,8 @@ unsafe extern "C" fn clock_gettime(clock: c_int, time: *mut Timespec) -> c_int {
     0
 }
 
-fn shown() -> Timespec {
-    let now = wall_clock::shown();
+fn caller_time() -> Timespec {
+    let now = wall_clock::caller_time();
     Timespec { seconds: i64::try_from(now.as_secs()).unwrap_or(i64::MAX), nanoseconds: i64::from(now.subsec_nanos()) }
 }
 
@@ -115,7 +115,7 @@ mod tests {
     fn drawn(seed: u64) -> (u64, u64, Duration) {
         let draw = move || {
             begin(seed);
-            wall_clock::all_at(Duration::from_secs(7));
+            wall_clock::set_elapsed(Duration::from_secs(7));
             let wall = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
             (RandomState::new().hash_one("a key"), rand::random(), wall)
         };

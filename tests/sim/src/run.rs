@@ -14,7 +14,7 @@ use turmoil::{Builder, Sim};
 
 use crate::{
     churn,
-    clients::{self, Ended},
+    clients::{self, TaskResult},
     context::RunContext,
     fault_injection::FaultInjector,
     final_checks,
@@ -201,7 +201,7 @@ impl Simulation<'_> {
     }
 
     /// Starts a client that acts until the faults end.
-    fn during_faults<F: Future<Output = Ended> + 'static>(
+    fn during_faults<F: Future<Output = TaskResult> + 'static>(
         &mut self,
         client_id: u32,
         act: impl FnOnce(RunContext, u32) -> F + 'static,
@@ -209,14 +209,18 @@ impl Simulation<'_> {
         self.client(client_id, move |context, client_id| context.clone().during_faults(act(context, client_id)));
     }
 
-    fn client<F: Future<Output = Ended> + 'static>(&mut self, client_id: u32, act: impl FnOnce(RunContext, u32) -> F) {
+    fn client<F: Future<Output = TaskResult> + 'static>(
+        &mut self,
+        client_id: u32,
+        act: impl FnOnce(RunContext, u32) -> F,
+    ) {
         self.sim.client(format!("c{client_id}"), act(self.context.clone(), client_id));
     }
 
     fn step(&mut self) -> Result<bool, Box<dyn std::error::Error>> {
         let now = self.sim.elapsed();
         self.context.set_now(now);
-        wall_clock::all_at(now);
+        wall_clock::set_elapsed(now);
         let ended = self.sim.step()?;
         for (number, cluster, member) in self.context.take_added() {
             let machine = Machine::joiner(number, (cluster, member), self.context.plan());

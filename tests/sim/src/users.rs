@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     calls::{call, members, range},
-    clients::Ended,
+    clients::TaskResult,
     context::RunContext,
     permissions::{Grant, ROOT, Subject, user},
 };
@@ -36,7 +36,7 @@ pub(crate) const REVOKED_WRITERS: u32 = 610;
 const PERMISSION_CHECKER: u32 = 604;
 
 /// Enables authentication, and changes permissions until the faults end.
-pub(crate) async fn administer(context: RunContext, client_id: u32) -> Ended {
+pub(crate) async fn administer(context: RunContext, client_id: u32) -> TaskResult {
     let client = context.client(client_id as usize);
     let mut rng = StdRng::seed_from_u64(context.plan().seed.rotate_left(32) ^ u64::from(client_id));
     while !context.are_faults_over() && enable(&context, &client).await.is_err() {
@@ -44,8 +44,8 @@ pub(crate) async fn administer(context: RunContext, client_id: u32) -> Ended {
     }
     while !context.are_faults_over() {
         let subject = choose(&context, &mut rng);
-        let may = *GRANTS.choose(&mut rng).expect("there are some");
-        drop(change(&context, &client, subject, may).await);
+        let grant = *GRANTS.choose(&mut rng).expect("there are some");
+        drop(change(&context, &client, subject, grant).await);
         sleep(Duration::from_millis(rng.random_range(5..=400))).await;
     }
     Ok(())
@@ -68,10 +68,10 @@ fn ranges(context: &RunContext) -> Vec<Subject> {
 async fn enable(context: &RunContext, root: &Client) -> Result<(), ClientError> {
     for name in [ROOT, USER] {
         let added = root.user_add(name, Some(&user(name).password)).await.map(drop);
-        added.or_else(unless_there)?;
+        added.or_else(ignore_already_exists)?;
     }
     for name in [ROOT, ROLE] {
-        root.role_add(name).await.map(drop).or_else(unless_there)?;
+        root.role_add(name).await.map(drop).or_else(ignore_already_exists)?;
     }
     root.user_grant_role(ROOT, ROOT).await?;
     change(context, root, Subject::Role, Grant::ALL).await?;
@@ -80,14 +80,14 @@ async fn enable(context: &RunContext, root: &Client) -> Result<(), ClientError> 
     Ok(())
 }
 
-fn unless_there(error: ClientError) -> Result<(), ClientError> {
+fn ignore_already_exists(error: ClientError) -> Result<(), ClientError> {
     if error.to_string().ends_with("already exists") { Ok(()) } else { Err(error) }
 }
 
 /// Changes a permission. Records the change unless it certainly failed.
-async fn change(context: &RunContext, root: &Client, subject: Subject, may: Grant) -> Result<(), ClientError> {
+async fn change(context: &RunContext, root: &Client, subject: Subject, grant: Grant) -> Result<(), ClientError> {
     let requested = context.now();
-    let permission = match may {
+    let permission = match grant {
         Grant { read: true, write: true } => Some(PermissionKind::ReadWrite),
         Grant { read: true, write: false } => Some(PermissionKind::Read),
         Grant { read: false, write: true } => Some(PermissionKind::Write),
@@ -104,18 +104,18 @@ async fn change(context: &RunContext, root: &Client, subject: Subject, may: Gran
             root.role_revoke_permission(ROLE, &range(&Keys::Prefix(prefix.clone()))).await
         }
     };
-    let may = if subject == Subject::Role && permission.is_some() { Grant::ALL } else { may };
+    let grant = if subject == Subject::Role && permission.is_some() { Grant::ALL } else { grant };
     let mut tracker = context.permissions().borrow_mut();
     match &changed {
-        Ok(_) => tracker.change(subject, may, requested, Some(context.now())),
-        Err(ClientError::Uncertain { .. }) => tracker.change(subject, may, requested, None),
+        Ok(_) => tracker.change(subject, grant, requested, Some(context.now())),
+        Err(ClientError::Uncertain { .. }) => tracker.change(subject, grant, requested, None),
         Err(_) => {}
     }
     changed.map(drop)
 }
 
 /// Reads and writes as the user until the faults end.
-pub(crate) async fn use_permissions(context: RunContext, client_id: u32) -> Ended {
+pub(crate) async fn use_permissions(context: RunContext, client_id: u32) -> TaskResult {
     let client = RunContext::client_as(user(USER), context.hosts_from(client_id as usize));
     let mut permission_user = PermissionUser {
         rng: StdRng::seed_from_u64(context.plan().seed.rotate_left(32) ^ u64::from(client_id)),
@@ -174,20 +174,20 @@ impl PermissionUser {
 }
 
 /// Writes to a range that was just revoked, through one member that may not know of it yet.
-pub(crate) async fn write_revoked(context: RunContext, client_id: u32) -> Ended {
+pub(crate) async fn write_revoked(context: RunContext, client_id: u32) -> TaskResult {
     let host = context.hosts().swap_remove((client_id - REVOKED_WRITERS) as usize);
     let client = RunContext::client_as(user(USER), vec![host]);
-    let mut defied = 0;
+    let mut revocations_tested = 0;
     while !context.are_faults_over() {
         let range = {
             let tracker = context.permissions().borrow();
-            let (taken, range) = tracker.taken();
-            range.filter(|_| std::mem::replace(&mut defied, taken) < taken).map(str::to_owned)
+            let (revoked, range) = tracker.revoked();
+            range.filter(|_| std::mem::replace(&mut revocations_tested, revoked) < revoked).map(str::to_owned)
         };
         if let Some(range) = range {
             let put = Request::Put {
                 key: format!("{range}0"),
-                value: format!("{client_id}.{defied}"),
+                value: format!("{client_id}.{revocations_tested}"),
                 lease: 0,
                 prev: false,
             };
@@ -202,32 +202,36 @@ pub(crate) async fn write_revoked(context: RunContext, client_id: u32) -> Ended 
 /// with the history.
 ///
 /// # Errors
-/// Describes the member that refuses, or why no member could be reached by `until`.
-pub(crate) async fn check_permissions(context: &RunContext, members: &[String], until: Instant) -> Result<(), String> {
+/// Describes the member that refuses, or why no member could be reached by `deadline`.
+pub(crate) async fn check_permissions(
+    context: &RunContext,
+    members: &[String],
+    deadline: Instant,
+) -> Result<(), String> {
     let client = context.client(0);
     while let Err(error) = enable(context, &client).await {
-        retry_until(until, &error).await?;
+        retry_until(deadline, &error).await?;
     }
     let fresh = context.permissions().borrow_mut().new_range();
     let as_user = |host: &String| (host.clone(), RunContext::client_as(user(USER), vec![host.clone()]));
-    let mut checker = PermissionChecker { context, members: members.iter().map(as_user).collect(), until, puts: 0 };
-    for (subject, may) in [(&fresh, Grant::ALL), (&fresh, Grant::READ), (&fresh, Grant::NOTHING)] {
-        while let Err(error) = change(context, &client, subject.clone(), may).await {
-            retry_until(until, &error).await?;
+    let mut checker = PermissionChecker { context, members: members.iter().map(as_user).collect(), deadline, puts: 0 };
+    for (subject, grant) in [(&fresh, Grant::ALL), (&fresh, Grant::READ), (&fresh, Grant::NOTHING)] {
+        while let Err(error) = change(context, &client, subject.clone(), grant).await {
+            retry_until(deadline, &error).await?;
         }
-        checker.check_subject(subject, may).await?;
+        checker.check_subject(subject, grant).await?;
     }
     for subject in ranges(context) {
         let settled = context.permissions().borrow().settled(&subject);
-        if let Some(may) = settled {
-            checker.check_subject(&subject, may).await?;
+        if let Some(grant) = settled {
+            checker.check_subject(&subject, grant).await?;
         }
     }
     Ok(())
 }
 
-async fn retry_until(until: Instant, error: &ClientError) -> Result<(), String> {
-    if Instant::now() > until {
+async fn retry_until(deadline: Instant, error: &ClientError) -> Result<(), String> {
+    if Instant::now() > deadline {
         return Err(format!("permissions cannot be changed: {error}"));
     }
     sleep(PAUSE).await;
@@ -238,21 +242,21 @@ async fn retry_until(until: Instant, error: &ClientError) -> Result<(), String> 
 struct PermissionChecker<'a> {
     context: &'a RunContext,
     members: Vec<(String, Client)>,
-    until: Instant,
+    deadline: Instant,
     puts: u32,
 }
 
 impl PermissionChecker<'_> {
-    async fn check_subject(&mut self, subject: &Subject, may: Grant) -> Result<(), String> {
+    async fn check_subject(&mut self, subject: &Subject, grant: Grant) -> Result<(), String> {
         let Subject::Range(range) = subject else { return Ok(()) };
         let key = format!("{range}0");
         for at in 0..self.members.len() {
-            self.issue(at, may.write, |puts| {
+            self.issue(at, grant.write, |puts| {
                 let value = format!("{PERMISSION_CHECKER}.{puts}");
                 Request::Put { key: key.clone(), value, lease: 0, prev: false }
             })
             .await?;
-            self.issue(at, may.read, |_| Request::read(Keys::One(key.clone()))).await?;
+            self.issue(at, grant.read, |_| Request::read(Keys::One(key.clone()))).await?;
         }
         Ok(())
     }
@@ -268,10 +272,10 @@ impl PermissionChecker<'_> {
                     return Err(format!("{host} refuses a permitted request: {request:?}: {error}"));
                 }
                 Ok(_) | Err(ClientError::Denied { .. }) => return Ok(()),
-                Err(error) => retry_until(self.until, &error).await?,
+                Err(error) => retry_until(self.deadline, &error).await?,
             }
             // The member may have been removed since it was listed.
-            if !members(self.context, self.until).await?.contains(host) {
+            if !members(self.context, self.deadline).await?.contains(host) {
                 return Ok(());
             }
         }

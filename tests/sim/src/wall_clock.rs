@@ -31,7 +31,7 @@ thread_local! {
     /// Time since the run began.
     static ELAPSED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     /// The clocks of the running members, by their runtimes.
-    static SHOWN: RefCell<Vec<(Id, WallClock)>> = const { RefCell::new(Vec::new()) };
+    static CLOCKS: RefCell<Vec<(Id, WallClock)>> = const { RefCell::new(Vec::new()) };
 }
 
 /// One member's clock. Clones share it.
@@ -45,20 +45,20 @@ pub(crate) struct WallClock {
 /// Begins a run on this thread.
 pub(crate) fn begin() {
     ELAPSED.set(Duration::ZERO);
-    SHOWN.take();
+    CLOCKS.take();
 }
 
 /// Sets the time since the run began, for all clocks of this thread.
-pub(crate) fn all_at(elapsed: Duration) {
+pub(crate) fn set_elapsed(elapsed: Duration) {
     ELAPSED.set(elapsed);
 }
 
 /// The wall clock of the current caller, since 1970.
-pub(crate) fn shown() -> Duration {
+pub(crate) fn caller_time() -> Duration {
     let here = Handle::try_current().ok().map(|runtime| runtime.id());
-    SHOWN.with_borrow(|shown| {
-        let clock = shown.iter().find(|(runtime, _)| Some(*runtime) == here);
-        clock.map_or_else(|| EPOCH + ELAPSED.get(), |(_, clock)| clock.shows())
+    CLOCKS.with_borrow(|clocks| {
+        let clock = clocks.iter().find(|(runtime, _)| Some(*runtime) == here);
+        clock.map_or_else(|| EPOCH + ELAPSED.get(), |(_, clock)| clock.time())
     })
 }
 
@@ -72,11 +72,11 @@ impl WallClock {
     }
 
     /// Makes this the wall clock of the current runtime, and of no other.
-    pub(crate) fn show_here(&self) {
+    pub(crate) fn install(&self) {
         let here = Handle::current().id();
-        SHOWN.with_borrow_mut(|shown| {
-            shown.retain(|(runtime, clock)| *runtime != here && !Arc::ptr_eq(&clock.set_by, &self.set_by));
-            shown.push((here, self.clone()));
+        CLOCKS.with_borrow_mut(|clocks| {
+            clocks.retain(|(runtime, clock)| *runtime != here && !Arc::ptr_eq(&clock.set_by, &self.set_by));
+            clocks.push((here, self.clone()));
         });
     }
 
@@ -85,11 +85,11 @@ impl WallClock {
         self.set_by.fetch_add(seconds * nanoseconds(Duration::from_secs(1)), Ordering::Relaxed);
     }
 
-    fn shows(&self) -> Duration {
+    fn time(&self) -> Duration {
         let elapsed = nanoseconds(ELAPSED.get());
         let gained = elapsed / 1_000_000 * self.drift_ppm;
-        let shown = nanoseconds(EPOCH) + elapsed + gained + self.set_by.load(Ordering::Relaxed);
-        Duration::from_nanos(u64::try_from(shown).expect("no clock is set to before 1970"))
+        let time = nanoseconds(EPOCH) + elapsed + gained + self.set_by.load(Ordering::Relaxed);
+        Duration::from_nanos(u64::try_from(time).expect("no clock is set to before 1970"))
     }
 }
 
@@ -105,18 +105,18 @@ mod tests {
 
     fn running(clock: &WallClock) -> Runtime {
         let runtime = Builder::new_current_thread().build().expect("a runtime");
-        runtime.block_on(async { clock.show_here() });
+        runtime.block_on(async { clock.install() });
         runtime
     }
 
-    fn shown_in(runtime: &Runtime) -> Duration {
-        runtime.block_on(async { shown() })
+    fn time_in(runtime: &Runtime) -> Duration {
+        runtime.block_on(async { caller_time() })
     }
 
     #[test]
     fn a_seed_gives_each_member_a_clock_of_its_own() {
         begin();
-        let clocks = [(1, 1), (1, 1), (1, 2), (2, 1)].map(|(seed, number)| WallClock::new(seed, number).shows());
+        let clocks = [(1, 1), (1, 1), (1, 2), (2, 1)].map(|(seed, number)| WallClock::new(seed, number).time());
         assert_eq!(clocks[0], clocks[1]);
         assert!(clocks[0] != clocks[2] && clocks[0] != clocks[3], "{clocks:?}");
         assert!(clocks.iter().all(|clock| clock.abs_diff(EPOCH) <= OFFSET_MAX), "{clocks:?}");
@@ -128,12 +128,12 @@ mod tests {
         let fast = WallClock { drift_ppm: 1_000, set_by: Arc::default() };
         let slow = WallClock { drift_ppm: -1_000, set_by: Arc::default() };
         let (one, other) = (running(&fast), running(&slow));
-        assert_eq!((shown_in(&one), shown_in(&other), shown()), (EPOCH, EPOCH, EPOCH));
-        all_at(Duration::from_secs(1_000));
+        assert_eq!((time_in(&one), time_in(&other), caller_time()), (EPOCH, EPOCH, EPOCH));
+        set_elapsed(Duration::from_secs(1_000));
         let after = |seconds| EPOCH + Duration::from_secs(seconds);
-        assert_eq!((shown_in(&one), shown_in(&other)), (after(1_001), after(999)));
+        assert_eq!((time_in(&one), time_in(&other)), (after(1_001), after(999)));
         slow.set_by(-60);
-        assert_eq!((shown_in(&one), shown_in(&other), shown()), (after(1_001), after(939), after(1_000)));
+        assert_eq!((time_in(&one), time_in(&other), caller_time()), (after(1_001), after(939), after(1_000)));
     }
 
     #[test]
@@ -142,6 +142,6 @@ mod tests {
         let clock = WallClock { drift_ppm: 0, set_by: Arc::default() };
         clock.set_by(7);
         let (before, after) = (running(&clock), running(&clock));
-        assert_eq!((shown_in(&before), shown_in(&after)), (EPOCH, EPOCH + Duration::from_secs(7)));
+        assert_eq!((time_in(&before), time_in(&after)), (EPOCH, EPOCH + Duration::from_secs(7)));
     }
 }

@@ -11,7 +11,7 @@ use types::Revision;
 
 use crate::{
     calls::{event, range},
-    clients::Ended,
+    clients::TaskResult,
     context::RunContext,
 };
 
@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SILENCE_MAX: Duration = Duration::from_secs(8);
 
 /// Watches all keys, from the first change to the last.
-pub(crate) async fn watch_everything(context: RunContext, client_id: u32) -> Ended {
+pub(crate) async fn watch_everything(context: RunContext, client_id: u32) -> TaskResult {
     let mut from = Revision::FIRST;
     while !context.is_fully_observed() {
         let spec = WatchSpec { start: from.get(), ..WatchSpec::everything() };
@@ -37,7 +37,7 @@ pub(crate) async fn watch_everything(context: RunContext, client_id: u32) -> End
 }
 
 /// Watches random keys from a random revision for a short time.
-pub(crate) async fn watch_briefly(context: RunContext, client_id: u32) -> Ended {
+pub(crate) async fn watch_briefly(context: RunContext, client_id: u32) -> TaskResult {
     let mut rng = StdRng::seed_from_u64(context.plan().seed.rotate_left(32) ^ u64::from(client_id));
     while !context.are_faults_over() {
         let keys = match rng.random_range(0..3) {
@@ -48,20 +48,20 @@ pub(crate) async fn watch_briefly(context: RunContext, client_id: u32) -> Ended 
         let start = (context.observed() + rng.random_range(-30..=10)).max(1);
         let filter = [None, None, Some(Filter::NoPut), Some(Filter::NoDelete)][rng.random_range(0..4)];
         let spec = WatchSpec { keys, start, prev: rng.random_bool(0.5), filter };
-        let until = Instant::now() + Duration::from_millis(rng.random_range(100..=3_000));
-        drop(watch(&context, client_id, &spec, Some(until)).await);
+        let deadline = Instant::now() + Duration::from_millis(rng.random_range(100..=3_000));
+        drop(watch(&context, client_id, &spec, Some(deadline)).await);
         sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-/// Watches and records all messages until `until`, or until the last revision was seen. Returns the last revision
+/// Watches and records all messages until `deadline`, or until the last revision was seen. Returns the last revision
 /// received.
 async fn watch(
     context: &RunContext,
     client_id: u32,
     spec: &WatchSpec,
-    until: Option<Instant>,
+    deadline: Option<Instant>,
 ) -> Result<i64, ClientError> {
     let opened = context.recorder().watch(client_id, "", spec.clone());
     let options = WatchOptions {
@@ -76,26 +76,26 @@ async fn watch(
     let client = context.client(client_id as usize);
     let opening = client.watch(range(&spec.keys), options);
     let late = Instant::now() + Duration::from_secs(30);
-    let Ok(watch) = timeout_at(until.unwrap_or(late), opening).await else { return Ok(spec.start - 1) };
+    let Ok(watch) = timeout_at(deadline.unwrap_or(late), opening).await else { return Ok(spec.start - 1) };
     let notify = |notification| context.recorder().notified(opened, notification);
-    follow(context, &notify, watch?, until, spec).await
+    follow(context, &notify, watch?, deadline, spec).await
 }
 
 async fn follow(
     context: &RunContext,
     notify: &impl Fn(Notification),
     mut watch: Watch,
-    until: Option<Instant>,
+    deadline: Option<Instant>,
     spec: &WatchSpec,
 ) -> Result<i64, ClientError> {
-    let is_observer = until.is_none();
+    let is_observer = deadline.is_none();
     let mut reached = spec.start - 1;
-    let mut heard = Instant::now();
+    let mut last_message_at = Instant::now();
     loop {
-        let look = Instant::now() + POLL_INTERVAL;
-        match timeout_at(until.map_or(look, |until| until.min(look)), watch.next()).await {
+        let next_poll = Instant::now() + POLL_INTERVAL;
+        match timeout_at(deadline.map_or(next_poll, |deadline| deadline.min(next_poll)), watch.next()).await {
             Ok(Some(Ok(batch))) => {
-                (reached, heard) = (batch.revision.get(), Instant::now());
+                (reached, last_message_at) = (batch.revision.get(), Instant::now());
                 notify(notification(&batch));
                 if is_observer {
                     context.observe(reached);
@@ -106,10 +106,10 @@ async fn follow(
                 return Err(error);
             }
             Ok(None) => return Ok(reached),
-            Err(_) if until.is_some_and(|until| Instant::now() >= until) || context.is_fully_observed() => {
+            Err(_) if deadline.is_some_and(|deadline| Instant::now() >= deadline) || context.is_fully_observed() => {
                 return Ok(reached);
             }
-            Err(_) if heard.elapsed() > SILENCE_MAX => return Ok(reached),
+            Err(_) if last_message_at.elapsed() > SILENCE_MAX => return Ok(reached),
             Err(_) => {}
         }
     }

@@ -13,7 +13,7 @@ use processes::{in_parallel, run};
 use types::Bug;
 
 /// The bugs of a quick run.
-const QUICK: [Bug; 4] = [Bug::VoteNotKept, Bug::StateNotSynced, Bug::EventLost, Bug::LeaseForgotten];
+const QUICK: [Bug; 4] = [Bug::VoteNotPersisted, Bug::StateNotSynced, Bug::EventLost, Bug::LeaseNotRevoked];
 
 /// Seeds that are tried for each bug.
 const SEEDS_MAX: u64 = 300;
@@ -24,12 +24,13 @@ fn every_planted_bug_is_found() {
     let bugs = if is_long { &Bug::ALL[..] } else { &QUICK };
     let found = in_parallel(bugs, |bug| {
         let name = format!("{bug:?}");
-        let failed = (1..=SEEDS_MAX).map(|seed| (seed, run(seed, Some(&name), None))).find(|(_, ran)| !ran.passed);
-        let Some((seed, ran)) = failed else {
+        let failed =
+            (1..=SEEDS_MAX).map(|seed| (seed, run(seed, Some(&name), None))).find(|(_, outcome)| !outcome.passed);
+        let Some((seed, outcome)) = failed else {
             println!("{name}: NOT FOUND");
             return false;
         };
-        let what = ran.stdout.lines().find(|line| line.starts_with("- ")).unwrap_or("it crashed");
+        let what = outcome.stdout.lines().find(|line| line.starts_with("- ")).unwrap_or("it crashed");
         println!("{name}: seed {seed}: {what}");
         let control = run(seed, None, None);
         assert!(control.passed, "seed {seed} fails without {name}, too:\n{}", control.stdout);

@@ -7,7 +7,7 @@ mod processes;
 
 use std::env;
 
-use processes::{Ran, in_parallel, run};
+use processes::{RunResult, in_parallel, run};
 
 /// Number of seeds by default: about a minute and a half on two cores.
 const SEEDS: u64 = 50;
@@ -21,18 +21,19 @@ fn number(name: &str) -> Option<u64> {
 #[test]
 fn all_seeds_pass() {
     if let Some(seed) = number("MESHSTORE_SIM_SEED") {
-        let ran = run(seed, None, Some(&env::var("RUST_LOG").unwrap_or_else(|_| LOG.to_owned())));
-        println!("{}", ran.stdout);
-        assert!(ran.passed, "seed {seed} failed");
+        let outcome = run(seed, None, Some(&env::var("RUST_LOG").unwrap_or_else(|_| LOG.to_owned())));
+        println!("{}", outcome.stdout);
+        assert!(outcome.passed, "seed {seed} failed");
         return;
     }
     let seeds: Vec<u64> = (1..=number("MESHSTORE_SIM_SEEDS").unwrap_or(SEEDS)).collect();
-    let ran = in_parallel(&seeds, |seed| {
-        let ran = run(*seed, None, None);
-        println!("{}", ran.stdout);
-        ran
+    let outcome = in_parallel(&seeds, |seed| {
+        let outcome = run(*seed, None, None);
+        println!("{}", outcome.stdout);
+        outcome
     });
-    let failed: Vec<u64> = seeds.iter().zip(&ran).filter(|(_, ran)| !ran.passed).map(|(seed, _)| *seed).collect();
+    let failed: Vec<u64> =
+        seeds.iter().zip(&outcome).filter(|(_, outcome)| !outcome.passed).map(|(seed, _)| *seed).collect();
     assert!(failed.is_empty(), "seeds {failed:?} failed");
 }
 
@@ -40,8 +41,8 @@ fn all_seeds_pass() {
 fn a_seed_always_gives_the_same_result() {
     let seeds = [3, 4, 5, 11];
     let twice: Vec<u64> = seeds.iter().flat_map(|seed| [*seed; 2]).collect();
-    let ran: Vec<Ran> = in_parallel(&twice, |seed| run(*seed, None, None));
-    for pair in ran.chunks(2) {
+    let outcome: Vec<RunResult> = in_parallel(&twice, |seed| run(*seed, None, None));
+    for pair in outcome.chunks(2) {
         assert_eq!(pair[0].stdout, pair[1].stdout);
     }
 }

@@ -3,14 +3,14 @@ use sha2::{Digest, Sha256};
 use super::*;
 use crate::{
     ledger::{
-        LedgerCommand, LedgerResponse, Outcome, Profile, Program, Revoke,
-        tests::{ledger_with_ca, order, wait_until},
+        AttestedWorkload, LedgerCommand, LedgerResponse, Outcome, Profile, Revoke,
+        tests::{issue_request, ledger_with_ca, wait_until},
     },
     testing::{START, TestLog, id, spki},
 };
 
 /// A certificate: its identity and its serial number.
-type Held = (SpiffeId, Serial);
+type TestCertificate = (SpiffeId, Serial);
 
 struct Fixture {
     log: TestLog,
@@ -24,24 +24,25 @@ impl Fixture {
     }
 
     /// A certificate for an hour, for the key `number`.
-    fn issue(&self, caller: Caller, spiffe_id: SpiffeId, number: u8) -> Result<Held, Refusal> {
+    fn issue(&self, caller: Caller, spiffe_id: SpiffeId, number: u8) -> Result<TestCertificate, Rejection> {
         let serial = match &caller {
             Caller::Certificate(_, parent) => in_family_of(parent, [number; 16]),
             _ => [number; 16],
         };
-        let order = order(caller, number, self.view.time().unwrap().get());
+        let order = issue_request(caller, number, self.view.time().unwrap().get());
         let issue =
             Issue { profile: Profile::SvidV2, spiffe_id: spiffe_id.clone(), serial, ttl_seconds: 3600, ..order };
         self.log.apply_one(LedgerCommand::Issue(issue)).map(|_| (spiffe_id, serial))
     }
 
-    fn renew(&self, (id, serial): &Held, number: u8) -> Result<Held, Refusal> {
+    fn renew(&self, (id, serial): &TestCertificate, number: u8) -> Result<TestCertificate, Rejection> {
         self.issue(Caller::Certificate(id.clone(), *serial), id.clone(), number)
     }
 
-    fn sponsor(&self, (proxy, serial): &Held, number: u8) -> Result<Held, Refusal> {
-        let program = Program { proxy: proxy.clone(), serial: *serial, entry: String::new(), selectors: Vec::new() };
-        self.issue(Caller::Program(program), id("default", "web"), number)
+    fn sponsor(&self, (proxy, serial): &TestCertificate, number: u8) -> Result<TestCertificate, Rejection> {
+        let program =
+            AttestedWorkload { proxy: proxy.clone(), serial: *serial, entry: String::new(), selectors: Vec::new() };
+        self.issue(Caller::AttestedWorkload(program), id("default", "web"), number)
     }
 
     fn revoke(&self, target: RevocationTarget) -> Outcome {
@@ -51,7 +52,7 @@ impl Fixture {
         self.log.apply_one(LedgerCommand::Revoke(revoke))
     }
 
-    fn is_revoked(&self, (_, serial): &Held) -> bool {
+    fn is_revoked(&self, (_, serial): &TestCertificate) -> bool {
         self.view.revocation(serial).unwrap().is_some()
     }
 }
@@ -72,7 +73,7 @@ fn descendants_are_revoked_after_their_ancestor_is_pruned() {
         let key = RevocationTarget::Key(Sha256::digest(spki(2)).into());
         ca.revoke(if by_key { key } else { RevocationTarget::Serial(stolen.1) }).unwrap();
         assert!(ca.is_revoked(&last) && !ca.is_revoked(&other), "by_key={by_key}");
-        assert_eq!(ca.renew(&last, 31), Err(Refusal::CertificateRevoked));
+        assert_eq!(ca.renew(&last, 31), Err(Rejection::CertificateRevoked));
 
         wait_until(&ca.log, START + 60 * 3600);
         let remembered = [key::PARENT_KEY, key::PARENT_KEY_EXPIRY];
@@ -97,7 +98,7 @@ fn a_host_is_revoked_with_its_programs_and_no_others() {
     assert!(ca.is_revoked(&nested) && !ca.is_revoked(&earlier));
     assert_eq!(ca.revoke(RevocationTarget::Identity(host.0.clone())), revoked(2));
     assert!(ca.is_revoked(&earlier) && !ca.is_revoked(&elsewhere));
-    assert_eq!(ca.sponsor(&host, 9), Err(Refusal::CertificateRevoked));
+    assert_eq!(ca.sponsor(&host, 9), Err(Rejection::CertificateRevoked));
 }
 
 #[test]
@@ -105,7 +106,7 @@ fn a_certificate_that_was_handed_out_does_not_renew_itself() {
     let ca = Fixture::new();
     let admin = || Caller::Administrator(id("meshstore-system", "admin"));
     let issued = ca.issue(admin(), id("default", "web"), 1).unwrap();
-    assert_eq!(ca.renew(&issued, 2), Err(Refusal::NotRenewable));
-    assert_eq!(ca.renew(&ca.sponsor(&issued, 3).unwrap(), 4), Err(Refusal::NotRenewable));
+    assert_eq!(ca.renew(&issued, 2), Err(Rejection::NotRenewable));
+    assert_eq!(ca.renew(&ca.sponsor(&issued, 3).unwrap(), 4), Err(Rejection::NotRenewable));
     ca.renew(&ca.issue(admin(), id("meshstore-system", "admin-ann"), 5).unwrap(), 6).unwrap();
 }

@@ -4,18 +4,18 @@ use super::*;
 use crate::{
     ledger::{
         Caller, LedgerCommand, Outcome,
-        tests::{HASH, create_token, issued, ledger_with_ca, order, wait_until},
+        tests::{HASH, create_token, issue_request, issued, ledger_with_ca, wait_until},
     },
     testing::{START, TestLog, id, latest, spki, time},
 };
 
 fn by_token(number: u8) -> LedgerCommand {
-    LedgerCommand::Issue(order(Caller::TracedToken(HASH), number, START))
+    LedgerCommand::Issue(issue_request(Caller::TracedToken(HASH), number, START))
 }
 
 /// Renews the certificate with the serial `old`.
 fn renew(old: u8, number: u8) -> LedgerCommand {
-    LedgerCommand::Issue(order(Caller::Certificate(id("default", "reviews"), serial(old)), number, START))
+    LedgerCommand::Issue(issue_request(Caller::Certificate(id("default", "reviews"), serial(old)), number, START))
 }
 
 fn serial(number: u8) -> Serial {
@@ -31,7 +31,7 @@ fn revoke(log: &TestLog, view: &LedgerView, target: RevocationTarget) -> Outcome
     log.apply_one(LedgerCommand::Revoke(Revoke { time: time(START), target, reason, administrator, found, searched }))
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "compared with outcomes, which may be refusals")]
+#[expect(clippy::unnecessary_wraps, reason = "compared with outcomes, which may be rejections")]
 fn revoked(certificates: u32, tokens: u32) -> Outcome {
     Ok(LedgerResponse::Revoked { certificates, tokens })
 }
@@ -59,12 +59,12 @@ fn a_revoked_identity_comes_back_by_a_later_token_only() {
     assert_eq!(view.revoked().unwrap().len(), 2);
     assert_eq!(view.revocation(&serial(2)).unwrap().unwrap().reason, "stolen");
 
-    assert_eq!(log.apply_one(renew(2, 3)), Err(Refusal::CertificateRevoked));
-    let by_svid = LedgerCommand::Issue(order(Caller::Svid(id("default", "reviews")), 3, START));
-    assert_eq!(log.apply_one(by_svid), Err(Refusal::CertificateRevoked));
-    assert_eq!(log.apply_one(by_token(1)), Err(Refusal::TokenUsed), "a repeated request gets no revoked certificate");
-    let by = |hash, number| LedgerCommand::Issue(order(Caller::TracedToken(hash), number, START));
-    assert_eq!(log.apply_one(by([1; 32], 3)), Err(Refusal::TokenUnknown));
+    assert_eq!(log.apply_one(renew(2, 3)), Err(Rejection::CertificateRevoked));
+    let by_svid = LedgerCommand::Issue(issue_request(Caller::Svid(id("default", "reviews")), 3, START));
+    assert_eq!(log.apply_one(by_svid), Err(Rejection::CertificateRevoked));
+    assert_eq!(log.apply_one(by_token(1)), Err(Rejection::TokenUsed), "a repeated request gets no revoked certificate");
+    let by = |hash, number| LedgerCommand::Issue(issue_request(Caller::TracedToken(hash), number, START));
+    assert_eq!(log.apply_one(by([1; 32], 3)), Err(Rejection::TokenUnknown));
 
     log.apply_one(token([2; 32])).unwrap();
     assert!(log.apply_one(by([2; 32], 4)).is_ok());
@@ -77,7 +77,7 @@ fn a_certificate_of_the_first_profile_is_revoked_alone() {
     let (log, view) = with_two();
     let target = RevocationTarget::Serial(serial(1));
     assert_eq!(revoke(&log, &view, target.clone()), revoked(1, 0));
-    assert_eq!(revoke(&log, &view, target), Err(Refusal::NothingToRevoke));
+    assert_eq!(revoke(&log, &view, target), Err(Rejection::NothingToRevoke));
     assert!(log.apply_one(renew(2, 3)).is_ok());
 }
 
@@ -86,15 +86,15 @@ fn a_revoked_key_never_gets_a_certificate_again() {
     let (log, view) = with_two();
     let target = RevocationTarget::Key(Sha256::digest(spki(1)).into());
     assert_eq!(revoke(&log, &view, target), revoked(1, 0));
-    let mut again = order(Caller::Certificate(id("default", "reviews"), serial(2)), 3, START);
+    let mut again = issue_request(Caller::Certificate(id("default", "reviews"), serial(2)), 3, START);
     again.spki = spki(1);
-    assert_eq!(log.apply_one(LedgerCommand::Issue(again)), Err(Refusal::KeyRevoked));
+    assert_eq!(log.apply_one(LedgerCommand::Issue(again)), Err(Rejection::KeyRevoked));
 }
 
 #[test]
 fn all_that_descends_from_a_token_is_revoked() {
     let (log, view) = with_two();
-    let own = LedgerCommand::Issue(order(Caller::Admin, 9, START));
+    let own = LedgerCommand::Issue(issue_request(Caller::Admin, 9, START));
     log.apply_one(own).unwrap();
     assert_eq!(revoke(&log, &view, RevocationTarget::Token(TokenId::of(&HASH))), revoked(2, 0));
     let valid: Vec<_> = latest(&view, 10).into_iter().map(|record| view.revocation(&record.serial).unwrap()).collect();
@@ -105,9 +105,9 @@ fn all_that_descends_from_a_token_is_revoked() {
 fn the_servers_stay_reachable() {
     let (log, view) = with_two();
     let servers = RevocationTarget::Identity(id("meshstore-system", "server"));
-    assert_eq!(revoke(&log, &view, servers), Err(Refusal::ServersRevoked));
+    assert_eq!(revoke(&log, &view, servers), Err(Rejection::ServersRevoked));
     let anonymous = RevocationTarget::Identity(id("default", "nobody"));
-    assert_eq!(revoke(&log, &view, anonymous), Err(Refusal::NothingToRevoke));
+    assert_eq!(revoke(&log, &view, anonymous), Err(Rejection::NothingToRevoke));
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn what_the_proposer_has_not_seen_is_found() {
 }
 
 #[test]
-fn revocations_are_forgotten_with_their_certificates() {
+fn revocations_are_pruned_with_their_certificates() {
     let (log, view) = with_two();
     let rows = || log.rows().iter().filter(|(key, _)| b"cv".contains(&key[0])).count();
     revoke(&log, &view, RevocationTarget::Token(TokenId::of(&HASH))).unwrap();

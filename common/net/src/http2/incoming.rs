@@ -25,8 +25,8 @@ pub struct Incoming {
 /// The part of a body that its reader shares with the connection's task.
 pub(super) struct Received {
     stream: RecvStream,
-    /// The joined payloads of frames that the reader has not taken yet.
-    joined: BytesMut,
+    /// The coalesced payloads of frames that the reader has not taken yet.
+    coalesced: BytesMut,
     reader: Waker,
 }
 
@@ -36,7 +36,7 @@ impl Incoming {
         if stream.is_end_stream() {
             return Self { received: None, left: Some(0) };
         }
-        let received = Received { stream, joined: BytesMut::new(), reader: Waker::noop().clone() };
+        let received = Received { stream, coalesced: BytesMut::new(), reader: Waker::noop().clone() };
         let received = Arc::new(Mutex::new(received));
         meter.add(&received);
         let left = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
@@ -45,21 +45,21 @@ impl Incoming {
 }
 
 impl Received {
-    /// Joins the frames that wait in `h2`, where each takes some hundred bytes whatever its size.
-    pub(super) fn join_frames(&mut self) {
+    /// Coalesces the frames that wait in `h2`, where each takes some hundred bytes whatever its size.
+    pub(super) fn coalesce_frames(&mut self) {
         // `h2` keeps one waker, which has to stay the reader's. It repeats an error or the end for the reader.
         let mut cx = Context::from_waker(&self.reader);
         while let Poll::Ready(Some(Ok(data))) = self.stream.poll_data(&mut cx) {
-            self.joined.extend_from_slice(&data);
+            self.coalesced.extend_from_slice(&data);
         }
     }
 
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
         self.reader.clone_from(cx.waker());
-        let data = if self.joined.is_empty() {
+        let data = if self.coalesced.is_empty() {
             ready!(self.stream.poll_data(cx)).transpose()?
         } else {
-            Some(std::mem::take(&mut self.joined).freeze())
+            Some(std::mem::take(&mut self.coalesced).freeze())
         };
         let Some(data) = data else {
             return Poll::Ready(ready!(self.stream.poll_trailers(cx))?.map(Frame::trailers).map(Ok));
@@ -87,7 +87,7 @@ impl Body for Incoming {
     fn is_end_stream(&self) -> bool {
         self.received.as_ref().is_none_or(|received| {
             let received = received.lock();
-            received.joined.is_empty() && received.stream.is_end_stream()
+            received.coalesced.is_empty() && received.stream.is_end_stream()
         })
     }
 

@@ -1,7 +1,7 @@
 //! Counts the frames of a connection on their way between the socket and `h2`, which does not report them.
 //!
-//! - A connection reads a bounded number of frames in one turn. Then the other tasks of its worker run.
-//! - Small frames that wait for a slow reader are joined. This replaces `h2`'s limit on them, which closes the connection.
+//! - A connection reads a bounded number of frames in one poll. Then the other tasks of its worker run.
+//! - Small frames that wait for a slow reader are coalesced. This replaces `h2`'s limit on them, which closes the connection.
 //! - A client's control frames take tokens from a bucket. Time refills it, and so does useful work: a request that starts,
 //!   and data that the client has to acknowledge. A stream that is reset before it starts earns nothing.
 
@@ -26,11 +26,11 @@ const PREFACE_BYTES: usize = 24;
 const FRAME_HEAD_BYTES: usize = 9;
 const DATA: u8 = 0;
 
-/// After this many frames, a connection reads no more in its turn.
-const TURN_FRAMES_MAX: u32 = 256;
+/// After this many frames, a connection reads no more in this poll.
+const FRAMES_PER_POLL_MAX: u32 = 256;
 /// A shorter DATA frame is small. Up to 256 of its bytes may be padding.
 const SMALL_FRAME_BYTES: usize = 1 << 10;
-/// Waiting frames are joined whenever this many small ones have arrived.
+/// Waiting frames are coalesced whenever this many small ones have arrived.
 const SMALL_FRAMES_MAX: u32 = 256;
 /// The bucket holds the tokens of this many seconds, so that frames may arrive together after a pause of the proxy.
 const BURST_SECONDS: f64 = 5.0;
@@ -47,7 +47,7 @@ struct Counters {
     received: FrameScanner,
     sent: FrameScanner,
     last_read: Instant,
-    turn_frames: u32,
+    frames_in_poll: u32,
     small_frames: u32,
     bodies: Vec<Weak<Mutex<Received>>>,
     /// Tokens a second. `None` for an endpoint, which has no limit.
@@ -71,7 +71,7 @@ impl FrameMeter {
             received: FrameScanner { skipped: preface_bytes, ..FrameScanner::default() },
             sent: FrameScanner::default(),
             last_read: Instant::now(),
-            turn_frames: 0,
+            frames_in_poll: 0,
             small_frames: 0,
             bodies: Vec::new(),
             rate,
@@ -85,12 +85,12 @@ impl FrameMeter {
     }
 
     /// Call it whenever the connection's task is about to poll `h2`.
-    pub fn begin_turn(&self) {
+    pub fn begin_poll(&self) {
         let mut counters = self.0.lock();
-        counters.turn_frames = 0;
+        counters.frames_in_poll = 0;
         if counters.small_frames >= SMALL_FRAMES_MAX {
             counters.small_frames = 0;
-            counters.bodies.retain(|body| body.upgrade().map(|body| body.lock().join_frames()).is_some());
+            counters.bodies.retain(|body| body.upgrade().map(|body| body.lock().coalesce_frames()).is_some());
         }
     }
 
@@ -137,13 +137,13 @@ impl FrameMeter {
 impl Counters {
     fn count_received(&mut self, bytes: &[u8]) {
         let now = Instant::now();
-        let pause = now - std::mem::replace(&mut self.last_read, now);
+        let elapsed = now - std::mem::replace(&mut self.last_read, now);
         if let Some(rate) = self.rate {
-            let refilled = (self.tokens + pause.as_secs_f64() * rate).min(rate * BURST_SECONDS);
+            let refilled = (self.tokens + elapsed.as_secs_f64() * rate).min(rate * BURST_SECONDS);
             self.tokens = self.tokens.max(refilled);
         }
         self.received.scan(bytes, |kind, length| {
-            self.turn_frames += 1;
+            self.frames_in_poll += 1;
             if kind == DATA && length > 0 {
                 self.small_frames += u32::from(length < SMALL_FRAME_BYTES);
             } else {
@@ -200,7 +200,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Metered<T> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let mut counters = this.meter.0.lock();
-        if counters.turn_frames >= TURN_FRAMES_MAX {
+        if counters.frames_in_poll >= FRAMES_PER_POLL_MAX {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }

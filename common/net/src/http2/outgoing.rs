@@ -18,14 +18,14 @@ pub struct Outgoing {
 }
 
 /// Why a body was not sent to its end.
-pub enum Interrupted<E> {
+pub enum SendBodyError<E> {
     /// The peer has reset the stream, or the connection has failed.
     Stream,
     /// The body has failed. The caller resets the stream.
     Body(E),
 }
 
-impl<E> From<h2::Error> for Interrupted<E> {
+impl<E> From<h2::Error> for SendBodyError<E> {
     fn from(_: h2::Error) -> Self {
         Self::Stream
     }
@@ -42,9 +42,9 @@ impl Outgoing {
         &mut self,
         cx: &mut Context<'_>,
         body: &mut B,
-    ) -> Poll<Result<(), Interrupted<B::Error>>> {
+    ) -> Poll<Result<(), SendBodyError<B::Error>>> {
         if self.stream.poll_reset(cx).is_ready() {
-            return Poll::Ready(Err(Interrupted::Stream));
+            return Poll::Ready(Err(SendBodyError::Stream));
         }
         loop {
             if self.waiting.is_some() {
@@ -56,7 +56,7 @@ impl Outgoing {
                     return Poll::Ready(Ok(()));
                 }
             }
-            let frame = ready!(Pin::new(&mut *body).poll_frame(cx)).transpose().map_err(Interrupted::Body)?;
+            let frame = ready!(Pin::new(&mut *body).poll_frame(cx)).transpose().map_err(SendBodyError::Body)?;
             let trailers = match frame.map(Frame::into_data) {
                 // Peers count empty frames as a flood, and would close a connection that other clients share.
                 Some(Ok(data)) if data.is_empty() => continue,

@@ -143,8 +143,8 @@ mod tests {
 
     #[tokio::test]
     async fn small_responses_are_written_together() {
-        const ANSWERS: usize = 8;
-        const ANSWER: Bytes = Bytes::from_static(&[b'a'; 600]);
+        const RESPONSES: usize = 8;
+        const BODY: Bytes = Bytes::from_static(&[b'a'; 600]);
         let (client, server) = tokio::io::duplex(1 << 20);
         let longest_write = Arc::new(AtomicUsize::new(0));
         let server = {
@@ -154,14 +154,14 @@ mod tests {
             })
         };
         tokio::spawn(async move {
-            let response = service_fn(async |_| Ok::<_, Infallible>(Response::new(Full::new(ANSWER))));
+            let response = service_fn(async |_| Ok::<_, Infallible>(Response::new(Full::new(BODY))));
             let io = TokioIo::new(PrefaceTimeout::new(server, TIMEOUT));
             auto::Builder::new(TokioExecutor::new()).serve_connection(io, response).await
         });
         let (mut requests, connection) = h2::client::handshake(client).await.unwrap();
         tokio::spawn(connection);
-        let asked = (0..ANSWERS).map(|_| requests.send_request(Request::new(()), true).unwrap().0);
-        assert_eq!(try_join_all(asked.collect::<Vec<_>>()).await.unwrap().len(), ANSWERS);
-        assert!(longest_write.load(Ordering::Relaxed) > ANSWERS * ANSWER.len(), "{longest_write:?}");
+        let responses = (0..RESPONSES).map(|_| requests.send_request(Request::new(()), true).unwrap().0);
+        assert_eq!(try_join_all(responses.collect::<Vec<_>>()).await.unwrap().len(), RESPONSES);
+        assert!(longest_write.load(Ordering::Relaxed) > RESPONSES * BODY.len(), "{longest_write:?}");
     }
 }

@@ -25,6 +25,8 @@ use http_body::{Body, Frame, SizeHint};
 use tokio::time::{Sleep, sleep};
 use tonic::{Status, codegen::StdError};
 
+use crate::grpc_messages::{DecodeLimit, MessageScanner};
+
 types::limits! {
     /// What requests may cost before they have arrived completely.
     #[derive(Clone, Copy, Debug)]
@@ -42,9 +44,6 @@ types::limits! {
         pub unauthenticated_connection_age_max: Duration = Duration::from_mins(1),
     }
 }
-
-/// Length of what precedes each message in gRPC: whether it is compressed, and its length in four bytes.
-const PREFIX_BYTES: usize = 5;
 
 /// The budget of a port. Clones share it.
 #[derive(Clone, Debug)]
@@ -75,9 +74,10 @@ impl Budget {
         self.limits.unauthenticated_connection_age_max
     }
 
-    /// `is_client`: the peer is authenticated.
-    pub(super) fn connection(&self, is_client: bool) -> Arc<ConnectionBudget> {
-        let request_bytes_max = if is_client { usize::MAX } else { self.limits.unauthenticated_request_bytes_max };
+    /// `is_authenticated`: the peer is authenticated.
+    pub(super) fn connection(&self, is_authenticated: bool) -> Arc<ConnectionBudget> {
+        let request_bytes_max =
+            if is_authenticated { usize::MAX } else { self.limits.unauthenticated_request_bytes_max };
         Arc::new(ConnectionBudget { port: self.clone(), held: AtomicUsize::new(0), request_bytes_max })
     }
 }
@@ -90,11 +90,11 @@ impl ConnectionBudget {
         if held <= self.port.limits.pending_request_bytes_max.saturating_sub(all) {
             return true;
         }
-        self.give_back(bytes);
+        self.release(bytes);
         false
     }
 
-    fn give_back(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         self.held.fetch_sub(bytes, Relaxed);
         self.port.held.fetch_sub(bytes, Relaxed);
     }
@@ -111,36 +111,6 @@ pub enum BodyKind {
     Objects,
 }
 
-/// The position in a stream of gRPC messages.
-#[derive(Debug, Default)]
-struct Framing {
-    prefix: Vec<u8>,
-    /// Bytes that the current message still misses.
-    missing: usize,
-    /// Bytes that have arrived of the current message.
-    arrived: usize,
-}
-
-impl Framing {
-    /// Moves on. Returns how many bytes of an unfinished message have arrived.
-    fn advance(&mut self, mut data: &[u8]) -> usize {
-        while !data.is_empty() {
-            if self.missing == 0 {
-                let (prefix, rest) = data.split_at(data.len().min(PREFIX_BYTES - self.prefix.len()));
-                self.prefix.extend_from_slice(prefix);
-                data = rest;
-                if let [_, a, b, c, d] = self.prefix[..] {
-                    self.prefix.clear();
-                    (self.missing, self.arrived) = (u32::from_be_bytes([a, b, c, d]) as usize, 0);
-                }
-            }
-            let now = data.len().min(self.missing);
-            (self.missing, self.arrived, data) = (self.missing - now, self.arrived + now, &data[now..]);
-        }
-        if self.missing == 0 { self.prefix.len() } else { PREFIX_BYTES + self.arrived }
-    }
-}
-
 /// The body of a request, with its costs bounded.
 #[derive(Debug)]
 pub struct RequestBody<B> {
@@ -152,7 +122,11 @@ pub struct RequestBody<B> {
 struct Bounds {
     connection: Arc<ConnectionBudget>,
     kind: BodyKind,
-    framing: Framing,
+    /// `None` for a body that needs no scan.
+    messages: Option<MessageScanner>,
+    /// The last frame of a unary call's message, until the body ends. The handler would wait for that with the message
+    /// decoded, which takes far more memory than the budget counts.
+    withheld: Option<Frame<Bytes>>,
     /// Bytes of the headers, until they count.
     headers: usize,
     received: usize,
@@ -165,21 +139,27 @@ struct Bounds {
 }
 
 impl<B: Body<Data = Bytes>> RequestBody<B> {
-    /// `connection`: `None` for trusted clients. `kind_of`: the kind of the bodies of a path.
+    /// `connection`: `None` for trusted clients. `kind_of`: the kind of the bodies of a path. `decoding`: for gRPC.
     pub fn wrap(
         request: Request<B>,
         connection: Option<&Arc<ConnectionBudget>>,
         kind_of: impl FnOnce(&str) -> BodyKind,
+        decoding: Option<DecodeLimit>,
     ) -> Request<Self> {
-        let bounds = connection.filter(|_| !request.body().is_end_stream()).map(|connection| Bounds {
-            connection: Arc::clone(connection),
-            kind: kind_of(request.uri().path()),
-            framing: Framing::default(),
-            headers: size(request.headers()),
-            received: 0,
-            held: 0,
-            deadline: None,
-            is_unfinished: true,
+        let bounds = connection.filter(|_| !request.body().is_end_stream()).map(|connection| {
+            let kind = kind_of(request.uri().path());
+            let is_scanned = decoding.is_some() || matches!(kind, BodyKind::Messages);
+            Bounds {
+                connection: Arc::clone(connection),
+                kind,
+                messages: is_scanned.then(|| MessageScanner::new(decoding)),
+                withheld: None,
+                headers: size(request.headers()),
+                received: 0,
+                held: 0,
+                deadline: None,
+                is_unfinished: true,
+            }
         });
         request.map(|body| Self { body, bounds })
     }
@@ -199,10 +179,14 @@ impl Bounds {
             let text = format!("a request without a client certificate can have at most {max} bytes");
             return Err(Status::resource_exhausted(text));
         }
+        if self.withheld.is_some() && !data.is_empty() {
+            return Err(Status::invalid_argument("a unary call has more than one message"));
+        }
+        let of_message = self.messages.as_mut().map_or(Ok(0), |messages| messages.advance(data))?;
         let unfinished = match self.kind {
             _ if is_last => 0,
             BodyKind::One => self.received,
-            BodyKind::Messages => self.framing.advance(data),
+            BodyKind::Messages => of_message,
             BodyKind::Objects => 0,
         };
         self.is_unfinished = unfinished > 0;
@@ -212,10 +196,14 @@ impl Bounds {
         self.hold(unfinished)
     }
 
+    fn has_unary_message(&self) -> bool {
+        matches!(self.kind, BodyKind::One) && self.messages.as_ref().is_some_and(MessageScanner::has_message)
+    }
+
     /// Holds `bytes` of the budget, instead of those before.
     fn hold(&mut self, bytes: usize) -> Result<(), Status> {
         if let Some(less) = self.held.checked_sub(bytes) {
-            self.connection.give_back(less);
+            self.connection.release(less);
         } else if !self.connection.take(bytes - self.held) {
             return Err(Status::resource_exhausted("the server is buffering too many incomplete requests, try again"));
         }
@@ -240,7 +228,7 @@ impl Bounds {
 
 impl Drop for Bounds {
     fn drop(&mut self) {
-        self.connection.give_back(self.held);
+        self.connection.release(self.held);
     }
 }
 
@@ -254,27 +242,31 @@ where
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
         let Self { body, bounds } = &mut *self;
-        let frame = Pin::new(&mut *body).poll_frame(cx).map_err(Into::into);
-        let Some(bounded) = bounds else { return frame };
-        let refused = match &frame {
-            Poll::Pending => ready!(bounded.poll_deadline(cx)),
-            Poll::Ready(Some(Ok(arrived))) => {
-                match arrived.data_ref().map(|data| bounded.receive(data, body.is_end_stream())) {
-                    Some(Err(status)) => status,
-                    Some(Ok(())) | None => return frame,
+        let rejection = loop {
+            let polled = Pin::new(&mut *body).poll_frame(cx).map_err(Into::into);
+            let Some(bounded) = bounds else { return polled };
+            let frame = match polled {
+                Poll::Pending => break ready!(bounded.poll_deadline(cx)),
+                Poll::Ready(Some(Ok(frame))) => frame,
+                Poll::Ready(end) => {
+                    let withheld = bounds.take().and_then(|mut bounded| bounded.withheld.take());
+                    return Poll::Ready(end.or(withheld.map(Ok)));
                 }
+            };
+            if let Some(Err(status)) = frame.data_ref().map(|data| bounded.receive(data, body.is_end_stream())) {
+                break status;
             }
-            Poll::Ready(_) => {
-                *bounds = None;
-                return frame;
+            if !bounded.has_unary_message() {
+                return Poll::Ready(Some(Ok(frame)));
             }
+            bounded.withheld.get_or_insert(frame);
         };
         *bounds = None;
-        Poll::Ready(Some(Err(refused.into())))
+        Poll::Ready(Some(Err(rejection.into())))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.body.is_end_stream() && self.bounds.as_ref().is_none_or(|bounds| bounds.withheld.is_none())
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -286,7 +278,7 @@ where
 mod tests {
     use std::{collections::VecDeque, task::Waker};
 
-    use proptest::prelude::*;
+    use http_body_util::{BodyExt, Full};
 
     use super::*;
 
@@ -312,10 +304,10 @@ mod tests {
     }
 
     fn request(kind: BodyKind, connection: &Arc<ConnectionBudget>) -> RequestBody<Arrived> {
-        RequestBody::wrap(Request::new(Arrived::default()), Some(connection), |_| kind).into_body()
+        RequestBody::wrap(Request::new(Arrived::default()), Some(connection), |_| kind, None).into_body()
     }
 
-    /// The next frame, or the code and text of the refusal.
+    /// The next frame, or the code and text of the error.
     fn receive(body: &mut RequestBody<Arrived>, bytes: &[u8]) -> Result<(), String> {
         body.body.0.push_back(Bytes::copy_from_slice(bytes));
         match Pin::new(body).poll_frame(&mut Context::from_waker(Waker::noop())) {
@@ -331,8 +323,8 @@ mod tests {
         let other = port.connection(true);
         let mut unfinished: Vec<_> = (0..5).map(|_| request(BodyKind::One, &many)).collect();
         assert!(unfinished.iter_mut().all(|body| receive(body, &[0; 100]).is_ok()));
-        let refused = receive(&mut unfinished[0], &[0]).expect_err("more than half");
-        assert!(refused.contains("too many incomplete requests"), "{refused}");
+        let rejection = receive(&mut unfinished[0], &[0]).expect_err("more than half");
+        assert!(rejection.contains("too many incomplete requests"), "{rejection}");
         let mut small = request(BodyKind::One, &other);
         receive(&mut small, &[0; 100]).expect("others are within the limit");
         drop((unfinished, small));
@@ -344,8 +336,8 @@ mod tests {
         let connection = Budget::new(limits()).connection(false);
         let mut body = request(BodyKind::One, &connection);
         receive(&mut body, &[0; 10]).expect("small");
-        let refused = receive(&mut body, &[0]).expect_err("one byte more");
-        assert!(refused.contains("without a client certificate can have at most 10 bytes"), "{refused}");
+        let rejection = receive(&mut body, &[0]).expect_err("one byte more");
+        assert!(rejection.contains("without a client certificate can have at most 10 bytes"), "{rejection}");
     }
 
     #[tokio::test(start_paused = true)]
@@ -360,7 +352,7 @@ mod tests {
             (BodyKind::Messages, &message[..], false),
             (BodyKind::Objects, &message[..], false),
         ];
-        for (kind, bytes, is_refused) in cases {
+        for (kind, bytes, is_rejected) in cases {
             let mut body = request(kind, &connection);
             if !bytes.is_empty() {
                 receive(&mut body, bytes).expect("received");
@@ -368,27 +360,21 @@ mod tests {
             let next = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx));
             let ended = tokio::time::timeout(Duration::from_hours(1), next).await;
             let text = ended.ok().flatten().map(|frame| frame.expect_err("an error").to_string()).unwrap_or_default();
-            assert_eq!(text.contains("did not arrive completely within 60s"), is_refused, "{kind:?} {bytes:?} {text}");
+            assert_eq!(text.contains("did not arrive completely within 60s"), is_rejected, "{kind:?} {bytes:?} {text}");
         }
     }
 
-    proptest! {
-            #[test]
-            fn messages_end_where_their_prefixes_say(lengths in prop::collection::vec(0_usize..9, 0..9), cut in 1_usize..9) {
-                let mut stream = Vec::new();
-                let mut ends = vec![0];
-                for length in lengths {
-                    stream.extend([0, 0, 0, 0, u8::try_from(length).expect("short")]);
-                    stream.extend(std::iter::repeat_n(7, length));
-                    ends.push(stream.len());
-                }
-    let mut framing = Framing::default();
-    let mut at = 0;
-                for piece in stream.chunks(cut) {
-                    at += piece.len();
-                    let begun = ends.iter().rfind(|end| **end <= at).expect("0 is an end");
-                    prop_assert_eq!(framing.advance(piece), at - begun);
-                }
-            }
-        }
+    #[tokio::test]
+    async fn a_unary_message_is_not_decoded_before_its_request_ends() {
+        let connection = Budget::new(limits()).connection(true);
+        let limit = Some(DecodeLimit::of_any::<u8>(1000));
+        let message = Bytes::from_static(&[0, 0, 0, 0, 2, 0x0a, 0]);
+        let open = Request::new(Arrived([message.clone(), Bytes::new()].into()));
+        let mut open = RequestBody::wrap(open, Some(&connection), |_| BodyKind::One, limit).into_body();
+        assert!(Pin::new(&mut open).poll_frame(&mut Context::from_waker(Waker::noop())).is_pending());
+        assert!(receive(&mut open, &[0]).expect_err("a second message").contains("more than one message"));
+        let ended =
+            RequestBody::wrap(Request::new(Full::new(message.clone())), Some(&connection), |_| BodyKind::One, limit);
+        assert_eq!(ended.collect().await.expect("complete").to_bytes(), message);
+    }
 }

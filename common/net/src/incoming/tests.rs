@@ -1,7 +1,7 @@
 use futures_util::StreamExt;
 use http::Uri;
 use rustls::{ClientConfig, pki_types::ServerName};
-use tls::{ClientAuth, Credentials, Expect, H2, client_config, server_config, web};
+use tls::{ClientAuth, Credentials, ExpectedPeer, H2, client_config, server_config, web};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tower::Service;
@@ -16,11 +16,11 @@ async fn listen(security: Security, limits: Limits) -> (Incoming, SocketAddr) {
 }
 
 fn mesh(test_ca: &TestCa, client_auth: ClientAuth) -> Security {
-    Security::Mesh(server_config(&test_ca.credentials("server"), client_auth, Expect::OwnTrustDomain, H2))
+    Security::Mesh(server_config(&test_ca.credentials("server"), client_auth, ExpectedPeer::OwnTrustDomain, H2))
 }
 
 fn client(credentials: &Credentials) -> Arc<ClientConfig> {
-    client_config(credentials, Expect::OwnTrustDomain, H2)
+    client_config(credentials, ExpectedPeer::OwnTrustDomain, H2)
 }
 
 async fn connect(addr: SocketAddr, config: Arc<ClientConfig>) -> io::Result<TlsStream<TcpStream>> {
@@ -49,9 +49,9 @@ async fn a_connection_knows_its_peer() {
         assert_eq!(ours.peer().addr, theirs.get_ref().0.local_addr().unwrap());
         assert_eq!(theirs.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
         theirs.write_all(b"ping").await.unwrap();
-        let mut heard = [0; 4];
-        ours.read_exact(&mut heard).await.unwrap();
-        assert_eq!(&heard, b"ping");
+        let mut received = [0; 4];
+        ours.read_exact(&mut received).await.unwrap();
+        assert_eq!(&received, b"ping");
     }
 }
 
@@ -111,9 +111,9 @@ async fn unauthenticated_clients_do_not_lock_out_authenticated_ones() {
     let good = test_ca.credentials("client");
     let (ours, theirs) = tokio::join!(incoming.next(), connect(addr, client(&good)));
     let mut ours = ours.unwrap().unwrap();
-    assert!(ours.is_client() && ours.peer().not_after.is_some() && !is_evicted(&mut ours));
+    assert!(ours.is_authenticated() && ours.peer().not_after.is_some() && !is_evicted(&mut ours));
     theirs.unwrap();
-    assert!(unauthenticated_clients.iter_mut().all(|(ours, _)| !ours.is_client() && is_evicted(ours)));
+    assert!(unauthenticated_clients.iter_mut().all(|(ours, _)| !ours.is_authenticated() && is_evicted(ours)));
 }
 
 #[tokio::test]
@@ -125,9 +125,9 @@ async fn a_dropped_listener_is_closed_and_its_connections_live() {
     assert_eq!(TcpStream::connect(addr).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
     ours.write_all(b"still here").await.unwrap();
     drop(ours);
-    let mut heard = String::new();
-    theirs.read_to_string(&mut heard).await.unwrap();
-    assert_eq!(heard, "still here");
+    let mut received = String::new();
+    theirs.read_to_string(&mut received).await.unwrap();
+    assert_eq!(received, "still here");
 }
 
 #[tokio::test]
@@ -142,9 +142,9 @@ async fn the_connector_reaches_both_kinds_of_listener() {
         let uri: Uri = format!("http://localhost:{}", addr.port()).parse().unwrap();
         let (ours, theirs) = tokio::join!(incoming.next(), connector.call(uri));
         ours.unwrap().unwrap().write_all(b"x").await.unwrap();
-        let mut heard = [0; 1];
-        theirs.unwrap().into_inner().read_exact(&mut heard).await.unwrap();
-        assert_eq!(&heard, b"x");
+        let mut received = [0; 1];
+        theirs.unwrap().into_inner().read_exact(&mut received).await.unwrap();
+        assert_eq!(&received, b"x");
     }
 }
 

@@ -36,7 +36,7 @@ fn files_are_read() {
 }
 
 #[test]
-fn what_is_wrong_is_said_and_secrets_are_not() {
+fn errors_name_the_problem_and_no_secret() {
     let test_ca = TestCa::new("cluster.local");
     let files = Files::new();
     let issued = test_ca.issue("server", |_| ());
@@ -83,7 +83,8 @@ fn debug_shows_no_key() {
     let test_ca = TestCa::new("cluster.local");
     let issued = test_ca.issue("a", |_| ());
     let credentials = Credentials::new(test_ca.bundle(), Some(issued.svid())).unwrap();
-    let shown = format!("{credentials:?} {:?}", crate::client_config(&credentials, crate::Expect::OwnTrustDomain, &[]));
+    let shown =
+        format!("{credentials:?} {:?}", crate::client_config(&credentials, crate::ExpectedPeer::OwnTrustDomain, &[]));
     assert!(shown.contains("cluster.local"), "{shown}");
     let (_, key) = issued.der();
     let scalar = format!("{:?}", &key.secret_der()[36..68]);

@@ -4,27 +4,27 @@ use rustls::{ClientConfig, ServerConfig, version::TLS13};
 use super::*;
 use crate::{
     H2, TrustBundle, client_config, config, peer_id, server_config,
-    testing::{Issued, TestCa, handshake, say_hello, uri},
+    testing::{Issued, TestCa, handshake, send_hello, uri},
 };
 
 fn any_client(credentials: &Credentials) -> Arc<ClientConfig> {
-    client_config(credentials, Expect::OwnTrustDomain, H2)
+    client_config(credentials, ExpectedPeer::OwnTrustDomain, H2)
 }
 
-/// A server that shows whatever it is given.
-fn careless_server(issued: &Issued) -> Arc<ServerConfig> {
+/// A server that presents any certificate.
+fn unchecked_server(issued: &Issued) -> Arc<ServerConfig> {
     let (chain, key) = issued.der();
     let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]).unwrap();
     config::finish_server(builder.with_no_client_auth().with_single_cert(chain, key).unwrap(), H2)
 }
 
-/// A client that shows whatever it is given, and checks servers as all do.
-fn careless_client(issued: &Issued, credentials: &Credentials) -> Arc<ClientConfig> {
+/// A client that presents any certificate, and checks servers as all do.
+fn unchecked_client(issued: &Issued, credentials: &Credentials) -> Arc<ClientConfig> {
     let (chain, key) = issued.der();
     let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]).unwrap();
     let builder = builder.dangerous().with_custom_certificate_verifier(Verifier::new(
         credentials,
-        Expect::OwnTrustDomain,
+        ExpectedPeer::OwnTrustDomain,
         ClientAuth::None,
     ));
     config::finish_client(builder.with_client_auth_cert(chain, key).unwrap(), H2)
@@ -33,13 +33,13 @@ fn careless_client(issued: &Issued, credentials: &Credentials) -> Arc<ClientConf
 #[test]
 fn both_sides_get_the_peer_identity() {
     let test_ca = TestCa::new("cluster.local");
-    let server = server_config(&test_ca.credentials("server"), ClientAuth::Required, Expect::OwnTrustDomain, H2);
+    let server = server_config(&test_ca.credentials("server"), ClientAuth::Required, ExpectedPeer::OwnTrustDomain, H2);
     let (mut server, mut client) = handshake(server, any_client(&test_ca.credentials("client"))).unwrap();
     assert_eq!(peer_id(server.peer_certificates().unwrap()), Ok(test_ca.id("client")));
     assert_eq!(peer_id(client.peer_certificates().unwrap()), Ok(test_ca.id("server")));
     assert_eq!(client.alpn_protocol(), Some(&b"h2"[..]));
     assert_eq!(client.protocol_version(), Some(rustls::ProtocolVersion::TLSv1_3));
-    say_hello(&mut server, &mut client);
+    send_hello(&mut server, &mut client);
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn a_certificate_of_the_wrong_form_is_rejected_in_both_directions() {
         ("another scheme", |p| p.subject_alt_names = vec![uri("https://cluster.local/ns/a/sa/b")], "Identity"),
         ("no path", |p| p.subject_alt_names = vec![uri("spiffe://cluster.local")], "Identity"),
         ("dots in the path", |p| p.subject_alt_names = vec![uri("spiffe://cluster.local/ns/../sa/b")], "Identity"),
-        ("an authority", |p| p.is_ca = IsCa::Ca(BasicConstraints::Unconstrained), "CaCertificate"),
+        ("a CA", |p| p.is_ca = IsCa::Ca(BasicConstraints::Unconstrained), "CaCertificate"),
         ("signs certificates", |p| p.key_usages.push(KeyUsagePurpose::KeyCertSign), "KeyUsage"),
         ("signs revocations", |p| p.key_usages.push(KeyUsagePurpose::CrlSign), "KeyUsage"),
         ("no key usage", |p| p.key_usages.clear(), "KeyUsage"),
@@ -62,24 +62,24 @@ fn a_certificate_of_the_wrong_form_is_rejected_in_both_directions() {
     ];
     let test_ca = TestCa::new("cluster.local");
     let ours = test_ca.credentials("ours");
-    let strict = server_config(&ours, ClientAuth::Optional, Expect::OwnTrustDomain, H2);
+    let strict = server_config(&ours, ClientAuth::Optional, ExpectedPeer::OwnTrustDomain, H2);
     for (case, change, expected) in cases {
         let issued = test_ca.issue("theirs", change);
-        let as_server = handshake(careless_server(&issued), any_client(&ours)).unwrap_err();
-        let as_client = handshake(strict.clone(), careless_client(&issued, &ours)).unwrap_err();
+        let as_server = handshake(unchecked_server(&issued), any_client(&ours)).unwrap_err();
+        let as_client = handshake(strict.clone(), unchecked_client(&issued, &ours)).unwrap_err();
         assert!(format!("{as_server:?}").contains(expected), "{case}: {as_server:?}");
         assert!(format!("{as_client:?}").contains(expected), "{case}: {as_client:?}");
     }
     let fine = test_ca.issue("theirs", |_| ());
-    handshake(careless_server(&fine), any_client(&ours)).unwrap();
-    handshake(strict, careless_client(&fine, &ours)).unwrap();
+    handshake(unchecked_server(&fine), any_client(&ours)).unwrap();
+    handshake(strict, unchecked_client(&fine, &ours)).unwrap();
 }
 
 #[test]
 fn a_certificate_of_another_root_is_rejected() {
     let ours = TestCa::new("cluster.local");
     let theirs = TestCa::new("cluster.local");
-    let server = server_config(&theirs.credentials("server"), ClientAuth::None, Expect::OwnTrustDomain, H2);
+    let server = server_config(&theirs.credentials("server"), ClientAuth::None, ExpectedPeer::OwnTrustDomain, H2);
     let error = handshake(server, any_client(&ours.credentials("client"))).unwrap_err();
     assert!(
         format!("{error:?}").contains("UnknownIssuer") || format!("{error:?}").contains("BadSignature"),
@@ -90,10 +90,10 @@ fn a_certificate_of_another_root_is_rejected() {
 #[test]
 fn only_the_expected_server_is_accepted() {
     let test_ca = TestCa::new("cluster.local");
-    let server = server_config(&test_ca.credentials("reviews"), ClientAuth::None, Expect::OwnTrustDomain, H2);
+    let server = server_config(&test_ca.credentials("reviews"), ClientAuth::None, ExpectedPeer::OwnTrustDomain, H2);
     let ours = test_ca.credentials("client");
     let expecting = |ids: &[&str]| {
-        let expect = Expect::OneOf(ids.iter().map(|id| test_ca.id(id)).collect());
+        let expect = ExpectedPeer::OneOf(ids.iter().map(|id| test_ca.id(id)).collect());
         handshake(server.clone(), client_config(&ours, expect, H2)).is_ok()
     };
     assert!(expecting(&["reviews"]));
@@ -110,7 +110,7 @@ fn a_client_without_a_certificate_is_treated_as_the_server_says() {
     for (client_auth, accepted) in
         [(ClientAuth::None, true), (ClientAuth::Optional, true), (ClientAuth::Required, false)]
     {
-        let result = handshake(server_config(&ours, client_auth, Expect::OwnTrustDomain, H2), anonymous.clone());
+        let result = handshake(server_config(&ours, client_auth, ExpectedPeer::OwnTrustDomain, H2), anonymous.clone());
         assert_eq!(result.is_ok(), accepted, "{client_auth:?}: {:?}", result.err());
     }
 }
@@ -119,7 +119,7 @@ fn a_client_without_a_certificate_is_treated_as_the_server_says() {
 fn a_server_without_a_certificate_yet_rejects() {
     let test_ca = TestCa::new("cluster.local");
     let bare = Credentials::new(test_ca.bundle(), None).unwrap();
-    let server = server_config(&bare, ClientAuth::None, Expect::OwnTrustDomain, H2);
+    let server = server_config(&bare, ClientAuth::None, ExpectedPeer::OwnTrustDomain, H2);
     let client = any_client(&test_ca.credentials("client"));
     assert!(handshake(server.clone(), client.clone()).is_err());
     bare.replace(test_ca.bundle(), Some(&test_ca.svid("server"))).unwrap();
@@ -132,16 +132,16 @@ fn what_is_replaced_counts_from_the_next_handshake() {
     let new = TestCa::new("cluster.local");
     let server = old.credentials("server");
     let client = old.credentials("client");
-    let server_config = server_config(&server, ClientAuth::Required, Expect::OwnTrustDomain, H2);
+    let server_config = server_config(&server, ClientAuth::Required, ExpectedPeer::OwnTrustDomain, H2);
     let client_config = any_client(&client);
-    let shake = || handshake(server_config.clone(), client_config.clone());
-    shake().unwrap();
+    let connect = || handshake(server_config.clone(), client_config.clone());
+    connect().unwrap();
 
     server.replace(new.bundle(), Some(&new.svid("server"))).unwrap();
-    assert!(shake().is_err(), "the client still trusts the old root only, and no session is resumed");
+    assert!(connect().is_err(), "the client still trusts the old root only, and no session is resumed");
 
     client.replace(new.bundle(), Some(&new.svid("renewed"))).unwrap();
-    let (server, _client) = shake().unwrap();
+    let (server, _client) = connect().unwrap();
     assert_eq!(peer_id(server.peer_certificates().unwrap()), Ok(new.id("renewed")));
 }
 
@@ -153,7 +153,7 @@ fn two_roots_are_trusted_at_once_while_one_replaces_the_other() {
     let client = any_client(&Credentials::new(both, None).unwrap());
     for test_ca in [&old, &new] {
         handshake(
-            server_config(&test_ca.credentials("server"), ClientAuth::None, Expect::OwnTrustDomain, H2),
+            server_config(&test_ca.credentials("server"), ClientAuth::None, ExpectedPeer::OwnTrustDomain, H2),
             client.clone(),
         )
         .unwrap();
@@ -167,10 +167,10 @@ fn a_certificate_is_checked_by_the_roots_of_the_trust_domain_that_it_names() {
     let mut bundles = TrustBundles::from(a.bundle());
     bundles.insert(b.bundle());
     let ours = Credentials::new(bundles, Some(a.svid("ours"))).unwrap();
-    let as_server = |issued, expect| handshake(careless_server(issued), client_config(&ours, expect, H2)).map(drop);
+    let as_server = |issued, expect| handshake(unchecked_server(issued), client_config(&ours, expect, H2)).map(drop);
     let as_client = |issued, expect| {
         let server = server_config(&ours, ClientAuth::Required, expect, H2);
-        handshake(server, careless_client(issued, &ours)).map(drop)
+        handshake(server, unchecked_client(issued, &ours)).map(drop)
     };
 
     let names = |id: &'static str| move |params: &mut CertificateParams| params.subject_alt_names = vec![uri(id)];
@@ -186,18 +186,22 @@ fn a_certificate_is_checked_by_the_roots_of_the_trust_domain_that_it_names() {
         ("a's name by b's root", &a_by_b, false),
         ("b's name by a's root", &b_by_a, false),
     ] {
-        for shaken in [as_server(issued, Expect::AnyTrustDomain), as_client(issued, Expect::AnyTrustDomain)] {
-            assert_eq!(shaken.is_ok(), accepted, "{case}: {shaken:?}");
+        for outcome in
+            [as_server(issued, ExpectedPeer::AnyTrustDomain), as_client(issued, ExpectedPeer::AnyTrustDomain)]
+        {
+            assert_eq!(outcome.is_ok(), accepted, "{case}: {outcome:?}");
         }
     }
 
-    let only = |id| Expect::OneOf(vec![id]);
+    let only = |id| ExpectedPeer::OneOf(vec![id]);
     assert!(as_server(&federated, only(b.id("theirs"))).is_ok() && as_client(&federated, only(b.id("theirs"))).is_ok());
     assert!(
         as_server(&federated, only(a.id("theirs"))).is_err() && as_client(&federated, only(a.id("theirs"))).is_err()
     );
-    for refused in [as_server(&federated, Expect::OwnTrustDomain), as_client(&federated, Expect::OwnTrustDomain)] {
-        assert!(format!("{refused:?}").contains("TrustDomain"), "{refused:?}");
+    for rejected in
+        [as_server(&federated, ExpectedPeer::OwnTrustDomain), as_client(&federated, ExpectedPeer::OwnTrustDomain)]
+    {
+        assert!(format!("{rejected:?}").contains("TrustDomain"), "{rejected:?}");
     }
 }
 
@@ -209,9 +213,9 @@ fn a_federated_trust_domain_may_replace_its_root() {
     let mut bundles = TrustBundles::from(ours.bundle());
     bundles.insert(old.bundle());
     let credentials = Credentials::new(bundles.clone(), None).unwrap();
-    let client = client_config(&credentials, Expect::AnyTrustDomain, H2);
+    let client = client_config(&credentials, ExpectedPeer::AnyTrustDomain, H2);
     let accepts = |test_ca: &TestCa| {
-        let server = server_config(&test_ca.credentials("s"), ClientAuth::None, Expect::OwnTrustDomain, H2);
+        let server = server_config(&test_ca.credentials("s"), ClientAuth::None, ExpectedPeer::OwnTrustDomain, H2);
         handshake(server, client.clone()).is_ok()
     };
     assert!(accepts(&ours) && accepts(&old) && !accepts(&new));

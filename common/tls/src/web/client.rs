@@ -17,7 +17,7 @@ use rustls::{
     version::{TLS12, TLS13},
 };
 
-use super::{certified, root_store, trusted::Trusted};
+use super::{certified, root_store, trusted::CaFileVerifier};
 use crate::{CredentialsError, config, pem, provider};
 
 /// How a client outside the mesh checks a server's certificate.
@@ -28,7 +28,7 @@ pub enum ServerVerification {
     /// As [`Self::File`], by PEM text.
     Pem {
         /// The trusted certificates.
-        authorities: Vec<u8>,
+        ca_certificates: Vec<u8>,
         /// Revocation lists. If there are any, one must be of the issuer of the server's certificate.
         revocations: Vec<u8>,
     },
@@ -67,12 +67,12 @@ pub fn client_config_for(
         .expect("the provider has suites of both");
     let verifier: Arc<dyn ServerCertVerifier> = match trust {
         ServerVerification::File(ca) => Arc::new(trusted(pem::certificate_file(ca)?, &[], &ca.display().to_string())?),
-        ServerVerification::Pem { authorities, revocations } => {
+        ServerVerification::Pem { ca_certificates, revocations } => {
             let origin = "the CA certificates";
-            Arc::new(trusted(pem::certificates(authorities, origin)?, revocations, origin)?)
+            Arc::new(trusted(pem::certificates(ca_certificates, origin)?, revocations, origin)?)
         }
         ServerVerification::System => system()?,
-        ServerVerification::Unchecked => Arc::new(Unchecked),
+        ServerVerification::Unchecked => Arc::new(NoVerifier),
     };
     let verifier = if names.is_empty() { verifier } else { Arc::new(NameVerifier { hosts, uris, verifier }) };
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
@@ -87,15 +87,15 @@ fn trusted(
     certificates: Vec<CertificateDer<'static>>,
     revocations: &[u8],
     origin: &str,
-) -> Result<Trusted, CredentialsError> {
+) -> Result<CaFileVerifier, CredentialsError> {
     let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(revocations).collect();
     let lists = lists.ok().filter(|lists| lists.is_empty() == revocations.is_empty());
     let lists = lists.ok_or_else(|| CredentialsError::Root(format!("{origin}: the revocation lists are not PEM")))?;
     let roots = Arc::new(root_store(certificates.clone(), origin)?);
     let builder = WebPkiServerVerifier::builder_with_provider(roots, provider());
-    let authorities = builder.with_crls(lists).only_check_end_entity_revocation().build();
-    let authorities = authorities.map_err(|error| CredentialsError::Root(format!("{origin}: {error}")))?;
-    Ok(Trusted::new(certificates, authorities))
+    let ca_verifier = builder.with_crls(lists).only_check_end_entity_revocation().build();
+    let ca_verifier = ca_verifier.map_err(|error| CredentialsError::Root(format!("{origin}: {error}")))?;
+    Ok(CaFileVerifier::new(certificates, ca_verifier))
 }
 
 /// Checks by the CAs that this machine trusts. Unreadable ones are skipped, unless all are.
@@ -124,14 +124,14 @@ impl ServerCertVerifier for NameVerifier {
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        asked: &ServerName<'_>,
+        requested: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let check = |name: &ServerName<'_>| self.verifier.verify_server_cert(leaf, intermediates, name, ocsp, now);
         if self.uris.iter().any(|uri| crate::peer::has_uri(leaf, uri)) {
             // Verifiers know no URIs. They check the host name last, so with this error everything else is valid.
-            return match check(asked) {
+            return match check(requested) {
                 Err(Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
                     Ok(ServerCertVerified::assertion())
                 }
@@ -148,9 +148,9 @@ impl ServerCertVerifier for NameVerifier {
 
 /// Accepts every certificate; only that the server holds its key is checked.
 #[derive(Debug)]
-struct Unchecked;
+struct NoVerifier;
 
-impl ServerCertVerifier for Unchecked {
+impl ServerCertVerifier for NoVerifier {
     fn verify_server_cert(
         &self,
         _leaf: &CertificateDer<'_>,

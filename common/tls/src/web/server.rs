@@ -70,12 +70,12 @@ pub fn server_config(
     policy: &Policy,
     alpn: &[&[u8]],
 ) -> Result<Arc<ServerConfig>, CredentialsError> {
-    let demands_certificates = files.client_ca.is_some();
+    let requires_certificates = files.client_ca.is_some();
     let loaded = Arc::new(ReloadingFiles::load(files)?);
     let builder = ServerConfig::builder_with_provider(policy.provider()?)
         .with_protocol_versions(&policy.versions()?)
         .map_err(|error| CredentialsError::Policy(error.to_string()))?;
-    let builder = if demands_certificates {
+    let builder = if requires_certificates {
         builder.with_client_cert_verifier(Arc::new(ClientCaVerifier::new(loaded.clone())?))
     } else {
         builder.with_no_client_auth()
@@ -84,20 +84,20 @@ pub fn server_config(
 }
 
 /// The content of the files.
-pub(super) struct Loaded {
+pub(super) struct LoadedFiles {
     pub(super) certificates: Certificates,
     clients: Option<Arc<dyn ClientCertVerifier>>,
 }
 
-impl Loaded {
+impl LoadedFiles {
     fn load(files: &ServerFiles) -> Result<Self, CredentialsError> {
         let crl = files.client_crl.as_deref();
-        let clients = files.client_ca.as_deref().map(|ca| clients_of(ca, crl)).transpose()?;
+        let clients = files.client_ca.as_deref().map(|ca| client_verifier(ca, crl)).transpose()?;
         Ok(Self { certificates: Certificates::load(&files.certificates)?, clients })
     }
 }
 
-fn clients_of(ca: &Path, crl: Option<&Path>) -> Result<Arc<dyn ClientCertVerifier>, CredentialsError> {
+fn client_verifier(ca: &Path, crl: Option<&Path>) -> Result<Arc<dyn ClientCertVerifier>, CredentialsError> {
     let builder = WebPkiClientVerifier::builder_with_provider(roots(ca)?, provider());
     let builder = match crl {
         None => builder,
@@ -114,31 +114,31 @@ fn clients_of(ca: &Path, crl: Option<&Path>) -> Result<Arc<dyn ClientCertVerifie
 }
 
 /// A file's modification time and length; it has changed when one of them has.
-type Stamp = (SystemTime, u64);
+type FileVersion = (SystemTime, u64);
 
-/// The files, what they held last, and when they were looked at.
+/// The files, what they held last, and when they were last checked.
 pub(super) struct ReloadingFiles {
     files: ServerFiles,
-    current: ArcSwap<Loaded>,
+    current: ArcSwap<LoadedFiles>,
     pub(super) seen: Mutex<WatchedFiles>,
 }
 
 pub(super) struct WatchedFiles {
     pub(super) at: Instant,
-    stamps: Vec<Option<Stamp>>,
+    versions: Vec<Option<FileVersion>>,
 }
 
 impl ReloadingFiles {
     pub(super) fn load(files: ServerFiles) -> Result<Self, CredentialsError> {
-        // Stamped before they are read: a change in between is seen as one.
-        let seen = WatchedFiles { at: Instant::now(), stamps: stamps(&files) };
-        let loaded = Loaded::load(&files)?;
+        // The versions are taken before the files are read: a change in between is seen as one.
+        let seen = WatchedFiles { at: Instant::now(), versions: versions(&files) };
+        let loaded = LoadedFiles::load(&files)?;
         Ok(Self { files, current: ArcSwap::from_pointee(loaded), seen: Mutex::new(seen) })
     }
 
-    pub(super) fn current(&self) -> Arc<Loaded> {
+    pub(super) fn current(&self) -> Arc<LoadedFiles> {
         if self.has_changed() {
-            match Loaded::load(&self.files) {
+            match LoadedFiles::load(&self.files) {
                 Ok(loaded) => {
                     info!(files = ?self.files.certificates, "certificate files changed, reloaded");
                     self.current.store(Arc::new(loaded));
@@ -156,18 +156,18 @@ impl ReloadingFiles {
             return false;
         }
         seen.at = Instant::now();
-        let stamps = stamps(&self.files);
-        std::mem::replace(&mut seen.stamps, stamps) != seen.stamps
+        let versions = versions(&self.files);
+        std::mem::replace(&mut seen.versions, versions) != seen.versions
     }
 }
 
-fn stamps(files: &ServerFiles) -> Vec<Option<Stamp>> {
-    let stamp = |path: &PathBuf| -> io::Result<Stamp> {
+fn versions(files: &ServerFiles) -> Vec<Option<FileVersion>> {
+    let version = |path: &PathBuf| -> io::Result<FileVersion> {
         let metadata = fs::metadata(path)?;
         Ok((metadata.modified()?, metadata.len()))
     };
     let certificates = files.certificates.iter().flat_map(|one| [&one.cert, &one.key]);
-    certificates.chain(&files.client_ca).chain(&files.client_crl).map(|path| stamp(path).ok()).collect()
+    certificates.chain(&files.client_ca).chain(&files.client_crl).map(|path| version(path).ok()).collect()
 }
 
 impl fmt::Debug for ReloadingFiles {

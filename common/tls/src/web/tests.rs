@@ -73,7 +73,7 @@ type Handshake = Result<(ServerConnection, ClientConnection), Error>;
 #[test]
 fn a_server_is_checked_by_a_uri_and_its_ca() {
     let ca = Ca::new();
-    let outsider = Ca::new();
+    let other_ca = Ca::new();
     let dir = tempfile::tempdir().unwrap();
     let client = client_config_for(
         &["spiffe://a/b".to_owned()],
@@ -86,7 +86,7 @@ fn a_server_is_checked_by_a_uri_and_its_ca() {
         (&ca, "spiffe://a/b", true),
         (&ca, "spiffe://a/c", false),
         (&ca, "not-checked.example", false),
-        (&outsider, "spiffe://a/b", false),
+        (&other_ca, "spiffe://a/b", false),
     ] {
         let server = server_config(issuer.write(dir.path(), "server", name), &Policy::default(), &[]).unwrap();
         assert_eq!(handshake(server, client.clone()).is_ok(), accepted, "{name}");
@@ -138,13 +138,13 @@ fn the_trusted_roots_are_configurable() {
     let ca = Ca::new();
     let dir = tempfile::tempdir().unwrap();
     let server = server_config(ca.write(dir.path(), "server", "other.example"), &Policy::default(), &[]).unwrap();
-    let shake = |trust| -> Handshake { handshake(server.clone(), client_config(&trust, None, &[]).unwrap()) };
-    assert!(shake(ServerVerification::Unchecked).is_ok());
-    assert!(shake(ServerVerification::File(ca.write_root(dir.path()))).is_err());
+    let connect = |trust| -> Handshake { handshake(server.clone(), client_config(&trust, None, &[]).unwrap()) };
+    assert!(connect(ServerVerification::Unchecked).is_ok());
+    assert!(connect(ServerVerification::File(ca.write_root(dir.path()))).is_err());
 }
 
 #[test]
-fn a_client_ca_demands_certificates_of_its_own() {
+fn a_client_ca_requires_certificates_that_it_issued() {
     let ca = Ca::new();
     let dir = tempfile::tempdir().unwrap();
     let root = ca.write_root(dir.path());
@@ -152,12 +152,12 @@ fn a_client_ca_demands_certificates_of_its_own() {
     let server = server_config(files, &Policy::default(), &[]).unwrap();
     let ours = ca.write(dir.path(), "ours", "a");
     let theirs = Ca::new().write(dir.path(), "theirs", "b");
-    let shake = |identity| {
+    let connect = |identity| {
         handshake(server.clone(), client_config(&ServerVerification::File(root.clone()), identity, &[]).unwrap())
     };
-    assert!(shake(Some((&ours.certificates[0].cert, &ours.certificates[0].key))).is_ok());
-    assert!(shake(Some((&theirs.certificates[0].cert, &theirs.certificates[0].key))).is_err());
-    assert!(shake(None).is_err());
+    assert!(connect(Some((&ours.certificates[0].cert, &ours.certificates[0].key))).is_ok());
+    assert!(connect(Some((&theirs.certificates[0].cert, &theirs.certificates[0].key))).is_err());
+    assert!(connect(None).is_err());
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn a_client_with_a_revoked_certificate_is_rejected() {
 }
 
 #[test]
-fn a_client_must_bear_one_of_the_names_listed() {
+fn a_client_must_have_one_of_the_listed_sans() {
     let ca = Ca::new();
     let dir = tempfile::tempdir().unwrap();
     let root = ca.write_root(dir.path());
@@ -228,13 +228,13 @@ fn a_client_must_have_one_of_the_common_names_listed() {
 }
 
 #[test]
-fn the_versions_spoken_are_those_allowed() {
+fn only_allowed_versions_are_negotiated() {
     let ca = Ca::new();
     let dir = tempfile::tempdir().unwrap();
     let root = ca.write_root(dir.path());
     let files = ca.write(dir.path(), "server", "not-checked.example");
     let client = client_config(&ServerVerification::File(root), None, &[]).unwrap();
-    for (min, max, spoken) in [
+    for (min, max, negotiated) in [
         (Version::Tls12, Version::Tls12, ProtocolVersion::TLSv1_2),
         (Version::Tls12, Version::Tls13, ProtocolVersion::TLSv1_3),
         (Version::Tls13, Version::Tls13, ProtocolVersion::TLSv1_3),
@@ -242,7 +242,7 @@ fn the_versions_spoken_are_those_allowed() {
         let policy = Policy { min, max, ..Policy::default() };
         let server = server_config(files.clone(), &policy, &[]).unwrap();
         let (server, _) = handshake(server, client.clone()).unwrap();
-        assert_eq!(server.protocol_version(), Some(spoken), "{min:?} to {max:?}");
+        assert_eq!(server.protocol_version(), Some(negotiated), "{min:?} to {max:?}");
     }
 }
 
@@ -252,31 +252,31 @@ fn changed_files_are_read_again_and_bad_ones_are_not_used() {
     let dir = tempfile::tempdir().unwrap();
     let files = ca.write(dir.path(), "server", "old.example");
     let reloading = ReloadingFiles::load(files.clone()).unwrap();
-    let shown = || reloading.current().certificates.choose(None).unwrap();
-    let first = shown();
-    assert!(Arc::ptr_eq(&first, &shown()));
+    let presented = || reloading.current().certificates.choose(None).unwrap();
+    let first = presented();
+    assert!(Arc::ptr_eq(&first, &presented()));
 
     ca.write(dir.path(), "server", "a-rather-longer-name.example");
-    look_again(&reloading);
-    let second = shown();
+    expire_last_check(&reloading);
+    let second = presented();
     assert!(!Arc::ptr_eq(&first, &second));
 
     fs::write(&files.certificates[0].key, "not a key").unwrap();
-    look_again(&reloading);
-    assert!(Arc::ptr_eq(&second, &shown()));
+    expire_last_check(&reloading);
+    assert!(Arc::ptr_eq(&second, &presented()));
 
     ca.write(dir.path(), "server", "yet-another.example");
-    look_again(&reloading);
-    assert!(!Arc::ptr_eq(&second, &shown()));
+    expire_last_check(&reloading);
+    assert!(!Arc::ptr_eq(&second, &presented()));
 }
 
-/// Makes the last look at the files one of long ago.
-fn look_again(reloading: &ReloadingFiles) {
+/// Makes the next handshake check the files again.
+fn expire_last_check(reloading: &ReloadingFiles) {
     reloading.seen.lock().at -= CHECK_INTERVAL + Duration::from_secs(1);
 }
 
 #[test]
-fn the_host_name_that_a_client_asks_for_chooses_the_certificate() {
+fn sni_chooses_the_certificate() {
     let ca = Ca::new();
     let dir = tempfile::tempdir().unwrap();
     let hosts = ["shop.example", "*.api.example", "not-checked.example"];
@@ -300,8 +300,8 @@ fn the_host_name_that_a_client_asks_for_chooses_the_certificate() {
         ..files[0].clone()
     };
     let client = client_config(&ServerVerification::File(ca.write_root(dir.path())), None, &[]).unwrap();
-    let shaken: Handshake = handshake(server_config(server, &Policy::default(), &[]).unwrap(), client);
-    shaken.unwrap();
+    let outcome: Handshake = handshake(server_config(server, &Policy::default(), &[]).unwrap(), client);
+    outcome.unwrap();
 }
 
 #[test]
@@ -317,7 +317,7 @@ fn what_cannot_be_used_at_start_is_rejected() {
 }
 
 #[test]
-fn a_certificate_that_is_made_here_is_kept_as_long_as_it_is_of_use() {
+fn a_self_signed_certificate_is_kept_while_it_is_usable() {
     let dir = tempfile::tempdir().unwrap();
     let directory = dir.path().join("fixtures/client");
     let year = Duration::from_hours(365 * 24);
@@ -334,13 +334,13 @@ fn a_certificate_that_is_made_here_is_kept_as_long_as_it_is_of_use() {
     assert!(!client.is_handshaking());
     pem::check_key_mode(&files.certificates[0].key).unwrap();
 
-    assert_eq!(made(&["127.0.0.1"], year).0, first, "it bears that already");
+    assert_eq!(made(&["127.0.0.1"], year).0, first, "it has that SAN already");
     let second = made(&["127.0.0.1", "::1"], year / 100).0;
     assert_ne!(second, first, "there is another host");
     let third = made(&["127.0.0.1", "::1"], year).0;
-    assert_ne!(third, second, "it ends within a month");
+    assert_ne!(third, second, "it expires within a month");
     fs::remove_file(&files.certificates[0].key).unwrap();
     assert_ne!(made(&["127.0.0.1", "::1"], year).0, third, "its key is gone");
-    let refused = self_signed(&directory, &["no host\u{e9}".to_owned()], year).unwrap_err();
-    assert!(refused.to_string().starts_with("cannot make a certificate: "), "{refused}");
+    let rejected = self_signed(&directory, &["no host\u{e9}".to_owned()], year).unwrap_err();
+    assert!(rejected.to_string().starts_with("cannot make a certificate: "), "{rejected}");
 }

@@ -20,19 +20,19 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// Checks servers by the file.
 #[derive(Debug)]
-pub(super) struct Trusted {
+pub(super) struct CaFileVerifier {
     certificates: Vec<CertificateDer<'static>>,
-    authorities: Arc<WebPkiServerVerifier>,
+    ca_verifier: Arc<WebPkiServerVerifier>,
 }
 
-impl Trusted {
-    /// `authorities`: checks by the same certificates.
-    pub(super) fn new(certificates: Vec<CertificateDer<'static>>, authorities: Arc<WebPkiServerVerifier>) -> Self {
-        Self { certificates, authorities }
+impl CaFileVerifier {
+    /// `ca_verifier`: checks by the same certificates.
+    pub(super) fn new(certificates: Vec<CertificateDer<'static>>, ca_verifier: Arc<WebPkiServerVerifier>) -> Self {
+        Self { certificates, ca_verifier }
     }
 }
 
-impl ServerCertVerifier for Trusted {
+impl ServerCertVerifier for CaFileVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -46,7 +46,7 @@ impl ServerCertVerifier for Trusted {
             verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
             return Ok(ServerCertVerified::assertion());
         }
-        self.authorities.verify_server_cert(leaf, intermediates, name, ocsp, now)
+        self.ca_verifier.verify_server_cert(leaf, intermediates, name, ocsp, now)
     }
 
     crate::verify_handshake_signatures!();
@@ -55,11 +55,11 @@ impl ServerCertVerifier for Trusted {
 /// Whether a certificate is valid at `now`.
 pub(super) fn check_time(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
-    let from = parsed.validity.not_before.timestamp();
-    let until = parsed.validity.not_after.timestamp();
+    let not_before = parsed.validity.not_before.timestamp();
+    let not_after = parsed.validity.not_after.timestamp();
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-    if now < from {
+    if now < not_before {
         return Err(CertificateError::NotValidYet.into());
     }
-    if now > until { Err(CertificateError::Expired.into()) } else { Ok(()) }
+    if now > not_after { Err(CertificateError::Expired.into()) } else { Ok(()) }
 }

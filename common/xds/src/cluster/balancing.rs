@@ -10,7 +10,7 @@ use proto::envoy::config::cluster::v3::{
     },
 };
 
-use crate::wire::{Invalid, number, optional_duration, reject_unread_fields};
+use crate::wire::{XdsError, number, optional_duration, reject_unread_fields};
 
 /// Envoy's default and largest sizes.
 const RING_SIZE: u64 = 1_024;
@@ -34,9 +34,9 @@ pub struct Balancing {
 /// How an endpoint is chosen among those of one priority or locality.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Algorithm {
-    /// In turn, by weight.
+    /// Weighted round robin.
     RoundRobin,
-    /// The least busy of this many random endpoints.
+    /// Of this many random endpoints, the one with the fewest active requests.
     LeastRequest(u32),
     /// Any endpoint.
     Random,
@@ -71,7 +71,7 @@ pub struct SlowStart {
 }
 
 impl Balancing {
-    pub(super) fn compile(wire: &mut Cluster) -> Result<Self, Invalid> {
+    pub(super) fn compile(wire: &mut Cluster) -> Result<Self, XdsError> {
         let slow_start = match &mut wire.lb_config {
             Some(LbConfig::RoundRobinLbConfig(config)) => config.slow_start_config.take(),
             Some(LbConfig::LeastRequestLbConfig(config)) => config.slow_start_config.take(),
@@ -94,10 +94,10 @@ impl Balancing {
     }
 }
 
-fn algorithm(wire: &mut Cluster) -> Result<Algorithm, Invalid> {
+fn algorithm(wire: &mut Cluster) -> Result<Algorithm, XdsError> {
     match (LbPolicy::try_from(mem::take(&mut wire.lb_policy)), wire.lb_config.take()) {
         (Ok(LbPolicy::RoundRobin), None | Some(LbConfig::RoundRobinLbConfig(_))) => Ok(Algorithm::RoundRobin),
-        // A cluster that chooses itself has the addresses of one host at a time.
+        // A `CLUSTER_PROVIDED` cluster has the addresses of one host at a time.
         (Ok(LbPolicy::Random | LbPolicy::ClusterProvided), None) => Ok(Algorithm::Random),
         (Ok(LbPolicy::LeastRequest), None) => least_request(LeastRequestLbConfig::default()),
         (Ok(LbPolicy::LeastRequest), Some(LbConfig::LeastRequestLbConfig(config))) => least_request(config),
@@ -105,41 +105,41 @@ fn algorithm(wire: &mut Cluster) -> Result<Algorithm, Invalid> {
         (Ok(LbPolicy::RingHash), Some(LbConfig::RingHashLbConfig(config))) => ring(config),
         (Ok(LbPolicy::Maglev), None) => maglev(MaglevLbConfig::default()),
         (Ok(LbPolicy::Maglev), Some(LbConfig::MaglevLbConfig(config))) => maglev(config),
-        (policy, config) => Err(Invalid::Unsupported(format!("Cluster.lb_policy {policy:?} with {config:?}"))),
+        (policy, config) => Err(XdsError::Unsupported(format!("Cluster.lb_policy {policy:?} with {config:?}"))),
     }
 }
 
-fn least_request(mut wire: LeastRequestLbConfig) -> Result<Algorithm, Invalid> {
+fn least_request(mut wire: LeastRequestLbConfig) -> Result<Algorithm, XdsError> {
     let choices = number(wire.choice_count.take()).unwrap_or(2).clamp(2, 100);
     reject_unread_fields(&wire)?;
     Ok(Algorithm::LeastRequest(choices))
 }
 
-fn ring(mut wire: RingHashLbConfig) -> Result<Algorithm, Invalid> {
+fn ring(mut wire: RingHashLbConfig) -> Result<Algorithm, XdsError> {
     let least = wire.minimum_ring_size.take().map_or(RING_SIZE, |size| size.value);
     reject_unread_fields(&wire)?;
     let size_min = size("minimum_ring_size", least, RING_SIZE_MAX)?;
     Ok(Algorithm::Hash(HashTable::Ring { size_min, size_max: RING_SIZE_MAX }))
 }
 
-fn maglev(wire: MaglevLbConfig) -> Result<Algorithm, Invalid> {
+fn maglev(wire: MaglevLbConfig) -> Result<Algorithm, XdsError> {
     let size = size("table_size", wire.table_size.map_or(TABLE_SIZE, |size| size.value), TABLE_SIZE_MAX)?;
     if size == 1 || (2..=size.isqrt()).any(|divisor| size.is_multiple_of(divisor)) {
-        return Err(Invalid::bad("table_size", "is not a prime number"));
+        return Err(XdsError::bad("table_size", "is not a prime number"));
     }
     Ok(Algorithm::Hash(HashTable::Maglev { size }))
 }
 
-fn size(field: &'static str, size: u64, max: u32) -> Result<u32, Invalid> {
+fn size(field: &'static str, size: u64, max: u32) -> Result<u32, XdsError> {
     let size = u32::try_from(size).ok().filter(|size| (1..=max).contains(size));
-    size.ok_or_else(|| Invalid::bad(field, format!("is not from 1 to {max}")))
+    size.ok_or_else(|| XdsError::bad(field, format!("is not from 1 to {max}")))
 }
 
 impl SlowStart {
-    fn compile(wire: SlowStartConfig) -> Result<Option<Self>, Invalid> {
+    fn compile(wire: SlowStartConfig) -> Result<Option<Self>, XdsError> {
         let aggression = wire.aggression.map_or(1.0, |aggression| aggression.default_value);
         if !aggression.is_finite() || aggression <= 0.0 {
-            return Err(Invalid::bad("aggression", "is not above 0"));
+            return Err(XdsError::bad("aggression", "is not above 0"));
         }
         let percent_min = wire.min_weight_percent.map_or(10.0, |percent| percent.value);
         let window = optional_duration("slow_start_window", wire.slow_start_window)?;

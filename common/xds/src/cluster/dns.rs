@@ -8,7 +8,7 @@ use proto::envoy::config::cluster::v3::{
 };
 
 use super::{EndpointConfig, endpoints_at};
-use crate::wire::{Invalid, host_port, optional_duration, reject_unread_fields};
+use crate::wire::{XdsError, host_port, optional_duration, reject_unread_fields};
 
 /// The default wait between lookups. Source: Envoy's `dns_refresh_rate`.
 const RATE: Duration = Duration::from_secs(5);
@@ -80,16 +80,16 @@ pub struct HostPort {
 
 impl Dns {
     /// Reads the DNS fields of a cluster.
-    pub(super) fn compile(kind: DnsType, wire: &mut Cluster) -> Result<Self, Invalid> {
+    pub(super) fn compile(kind: DnsType, wire: &mut Cluster) -> Result<Self, XdsError> {
         let endpoints = endpoints_at(wire.load_assignment.take().unwrap_or_default(), |address| {
             let (host, port) = host_port(address)?;
             if host.is_empty() || host.len() > NAME_BYTES_MAX {
-                return Err(Invalid::bad("address", format!("{host:?} is neither an IP address nor a DNS name")));
+                return Err(XdsError::bad("address", format!("{host:?} is neither an IP address nor a DNS name")));
             }
             Ok(HostPort { host: host.into(), port })
         })?;
         if kind == DnsType::Logical && endpoints.len() != 1 {
-            return Err(Invalid::bad("load_assignment", "LOGICAL_DNS needs exactly one endpoint"));
+            return Err(XdsError::bad("load_assignment", "LOGICAL_DNS needs exactly one endpoint"));
         }
         let family = family(std::mem::take(&mut wire.dns_lookup_family))?;
         Ok(Self { kind, family, refresh: Refresh::compile(wire)?, endpoints })
@@ -97,23 +97,23 @@ impl Dns {
 }
 
 /// Reads `dns_lookup_family`.
-pub(super) fn family(wire: i32) -> Result<Family, Invalid> {
+pub(super) fn family(wire: i32) -> Result<Family, XdsError> {
     match DnsLookupFamily::try_from(wire) {
         Ok(DnsLookupFamily::Auto) => Ok(Family::V6Preferred),
         Ok(DnsLookupFamily::V4Only) => Ok(Family::V4),
         Ok(DnsLookupFamily::V6Only) => Ok(Family::V6),
         Ok(DnsLookupFamily::V4Preferred) => Ok(Family::V4Preferred),
         Ok(DnsLookupFamily::All) => Ok(Family::All),
-        Err(error) => Err(Invalid::bad("dns_lookup_family", error)),
+        Err(error) => Err(XdsError::bad("dns_lookup_family", error)),
     }
 }
 
 impl Refresh {
     #[expect(deprecated, reason = "control planes still send the old forms")]
-    fn compile(wire: &mut Cluster) -> Result<Self, Invalid> {
+    fn compile(wire: &mut Cluster) -> Result<Self, XdsError> {
         let rate = optional_duration("dns_refresh_rate", wire.dns_refresh_rate.take())?.unwrap_or(RATE);
         if rate < RATE_MIN {
-            return Err(Invalid::bad("dns_refresh_rate", "is shorter than 1 ms"));
+            return Err(XdsError::bad("dns_refresh_rate", "is shorter than 1 ms"));
         }
         Ok(Self {
             rate,
@@ -124,14 +124,14 @@ impl Refresh {
     }
 }
 
-fn failure(mut wire: RefreshRate) -> Result<(Duration, Duration), Invalid> {
+fn failure(mut wire: RefreshRate) -> Result<(Duration, Duration), XdsError> {
     let base = optional_duration("base_interval", wire.base_interval.take())?;
-    let base = base.filter(|base| *base >= RATE_MIN).ok_or(Invalid::Missing("base_interval"))?;
+    let base = base.filter(|base| *base >= RATE_MIN).ok_or(XdsError::Missing("base_interval"))?;
     let max = optional_duration("max_interval", wire.max_interval.take())?;
     reject_unread_fields(&wire)?;
     let max = max.unwrap_or_else(|| base.saturating_mul(FAILURE_FACTOR));
     if max < base {
-        return Err(Invalid::bad("max_interval", "is shorter than base_interval"));
+        return Err(XdsError::bad("max_interval", "is shorter than base_interval"));
     }
     Ok((base, max))
 }
@@ -183,15 +183,15 @@ mod tests {
         }
     }
 
-    fn dns(wire: Cluster) -> Result<Arc<Dns>, Invalid> {
+    fn dns(wire: Cluster) -> Result<Arc<Dns>, XdsError> {
         match ClusterConfig::compile(wire)?.discovery {
             Discovery::Dns(dns) => Ok(dns),
-            other => Err(Invalid::bad("type", format!("{other:?}"))),
+            other => Err(XdsError::bad("type", format!("{other:?}"))),
         }
     }
 
-    fn refused(wire: Cluster) -> String {
-        ClusterConfig::compile(wire).expect_err("refused").to_string()
+    fn rejection(wire: Cluster) -> String {
+        ClusterConfig::compile(wire).expect_err("rejected").to_string()
     }
 
     #[test]
@@ -215,17 +215,17 @@ mod tests {
         let limits = |wire| dns(wire).expect("valid").refresh.failure;
         assert_eq!(limits(failing(seconds(2), None)), Some((Duration::from_secs(2), Duration::from_secs(20))));
         assert_eq!(limits(failing(seconds(2), seconds(3))), Some((Duration::from_secs(2), Duration::from_secs(3))));
-        assert!(refused(failing(seconds(2), seconds(1))).contains("max_interval"));
-        assert!(refused(failing(None, None)).contains("base_interval"));
+        assert!(rejection(failing(seconds(2), seconds(1))).contains("max_interval"));
+        assert!(rejection(failing(None, None)).contains("base_interval"));
         let nanos = Some(WireDuration { seconds: 0, nanos: 1 });
         let often = Cluster { dns_refresh_rate: nanos, ..cluster(DiscoveryType::StrictDns, &["a.example"]) };
-        assert!(refused(often).contains("dns_refresh_rate"));
+        assert!(rejection(often).contains("dns_refresh_rate"));
     }
 
     #[test]
     fn unsupported_settings_are_rejected_by_name() {
         let named = |wire, named| {
-            let reason = refused(wire);
+            let reason = rejection(wire);
             assert!(reason.contains(named), "{reason:?} does not name {named:?}");
         };
         for (kind, hosts, what) in [
@@ -264,8 +264,8 @@ mod tests {
         assert_eq!(read(with(None, None, None)), Some(Keepalive { probes: None, idle: None, interval: None }));
         assert_eq!(read(with(None, Some(0), None)), None);
         assert_eq!(read(cluster(DiscoveryType::Static, &[])), None);
-        assert!(refused(with(Some(128), None, None)).contains("keepalive_probes"));
-        assert!(refused(with(None, Some(32_768), None)).contains("keepalive_time"));
-        assert!(refused(with(None, None, Some(32_768))).contains("keepalive_interval"));
+        assert!(rejection(with(Some(128), None, None)).contains("keepalive_probes"));
+        assert!(rejection(with(None, Some(32_768), None)).contains("keepalive_time"));
+        assert!(rejection(with(None, None, Some(32_768))).contains("keepalive_interval"));
     }
 }

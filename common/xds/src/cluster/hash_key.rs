@@ -14,7 +14,7 @@ use proto::envoy::config::route::v3::route_action::{
 };
 use twox_hash::XxHash64;
 
-use crate::wire::Invalid;
+use crate::wire::XdsError;
 
 /// The part of a request that is hashed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,20 +49,20 @@ pub fn hash_of_ip(client: IpAddr) -> u64 {
 }
 
 impl HashKey {
-    pub(super) fn compile(wire: HashPolicy) -> Result<Self, Invalid> {
+    pub(super) fn compile(wire: HashPolicy) -> Result<Self, XdsError> {
         Ok(match wire.policy_specifier {
             Some(PolicySpecifier::Header(header)) if header.regex_rewrite.is_none() => match &*header.header_name {
                 ":authority" => Self::Header(HOST),
                 ":method" => Self::Method,
                 ":path" => Self::Path,
-                name => Self::Header(name.parse().map_err(|error| Invalid::bad("header_name", error))?),
+                name => Self::Header(name.parse().map_err(|error| XdsError::bad("header_name", error))?),
             },
             Some(PolicySpecifier::Cookie(cookie)) => {
                 Self::Cookie { attributes: attributes(&cookie), name: cookie.name }
             }
             Some(PolicySpecifier::ConnectionProperties(connection)) if connection.source_ip => Self::SourceIp,
             Some(PolicySpecifier::QueryParameter(parameter)) => Self::QueryParameter(parameter.name),
-            other => return Err(Invalid::Unsupported(format!("hash_policy {other:?}"))),
+            other => return Err(XdsError::Unsupported(format!("hash_policy {other:?}"))),
         })
     }
 

@@ -14,7 +14,7 @@ use proto::envoy::{
     r#type::v3::{CodecClientType, Int64Range},
 };
 
-use crate::wire::{Invalid, header_option, number, optional_duration, reject_unread_fields};
+use crate::wire::{XdsError, header_option, number, optional_duration, reject_unread_fields};
 
 /// How, and how often, each endpoint is checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,11 +71,11 @@ pub struct HttpCheck {
 }
 
 impl HealthCheckConfig {
-    pub(super) fn compile(cluster: &mut Cluster) -> Result<Option<Self>, Invalid> {
+    pub(super) fn compile(cluster: &mut Cluster) -> Result<Option<Self>, XdsError> {
         // An endpoint that was removed never gets requests, however healthy.
         cluster.ignore_health_on_host_removal = false;
         let Some(mut wire) = cluster.health_checks.pop() else { return Ok(None) };
-        let required = |field, wire| optional_duration(field, wire)?.ok_or(Invalid::Missing(field));
+        let required = |field, wire| optional_duration(field, wire)?.ok_or(XdsError::Missing(field));
         wire.no_traffic_interval.take_if(|interval| Some(*interval) == wire.interval);
         wire.reuse_connection.take_if(|reuse| !reuse.value);
         let interval = required("interval", wire.interval.take())?;
@@ -84,7 +84,7 @@ impl HealthCheckConfig {
                 Some(HealthChecker::HttpHealthCheck(http)) => ranges(&mut http.retriable_statuses),
                 _ => Vec::new(),
             },
-            method: CheckMethod::compile(wire.health_checker.take().ok_or(Invalid::Missing("health_checker"))?)?,
+            method: CheckMethod::compile(wire.health_checker.take().ok_or(XdsError::Missing("health_checker"))?)?,
             interval,
             jitter: interval * mem::take(&mut wire.interval_jitter_percent).min(100) / 100,
             timeout: required("timeout", wire.timeout.take())?,
@@ -105,12 +105,12 @@ impl CheckMethod {
     /// An accepted connection is enough.
     pub const CONNECT: Self = Self::Tcp { send: Vec::new(), expect: Vec::new() };
 
-    fn compile(wire: HealthChecker) -> Result<Self, Invalid> {
+    fn compile(wire: HealthChecker) -> Result<Self, XdsError> {
         match wire {
             HealthChecker::HttpHealthCheck(http) => HttpCheck::compile(http).map(Self::Http),
             HealthChecker::GrpcHealthCheck(mut grpc) => {
                 let authority =
-                    mem::take(&mut grpc.authority).parse().map_err(|error| Invalid::bad("authority", error))?;
+                    mem::take(&mut grpc.authority).parse().map_err(|error| XdsError::bad("authority", error))?;
                 let service = mem::take(&mut grpc.service_name);
                 reject_unread_fields(&grpc)?;
                 Ok(Self::Grpc { authority, service })
@@ -121,7 +121,7 @@ impl CheckMethod {
                 reject_unread_fields(&tcp)?;
                 Ok(Self::Tcp { send, expect })
             }
-            HealthChecker::CustomHealthCheck(_) => Err(Invalid::Unsupported("a custom health check".to_owned())),
+            HealthChecker::CustomHealthCheck(_) => Err(XdsError::Unsupported("a custom health check".to_owned())),
         }
     }
 
@@ -137,11 +137,11 @@ impl HttpCheck {
         Self { authority, path, headers, is_http2: false, expected: vec![200..300, 300..400] }
     }
 
-    fn compile(mut wire: HttpHealthCheck) -> Result<Self, Invalid> {
+    fn compile(mut wire: HttpHealthCheck) -> Result<Self, XdsError> {
         let mut headers = HeaderMap::new();
         for option in mem::take(&mut wire.request_headers_to_add) {
             let (name, value, ..) = header_option(option)?;
-            let bad = || Invalid::bad("request_headers_to_add", format!("header {name:?} cannot be sent"));
+            let bad = || XdsError::bad("request_headers_to_add", format!("header {name:?} cannot be sent"));
             let value = value.replace("%%", "%").parse().map_err(|_| bad())?;
             headers.try_insert(name.parse::<HeaderName>().map_err(|_| bad())?, value).map_err(|_| bad())?;
         }
@@ -153,8 +153,8 @@ impl HttpCheck {
             wire.codec_client_type = 0;
         }
         let check = Self {
-            authority: mem::take(&mut wire.host).parse().map_err(|error| Invalid::bad("host", error))?,
-            path: mem::take(&mut wire.path).parse().map_err(|error| Invalid::bad("path", error))?,
+            authority: mem::take(&mut wire.host).parse().map_err(|error| XdsError::bad("host", error))?,
+            path: mem::take(&mut wire.path).parse().map_err(|error| XdsError::bad("path", error))?,
             headers,
             is_http2,
             expected: ranges(&mut wire.expected_statuses),
@@ -177,12 +177,12 @@ fn contain(ranges: &[Range<i64>], status: StatusCode) -> bool {
     ranges.iter().any(|range| range.contains(&status.as_u16().into()))
 }
 
-fn bytes(wire: Option<Payload>) -> Result<Vec<u8>, Invalid> {
+fn bytes(wire: Option<Payload>) -> Result<Vec<u8>, XdsError> {
     match wire.and_then(|wire| wire.payload) {
         None => Ok(Vec::new()),
         Some(payload::Payload::Binary(bytes)) => Ok(bytes),
         Some(payload::Payload::Text(hex)) => {
-            const_hex::decode(hex).map_err(|_| Invalid::bad("text", "is not hexadecimal"))
+            const_hex::decode(hex).map_err(|_| XdsError::bad("text", "is not hexadecimal"))
         }
     }
 }

@@ -7,7 +7,7 @@ use proto::envoy::config::cluster::v3::{
     circuit_breakers::{Thresholds as WireThresholds, thresholds::RetryBudget as WireBudget},
 };
 
-use crate::wire::{Invalid, flag, number, optional_duration, reject_unread_fields};
+use crate::wire::{XdsError, flag, number, optional_duration, reject_unread_fields};
 
 /// Envoy's default limits of circuit breakers.
 const CONNECTIONS_MAX: u32 = 1_024;
@@ -28,14 +28,14 @@ pub struct Thresholds {
     pub retry_budget: Option<RetryBudget>,
 }
 
-/// Limits the retries that are under way to a share of the requests.
+/// Limits the retries in flight to a percentage of the requests.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct RetryBudget {
     /// The share, from 0 to 100.
     pub percent: f64,
     /// So many are always allowed.
-    pub at_least: u32,
-    /// The requests that began within this time count. `None`: those that are under way.
+    pub min_concurrency: u32,
+    /// The requests that began within this time count. `None`: those in flight.
     pub interval: Option<Duration>,
 }
 
@@ -47,7 +47,7 @@ pub struct OutlierDetection {
     /// Consecutive responses with status 502, 503 or 504 that eject an endpoint.
     pub consecutive_gateway: Option<u32>,
     /// Requests without a response count for `consecutive_local`, and not as gateway errors.
-    pub splits_local: bool,
+    pub splits_local_origin: bool,
     /// Consecutive local-origin failures that eject an endpoint.
     pub consecutive_local: Option<u32>,
     /// Time between two ejection sweeps.
@@ -62,12 +62,12 @@ pub struct OutlierDetection {
     pub always_eject_one: bool,
 }
 
-pub(super) fn thresholds(wire: Option<CircuitBreakers>) -> Result<Thresholds, Invalid> {
+pub(super) fn thresholds(wire: Option<CircuitBreakers>) -> Result<Thresholds, XdsError> {
     let mut breakers = wire.unwrap_or_default();
     let mut wire = match breakers.thresholds.len() {
         0 => WireThresholds::default(),
         1 => breakers.thresholds.remove(0),
-        _ => return Err(Invalid::Unsupported("circuit breaker thresholds for more than one priority".to_owned())),
+        _ => return Err(XdsError::Unsupported("circuit breaker thresholds for more than one priority".to_owned())),
     };
     reject_unread_fields(&breakers)?;
     let thresholds = Thresholds {
@@ -82,19 +82,19 @@ pub(super) fn thresholds(wire: Option<CircuitBreakers>) -> Result<Thresholds, In
     Ok(thresholds)
 }
 
-fn retry_budget(wire: WireBudget) -> Result<RetryBudget, Invalid> {
+fn retry_budget(wire: WireBudget) -> Result<RetryBudget, XdsError> {
     Ok(RetryBudget {
         percent: wire.budget_percent.map_or(20.0, |percent| percent.value),
-        at_least: number(wire.min_retry_concurrency).unwrap_or(3),
+        min_concurrency: number(wire.min_retry_concurrency).unwrap_or(3),
         interval: optional_duration("budget_interval", wire.budget_interval)?,
     })
 }
 
-pub(super) fn outlier(mut wire: WireOutlierDetection) -> Result<OutlierDetection, Invalid> {
+pub(super) fn outlier(mut wire: WireOutlierDetection) -> Result<OutlierDetection, XdsError> {
     let detector = |count, enforcing, by_default| match number(enforcing).unwrap_or(by_default) {
         0 => Ok(None),
         100 => Ok(Some(number(count).unwrap_or(5)).filter(|count| *count > 0)),
-        _ => Err(Invalid::Unsupported("an enforcing percentage of outlier detection other than 0 and 100".to_owned())),
+        _ => Err(XdsError::Unsupported("an enforcing percentage of outlier detection other than 0 and 100".to_owned())),
     };
     // These are accepted only where they are turned off.
     wire.enforcing_success_rate.take_if(|percent| percent.value == 0);
@@ -111,7 +111,7 @@ pub(super) fn outlier(mut wire: WireOutlierDetection) -> Result<OutlierDetection
             wire.enforcing_consecutive_gateway_failure.take(),
             0,
         )?,
-        splits_local: mem::take(&mut wire.split_external_local_origin_errors),
+        splits_local_origin: mem::take(&mut wire.split_external_local_origin_errors),
         consecutive_local: detector(
             wire.consecutive_local_origin_failure.take(),
             wire.enforcing_consecutive_local_origin_failure.take(),

@@ -26,13 +26,13 @@ use proto::{
 use super::{Discovery, hash_key::HashKey};
 use crate::{
     matcher::StringMatcher,
-    wire::{Invalid, number, optional_duration, reject_unread_fields, unpack},
+    wire::{XdsError, number, optional_duration, reject_unread_fields, unpack},
 };
 
 const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
 /// The metadata of a cluster with the settings that Envoy has in the TCP proxy of a listener.
 const TCP_OPTIONS: &str = "meshstore.tcp_proxy";
-/// Stands for an idle timeout that is turned off. Unlike `Duration::MAX`, it can be added to an instant.
+/// Represents a disabled idle timeout. Unlike `Duration::MAX`, it can be added to an instant.
 const NEVER: Duration = Duration::from_hours(10 * 365 * 24);
 
 /// The settings for HTTP requests.
@@ -49,9 +49,9 @@ pub struct HttpOptions {
     /// After so many, a connection gets no more.
     pub requests_per_connection: Option<u32>,
     /// For TLS to the host that a request names: whether that name is sent as SNI.
-    pub sends_host: bool,
+    pub auto_sni: bool,
     /// Whether the certificate must have that name.
-    pub checks_host: bool,
+    pub auto_san_validation: bool,
     /// For consistent hashing.
     pub hash_key: Option<HashKey>,
     /// The statuses that outlier detection counts as errors, instead of 500 to 599.
@@ -101,7 +101,7 @@ pub struct TcpTimeouts {
 }
 
 impl HttpOptions {
-    pub(super) fn compile(cluster: &mut Cluster, discovery: &Discovery) -> Result<Self, Invalid> {
+    pub(super) fn compile(cluster: &mut Cluster, discovery: &Discovery) -> Result<Self, XdsError> {
         let packed = cluster.typed_extension_protocol_options.remove(HTTP_OPTIONS);
         let mut wire: HttpProtocolOptions = packed.as_ref().map(unpack).transpose()?.unwrap_or_default();
         let mut common = wire.common_http_protocol_options.take().unwrap_or_default();
@@ -109,7 +109,8 @@ impl HttpOptions {
         let requests = cluster.max_requests_per_connection.take().or(common.max_requests_per_connection.take());
         let (protocol, http2) = protocol(wire.upstream_protocol_options.take())?;
         // In other clusters, requests for several hosts share connections.
-        let names = wire.upstream_http_protocol_options.take_if(|_| matches!(discovery, Discovery::Requested(_)));
+        let names =
+            wire.upstream_http_protocol_options.take_if(|_| matches!(discovery, Discovery::DynamicForwardProxy(_)));
         let mut names = names.unwrap_or_default();
         let errors = wire.outlier_detection.take().and_then(|detection| detection.error_matcher);
         let options = Self {
@@ -118,8 +119,8 @@ impl HttpOptions {
             idle_timeout: idle_timeout(common.idle_timeout.take())?,
             lifetime: optional_duration("max_connection_duration", common.max_connection_duration.take())?,
             requests_per_connection: number(requests).filter(|max| *max > 0),
-            sends_host: mem::take(&mut names.auto_sni),
-            checks_host: mem::take(&mut names.auto_san_validation),
+            auto_sni: mem::take(&mut names.auto_sni),
+            auto_san_validation: mem::take(&mut names.auto_san_validation),
             hash_key: wire.hash_policy.pop().map(HashKey::compile).transpose()?,
             error_statuses: errors.map(statuses).transpose()?,
         };
@@ -130,17 +131,17 @@ impl HttpOptions {
     }
 }
 
-fn idle_timeout(wire: Option<WireDuration>) -> Result<Option<Duration>, Invalid> {
+fn idle_timeout(wire: Option<WireDuration>) -> Result<Option<Duration>, XdsError> {
     Ok(optional_duration("idle_timeout", wire)?.or(wire.map(|_| NEVER)))
 }
 
-fn protocol(wire: Option<UpstreamProtocolOptions>) -> Result<(Protocol, Option<Http2ProtocolOptions>), Invalid> {
+fn protocol(wire: Option<UpstreamProtocolOptions>) -> Result<(Protocol, Option<Http2ProtocolOptions>), XdsError> {
     Ok(match wire {
         None => (Protocol::Http1, None),
         Some(UpstreamProtocolOptions::ExplicitHttpConfig(explicit)) => match explicit.protocol_config {
             None | Some(ProtocolConfig::HttpProtocolOptions(_)) => (Protocol::Http1, None),
             Some(ProtocolConfig::Http2ProtocolOptions(http2)) => (Protocol::Http2, Some(http2)),
-            Some(ProtocolConfig::Http3ProtocolOptions(_)) => return Err(Invalid::Unsupported("HTTP/3".to_owned())),
+            Some(ProtocolConfig::Http3ProtocolOptions(_)) => return Err(XdsError::Unsupported("HTTP/3".to_owned())),
         },
         Some(UpstreamProtocolOptions::UseDownstreamProtocolConfig(both)) => {
             (Protocol::Downstream, both.http2_protocol_options)
@@ -150,7 +151,7 @@ fn protocol(wire: Option<UpstreamProtocolOptions>) -> Result<(Protocol, Option<H
 }
 
 /// The statuses that a condition on responses matches.
-fn statuses(wire: MatchPredicate) -> Result<Vec<StatusCode>, Invalid> {
+fn statuses(wire: MatchPredicate) -> Result<Vec<StatusCode>, XdsError> {
     if let Some(Rule::HttpResponseHeadersMatch(response)) = wire.rule
         && let Ok([header]) = <[_; 1]>::try_from(response.headers)
         && header.name == ":status"
@@ -161,11 +162,11 @@ fn statuses(wire: MatchPredicate) -> Result<Vec<StatusCode>, Invalid> {
         let all = (100..600).filter_map(|code| StatusCode::from_u16(code).ok());
         return Ok(all.filter(|status| text.matches(status.as_str().as_bytes())).collect());
     }
-    Err(Invalid::Unsupported("an error_matcher other than one string_match of :status".to_owned()))
+    Err(XdsError::Unsupported("an error_matcher other than one string_match of :status".to_owned()))
 }
 
 impl Http2Options {
-    fn compile(wire: &Http2ProtocolOptions) -> Result<Self, Invalid> {
+    fn compile(wire: &Http2ProtocolOptions) -> Result<Self, XdsError> {
         let pings = wire.connection_keepalive.unwrap_or_default();
         Ok(Self {
             streams_max: number(wire.max_concurrent_streams).filter(|max| *max > 0),
@@ -175,7 +176,7 @@ impl Http2Options {
 }
 
 impl TcpOptions {
-    pub(super) fn compile(metadata: Option<&Metadata>) -> Result<Self, Invalid> {
+    pub(super) fn compile(metadata: Option<&Metadata>) -> Result<Self, XdsError> {
         let Some(packed) = metadata.and_then(|metadata| metadata.typed_filter_metadata.get(TCP_OPTIONS)) else {
             return Ok(Self::default());
         };
@@ -183,7 +184,7 @@ impl TcpOptions {
         let tunnel = wire.tunneling_config.take().map(|mut tunnel| {
             let target = mem::take(&mut tunnel.hostname);
             reject_unread_fields(&tunnel)?;
-            target.parse().map_err(|error| Invalid::bad("tunneling_config.hostname", error))
+            target.parse().map_err(|error| XdsError::bad("tunneling_config.hostname", error))
         });
         let by_source =
             wire.hash_policy.pop_if(|policy| matches!(policy.policy_specifier, Some(PolicySpecifier::SourceIp(_))));

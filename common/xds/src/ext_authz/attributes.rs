@@ -23,7 +23,7 @@ use proto::{
 use crate::{
     ConnectionInfo, FilterRequest,
     matcher::StringMatcher,
-    wire::{Invalid, reject_unread_fields},
+    wire::{XdsError, reject_unread_fields},
 };
 
 /// Indicates to the service whether it gets a part of the body only.
@@ -54,25 +54,25 @@ impl AllowedHeaders {
         allowed: Option<ListStringMatcher>,
         always: &[&str],
         disallowed: Option<ListStringMatcher>,
-    ) -> Result<Self, Invalid> {
-        let mut allowed = allowed.map(texts).transpose()?;
+    ) -> Result<Self, XdsError> {
+        let mut allowed = allowed.map(matchers).transpose()?;
         if !always.is_empty() {
             allowed.get_or_insert_default().extend(always.iter().map(|name| StringMatcher::exact(name)));
         }
-        Ok(Self { allowed, disallowed: disallowed.map(texts).transpose()?.unwrap_or_default() })
+        Ok(Self { allowed, disallowed: disallowed.map(matchers).transpose()?.unwrap_or_default() })
     }
 
-    fn shows(&self, name: &str) -> bool {
-        let matches = |texts: &[StringMatcher]| texts.iter().any(|text| text.matches(name.as_bytes()));
+    fn allows(&self, name: &str) -> bool {
+        let matches = |matchers: &[StringMatcher]| matchers.iter().any(|text| text.matches(name.as_bytes()));
         !matches(&self.disallowed) && self.allowed.as_deref().is_none_or(matches)
     }
 }
 
 /// Reads a list of matchers.
-pub(super) fn texts(mut list: ListStringMatcher) -> Result<Vec<StringMatcher>, Invalid> {
-    let texts = std::mem::take(&mut list.patterns).into_iter().map(StringMatcher::compile).collect();
+pub(super) fn matchers(mut list: ListStringMatcher) -> Result<Vec<StringMatcher>, XdsError> {
+    let matchers = std::mem::take(&mut list.patterns).into_iter().map(StringMatcher::compile).collect();
     reject_unread_fields(&list)?;
-    texts
+    matchers
 }
 
 /// The attributes of a connection. `own` is the proxy's SPIFFE ID.
@@ -95,7 +95,7 @@ pub(super) fn of_connection(connection: &ConnectionInfo, own: &str) -> Attribute
 pub(super) fn of_request(
     request: &FilterRequest<'_>,
     own: &str,
-    shown: &AllowedHeaders,
+    allowed_headers: &AllowedHeaders,
     body: Option<&BufferedBody>,
 ) -> AttributeContext {
     let mut attributes = of_connection(request.connection, own);
@@ -109,14 +109,18 @@ pub(super) fn of_request(
         seconds: i64::try_from(now.as_secs()).unwrap_or(i64::MAX),
         nanos: i32::try_from(now.subsec_nanos()).unwrap_or_default(),
     };
-    attributes.request = Some(Request { time: Some(time), http: Some(http_request(request, shown, body)) });
+    attributes.request = Some(Request { time: Some(time), http: Some(http_request(request, allowed_headers, body)) });
     // Envoy sends these messages in every check request, even if they are empty.
     attributes.metadata_context = Some(Metadata::default());
     attributes.route_metadata_context = Some(Metadata::default());
     attributes
 }
 
-fn http_request(request: &FilterRequest<'_>, shown: &AllowedHeaders, body: Option<&BufferedBody>) -> HttpRequest {
+fn http_request(
+    request: &FilterRequest<'_>,
+    allowed_headers: &AllowedHeaders,
+    body: Option<&BufferedBody>,
+) -> HttpRequest {
     let view = request.view();
     let scheme = view.headers.get("x-forwarded-proto").map_or(view.scheme.into(), |scheme| text(scheme.as_bytes()));
     let target = request.head.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
@@ -127,7 +131,7 @@ fn http_request(request: &FilterRequest<'_>, shown: &AllowedHeaders, body: Optio
         let value = text(value.as_bytes());
         headers.entry(name.to_string()).and_modify(|all| *all = format!("{all},{value}")).or_insert(value);
     }
-    headers.retain(|name, _| shown.shows(name));
+    headers.retain(|name, _| allowed_headers.allows(name));
     if let Some(body) = body {
         headers.insert(PARTIAL_BODY.to_owned(), body.is_partial.to_string());
     }

@@ -3,7 +3,7 @@
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header::HOST, request::Parts};
 use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction};
 
-use crate::{mutation::Mutations, query::with_parameters, wire::Invalid};
+use crate::{mutation::Mutations, query::with_parameters, wire::XdsError};
 
 /// A valid decision of the authorization service.
 #[derive(Debug)]
@@ -31,30 +31,30 @@ pub(super) struct Changes {
 
 impl Changes {
     /// Sets a header of the request. `:path` and `:authority` change its target.
-    pub(super) fn set(&mut self, name: &str, value: &[u8], action: HeaderAppendAction) -> Result<(), Invalid> {
+    pub(super) fn set(&mut self, name: &str, value: &[u8], action: HeaderAppendAction) -> Result<(), XdsError> {
         if name != ":path" {
             return self.set.add(name, value, action);
         }
         let target =
             Uri::try_from(value).ok().filter(|target| target.path().starts_with('/') && target.host().is_none());
-        self.target = Some(target.ok_or_else(|| Invalid::bad("header", "an invalid :path"))?);
+        self.target = Some(target.ok_or_else(|| XdsError::bad("header", "an invalid :path"))?);
         Ok(())
     }
 
     /// Adds a value to those that a header of the request has. As in Envoy, a request without the header stays so.
-    pub(super) fn join(&mut self, name: &str, value: &[u8]) -> Result<(), Invalid> {
-        let name = name.parse().map_err(|error| Invalid::bad("header name", error))?;
+    pub(super) fn join(&mut self, name: &str, value: &[u8]) -> Result<(), XdsError> {
+        let name = name.parse().map_err(|error| XdsError::bad("header name", error))?;
         if name == HOST {
-            return Err(Invalid::bad("header name", "host has one value"));
+            return Err(XdsError::bad("header name", "host has one value"));
         }
         self.joined.push((name, header_value(value)?));
         Ok(())
     }
 
     /// Removes a header of the request. A request keeps those without which it is malformed.
-    pub(super) fn remove(&mut self, name: &str) -> Result<(), Invalid> {
+    pub(super) fn remove(&mut self, name: &str) -> Result<(), XdsError> {
         if !name.starts_with(':') {
-            let name = name.parse().map_err(|error| Invalid::bad("header name", error))?;
+            let name = name.parse().map_err(|error| XdsError::bad("header name", error))?;
             self.remove.extend(Some(name).filter(|name| *name != HOST));
         }
         Ok(())
@@ -70,7 +70,7 @@ impl Changes {
     }
 
     /// Makes the changes to a request, and returns whether there are any. Those to the response are for later.
-    pub(super) fn apply(&self, head: &mut Parts) -> Result<bool, Invalid> {
+    pub(super) fn apply(&self, head: &mut Parts) -> Result<bool, XdsError> {
         let no_header = self.set.is_empty() && self.joined.is_empty() && self.remove.is_empty();
         let is_changed = !no_header || self.target.is_some() || !self.removed_parameters.is_empty();
         if let Some(target) = &self.target {
@@ -93,7 +93,7 @@ impl Changes {
         if !self.removed_parameters.is_empty() {
             let removed: Vec<_> = self.removed_parameters.iter().map(String::as_str).collect();
             head.uri = with_parameters(&head.uri, &removed, &self.parameters)
-                .ok_or_else(|| Invalid::bad("query_parameters_to_set", "not valid in a target"))?;
+                .ok_or_else(|| XdsError::bad("query_parameters_to_set", "not valid in a target"))?;
         }
         Ok(is_changed)
     }
@@ -108,22 +108,22 @@ pub(super) struct Header {
     pub(super) action: HeaderAppendAction,
 }
 
-pub(super) fn header(option: HeaderValueOption) -> Result<Header, Invalid> {
+pub(super) fn header(option: HeaderValueOption) -> Result<Header, XdsError> {
     #[expect(deprecated, reason = "most services still use it")]
     let append = option.append.map(|append| append.value);
-    let action = option.append_action.try_into().map_err(|error| Invalid::bad("append_action", error))?;
-    let header = option.header.ok_or(Invalid::Missing("header"))?;
+    let action = option.append_action.try_into().map_err(|error| XdsError::bad("append_action", error))?;
+    let header = option.header.ok_or(XdsError::Missing("header"))?;
     let value = if header.value.is_empty() { header.raw_value } else { header.value.into_bytes() };
     Ok(Header { name: header.key, value, append, action })
 }
 
 /// Adds a header to a denied response.
-pub(super) fn append(headers: &mut HeaderMap, name: &str, value: &[u8]) -> Result<(), Invalid> {
-    let name: HeaderName = name.parse().map_err(|error| Invalid::bad("header name", error))?;
+pub(super) fn append(headers: &mut HeaderMap, name: &str, value: &[u8]) -> Result<(), XdsError> {
+    let name: HeaderName = name.parse().map_err(|error| XdsError::bad("header name", error))?;
     headers.append(name, header_value(value)?);
     Ok(())
 }
 
-fn header_value(value: &[u8]) -> Result<HeaderValue, Invalid> {
-    HeaderValue::from_bytes(value).map_err(|error| Invalid::bad("header value", error))
+fn header_value(value: &[u8]) -> Result<HeaderValue, XdsError> {
+    HeaderValue::from_bytes(value).map_err(|error| XdsError::bad("header value", error))
 }

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     ConnectionInfo,
-    wire::{Invalid, Within, reject_unread_fields},
+    wire::{Within, XdsError, reject_unread_fields},
 };
 
 /// A service that decides about connections.
@@ -36,10 +36,10 @@ impl PartialEq for ConnectionAuthorizer {
 
 impl ConnectionAuthorizer {
     /// Reads the settings of the filter, without the condition on which it is active.
-    pub(crate) fn compile(mut wire: ExtAuthz) -> Result<Self, Invalid> {
+    pub(crate) fn compile(mut wire: ExtAuthz) -> Result<Self, XdsError> {
         let settings = Box::new(wire.clone());
         api_version(mem::take(&mut wire.transport_api_version))?;
-        let service = wire.grpc_service.take().ok_or(Invalid::Missing("grpc_service"))?;
+        let service = wire.grpc_service.take().ok_or(XdsError::Missing("grpc_service"))?;
         let (service, target) = GrpcService::compile(service).within(|| "grpc_service".to_owned())?;
         let failure_mode_allow = mem::take(&mut wire.failure_mode_allow);
         let is_dry_run = mem::take(&mut wire.shadow_mode);

@@ -22,12 +22,12 @@ use super::{
 };
 use crate::{
     grpc,
-    wire::{Invalid, optional_duration, reject_unread_fields},
+    wire::{XdsError, optional_duration, reject_unread_fields},
 };
 
 const CHECK: &str = "/envoy.service.auth.v3.Authorization/Check";
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
-/// The most milliseconds that the header can say.
+/// The largest value of the header, in milliseconds.
 const TIMEOUT_MAX: u128 = 99_999_999;
 
 #[derive(Debug)]
@@ -36,17 +36,17 @@ pub(super) struct GrpcService {
 }
 
 impl GrpcService {
-    pub(super) fn compile(mut wire: WireService) -> Result<(Self, AuthzCluster), Invalid> {
+    pub(super) fn compile(mut wire: WireService) -> Result<(Self, AuthzCluster), XdsError> {
         let timeout = optional_duration("timeout", wire.timeout.take())?;
         let Some(TargetSpecifier::EnvoyGrpc(mut target)) = wire.target_specifier.take() else {
-            return Err(Invalid::Unsupported("a GrpcService other than envoy_grpc".to_owned()));
+            return Err(XdsError::Unsupported("a GrpcService other than envoy_grpc".to_owned()));
         };
         reject_unread_fields(&wire)?;
         let cluster = mem::take(&mut target.cluster_name);
         let authority = mem::take(&mut target.authority);
         reject_unread_fields(&target)?;
         let authority = if authority.is_empty() { &cluster } else { &authority };
-        let authority = HeaderValue::try_from(authority).map_err(|error| Invalid::bad("authority", error))?;
+        let authority = HeaderValue::try_from(authority).map_err(|error| XdsError::bad("authority", error))?;
         Ok((Self { authority }, AuthzCluster { name: cluster.into(), timeout }))
     }
 
@@ -89,7 +89,7 @@ pub(super) fn check_result(reply: &AuthzResponse) -> Result<CheckResult, AuthzEr
     }
 }
 
-fn allowed(response: OkHttpResponse) -> Result<Changes, Invalid> {
+fn allowed(response: OkHttpResponse) -> Result<Changes, XdsError> {
     let mut changes = Changes::default();
     for option in response.headers {
         let Header { name, value, append, action } = check_result::header(option)?;
@@ -119,7 +119,7 @@ fn allowed(response: OkHttpResponse) -> Result<Changes, Invalid> {
     Ok(changes)
 }
 
-fn denied(response: DeniedHttpResponse) -> Result<CheckResult, Invalid> {
+fn denied(response: DeniedHttpResponse) -> Result<CheckResult, XdsError> {
     let code = response.status.map_or(0, |status| status.code);
     let code = u16::try_from(code).ok().filter(|code| *code != 0).unwrap_or(StatusCode::FORBIDDEN.as_u16());
     let status = StatusCode::from_u16(code).ok().filter(|status| !status.is_informational());
@@ -128,6 +128,6 @@ fn denied(response: DeniedHttpResponse) -> Result<CheckResult, Invalid> {
         let Header { name, value, .. } = check_result::header(option)?;
         check_result::append(&mut headers, &name, &value)?;
     }
-    let status = status.ok_or_else(|| Invalid::bad("status", code))?;
+    let status = status.ok_or_else(|| XdsError::bad("status", code))?;
     Ok(CheckResult::Denied { status, headers, body: response.body.into_bytes() })
 }

@@ -17,17 +17,17 @@ use proto::envoy::{
 
 use super::{
     AuthzCluster, AuthzError, AuthzResponse, BufferedBody,
-    attributes::texts,
+    attributes::matchers,
     check_result::{Changes, CheckResult},
 };
 use crate::{
     matcher::StringMatcher,
     mutation::Mutations,
-    wire::{Invalid, Within, optional_duration, reject_unread_fields},
+    wire::{Within, XdsError, optional_duration, reject_unread_fields},
 };
 
 /// Headers of each request that the service gets.
-pub(super) const ALWAYS_SHOWN: [&str; 4] = ["authorization", ":authority", ":method", ":path"];
+pub(super) const ALWAYS_ALLOWED: [&str; 4] = ["authorization", ":authority", ":method", ":path"];
 /// Lists, in a check response, the headers to remove from the request.
 const HEADERS_TO_REMOVE: &str = "x-envoy-auth-headers-to-remove";
 
@@ -47,15 +47,15 @@ pub(super) struct HttpService {
 }
 
 impl HttpService {
-    pub(super) fn compile(mut wire: WireService) -> Result<(Self, AuthzCluster), Invalid> {
-        let server = wire.server_uri.take().ok_or(Invalid::Missing("server_uri"))?;
+    pub(super) fn compile(mut wire: WireService) -> Result<(Self, AuthzCluster), XdsError> {
+        let server = wire.server_uri.take().ok_or(XdsError::Missing("server_uri"))?;
         let timeout = optional_duration("timeout", server.timeout)?;
         let Some(HttpUpstreamType::Cluster(cluster)) = server.http_upstream_type else {
-            return Err(Invalid::Missing("server_uri.cluster"));
+            return Err(XdsError::Missing("server_uri.cluster"));
         };
         let path_prefix = mem::take(&mut wire.path_prefix);
         if !path_prefix.is_empty() && !path_prefix.starts_with('/') {
-            return Err(Invalid::bad("path_prefix", "must begin with /"));
+            return Err(XdsError::bad("path_prefix", "must begin with /"));
         }
         let mut request = wire.authorization_request.take().unwrap_or_default();
         let overwrite = |header| HeaderValueOption {
@@ -66,7 +66,7 @@ impl HttpService {
         let added = mem::take(&mut request.headers_to_add).into_iter().map(overwrite).collect();
         reject_unread_fields(&request)?;
         let mut response = wire.authorization_response.take().unwrap_or_default();
-        let list = |list: Option<ListStringMatcher>| list.map(texts).transpose().map(Option::unwrap_or_default);
+        let list = |list: Option<ListStringMatcher>| list.map(matchers).transpose().map(Option::unwrap_or_default);
         let service = Self {
             path_prefix,
             added: Mutations::compile(added, Vec::new()).within(|| "headers_to_add".to_owned())?,
@@ -76,7 +76,7 @@ impl HttpService {
             to_client_on_success: list(response.allowed_client_headers_on_success.take())?,
         };
         if service.added.has_variables() {
-            return Err(Invalid::Unsupported("a variable in headers_to_add".to_owned()));
+            return Err(XdsError::Unsupported("a variable in headers_to_add".to_owned()));
         }
         reject_unread_fields(&response)?;
         reject_unread_fields(&wire)?;
@@ -114,11 +114,11 @@ impl HttpService {
         if status != StatusCode::OK {
             headers.remove(CONTENT_LENGTH);
             headers.remove(HEADERS_TO_REMOVE);
-            let shown = |name: &HeaderName| {
+            let is_allowed = |name: &HeaderName| {
                 let always = [WWW_AUTHENTICATE, LOCATION].contains(name);
-                self.to_client.is_empty() || always || lists(&self.to_client, name)
+                self.to_client.is_empty() || always || any_matches(&self.to_client, name)
             };
-            return Ok(CheckResult::Denied { status, headers: only(&headers, shown), body: body.into() });
+            return Ok(CheckResult::Denied { status, headers: only(&headers, is_allowed), body: body.into() });
         }
         let mut changes = Changes::default();
         let removed = headers.remove(HEADERS_TO_REMOVE);
@@ -127,13 +127,13 @@ impl HttpService {
         for (name, value) in &headers {
             let overwrite = HeaderAppendAction::OverwriteIfExistsOrAdd;
             let add = HeaderAppendAction::AppendIfExistsOrAdd;
-            if lists(&self.to_upstream, name) {
+            if any_matches(&self.to_upstream, name) {
                 changes.set(name.as_str(), value.as_bytes(), overwrite)?;
             }
-            if lists(&self.added_upstream, name) {
+            if any_matches(&self.added_upstream, name) {
                 changes.set(name.as_str(), value.as_bytes(), add)?;
             }
-            if lists(&self.to_client_on_success, name) {
+            if any_matches(&self.to_client_on_success, name) {
                 changes.response.add(name.as_str(), value.as_bytes(), add)?;
             }
         }
@@ -141,11 +141,11 @@ impl HttpService {
     }
 }
 
-fn lists(texts: &[StringMatcher], name: &HeaderName) -> bool {
-    texts.iter().any(|text| text.matches(name.as_str().as_bytes()))
+fn any_matches(matchers: &[StringMatcher], name: &HeaderName) -> bool {
+    matchers.iter().any(|text| text.matches(name.as_str().as_bytes()))
 }
 
 /// The headers with these names.
-fn only(headers: &HeaderMap, shown: impl Fn(&HeaderName) -> bool) -> HeaderMap {
-    headers.iter().filter(|(name, _)| shown(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
+fn only(headers: &HeaderMap, is_allowed: impl Fn(&HeaderName) -> bool) -> HeaderMap {
+    headers.iter().filter(|(name, _)| is_allowed(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
 }

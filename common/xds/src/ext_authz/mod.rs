@@ -20,7 +20,7 @@ use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use proto::envoy::config::core::v3::ApiVersion;
 
-use super::wire::Invalid;
+use super::wire::XdsError;
 
 pub use attributes::BufferedBody;
 pub use connections::ConnectionAuthorizer;
@@ -56,13 +56,13 @@ pub enum AuthzError {
     Unavailable(String),
     /// The response has changes that cannot be applied.
     #[error("the authorization response is invalid: {0}")]
-    Invalid(#[from] Invalid),
+    Invalid(#[from] XdsError),
 }
 
-fn api_version(version: i32) -> Result<(), Invalid> {
+fn api_version(version: i32) -> Result<(), XdsError> {
     match ApiVersion::try_from(version) {
         Ok(ApiVersion::Auto | ApiVersion::V3) => Ok(()),
-        other => Err(Invalid::Unsupported(format!("transport_api_version {other:?}"))),
+        other => Err(XdsError::Unsupported(format!("transport_api_version {other:?}"))),
     }
 }
 

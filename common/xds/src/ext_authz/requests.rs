@@ -17,9 +17,9 @@ use super::{
     http_service::{self, HttpService},
 };
 use crate::{
-    DryRun, FilterRequest, Flags, LocalReply,
+    DryRun, FilterRequest, LocalReply, ResponseFlags,
     mutation::Mutations,
-    wire::{Invalid, Within, reject_unread_fields},
+    wire::{Within, XdsError, reject_unread_fields},
 };
 
 /// An authorization service for requests, with the filter's settings.
@@ -30,11 +30,11 @@ pub struct Authorizer {
     /// `None` if the service gets no body.
     pub body: Option<BodyRules>,
     service: Service,
-    shown: AllowedHeaders,
+    allowed_headers: AllowedHeaders,
     /// The status for the client if the check fails. `None` fails open.
     on_failure: Option<StatusCode>,
     /// Whether the route is chosen again if the service changes the request.
-    routes_again: bool,
+    clears_route_cache: bool,
     pub(crate) is_dry_run: bool,
     /// What it was compiled from.
     settings: Box<ExtAuthz>,
@@ -68,29 +68,29 @@ pub(crate) struct ResponseChanges(pub(crate) Mutations);
 
 impl Authorizer {
     /// Reads the settings of the filter, without the condition on which it is active.
-    pub(crate) fn compile(mut wire: ExtAuthz) -> Result<Self, Invalid> {
+    pub(crate) fn compile(mut wire: ExtAuthz) -> Result<Self, XdsError> {
         let settings = Box::new(wire.clone());
         api_version(mem::take(&mut wire.transport_api_version))?;
         let status = status_on_error(wire.status_on_error.take())?;
         let allowed = wire.allowed_headers.take();
         let disallowed = wire.disallowed_headers.take();
-        let (service, target, always) = match wire.services.take().ok_or(Invalid::Missing("services"))? {
+        let (service, target, always) = match wire.services.take().ok_or(XdsError::Missing("services"))? {
             Services::GrpcService(grpc) => {
                 let (service, target) = GrpcService::compile(grpc).within(|| "grpc_service".to_owned())?;
                 (Service::Grpc(service), target, &[][..])
             }
             Services::HttpService(http) => {
                 let (service, target) = HttpService::compile(http).within(|| "http_service".to_owned())?;
-                (Service::Http(service), target, &http_service::ALWAYS_SHOWN[..])
+                (Service::Http(service), target, &http_service::ALWAYS_ALLOWED[..])
             }
         };
         let authorizer = Self {
             cluster: target,
             body: wire.with_request_body.take().map(BodyRules::compile),
             service,
-            shown: AllowedHeaders::compile(allowed, always, disallowed)?,
+            allowed_headers: AllowedHeaders::compile(allowed, always, disallowed)?,
             on_failure: (!mem::take(&mut wire.failure_mode_allow)).then_some(status),
-            routes_again: mem::take(&mut wire.clear_route_cache),
+            clears_route_cache: mem::take(&mut wire.clear_route_cache),
             is_dry_run: mem::take(&mut wire.shadow_mode),
             settings,
         };
@@ -104,14 +104,14 @@ impl Authorizer {
     /// The check request for a request. `own` is the proxy's SPIFFE ID.
     ///
     /// # Errors
-    /// The request cannot be put into words that HTTP allows.
+    /// The check request would not be valid HTTP.
     pub fn check_request(
         &self,
         request: &FilterRequest<'_>,
         own: &str,
         body: Option<BufferedBody>,
     ) -> Result<Request<Bytes>, AuthzError> {
-        let mut attributes = attributes::of_request(request, own, &self.shown, body.as_ref());
+        let mut attributes = attributes::of_request(request, own, &self.allowed_headers, body.as_ref());
         let original = attributes.request.as_mut().and_then(|request| request.http.as_mut());
         match (&self.service, original) {
             (Service::Http(service), Some(original)) => {
@@ -150,7 +150,7 @@ impl Authorizer {
                 Ok(is_changed) => {
                     let response = &mut request.head.extensions.get_or_insert_default::<ResponseChanges>().0;
                     *response = mem::take(response).then(&changes.response);
-                    return Ok(is_changed && self.routes_again);
+                    return Ok(is_changed && self.clears_route_cache);
                 }
                 Err(error) => self.failure(rule, &error.into()),
             },
@@ -187,15 +187,15 @@ impl BodyRules {
     }
 }
 
-fn status_on_error(wire: Option<HttpStatus>) -> Result<StatusCode, Invalid> {
+fn status_on_error(wire: Option<HttpStatus>) -> Result<StatusCode, XdsError> {
     let Some(code) = wire.map(|status| status.code).filter(|code| *code != 0) else { return Ok(StatusCode::FORBIDDEN) };
     let status = u16::try_from(code).ok().and_then(|code| StatusCode::from_u16(code).ok());
-    status.ok_or_else(|| Invalid::bad("status_on_error", code))
+    status.ok_or_else(|| XdsError::bad("status_on_error", code))
 }
 
 fn denial(status: StatusCode, body: Bytes, details: String) -> LocalReply {
     let details = Some(details.into());
-    LocalReply { body, flags: Flags::UNAUTHORIZED, details, ..LocalReply::new(status, "") }
+    LocalReply { body, flags: ResponseFlags::UNAUTHORIZED, details, ..LocalReply::new(status, "") }
 }
 
 /// Applies the response header changes from authorization services.

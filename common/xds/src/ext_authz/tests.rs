@@ -88,8 +88,8 @@ fn a_grpc_service_receives_the_peer_and_the_request() {
     let (check_request, _) =
         with_request(|request| authorizer.check_request(request, OWN, body).expect("a check request"));
     assert_eq!(check_request.uri(), "/envoy.service.auth.v3.Authorization/Check");
-    let asked: CheckRequest = grpc::message(check_request.body()).expect("a message");
-    let attributes = asked.attributes.expect("attributes");
+    let sent: CheckRequest = grpc::message(check_request.body()).expect("a message");
+    let attributes = sent.attributes.expect("attributes");
     let principal =
         |peer: Option<proto::envoy::service::auth::v3::attribute_context::Peer>| peer.unwrap_or_default().principal;
     assert_eq!(principal(attributes.source), "spiffe://cluster.local/ns/default/sa/caller");
@@ -175,10 +175,10 @@ fn a_service_changes_the_request_that_it_allows() {
     };
     let response =
         CheckResponse { http_response: Some(HttpResponse::OkResponse(response)), ..CheckResponse::default() };
-    for routes_again in [false, true] {
-        let authorizer = by_grpc(ExtAuthz { clear_route_cache: routes_again, ..ExtAuthz::default() });
+    for clears_route_cache in [false, true] {
+        let authorizer = by_grpc(ExtAuthz { clear_route_cache: clears_route_cache, ..ExtAuthz::default() });
         let (decision, head) = with_request(|request| authorizer.decide(request, None, Ok(reply(&response))));
-        assert_eq!(decision.expect("allowed"), routes_again);
+        assert_eq!(decision.expect("allowed"), clears_route_cache);
         assert_eq!(values(&head.headers, "x-user"), ["alice"]);
         assert_eq!(values(&head.headers, "x-tag"), ["1,2,3"]);
         assert_eq!(values(&head.headers, "x-new"), ["1"]);
@@ -191,7 +191,7 @@ fn a_service_changes_the_request_that_it_allows() {
     }
 }
 
-/// Status, body and details of a refusal; `None` for a request that continues.
+/// Status, body and details of a denial; `None` for a request that continues.
 fn denial(authorizer: &Authorizer, reply: Result<AuthzResponse, AuthzError>) -> Option<(u16, String, String)> {
     let (decision, _) = with_request(|request| authorizer.decide(request, Some("rule"), reply));
     match decision {
@@ -220,7 +220,7 @@ fn only_a_valid_allow_lets_a_request_pass() {
         let response = OkHttpResponse { headers: vec![option("a b", "1", None)], ..Default::default() };
         reply(&CheckResponse { http_response: Some(HttpResponse::OkResponse(response)), ..Default::default() })
     };
-    let no_response = || Err(AuthzError::Unavailable("it is away".to_owned()));
+    let no_response = || Err(AuthzError::Unavailable("it is down".to_owned()));
     let malformed = || AuthzResponse { body: b"x".as_slice().into(), ..reply(&CheckResponse::default()) };
     let unavailable = || {
         let mut reply = reply(&CheckResponse::default());
@@ -234,7 +234,7 @@ fn only_a_valid_allow_lets_a_request_pass() {
     assert_eq!(denial(&strict, Ok(reply(&CheckResponse::default()))), None);
     assert_eq!(denial(&strict, Ok(denied(0))), expected(403, "no", "ext_authz_denied[rule]"));
     assert_eq!(denial(&strict, Ok(denied(401))), expected(401, "no", "ext_authz_denied[rule]"));
-    assert_eq!(denial(&strict, no_response()), expected(503, "", "ext_authz_error[rule]: it is away"));
+    assert_eq!(denial(&strict, no_response()), expected(503, "", "ext_authz_error[rule]: it is down"));
     assert_eq!(denial(&strict, Ok(malformed())).map(|(status, ..)| status), Some(503));
     assert_eq!(denial(&strict, Ok(unavailable())).map(|(status, ..)| status), Some(503));
     assert_eq!(denial(&strict, Ok(invalid())).map(|(status, ..)| status), Some(500));

@@ -15,7 +15,7 @@ use self::operators::Operator;
 pub(crate) use self::operators::{Argument, operators};
 use super::{
     Record,
-    wire::{Invalid, inline, reject_unread_fields},
+    wire::{XdsError, inline, reject_unread_fields},
 };
 
 /// A string with operators.
@@ -44,7 +44,7 @@ impl From<&str> for OperatorValue {
 }
 
 impl Format {
-    pub(crate) fn compile(text: &str) -> Result<Self, Invalid> {
+    pub(crate) fn compile(text: &str) -> Result<Self, XdsError> {
         let mut parts = Vec::new();
         let mut rest = text;
         while let Some((before, after)) = rest.split_once('%') {
@@ -55,7 +55,7 @@ impl Format {
                 continue;
             }
             let malformed = || format!("%{after:?} is not a command operator; write %% for a percent sign");
-            let (command, after) = Command::read(after).ok_or_else(|| Invalid::bad("format", malformed()))?;
+            let (command, after) = Command::read(after).ok_or_else(|| XdsError::bad("format", malformed()))?;
             parts.push(Part::Operator(Operator::compile(command.name, command.arguments)?, command.length));
             rest = after;
         }
@@ -78,7 +78,7 @@ impl Format {
     }
 
     /// A request header, or `other` without it.
-    pub(crate) fn header(name: &str, other: String) -> Result<Self, Invalid> {
+    pub(crate) fn header(name: &str, other: String) -> Result<Self, XdsError> {
         Ok(Self(vec![Part::Operator(Operator::header(name, other)?, None)]))
     }
 
@@ -91,7 +91,7 @@ impl Format {
                 Part::Operator(operator, length) => match operator.find(record) {
                     OperatorValue::Missing => text.push_str(missing),
                     OperatorValue::Number(number) => text.push_str(&number.to_string()),
-                    OperatorValue::Text(found) => text.push_str(shortened(&found, *length)),
+                    OperatorValue::Text(found) => text.push_str(truncated(&found, *length)),
                 },
             }
         }
@@ -104,7 +104,7 @@ impl Format {
         match operator.find(record) {
             OperatorValue::Missing => Json::Null,
             OperatorValue::Number(number) => number.into(),
-            OperatorValue::Text(found) => shortened(&found, *length).into(),
+            OperatorValue::Text(found) => truncated(&found, *length).into(),
         }
     }
 }
@@ -140,7 +140,7 @@ impl<'a> Command<'a> {
     }
 }
 
-fn shortened(text: &str, length: Option<usize>) -> &str {
+fn truncated(text: &str, length: Option<usize>) -> &str {
     let end = length.and_then(|length| text.char_indices().nth(length)).map_or(text.len(), |(end, _)| end);
     &text[..end]
 }
@@ -168,23 +168,23 @@ enum Template {
 }
 
 impl LineFormat {
-    pub(crate) fn text(format: &str) -> Result<Self, Invalid> {
+    pub(crate) fn text(format: &str) -> Result<Self, XdsError> {
         Ok(Self { form: Form::Text(Format::compile(format)?), omit_empty: false })
     }
 
-    pub(crate) fn json(fields: Struct) -> Result<Self, Invalid> {
+    pub(crate) fn json(fields: Struct) -> Result<Self, XdsError> {
         Ok(Self { form: Form::Json(Template::object(fields)?), omit_empty: false })
     }
 
     #[expect(deprecated, reason = "control planes still send the old form")]
-    pub(crate) fn compile(mut wire: SubstitutionFormatString) -> Result<Self, Invalid> {
+    pub(crate) fn compile(mut wire: SubstitutionFormatString) -> Result<Self, XdsError> {
         use substitution_format_string::Format as Wire;
-        let line = match wire.format.take().ok_or(Invalid::Missing("log_format"))? {
+        let line = match wire.format.take().ok_or(XdsError::Missing("log_format"))? {
             Wire::TextFormat(text) => Self::text(&text)?,
             Wire::JsonFormat(fields) => Self::json(fields)?,
             Wire::TextFormatSource(source) => {
                 let text = inline("text_format_source", Some(source))?;
-                Self::text(std::str::from_utf8(&text).map_err(|error| Invalid::bad("text_format_source", error))?)?
+                Self::text(std::str::from_utf8(&text).map_err(|error| XdsError::bad("text_format_source", error))?)?
             }
         };
         let omit_empty = std::mem::take(&mut wire.omit_empty_values);
@@ -209,14 +209,14 @@ impl LineFormat {
 }
 
 impl Template {
-    fn object(fields: Struct) -> Result<Self, Invalid> {
+    fn object(fields: Struct) -> Result<Self, XdsError> {
         let compile = |(name, value)| Ok((name, Self::compile(value)?));
-        let mut fields = fields.fields.into_iter().map(compile).collect::<Result<Vec<_>, Invalid>>()?;
+        let mut fields = fields.fields.into_iter().map(compile).collect::<Result<Vec<_>, XdsError>>()?;
         fields.sort_by(|(one, _), (other, _)| one.cmp(other));
         Ok(Self::Object(fields))
     }
 
-    fn compile(value: WireValue) -> Result<Self, Invalid> {
+    fn compile(value: WireValue) -> Result<Self, XdsError> {
         Ok(match value.kind {
             None | Some(Kind::NullValue(_)) => Self::Fixed(Json::Null),
             Some(Kind::NumberValue(number)) => Self::Fixed(number.into()),

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::LazyLock, time::Duration};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use super::{OperatorValue, time::TimeFormat};
-use crate::{ClientCertificate, Direction, HttpRecord, Record, wire::Invalid};
+use crate::{ClientCertificate, Direction, HttpRecord, Record, wire::XdsError};
 
 /// The name of the machine.
 static HOSTNAME: LazyLock<String> =
@@ -15,7 +15,7 @@ static HOSTNAME: LazyLock<String> =
 #[derive(Clone, Debug)]
 pub(super) enum Operator {
     Field(fn(&Record) -> OperatorValue),
-    /// The begin of the request, or its end.
+    /// The start of the request, or its end.
     Time(TimeFormat, fn(&Record) -> Duration),
     /// The first header that is there, or else the text.
     Header(fn(&HttpRecord) -> &HeaderMap, Vec<Name>, String),
@@ -79,9 +79,9 @@ const FIELDS: &[Field] = &[
     ("DOWNSTREAM_LOCAL_PORT", |record| port(Some(record.connection.local_address))),
     ("DOWNSTREAM_PEER_URI_SAN", |record| match &record.connection.peer_identity {
         Some(identity) => OperatorValue::from(&**identity),
-        None => certificate(record, |shown| shown.uris().join(",")),
+        None => certificate(record, |presented| presented.uris().join(",")),
     }),
-    ("DOWNSTREAM_PEER_DNS_SAN", |record| certificate(record, |shown| shown.dns_names().join(","))),
+    ("DOWNSTREAM_PEER_DNS_SAN", |record| certificate(record, |presented| presented.dns_names().join(","))),
     ("DOWNSTREAM_PEER_SUBJECT", |record| certificate(record, ClientCertificate::subject)),
     ("DOWNSTREAM_PEER_ISSUER", |record| certificate(record, ClientCertificate::issuer)),
     ("DOWNSTREAM_PEER_SERIAL", |record| certificate(record, ClientCertificate::serial)),
@@ -113,7 +113,7 @@ pub(crate) enum Argument {
 }
 
 /// Reads the argument of an operator.
-type Compile = fn(&str) -> Result<Operator, Invalid>;
+type Compile = fn(&str) -> Result<Operator, XdsError>;
 /// The operators with an argument.
 const WITH_ARGUMENT: &[(&str, Argument, Compile)] = &[
     ("START_TIME", Argument::TimeFormat, |format| Ok(Operator::Time(TimeFormat::compile(format)?, |_| Duration::ZERO))),
@@ -140,25 +140,25 @@ pub(crate) fn operators() -> impl Iterator<Item = (&'static str, Argument)> {
 }
 
 impl Operator {
-    pub(super) fn compile(name: &str, arguments: Option<&str>) -> Result<Self, Invalid> {
+    pub(super) fn compile(name: &str, arguments: Option<&str>) -> Result<Self, XdsError> {
         let given = arguments.unwrap_or_default();
         if let Some((.., compile)) = WITH_ARGUMENT.iter().find(|(known, ..)| *known == name) {
             return compile(given);
         }
         // Its arguments choose the form of the name.
         if name == "GRPC_STATUS" && !matches!(given, "" | "SNAKE_STRING") {
-            return Err(Invalid::Unsupported(format!("%GRPC_STATUS({given})%")));
+            return Err(XdsError::Unsupported(format!("%GRPC_STATUS({given})%")));
         }
         let field = FIELDS.iter().find(|(field, _)| *field == name);
         match field {
             Some((_, find)) if arguments.is_none() || name == "GRPC_STATUS" => Ok(Self::Field(*find)),
-            Some(_) => Err(Invalid::Unsupported(format!("the command operator %{name}({given})% with arguments"))),
-            None => Err(Invalid::Unsupported(format!("the command operator %{name}%"))),
+            Some(_) => Err(XdsError::Unsupported(format!("the command operator %{name}({given})% with arguments"))),
+            None => Err(XdsError::Unsupported(format!("the command operator %{name}%"))),
         }
     }
 
     /// A request header, or `other` without it.
-    pub(super) fn header(name: &str, other: String) -> Result<Self, Invalid> {
+    pub(super) fn header(name: &str, other: String) -> Result<Self, XdsError> {
         Ok(Self::Header(|http| &http.headers, names(name)?, other))
     }
 
@@ -186,7 +186,7 @@ impl OperatorValue {
 }
 
 /// Reads `HEADER` or `HEADER?OTHER`.
-fn names(given: &str) -> Result<Vec<Name>, Invalid> {
+fn names(given: &str) -> Result<Vec<Name>, XdsError> {
     let name = |name: &str| {
         Ok(match name.to_ascii_lowercase().as_str() {
             ":method" => Name::Method,
@@ -194,7 +194,7 @@ fn names(given: &str) -> Result<Vec<Name>, Invalid> {
             ":authority" | "host" => Name::Authority,
             ":scheme" => Name::Scheme,
             header => {
-                Name::Header(header.parse().map_err(|error| Invalid::bad("format", format!("{name:?}: {error}")))?)
+                Name::Header(header.parse().map_err(|error| XdsError::bad("format", format!("{name:?}: {error}")))?)
             }
         })
     };
@@ -221,7 +221,7 @@ fn http_text(record: &Record, text: fn(&HttpRecord) -> &str) -> OperatorValue {
 }
 
 fn certificate(record: &Record, part: fn(&ClientCertificate) -> String) -> OperatorValue {
-    record.connection.certificate.as_ref().map_or(OperatorValue::Missing, |shown| part(shown).as_str().into())
+    record.connection.certificate.as_ref().map_or(OperatorValue::Missing, |presented| part(presented).as_str().into())
 }
 
 fn millis(time: Option<Duration>) -> OperatorValue {

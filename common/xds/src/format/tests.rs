@@ -4,7 +4,7 @@ use http::HeaderMap;
 use proto::google::protobuf::{Struct, Value, value::Kind};
 
 use super::*;
-use crate::{ConnectionInfo, Direction, Flags, HttpRecord};
+use crate::{ConnectionInfo, Direction, HttpRecord, ResponseFlags};
 
 fn record() -> Record {
     let mut headers = HeaderMap::new();
@@ -26,7 +26,7 @@ fn record() -> Record {
     };
     let started = SystemTime::UNIX_EPOCH + Duration::from_millis(1_700_000_000_123);
     let begun = Record::begin(Direction::Inbound, connection, Some(http));
-    Record { started, duration: Duration::from_micros(12_900), flags: Flags::NO_HEALTHY, ..begun }
+    Record { started, duration: Duration::from_micros(12_900), flags: ResponseFlags::NO_HEALTHY, ..begun }
 }
 
 #[test]

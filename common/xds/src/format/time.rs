@@ -7,13 +7,13 @@ use chrono::{
     format::{Item, StrftimeItems},
 };
 
-use crate::wire::Invalid;
+use crate::wire::XdsError;
 
 /// For example `2026-12-23T06:22:19.004Z`.
 const DEFAULT: &str = "%Y-%m-%dT%H:%M:%S%.3fZ";
 
-/// What Envoy writes otherwise than `chrono`.
-const SPELLINGS: [(&str, &str); 6] =
+/// Envoy's format specifiers, each with its equivalent in `chrono`.
+const SPECIFIERS: [(&str, &str); 6] =
     [("%E3S", "%S%.3f"), ("%E6S", "%S%.6f"), ("%E9S", "%S%.9f"), ("%E*S", "%S%.f"), ("%Ez", "%:z"), ("%E4Y", "%Y")];
 
 /// A format of `strftime`, with `%3f`, `%6f` and `%9f` for parts of a second.
@@ -21,13 +21,13 @@ const SPELLINGS: [(&str, &str); 6] =
 pub(super) struct TimeFormat(Vec<Item<'static>>);
 
 impl TimeFormat {
-    pub(super) fn compile(format: &str) -> Result<Self, Invalid> {
-        let mut spelled = if format.is_empty() { DEFAULT.to_owned() } else { format.to_owned() };
-        for (envoys, ours) in SPELLINGS {
-            spelled = spelled.replace(envoys, ours);
+    pub(super) fn compile(format: &str) -> Result<Self, XdsError> {
+        let mut translated = if format.is_empty() { DEFAULT.to_owned() } else { format.to_owned() };
+        for (envoys, ours) in SPECIFIERS {
+            translated = translated.replace(envoys, ours);
         }
-        let items = StrftimeItems::new(&spelled).parse_to_owned();
-        Ok(Self(items.map_err(|_| Invalid::Unsupported(format!("the time format {format:?}")))?))
+        let items = StrftimeItems::new(&translated).parse_to_owned();
+        Ok(Self(items.map_err(|_| XdsError::Unsupported(format!("the time format {format:?}")))?))
     }
 
     pub(super) fn text(&self, time: SystemTime) -> String {

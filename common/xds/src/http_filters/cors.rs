@@ -19,8 +19,8 @@ use proto::{envoy::extensions::filters::http::cors::v3::CorsPolicy, google::prot
 
 use super::{Decision, FilterRequest, HttpFilter, LocalReply};
 use crate::{
-    matcher::{Share, StringMatcher},
-    wire::{Invalid, enabled, flag, optional_header_value, reject_unread_fields, unpack},
+    matcher::{Fraction, StringMatcher},
+    wire::{XdsError, enabled, flag, optional_header_value, reject_unread_fields, unpack},
 };
 
 /// The filter for routes without a policy.
@@ -30,7 +30,7 @@ pub(super) struct NoPolicy;
 #[derive(Debug)]
 struct Policy {
     /// The requests that the policy applies to.
-    share: Share,
+    fraction: Fraction,
     origins: Vec<StringMatcher>,
     methods: Option<HeaderValue>,
     headers: Option<HeaderValue>,
@@ -45,11 +45,11 @@ struct Policy {
 #[derive(Clone)]
 struct AllowedOrigin(HeaderValue);
 
-pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
+pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
     let mut wire: CorsPolicy = unpack(config)?;
     let origins = mem::take(&mut wire.allow_origin_string_match);
     let policy = Policy {
-        share: Share::or_all(wire.filter_enabled.take())?,
+        fraction: Fraction::or_all(wire.filter_enabled.take())?,
         origins: origins.into_iter().map(StringMatcher::compile).collect::<Result<_, _>>()?,
         methods: optional_header_value("allow_methods", &mut wire.allow_methods)?,
         headers: optional_header_value("allow_headers", &mut wire.allow_headers)?,
@@ -77,7 +77,7 @@ impl HttpFilter for NoPolicy {
 impl HttpFilter for Policy {
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
         let head = &mut *request.head;
-        let origin = head.headers.get(ORIGIN).filter(|origin| !origin.is_empty() && self.share.draw());
+        let origin = head.headers.get(ORIGIN).filter(|origin| !origin.is_empty() && self.fraction.sample());
         let Some(origin) = origin else { return Decision::Continue };
         let is_allowed = self.allows(origin);
         if is_allowed {

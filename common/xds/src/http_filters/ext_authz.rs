@@ -8,7 +8,7 @@ use super::{Decision, ExtAuthzCheck, FilterRequest, HttpFilter};
 use crate::{
     ext_authz::Authorizer,
     rbac::{DynamicMetadata, MetadataMatcher},
-    wire::{Invalid, Within, unpack},
+    wire::{Within, XdsError, unpack},
 };
 
 /// The filter whose shadow rules select the requests to check.
@@ -21,7 +21,7 @@ struct ExternalAuthorization {
     authorizer: Arc<Authorizer>,
 }
 
-pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
+pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
     let mut wire: ExtAuthz = unpack(config)?;
     let enabled_by = wire.filter_enabled_metadata.take().map(|matcher| MetadataMatcher::compile(matcher, RBAC_FILTER));
     let enabled_by = enabled_by.transpose().within(|| "filter_enabled_metadata".to_owned())?;

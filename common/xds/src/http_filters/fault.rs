@@ -14,20 +14,20 @@ use proto::{
 
 use super::{Decision, FilterRequest, HttpFilter, LocalReply};
 use crate::{
-    Flags,
-    matcher::{HeaderMatch, Share},
-    wire::{Invalid, duration, reject_unread_fields, unpack},
+    ResponseFlags,
+    matcher::{Fraction, HeaderMatch},
+    wire::{XdsError, duration, reject_unread_fields, unpack},
 };
 
 #[derive(Debug)]
 struct Fault {
-    delay: Option<(Share, Duration)>,
-    abort: Option<(Share, LocalReply)>,
+    delay: Option<(Fraction, Duration)>,
+    abort: Option<(Fraction, LocalReply)>,
     /// Only requests that match all of them are affected.
     headers: Vec<HeaderMatch>,
 }
 
-pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
+pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
     let mut wire: HttpFault = unpack(config)?;
     let fault = Fault {
         delay: wire.delay.take().map(delay).transpose()?,
@@ -38,26 +38,29 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
     Ok(Arc::new(fault))
 }
 
-fn delay(mut wire: FaultDelay) -> Result<(Share, Duration), Invalid> {
-    let share = Share::compile(wire.percentage.take().ok_or(Invalid::Missing("delay.percentage"))?)?;
+fn delay(mut wire: FaultDelay) -> Result<(Fraction, Duration), XdsError> {
+    let fraction = Fraction::compile(wire.percentage.take().ok_or(XdsError::Missing("delay.percentage"))?)?;
     match wire.fault_delay_secifier.take() {
-        Some(FaultDelaySecifier::FixedDelay(fixed)) => Ok((share, duration("fixed_delay", fixed)?)),
-        _ => Err(Invalid::Unsupported("a fault delay that is not fixed".to_owned())),
+        Some(FaultDelaySecifier::FixedDelay(fixed)) => Ok((fraction, duration("fixed_delay", fixed)?)),
+        _ => Err(XdsError::Unsupported("a fault delay that is not fixed".to_owned())),
     }
 }
 
-fn abort(mut wire: FaultAbort) -> Result<(Share, LocalReply), Invalid> {
-    let share = Share::compile(wire.percentage.take().ok_or(Invalid::Missing("abort.percentage"))?)?;
+fn abort(mut wire: FaultAbort) -> Result<(Fraction, LocalReply), XdsError> {
+    let fraction = Fraction::compile(wire.percentage.take().ok_or(XdsError::Missing("abort.percentage"))?)?;
     let (status, grpc_status) = match wire.error_type.take() {
         Some(ErrorType::HttpStatus(code)) => {
-            let code = u16::try_from(code).map_err(|error| Invalid::bad("http_status", error))?;
-            (StatusCode::from_u16(code).map_err(|error| Invalid::bad("http_status", error))?, None)
+            let code = u16::try_from(code).map_err(|error| XdsError::bad("http_status", error))?;
+            (StatusCode::from_u16(code).map_err(|error| XdsError::bad("http_status", error))?, None)
         }
         Some(ErrorType::GrpcStatus(code)) => (StatusCode::OK, Some(code)),
-        _ => return Err(Invalid::Unsupported("a fault abort without a status".to_owned())),
+        _ => return Err(XdsError::Unsupported("a fault abort without a status".to_owned())),
     };
     reject_unread_fields(&wire)?;
-    Ok((share, LocalReply { grpc_status, flags: Flags::FAULT, ..LocalReply::new(status, "fault filter abort") }))
+    Ok((
+        fraction,
+        LocalReply { grpc_status, flags: ResponseFlags::FAULT, ..LocalReply::new(status, "fault filter abort") },
+    ))
 }
 
 impl HttpFilter for Fault {
@@ -66,9 +69,9 @@ impl HttpFilter for Fault {
         if !self.headers.iter().all(|header| header.matches(&view)) {
             return Decision::Continue;
         }
-        let abort = self.abort.as_ref().filter(|(share, _)| share.draw());
+        let abort = self.abort.as_ref().filter(|(fraction, _)| fraction.sample());
         let next = abort.map_or(Decision::Continue, |(_, reply)| Decision::LocalReply(reply.clone()));
-        match self.delay.filter(|(share, _)| share.draw()) {
+        match self.delay.filter(|(fraction, _)| fraction.sample()) {
             Some((_, delay)) => Decision::Delay(delay, Box::new(next)),
             None => next,
         }

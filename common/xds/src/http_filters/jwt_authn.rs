@@ -36,7 +36,7 @@ use crate::{
     claims::{CLAIMS, find},
     matcher::Claims,
     query::with_parameters,
-    wire::{Invalid, Within, inline, reject_unread_fields, unpack},
+    wire::{Within, XdsError, inline, reject_unread_fields, unpack},
 };
 
 /// Stored in the extensions of a rejected request: what the client has to send.
@@ -55,8 +55,8 @@ struct JwtAuthn {
     locations: BTreeMap<JwtLocation, Vec<usize>>,
     /// The headers that only this filter sets, with `-` for `_`.
     own_headers: BTreeSet<String>,
-    may_be_missing: bool,
-    preflight_passes: bool,
+    allows_missing: bool,
+    bypasses_preflight: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,7 +78,7 @@ struct Provider {
     /// Claims that are split at spaces into lists.
     space_delimited: Vec<String>,
     /// Whether routes depend on claims.
-    routes_again: bool,
+    clears_route_cache: bool,
 }
 
 #[derive(Debug)]
@@ -123,19 +123,19 @@ impl JwtError {
     }
 }
 
-pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
+pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
     let mut wire: JwtAuthentication = unpack(config)?;
-    let preflight_passes = mem::take(&mut wire.bypass_cors_preflight);
+    let bypasses_preflight = mem::take(&mut wire.bypass_cors_preflight);
     let required = requirement(&mut wire)?;
     let mut tokens = JwtAuthn {
         issuers: Vec::new(),
         locations: BTreeMap::new(),
         own_headers: BTreeSet::new(),
-        may_be_missing: required.iter().any(Option::is_none),
-        preflight_passes,
+        allows_missing: required.iter().any(Option::is_none),
+        bypasses_preflight,
     };
     for name in required.into_iter().flatten() {
-        let provider = wire.providers.remove(&name).ok_or_else(|| Invalid::bad("provider_name", &name))?;
+        let provider = wire.providers.remove(&name).ok_or_else(|| XdsError::bad("provider_name", &name))?;
         tokens.add(provider).within(|| format!("provider {name:?}"))?;
     }
     reject_unread_fields(&wire)?;
@@ -143,8 +143,8 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
 }
 
 /// The providers of which one must accept the JWT. `None` stands for `allow_missing`.
-fn requirement(wire: &mut JwtAuthentication) -> Result<Vec<Option<String>>, Invalid> {
-    let unsupported = || Invalid::Unsupported("rules other than one for all requests that requires any".to_owned());
+fn requirement(wire: &mut JwtAuthentication) -> Result<Vec<Option<String>>, XdsError> {
+    let unsupported = || XdsError::Unsupported("rules other than one for all requests that requires any".to_owned());
     let [rule] = <[_; 1]>::try_from(mem::take(&mut wire.rules)).map_err(|_| unsupported())?;
     let Some(RequirementType::Requires(JwtRequirement { requires_type: Some(RequiresType::RequiresAny(any)) })) =
         rule.requirement_type
@@ -160,7 +160,7 @@ fn requirement(wire: &mut JwtAuthentication) -> Result<Vec<Option<String>>, Inva
 }
 
 impl JwtAuthn {
-    fn add(&mut self, mut wire: JwtProvider) -> Result<(), Invalid> {
+    fn add(&mut self, mut wire: JwtProvider) -> Result<(), XdsError> {
         let index = self.issuers.len();
         for location in locations(&mut wire) {
             self.locations.entry(location).or_default().push(index);
@@ -192,10 +192,10 @@ impl JwtAuthn {
                 accepted.push((location, self.accept(&token, issuers, age)?, token));
             }
         }
-        if accepted.is_empty() && !self.may_be_missing {
+        if accepted.is_empty() && !self.allows_missing {
             return Err(JwtError::Missing);
         }
-        let routes_again = accepted.iter().any(|(_, (issuer, _), _)| issuer.routes_again);
+        let clears_route_cache = accepted.iter().any(|(_, (issuer, _), _)| issuer.clears_route_cache);
         for (location, (issuer, claims), token) in accepted.into_iter().rev() {
             if !issuer.forward {
                 location.remove(head);
@@ -203,7 +203,7 @@ impl JwtAuthn {
             issuer.set_claim_headers(&claims, &token, &mut head.headers);
             head.extensions.insert(Claims(Arc::new(claims)));
         }
-        Ok(routes_again)
+        Ok(clears_route_cache)
     }
 
     /// The provider that accepts a JWT, and its claims.
@@ -226,11 +226,11 @@ impl JwtAuthn {
 impl HttpFilter for JwtAuthn {
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
         self.remove_own_headers(&mut request.head.headers);
-        if self.preflight_passes && is_preflight(request.head) {
+        if self.bypasses_preflight && is_preflight(request.head) {
             return Decision::Continue;
         }
         let failure = match self.verify(request.head) {
-            Ok(true) => return Decision::RouteAgain,
+            Ok(true) => return Decision::ClearRouteCache,
             Ok(false) => return Decision::Continue,
             Err(failure) => failure,
         };
@@ -311,18 +311,18 @@ fn value_of<'a>(pair: &'a str, name: &str) -> Option<&'a str> {
 }
 
 impl Provider {
-    fn compile(mut wire: JwtProvider) -> Result<Self, Invalid> {
+    fn compile(mut wire: JwtProvider) -> Result<Self, XdsError> {
         if mem::take(&mut wire.payload_in_metadata) != CLAIMS {
-            return Err(Invalid::Unsupported(format!("JwtProvider.payload_in_metadata other than {CLAIMS:?}")));
+            return Err(XdsError::Unsupported(format!("JwtProvider.payload_in_metadata other than {CLAIMS:?}")));
         }
         let keys = match wire.jwks_source_specifier.take() {
             Some(JwksSourceSpecifier::LocalJwks(source)) => inline("local_jwks", Some(source))?,
-            _ => return Err(Invalid::Unsupported("JwtProvider without local_jwks".to_owned())),
+            _ => return Err(XdsError::Unsupported("JwtProvider without local_jwks".to_owned())),
         };
-        let keys: JwkSet = serde_json::from_slice(&keys).map_err(|error| Invalid::bad("local_jwks", error))?;
+        let keys: JwkSet = serde_json::from_slice(&keys).map_err(|error| XdsError::bad("local_jwks", error))?;
         let audiences = mem::take(&mut wire.audiences);
         let leeway = mem::take(&mut wire.clock_skew_seconds);
-        let header = |name: String| name.parse::<HeaderName>().map_err(|error| Invalid::bad("header", error));
+        let header = |name: String| name.parse::<HeaderName>().map_err(|error| XdsError::bad("header", error));
         let claim_headers = mem::take(&mut wire.claim_to_headers).into_iter().map(|mut output| {
             let name = header(mem::take(&mut output.header_name))?;
             let path = mem::take(&mut output.claim_name).split('.').map(str::to_owned).collect();
@@ -336,7 +336,7 @@ impl Provider {
             forward: mem::take(&mut wire.forward),
             payload_header: payload_header.map(header).transpose()?,
             claim_headers: claim_headers.collect::<Result<_, _>>()?,
-            routes_again: mem::take(&mut wire.clear_route_cache),
+            clears_route_cache: mem::take(&mut wire.clear_route_cache),
             space_delimited: wire.normalize_payload_in_metadata.take().unwrap_or_default().space_delimited_claims,
         };
         reject_unread_fields(&wire)?;

@@ -35,7 +35,7 @@ use proto::{
 use super::{
     AuthzError, AuthzResponse, FilterRequest, LocalReply,
     ext_authz::Authorizer,
-    wire::{Invalid, Within, unpack},
+    wire::{Within, XdsError, unpack},
 };
 
 pub use grpc_web::{GrpcWebCall, WebEncoding};
@@ -44,7 +44,7 @@ pub use rbac::AuditedRules;
 pub(crate) use rbac::MatchedRules;
 
 /// Reads the configuration of one filter.
-type Compile = fn(&Any) -> Result<Arc<dyn HttpFilter>, Invalid>;
+type Compile = fn(&Any) -> Result<Arc<dyn HttpFilter>, XdsError>;
 
 /// The supported filters, by the type of their configuration in a listener or a route.
 const FILTERS: &[(&str, Compile)] = &[
@@ -89,7 +89,7 @@ pub enum Decision {
     /// Another service decides.
     ExtAuthz(ExtAuthzCheck),
     /// The route is chosen again, since the filter has changed the request. Then the next filter sees it.
-    RouteAgain,
+    ClearRouteCache,
 }
 
 /// A pending external authorization check.
@@ -105,9 +105,9 @@ impl ExtAuthzCheck {
     /// What happens to the request after the service's reply.
     pub fn decide(&self, request: &mut FilterRequest<'_>, reply: Result<AuthzResponse, AuthzError>) -> Decision {
         match self.authorizer.decide(request, self.rule.as_deref(), reply) {
-            Ok(true) => Decision::RouteAgain,
+            Ok(true) => Decision::ClearRouteCache,
             Ok(false) => Decision::Continue,
-            Err(refusal) => Decision::LocalReply(*refusal),
+            Err(denial) => Decision::LocalReply(*denial),
         }
     }
 }
@@ -127,10 +127,10 @@ pub struct RouteFilters(BTreeMap<String, Arc<dyn HttpFilter>>);
 
 impl HttpFilters {
     /// Reads `http_filters`, which must end with the router.
-    pub(crate) fn compile(mut wire: Vec<WireFilter>) -> Result<Self, Invalid> {
+    pub(crate) fn compile(mut wire: Vec<WireFilter>) -> Result<Self, XdsError> {
         let router = wire.pop().and_then(|last| typed_config(last).ok()?);
         let Some(Ok(router)) = router.as_ref().map(unpack::<Router>) else {
-            return Err(Invalid::bad("http_filters", "the last filter must be the router"));
+            return Err(XdsError::bad("http_filters", "the last filter must be the router"));
         };
         let mut filters = Vec::new();
         for filter in wire {
@@ -164,7 +164,7 @@ impl HttpFilters {
 
 impl RouteFilters {
     /// Reads `typed_per_filter_config`; filters that it does not name keep the configuration of `outer`.
-    pub(crate) fn compile(wire: HashMap<String, Any>, outer: &Self) -> Result<Self, Invalid> {
+    pub(crate) fn compile(wire: HashMap<String, Any>, outer: &Self) -> Result<Self, XdsError> {
         let mut filters = outer.clone();
         for (name, config) in wire {
             let filter = compile(&config).within(|| format!("typed_per_filter_config {name:?}"))?;
@@ -178,14 +178,14 @@ fn find(config: &Any) -> Option<Compile> {
     FILTERS.iter().find(|(type_url, _)| *type_url == config.type_url).map(|(_, compile)| *compile)
 }
 
-fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
-    find(config).ok_or_else(|| Invalid::Unsupported(format!("type {:?}", config.type_url)))?(config)
+fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
+    find(config).ok_or_else(|| XdsError::Unsupported(format!("type {:?}", config.type_url)))?(config)
 }
 
-fn typed_config(filter: WireFilter) -> Result<Option<Any>, Invalid> {
+fn typed_config(filter: WireFilter) -> Result<Option<Any>, XdsError> {
     match filter.config_type {
-        _ if filter.disabled => Err(Invalid::Unsupported("HttpFilter.disabled".to_owned())),
-        Some(ConfigType::ConfigDiscovery(_)) => Err(Invalid::Unsupported("HttpFilter.config_discovery".to_owned())),
+        _ if filter.disabled => Err(XdsError::Unsupported("HttpFilter.disabled".to_owned())),
+        Some(ConfigType::ConfigDiscovery(_)) => Err(XdsError::Unsupported("HttpFilter.config_discovery".to_owned())),
         Some(ConfigType::TypedConfig(config)) => Ok(Some(config)),
         None => Ok(None),
     }
@@ -259,13 +259,13 @@ mod tests {
     fn an_unsupported_filter_is_rejected_by_name_unless_it_is_optional() {
         let router = || filter("router", any(&Router::default()));
         let other = filter("other", any(&RouteConfiguration::default()));
-        let refused = |filters| HttpFilters::compile(filters).expect_err("refused").to_string();
-        let reason = refused(vec![other.clone(), router()]);
+        let rejection = |filters| HttpFilters::compile(filters).expect_err("rejected").to_string();
+        let reason = rejection(vec![other.clone(), router()]);
         assert!(reason.contains("\"other\"") && reason.contains("RouteConfiguration"), "{reason}");
         let disabled = WireFilter { disabled: true, ..filter("fault", abort(500)) };
-        assert!(refused(vec![disabled, router()]).contains("disabled"));
+        assert!(rejection(vec![disabled, router()]).contains("disabled"));
         for filters in [vec![], vec![filter("fault", abort(500))], vec![router(), filter("fault", abort(500))]] {
-            assert!(refused(filters).contains("must be the router"));
+            assert!(rejection(filters).contains("must be the router"));
         }
         let optional = WireFilter { is_optional: true, ..other };
         assert_eq!(HttpFilters::compile(vec![optional, router()]).expect("valid").filters.len(), 0);

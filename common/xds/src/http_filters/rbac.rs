@@ -9,7 +9,7 @@ use super::{Decision, FilterRequest, HttpFilter, LocalReply};
 use crate::{
     DryRun,
     rbac::{Authorization, Denied, DynamicMetadata, RbacInput},
-    wire::{Invalid, reject_unread_fields, unpack},
+    wire::{XdsError, reject_unread_fields, unpack},
 };
 
 /// Stored in a request's extensions: the `LOG` rules that it matches.
@@ -20,7 +20,7 @@ pub struct AuditedRules(pub Vec<Arc<str>>);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MatchedRules(pub Vec<String>);
 
-pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, Invalid> {
+pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
     let mut wire: Rbac = unpack(config)?;
     let prefix = mem::take(&mut wire.shadow_rules_stat_prefix);
     let filter = Authorization::compile(wire.rules.take(), wire.shadow_rules.take(), &prefix)?;
@@ -44,7 +44,7 @@ impl HttpFilter for Authorization {
             filter_state.insert(DryRun(denied.to_string()));
         }
         let admitted = match enforced.transpose() {
-            Err(denied) => return Decision::LocalReply(refusal(&denied)),
+            Err(denied) => return Decision::LocalReply(denial_reply(&denied)),
             Ok(admitted) => admitted.unwrap_or_default(),
         };
         if let Some(rule) = admitted.by {
@@ -61,7 +61,7 @@ impl HttpFilter for Authorization {
     }
 }
 
-fn refusal(denied: &Denied) -> LocalReply {
+fn denial_reply(denied: &Denied) -> LocalReply {
     LocalReply {
         details: Some(denied.to_string().into()),
         ..LocalReply::new(StatusCode::FORBIDDEN, "RBAC: access denied")

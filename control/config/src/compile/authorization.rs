@@ -33,7 +33,7 @@ use super::{
     http_filters,
     jwt::{self, claim_matcher},
     listener::network_filter,
-    wire::{any, starting_with},
+    wire::{any, prefix_matcher},
 };
 use crate::{
     mesh::{
@@ -174,16 +174,16 @@ impl Authorization {
             .flat_map(custom_filters);
         // A caller could evade the JWT filter, and forge its headers, by posing as another protocol.
         let evades_jwt = declared == Protocol::Unknown && self.jwt.is_some();
-        let refusal = evades_jwt.then(|| Rules::denying_all(UNDECLARED_WITH_JWT));
-        custom.chain(self.rules(port).chain(refusal).map(filter)).collect()
+        let deny_tcp = evades_jwt.then(|| Rules::denying_all(UNDECLARED_WITH_JWT));
+        custom.chain(self.rules(port).chain(deny_tcp).map(filter)).collect()
     }
 
     /// The filter that denies a certificate of this federated trust domain if it also has a SPIFFE ID of another known
     /// one. Our proxy accepts only one URI SAN. Envoy accepts several, and a policy would match any of them.
-    pub(super) fn sole_identity(&self, peer: &TrustDomain) -> Filter {
+    pub(super) fn deny_second_identity(&self, peer: &TrustDomain) -> Filter {
         let others = self.trust_domains.iter().chain(&self.federated).filter(|other| *other != peer.as_str());
         let claims =
-            others.map(|other| Condition::Test(PrincipalTest::Identity(starting_with(format!("spiffe://{other}/")))));
+            others.map(|other| Condition::Test(PrincipalTest::Identity(prefix_matcher(format!("spiffe://{other}/")))));
         let permissions = vec![permission(Condition::Always(true))];
         let principals = claims.map(principal).collect();
         let policies = [("second-identity".to_owned(), Policy { permissions, principals, ..Policy::default() })].into();

@@ -11,42 +11,42 @@ use bytes::Buf;
 use prost::encoding::{WireType, decode_key, decode_varint};
 
 /// The fields of a message that are maps, or contain maps.
-struct Shape(&'static [(u32, Field)]);
+struct MapFields(&'static [(u32, Field)]);
 
 enum Field {
     /// A map, with the shape of its values (field 2 of an entry).
-    Map(&'static Shape),
-    Message(&'static Shape),
+    Map(&'static MapFields),
+    Message(&'static MapFields),
 }
 
-static LEAF: Shape = Shape(&[]);
-static STRUCT: Shape = Shape(&[(1, Map(&VALUE))]);
-static VALUE: Shape = Shape(&[(5, Message(&STRUCT)), (6, Message(&LIST_VALUE))]);
-static LIST_VALUE: Shape = Shape(&[(1, Message(&VALUE))]);
+static LEAF: MapFields = MapFields(&[]);
+static STRUCT: MapFields = MapFields(&[(1, Map(&VALUE))]);
+static VALUE: MapFields = MapFields(&[(5, Message(&STRUCT)), (6, Message(&LIST_VALUE))]);
+static LIST_VALUE: MapFields = MapFields(&[(1, Message(&VALUE))]);
 /// `envoy.config.core.v3.Metadata`
-static METADATA: Shape = Shape(&[(1, Map(&STRUCT)), (2, Map(&LEAF))]);
-static LB_ENDPOINT: Shape = Shape(&[(3, Message(&METADATA))]);
-static LOCALITY: Shape = Shape(&[(2, Message(&LB_ENDPOINT)), (9, Message(&METADATA))]);
-static ASSIGNMENT: Shape = Shape(&[(2, Message(&LOCALITY))]);
-static SOCKET_MATCH: Shape = Shape(&[(2, Message(&STRUCT))]);
-static CLUSTER: Shape =
-    Shape(&[(25, Message(&METADATA)), (33, Message(&ASSIGNMENT)), (36, Map(&LEAF)), (43, Message(&SOCKET_MATCH))]);
-static ROUTE: Shape = Shape(&[(4, Message(&METADATA)), (13, Map(&LEAF))]);
-static VIRTUAL_HOST: Shape = Shape(&[(3, Message(&ROUTE)), (15, Map(&LEAF))]);
-static ROUTES: Shape = Shape(&[(2, Message(&VIRTUAL_HOST))]);
-static CONNECTION_MANAGER: Shape = Shape(&[(4, Message(&ROUTES))]);
+static METADATA: MapFields = MapFields(&[(1, Map(&STRUCT)), (2, Map(&LEAF))]);
+static LB_ENDPOINT: MapFields = MapFields(&[(3, Message(&METADATA))]);
+static LOCALITY: MapFields = MapFields(&[(2, Message(&LB_ENDPOINT)), (9, Message(&METADATA))]);
+static ASSIGNMENT: MapFields = MapFields(&[(2, Message(&LOCALITY))]);
+static SOCKET_MATCH: MapFields = MapFields(&[(2, Message(&STRUCT))]);
+static CLUSTER: MapFields =
+    MapFields(&[(25, Message(&METADATA)), (33, Message(&ASSIGNMENT)), (36, Map(&LEAF)), (43, Message(&SOCKET_MATCH))]);
+static ROUTE: MapFields = MapFields(&[(4, Message(&METADATA)), (13, Map(&LEAF))]);
+static VIRTUAL_HOST: MapFields = MapFields(&[(3, Message(&ROUTE)), (15, Map(&LEAF))]);
+static ROUTES: MapFields = MapFields(&[(2, Message(&VIRTUAL_HOST))]);
+static CONNECTION_MANAGER: MapFields = MapFields(&[(4, Message(&ROUTES))]);
 
 /// `envoy.config.rbac.v3.RBAC`
-static RBAC: Shape = Shape(&[(2, Map(&LEAF))]);
+static RBAC: MapFields = MapFields(&[(2, Map(&LEAF))]);
 /// The filter for HTTP, and that for connections, have the rules in the same fields.
-static RBAC_FILTER: Shape = Shape(&[(1, Message(&RBAC)), (2, Message(&RBAC))]);
+static RBAC_FILTER: MapFields = MapFields(&[(1, Message(&RBAC)), (2, Message(&RBAC))]);
 
 /// `envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication`
-static JWT_AUTHN: Shape = Shape(&[(1, Map(&LEAF))]);
+static JWT_AUTHN: MapFields = MapFields(&[(1, Map(&LEAF))]);
 
 /// The canonical form of an encoded message with the full name `name`.
 pub(super) fn canonical(name: &str, message: &[u8]) -> Vec<u8> {
-    let shape = match name {
+    let map_fields = match name {
         "envoy.config.cluster.v3.Cluster" => &CLUSTER,
         "envoy.config.endpoint.v3.ClusterLoadAssignment" => &ASSIGNMENT,
         "envoy.config.route.v3.RouteConfiguration" => &ROUTES,
@@ -55,11 +55,11 @@ pub(super) fn canonical(name: &str, message: &[u8]) -> Vec<u8> {
         "envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication" => &JWT_AUTHN,
         _ => return message.to_vec(),
     };
-    sorted(shape, message).unwrap_or_else(|| message.to_vec())
+    sorted(map_fields, message).unwrap_or_else(|| message.to_vec())
 }
 
 /// `None` if the bytes are not a valid message.
-fn sorted(shape: &Shape, message: &[u8]) -> Option<Vec<u8>> {
+fn sorted(map_fields: &MapFields, message: &[u8]) -> Option<Vec<u8>> {
     let mut output = Vec::with_capacity(message.len());
     let mut maps = Vec::<(u32, Vec<u8>)>::new();
     let mut rest = message;
@@ -68,7 +68,7 @@ fn sorted(shape: &Shape, message: &[u8]) -> Option<Vec<u8>> {
         let (tag, wire) = decode_key(&mut rest).ok()?;
         let body = skip(wire, &mut rest)?;
         let whole = &start[..start.len() - rest.len()];
-        match shape.0.iter().find(|(field, _)| *field == tag).map(|(_, field)| field) {
+        match map_fields.0.iter().find(|(field, _)| *field == tag).map(|(_, field)| field) {
             Some(Message(inner)) => delimited(tag, &sorted(inner, body)?, &mut output),
             Some(Map(inner)) => {
                 let mut entry = Vec::with_capacity(whole.len());
@@ -86,7 +86,7 @@ fn sorted(shape: &Shape, message: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// The entry of a map with its value in canonical form.
-fn sorted_entry(value: &'static Shape, entry: &[u8]) -> Option<Vec<u8>> {
+fn sorted_entry(value: &'static MapFields, entry: &[u8]) -> Option<Vec<u8>> {
     let mut output = Vec::with_capacity(entry.len());
     let mut rest = entry;
     while rest.has_remaining() {

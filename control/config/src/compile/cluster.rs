@@ -103,8 +103,8 @@ pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
     };
     balancing::set(&mut cluster, destination);
     set_discovery(&mut cluster, destination);
-    if host.resolution == Resolution::Requested {
-        http::name_server_by_request(&mut cluster, policy);
+    if host.resolution == Resolution::Passthrough {
+        http::set_auto_sni(&mut cluster, policy);
     }
     transport::set(&mut cluster, destination, version);
     if let Some(setting) = &policy.proxy_protocol {
@@ -147,7 +147,7 @@ fn with_pool(name: String, version: Version, policy: &Policy, mesh: &MeshConfig)
 }
 
 /// A cluster for connections that pass through as they are. It has no endpoints yet.
-pub(super) fn for_connections(name: String) -> Cluster {
+pub(super) fn tcp_passthrough(name: String) -> Cluster {
     Cluster {
         lb_policy: LbPolicy::LeastRequest.into(),
         ..with_pool(name, Version::Fixed(Protocol::Tcp), &Policy::default(), &MeshConfig::default())
@@ -188,16 +188,16 @@ pub(super) fn passthrough(mesh: &MeshConfig) -> Cluster {
     let service = structure(fields([("host", name.clone()), ("name", name)]));
     Cluster {
         lb_policy: LbPolicy::ClusterProvided.into(),
-        cluster_discovery_type: Some(by_request()),
+        cluster_discovery_type: Some(dynamic_forward_proxy()),
         metadata: Some(metadata([("istio", fields([("services", list(vec![service]))]))])),
-        ..with_pool(PASSTHROUGH_CLUSTER.to_owned(), Version::OfClient, &Policy::default(), mesh)
+        ..with_pool(PASSTHROUGH_CLUSTER.to_owned(), Version::Downstream, &Policy::default(), mesh)
     }
 }
 
 /// The type of a cluster whose endpoints are the hosts that requests name.
-fn by_request() -> ClusterDiscoveryType {
+fn dynamic_forward_proxy() -> ClusterDiscoveryType {
     let config = PassthroughConfig {
-        // Envoy demands it for a cluster without TLS.
+        // Envoy requires it for a cluster without TLS.
         allow_insecure_cluster_options: true,
         cluster_implementation_specifier: Some(ClusterImplementationSpecifier::DnsCacheConfig(dns_cache())),
         ..Default::default()
@@ -221,8 +221,8 @@ pub(super) fn dns_cache() -> DnsCacheConfig {
 /// Sets how the cluster finds its endpoints.
 fn set_discovery(cluster: &mut Cluster, destination: &Destination<'_>) {
     let Destination { host, port, policy, snapshot, .. } = destination;
-    if host.resolution == Resolution::Requested {
-        cluster.cluster_discovery_type = Some(by_request());
+    if host.resolution == Resolution::Passthrough {
+        cluster.cluster_discovery_type = Some(dynamic_forward_proxy());
         (cluster.lb_policy, cluster.lb_config, cluster.common_lb_config) =
             (LbPolicy::ClusterProvided.into(), None, None);
         return;
@@ -230,7 +230,7 @@ fn set_discovery(cluster: &mut Cluster, destination: &Destination<'_>) {
     // A connection that passes through goes where it would go without the mesh: to the address of the name.
     let passes_through = policy.load_balancer.simple == SimpleLb::Passthrough
         && !host.is_service()
-        && !host.is_of_peer()
+        && !host.is_imported()
         && !host.name.starts_with('*');
     if host.resolution == Resolution::Static && !passes_through {
         cluster.cluster_discovery_type = Some(ClusterDiscoveryType::Type(DiscoveryType::Eds.into()));

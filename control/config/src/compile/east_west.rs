@@ -67,7 +67,7 @@ impl Target<'_> {
             }),
             connect_timeout: Some(duration(CONNECT_TIMEOUT)),
             metadata: Some(cluster::service_metadata(&[self.host], &self.subset)),
-            ..cluster::for_connections(name)
+            ..cluster::tcp_passthrough(name)
         }
     }
 }
@@ -178,7 +178,8 @@ pub(super) fn gateway(compiled: &Compiled, proxy: &Proxy) -> Option<(Listener, V
     Some((listener::by_server_name(inbound.bind, inbound.port, chains), clusters))
 }
 
-/// Opens an inbound listener to the peers that one of its `hosts` is exported to. Their callers pass the same filters as our own.
+/// Adds filter chains to an inbound listener for the peers that one of its `hosts` is exported to. Their callers pass
+/// the same filters as our own.
 pub(super) fn admit_peers<'a>(
     mut listener: Listener,
     snapshot: &Snapshot,
@@ -204,7 +205,7 @@ fn chain_for(peer: &Peer, own: &FilterChain, authorization: &Authorization) -> O
     let transport_socket = Some(tls::downstream_for(peer, own.transport_socket.clone()?));
     let mut chain = FilterChain { name: format!("{}-{}", own.name, domain(peer)), transport_socket, ..own.clone() };
     chain.filter_chain_match.get_or_insert_default().server_names = vec![format!("*.{}", domain(peer))];
-    chain.filters.insert(0, authorization.sole_identity(peer.trust_domain()));
+    chain.filters.insert(0, authorization.deny_second_identity(peer.trust_domain()));
     Some(chain)
 }
 

@@ -47,7 +47,7 @@ pub(super) fn assignment(destination: &Destination<'_>) -> ClusterLoadAssignment
         let distance = setting.as_ref().map(|setting| setting.distance(&caller.labels, workload)).unwrap_or_default();
         priorities.entry(distance).or_default().entry(workload.locality()).or_default().push(endpoint);
     }
-    let shares = setting.as_ref().and_then(|setting| setting.shares(&caller.labels));
+    let shares = setting.as_ref().and_then(|setting| setting.weights(&caller.labels));
     let mut endpoints = Vec::new();
     for (priority, localities) in (0..).zip(priorities.into_values()) {
         let weights = locality_weights(&localities, shares);
@@ -140,7 +140,7 @@ pub(super) fn plain(address: Address, weight: u32) -> LbEndpoint {
     }
 }
 
-/// Whether callers speak mutual TLS to a compiled endpoint.
+/// Whether callers use mutual TLS to a compiled endpoint.
 pub(super) fn accepts_mtls(endpoint: &LbEndpoint) -> bool {
     endpoint.metadata.as_ref().is_some_and(|metadata| metadata.filter_metadata.contains_key(SOCKET_MATCH))
 }

@@ -36,7 +36,7 @@ use types::names::EXT_AUTHZ_PREFIX;
 
 use super::{
     names::outbound_cluster,
-    wire::{duration, starting_with},
+    wire::{duration, prefix_matcher},
 };
 use crate::mesh::{Catalog, Snapshot, policies::AppliedPolicy, provider_host};
 
@@ -145,7 +145,7 @@ impl GatedProvider<'_> {
 
     fn condition(&self, rbac_filter: &str) -> MetadataMatcher {
         let key = Segment::Key(format!("{}shadow_effective_policy_id", self.shadow_prefix));
-        let rule = value_matcher::MatchPattern::StringMatch(starting_with(&*self.rules));
+        let rule = value_matcher::MatchPattern::StringMatch(prefix_matcher(&*self.rules));
         MetadataMatcher {
             filter: rbac_filter.to_owned(),
             path: vec![PathSegment { segment: Some(key) }],

@@ -3,7 +3,7 @@
 //!
 //! - HTTP servers with the same address and port share a listener and a route table.
 //! - If several virtual services route the same host, their routes are joined. Those of the oldest come first. As in
-//!   Istio, routes that match every request come last, so that they hide none of a younger virtual service.
+//!   Istio, routes that match every request come last, so that they hide none of a newer virtual service.
 
 mod auto_passthrough;
 mod listeners;
@@ -45,7 +45,7 @@ use crate::{
         destination_rules::DestinationRules,
         gateway_api,
         mutual_tls::PeerAuthentications,
-        virtual_services::{Bound, bound_to},
+        virtual_services::{BoundVirtualService, bound_to},
     },
     proxy::Proxy,
 };
@@ -98,7 +98,7 @@ impl<'a> Gateways<'a> {
 
     /// The virtual services of the Gateway `NAMESPACE/NAME`. As in Istio, `exportTo` has to name the namespace of the proxy,
     /// not that of the Gateway.
-    fn virtual_services(self, gateway: &str) -> Vec<Bound<'a>> {
+    fn virtual_services(self, gateway: &str) -> Vec<BoundVirtualService<'a>> {
         bound_to(self.snapshot, gateway, &self.proxy.namespace)
     }
 
@@ -216,7 +216,7 @@ impl GatewayPort<'_> {
         format!("{}.{owner}", names::gateway_routes(self.bind, self.port).replacen("http", "https", 1))
     }
 
-    fn context<'b>(&'b self, gateway: &'b str, service: &'b Bound<'_>) -> Context<'b> {
+    fn context<'b>(&'b self, gateway: &'b str, service: &'b BoundVirtualService<'_>) -> Context<'b> {
         let Gateways { snapshot, catalog, proxy, .. } = self.gateways;
         Context {
             snapshot,
@@ -277,14 +277,18 @@ impl GatewayPort<'_> {
         self.gateways.virtual_services(&name).iter().find_map(|service| {
             let owner = &service.stored.id().namespace;
             let mut hosts = server.hosts.iter().filter_map(|host| admitted(host, &gateway.namespace, owner));
-            let is_for_us = hosts.any(|ours| service.hosts.iter().any(|host| narrower(host, ours).is_some()));
-            is_for_us.then(|| tcp_clusters(&service.spec.tcp, self.context(&name, service))).flatten()
+            let matches_host = hosts.any(|served| service.hosts.iter().any(|host| narrower(host, served).is_some()));
+            matches_host.then(|| tcp_clusters(&service.spec.tcp, self.context(&name, service))).flatten()
         })
     }
 }
 
 /// The hosts of a virtual service that the servers of `gateway` serve and let it use.
-fn common_hosts<'a>(servers: &PortServers<'a>, gateway: &Id, service: &'a Bound<'_>) -> BTreeSet<&'a str> {
+fn common_hosts<'a>(
+    servers: &PortServers<'a>,
+    gateway: &Id,
+    service: &'a BoundVirtualService<'_>,
+) -> BTreeSet<&'a str> {
     let served = servers.iter().filter(|(id, _)| *id == gateway).flat_map(|(_, server)| &server.hosts);
     let served = served.filter_map(|host| admitted(host, &gateway.namespace, &service.stored.id().namespace));
     served.flat_map(|served| service.hosts.iter().filter_map(move |host| narrower(host, served))).collect()

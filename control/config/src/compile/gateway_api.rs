@@ -32,7 +32,7 @@ use crate::mesh::{
     Host, Port,
     gateway_api::{Listener, Resolver},
 };
-use translate::{Entry, ListenerContext, Translation};
+use translate::{ListenerContext, RouteEntry, Translation};
 
 /// No cluster has this name, so proxies close the connections that are meant for it.
 const INVALID_BACKEND: &str = "InvalidBackend";
@@ -136,7 +136,7 @@ impl<'a> Resolver<'a> {
             .collect()
     }
 
-    fn compile_entry(self, route: &Id, entry: &Entry, port: u16) -> Vec<WireRoute> {
+    fn compile_entry(self, route: &Id, entry: &RouteEntry, port: u16) -> Vec<WireRoute> {
         // Translated entries have no conditions on the proxy.
         let context = Context {
             snapshot: self.snapshot,
@@ -155,7 +155,7 @@ impl<'a> Resolver<'a> {
             }
         }
         for matched in routes.iter_mut().filter_map(|route| route.r#match.as_mut()) {
-            matched.runtime_fraction = entry.below.map(|numerator| RuntimeFractionalPercent {
+            matched.runtime_fraction = entry.runtime_fraction.map(|numerator| RuntimeFractionalPercent {
                 default_value: Some(FractionalPercent { numerator, denominator: DenominatorType::Million.into() }),
                 ..Default::default()
             });

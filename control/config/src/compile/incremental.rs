@@ -260,8 +260,8 @@ proptest! {
             1..10,
         ),
     ) {
-        let whole = proxies();
-        let calling = |bits| whole.iter().flat_map(move |proxy| [proxy.clone(), on_demand::calling(proxy, bits)]);
+        let full = proxies();
+        let calling = |bits| full.iter().flat_map(move |proxy| [proxy.clone(), on_demand::calling(proxy, bits)]);
         let mut proxies: Vec<_> = calling(0).collect();
         let first: Vec<_> = RESOURCES.iter().zip(first).filter_map(|(row, spec)| Some(resource(row, spec?))).collect();
         let mut compiled = Compiled::new(mesh(&first.join("---\n")), &trust_domain(), None);
@@ -279,13 +279,13 @@ proptest! {
             }
             snapshot.revision = snapshot.revision.next();
             compiled = Compiled::new(snapshot.clone(), &trust_domain(), Some(&compiled));
-            compiled = compiled.settled().unwrap_or(compiled);
-            let anew = Compiled::new(snapshot, &trust_domain(), None);
+            compiled = compiled.converged().unwrap_or(compiled);
+            let from_scratch = Compiled::new(snapshot, &trust_domain(), None);
             for (at, proxy) in proxies.iter().enumerate().filter(|(at, _)| follows & (1 << at) != 0) {
                 let next = compiled.for_proxy(proxy, Some(&last[at]));
-                let expected = anew.for_proxy(proxy, None);
+                let expected = from_scratch.for_proxy(proxy, None);
                 prop_assert_eq!(contents(&next), contents(&expected), "{}", proxy.id);
-                on_demand::assert_like_whole(&anew, proxy, &next);
+                on_demand::assert_matches_full(&from_scratch, proxy, &next);
                 // Sessions send what a configuration says to have changed.
                 for kind in ResourceType::all() {
                     let before = last[at].resources(kind);

@@ -34,7 +34,7 @@ use super::{
 use crate::mesh::Snapshot;
 
 /// How long the TLS inspector waits for a client's first bytes.
-const INSPECTION: Duration = Duration { seconds: 15, nanos: 0 };
+const LISTENER_FILTERS_TIMEOUT: Duration = Duration { seconds: 15, nanos: 0 };
 
 /// The headers of metadata exchange, which identify the calling workload between proxies. They are removed so that
 /// clients cannot spoof them and applications do not see them.
@@ -82,7 +82,7 @@ pub(super) fn by_server_name(bind: IpAddr, port: u16, filter_chains: Vec<FilterC
     Listener {
         filter_chains,
         listener_filters: vec![tls_inspector()],
-        listener_filters_timeout: Some(INSPECTION),
+        listener_filters_timeout: Some(LISTENER_FILTERS_TIMEOUT),
         ..listener(bind, port, TrafficDirection::Outbound, Vec::new())
     }
 }

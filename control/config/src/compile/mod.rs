@@ -76,7 +76,7 @@ pub(crate) use authorization::Authorization;
 pub use endpoint::TLS_MODE_LABEL;
 pub(crate) use endpoint::own_name;
 pub(crate) use inbound::connection_manager;
-pub use resource::{Encoded, Named, Resources, named};
+pub use resource::{EncodedResource, ResourceMap, Resources, named};
 pub use resource_type::{ResourceType, Stage};
 pub use tls::{roots_secret, with_secrets_from, with_workload_clients_only};
 
@@ -99,14 +99,14 @@ pub struct ProxyConfig {
 /// How much of the mesh a proxy has. The value also keeps the shared results alive for other proxies.
 #[derive(Clone, Debug)]
 enum Coverage {
-    Whole(Arc<Tables>, Arc<View>),
+    Full(Arc<Tables>, Arc<View>),
     OnDemand(Arc<OnDemandResources>),
 }
 
 impl ProxyConfig {
     /// The same configuration, with these secrets for all proxies. Later configurations of the proxy keep them.
     #[must_use]
-    pub fn with_shared_secrets(&self, shared: Arc<Named>) -> Self {
+    pub fn with_shared_secrets(&self, shared: Arc<ResourceMap>) -> Self {
         let mut resources = self.resources.clone();
         resources.entry(ResourceType::Secret).or_default().shared = shared;
         Self {
@@ -198,9 +198,9 @@ impl Compiled {
         Self::with_policies(mesh, trust_domain, earlier, policies)
     }
 
-    /// The same revision, after all proxies follow its policies for mutual TLS. `None` if nothing changes.
-    pub fn settled(&self) -> Option<Self> {
-        let policies = Arc::new(self.peer_authentications.settled()?);
+    /// The same revision, after all proxies have received its policies for mutual TLS. `None` if nothing changes.
+    pub fn converged(&self) -> Option<Self> {
+        let policies = Arc::new(self.peer_authentications.converged()?);
         let mesh = self.mesh.changed(Read::Kind(Kind::PeerAuthentication));
         Some(Self::with_policies(mesh, &self.trust_domain, Some(self), policies))
     }
@@ -273,7 +273,7 @@ impl Compiled {
         // needs.
         let coverage = self.coverage(proxy, &origin, same_proxy.map(|last| &last.coverage));
         let [clusters, endpoints, routes] = match &coverage {
-            Coverage::Whole(tables, view) => [&view.clusters, &view.endpoints, &tables.named],
+            Coverage::Full(tables, view) => [&view.clusters, &view.endpoints, &tables.named],
             Coverage::OnDemand(used) => used.resources.each_ref(),
         };
         let shared = |resource_type: ResourceType| match resource_type {
@@ -290,18 +290,18 @@ impl Compiled {
     /// The clusters, endpoints and route tables that a proxy shares with others.
     /// `own`: what its listeners were compiled from.
     fn coverage(&self, proxy: &Proxy, own: &Provenance, last: Option<&Coverage>) -> Coverage {
-        let whole =
-            |last| Coverage::Whole(self.tables(proxy, &RoutePart::Whole, last), self.view(&self.caller(proxy), None));
+        let full =
+            |last| Coverage::Full(self.tables(proxy, &RoutePart::Full, last), self.view(&self.caller(proxy), None));
         // A small mesh is sent whole even to a proxy that supports on-demand xDS, which saves its first requests a
         // round trip.
-        match (proxy.demand.as_ref().filter(|demand| self.host_count > demand.preloaded_max), last) {
-            (None, Some(Coverage::Whole(last, _))) => whole(Some(last)),
-            (None, _) => whole(None),
-            (Some(demand), Some(Coverage::OnDemand(last))) => {
-                Coverage::OnDemand(self.used(proxy, demand, own, last).into())
+        match (proxy.on_demand.as_ref().filter(|on_demand| self.host_count > on_demand.preloaded_max), last) {
+            (None, Some(Coverage::Full(last, _))) => full(Some(last)),
+            (None, _) => full(None),
+            (Some(on_demand), Some(Coverage::OnDemand(last))) => {
+                Coverage::OnDemand(self.used(proxy, on_demand, own, last).into())
             }
-            (Some(demand), _) => {
-                Coverage::OnDemand(self.used(proxy, demand, own, &OnDemandResources::default()).into())
+            (Some(on_demand), _) => {
+                Coverage::OnDemand(self.used(proxy, on_demand, own, &OnDemandResources::default()).into())
             }
         }
     }
@@ -313,7 +313,7 @@ impl Compiled {
     }
 
     /// The resources that only this proxy has.
-    fn own(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> BTreeMap<ResourceType, Arc<Named>> {
+    fn own(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> BTreeMap<ResourceType, Arc<ResourceMap>> {
         let own = |resource_type: ResourceType| last.map(|last| &last.resources(resource_type).own);
         let Proxy { namespace, labels, role, .. } = proxy;
         let sidecar = sidecar_of(&self.snapshot, namespace, labels)
@@ -370,9 +370,9 @@ impl Compiled {
         &self,
         messages: &[M],
         name: impl Fn(&M) -> &String,
-        earlier: Option<&Arc<Named>>,
-    ) -> Arc<Named> {
-        named(messages.iter().map(|message| Encoded::new(name(message), message, self.revision())), earlier)
+        earlier: Option<&Arc<ResourceMap>>,
+    ) -> Arc<ResourceMap> {
+        named(messages.iter().map(|message| EncodedResource::new(name(message), message, self.revision())), earlier)
     }
 
     fn view(&self, caller: &Caller, earlier: Option<&Arc<View>>) -> Arc<View> {

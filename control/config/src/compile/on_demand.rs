@@ -15,7 +15,7 @@ use resources::MESH;
 use types::names::HTTP_PROXY_ROUTES;
 
 use super::{
-    Compiled, Named, Provenance, named,
+    Compiled, Provenance, ResourceMap, named,
     outbound::http_proxy_routes,
     selection::Selection,
     tables::{RoutePart, Tables},
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     mesh::Mesh,
-    proxy::{Demand, Proxy},
+    proxy::{OnDemandState, Proxy},
 };
 
 /// The key of the route table metadata that lists the domains to load on demand.
@@ -57,7 +57,7 @@ pub(super) fn host_table(mesh: &Mesh, proxy: &Proxy, name: &str) -> RouteConfigu
 #[derive(Debug, Default)]
 pub(super) struct OnDemandResources {
     /// Clusters, endpoints and route tables.
-    pub(super) resources: [Arc<Named>; 3],
+    pub(super) resources: [Arc<ResourceMap>; 3],
     /// Ordered by their parts.
     bundles: Vec<Arc<Bundle>>,
 }
@@ -68,7 +68,7 @@ pub(super) struct Bundle {
     part: RoutePart,
     tables: Arc<Tables>,
     /// Clusters, endpoints and route tables.
-    resources: [Arc<Named>; 3],
+    resources: [Arc<ResourceMap>; 3],
     /// Keeps them for other bundles.
     _hosts: Vec<Arc<CompiledHost>>,
     origin: Provenance,
@@ -86,11 +86,11 @@ impl Compiled {
     pub(super) fn used(
         &self,
         proxy: &Proxy,
-        demand: &Demand,
+        on_demand: &OnDemandState,
         own: &Provenance,
         last: &OnDemandResources,
     ) -> OnDemandResources {
-        let called = demand.hosts.iter().cloned().map(RoutePart::Host);
+        let called = on_demand.hosts.iter().cloned().map(RoutePart::Host);
         let targets = own.reads.hosts().map(|name| RoutePart::Target(name.into()));
         let mut earlier = last.bundles.iter().peekable();
         let bundles = [RoutePart::Base].into_iter().chain(called).chain(targets).map(|part| {
@@ -117,24 +117,28 @@ impl Compiled {
         if let Some(last) = last.filter(|last| is_current(last)) {
             return last.clone();
         }
-        self.bundle_cache.get_or_make((part.clone(), self.route_key(proxy), self.caller(proxy)), is_current, || {
-            let tables = self.tables(proxy, part, last.map(|last| &last.tables));
-            let caller = self.caller(proxy);
-            let host = |name| view::host(&caller, name, self.inputs(), &self.host_cache).0;
-            let (hosts, origin) = self.compile(|| tables.origin.reads.hosts().filter_map(host).collect::<Vec<_>>());
-            let earlier = last.map(|last| &last.resources);
-            let resources = [
-                named(
-                    hosts.iter().flat_map(|host| host.clusters.iter().cloned()),
-                    earlier.map(|[clusters, ..]| clusters),
-                ),
-                named(
-                    hosts.iter().flat_map(|host| host.endpoints.iter().cloned()),
-                    earlier.map(|[_, endpoints, _]| endpoints),
-                ),
-                tables.named.clone(),
-            ];
-            Bundle { part: part.clone(), tables, resources, _hosts: hosts, origin }
-        })
+        self.bundle_cache.get_or_insert_with(
+            (part.clone(), self.route_key(proxy), self.caller(proxy)),
+            is_current,
+            || {
+                let tables = self.tables(proxy, part, last.map(|last| &last.tables));
+                let caller = self.caller(proxy);
+                let host = |name| view::host(&caller, name, self.inputs(), &self.host_cache).0;
+                let (hosts, origin) = self.compile(|| tables.origin.reads.hosts().filter_map(host).collect::<Vec<_>>());
+                let earlier = last.map(|last| &last.resources);
+                let resources = [
+                    named(
+                        hosts.iter().flat_map(|host| host.clusters.iter().cloned()),
+                        earlier.map(|[clusters, ..]| clusters),
+                    ),
+                    named(
+                        hosts.iter().flat_map(|host| host.endpoints.iter().cloned()),
+                        earlier.map(|[_, endpoints, _]| endpoints),
+                    ),
+                    tables.named.clone(),
+                ];
+                Bundle { part: part.clone(), tables, resources, _hosts: hosts, origin }
+            },
+        )
     }
 }

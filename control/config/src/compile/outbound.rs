@@ -22,7 +22,7 @@ use super::{
     wire,
 };
 use crate::{
-    mesh::{Host, Mesh, Port, gateway_api::Resolver, sidecars::Scope, virtual_services::Bound},
+    mesh::{Host, Mesh, Port, gateway_api::Resolver, sidecars::Scope, virtual_services::BoundVirtualService},
     proxy::Proxy,
 };
 pub(super) use listeners::listeners;
@@ -134,18 +134,18 @@ impl<'a> Router<'a> {
     }
 
     /// Whether the sidecar imports a host that only a virtual service names.
-    fn imports(&self, service: &Bound<'_>, name: &str) -> bool {
+    fn imports(&self, service: &BoundVirtualService<'_>, name: &str) -> bool {
         let mut ports = service.spec.connection_ports().chain([HTTP_PORT]);
         ports.any(|port| self.scope.imports(&service.stored.id().namespace, name, port))
     }
 
     /// The virtual service that the sidecar follows for a port of a host.
-    fn service(&self, name: &str, port: u16) -> Option<Bound<'a>> {
+    fn service(&self, name: &str, port: u16) -> Option<BoundVirtualService<'a>> {
         let is_imported = |owner: &str| self.scope.imports(owner, name, port);
         self.mesh.virtual_services.best_match(name, &self.proxy.namespace, is_imported)
     }
 
-    fn context(&self, service: &Bound<'a>, port: u16) -> Context<'a> {
+    fn context(&self, service: &BoundVirtualService<'a>, port: u16) -> Context<'a> {
         Context {
             snapshot: &self.mesh.snapshot,
             catalog: &self.mesh.catalog,
@@ -198,13 +198,19 @@ impl<'a> Router<'a> {
         routes
     }
 
-    fn tunnels(&self, service: &Bound<'a>, name: &str, addresses: &[Subnet], port: u16) -> Vec<Route> {
+    fn tunnels(&self, service: &BoundVirtualService<'a>, name: &str, addresses: &[Subnet], port: u16) -> Vec<Route> {
         tunnels(connection_routes(service.spec, name, addresses, self.context(service, port)))
     }
 
     /// Adds a host that only a virtual service names. It has the ports of the `wildcards` that cover it. On other ports,
     /// traffic that the virtual service does not route is that of an unknown host.
-    fn add_undeclared(&self, table: &mut Table, service: &Bound<'a>, name: &String, wildcards: &[&'a Arc<Host>]) {
+    fn add_undeclared(
+        &self,
+        table: &mut Table,
+        service: &BoundVirtualService<'a>,
+        name: &String,
+        wildcards: &[&'a Arc<Host>],
+    ) {
         for host in wildcards.iter().filter(|host| covers(&host.name, name)) {
             for port in self.ports(host) {
                 table.add_port(
@@ -263,7 +269,7 @@ impl<'a> Router<'a> {
 /// it also decides the port.
 fn is_default(host: &Host, port: &Port) -> bool {
     let http = || host.ports.iter().filter(|port| port.protocol.is_http());
-    let first = || http().next().filter(|_| host.resolution != Resolution::Requested);
+    let first = || http().next().filter(|_| host.resolution != Resolution::Passthrough);
     http().find(|port| port.number == HTTP_PORT).or_else(first).is_some_and(|default| default.number == port.number)
 }
 

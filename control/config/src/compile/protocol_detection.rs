@@ -19,11 +19,11 @@ use super::{
 };
 use crate::mesh::Snapshot;
 
-/// How long a listener waits for the first bytes of a client that has to speak first.
-const CLIENT_FIRST: Duration = Duration::from_secs(15);
+/// How long a listener waits for the first bytes of a client-first protocol.
+const CLIENT_FIRST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The detection timeout on ports that may be server-first. Clients with a sidecar never wait for it, since they start
 /// with TLS.
-const SERVER_FIRST: Duration = Duration::from_secs(2);
+const SERVER_FIRST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The names of HTTP in ALPN, and those that Envoy's HTTP inspector gives it.
 const HTTP: [&str; 4] = ["h2", "h2c", "http/1.1", "http/1.0"];
 
@@ -75,9 +75,10 @@ pub(super) fn inbound(
     Listener {
         filter_chains,
         listener_filters: inspects.then(tls_inspector).into_iter().chain(is_undeclared.then(http_inspector)).collect(),
-        listener_filters_timeout: inspects
-            .then(|| duration(timeout.unwrap_or(if may_be_server_first { SERVER_FIRST } else { CLIENT_FIRST }))),
-        // After the timeout, a silent connection continues as plaintext.
+        listener_filters_timeout: inspects.then(|| {
+            duration(timeout.unwrap_or(if may_be_server_first { SERVER_FIRST_TIMEOUT } else { CLIENT_FIRST_TIMEOUT }))
+        }),
+        // After the timeout, a connection without data continues as plaintext.
         continue_on_listener_filters_timeout: inspects,
         ..listener(bind, port, TrafficDirection::Inbound, Vec::new())
     }

@@ -28,7 +28,7 @@ use resources::{
 use super::{
     cluster::Destination,
     endpoint::{self, SOCKET_MATCH, TLS_MODE},
-    tls::{self, Accept},
+    tls::{self, SanPolicy},
     wire::{fields, ip_socket, metadata, number, text},
 };
 use crate::mesh::{Host, Peer, Snapshot};
@@ -73,7 +73,7 @@ pub(super) fn transports(destination: &Destination<'_>, protocol: Protocol) -> V
     let transport = |(peer, import, subset): (Peer, &ServiceImport, &ImportedSubset)| {
         let accounts = format!("spiffe://{}/ns/{}/sa/", peer.trust_domain(), destination.host.namespace());
         let identities: Vec<_> = import.service_accounts.iter().map(|account| format!("{accounts}{account}")).collect();
-        let accept = if identities.is_empty() { Accept::Prefix(accounts) } else { Accept::OneOf(identities) };
+        let accept = if identities.is_empty() { SanPolicy::Prefix(accounts) } else { SanPolicy::OneOf(identities) };
         TransportSocketMatch {
             name: format!("{PEER_LABEL}-{}", peer.name()),
             r#match: Some(fields([(PEER_LABEL, text(peer.name()))])),

@@ -54,7 +54,7 @@ impl fmt::Display for Version {
 
 /// A resource in its encoded form.
 #[derive(Debug)]
-pub struct Encoded {
+pub struct EncodedResource {
     /// The name by which proxies subscribe to it.
     pub name: String,
     /// Changes when its bytes do.
@@ -63,7 +63,7 @@ pub struct Encoded {
     pub body: Any,
 }
 
-impl Encoded {
+impl EncodedResource {
     /// Encodes a resource. `since`: the revision that is being compiled.
     pub fn new<M: Name>(name: &str, message: &M, since: Revision) -> Arc<Self> {
         let body = any(message);
@@ -85,21 +85,21 @@ impl Encoded {
 /// Resources by name, and what the last changes have changed. So the cost of a change for each proxy depends on its size, not
 /// on that of the mesh.
 #[derive(Debug, Default)]
-pub struct Named {
-    resources: OrderedMap<String, Arc<Encoded>>,
+pub struct ResourceMap {
+    resources: OrderedMap<String, Arc<EncodedResource>>,
     /// The resources before each change, and the names that it changed. The newest is the last.
     changes: Vec<(Weak<Self>, Arc<[String]>)>,
 }
 
-impl Deref for Named {
-    type Target = OrderedMap<String, Arc<Encoded>>;
+impl Deref for ResourceMap {
+    type Target = OrderedMap<String, Arc<EncodedResource>>;
 
     fn deref(&self) -> &Self::Target {
         &self.resources
     }
 }
 
-impl Named {
+impl ResourceMap {
     /// The names that differ from `earlier`, some of them several times; `None` if that is unknown.
     fn changed_since(self: &Arc<Self>, earlier: &Arc<Self>) -> Option<impl Iterator<Item = &String> + use<'_>> {
         let first = if Arc::ptr_eq(self, earlier) {
@@ -114,18 +114,18 @@ impl Named {
 /// All resources of one type for one proxy. Some are shared with other proxies. No name is in both parts.
 #[derive(Clone, Debug, Default)]
 pub struct Resources {
-    pub(crate) shared: Arc<Named>,
-    pub(crate) own: Arc<Named>,
+    pub(crate) shared: Arc<ResourceMap>,
+    pub(crate) own: Arc<ResourceMap>,
 }
 
 impl Resources {
     /// The resource with this name.
-    pub fn get(&self, name: &str) -> Option<&Arc<Encoded>> {
+    pub fn get(&self, name: &str) -> Option<&Arc<EncodedResource>> {
         self.own.get(name).or_else(|| self.shared.get(name))
     }
 
     /// All resources.
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<Encoded>> {
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<EncodedResource>> {
         self.shared.values().chain(self.own.values())
     }
 
@@ -138,7 +138,10 @@ impl Resources {
 }
 
 /// Collects resources by name. Those that did not change are taken from `earlier`.
-pub fn named(resources: impl IntoIterator<Item = Arc<Encoded>>, earlier: Option<&Arc<Named>>) -> Arc<Named> {
+pub fn named(
+    resources: impl IntoIterator<Item = Arc<EncodedResource>>,
+    earlier: Option<&Arc<ResourceMap>>,
+) -> Arc<ResourceMap> {
     let mut all = OrderedMap::default();
     let mut names = Vec::new();
     for resource in resources {
@@ -149,13 +152,16 @@ pub fn named(resources: impl IntoIterator<Item = Arc<Encoded>>, earlier: Option<
         }
         all.insert(resource.name.clone(), resource);
     }
-    let Some(earlier) = earlier else { return Arc::new(Named { resources: all, changes: Vec::new() }) };
+    let Some(earlier) = earlier else { return Arc::new(ResourceMap { resources: all, changes: Vec::new() }) };
     names.extend(earlier.keys().filter(|name| !all.contains_key(*name)).cloned());
     changed(all, names, earlier)
 }
 
 /// Replaces some resources of `earlier`. `None` removes one.
-pub(crate) fn replaced(earlier: &Arc<Named>, some: Vec<(String, Option<Arc<Encoded>>)>) -> Arc<Named> {
+pub(crate) fn replaced(
+    earlier: &Arc<ResourceMap>,
+    some: Vec<(String, Option<Arc<EncodedResource>>)>,
+) -> Arc<ResourceMap> {
     let mut all = earlier.resources.clone();
     let mut names = Vec::new();
     for (name, resource) in some {
@@ -176,7 +182,11 @@ pub(crate) fn replaced(earlier: &Arc<Named>, some: Vec<(String, Option<Arc<Encod
 }
 
 /// The resources that follow `earlier`, of which those with these names differ.
-fn changed(all: OrderedMap<String, Arc<Encoded>>, names: Vec<String>, earlier: &Arc<Named>) -> Arc<Named> {
+fn changed(
+    all: OrderedMap<String, Arc<EncodedResource>>,
+    names: Vec<String>,
+    earlier: &Arc<ResourceMap>,
+) -> Arc<ResourceMap> {
     // Sessions compare pointers, so the same allocation means that there is nothing to push.
     if names.is_empty() {
         return earlier.clone();
@@ -187,5 +197,5 @@ fn changed(all: OrderedMap<String, Arc<Encoded>>, names: Vec<String>, earlier: &
         changes.extend(earlier.changes.iter().skip((earlier.changes.len() + 1).saturating_sub(CHANGES_MAX)).cloned());
         changes.push((Arc::downgrade(earlier), names.into()));
     }
-    Arc::new(Named { resources: all, changes })
+    Arc::new(ResourceMap { resources: all, changes })
 }

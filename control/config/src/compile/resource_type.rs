@@ -25,7 +25,7 @@ pub enum Stage {
     Referring,
 }
 
-struct Row {
+struct TypeInfo {
     resource_type: ResourceType,
     /// As Istio's metrics name the type.
     short_name: &'static str,
@@ -37,36 +37,36 @@ struct Row {
 }
 
 /// All types. New resources are sent in this order, and old ones removed in the reverse order.
-const TYPES: &[Row] = &[
-    Row {
+const TYPES: &[TypeInfo] = &[
+    TypeInfo {
         resource_type: ResourceType::Cluster,
         short_name: "cds",
         type_url: "type.googleapis.com/envoy.config.cluster.v3.Cluster",
         stage: Stage::Referenced,
         is_wildcard: true,
     },
-    Row {
+    TypeInfo {
         resource_type: ResourceType::Endpoints,
         short_name: "eds",
         type_url: "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment",
         stage: Stage::Referenced,
         is_wildcard: false,
     },
-    Row {
+    TypeInfo {
         resource_type: ResourceType::Secret,
         short_name: "sds",
         type_url: "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret",
         stage: Stage::Referenced,
         is_wildcard: false,
     },
-    Row {
+    TypeInfo {
         resource_type: ResourceType::Listener,
         short_name: "lds",
         type_url: "type.googleapis.com/envoy.config.listener.v3.Listener",
         stage: Stage::Referring,
         is_wildcard: true,
     },
-    Row {
+    TypeInfo {
         resource_type: ResourceType::Route,
         short_name: "rds",
         type_url: "type.googleapis.com/envoy.config.route.v3.RouteConfiguration",
@@ -114,7 +114,7 @@ impl ResourceType {
         self.row().is_wildcard
     }
 
-    fn row(self) -> &'static Row {
+    fn row(self) -> &'static TypeInfo {
         TYPES.iter().find(|row| row.resource_type == self).expect("the table has a row for every type")
     }
 }

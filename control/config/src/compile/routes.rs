@@ -46,7 +46,7 @@ use super::{
     http_filters::{CORS, FAULT},
     jwt::claim_matcher,
     names::outbound_cluster,
-    wire::{any, boolean, duration, fields, metadata, number, regex, string_matcher, text, whole_text},
+    wire::{any, boolean, duration, fields, metadata, number, regex, safe_regex_matcher, string_matcher, text},
 };
 use crate::mesh::{
     Catalog, Snapshot,
@@ -57,7 +57,7 @@ use cors::cors_policy;
 use fault::{fault_filter, share};
 use retries::retry_policy;
 
-pub(crate) use connections::{Called, ConnectionRoute, connection_routes};
+pub(crate) use connections::{ConnectionMatch, ConnectionRoute, connection_routes};
 pub(crate) use retries::{RETRY_ON, inbound_retry_policy};
 
 /// The names of clusters with their weights.
@@ -448,7 +448,7 @@ pub(super) fn mirror_policies(entry: &HttpRoute, context: Context<'_>) -> Vec<Re
 pub(super) fn claim_matchers(matched: &HttpMatch) -> Vec<MetadataMatcher> {
     let condition = |(header, value): (&String, &StringMatch), invert| {
         // Without a condition, the claim has to be there.
-        let text = string_matcher(value).unwrap_or_else(|| whole_text(".*"));
+        let text = string_matcher(value).unwrap_or_else(|| safe_regex_matcher(".*"));
         Some(MetadataMatcher { invert, ..claim_matcher(&path(header)?, &text) })
     };
     let with = matched.headers.iter().filter_map(|one| condition(one, false));

@@ -9,7 +9,7 @@ use resources::MESH;
 
 use crate::mesh::{
     Host, Mesh,
-    virtual_services::{Bound, bound_to},
+    virtual_services::{BoundVirtualService, bound_to},
 };
 
 /// The hosts of a route table.
@@ -24,13 +24,13 @@ impl Selection {
     /// The selected hosts that the namespace `client_namespace` sees, ordered by name.
     pub(super) fn hosts<'a>(&self, mesh: &'a Mesh, client_namespace: &'a str) -> Vec<&'a Arc<Host>> {
         match self {
-            Self::All => mesh.catalog.seen_by(client_namespace).collect(),
+            Self::All => mesh.catalog.visible_to(client_namespace).collect(),
             Self::Only(names) => names.iter().filter_map(|name| mesh.catalog.find(name, client_namespace)).collect(),
         }
     }
 
     /// The virtual services that sidecars of the namespace `client_namespace` follow, each with its selected hosts. The oldest first.
-    pub(super) fn virtual_services<'a>(&self, mesh: &'a Mesh, client_namespace: &str) -> Vec<Bound<'a>> {
+    pub(super) fn virtual_services<'a>(&self, mesh: &'a Mesh, client_namespace: &str) -> Vec<BoundVirtualService<'a>> {
         let Self::Only(names) = self else { return bound_to(&mesh.snapshot, MESH, client_namespace) };
         let mut services: Vec<_> =
             names.iter().flat_map(|name| mesh.virtual_services.for_host(name, MESH, client_namespace)).collect();

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use proto::envoy::config::route::v3::RouteConfiguration;
 
-use super::{Compiled, Named, Provenance, on_demand, outbound, selection::Selection};
+use super::{Compiled, Provenance, ResourceMap, on_demand, outbound, selection::Selection};
 use crate::{
     mesh::{Read, record_read},
     proxy::{Proxy, Role},
@@ -14,7 +14,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RoutePart {
     /// All routes.
-    Whole,
+    Full,
     /// The routes that a proxy which uses on-demand xDS always has.
     Base,
     /// The routes of requests for a host, by the name that the workload calls.
@@ -26,7 +26,7 @@ pub(super) enum RoutePart {
 /// The route tables of a [`RoutePart`].
 #[derive(Debug)]
 pub(super) struct Tables {
-    pub(super) named: Arc<Named>,
+    pub(super) named: Arc<ResourceMap>,
     /// Whether they route nothing.
     pub(super) is_empty: bool,
     pub(super) origin: Provenance,
@@ -48,7 +48,7 @@ impl Compiled {
         if let Some(last) = last.filter(|last| is_current(last)) {
             return last.clone();
         }
-        self.table_cache.get_or_make((part.clone(), self.route_key(proxy)), is_current, || {
+        self.table_cache.get_or_insert_with((part.clone(), self.route_key(proxy)), is_current, || {
             let (tables, origin) = self.compile(|| self.route_tables(proxy, part));
             let is_empty = tables.iter().all(|table| table.virtual_hosts.is_empty());
             Tables { named: self.encode(&tables, |table| &table.name, last.map(|last| &last.named)), is_empty, origin }
@@ -63,7 +63,7 @@ impl Compiled {
                 Vec::new()
             }
             (Role::Gateway, _) => self.gateways(proxy).route_tables(),
-            (Role::Sidecar, RoutePart::Whole) => vec![outbound::http_proxy_routes(self, proxy, &Selection::All)],
+            (Role::Sidecar, RoutePart::Full) => vec![outbound::http_proxy_routes(self, proxy, &Selection::All)],
             (Role::Sidecar, RoutePart::Base) => vec![on_demand::base_table(self, proxy)],
             (Role::Sidecar, RoutePart::Host(name)) => vec![on_demand::host_table(self, proxy, name)],
         }

@@ -326,7 +326,7 @@ fn clients_use_plaintext_where_mutual_tls_is_disabled() {
     let change = |from: &Compiled, text: &str| Compiled::new(with(&from.snapshot, text), &trust_domain(), Some(from));
     let secure = |text: &str| {
         let changed = change(&first, text);
-        count(&changed.settled().unwrap_or(changed))
+        count(&changed.converged().unwrap_or(changed))
     };
     let before = secure("");
     assert!(before > 0);
@@ -334,9 +334,9 @@ fn clients_use_plaintext_where_mutual_tls_is_disabled() {
     assert_eq!(secure(&policy("mtls: {mode: STRICT}")), before);
 
     // Between STRICT and DISABLE, clients continue with mutual TLS until all proxies follow the policy.
-    let strict = change(&first, &policy("mtls: {mode: STRICT}")).settled().expect("policies changed");
+    let strict = change(&first, &policy("mtls: {mode: STRICT}")).converged().expect("policies changed");
     let disabled = change(&strict, &policy("mtls: {mode: DISABLE}"));
-    assert_eq!((count(&disabled), count(&disabled.settled().expect("policies changed"))), (before, 0));
+    assert_eq!((count(&disabled), count(&disabled.converged().expect("policies changed"))), (before, 0));
 
     // A policy names the port of the workload. Its proxy listens on another one.
     let workload = "---\napiVersion: networking.istio.io/v1\nkind: WorkloadEntry\nmetadata: {name: reviews-v9}\nspec: {address: 127.0.0.9, ports: {http: 19089}, labels: {app: reviews, app-port.meshstore.io/http: \"9080\", security.istio.io/tlsMode: istio}}\n";

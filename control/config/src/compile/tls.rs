@@ -32,8 +32,8 @@ use resources::{Protocol, kinds::destination_rule::ClientTls};
 use types::names::ROOTS_SECRET;
 
 use super::{
-    Encoded,
-    wire::{edit, exactly, from_ads, starting_with, transport_socket},
+    EncodedResource,
+    wire::{edit, exact_matcher, from_ads, prefix_matcher, transport_socket},
 };
 use crate::mesh::Peer;
 
@@ -47,7 +47,7 @@ const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// The servers that a client accepts.
 #[derive(Clone, Debug)]
-pub(super) enum Accept {
+pub(super) enum SanPolicy {
     /// Servers with one of these SPIFFE IDs.
     OneOf(Vec<String>),
     /// Servers whose SPIFFE ID has this prefix.
@@ -55,10 +55,10 @@ pub(super) enum Accept {
 }
 
 /// The TLS settings of a client.
-pub(super) fn upstream(accept: &Accept, server_name: String, protocol: Protocol) -> TransportSocket {
+pub(super) fn upstream(accept: &SanPolicy, server_name: String, protocol: Protocol) -> TransportSocket {
     let names = match accept {
-        Accept::OneOf(uris) => uris.iter().map(|uri| san(exactly(uri))).collect(),
-        Accept::Prefix(prefix) => vec![san(starting_with(prefix))],
+        SanPolicy::OneOf(uris) => uris.iter().map(|uri| san(exact_matcher(uri))).collect(),
+        SanPolicy::Prefix(prefix) => vec![san(prefix_matcher(prefix))],
     };
     let common_tls_context = Some(common(names, client_alpn(protocol)));
     transport_socket(
@@ -78,7 +78,12 @@ pub(super) struct Credential {
 }
 
 /// The TLS settings of a client towards `host`, which is outside the mesh.
-pub(super) fn web(settings: &ClientTls, credential: Credential, host: &str, protocol: Protocol) -> TransportSocket {
+pub(super) fn origination(
+    settings: &ClientTls,
+    credential: Credential,
+    host: &str,
+    protocol: Protocol,
+) -> TransportSocket {
     // A certificate for all names of a wildcard is valid for this one.
     let concrete = |name: &str| name.replacen('*', "any", 1);
     let host = concrete(host);
@@ -86,9 +91,9 @@ pub(super) fn web(settings: &ClientTls, credential: Credential, host: &str, prot
         if settings.subject_alt_names.is_empty() { vec![host.clone()] } else { settings.subject_alt_names.clone() };
     let typed = |name: String| {
         if name.contains("://") {
-            san(exactly(name))
+            san(exact_matcher(name))
         } else {
-            SubjectAltNameMatcher { san_type: SanType::Dns.into(), ..san(exactly(concrete(&name))) }
+            SubjectAltNameMatcher { san_type: SanType::Dns.into(), ..san(exact_matcher(concrete(&name))) }
         }
     };
     let roots = Some(&settings.ca_certificates).filter(|file| !file.is_empty()).map_or(SYSTEM_ROOTS, String::as_str);
@@ -190,7 +195,7 @@ pub(super) fn with_roots_of(peer: &Peer, mut socket: TransportSocket) -> Transpo
 
 /// The settings of a server of the mesh, for the clients of `peer` instead of our own.
 pub(super) fn downstream_for(peer: &Peer, mut socket: TransportSocket) -> TransportSocket {
-    let names = vec![san(starting_with(format!("spiffe://{}/", peer.trust_domain())))];
+    let names = vec![san(prefix_matcher(format!("spiffe://{}/", peer.trust_domain())))];
     edit_common(&mut socket, |own| *own = common(names.clone(), own.alpn_protocols.clone()));
     with_roots_of(peer, socket)
 }
@@ -241,7 +246,7 @@ fn versions() -> TlsParameters {
 }
 
 /// The same resource for an Envoy that reads its secrets from files in `directory`. It notices when they are replaced.
-pub fn with_secrets_from(directory: &str, resource: &Encoded) -> Encoded {
+pub fn with_secrets_from(directory: &str, resource: &EncodedResource) -> EncodedResource {
     let mut body = resource.body.clone();
     edit(&mut body, |cluster: &mut Cluster| {
         let by_match = cluster.transport_socket_matches.iter_mut().map(|one| &mut one.transport_socket);
@@ -251,7 +256,7 @@ pub fn with_secrets_from(directory: &str, resource: &Encoded) -> Encoded {
         let chains = listener.filter_chains.iter_mut().chain(&mut listener.default_filter_chain);
         chains.filter_map(|chain| chain.transport_socket.as_mut()).for_each(|socket| set_source(socket, directory));
     });
-    Encoded { name: resource.name.clone(), version: resource.version, body }
+    EncodedResource { name: resource.name.clone(), version: resource.version, body }
 }
 
 fn set_source(socket: &mut TransportSocket, directory: &str) {

@@ -18,7 +18,7 @@ use resources::{
 use types::TrustDomain;
 
 use super::{
-    Encoded, Named, Provenance,
+    EncodedResource, Provenance, ResourceMap,
     cluster::{self, Destination},
     endpoint, named,
     resource::replaced,
@@ -33,15 +33,15 @@ use crate::mesh::{
 /// All clusters and endpoints for equal callers.
 #[derive(Debug)]
 pub(super) struct View {
-    pub(super) clusters: Arc<Named>,
-    pub(super) endpoints: Arc<Named>,
+    pub(super) clusters: Arc<ResourceMap>,
+    pub(super) endpoints: Arc<ResourceMap>,
     hosts: OrderedMap<String, Arc<CompiledHost>>,
     /// What hosts were compiled from, besides themselves. If it changes, all are checked.
     common: Arc<BTreeSet<Read>>,
     /// The state that the view belongs to.
     changes: Arc<Changes>,
     /// Shared with the views of the same callers at other revisions.
-    series: Arc<()>,
+    lineage: Arc<()>,
 }
 
 /// The inputs of a view.
@@ -65,8 +65,8 @@ pub(super) struct CompiledHost {
     caller: Caller,
     /// Everything else.
     origin: Provenance,
-    pub(super) clusters: Vec<Arc<Encoded>>,
-    pub(super) endpoints: Vec<Arc<Encoded>>,
+    pub(super) clusters: Vec<Arc<EncodedResource>>,
+    pub(super) endpoints: Vec<Arc<EncodedResource>>,
 }
 
 impl CompiledHost {
@@ -84,10 +84,10 @@ impl CompiledHost {
 
 /// The compiled hosts that are in use, by name. A host has several entries if namespaces follow different rules for it.
 #[derive(Debug, Default)]
-pub(super) struct HostCache(Mutex<Compilations>);
+pub(super) struct HostCache(Mutex<CachedHosts>);
 
 #[derive(Debug, Default)]
-struct Compilations {
+struct CachedHosts {
     hosts: HashMap<String, Vec<Weak<CompiledHost>>>,
     /// With more names than this, unused ones are evicted.
     names_max: usize,
@@ -117,7 +117,7 @@ impl HostCache {
     }
 }
 
-impl Compilations {
+impl CachedHosts {
     fn evict_unused(&mut self) {
         if self.hosts.len() > self.names_max {
             self.hosts.retain(|_, compiled| compiled.iter().any(|compiled| compiled.strong_count() > 0));
@@ -137,7 +137,7 @@ pub(super) fn host(
     recording(|| {
         let Mesh { snapshot, catalog, destination_rules, .. } = inputs.mesh;
         let host = catalog.find(name, &caller.namespace)?;
-        let rules = destination_rules.followed(&host.name, host.namespace(), caller);
+        let rules = destination_rules.effective(&host.name, host.namespace(), caller);
         // Reducing the client to what these rules depend on lets most hosts be compiled once for all proxies.
         let mut relevant = MergedRules(&rules).relevant(caller, &snapshot.settings);
         relevant.is_gateway = caller.is_gateway && host.ports.iter().any(|port| port.protocol == Protocol::Unknown);
@@ -167,7 +167,7 @@ impl View {
         }
         let mut hosts = OrderedMap::default();
         let mut common = BTreeSet::new();
-        for seen in inputs.mesh.catalog.seen_by(&caller.namespace) {
+        for seen in inputs.mesh.catalog.visible_to(&caller.namespace) {
             let (compiled, reads) = host(caller, &seen.name, inputs, host_cache);
             add_common(&mut common, &seen.name, &reads);
             hosts.extend(compiled.map(|compiled| (seen.name.clone(), compiled)));
@@ -179,15 +179,15 @@ impl View {
             endpoints: named(endpoints, earlier.map(|earlier| &earlier.endpoints)),
             hosts,
             common: Arc::new(common),
-            series: earlier.map(|earlier| earlier.series.clone()).unwrap_or_default(),
+            lineage: earlier.map(|earlier| earlier.lineage.clone()).unwrap_or_default(),
             changes: inputs.mesh.changes.clone(),
         }
     }
 
     /// Whether a proxy has this view, or one that it follows.
     pub(super) fn is_used(self: &Arc<Self>) -> bool {
-        // The map of views holds one reference. A slow proxy may hold only a predecessor, which `series` reveals.
-        Arc::strong_count(self) > 1 || Arc::strong_count(&self.series) > 1
+        // The map of views holds one reference. A slow proxy may hold only a predecessor, which `lineage` reveals.
+        Arc::strong_count(self) > 1 || Arc::strong_count(&self.lineage) > 1
     }
 
     /// The names of the hosts that may differ now. `None` if all may.
@@ -210,10 +210,12 @@ impl View {
             let (now, reads) = host(caller, name, inputs, host_cache);
             add_common(Arc::make_mut(&mut common), name, &reads);
             let before = hosts.get(name).cloned();
-            let removed = |all: &[Arc<Encoded>]| all.iter().map(|old| (old.name.clone(), None)).collect::<Vec<_>>();
-            let new =
-                |all: &[Arc<Encoded>]| all.iter().map(|new| (new.name.clone(), Some(new.clone()))).collect::<Vec<_>>();
-            let replace = |all: fn(&CompiledHost) -> &[Arc<Encoded>]| {
+            let removed =
+                |all: &[Arc<EncodedResource>]| all.iter().map(|old| (old.name.clone(), None)).collect::<Vec<_>>();
+            let new = |all: &[Arc<EncodedResource>]| {
+                all.iter().map(|new| (new.name.clone(), Some(new.clone()))).collect::<Vec<_>>()
+            };
+            let replace = |all: fn(&CompiledHost) -> &[Arc<EncodedResource>]| {
                 let new = now.iter().flat_map(|now| new(all(now))).collect::<Vec<_>>();
                 let mut removed = before.iter().flat_map(|before| removed(all(before))).collect::<Vec<_>>();
                 removed.retain(|(name, _)| new.iter().all(|(other, _)| other != name));
@@ -231,7 +233,7 @@ impl View {
             endpoints: replaced(&self.endpoints, endpoints),
             hosts,
             common,
-            series: self.series.clone(),
+            lineage: self.lineage.clone(),
             changes: inputs.mesh.changes.clone(),
         }
     }
@@ -261,7 +263,7 @@ fn compile(
     rules: &[Vec<Arc<Stored>>; 3],
     caller: &Caller,
     inputs: Inputs<'_>,
-) -> (Vec<Arc<Encoded>>, Vec<Arc<Encoded>>) {
+) -> (Vec<Arc<EncodedResource>>, Vec<Arc<EncodedResource>>) {
     let Inputs { mesh: Mesh { snapshot, .. }, trust_domain, .. } = inputs;
     let [destination_rules, now, before] = rules;
     let peer_authentications = &[now.clone(), before.clone()];
@@ -275,9 +277,13 @@ fn compile(
             let destination =
                 Destination { host, port, subset, policy, caller, peer_authentications, snapshot, trust_domain };
             let cluster = cluster::outbound(&destination);
-            clusters.push(Encoded::new(&cluster.name, &cluster, snapshot.revision));
+            clusters.push(EncodedResource::new(&cluster.name, &cluster, snapshot.revision));
             if cluster.eds_cluster_config.is_some() {
-                endpoints.push(Encoded::new(&cluster.name, &endpoint::assignment(&destination), snapshot.revision));
+                endpoints.push(EncodedResource::new(
+                    &cluster.name,
+                    &endpoint::assignment(&destination),
+                    snapshot.revision,
+                ));
             }
         }
     }

@@ -27,7 +27,7 @@ impl<K, V> Default for WeakMap<K, V> {
 
 impl<K: Ord, V> WeakMap<K, V> {
     /// The value of `key` if it `fits`, else a new one. No lock is held while it is made.
-    pub(super) fn get_or_make(&self, key: K, fits: impl FnOnce(&V) -> bool, make: impl FnOnce() -> V) -> Arc<V> {
+    pub(super) fn get_or_insert_with(&self, key: K, fits: impl FnOnce(&V) -> bool, make: impl FnOnce() -> V) -> Arc<V> {
         let known = self.0.lock().values.get(&key).and_then(Weak::upgrade);
         if let Some(value) = known.filter(|value| fits(value)) {
             return value;
@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn used_values_are_shared_and_unused_ones_forgotten() {
         let map = WeakMap::default();
-        let get = |key| map.get_or_make(key, |()| true, || ());
+        let get = |key| map.get_or_insert_with(key, |()| true, || ());
         let used = get(0);
         (1..500).map(get).for_each(drop);
         assert!(Arc::ptr_eq(&used, &get(0)));

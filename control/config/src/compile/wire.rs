@@ -97,11 +97,11 @@ pub(crate) fn structure(fields: Struct) -> Value {
     Value { kind: Some(value::Kind::StructValue(fields)) }
 }
 
-pub(crate) fn exactly(text: impl Into<String>) -> StringMatcher {
+pub(crate) fn exact_matcher(text: impl Into<String>) -> StringMatcher {
     StringMatcher { ignore_case: false, match_pattern: Some(string_matcher::MatchPattern::Exact(text.into())) }
 }
 
-pub(crate) fn starting_with(text: impl Into<String>) -> StringMatcher {
+pub(crate) fn prefix_matcher(text: impl Into<String>) -> StringMatcher {
     StringMatcher { ignore_case: false, match_pattern: Some(string_matcher::MatchPattern::Prefix(text.into())) }
 }
 
@@ -118,7 +118,7 @@ pub(crate) fn short_regex(regex: &str) -> RegexMatcher {
 }
 
 /// Matches a whole string with an RE2 expression.
-pub(crate) fn whole_text(expression: &str) -> StringMatcher {
+pub(crate) fn safe_regex_matcher(expression: &str) -> StringMatcher {
     let pattern = string_matcher::MatchPattern::SafeRegex(regex(expression));
     StringMatcher { ignore_case: false, match_pattern: Some(pattern) }
 }

@@ -126,8 +126,8 @@ impl<'a> DescribedService<'a> {
         }
         let owner = self.host.namespace();
         let client = if namespace == ROOT_NAMESPACE { owner } else { namespace };
-        let followed = self.compiled.destination_rules.of(&self.host.name, owner, client);
-        if !followed.iter().any(|rule| Arc::ptr_eq(rule, stored)) {
+        let effective = self.compiled.destination_rules.of(&self.host.name, owner, client);
+        if !effective.iter().any(|rule| Arc::ptr_eq(rule, stored)) {
             return None;
         }
         let mut effects = rule.traffic_policy.as_ref().map(policy_settings).unwrap_or_default();
@@ -237,7 +237,7 @@ impl<'a> DescribedService<'a> {
         });
         let metrics = (!telemetry.metrics.is_empty()).then(|| "changes metrics".to_owned());
         let effects: Vec<_> = traces.chain(logs).chain(metrics).collect();
-        let narrower = if telemetry.is_wide() { ", unless a narrower resource says otherwise" } else { "" };
+        let narrower = if telemetry.is_namespace_wide() { ", unless a narrower resource says otherwise" } else { "" };
         let applies = !effects.is_empty() && self.applies(stored, telemetry.scope());
         applies.then(|| format!("Its proxy {}{narrower}.", effects.join(", ")))
     }
@@ -247,7 +247,7 @@ impl<'a> DescribedService<'a> {
         let rollback = objective.rollback.as_ref().map(|rollback| {
             format!(" Otherwise, a change of VirtualService {} is rolled back.", rollback.virtual_service)
         });
-        is_for.then(|| format!("SLO: {}.{}", objective.goal(), rollback.unwrap_or_default()))
+        is_for.then(|| format!("SLO: {}.{}", objective.summary(), rollback.unwrap_or_default()))
     }
 
     /// Whether a policy applies to one of the workloads.

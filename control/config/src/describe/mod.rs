@@ -11,7 +11,7 @@ mod effects;
 mod gateway_api;
 mod routes;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use parking_lot::Mutex;
 use resources::{Protocol, Stored};
@@ -163,6 +163,14 @@ impl MeshDescription {
                 services
             }
         }
+    }
+
+    /// `NAMESPACE/SERVICE_ACCOUNT` of the endpoints of the service with this host name.
+    pub fn service_accounts(&self, host: &str) -> BTreeSet<String> {
+        let Some(compiled) = self.compiled() else { return BTreeSet::new() };
+        let Some(host) = compiled.catalog.first(host) else { return BTreeSet::new() };
+        let workloads = host.endpoints().into_iter();
+        workloads.map(|(_, workload)| format!("{}/{}", host.namespace(), workload.service_account)).collect()
     }
 
     /// The routes to the service with this host name.

@@ -1,4 +1,4 @@
-//! The routes to a service, in plain words.
+//! The routes to a service, as text.
 
 use std::collections::BTreeMap;
 

@@ -88,7 +88,7 @@ impl Host {
     }
 
     /// Whether it is a service of another cluster.
-    pub(crate) fn is_of_peer(&self) -> bool {
+    pub(crate) fn is_imported(&self) -> bool {
         self.stored.id().kind == Kind::ServiceImport
     }
 
@@ -131,19 +131,19 @@ pub(crate) struct Catalog {
     /// By name. Several namespaces may declare the same host. Services come first, then the oldest resource.
     hosts: OrderedMap<String, Vec<Arc<Host>>>,
     /// The names of the hosts that select workloads.
-    selecting: OrderedMap<Selecting, ()>,
+    selecting: OrderedMap<SelectorKey, ()>,
 }
 
 /// A host that selects workloads, by the first label of its selector.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct Selecting {
+struct SelectorKey {
     namespace: String,
     label: String,
     value: String,
     host: String,
 }
 
-impl Selecting {
+impl SelectorKey {
     /// `None` if the host selects no workloads. An empty selector selects none, as in Kubernetes.
     fn of(host: &Host) -> Option<Self> {
         let Source::Selector(selector) = &host.source else { return None };
@@ -170,9 +170,9 @@ impl Catalog {
     /// Indexes the hosts of a snapshot.
     #[cfg(test)]
     pub(crate) fn new(snapshot: &Snapshot) -> Self {
-        let nothing = Snapshot::empty(snapshot.revision);
+        let empty = Snapshot::empty(snapshot.revision);
         let mut catalog = Self::default();
-        catalog.update(snapshot, &snapshot.differences(&nothing));
+        catalog.update(snapshot, &snapshot.differences(&empty));
         catalog
     }
 
@@ -183,7 +183,7 @@ impl Catalog {
             let removed = change.before.iter().flat_map(declared_hosts);
             removed.for_each(|host| self.remove(&host));
             for host in change.after.iter().flat_map(declared_hosts) {
-                added.extend(Selecting::of(&host));
+                added.extend(SelectorKey::of(&host));
                 self.add(host);
             }
         }
@@ -207,7 +207,7 @@ impl Catalog {
     }
 
     fn remove(&mut self, removed: &Host) {
-        if let Some(selecting) = Selecting::of(removed) {
+        if let Some(selecting) = SelectorKey::of(removed) {
             self.selecting.remove(&selecting);
         }
         let declared = self.hosts.get(&removed.name).into_iter().flatten();
@@ -220,7 +220,7 @@ impl Catalog {
     }
 
     fn add(&mut self, host: Host) {
-        if let Some(selecting) = Selecting::of(&host) {
+        if let Some(selecting) = SelectorKey::of(&host) {
             self.selecting.insert(selecting, ());
         }
         let mut declared = self.hosts.get(&host.name).cloned().unwrap_or_default();
@@ -235,9 +235,9 @@ impl Catalog {
     }
 
     /// Finds the workloads of new hosts. One pass over the workloads of their namespaces is enough for all of them.
-    fn select_workloads(&mut self, snapshot: &Snapshot, added: &HashSet<Selecting>) {
+    fn select_workloads(&mut self, snapshot: &Snapshot, added: &HashSet<SelectorKey>) {
         let mut by_label = HashMap::<_, Vec<_>>::new();
-        for Selecting { namespace, label, value, host } in added {
+        for SelectorKey { namespace, label, value, host } in added {
             by_label.entry((&**namespace, &**label, &**value)).or_default().push(&**host);
         }
         let mut found = HashMap::<&str, Vec<Arc<Stored>>>::new();
@@ -254,7 +254,7 @@ impl Catalog {
     }
 
     /// Adds changed workloads to the hosts that select them, and removes them from the others.
-    fn update_workloads(&mut self, changed: &[ChangedResource], added: &HashSet<Selecting>) {
+    fn update_workloads(&mut self, changed: &[ChangedResource], added: &HashSet<SelectorKey>) {
         let mut affected = HashMap::<String, Vec<&ChangedResource>>::new();
         for change in changed.iter().filter(|change| change.key.kind == Kind::WorkloadEntry) {
             let states: Vec<_> = change.before.iter().chain(&change.after).map(with_all_labels).collect();
@@ -271,16 +271,16 @@ impl Catalog {
     }
 
     /// The hosts that may select a workload: they have one of its labels in their selectors.
-    fn selecting<'a>(&'a self, workload: &'a Stored) -> impl Iterator<Item = &'a Selecting> {
+    fn selecting<'a>(&'a self, workload: &'a Stored) -> impl Iterator<Item = &'a SelectorKey> {
         let labels = workload.spec::<WorkloadEntry>().into_iter().flat_map(|entry| &entry.labels);
         labels.flat_map(|(label, value)| self.selecting_by(&workload.id().namespace, label, value))
     }
 
-    fn selecting_by(&self, namespace: &str, label: &str, value: &str) -> impl Iterator<Item = &Selecting> + use<'_> {
+    fn selecting_by(&self, namespace: &str, label: &str, value: &str) -> impl Iterator<Item = &SelectorKey> + use<'_> {
         let namespace = namespace.to_owned();
         let label = label.to_owned();
         let value = value.to_owned();
-        let first = Selecting { namespace, label, value, host: String::new() };
+        let first = SelectorKey { namespace, label, value, host: String::new() };
         let from_first = self.selecting.from(&first).map(|(one, ())| one);
         from_first.take_while(move |one| {
             (&one.namespace, &one.label, &one.value) == (&first.namespace, &first.label, &first.value)
@@ -321,9 +321,9 @@ impl Catalog {
             changes.change_hosts(&host.key);
             let only_in = |one: &'_ [Arc<Host>], other: &'_ [Arc<Host>]| {
                 let is_in = |host: &Arc<Host>| other.iter().any(|known| Arc::ptr_eq(&known.stored, &host.stored));
-                one.iter().filter(|host| !is_in(host)).filter_map(|host| Selecting::of(host)).collect::<Vec<_>>()
+                one.iter().filter(|host| !is_in(host)).filter_map(|host| SelectorKey::of(host)).collect::<Vec<_>>()
             };
-            for Selecting { namespace, label, value, .. } in
+            for SelectorKey { namespace, label, value, .. } in
                 [only_in(&before, &after), only_in(&after, &before)].concat()
             {
                 changes.change(Read::Selector { namespace, label, value });
@@ -341,7 +341,7 @@ impl Catalog {
     /// the first one that it sees.
     pub(crate) fn find(&self, name: &str, client_namespace: &str) -> Option<&Arc<Host>> {
         record_read(|| Read::Host(name.to_owned()));
-        Self::seen(self.hosts.get(name)?, client_namespace)
+        Self::first_visible(self.hosts.get(name)?, client_namespace)
     }
 
     /// Like [`Self::find`], but follows aliases.
@@ -353,16 +353,16 @@ impl Catalog {
             .last()
     }
 
-    fn seen<'a>(declared: &'a [Arc<Host>], client_namespace: &str) -> Option<&'a Arc<Host>> {
+    fn first_visible<'a>(declared: &'a [Arc<Host>], client_namespace: &str) -> Option<&'a Arc<Host>> {
         let own =
             declared.iter().find(|host| host.namespace() == client_namespace && host.is_visible(client_namespace));
         own.or_else(|| declared.iter().find(|host| host.is_visible(client_namespace)))
     }
 
     /// All hosts that the namespace `client_namespace` sees, ordered by name.
-    pub(crate) fn seen_by<'a>(&'a self, client_namespace: &'a str) -> impl Iterator<Item = &'a Arc<Host>> {
+    pub(crate) fn visible_to<'a>(&'a self, client_namespace: &'a str) -> impl Iterator<Item = &'a Arc<Host>> {
         record_read(|| Read::Hosts);
-        self.hosts.values().filter_map(move |declared| Self::seen(declared, client_namespace))
+        self.hosts.values().filter_map(move |declared| Self::first_visible(declared, client_namespace))
     }
 
     /// The host with this full name. Of several, the one used by namespaces that declare none themselves.

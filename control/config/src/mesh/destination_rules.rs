@@ -93,7 +93,7 @@ impl DestinationRules {
     }
 
     /// The rules and health checks that `caller` follows for `host`, whose Service is in namespace `owner`. The oldest first.
-    pub(crate) fn followed(&self, host: &str, owner: &str, caller: &Caller) -> Vec<Arc<Stored>> {
+    pub(crate) fn effective(&self, host: &str, owner: &str, caller: &Caller) -> Vec<Arc<Stored>> {
         let is_for_caller = |stored: &Stored| selector(stored).is_none_or(|wanted| selects(wanted, &caller.labels));
         let mut rules = self.rules.find(host, owner, &caller.namespace, is_for_caller);
         if rules.iter().any(|stored| selector(stored).is_some()) {

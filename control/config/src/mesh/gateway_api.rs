@@ -62,13 +62,13 @@ pub(crate) fn gateway_of<'a>(
     Some((stored, stored.spec()?))
 }
 
-/// Checks that `user` may refer to `target`.
-fn permit(snapshot: &Snapshot, user: &Id, target: &Id) -> Result<(), ConditionError> {
+/// Checks that `referrer` may refer to `target`.
+fn permit(snapshot: &Snapshot, referrer: &Id, target: &Id) -> Result<(), ConditionError> {
     let grants = || snapshot.all::<ReferenceGrant>().filter(|(stored, _)| stored.id().namespace == target.namespace);
-    if user.namespace == target.namespace || grants().any(|(_, grant)| grant.allows(user, target)) {
+    if referrer.namespace == target.namespace || grants().any(|(_, grant)| grant.allows(referrer, target)) {
         return Ok(());
     }
-    let message = format!("no ReferenceGrant in namespace {} lets {user} refer to {target}", target.namespace);
+    let message = format!("no ReferenceGrant in namespace {} lets {referrer} refer to {target}", target.namespace);
     Err(ConditionError::new("RefNotPermitted", message))
 }
 

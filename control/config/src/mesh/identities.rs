@@ -20,7 +20,7 @@ pub fn grant_of<'a>(snapshot: &'a Snapshot, host: &str, namespace: &str, account
 
 /// An entry as proxies and the CA need it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Registered {
+pub struct ResolvedEntry {
     /// `NAMESPACE/NAME` of the entry.
     pub name: String,
     /// The SPIFFE ID that it grants.
@@ -30,13 +30,13 @@ pub struct Registered {
 }
 
 /// The entries whose identities this proxy may issue, the oldest first.
-pub fn registered(snapshot: &Snapshot, proxy: &SpiffeId) -> Vec<Registered> {
+pub fn registered(snapshot: &Snapshot, proxy: &SpiffeId) -> Vec<ResolvedEntry> {
     let entries = snapshot.oldest_first::<RegistrationEntry>().into_iter().filter(|(_, entry)| entry.is_for(proxy));
     let read = entries.filter_map(|(stored, entry)| {
         let id = stored.id();
         let namespace = Namespace::parse(&id.namespace).ok()?;
         let account = ServiceAccount::parse(&entry.service_account).ok()?;
-        Some(Registered {
+        Some(ResolvedEntry {
             name: format!("{}/{}", id.namespace, id.name),
             identity: SpiffeId::new(proxy.trust_domain().clone(), namespace, account),
             selectors: entry.selectors.clone(),

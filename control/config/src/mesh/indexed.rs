@@ -28,7 +28,7 @@ pub struct Mesh {
 impl Mesh {
     /// Indexes a snapshot. The cost depends on what differs from `earlier`.
     pub fn new(snapshot: Snapshot, earlier: Option<&Self>) -> Self {
-        let nothing = Self {
+        let empty = Self {
             snapshot: Snapshot::empty(snapshot.revision),
             catalog: Arc::default(),
             destination_rules: Arc::default(),
@@ -38,8 +38,8 @@ impl Mesh {
         };
         // The indexes hold resources with their effective `exportTo`. If visibility has changed, unchanged resources
         // are stale there too, so indexing starts from scratch.
-        let earlier = earlier.filter(|earlier| !snapshot.has_other_visibility(&earlier.snapshot));
-        let before = earlier.unwrap_or(&nothing);
+        let earlier = earlier.filter(|earlier| !snapshot.visibility_changed(&earlier.snapshot));
+        let before = earlier.unwrap_or(&empty);
         let mut changed = snapshot.differences(&before.snapshot);
         snapshot.apply_visibility(&mut changed);
         let mut mesh = Self { snapshot, ..before.clone() };
@@ -47,7 +47,7 @@ impl Mesh {
         *history = history.next();
         // The `MeshConfig` and the JWKS are read as plain fields, which is not tracked. They change rarely, so a change
         // of them invalidates everything.
-        if earlier.is_none() || mesh.snapshot.has_other_settings(&before.snapshot) {
+        if earlier.is_none() || mesh.snapshot.settings_changed(&before.snapshot) {
             history.change_all();
         }
         if changed.is_empty() {

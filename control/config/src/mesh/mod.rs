@@ -27,7 +27,7 @@ mod workload_groups;
 
 pub(crate) use catalog::{Catalog, Host, Port, Source, Target};
 pub(crate) use endpoints::{service_of, without_selector};
-pub use identities::{Registered, grant_of, granting, registered};
+pub use identities::{ResolvedEntry, grant_of, granting, registered};
 pub use indexed::Mesh;
 pub(crate) use ordered_map::OrderedMap;
 pub(crate) use peer::export_of;

@@ -17,7 +17,7 @@ type Namespaces = BTreeMap<String, Vec<Arc<Stored>>>;
 #[derive(Debug, Default)]
 pub(crate) struct PeerAuthentications {
     now: Arc<Namespaces>,
-    /// The policies that were just replaced. Some proxies may still follow them.
+    /// The policies that were just replaced. Some proxies may still enforce them.
     before: Option<Arc<Namespaces>>,
 }
 
@@ -30,8 +30,8 @@ impl PeerAuthentications {
         Self { now: Arc::new(namespaces), before: before.map(|before| before.now.clone()) }
     }
 
-    /// The same policies, after all proxies follow them. `None` if they do already.
-    pub(crate) fn settled(&self) -> Option<Self> {
+    /// The same policies, after all proxies have received them. `None` if they have already.
+    pub(crate) fn converged(&self) -> Option<Self> {
         self.before.is_some().then(|| Self { now: self.now.clone(), before: None })
     }
 
@@ -68,9 +68,9 @@ fn mode_of(policies: &[Arc<Stored>], labels: &BTreeMap<String, String>, ports: &
         let policies = policies.iter().filter(|stored| of_mesh == (stored.id().namespace == ROOT_NAMESPACE));
         policies.filter_map(|stored| stored.spec::<PeerAuthentication>()).find(|policy| fits(policy))
     };
-    let is_wide = |policy: &PeerAuthentication| policy.labels().is_none();
+    let is_namespace_wide = |policy: &PeerAuthentication| policy.labels().is_none();
     let workload = oldest(false, &|policy| policy.labels().is_some_and(|selected| selects(selected, labels)));
-    let wider = [workload, oldest(false, &is_wide), oldest(true, &is_wide)];
+    let wider = [workload, oldest(false, &is_namespace_wide), oldest(true, &is_namespace_wide)];
     let port = workload.and_then(|policy| ports.iter().find_map(|port| policy.port_level_mtls.get(&u32::from(*port))));
     let wider = wider.into_iter().flatten().filter_map(|policy| policy.mtls.as_ref());
     let mut modes = port.into_iter().chain(wider).map(|mtls| mtls.mode);

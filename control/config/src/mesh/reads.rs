@@ -161,19 +161,19 @@ impl Changes {
     }
 
     /// What has changed after the state `earlier`. `None` if that is everything.
-    pub(crate) fn since(&self, earlier: &Self) -> Option<Changed> {
+    pub(crate) fn since(&self, earlier: &Self) -> Option<ChangeSet> {
         if self.all > earlier.now {
             return None;
         }
         let parts = self.parts.differences(&earlier.parts, PartialEq::eq).into_iter().map(|changed| changed.key);
         let patterns = self.patterns.iter().filter(|(_, at)| **at > earlier.now).map(|(pattern, _)| pattern.clone());
-        Some(Changed { parts: parts.collect(), patterns: patterns.collect() })
+        Some(ChangeSet { parts: parts.collect(), patterns: patterns.collect() })
     }
 }
 
 /// What has changed between two states.
 #[derive(Debug)]
-pub(crate) struct Changed {
+pub(crate) struct ChangeSet {
     pub(crate) parts: Vec<Read>,
     /// Wildcards whose covered hosts have changed.
     pub(crate) patterns: Vec<String>,

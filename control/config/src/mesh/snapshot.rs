@@ -76,8 +76,8 @@ impl Snapshot {
         // Of resources that conflict, the oldest wins.
         let substitute = record.substitute().map(|resource| Arc::new(Stored::new(resource, Revision::FIRST, modified)));
         if substitute.is_some() && record.key.id().is_some_and(|id| config_map::has_settings(&id)) {
-            let closed = OutboundTrafficPolicy { mode: OutboundTrafficMode::RegistryOnly, egress_proxy: None };
-            self.set_settings(MeshConfig { outbound_traffic_policy: Some(closed), ..MeshConfig::default() });
+            let registry_only = OutboundTrafficPolicy { mode: OutboundTrafficMode::RegistryOnly, egress_proxy: None };
+            self.set_settings(MeshConfig { outbound_traffic_policy: Some(registry_only), ..MeshConfig::default() });
         }
         let unreadable = Unreadable { reason, substitute: substitute.as_ref().map(|stored| stored.id().clone()) };
         Arc::make_mut(&mut self.unreadable).insert(record.key, unreadable);
@@ -256,7 +256,7 @@ impl Snapshot {
     }
 
     /// Whether the `MeshConfig` or any JWKS differs. Everything may depend on them.
-    pub(super) fn has_other_settings(&self, before: &Self) -> bool {
+    pub(super) fn settings_changed(&self, before: &Self) -> bool {
         !Arc::ptr_eq(&self.settings, &before.settings) || !Arc::ptr_eq(&self.jwks, &before.jwks)
     }
 

@@ -31,12 +31,12 @@ pub(crate) fn telemetry_of<'a>(
     labels: &BTreeMap<String, String>,
 ) -> AppliedTelemetry<'a> {
     let all = snapshot.oldest_first::<Telemetry>();
-    let oldest = |owner: &str, is_wide: bool| {
+    let oldest = |owner: &str, is_namespace_wide: bool| {
         let mut found = all.iter().filter(|(stored, telemetry)| {
             // Of the narrower resources in the root namespace, only those for a class of gateways reach into other namespaces.
             let reaches = owner == namespace || telemetry.labels().is_none();
             stored.id().namespace == owner
-                && telemetry.is_wide() == is_wide
+                && telemetry.is_namespace_wide() == is_namespace_wide
                 && reaches
                 && applies_to(telemetry.scope(), stored, snapshot, namespace, labels)
         });

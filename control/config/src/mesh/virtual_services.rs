@@ -10,7 +10,7 @@ use resources::{MESH, Stored, covers, kinds::virtual_service::VirtualService, mo
 use super::{ChangedResource, Changes, OrderedMap, Read, record_read};
 use bound::bind;
 
-pub(crate) use bound::{Bound, bound_to, gateway_name};
+pub(crate) use bound::{BoundVirtualService, bound_to, gateway_name};
 pub(crate) use delegates::{delegated_entries, merged_entries};
 
 /// The virtual services of a snapshot.
@@ -64,7 +64,7 @@ impl VirtualServices {
         host: &str,
         client_namespace: &str,
         is_imported: impl Fn(&str) -> bool,
-    ) -> Option<Bound<'a>> {
+    ) -> Option<BoundVirtualService<'a>> {
         record_read(|| Read::Host(host.to_owned()));
         let oldest = |services: &'a Vec<Arc<Stored>>| {
             services
@@ -82,7 +82,7 @@ impl VirtualServices {
 
     /// The virtual services at `gateway` that the namespace `client_namespace` sees, and that have exactly `host` among their hosts.
     /// The oldest first.
-    pub(crate) fn for_host(&self, host: &str, gateway: &str, client_namespace: &str) -> Vec<Bound<'_>> {
+    pub(crate) fn for_host(&self, host: &str, gateway: &str, client_namespace: &str) -> Vec<BoundVirtualService<'_>> {
         self.of_host(host).iter().filter_map(|stored| bind(stored, gateway, client_namespace)).collect()
     }
 

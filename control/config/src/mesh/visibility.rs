@@ -32,7 +32,7 @@ impl Snapshot {
     }
 
     /// Whether resources that did not change since `before` may be seen by others now.
-    pub(super) fn has_other_visibility(&self, before: &Self) -> bool {
+    pub(super) fn visibility_changed(&self, before: &Self) -> bool {
         !Arc::ptr_eq(&self.settings, &before.settings) && self.settings != before.settings
             || !self.settings.discovery_selectors.is_empty() && !self.shares(before, [Kind::Namespace])
     }

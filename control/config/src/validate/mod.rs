@@ -24,7 +24,7 @@ pub use dependents::Dependents;
 
 /// The result of validating a change.
 #[derive(Debug, Default)]
-pub struct Verdict {
+pub struct ValidationResult {
     /// Why the change is rejected.
     pub problems: Vec<Problem>,
     /// The references of the changed resources that cannot be resolved, and those of others that the change breaks. Also the resources
@@ -35,7 +35,12 @@ pub struct Verdict {
 }
 
 /// Validates the resources `changed`, which turn the configuration `before` into `after`. Checks all references.
-pub(crate) fn validate(changed: &[Parsed], before: &Snapshot, after: &Snapshot, trust_domain: &TrustDomain) -> Verdict {
+pub(crate) fn validate(
+    changed: &[Parsed],
+    before: &Snapshot,
+    after: &Snapshot,
+    trust_domain: &TrustDomain,
+) -> ValidationResult {
     let before = Mesh::new(before.clone(), None);
     let after = Mesh::new(after.clone(), Some(&before));
     let all = CheckTarget::all(&before).chain(CheckTarget::all(&after)).collect();
@@ -43,7 +48,7 @@ pub(crate) fn validate(changed: &[Parsed], before: &Snapshot, after: &Snapshot, 
 }
 
 /// Validates the resources `changed`, which turn `before` into `after`. Runs only the checks that the change can affect.
-pub fn validate_affected(changed: &[Parsed], before: &Dependents, after: Snapshot) -> Verdict {
+pub fn validate_affected(changed: &[Parsed], before: &Dependents, after: Snapshot) -> ValidationResult {
     let after = Mesh::new(after, Some(&before.mesh));
     verdict(changed, [&before.mesh, &after], &before.affected(&after), &before.trust_domain)
 }
@@ -53,7 +58,7 @@ fn verdict(
     [before, after]: [&Mesh; 2],
     targets: &BTreeSet<CheckTarget>,
     trust_domain: &TrustDomain,
-) -> Verdict {
+) -> ValidationResult {
     let origins: BTreeMap<&Id, &Origin> = changed.iter().map(|parsed| (&parsed.resource.id, &parsed.origin)).collect();
     // The checks run on both configurations, because a mesh may already be broken: a change is rejected only for the
     // errors that it adds. Suggestions search the whole mesh, so only the run that users see computes them.
@@ -70,7 +75,7 @@ fn verdict(
     };
     // Warnings about other resources would repeat on every apply. Their authors saw them when they applied those.
     let own_warnings = now.warnings.into_iter().filter(|warning| origins.contains_key(&warning.id));
-    let mut verdict = Verdict {
+    let mut verdict = ValidationResult {
         // Only conflicts reject a change. A missing or shadowed resource is normal while a tool applies files one by
         // one.
         problems: caused(now.conflicts, &earlier.conflicts),

@@ -3,19 +3,19 @@
 use resources::{Id, Kind};
 use types::Revision;
 
-use super::Verdict;
+use super::ValidationResult;
 use crate::{
     mesh::Snapshot,
     testing::{BOOKINFO, istio, mesh, problems, read, trust_domain, warnings, with, without},
 };
 
-fn nothing() -> Snapshot {
+fn empty_mesh() -> Snapshot {
     Snapshot::empty(Revision::FIRST)
 }
 
 #[test]
 fn the_whole_of_bookinfo_is_valid() {
-    assert_eq!(problems(&nothing(), BOOKINFO), []);
+    assert_eq!(problems(&empty_mesh(), BOOKINFO), []);
     assert_eq!(read(BOOKINFO).len(), 15);
 }
 
@@ -98,7 +98,7 @@ fn each_resource_is_checked_by_itself() {
         ),
     ];
     for (rest, line, field, message) in cases {
-        let found = problems(&nothing(), &format!("{VS}{rest}{SERVICE}"));
+        let found = problems(&empty_mesh(), &format!("{VS}{rest}{SERVICE}"));
         let found: Vec<_> = found.iter().filter(|problem| !problem.message.contains("no Service")).collect();
         let [problem] = &found[..] else { panic!("{rest}: {found:?}") };
         assert_eq!((problem.line, &*problem.field), (*line, *field), "{problem:?}");
@@ -112,7 +112,7 @@ fn a_direct_response_has_at_most_a_megabyte() {
     let found = |bytes: usize| {
         let page = "x".repeat(bytes);
         let http = format!("  http:\n  - directResponse:\n      status: 503\n      body: {{string: {page}}}\n");
-        problems(&nothing(), &format!("{VS}{http}"))
+        problems(&empty_mesh(), &format!("{VS}{http}"))
     };
     assert_eq!(found(1 << 20), []);
     let problems = found((1 << 20) + 1);
@@ -166,7 +166,7 @@ fn other_kinds_are_checked_too() {
         ),
     ];
     for (text, field, message) in cases {
-        let found = problems(&nothing(), text);
+        let found = problems(&empty_mesh(), text);
         let [problem] = &found[..] else { panic!("{text}: {found:?}") };
         assert_eq!(&*problem.field, *field, "{problem:?}");
         assert!(problem.message.contains(message), "{problem:?}");
@@ -246,7 +246,7 @@ fn a_gateway_may_be_named_in_several_ways() {
 #[test]
 fn one_call_may_contain_resources_in_any_order() {
     let text = format!("{VS}  http: [{{route: [{{destination: {{host: a}}}}]}}]\n{SERVICE}");
-    assert_eq!(problems(&nothing(), &text), []);
+    assert_eq!(problems(&empty_mesh(), &text), []);
 }
 
 #[test]
@@ -259,7 +259,7 @@ fn a_deletion_reports_the_references_that_it_breaks() {
         id(Kind::Gateway, "bookinfo"),
         id(Kind::Service, "productpage"),
     ] {
-        let Verdict { problems, unresolved, .. } = without(&bookinfo, std::slice::from_ref(&deleted));
+        let ValidationResult { problems, unresolved, .. } = without(&bookinfo, std::slice::from_ref(&deleted));
         assert!(problems.is_empty() && !unresolved.is_empty(), "{deleted}");
         assert!(unresolved.iter().any(|problem| problem.resource.starts_with("VirtualService")), "{unresolved:?}");
     }

@@ -1,4 +1,4 @@
-// What needs attention, the worst first: the same as on the cards, as an overview.
+// The unhealthy services, the worst first: the same as on the cards, as an overview.
 import type { Graph, GraphNode, Health } from "../api.generated";
 import { HealthMark } from "../parts/health";
 import { open } from "./state";

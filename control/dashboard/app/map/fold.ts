@@ -11,15 +11,15 @@ const MARGIN = 16;
 
 export function fold(layout: Layout, { cards: sizes, links, direction, window }: LayoutRequest): Layout {
   const isDown = direction === "down";
-  // All is computed as if the calls went to the right, and turned at the end.
-  const turned = ({ x, y }: Point): Point => (isDown ? { x: y, y: x } : { x, y });
+  // All is computed as if the calls went to the right, and transposed at the end.
+  const transposed = ({ x, y }: Point): Point => (isDown ? { x: y, y: x } : { x, y });
   const largest = {
     x: Math.max(...sizes.map(({ width }) => width)) + GAP,
     y: Math.max(...sizes.map(({ height }) => height)) + GAP,
   };
-  const cell = turned(largest);
-  const shape = turned({ x: window.width, y: window.height });
-  const ranks = ranksOf(Object.entries(layout.cards).map(([id, at]) => ({ id, ...turned(at) })));
+  const cell = transposed(largest);
+  const shape = transposed({ x: window.width, y: window.height });
+  const ranks = ranksOf(Object.entries(layout.cards).map(([id, at]) => ({ id, ...transposed(at) })));
 
   const length = (rows: number) =>
     ranks.reduce((sum, rank) => sum + Math.ceil(rank.length / rows) * cell.x + RANK_GAP, -RANK_GAP);
@@ -33,7 +33,7 @@ export function fold(layout: Layout, { cards: sizes, links, direction, window }:
     const columns = Math.ceil(rank.length / rows);
     const top = MARGIN + ((rows - Math.ceil(rank.length / columns)) * cell.y) / 2;
     rank.forEach((id, at) => {
-      cards[id] = turned({
+      cards[id] = transposed({
         x: left + ((at % columns) + 0.5) * cell.x,
         y: top + (Math.floor(at / columns) + 0.5) * cell.y,
       });
@@ -42,7 +42,7 @@ export function fold(layout: Layout, { cards: sizes, links, direction, window }:
   }
   // Cards below each other begin at one line.
   for (const { id, width } of sizes) cards[id]!.x -= (largest.x - GAP - width) / 2;
-  const end = turned({ x: left - RANK_GAP + MARGIN, y: rows * cell.y + 2 * MARGIN });
+  const end = transposed({ x: left - RANK_GAP + MARGIN, y: rows * cell.y + 2 * MARGIN });
   return { ...layout, cards, links: direct(links, cards), width: end.x, height: end.y, isFolded: true };
 }
 

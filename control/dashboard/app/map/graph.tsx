@@ -98,14 +98,14 @@ interface SheetProperties {
 
 /** All that moves together. What the layout does not know yet is left out until the next one, a moment later. */
 function Sheet({ drawing, layout, view }: SheetProperties) {
-  const { x, y, scale, isGliding } = view.position.value;
+  const { x, y, scale, isAnimated } = view.position.value;
   const near = neighbours(drawing, selected.value);
   const links = drawing.links.filter(
     (link) => layout.links[link.id] && layout.cards[link.from] && layout.cards[link.to],
   );
   return (
     <div
-      class={`sheet ${isGliding ? "gliding" : ""} ${scale < OVERVIEW ? "overview" : ""}`}
+      class={`sheet ${isAnimated ? "animated" : ""} ${scale < OVERVIEW ? "overview" : ""}`}
       style={{ transform: `translate(${x}px, ${y}px) scale(${scale})` }}
     >
       <svg width={layout.width} height={layout.height} aria-hidden="true">

@@ -12,9 +12,9 @@ export interface Line {
 /** `straight`: how long the line is straight behind its numbers. */
 export function line(link: Link, route: Route, cards: Map<string, Card>, layout: Layout, straight: number): Line {
   const { direction } = layout;
-  // All is computed as if the calls went to the right, and turned at the end.
-  const turned = (point: Point): Point => (direction === "down" ? { x: point.y, y: point.x } : point);
-  const [from, to] = [turned(layout.cards[link.from]!), turned(layout.cards[link.to]!)];
+  // All is computed as if the calls went to the right, and transposed at the end.
+  const transposed = (point: Point): Point => (direction === "down" ? { x: point.y, y: point.x } : point);
+  const [from, to] = [transposed(layout.cards[link.from]!), transposed(layout.cards[link.to]!)];
   const isForward = from.x < to.x;
   const start = port(from, cards.get(link.from)!, link.fromRow, isForward ? 1 : -1, direction);
   const end = port(to, cards.get(link.to)!, link.toRow, isForward ? -1 : 1, direction);
@@ -22,10 +22,10 @@ export function line(link: Link, route: Route, cards: Map<string, Card>, layout:
   const tip = { x: end.x - sign * 2, y: end.y };
   const stops = [
     start,
-    ...flattened(route.points.map(turned), sign, [straight, direction === "down" ? HEAD_HEIGHT : CARD_WIDTH]),
+    ...flattened(route.points.map(transposed), sign, [straight, direction === "down" ? HEAD_HEIGHT : CARD_WIDTH]),
     { x: tip.x - sign * ARROW, y: tip.y },
   ];
-  return { path: curve(stops, turned), arrow: arrow(tip, sign, turned) };
+  return { path: curve(stops, transposed), arrow: arrow(tip, sign, transposed) };
 }
 
 /** Where a line meets a row: at the side of the card. */
@@ -53,8 +53,8 @@ function flattened(points: Point[], sign: number, lengths: [number, number]): Po
   });
 }
 
-function curve([start, ...rest]: Point[], turned: (point: Point) => Point): string {
-  const at = (x: number, y: number) => spot(turned({ x, y }));
+function curve([start, ...rest]: Point[], transposed: (point: Point) => Point): string {
+  const at = (x: number, y: number) => spot(transposed({ x, y }));
   let last = start!;
   let path = `M${at(last.x, last.y)}`;
   for (const next of rest) {
@@ -65,10 +65,10 @@ function curve([start, ...rest]: Point[], turned: (point: Point) => Point): stri
   return path;
 }
 
-function arrow(tip: Point, sign: number, turned: (point: Point) => Point): string {
+function arrow(tip: Point, sign: number, transposed: (point: Point) => Point): string {
   const base = tip.x - sign * ARROW;
   const corners = [{ x: base, y: tip.y - 4 }, tip, { x: base, y: tip.y + 4 }];
-  return `M${corners.map((corner) => spot(turned(corner))).join("L")}Z`;
+  return `M${corners.map((corner) => spot(transposed(corner))).join("L")}Z`;
 }
 
 const spot = ({ x, y }: Point) => `${Math.round(x * 10) / 10} ${Math.round(y * 10) / 10}`;

@@ -1,6 +1,6 @@
 // A link of the map: its line, and the numbers of its calls.
 import { useMemo } from "preact/hooks";
-import { failures, Lock, p99, spoken, traffic } from "../parts/health";
+import { accessibleText, failures, Lock, p99, traffic } from "../parts/health";
 import type { Drawing, Link } from "./cards";
 import type { Layout } from "./layout";
 import { line } from "./lines";
@@ -31,8 +31,8 @@ export function LinkLine({ link, drawing, layout, emphasis }: LineProperties) {
   return (
     // biome-ignore lint/a11y/noStaticElementInteractions: the link's label is a button that does the same
     <g class={`line ${health} ${emphasis}`} stroke-width={width(calls)} onClick={() => (selected.value = link.id)}>
-      <path class="reach" d={path} />
-      <path class="way" d={path} />
+      <path class="hit-area" d={path} />
+      <path class="stroke" d={path} />
       {calls > 0 && <path class="flow" d={path} />}
       <path class="arrow" d={arrow} />
     </g>
@@ -65,7 +65,7 @@ export function LinkLabel({ link, drawing, at, emphasis, view }: LabelProperties
       style={{ left: `${at.x}px`, top: `${at.y}px` }}
       onClick={() => (selected.value = link.id)}
       onFocus={() => view.reveal({ left: at.x - LABEL.width / 2, top: at.y - LABEL.height / 2, ...LABEL })}
-      title={calls + spoken(numbers)}
+      title={calls + accessibleText(numbers)}
       aria-pressed={selected.value === link.id}
     >
       <span class="hidden">{calls}</span>

@@ -6,8 +6,8 @@ export interface Position {
   x: number;
   y: number;
   scale: number;
-  /** Whether the drawing glides there. It does not while a pointer moves it. */
-  isGliding: boolean;
+  /** Whether the move is animated. It is not while a pointer moves it. */
+  isAnimated: boolean;
 }
 
 interface Size {
@@ -22,16 +22,16 @@ export interface Box extends Size {
 
 const SCALE_MIN = 0.12;
 const SCALE_MAX = 2.5;
-/** A small mesh is not blown up. */
+/** A small mesh is not magnified further. */
 const FIT_MAX = 1.15;
 const READABLE = 0.75;
 /** A pointer that moves less has clicked. */
 const CLICK_MAX = 5;
 
 export class View {
-  readonly position: Signal<Position> = signal({ x: 0, y: 0, scale: 1, isGliding: false });
+  readonly position: Signal<Position> = signal({ x: 0, y: 0, scale: 1, isAnimated: false });
   /** Whether the user has chosen the position. Then it stays when the window or the graph changes. */
-  isChosen = false;
+  isUserPositioned = false;
   private element: HTMLElement | undefined;
   private drawing: Size = { width: 1, height: 1 };
   private revealed: Box | undefined;
@@ -41,17 +41,17 @@ export class View {
   /** Called for each new layout. */
   show(drawing: Size): void {
     this.drawing = drawing;
-    if (!this.isChosen) this.fit(false);
+    if (!this.isUserPositioned) this.fit(false);
   }
 
-  fit(isGliding = true): void {
+  fit(isAnimated = true): void {
     if (!this.element) return;
     const { clientWidth: width, clientHeight: height } = this.element;
     const scale = this.fittingScale();
     const x = (width - this.drawing.width * scale) / 2;
     const y = Math.max(0, (height - this.drawing.height * scale) / 2);
-    this.position.value = { x, y, scale, isGliding };
-    this.isChosen = false;
+    this.position.value = { x, y, scale, isAnimated };
+    this.isUserPositioned = false;
   }
 
   zoomBy(factor: number): void {
@@ -68,7 +68,7 @@ export class View {
       start < 8 ? 8 - start : start + size > space - 8 ? Math.max(space - 8 - start - size, 8 - start) : 0;
     const dx = shift(box.left * scale + x, box.width * scale, clientWidth);
     const dy = shift(box.top * scale + y, box.height * scale, clientHeight);
-    if (dx || dy) this.position.value = { x: x + dx, y: y + dy, scale, isGliding: true };
+    if (dx || dy) this.position.value = { x: x + dx, y: y + dy, scale, isAnimated: true };
   }
 
   listen(element: HTMLElement): () => void {
@@ -103,16 +103,16 @@ export class View {
   /** Shows all again, unless the text would become too small for that. */
   private onResize(): void {
     const isTooSmall = this.fittingScale() < Math.min(READABLE, this.position.value.scale);
-    if (!this.isChosen && !isTooSmall) this.fit();
+    if (!this.isUserPositioned && !isTooSmall) this.fit();
     else if (this.revealed) this.reveal(this.revealed);
   }
 
-  private zoomAt(factor: number, atX: number, atY: number, isGliding = false): void {
+  private zoomAt(factor: number, atX: number, atY: number, isAnimated = false): void {
     const { x, y, scale } = this.position.value;
     const next = Math.min(SCALE_MAX, Math.max(SCALE_MIN, scale * factor));
     const ratio = next / scale;
-    this.position.value = { x: atX - (atX - x) * ratio, y: atY - (atY - y) * ratio, scale: next, isGliding };
-    this.isChosen = true;
+    this.position.value = { x: atX - (atX - x) * ratio, y: atY - (atY - y) * ratio, scale: next, isAnimated };
+    this.isUserPositioned = true;
   }
 
   private onWheel = (event: WheelEvent): void => {
@@ -152,8 +152,8 @@ export class View {
 
   private pan(dx: number, dy: number): void {
     const { x, y, scale } = this.position.value;
-    this.position.value = { x: x + dx, y: y + dy, scale, isGliding: false };
-    this.isChosen = true;
+    this.position.value = { x: x + dx, y: y + dy, scale, isAnimated: false };
+    this.isUserPositioned = true;
   }
 
   private pinch(last: { x: number; y: number }, next: { x: number; y: number }, other: { x: number; y: number }): void {

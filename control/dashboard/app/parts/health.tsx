@@ -28,7 +28,7 @@ export function HealthPill({ health }: { health: Health }) {
   );
 }
 
-/** Whether the connection is encrypted, and both sides have shown a certificate. */
+/** Whether the connection is encrypted, and both sides have presented a certificate. */
 export function Lock({ mutualTls }: { mutualTls: boolean | null }) {
   if (mutualTls === null) return null;
   const text = mutualTls ? "Mutual TLS: encrypted, and both sides are verified" : "No mutual TLS";
@@ -39,26 +39,26 @@ export function Lock({ mutualTls }: { mutualTls: boolean | null }) {
   );
 }
 
-/** The rate of requests, or of connections where no HTTP is spoken. */
+/** The rate of requests, or of connections for non-HTTP traffic. */
 export function traffic(numbers: Numbers): string {
   const isTcp = numbers.requestsPerSecond === 0 && numbers.connectionsPerSecond > 0;
   return isTcp ? `${rate(numbers.connectionsPerSecond)} TCP` : rate(numbers.requestsPerSecond);
 }
 
-/** What went wrong, in a few words; undefined if nothing did. */
+/** The error rate as a short text; undefined without errors. */
 export function failures(numbers: Numbers): string | undefined {
   if (numbers.errorPercent > 0) return `${percent(numbers.errorPercent)} fail`;
   if (numbers.clientErrorPercent > 0) return `${percent(numbers.clientErrorPercent)} rejected`;
   return undefined;
 }
 
-/** The time that 99 % of requests stay below; undefined without requests. */
+/** The p99 latency; undefined without requests. */
 export function p99({ p99Ms }: Numbers): string | undefined {
   return p99Ms === null ? undefined : `p99 ${milliseconds(p99Ms)}`;
 }
 
 /** One line for a screen reader. */
-export function spoken(numbers: Numbers): string {
+export function accessibleText(numbers: Numbers): string {
   const parts = [
     traffic(numbers),
     failures(numbers),

@@ -30,7 +30,7 @@ export function Charts({ series: all }: { series: Series }) {
 
 /** Leaves out the time before the first request, as long as that leaves some minutes. */
 function sinceFirstRequest(series: Series): Series {
-  const outcomes = [series.succeeded, series.clientErrors, series.serverErrors, series.unanswered];
+  const outcomes = [series.succeeded, series.clientErrors, series.serverErrors, series.noResponse];
   const first = series.succeeded.findIndex((_, at) => outcomes.some((counts) => counts[at]! > 0));
   const shortest = series.succeeded.length - Math.ceil(SECONDS_MIN / series.stepSeconds);
   const skipped = Math.max(0, first === -1 ? 0 : Math.min(first, shortest));
@@ -41,7 +41,7 @@ function sinceFirstRequest(series: Series): Series {
     succeeded: cut(series.succeeded),
     clientErrors: cut(series.clientErrors),
     serverErrors: cut(series.serverErrors),
-    unanswered: cut(series.unanswered),
+    noResponse: cut(series.noResponse),
     p50Ms: cut(series.p50Ms),
     p99Ms: cut(series.p99Ms),
   };
@@ -51,16 +51,16 @@ function outcomeLines(series: Series): Line[] {
   const perSecond = (counts: number[]) => counts.map((count) => count / series.stepSeconds);
   // Failures are at the bottom, where they are seen best.
   return [
-    { label: "no response", color: "second", values: perSecond(series.unanswered) },
+    { label: "no response", color: "second", values: perSecond(series.noResponse) },
     { label: "failed, 5xx", color: "bad", values: perSecond(series.serverErrors) },
     { label: "rejected, 4xx", color: "warn", values: perSecond(series.clientErrors) },
     { label: "succeeded", color: "ok", values: perSecond(series.succeeded) },
   ];
 }
 
-function errorPercents({ succeeded, clientErrors, serverErrors, unanswered }: Series): (number | null)[] {
+function errorPercents({ succeeded, clientErrors, serverErrors, noResponse }: Series): (number | null)[] {
   return succeeded.map((count, at) => {
-    const failed = (serverErrors[at] ?? 0) + (unanswered[at] ?? 0);
+    const failed = (serverErrors[at] ?? 0) + (noResponse[at] ?? 0);
     const all = count + (clientErrors[at] ?? 0) + failed;
     return all === 0 ? null : (100 * failed) / all;
   });

@@ -4,8 +4,8 @@ import { type Column, Table } from "../parts/table";
 
 const states = {
   serving: { tone: "healthy", text: "Serving" },
-  avoided: { tone: "failing", text: "Unhealthy" },
-  gone: { tone: "idle", text: "Disconnected" },
+  unhealthy: { tone: "failing", text: "Unhealthy" },
+  disconnected: { tone: "idle", text: "Disconnected" },
 };
 
 const columns: Column<Instance>[] = [

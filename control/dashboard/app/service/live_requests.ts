@@ -7,27 +7,27 @@ const SHOWN_MAX = 100;
 const SHOW_EVERY_MS = 250;
 const RETRY_MS = 3000;
 
-export type Shown = TappedRequest & { key: number };
+export type TapRow = TappedRequest & { key: number };
 
 interface Tapped {
   /** The newest first. */
-  requests: Shown[];
+  requests: TapRow[];
   /** How many more have arrived while the list was in use. */
   waiting: number;
-  isBroken: boolean;
+  isDisconnected: boolean;
 }
 
 export function useTap(service: string, onlyFailed: boolean, isRunning: boolean, isInUse: () => boolean): Tapped {
-  const [requests, setRequests] = useState<Shown[]>([]);
+  const [requests, setRequests] = useState<TapRow[]>([]);
   const [waiting, setWaiting] = useState(0);
-  const [isBroken, setBroken] = useState(false);
+  const [isDisconnected, setDisconnected] = useState(false);
   useEffect(() => {
     if (!isRunning) return;
     setRequests([]);
-    let arrived: Shown[] = [];
+    let arrived: TapRow[] = [];
     let count = 0;
     const path = `/v1/mesh/tap?${new URLSearchParams({ service, ...(onlyFailed && { failed: "true" }) })}`;
-    const stop = listen(path, setBroken, (request) => {
+    const stop = listen(path, setDisconnected, (request) => {
       arrived = [{ ...request, key: count++ }, ...arrived.slice(0, SHOWN_MAX - 1)];
     });
     const show = () => {
@@ -44,23 +44,23 @@ export function useTap(service: string, onlyFailed: boolean, isRunning: boolean,
       clearInterval(timer);
     };
   }, [service, onlyFailed, isRunning]);
-  return { requests, waiting, isBroken };
+  return { requests, waiting, isDisconnected };
 }
 
 /** Receives requests until the returned function is called. */
 function listen(
   path: string,
-  onBroken: (isBroken: boolean) => void,
+  onDisconnected: (isDisconnected: boolean) => void,
   onRequest: (request: TappedRequest) => void,
 ): () => void {
   let source: EventSource;
   let timer: ReturnType<typeof setTimeout>;
   const open = () => {
     source = new EventSource(path);
-    source.onopen = () => onBroken(false);
+    source.onopen = () => onDisconnected(false);
     source.onmessage = (event: MessageEvent<string>) => onRequest(JSON.parse(event.data));
     source.onerror = () => {
-      onBroken(true);
+      onDisconnected(true);
       // The browser tries again by itself after a lost connection, but not after an error response.
       if (source.readyState === EventSource.CLOSED) timer = setTimeout(open, RETRY_MS);
     };

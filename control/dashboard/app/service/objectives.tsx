@@ -29,7 +29,7 @@ function ObjectiveView({ objective, withService }: { objective: Objective; withS
   const left = isOverspent ? 100 : Math.min(100, objective.budgetLeftPercent);
   return (
     <li class={tone}>
-      <h3>{objective.goal}</h3>
+      <h3>{objective.description}</h3>
       <p class="soft">
         {withService && <ServiceName host={objective.service} />} {objective.name}
       </p>
@@ -38,7 +38,7 @@ function ObjectiveView({ objective, withService }: { objective: Objective; withS
       </div>
       <p>
         <b>{text}.</b> {budget(objective.budgetLeftPercent)}
-        {objective.seenPercent !== null && ` Measured: ${percent(objective.seenPercent)}.`}
+        {objective.observedPercent !== null && ` Measured: ${percent(objective.observedPercent)}.`}
       </p>
       {objective.rollout && <p>Rollout: {objective.rollout}.</p>}
       <p class="soft" title="At a burn rate of 1, the error budget lasts exactly for the SLO's window">

@@ -24,7 +24,7 @@ export function Splits({ splits }: { splits: Split[] }) {
 }
 
 function SplitView({ split }: { split: Split }) {
-  const isUnseen = split.destinations.every((one) => one.seenPercent === null);
+  const hasNoRequests = split.destinations.every((one) => one.observedPercent === null);
   const lost = lostPercent(split);
   return (
     <div class="split">
@@ -32,24 +32,24 @@ function SplitView({ split }: { split: Split }) {
         {split.match}{" "}
         <span class="soft">
           {split.kind} {split.namespace}/{split.resource}
-          {isUnseen && " · no such requests yet"}
+          {hasNoRequests && " · no such requests yet"}
         </span>
       </h3>
       <ul>
-        {split.destinations.map(({ name, askedPercent, seenPercent }) => (
+        {split.destinations.map(({ name, configuredPercent, observedPercent }) => (
           <li key={name}>
             <span>{name}</span>
             <span class="bars" aria-hidden="true">
-              <i class="configured" style={{ width: `${askedPercent}%` }} />
-              <i class="seen" style={{ width: `${seenPercent ?? 0}%` }} />
+              <i class="configured" style={{ width: `${configuredPercent}%` }} />
+              <i class="seen" style={{ width: `${observedPercent ?? 0}%` }} />
             </span>
             <span class="shares">
               <span class="configured">
-                {percent(askedPercent)}
+                {percent(configuredPercent)}
                 <span class="hidden"> configured, </span>
               </span>
               <b>
-                {seenPercent === null ? "–" : percent(seenPercent)}
+                {observedPercent === null ? "–" : percent(observedPercent)}
                 <span class="hidden"> observed</span>
               </b>
             </span>
@@ -68,7 +68,7 @@ function SplitView({ split }: { split: Split }) {
 
 /** The share of the requests that reached no destination; 0 if that is not known. */
 function lostPercent({ destinations }: Split): number {
-  const seen = destinations.map((one) => one.seenPercent);
+  const seen = destinations.map((one) => one.observedPercent);
   if (seen.includes(null)) return 0;
   const lost = 100 - seen.reduce<number>((sum, one) => sum + one!, 0);
   // Less comes from rounded shares.

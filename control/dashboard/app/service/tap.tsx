@@ -2,7 +2,7 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { TappedRequest } from "../api.generated";
 import { milliseconds, timeWithSeconds } from "../format";
-import { type Shown, useTap } from "./live_requests";
+import { type TapRow, useTap } from "./live_requests";
 
 export function Tap({ service, startsWithFailures }: { service: string; startsWithFailures: boolean }) {
   const section = useRef<HTMLElement>(null);
@@ -14,7 +14,7 @@ export function Tap({ service, startsWithFailures }: { service: string; startsWi
   const list = useRef<HTMLDivElement>(null);
   // A row must not move away while the user reads it or is about to click it.
   const isInUse = () => !!list.current?.matches(":hover, :focus-within");
-  const { requests, waiting, isBroken } = useTap(service, onlyFailed, isRunning, isInUse);
+  const { requests, waiting, isDisconnected } = useTap(service, onlyFailed, isRunning, isInUse);
   return (
     <section ref={section}>
       <h2>Live requests</h2>
@@ -31,7 +31,7 @@ export function Tap({ service, startsWithFailures }: { service: string; startsWi
           Only failures
         </label>
         {isRunning && waiting > 0 && <span class="soft">{waiting} more when you leave the list</span>}
-        {isRunning && isBroken && <span class="bad">The member ended the stream. Trying again …</span>}
+        {isRunning && isDisconnected && <span class="bad">The member ended the stream. Trying again …</span>}
       </div>
       {isRunning && requests.length === 0 && (
         <p class="empty">Waiting for {onlyFailed ? "a request that fails" : "requests"} …</p>
@@ -48,7 +48,7 @@ export function Tap({ service, startsWithFailures }: { service: string; startsWi
   );
 }
 
-function RequestRow({ request }: { request: Shown }) {
+function RequestRow({ request }: { request: TapRow }) {
   const { responseCode: code, grpcStatus = 0 } = request;
   const tone = code === 0 || code >= 500 || grpcStatus > 0 ? "bad" : code >= 400 ? "warn" : "ok";
   return (
@@ -62,11 +62,11 @@ function RequestRow({ request }: { request: Shown }) {
         <span class="soft between">
           {request.source} → {request.destination}
         </span>
-        {request.details && <span class={`why ${tone}`}>{request.details}</span>}
-        <span class="took">{milliseconds(request.durationMs)}</span>
+        {request.details && <span class={`details ${tone}`}>{request.details}</span>}
+        <span class="duration">{milliseconds(request.durationMs)}</span>
       </summary>
       <dl>
-        {facts(request).map(([name, value]) => (
+        {fields(request).map(([name, value]) => (
           <div>
             <dt>{name}</dt>
             <dd>{value}</dd>
@@ -77,7 +77,7 @@ function RequestRow({ request }: { request: Shown }) {
   );
 }
 
-function facts(request: TappedRequest): [string, string][] {
+function fields(request: TappedRequest): [string, string][] {
   const all: [string, string | undefined][] = [
     ["Reason", request.details],
     ["Flags", request.responseFlags.replace(/^-$/, "")],
@@ -90,5 +90,5 @@ function facts(request: TappedRequest): [string, string][] {
     ["Request ID", request.requestId],
     ["Trace ID", request.traceId],
   ];
-  return all.filter((fact): fact is [string, string] => !!fact[1]);
+  return all.filter((field): field is [string, string] => !!field[1]);
 }

@@ -1,6 +1,7 @@
 //! Resolves the names of a peer's gateways, and probes their addresses.
 //!
-//! - A gateway that fails a probe is marked, not removed: the proxies may have a route to it that this member lacks.
+//! - A gateway that fails a probe is marked unreachable, not removed: the proxies may have a route to it that this
+//!   member lacks.
 //! - A failed lookup removes no address.
 
 use std::{collections::BTreeMap, convert::Infallible, net::SocketAddr, time::Duration};
@@ -28,7 +29,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 type Resolved = BTreeMap<SocketAddr, String>;
 
 /// Keeps the gateways in the link's state up to date.
-pub(super) async fn keep_probing(link: &Link<'_>) -> Infallible {
+pub(super) async fn probe_loop(link: &Link<'_>) -> Infallible {
     let stored = |gateway: &Gateway| Some((gateway.address.parse().ok()?, gateway.locality.clone()));
     let (publish, mut resolved) =
         watch::channel::<Resolved>(link.learned.borrow().gateways.iter().filter_map(stored).collect());
@@ -42,7 +43,7 @@ pub(super) async fn keep_probing(link: &Link<'_>) -> Infallible {
     };
     tokio::select! {
         never = probing => never,
-        never = keep_resolving(link, &publish) => never,
+        never = resolve_loop(link, &publish) => never,
     }
 }
 
@@ -51,7 +52,7 @@ async fn probe((address, locality): (SocketAddr, String)) -> Gateway {
     Gateway { address: address.to_string(), locality, unreachable: !matches!(connected, Ok(Ok(_))) }
 }
 
-async fn keep_resolving(link: &Link<'_>, publish: &watch::Sender<Resolved>) -> Infallible {
+async fn resolve_loop(link: &Link<'_>, publish: &watch::Sender<Resolved>) -> Infallible {
     let declared = link.peer.addresses();
     let mut advertised = link.advertised.subscribe();
     let is_on_this_host = declared.servers.iter().all(|server| is_loopback(server));

@@ -44,7 +44,7 @@ const AUDIT_INTERVAL: Duration = Duration::from_mins(10);
 enum LinkError {
     #[error(transparent)]
     Store(#[from] ClientError),
-    #[error("the peer was changed, or another member took over")]
+    #[error("the peer was changed, or another member acquired the lock")]
     Replaced,
     #[error("{}: {}", .0.resource, .0.message)]
     Rejected(Box<Problem>),
@@ -53,7 +53,7 @@ enum LinkError {
 struct Link<'a> {
     config: &'a Config,
     peer: &'a Peer,
-    has_lock: &'a Comparison,
+    lock_held: &'a Comparison,
     /// The bytes that the link may still write.
     budget: &'a Mutex<RateLimiter<()>>,
     learned: watch::Sender<Learned>,
@@ -64,13 +64,13 @@ struct Link<'a> {
     ledger_size: watch::Sender<u64>,
 }
 
-/// Runs the link until it is dropped. `has_lock`: the condition of all its writes.
-pub(crate) async fn run(config: Arc<Config>, peer: Peer, has_lock: Comparison) {
+/// Runs the link until it is dropped. `lock_held`: fences all its writes.
+pub(crate) async fn run(config: Arc<Config>, peer: Peer, lock_held: Comparison) {
     let budget = Mutex::new(RateLimiter::new(config.limits.peer_written_bytes_max, Duration::from_hours(1), 1));
     let mut backoff = RETRY;
     loop {
         let started = Instant::now();
-        let Err(error) = Box::pin(run_once(&config, &peer, &has_lock, &budget)).await;
+        let Err(error) = Box::pin(run_once(&config, &peer, &lock_held, &budget)).await;
         warn!(peer = peer.name(), %error, "cannot store a peer cluster's update");
         backoff.reset_if_stable(started.elapsed());
         backoff.sleep().await;
@@ -80,7 +80,7 @@ pub(crate) async fn run(config: Arc<Config>, peer: Peer, has_lock: Comparison) {
 async fn run_once(
     config: &Config,
     peer: &Peer,
-    has_lock: &Comparison,
+    lock_held: &Comparison,
     budget: &Mutex<RateLimiter<()>>,
 ) -> Result<Infallible, LinkError> {
     // The store may be ahead of this member's configuration.
@@ -89,7 +89,7 @@ async fn run_once(
     let link = Link {
         config,
         peer,
-        has_lock,
+        lock_held,
         budget,
         advertised: watch::Sender::new(learned.gateways.clone()),
         learned: watch::Sender::new(learned.clone()),
@@ -101,11 +101,11 @@ async fn run_once(
         link.store_learned(learned).await?;
     }
     tokio::select! {
-        failed = keep_stored(link.learned.subscribe(), |learned| link.store_learned(learned)) => failed,
-        failed = keep_stored(link.record.subscribe(), |record| link.store_record(record)) => failed,
+        failed = store_on_change(link.learned.subscribe(), |learned| link.store_learned(learned)) => failed,
+        failed = store_on_change(link.record.subscribe(), |record| link.store_record(record)) => failed,
         failed = updates::follow(&link) => failed,
-        never = gateways::keep_probing(&link) => Ok(never),
-        never = link.keep_auditing() => Ok(never),
+        never = gateways::probe_loop(&link) => Ok(never),
+        never = link.audit_loop() => Ok(never),
     }
 }
 
@@ -117,7 +117,7 @@ impl Link<'_> {
 
     /// The conditions of each write: this member has the lock, and the `ClusterPeer` is unchanged.
     fn fence(&self) -> Vec<Comparison> {
-        vec![self.has_lock.clone(), Compare::mod_revision(self.peer.id().key()).equal(self.peer.declared_at().get())]
+        vec![self.lock_held.clone(), Compare::mod_revision(self.peer.id().key()).equal(self.peer.declared_at().get())]
     }
 
     async fn store_learned(&self, learned: Learned) -> Result<(), LinkError> {
@@ -127,14 +127,14 @@ impl Link<'_> {
     async fn store_record(&self, record: LinkStatus) -> Result<(), LinkError> {
         let key = LinkStatus::key(self.peer.name());
         let value = serde_json::json!(record).to_string();
-        self.spend((key.len() + value.len()) as u64).await;
+        self.throttle((key.len() + value.len()) as u64).await;
         let txn = self.fence().into_iter().fold(Txn::new(), Txn::when).then(Op::put(key, value));
         if self.config.store.txn(txn).await?.succeeded { Ok(()) } else { Err(LinkError::Replaced) }
     }
 
     async fn commit(&self, changes: Vec<Change>) -> Result<(), LinkError> {
         for changes in changes.chunks(CHANGES_MAX) {
-            self.spend(changes.iter().map(Change::bytes).sum::<usize>() as u64).await;
+            self.throttle(changes.iter().map(Change::bytes).sum::<usize>() as u64).await;
             let author = Author::Peer(self.peer.name().to_owned());
             let outcome =
                 self.config.editor.commit(changes.to_vec(), author, Mode::PerObject { fence: self.fence() }).await?;
@@ -146,7 +146,7 @@ impl Link<'_> {
     }
 
     /// Waits until the budget has this many bytes.
-    async fn spend(&self, bytes: u64) {
+    async fn throttle(&self, bytes: u64) {
         let take =
             || self.budget.lock().take(&(), bytes.min(self.config.limits.peer_written_bytes_max), Instant::now());
         while let Err(wait) = take() {
@@ -158,7 +158,7 @@ impl Link<'_> {
         }
     }
 
-    async fn keep_auditing(&self) -> Infallible {
+    async fn audit_loop(&self) -> Infallible {
         let mut sizes = self.ledger_size.subscribe();
         loop {
             let known = self.record.borrow().ledger.clone();
@@ -191,7 +191,7 @@ impl Link<'_> {
 }
 
 /// Stores each new value of `state`.
-async fn keep_stored<T: Clone, F: Future<Output = Result<(), LinkError>>>(
+async fn store_on_change<T: Clone, F: Future<Output = Result<(), LinkError>>>(
     mut state: watch::Receiver<T>,
     store: impl Fn(T) -> F,
 ) -> Result<Infallible, LinkError> {

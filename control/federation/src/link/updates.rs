@@ -1,6 +1,6 @@
 //! Receives the updates of a peer.
 //!
-//! - A part that is rejected is reported, and does not hold back the others. So a bad service never delays a
+//! - A part that is rejected is reported, and does not block the others. So a bad service never delays a
 //!   revocation.
 
 use std::{
@@ -13,13 +13,15 @@ use control::{
     Change,
     federation::{Import, put_import, read_imports},
 };
+use net::{DecodeLimit, LimitedMessages};
 use prost::Message;
 use proto::federation::{ExportedService, FollowRequest, PeerTrust, Topology, Update, peering_client::PeeringClient};
 use resources::kinds::cluster_peer::{ADDRESSES_MAX, is_host_port};
 use tasks::Backoff;
 use tls::TrustBundle;
 use tokio::time::{Instant, timeout};
-use tonic::Streaming;
+use tonic::{Streaming, body::Body, codegen::http};
+use tower::util::MapResponse;
 use tracing::{info, warn};
 
 use super::{Link, LinkError, change};
@@ -40,11 +42,15 @@ const FIRST_FAILURES: u64 = 6;
 const REASON_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum number of rejections that are kept.
 const REJECTIONS_MAX: usize = 16;
+/// The memory of one decoded update.
+const DECODE_LIMIT: DecodeLimit = DecodeLimit::of::<Update, ExportedService>(64 << 20);
 
 struct UpdateReceiver<'a> {
     link: &'a Link<'a>,
     /// By `NAMESPACE/NAME`.
     imports: BTreeMap<String, Import>,
+    /// The sum of their [`Import::items`].
+    items: usize,
     /// The parts that were rejected on this stream, each with the reason.
     rejections: BTreeMap<String, String>,
 }
@@ -52,8 +58,9 @@ struct UpdateReceiver<'a> {
 /// Follows the peer, and connects again whenever the stream ends.
 pub(super) async fn follow(link: &Link<'_>) -> Result<Infallible, LinkError> {
     let imports = read_imports(link.peer, &link.config.editor).await?;
+    let items = imports.iter().map(|import| import.items).sum();
     let imports = imports.into_iter().map(|import| (import.service.clone(), import)).collect();
-    let mut receiver = UpdateReceiver { link, imports, rejections: BTreeMap::new() };
+    let mut receiver = UpdateReceiver { link, imports, items, rejections: BTreeMap::new() };
     let mut backoff = RECONNECT;
     let mut failures = 0;
     let mut next_reason = Instant::now();
@@ -93,7 +100,9 @@ impl UpdateReceiver<'_> {
     }
 
     async fn open(&self) -> Result<Streaming<Update>, PeerCallError> {
-        let mut client = PeeringClient::new(self.link.connect().await?).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let limit = |response: http::Response<Body>| response.map(|body| LimitedMessages::new(body, DECODE_LIMIT));
+        let mut client = PeeringClient::new(MapResponse::new(self.link.connect().await?, limit))
+            .max_decoding_message_size(MESSAGE_BYTES_MAX);
         let trust = self.link.learned.borrow().trust.digest.clone();
         let services = self.imports.iter().map(|(name, import)| (name.clone(), import.digest.clone())).collect();
         dial::response_of(client.follow(FollowRequest { trust, services })).await
@@ -123,7 +132,7 @@ impl UpdateReceiver<'_> {
         change(&link.ledger_size, |size| *size = ledger_size);
         // The time is stored with the next change only.
         link.record.send_if_modified(|record| {
-            record.heard_at = Some(now());
+            record.last_update_at = Some(now());
             false
         });
         let problem = self.rejections.first_key_value().map(|(part, reason)| format!("rejected its {part}: {reason}"));
@@ -156,7 +165,9 @@ impl UpdateReceiver<'_> {
     fn remove_services(&mut self, names: &[String]) -> Vec<Change> {
         let remove = |name: &String| {
             self.record_outcome(&format!("service {name}"), Ok(()));
-            self.imports.remove(name).as_ref().map(Import::delete)
+            let import = self.imports.remove(name)?;
+            self.items -= import.items;
+            Some(import.delete())
         };
         names.iter().filter_map(remove).collect()
     }
@@ -180,6 +191,11 @@ impl UpdateReceiver<'_> {
             return Err(UpdateRejection::TooManyServices);
         }
         let (import, put) = put_import(self.link.peer, service)?;
+        let items = self.items - self.imports.get(name).map_or(0, |replaced| replaced.items) + import.items;
+        if items > self.items.max(self.link.config.limits.peer_service_items_max) {
+            return Err(UpdateRejection::TooManyItems);
+        }
+        self.items = items;
         self.imports.insert(import.service.clone(), import);
         Ok(put)
     }

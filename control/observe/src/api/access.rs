@@ -31,7 +31,8 @@ pub(super) struct SignedIn {
     pub(super) session: Option<String>,
 }
 
-/// Lets Prometheus on the member's own host in. Elsewhere it needs the token of a session, since metrics say who calls whom.
+/// Allows Prometheus on the member's own host without a session. Elsewhere it needs the token of a session, since
+/// metrics reveal the service graph.
 pub(super) async fn require_loopback_or_session(
     shared: State<Arc<ObserveState>>,
     request: Request,

@@ -12,7 +12,7 @@ use config::ServiceDescription;
 use proto::mesh::{Edge, ObservedProxy, Traffic, TrafficPeer};
 
 use super::{
-    health::HealthVerdict,
+    health::HealthStatus,
     types::{Health, NodeKind},
 };
 use crate::{counts::requests, proxies::ProxyNode};
@@ -258,15 +258,15 @@ impl Catalog {
     }
 
     /// The health of a service, or one version of it. `received`: the requests that it received.
-    pub(crate) fn verdict(&self, service: &Name, version: Option<&str>, received: &Traffic) -> HealthVerdict {
-        let by_traffic = HealthVerdict::of(received);
+    pub(crate) fn health_status(&self, service: &Name, version: Option<&str>, received: &Traffic) -> HealthStatus {
+        let by_traffic = HealthStatus::of(received);
         let is_empty =
             self.is_in_mesh(service) && self.description(service).is_some_and(|one| one.endpoints.is_empty());
         if is_empty && version.is_none() && requests(received) + received.connections > 0 {
             let mut known = self.workloads(service);
             let problem = known.find_map(|(name, workload)| Some(format!("{name}: {}", workload.problem.as_ref()?)));
             let reason = problem.unwrap_or_else(|| "it still receives requests, but has no endpoints".to_owned());
-            return HealthVerdict::new(Health::Down, reason);
+            return HealthStatus::new(Health::Down, reason);
         }
         let of_version = |workload: &KnownWorkload| version.is_none_or(|version| workload.version == version);
         let all: Vec<_> = self.workloads(service).filter(|(_, workload)| of_version(workload)).collect();
@@ -275,6 +275,6 @@ impl Catalog {
         let Some((name, seconds)) = disconnected.first() else { return by_traffic };
         let reason = format!("the proxy of {name} has been disconnected for {seconds} s");
         let health = if disconnected.len() == all.len() { Health::Down } else { Health::Degraded };
-        by_traffic.or_worse(HealthVerdict::new(health, reason))
+        by_traffic.or_worse(HealthStatus::new(health, reason))
     }
 }

@@ -10,7 +10,7 @@ use proto::mesh::{Edge, Traffic, TrafficPeer};
 
 use super::{
     catalog::{Catalog, GraphLocation, Name},
-    health::HealthVerdict,
+    health::HealthStatus,
     types::{GraphEdge, GraphNode, Health, NodeKind, Numbers},
 };
 use crate::counts::{merge, requests, was_connected};
@@ -31,27 +31,27 @@ pub(crate) struct Selection {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Link {
     pub(crate) traffic: Traffic,
-    mutual: bool,
+    mutual_tls: bool,
     plaintext: bool,
 }
 
 impl Link {
     pub(crate) fn add(&mut self, edge: &Edge) {
         let traffic = edge.traffic.clone().unwrap_or_default();
-        self.mutual |= edge.mutual_tls;
+        self.mutual_tls |= edge.mutual_tls;
         self.plaintext |= !edge.mutual_tls && was_connected(&traffic);
         merge(&mut self.traffic, &traffic);
     }
 
     pub(crate) fn join(&mut self, other: &Self) {
-        self.mutual |= other.mutual;
+        self.mutual_tls |= other.mutual_tls;
         self.plaintext |= other.plaintext;
         merge(&mut self.traffic, &other.traffic);
     }
 
     /// `None` if no connection was made.
     pub(crate) fn mutual_tls(&self) -> Option<bool> {
-        (self.mutual || self.plaintext).then_some(!self.plaintext)
+        (self.mutual_tls || self.plaintext).then_some(!self.plaintext)
     }
 }
 
@@ -191,18 +191,18 @@ impl<'a> Drawing<'a> {
         }
         let services = self.services_in(locations);
         let nodes = self.shown().into_iter().map(|location| {
-            let mut verdict = self.verdict(&location, &received, services.get(&location));
-            if verdict.health == Health::Idle && senders.contains(&location) {
-                verdict.health = Health::Healthy;
+            let mut health_status = self.health_status(&location, &received, services.get(&location));
+            if health_status.health == Health::Idle && senders.contains(&location) {
+                health_status.health = Health::Healthy;
             }
             let count = services.get(&location).map(BTreeSet::len).filter(|_| location.kind() == NodeKind::Namespace);
-            node(&location, verdict, received.get(&location).unwrap_or(&Traffic::default()), count, seconds)
+            node(&location, health_status, received.get(&location).unwrap_or(&Traffic::default()), count, seconds)
         });
         let edges = drawn.into_iter().map(|((from, to), link)| GraphEdge {
             from: from.id(),
             to: to.id(),
             mutual_tls: link.mutual_tls(),
-            health: HealthVerdict::of(&link.traffic).health,
+            health: HealthStatus::of(&link.traffic).health,
             numbers: Numbers::new(&link.traffic, seconds),
         });
         (nodes.collect(), edges.collect())
@@ -218,25 +218,25 @@ impl<'a> Drawing<'a> {
     }
 
     /// The health of a node: for a merged node, the worst of its services.
-    fn verdict(
+    fn health_status(
         &self,
         location: &GraphLocation,
         received: &BTreeMap<GraphLocation, Traffic>,
         parts: Option<&BTreeSet<GraphLocation>>,
-    ) -> HealthVerdict {
+    ) -> HealthStatus {
         let idle = Traffic::default();
         let traffic = received.get(location).unwrap_or(&idle);
         match location {
-            GraphLocation::Service(service) => self.catalog.verdict(service, None, traffic),
-            GraphLocation::Version(service, version) => self.catalog.verdict(service, Some(version), traffic),
+            GraphLocation::Service(service) => self.catalog.health_status(service, None, traffic),
+            GraphLocation::Version(service, version) => self.catalog.health_status(service, Some(version), traffic),
             GraphLocation::Namespace(_) | GraphLocation::More => {
-                let verdicts = parts.into_iter().flatten().map(|part| {
-                    let HealthVerdict { health, reason } = self.verdict(part, received, None);
-                    HealthVerdict { health, reason: reason.map(|reason| format!("{}: {reason}", part.name())) }
+                let statuses = parts.into_iter().flatten().map(|part| {
+                    let HealthStatus { health, reason } = self.health_status(part, received, None);
+                    HealthStatus { health, reason: reason.map(|reason| format!("{}: {reason}", part.name())) }
                 });
-                verdicts.fold(HealthVerdict::default(), HealthVerdict::or_worse)
+                statuses.fold(HealthStatus::default(), HealthStatus::or_worse)
             }
-            GraphLocation::Client | GraphLocation::Gateway(_) | GraphLocation::Outside(_) => HealthVerdict::of(traffic),
+            GraphLocation::Client | GraphLocation::Gateway(_) | GraphLocation::Outside(_) => HealthStatus::of(traffic),
         }
     }
 }
@@ -257,7 +257,7 @@ fn reduced(catalog: &Catalog, location: &GraphLocation, detail: Detail) -> Graph
 
 fn node(
     location: &GraphLocation,
-    verdict: HealthVerdict,
+    health_status: HealthStatus,
     received: &Traffic,
     services: Option<usize>,
     seconds: f64,
@@ -270,8 +270,8 @@ fn node(
         namespace: location.namespace().to_owned(),
         parent,
         services,
-        health: verdict.health,
-        reason: verdict.reason,
+        health: health_status.health,
+        reason: health_status.reason,
         numbers: Numbers::new(received, seconds),
     }
 }

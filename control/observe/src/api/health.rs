@@ -11,7 +11,7 @@ use crate::counts::{error_percent, quantile, requests};
 
 /// Percent of failed requests from which a service is degraded, and above which it fails.
 const ERRORS: [f64; 2] = [1.0, 10.0];
-/// The same for requests with a status from 400 to 499.
+/// The same for 4xx responses.
 const CLIENT_ERRORS: [f64; 2] = [10.0, 20.0];
 
 impl Numbers {
@@ -22,7 +22,7 @@ impl Numbers {
         let all = requests(traffic);
         let rate = |count: u64| rounded(count as f64 / seconds);
         let percent = |count: u64| rounded(100.0 * count as f64 / all.max(1) as f64);
-        let milliseconds = |share| quantile(&traffic.durations, share).map(milliseconds);
+        let milliseconds = |fraction| quantile(&traffic.durations, fraction).map(milliseconds);
         Self {
             requests_per_second: rate(all),
             error_percent: error_percent(traffic).map_or(0.0, rounded),
@@ -47,12 +47,12 @@ pub(crate) fn milliseconds(span: Duration) -> f64 {
 
 /// Health, with the reason if it is degraded or worse.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct HealthVerdict {
+pub(crate) struct HealthStatus {
     pub(crate) health: Health,
     pub(crate) reason: Option<String>,
 }
 
-impl HealthVerdict {
+impl HealthStatus {
     pub(crate) fn new(health: Health, reason: impl Into<String>) -> Self {
         Self { health, reason: Some(reason.into()) }
     }
@@ -60,21 +60,21 @@ impl HealthVerdict {
     /// The health that the requests of a time range show.
     pub(crate) fn of(traffic: &Traffic) -> Self {
         let numbers = Numbers::new(traffic, 1.0);
-        let mostly_no_response = traffic.unanswered * 2 > traffic.server_errors + traffic.unanswered;
+        let mostly_no_response = traffic.no_response * 2 > traffic.server_errors + traffic.no_response;
         let failed = if mostly_no_response { "get no response" } else { "fail" };
         let checks = [
             (numbers.error_percent, ERRORS, failed),
             (numbers.client_error_percent, CLIENT_ERRORS, "fail with a 4xx status"),
         ];
-        let verdicts = checks.map(|(percent, [degraded, failing], what)| {
-            let text = || format!("{} of the requests {what}", share(percent));
+        let statuses = checks.map(|(percent, [degraded, failing], what)| {
+            let text = || format!("{} of the requests {what}", format_percent(percent));
             match percent {
                 _ if percent > failing => Self::new(Health::Failing, text()),
                 _ if percent >= degraded => Self::new(Health::Degraded, text()),
                 _ => Self::healthy(requests(traffic) + traffic.connections > 0),
             }
         });
-        let [errors, client_errors] = verdicts;
+        let [errors, client_errors] = statuses;
         errors.or_worse(client_errors)
     }
 
@@ -90,7 +90,7 @@ impl HealthVerdict {
 }
 
 /// Formats `12 %`.
-fn share(percent: f64) -> String {
+fn format_percent(percent: f64) -> String {
     if percent < 10.0 { format!("{percent:.1} %") } else { format!("{percent:.0} %") }
 }
 
@@ -100,12 +100,12 @@ mod tests {
 
     #[test]
     fn the_worst_error_rate_decides() {
-        let verdict = |succeeded, client_errors, server_errors, unanswered| {
-            let HealthVerdict { health, reason } = HealthVerdict::of(&Traffic {
+        let health_status = |succeeded, client_errors, server_errors, no_response| {
+            let HealthStatus { health, reason } = HealthStatus::of(&Traffic {
                 succeeded,
                 client_errors,
                 server_errors,
-                unanswered,
+                no_response,
                 ..Traffic::default()
             });
             (health, reason.unwrap_or_default())
@@ -120,7 +120,11 @@ mod tests {
             ([70, 30, 0, 0], Health::Failing, "30 % of the requests fail with a 4xx status"),
             ([50, 0, 10, 40], Health::Failing, "50 % of the requests get no response"),
         ] {
-            assert_eq!(verdict(counts[0], counts[1], counts[2], counts[3]), (health, reason.to_owned()), "{counts:?}");
+            assert_eq!(
+                health_status(counts[0], counts[1], counts[2], counts[3]),
+                (health, reason.to_owned()),
+                "{counts:?}"
+            );
         }
     }
 }

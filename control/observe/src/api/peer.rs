@@ -27,7 +27,7 @@ pub struct PeerDescription {
     pub exports: Vec<String>,
     /// The entries of its ledger at the last check.
     pub ledger_size: u64,
-    /// Everything that needs attention.
+    /// Its problems, as messages.
     pub problems: Vec<String>,
 }
 

@@ -17,18 +17,18 @@ const AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Responses by query.
 #[derive(Debug)]
-pub(crate) struct ResponseCache<Q, A> {
+pub(crate) struct ResponseCache<Q, R> {
     max: usize,
-    entries: Mutex<HashMap<Q, CachedResponse<A>>>,
+    entries: Mutex<HashMap<Q, CachedResponse<R>>>,
 }
 
 #[derive(Debug)]
-struct CachedResponse<A> {
+struct CachedResponse<R> {
     requested_at: Instant,
-    cell: Arc<OnceCell<A>>,
+    cell: Arc<OnceCell<R>>,
 }
 
-impl<A> CachedResponse<A> {
+impl<R> CachedResponse<R> {
     /// Whether it may be used, or is being computed.
     fn is_live(&self) -> bool {
         let is_computed = self.cell.initialized();
@@ -36,14 +36,14 @@ impl<A> CachedResponse<A> {
     }
 }
 
-impl<Q: Eq + Hash, A: Clone> ResponseCache<Q, A> {
+impl<Q: Eq + Hash, R: Clone> ResponseCache<Q, R> {
     /// `max`: distinct queries per second.
     pub(crate) fn new(max: usize) -> Self {
         Self { max, entries: Mutex::default() }
     }
 
     /// The cached response, or the result of `compute`. `None` if the cache is full.
-    pub(crate) async fn get(&self, query: Q, compute: impl Future<Output = A>) -> Option<A> {
+    pub(crate) async fn get(&self, query: Q, compute: impl Future<Output = R>) -> Option<R> {
         let cell = {
             let mut entries = self.entries.lock();
             entries.retain(|_, response| response.is_live());

@@ -6,9 +6,9 @@ use proto::mesh::{ObserveRequest, Traffic, TrafficResponse};
 
 use super::{health::milliseconds, types::Series};
 use crate::{
+    aggregate::range,
     counts::{merge, quantile},
     report::unix_time,
-    whole_mesh::range,
 };
 
 /// Maximum number of points of a chart.
@@ -49,14 +49,14 @@ pub(super) fn series(traffic: &TrafficResponse, host: &str, steps: Steps) -> Ser
         }
     }
     let counts = |count: fn(&Traffic) -> u64| sums.iter().map(count).collect();
-    let quantiles = |share| sums.iter().map(|sum| quantile(&sum.durations, share).map(milliseconds)).collect();
+    let quantiles = |fraction| sums.iter().map(|sum| quantile(&sum.durations, fraction).map(milliseconds)).collect();
     Series {
         start,
         step_seconds: length,
         succeeded: counts(|sum| sum.succeeded),
         client_errors: counts(|sum| sum.client_errors),
         server_errors: counts(|sum| sum.server_errors),
-        unanswered: counts(|sum| sum.unanswered),
+        no_response: counts(|sum| sum.no_response),
         p50_ms: quantiles(0.5),
         p99_ms: quantiles(0.99),
     }

@@ -9,7 +9,7 @@ use tonic::Status;
 use super::{
     catalog::{Catalog, GraphLocation, Name},
     graph::{Link, Links, links},
-    health::HealthVerdict,
+    health::HealthStatus,
     series::series,
     split::splits,
     telemetry,
@@ -21,7 +21,7 @@ use crate::{ObserveState, counts::merge};
 /// The state of one service.
 pub(crate) struct ServiceHealth {
     pub(crate) name: Name,
-    pub(crate) verdict: HealthVerdict,
+    pub(crate) health_status: HealthStatus,
     pub(crate) endpoints: usize,
     pub(crate) received: Traffic,
 }
@@ -32,14 +32,15 @@ impl ServiceHealth {
         let called = || catalog.workloads(name).filter(|(_, workload)| workload.disconnected.is_none()).count();
         Self {
             name: name.clone(),
-            verdict: catalog.verdict(name, None, &received),
+            health_status: catalog.health_status(name, None, &received),
             endpoints: described.unwrap_or_else(called),
             received,
         }
     }
 
     pub(crate) fn state(self) -> ServiceState {
-        let Self { name: (namespace, name), verdict: HealthVerdict { health, reason }, endpoints, received } = self;
+        let Self { name: (namespace, name), health_status: HealthStatus { health, reason }, endpoints, received } =
+            self;
         ServiceState {
             namespace,
             name,
@@ -51,7 +52,8 @@ impl ServiceHealth {
     }
 
     fn summary(self, seconds: f64) -> ServiceSummary {
-        let Self { name: (namespace, name), verdict: HealthVerdict { health, reason }, endpoints, received } = self;
+        let Self { name: (namespace, name), health_status: HealthStatus { health, reason }, endpoints, received } =
+            self;
         ServiceSummary { namespace, name, health, reason, endpoints, numbers: Numbers::new(&received, seconds) }
     }
 }
@@ -177,7 +179,7 @@ fn neighbours<'a>(view: &MeshView, peers: impl Iterator<Item = (&'a GraphLocatio
         name: location.name().to_owned(),
         is_service: location.service().is_some(),
         mutual_tls: link.mutual_tls(),
-        health: HealthVerdict::of(&link.traffic).health,
+        health: HealthStatus::of(&link.traffic).health,
         numbers: Numbers::new(&link.traffic, view.traffic.seconds),
     };
     joined.into_iter().map(neighbour).collect()

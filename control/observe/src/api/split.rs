@@ -26,7 +26,7 @@ pub(super) fn splits(configured: &[SplitDescription], host: &str, history: &Traf
         let destination = |(one, count): (&DestinationDescription, &Option<u64>)| SplitDestination {
             name: name(one),
             configured_percent: one.percent,
-            seen_percent: count.filter(|_| !is_shared && all > 0).map(|count| percent(count, all)),
+            observed_percent: count.filter(|_| !is_shared && all > 0).map(|count| percent(count, all)),
         };
         Split {
             kind: split.kind.clone(),
@@ -118,7 +118,7 @@ mod tests {
     fn shares(routes: &[SplitDescription], edges: Vec<Edge>) -> Vec<Vec<Option<f64>>> {
         let history = TrafficResponse { edges, ..TrafficResponse::default() };
         let splits = splits(routes, "reviews.a.svc", &history);
-        let shares = |split: &Split| split.destinations.iter().map(|one| one.seen_percent).collect();
+        let shares = |split: &Split| split.destinations.iter().map(|one| one.observed_percent).collect();
         splits.iter().map(shares).collect()
     }
 

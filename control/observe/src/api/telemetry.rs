@@ -22,13 +22,13 @@ fn objective(state: ObjectiveState) -> Objective {
     let rates = state.burn_rates.iter().map(|burn| BurnRate { window_seconds: burn.window_seconds, rate: burn.rate });
     Objective {
         target_percent: state.target * 100.0,
-        seen_percent: (state.requests > 0).then_some(state.seen * 100.0),
+        observed_percent: (state.requests > 0).then_some(state.observed * 100.0),
         budget_left_percent: state.budget_left * 100.0,
         burn_rates: rates.collect(),
         namespace: state.namespace,
         name: state.name,
         service: state.service,
-        goal: state.goal,
+        description: state.description,
         state: state.state,
         rollout: Some(state.rollout).filter(|text| !text.is_empty()),
     }

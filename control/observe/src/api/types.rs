@@ -186,7 +186,7 @@ pub(crate) struct Series {
     pub(crate) succeeded: Vec<u64>,
     pub(crate) client_errors: Vec<u64>,
     pub(crate) server_errors: Vec<u64>,
-    pub(crate) unanswered: Vec<u64>,
+    pub(crate) no_response: Vec<u64>,
     /// Milliseconds.
     pub(crate) p50_ms: Vec<Option<f64>>,
     pub(crate) p99_ms: Vec<Option<f64>>,
@@ -224,9 +224,8 @@ pub(crate) struct Split {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct SplitDestination {
     pub(crate) name: String,
-    #[serde(rename = "askedPercent")]
     pub(crate) configured_percent: f64,
-    pub(crate) seen_percent: Option<f64>,
+    pub(crate) observed_percent: Option<f64>,
 }
 
 /// A resource that changes what happens to requests of this service.
@@ -262,9 +261,7 @@ pub(crate) struct Instance {
 #[serde(rename_all = "lowercase")]
 pub(crate) enum InstanceState {
     Serving,
-    #[serde(rename = "avoided")]
     Unhealthy,
-    #[serde(rename = "gone")]
     Disconnected,
 }
 
@@ -277,9 +274,9 @@ pub(crate) struct Objective {
     /// Its host name.
     pub(crate) service: String,
     /// For example "99.9 % of requests succeed in 30 days".
-    pub(crate) goal: String,
+    pub(crate) description: String,
     pub(crate) target_percent: f64,
-    pub(crate) seen_percent: Option<f64>,
+    pub(crate) observed_percent: Option<f64>,
     /// Percent of the error budget; below 0 when it is overspent.
     pub(crate) budget_left_percent: f64,
     pub(crate) burn_rates: Vec<BurnRate>,
@@ -336,7 +333,6 @@ pub(crate) struct ProxyStatus {
     /// The revision of its configuration.
     pub(crate) revision: i64,
     /// When its certificate expires; null if it reports none, as an Envoy.
-    #[serde(rename = "certificateEnds")]
     pub(crate) certificate_not_after: Option<i64>,
 }
 

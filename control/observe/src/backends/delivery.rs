@@ -20,7 +20,7 @@ const BATCH_DELAY: Duration = Duration::from_millis(200);
 /// The backoff after the first failure. It doubles with each further one.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
 /// Consecutive failures from which the backend is paused.
-const PAUSED_FROM: u32 = 5;
+const PAUSE_THRESHOLD: u32 = 5;
 
 /// The outcome of the last deliveries.
 #[derive(Default)]
@@ -38,7 +38,7 @@ impl DeliveryStatus {
         let last = self.0.lock();
         let state = match last.failures {
             0 if last.error.is_empty() => "working",
-            0..PAUSED_FROM => "failing",
+            0..PAUSE_THRESHOLD => "failing",
             _ => "paused",
         };
         (state, last.error.clone())

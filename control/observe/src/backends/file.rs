@@ -1,6 +1,7 @@
 //! A file on each member, with one OTLP message in JSON in a line. OpenTelemetry's collectors read such files.
 //!
 //! - The file is opened for each batch, so that it can be renamed at any time.
+//! - It shares a disk with the store. So a full file is rotated to `NAME.1`, which replaces the one before.
 //! - It is below the member's own directory: permission to change the mesh must not allow writing other files of the
 //!   host.
 
@@ -18,6 +19,9 @@ use super::{
     exporter::{Data, ExportAck, ExportError, Exporter, SettingsError, Signal},
     messages,
 };
+
+/// The size at which a file is rotated.
+const FILE_BYTES_MAX: u64 = 100 << 20;
 
 pub(super) struct File(PathBuf);
 
@@ -67,6 +71,9 @@ fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
     if let Some(directory) = path.parent() {
         std::fs::create_dir_all(directory)?;
     }
+    if path.metadata().is_ok_and(|file| file.len() + lines.len() as u64 > FILE_BYTES_MAX) {
+        std::fs::rename(path, path.with_added_extension("1"))?;
+    }
     let mut file = std::fs::OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
     let length = file.metadata()?.len();
     let written = file.write_all(lines);
@@ -74,4 +81,21 @@ fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
         file.set_len(length)?;
     }
     written
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_file_is_rotated() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("spans.json");
+        std::fs::File::create(&path).and_then(|file| file.set_len(FILE_BYTES_MAX - 2)).expect("sparse");
+        for line in ["a\n", "b\n"] {
+            append(&path, line.as_bytes()).expect("written");
+        }
+        let length = |name| dir.path().join(name).metadata().expect("a file").len();
+        assert_eq!(["spans.json", "spans.json.1"].map(length), [2, FILE_BYTES_MAX]);
+    }
 }

@@ -35,7 +35,7 @@ fn scope() -> InstrumentationScope {
 }
 
 /// Requests as log entries, by the workload whose proxy logged them.
-pub(super) fn logs(requests: &[&LoggedRequest]) -> ExportLogsServiceRequest {
+pub(crate) fn logs(requests: &[&LoggedRequest]) -> ExportLogsServiceRequest {
     let mut by_workload = BTreeMap::<_, Vec<_>>::new();
     for request in requests {
         let own = if request.inbound { &request.destination } else { &request.source };

@@ -14,7 +14,7 @@
 mod delivery;
 mod exporter;
 mod file;
-mod messages;
+pub(crate) mod messages;
 mod metrics;
 mod otlp;
 mod queue;
@@ -90,24 +90,28 @@ impl Backends {
         Arc::clone(&self.current.read())
     }
 
-    /// Sends spans to these backends, or to all that accept traces.
-    pub(crate) fn trace(&self, names: Option<&[String]>, spans: &ExportTraceServiceRequest) {
+    /// Sends spans to these backends, or to all that accept traces. Returns the most bytes that one of them gets.
+    pub(crate) fn trace(&self, names: Option<&[String]>, spans: &ExportTraceServiceRequest) -> usize {
+        let mut bytes = 0;
         for (name, backend) in &*self.current() {
             if backend.settings.traces && names.is_none_or(|names| names.contains(name)) {
-                backend.push(&Data::Traces(spans));
+                bytes = bytes.max(backend.push(&Data::Traces(spans)));
             }
         }
+        bytes
     }
 
-    /// Sends requests to the backends that they name.
-    pub(crate) fn log(&self, requests: &[LoggedRequest]) {
+    /// Sends requests to the backends that they name. Returns the most bytes that one of them gets.
+    pub(crate) fn log(&self, requests: &[LoggedRequest]) -> usize {
+        let mut bytes = 0;
         for (name, backend) in self.current().iter().filter(|(_, backend)| backend.settings.logs) {
             let named = requests.iter().filter(|request| request.providers.contains(name));
             let named: Vec<_> = named.collect();
             if !named.is_empty() {
-                backend.push(&Data::Logs(&messages::logs(&named)));
+                bytes = bytes.max(backend.push(&Data::Logs(&messages::logs(&named))));
             }
         }
+        bytes
     }
 
     /// The state of each backend.
@@ -225,11 +229,12 @@ impl RunningBackend {
 }
 
 impl Backend {
-    /// Puts data into the queue, if the backend supports the signal.
-    fn push(&self, data: &Data<'_>) {
-        if let Some(bytes) = self.exporter.as_ref().and_then(|exporter| exporter.encode(data)) {
-            self.queue.push(data.signal(), data.count(), bytes);
-        }
+    /// Puts data into the queue, if the backend supports the signal. Returns its encoded length.
+    fn push(&self, data: &Data<'_>) -> usize {
+        let Some(bytes) = self.exporter.as_ref().and_then(|exporter| exporter.encode(data)) else { return 0 };
+        let length = bytes.len();
+        self.queue.push(data.signal(), data.count(), bytes);
+        length
     }
 
     fn state(&self, member: &str) -> BackendState {

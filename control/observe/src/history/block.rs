@@ -1,16 +1,16 @@
 //! The counts of all edges in one time bucket, packed.
 //!
-//! For each edge with traffic, in the order of their numbers: the delta to the previous number, the length of the rest,
+//! For each edge with traffic, in the order of their IDs: the delta to the previous ID, the length of the rest,
 //! a bit for each count that is not 0, and those counts. All are varints.
 
 use std::collections::BTreeMap;
 
 use prost::encoding::{decode_varint, encode_varint};
 use proto::mesh::Traffic;
-use types::Durations;
+use types::DurationHistogram;
 
-/// The number of an edge. It is never used again for another edge.
-pub(super) type EdgeNumber = u64;
+/// The ID of an edge. It is never reused.
+pub(super) type EdgeId = u64;
 
 /// The counts that are kept besides the durations.
 const CLASSES: usize = 8;
@@ -28,17 +28,17 @@ pub(super) struct Block {
 pub(super) struct Packed<'a>(&'a [u8]);
 
 impl Block {
-    pub(super) fn new(start: u64, edges: &BTreeMap<EdgeNumber, Traffic>) -> Self {
+    pub(super) fn new(start: u64, edges: &BTreeMap<EdgeId, Traffic>) -> Self {
         let mut bytes = Vec::new();
         let mut counts = Vec::new();
         let mut last = 0;
-        for (number, traffic) in edges {
+        for (id, traffic) in edges {
             counts.clear();
             pack(traffic, &mut counts);
-            encode_varint(number - last, &mut bytes);
+            encode_varint(id - last, &mut bytes);
             encode_varint(counts.len() as u64, &mut bytes);
             bytes.extend_from_slice(&counts);
-            last = *number;
+            last = *id;
         }
         Self { start, bytes: bytes.into() }
     }
@@ -49,7 +49,7 @@ impl Block {
     }
 
     /// The edges with traffic.
-    pub(super) fn edges(&self) -> impl Iterator<Item = (EdgeNumber, Packed<'_>)> {
+    pub(super) fn edges(&self) -> impl Iterator<Item = (EdgeId, Packed<'_>)> {
         let mut rest = &*self.bytes;
         let mut last = 0;
         std::iter::from_fn(move || {
@@ -67,8 +67,8 @@ impl Packed<'_> {
     pub(super) fn add_to(self, traffic: &mut Traffic) {
         let mut rest = self.0;
         let mut present = decode_varint(&mut rest).unwrap_or_default();
-        if traffic.durations.len() <= Durations::MESH.len() {
-            traffic.durations.resize(Durations::MESH.len() + 1, 0);
+        if traffic.durations.len() <= DurationHistogram::MESH.len() {
+            traffic.durations.resize(DurationHistogram::MESH.len() + 1, 0);
         }
         while present != 0 {
             let index = present.trailing_zeros() as usize;
@@ -86,10 +86,10 @@ impl Packed<'_> {
 }
 
 fn pack(traffic: &Traffic, bytes: &mut Vec<u8>) {
-    let Traffic { succeeded, client_errors, server_errors, unanswered, request_bytes, response_bytes, .. } = traffic;
-    let classes = [succeeded, client_errors, server_errors, unanswered, request_bytes, response_bytes];
+    let Traffic { succeeded, client_errors, server_errors, no_response, request_bytes, response_bytes, .. } = traffic;
+    let classes = [succeeded, client_errors, server_errors, no_response, request_bytes, response_bytes];
     let connections = [&traffic.connections, &traffic.closed_connections];
-    let durations = traffic.durations.iter().take(Durations::MESH.len() + 1);
+    let durations = traffic.durations.iter().take(DurationHistogram::MESH.len() + 1);
     let counts = classes.into_iter().chain(connections).chain(durations).enumerate().filter(|(_, count)| **count > 0);
     encode_varint(counts.clone().fold(0, |present, (index, _)| present | 1 << index), bytes);
     counts.for_each(|(_, count)| encode_varint(*count, bytes));
@@ -97,8 +97,8 @@ fn pack(traffic: &Traffic, bytes: &mut Vec<u8>) {
 
 /// The count at this position of [`pack`].
 fn class(traffic: &mut Traffic, index: usize) -> Option<&mut u64> {
-    let Traffic { succeeded, client_errors, server_errors, unanswered, request_bytes, response_bytes, .. } = traffic;
-    let classes = [succeeded, client_errors, server_errors, unanswered, request_bytes, response_bytes];
+    let Traffic { succeeded, client_errors, server_errors, no_response, request_bytes, response_bytes, .. } = traffic;
+    let classes = [succeeded, client_errors, server_errors, no_response, request_bytes, response_bytes];
     let connections = [&mut traffic.connections, &mut traffic.closed_connections];
     classes.into_iter().chain(connections).nth(index)
 }
@@ -109,11 +109,11 @@ mod tests {
 
     #[test]
     fn packed_counts_are_the_same_and_small() {
-        let mut durations = vec![0; Durations::MESH.len() + 1];
+        let mut durations = vec![0; DurationHistogram::MESH.len() + 1];
         (durations[2], durations[19]) = (300, 1);
         let busy = Traffic {
             succeeded: 290,
-            unanswered: 11,
+            no_response: 11,
             response_bytes: 1 << 40,
             connections: 3,
             closed_connections: u64::MAX,
@@ -124,7 +124,7 @@ mod tests {
         let edges = BTreeMap::from([(3, busy.clone()), (700, quiet)]);
         let block = Block::new(60, &edges);
         let found: Vec<_> = block.edges().collect();
-        assert_eq!(found.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [3, 700]);
+        assert_eq!(found.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [3, 700]);
         let mut sum = Traffic::default();
         found[0].1.add_to(&mut sum);
         assert_eq!(sum, busy);

@@ -11,7 +11,7 @@ use std::{
 
 use proto::mesh::Traffic;
 
-use super::block::{Block, EdgeNumber};
+use super::block::{Block, EdgeId};
 use crate::counts::merge;
 
 /// Seconds of a short bucket.
@@ -32,7 +32,7 @@ pub(super) struct TimeBuckets {
     minutes: VecDeque<Arc<Block>>,
     /// The current bucket.
     start: u64,
-    current: BTreeMap<EdgeNumber, Traffic>,
+    current: BTreeMap<EdgeId, Traffic>,
 }
 
 impl TimeBuckets {
@@ -43,7 +43,7 @@ impl TimeBuckets {
     }
 
     /// Adds traffic to the current bucket. `now`: Unix time.
-    pub(super) fn add(&mut self, edge: EdgeNumber, traffic: &Traffic, now: u64) {
+    pub(super) fn add(&mut self, edge: EdgeId, traffic: &Traffic, now: u64) {
         self.advance(now);
         merge(self.current.entry(edge).or_default(), traffic);
     }

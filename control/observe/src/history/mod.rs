@@ -16,9 +16,10 @@ use std::{
 
 use proto::mesh::{Edge, Responses, Step, Traffic, TrafficPeer, TrafficResponse};
 use tracing::debug;
+use types::SpiffeId;
 
 use self::{
-    block::{Block, EdgeNumber},
+    block::{Block, EdgeId},
     buckets::TimeBuckets,
     totals::Totals,
 };
@@ -27,7 +28,7 @@ use crate::counts::{merge, requests};
 pub(crate) use buckets::SHORT;
 
 /// The shortest time that a rate is computed over, so that a single request is no high rate.
-const COUNTED_MIN: Duration = Duration::from_secs(5);
+const RATE_WINDOW_MIN: Duration = Duration::from_secs(5);
 /// An edge without traffic for this time may be replaced by another one.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -47,13 +48,6 @@ pub(crate) struct EdgeKey {
 }
 
 impl EdgeKey {
-    /// Namespace and service account of the proxy that reported the edge.
-    fn reporter(&self) -> Account {
-        let TrafficPeer { namespace, service_account, .. } =
-            if self.inbound { &self.destination } else { &self.source };
-        (namespace.clone(), service_account.clone())
-    }
-
     fn edge(&self) -> Edge {
         Edge {
             source: Some(self.source.clone()),
@@ -64,8 +58,6 @@ impl EdgeKey {
         }
     }
 }
-
-type Account = (String, String);
 
 /// The time range and the resolution of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,10 +81,12 @@ pub(crate) struct Capacity {
 }
 
 struct TrackedEdge {
+    /// The account, or the joined host, that reported it first.
+    origin: SpiffeId,
     key: Arc<EdgeKey>,
     totals: Totals,
     /// When it last had traffic.
-    used: u64,
+    last_used: u64,
     /// The sum of its counts in that second.
     counted: u64,
 }
@@ -100,11 +94,11 @@ struct TrackedEdge {
 /// All edges that are known.
 pub(crate) struct History {
     capacity: Capacity,
-    numbers: HashMap<Arc<EdgeKey>, EdgeNumber>,
-    edges: BTreeMap<EdgeNumber, TrackedEdge>,
-    last_number: EdgeNumber,
-    /// The number of edges that each account reported.
-    accounts: HashMap<Account, usize>,
+    ids: HashMap<Arc<EdgeKey>, EdgeId>,
+    edges: BTreeMap<EdgeId, TrackedEdge>,
+    last_id: EdgeId,
+    /// The number of edges that each account or host reported.
+    accounts: HashMap<SpiffeId, usize>,
     buckets: TimeBuckets,
     /// The first report, or the first one after a minute without any.
     since: Duration,
@@ -118,9 +112,9 @@ impl History {
     pub(crate) fn new(capacity: Capacity) -> Self {
         Self {
             capacity,
-            numbers: HashMap::new(),
+            ids: HashMap::new(),
             edges: BTreeMap::new(),
-            last_number: 0,
+            last_id: 0,
             accounts: HashMap::new(),
             buckets: TimeBuckets::new(capacity.bytes),
             since: Duration::ZERO,
@@ -131,44 +125,54 @@ impl History {
     }
 
     /// Adds the traffic of one edge. `now`: since the Unix epoch.
-    pub(crate) fn add(&mut self, key: EdgeKey, traffic: &Traffic, responses: &[Responses], now: Duration) {
+    pub(crate) fn add(
+        &mut self,
+        origin: &SpiffeId,
+        key: EdgeKey,
+        traffic: &Traffic,
+        responses: &[Responses],
+        now: Duration,
+    ) {
         let second = now.as_secs();
         if now.saturating_sub(self.last_report) > IDLE_TIMEOUT {
             self.since = now;
         }
         self.last_report = now;
-        let number = match self.numbers.get(&key).copied() {
-            Some(number) => number,
-            None if self.has_capacity(&key.reporter(), second) => self.insert(key),
+        let id = match self.ids.get(&key).copied() {
+            Some(id) => id,
+            None if self.has_capacity(origin, second) => self.insert(origin, key),
             None => {
                 self.uncounted += 1;
                 return;
             }
         };
-        if let Some(tracked) = self.edges.get_mut(&number) {
-            let before = if tracked.used == second { tracked.counted } else { 0 };
+        if let Some(tracked) = self.edges.get_mut(&id) {
+            let before = if tracked.last_used == second { tracked.counted } else { 0 };
             let counted = before.saturating_add(sum_of_counts(traffic, responses));
             if counted > COUNTS_PER_SECOND_MAX {
                 return debug!(edge = ?tracked.key, "dropping a report with impossible counts");
             }
             tracked.counted = counted;
-            tracked.used = second;
+            tracked.last_used = second;
             tracked.totals.add(traffic, responses);
         }
-        self.buckets.add(number, traffic, second);
+        self.buckets.add(id, traffic, second);
     }
 
-    fn insert(&mut self, key: EdgeKey) -> EdgeNumber {
-        *self.accounts.entry(key.reporter()).or_default() += 1;
-        self.last_number += 1;
+    fn insert(&mut self, origin: &SpiffeId, key: EdgeKey) -> EdgeId {
+        *self.accounts.entry(origin.clone()).or_default() += 1;
+        self.last_id += 1;
         let key = Arc::new(key);
-        self.numbers.insert(Arc::clone(&key), self.last_number);
-        self.edges.insert(self.last_number, TrackedEdge { key, totals: Totals::default(), used: 0, counted: 0 });
-        self.last_number
+        self.ids.insert(Arc::clone(&key), self.last_id);
+        self.edges.insert(
+            self.last_id,
+            TrackedEdge { origin: origin.clone(), key, totals: Totals::default(), last_used: 0, counted: 0 },
+        );
+        self.last_id
     }
 
     /// Whether the account may have one more edge. Removes unused edges, if it has to.
-    fn has_capacity(&mut self, account: &Account, now: u64) -> bool {
+    fn has_capacity(&mut self, account: &SpiffeId, now: u64) -> bool {
         let is_full = |history: &Self| {
             let reported = history.accounts.get(account).copied().unwrap_or_default();
             history.edges.len() >= history.capacity.edges || reported >= history.capacity.account_edges
@@ -194,11 +198,11 @@ impl History {
     }
 
     fn remove_used_before(&mut self, time: u64) {
-        self.edges.retain(|_, tracked| tracked.used >= time);
-        self.numbers.retain(|_, number| self.edges.contains_key(number));
+        self.edges.retain(|_, tracked| tracked.last_used >= time);
+        self.ids.retain(|_, id| self.edges.contains_key(id));
         self.accounts.clear();
         for tracked in self.edges.values() {
-            *self.accounts.entry(tracked.key.reporter()).or_default() += 1;
+            *self.accounts.entry(tracked.origin.clone()).or_default() += 1;
         }
     }
 
@@ -208,16 +212,16 @@ impl History {
         range: QueryRange,
         now: Duration,
         is_wanted: impl Fn(&EdgeKey) -> bool,
-    ) -> Extract {
+    ) -> HistorySlice {
         self.buckets.advance(now.as_secs());
         // The current bucket has only begun.
         let until = if range.until < now { range.until.as_secs() } else { u64::MAX };
-        let edges = self.edges.iter().filter(|(_, tracked)| tracked.used >= range.from && is_wanted(&tracked.key));
-        Extract {
-            edges: edges.map(|(number, tracked)| (*number, Arc::clone(&tracked.key))).collect(),
+        let edges = self.edges.iter().filter(|(_, tracked)| tracked.last_used >= range.from && is_wanted(&tracked.key));
+        HistorySlice {
+            edges: edges.map(|(id, tracked)| (*id, Arc::clone(&tracked.key))).collect(),
             blocks: self.buckets.between(range.from, until),
             step: range.step,
-            counted: range.until.saturating_sub(self.since.max(Duration::from_secs(range.from))).max(COUNTED_MIN),
+            counted: range.until.saturating_sub(self.since.max(Duration::from_secs(range.from))).max(RATE_WINDOW_MIN),
             uncounted: self.uncounted,
         }
     }
@@ -248,8 +252,8 @@ fn sum_of_counts(traffic: &Traffic, responses: &[Responses]) -> u64 {
 }
 
 /// A part of the history.
-pub(crate) struct Extract {
-    edges: HashMap<EdgeNumber, Arc<EdgeKey>>,
+pub(crate) struct HistorySlice {
+    edges: HashMap<EdgeId, Arc<EdgeKey>>,
     blocks: Vec<Arc<Block>>,
     step: u64,
     /// The length of the time with reports.
@@ -257,13 +261,13 @@ pub(crate) struct Extract {
     uncounted: u64,
 }
 
-impl Extract {
+impl HistorySlice {
     /// Adds up the traffic of each edge. Edges without traffic are left out.
     pub(crate) fn sum(self) -> TrafficResponse {
-        let mut sums = HashMap::<EdgeNumber, (Traffic, Vec<Step>)>::new();
+        let mut sums = HashMap::<EdgeId, (Traffic, Vec<Step>)>::new();
         for block in &self.blocks {
-            for (number, counts) in block.edges().filter(|(number, _)| self.edges.contains_key(number)) {
-                let (sum, steps) = sums.entry(number).or_default();
+            for (id, counts) in block.edges().filter(|(id, _)| self.edges.contains_key(id)) {
+                let (sum, steps) = sums.entry(id).or_default();
                 counts.add_to(sum);
                 if self.step == 0 {
                     continue;
@@ -277,8 +281,8 @@ impl Extract {
                 }
             }
         }
-        let edges = sums.into_iter().filter_map(|(number, (traffic, steps))| {
-            Some(Edge { traffic: Some(traffic), steps, ..self.edges.get(&number)?.edge() })
+        let edges = sums.into_iter().filter_map(|(id, (traffic, steps))| {
+            Some(Edge { traffic: Some(traffic), steps, ..self.edges.get(&id)?.edge() })
         });
         TrafficResponse {
             edges: edges.collect(),
@@ -316,6 +320,10 @@ mod tests {
         History::new(Capacity { edges, account_edges, bytes: 1 << 20 })
     }
 
+    fn origin(account: &str) -> SpiffeId {
+        SpiffeId::parse(&format!("spiffe://cluster.local/ns/default/sa/{account}")).expect("valid")
+    }
+
     fn key(account: &str, app: &str) -> EdgeKey {
         let source = TrafficPeer { service_account: account.to_owned(), ..TrafficPeer::default() };
         let destination = TrafficPeer { app: app.to_owned(), ..TrafficPeer::default() };
@@ -324,7 +332,7 @@ mod tests {
 
     fn add(history: &mut History, app: &str, succeeded: u64, now: u64) {
         let traffic = Traffic { succeeded, durations: vec![0, succeeded], ..Traffic::default() };
-        history.add(key("a", app), &traffic, &[], Duration::from_secs(now));
+        history.add(&origin("a"), key("a", app), &traffic, &[], Duration::from_secs(now));
     }
 
     fn last_minute(history: &mut History, now: u64) -> TrafficResponse {
@@ -348,7 +356,7 @@ mod tests {
         assert_eq!(counted(&mut history, START + 60), (vec![5], 55.0));
         assert!(counted(&mut history, START + 90).0.is_empty());
         add(&mut history, "a", 1, START + 100);
-        assert_eq!(counted(&mut history, START + 110), (vec![1], 10.0), "the silence before does not count");
+        assert_eq!(counted(&mut history, START + 110), (vec![1], 10.0), "the idle time before does not count");
         assert_eq!(history.totals(|_| true).edges[0].traffic.as_ref().expect("set").succeeded, 11);
     }
 
@@ -361,7 +369,7 @@ mod tests {
             Traffic { durations: vec![u64::MAX, 1], ..Traffic::default() },
         ];
         for traffic in &hostile {
-            history.add(key("a", "orders"), traffic, &[], now);
+            history.add(&origin("a"), key("a", "orders"), traffic, &[], now);
         }
         add(&mut history, "orders", 7, START);
         let edges = crate::edges::deduplicate(last_minute(&mut history, START).edges, &[].into());
@@ -411,6 +419,7 @@ mod tests {
         let mut history = history(10, 2);
         for app in ["a", "b", "c", "d"] {
             history.add(
+                &origin("noisy"),
                 key("noisy", app),
                 &Traffic { succeeded: 1, ..Traffic::default() },
                 &[],
@@ -418,6 +427,7 @@ mod tests {
             );
         }
         history.add(
+            &origin("quiet"),
             key("quiet", "a"),
             &Traffic { succeeded: 1, ..Traffic::default() },
             &[],

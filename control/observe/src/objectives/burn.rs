@@ -9,8 +9,8 @@ use proto::mesh::{BurnRate, ObjectiveState};
 use resources::kinds::objective::ObjectiveSettings;
 
 use super::{
-    goal::{self, Counts},
-    sums::Sums,
+    sli::{self, SliCounts},
+    sums::RequestSums,
 };
 use crate::series::number;
 
@@ -38,8 +38,13 @@ const PAIRS: [BurnWindows; 3] = [
 ];
 
 /// The state of an SLO at a minute of Unix time.
-pub(super) fn state(name: &(String, String), settings: &ObjectiveSettings, sums: &Sums, minute: u64) -> ObjectiveState {
-    let whole = sums.within(minute, settings.window);
+pub(super) fn state(
+    name: &(String, String),
+    settings: &ObjectiveSettings,
+    sums: &RequestSums,
+    minute: u64,
+) -> ObjectiveState {
+    let total = sums.within(minute, settings.window);
     let rate = |counts| rate(settings, counts);
     let pairs = || PAIRS.iter().filter(|pair| pair.long <= settings.window.max(HOUR));
     let burns = pairs().find(|pair| {
@@ -58,26 +63,26 @@ pub(super) fn state(name: &(String, String), settings: &ObjectiveSettings, sums:
         namespace: name.0.clone(),
         name: name.1.clone(),
         service: settings.host.clone(),
-        goal: goal::text(settings),
+        description: sli::text(settings),
         // Without the error of the division by a hundred.
         target: (settings.target * 1e9).round() / 1e9,
-        seen: number(whole.good) / number(whole.all.max(1)),
-        budget_left: 1.0 - rate(whole),
-        requests: whole.all,
+        observed: number(total.good) / number(total.all.max(1)),
+        budget_left: 1.0 - rate(total),
+        requests: total.all,
         burn_rates: burn_rates.collect(),
-        state: if whole.all == 0 { "no traffic" } else { burns.map_or("ok", |pair| pair.state) }.to_owned(),
+        state: if total.all == 0 { "no traffic" } else { burns.map_or("ok", |pair| pair.state) }.to_owned(),
         rollout: String::new(),
     }
 }
 
 /// The burn rate of these requests. At 1, the error budget lasts exactly for the SLO's window.
-fn rate(settings: &ObjectiveSettings, counts: Counts) -> f64 {
+fn rate(settings: &ObjectiveSettings, counts: SliCounts) -> f64 {
     // A target of 100 % leaves no budget. One failed request spends it.
     counts.error_rate() / (1.0 - settings.target).max(f64::EPSILON)
 }
 
 /// Whether these requests by themselves are a fast burn.
-pub(super) fn is_fast(settings: &ObjectiveSettings, counts: Counts) -> bool {
+pub(super) fn is_fast(settings: &ObjectiveSettings, counts: SliCounts) -> bool {
     let is_reached = |pair: &BurnWindows| pair.state == FAST && rate(settings, counts) >= pair.limit;
     counts.bad() >= BAD_MIN && PAIRS.iter().any(is_reached)
 }
@@ -105,7 +110,7 @@ pub(super) fn window_text(span: Duration) -> String {
 
 #[cfg(test)]
 mod tests {
-    use resources::kinds::objective::Goal;
+    use resources::kinds::objective::Sli;
 
     use super::*;
 
@@ -116,7 +121,7 @@ mod tests {
     fn with_bad(bad: [u64; 3]) -> ObjectiveState {
         let settings = ObjectiveSettings {
             host: "orders".into(),
-            goal: Goal::Availability,
+            sli: Sli::Availability,
             target: 0.99,
             window: HOUR * 720,
             rollback: None,
@@ -127,9 +132,9 @@ mod tests {
                 40..100 => 1,
                 _ => 2,
             }];
-            (NOW - ago, Counts { good: 100 - bad, all: 100 })
+            (NOW - ago, SliCounts { good: 100 - bad, all: 100 })
         });
-        let mut sums = Sums::default();
+        let mut sums = RequestSums::default();
         sums.set(0, minutes.collect());
         sums.close(NOW, settings.window);
         state(&("default".into(), "orders".into()), &settings, &sums, NOW)
@@ -154,7 +159,7 @@ mod tests {
     fn the_budget_is_what_may_still_fail() {
         let state = with_bad([1, 1, 1]);
         assert!(state.budget_left.abs() < 1e-9, "{}", state.budget_left);
-        assert!((state.seen - 0.99).abs() < 1e-9 && state.requests == 36_000);
+        assert!((state.observed - 0.99).abs() < 1e-9 && state.requests == 36_000);
         let rates: Vec<_> = state.burn_rates.iter().map(|burn| window_label(burn.window_seconds.into())).collect();
         assert_eq!(rates, ["5m", "30m", "1h", "6h", "3d"]);
     }

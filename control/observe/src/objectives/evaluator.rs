@@ -15,10 +15,10 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::{
-    Clients, burn, goal,
+    Clients, burn,
     record::{self, Record, counted},
-    rollback,
-    sums::{MINUTES, Sums},
+    rollback, sli,
+    sums::{MINUTES, RequestSums},
 };
 use crate::{ObserveState, report::unix_time};
 
@@ -31,9 +31,9 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// Time between two writes of counts to the store.
 const SAVE_INTERVAL: Duration = Duration::from_mins(3);
 /// Proxies report a minute's requests until this many seconds after its end.
-const LATE: u64 = 10;
+const REPORT_DELAY: u64 = 10;
 /// Minutes that are counted again each time.
-const RECOUNTED: u64 = 3;
+const RECOUNTED_MINUTES: u64 = 3;
 
 /// Namespace and name.
 type Id = (String, String);
@@ -55,7 +55,7 @@ pub(crate) async fn run(observe: Arc<ObserveState>) {
 struct SloEvaluator<'a> {
     observe: &'a ObserveState,
     clients: &'a Clients,
-    /// The condition of all writes.
+    /// Fences all writes.
     fence: Comparison,
     slos: BTreeMap<Id, TrackedSlo>,
 }
@@ -70,7 +70,7 @@ impl Drop for SloEvaluator<'_> {
 /// An SLO with its counts.
 struct TrackedSlo {
     record: Record,
-    sums: Sums,
+    sums: RequestSums,
     saved: Instant,
     /// The first minute to count.
     from: u64,
@@ -134,10 +134,10 @@ impl SloEvaluator<'_> {
 
     /// Counts the last minutes of the whole mesh.
     async fn count(&self, slo: &mut TrackedSlo, settings: &ObjectiveSettings, now: u64) {
-        if let Some(reports) = goal::query(self.observe, settings, now.saturating_sub(slo.from * 60)).await {
-            slo.sums.set(slo.from, goal::by_time(reports, settings, 60));
-            slo.sums.close(now.saturating_sub(LATE) / 60, settings.window);
-            slo.from = (now / 60).saturating_sub(RECOUNTED - 1);
+        if let Some(reports) = sli::query(self.observe, settings, now.saturating_sub(slo.from * 60)).await {
+            slo.sums.set(slo.from, sli::by_time(reports, settings, 60));
+            slo.sums.close(now.saturating_sub(REPORT_DELAY) / 60, settings.window);
+            slo.from = (now / 60).saturating_sub(RECOUNTED_MINUTES - 1);
         }
     }
 }

@@ -9,9 +9,10 @@
 
 mod burn;
 mod evaluator;
-mod goal;
 mod record;
+mod reporters;
 mod rollback;
+mod sli;
 mod sums;
 
 use std::sync::Arc;
@@ -64,10 +65,10 @@ impl ObserveState {
         if self.settings.borrow().objectives.is_empty() {
             return Vec::new();
         }
-        let ask = |mut client: ObserveClient<_>, _| async move {
+        let send = |mut client: ObserveClient<_>, _| async move {
             client.objectives(ObjectivesRequest { this_member: true }).await
         };
-        let responses = self.others.fan_out(self.other_members(), &ObserveRequest::default(), ask).await;
+        let responses = self.others.fan_out(self.other_members(), &ObserveRequest::default(), send).await;
         let states = responses.into_iter().filter_map(|(_, response)| response).map(|response| response.objectives);
         states.max_by_key(Vec::len).unwrap_or_default()
     }

@@ -6,11 +6,11 @@
 use std::{collections::BTreeMap, iter::once};
 
 use client::{Client, ClientError, Comparison, Delete, Get, Op};
-use resources::kinds::objective::{Goal, ObjectiveSettings};
+use resources::kinds::objective::{ObjectiveSettings, Sli};
 use serde::{Deserialize, Serialize};
 use types::KeyRange;
 
-use super::{goal::Counts, sums::Sums};
+use super::{sli::SliCounts, sums::RequestSums};
 
 const PREFIX: &str = "/mesh/objectives/";
 /// Maximum number of operations in one transaction.
@@ -20,7 +20,7 @@ const TXN_OPS_MAX: usize = 100;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Record {
-    /// The service and the goal that the counts are of.
+    /// The service and the SLI that the counts are of.
     pub(super) counted: String,
     pub(super) state: String,
     /// The revision of the `VirtualService` that may be rolled back.
@@ -39,16 +39,16 @@ pub(super) struct Record {
 #[derive(Serialize, Deserialize)]
 struct Hour {
     #[serde(flatten)]
-    counts: Counts,
+    counts: SliCounts,
     /// The first minute of Unix time that is not in it.
     until: u64,
 }
 
 /// What the counts are of. Counts of something else are deleted, so this text must never change.
 pub(super) fn counted(settings: &ObjectiveSettings) -> String {
-    match settings.goal {
-        Goal::Availability => format!("{} availability", settings.host),
-        Goal::Latency(limit) => format!("{} latency {}us", settings.host, limit.as_micros()),
+    match settings.sli {
+        Sli::Availability => format!("{} availability", settings.host),
+        Sli::Latency(limit) => format!("{} latency {}us", settings.host, limit.as_micros()),
     }
 }
 
@@ -66,7 +66,7 @@ pub(super) async fn read(
     fence: &Comparison,
     id: &(String, String),
     settings: &ObjectiveSettings,
-) -> Result<(Record, Sums), ClientError> {
+) -> Result<(Record, RequestSums), ClientError> {
     let found = store.get(Get::prefix(prefix(id))).await?;
     let mut record = Record::default();
     let mut hours = BTreeMap::new();
@@ -84,10 +84,10 @@ pub(super) async fn read(
     }
     let wanted = counted(settings);
     if record.counted == wanted {
-        return Ok((record, Sums::stored(hours, until)));
+        return Ok((record, RequestSums::stored(hours, until)));
     }
     store.write_fenced(fence, vec![Op::Delete(Delete::new(KeyRange::prefix(prefix(id))))]).await?;
-    Ok((Record { counted: wanted, ..Record::default() }, Sums::default()))
+    Ok((Record { counted: wanted, ..Record::default() }, RequestSums::default()))
 }
 
 /// Writes the state and the changed hours, and removes those that are older than the window.
@@ -96,7 +96,7 @@ pub(super) async fn write(
     fence: &Comparison,
     id: &(String, String),
     record: &Record,
-    sums: &mut Sums,
+    sums: &mut RequestSums,
 ) -> Result<(), ClientError> {
     let text = |value: serde_json::Result<Vec<u8>>| value.expect("numbers and strings are written as JSON");
     let mut ops = vec![Op::put(format!("{}state", prefix(id)), text(serde_json::to_vec(record)))];
@@ -143,17 +143,17 @@ mod tests {
 
     #[test]
     fn the_stored_identity_is_spelled_out() {
-        let identity = |goal| {
+        let identity = |sli| {
             counted(&ObjectiveSettings {
                 host: "orders".into(),
-                goal,
+                sli,
                 target: 0.99,
                 window: Duration::ZERO,
                 rollback: None,
             })
         };
-        assert_eq!(identity(Goal::Availability), "orders availability");
-        assert_eq!(identity(Goal::Latency(Duration::from_millis(300))), "orders latency 300000us");
+        assert_eq!(identity(Sli::Availability), "orders availability");
+        assert_eq!(identity(Sli::Latency(Duration::from_millis(300))), "orders latency 300000us");
     }
 
     #[test]

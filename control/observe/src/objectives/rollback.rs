@@ -1,28 +1,26 @@
 //! Rolls back a `VirtualService` if a change to it burns the error budget of an SLO.
 //!
-//! - A change is judged for an hour, while the SLO is in a fast burn, by the requests since the change. The SLO's state alone
-//!   says nothing about it: the state outlasts the failures of an earlier change by up to half an hour.
+//! - A change is evaluated for an hour, while the SLO is in a fast burn, by the requests since the change. The SLO's
+//!   state alone says nothing about it: the state outlasts the failures of an earlier change by up to half an hour.
 //! - A change during an outage may be the fix. It is rolled back only if it doubles the error rate.
-//! - Only reports that the service's own sidecars confirm count.
+//! - Any workload can report calls that it has never made. So the service's own sidecars and gateways are believed, but no other
+//!   caller by itself: see [`Reporters`].
 //! - A rollback that fails is tried again at each evaluation.
 //! - Each change is rolled back at most once. A rollback does not count as a change.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::RangeBounds,
-};
+use std::{collections::BTreeMap, ops::RangeBounds};
 
 use client::ClientError;
 use control::{Change, Editor, Mode};
-use proto::mesh::{Edge, TrafficPeer, TrafficResponse};
 use resources::{Author, Id, Kind, Version, kinds::objective::ObjectiveSettings};
 use tracing::{debug, error, warn};
-use types::{Revision, names::service_of_host};
+use types::Revision;
 
 use super::{
     burn::{self, FAST},
-    goal::{self, Counts},
     record::Record,
+    reporters::Reporters,
+    sli::{self, SliCounts},
 };
 use crate::ObserveState;
 
@@ -44,7 +42,7 @@ enum RollbackError {
     #[error(transparent)]
     Store(#[from] ClientError),
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 /// Records changes of the SLO's `VirtualService`, and rolls it back if necessary. Returns whether the record has changed.
@@ -72,8 +70,10 @@ pub(super) async fn evaluate(
     record_change(record, current.modified.get(), now);
     if is_candidate(record, now)
         && let Some(reports) =
-            goal::query(observe, settings, now.saturating_sub(record.route_changed) + BASELINE_WINDOW).await
-        && is_regression(settings, record, &goal::by_time(confirmed(reports, &settings.host, &slo.0), settings, 1))
+            sli::query(observe, settings, now.saturating_sub(record.route_changed) + BASELINE_WINDOW).await
+        && Reporters::of(observe, &settings.host, &slo.0)
+            .await
+            .agree(reports, |reports| is_regression(settings, record, &sli::by_time(reports, settings, 1)))
     {
         roll_back(editor, Author::Rollback(format!("{}/{}", slo.0, slo.1)), &route, current, record, now).await;
     }
@@ -102,31 +102,8 @@ fn baseline_start(record: &Record) -> u64 {
     (record.previous_route_changed + 1).max(record.route_changed.saturating_sub(BASELINE_WINDOW))
 }
 
-/// Keeps the reports of the service's own sidecars, and of the callers that these have served. Any workload can report calls
-/// that it has never made. If no sidecar of the service has a report, the callers in the SLO's `namespace` count.
-fn confirmed(mut reports: TrafficResponse, host: &str, namespace: &str) -> TrafficResponse {
-    let account = |peer: &Option<TrafficPeer>| {
-        peer.clone().map(|peer| (peer.namespace, peer.service_account)).unwrap_or_default()
-    };
-    let owner = service_of_host(host).map_or(namespace, |(_, owner)| owner);
-    reports.edges.retain(|edge| edge.destination.as_ref().is_some_and(|destination| destination.service == host));
-    reports.edges.retain(|edge| !edge.inbound || account(&edge.destination).0 == owner);
-    let inbound = || reports.edges.iter().filter(|edge| edge.inbound);
-    // A denied request is a client error.
-    let is_served =
-        |edge: &&Edge| edge.traffic.as_ref().is_some_and(|traffic| traffic.succeeded > 0 || traffic.server_errors > 0);
-    let callers: BTreeSet<_> =
-        inbound().filter(|edge| edge.mutual_tls).filter(is_served).map(|edge| account(&edge.source)).collect();
-    let has_sidecars = inbound().next().is_some();
-    reports.edges.retain(|edge| {
-        let caller = account(&edge.source);
-        edge.inbound || callers.contains(&caller) || (!has_sidecars && caller.0 == namespace)
-    });
-    reports
-}
-
 /// Whether the last change burns the budget. `requests`: by second of Unix time.
-fn is_regression(settings: &ObjectiveSettings, record: &Record, requests: &BTreeMap<u64, Counts>) -> bool {
+fn is_regression(settings: &ObjectiveSettings, record: &Record, requests: &BTreeMap<u64, SliCounts>) -> bool {
     let end = record.route_changed.saturating_sub(DETECTION_DELAY);
     let whole = sum(requests, &(baseline_start(record)..end));
     // The average of five minutes would hide an outage that has just begun.
@@ -138,8 +115,8 @@ fn is_regression(settings: &ObjectiveSettings, record: &Record, requests: &BTree
     burn::is_fast(settings, since) && !is_outage
 }
 
-fn sum(requests: &BTreeMap<u64, Counts>, seconds: &impl RangeBounds<u64>) -> Counts {
-    let mut total = Counts::default();
+fn sum(requests: &BTreeMap<u64, SliCounts>, seconds: &impl RangeBounds<u64>) -> SliCounts {
+    let mut total = SliCounts::default();
     requests.iter().filter(|(second, _)| seconds.contains(second)).for_each(|(_, counts)| total.add(*counts));
     total
 }
@@ -183,7 +160,7 @@ async fn apply_earlier(
     let change = Change::put(earlier).if_revision(Some(current.modified));
     let outcome = editor.commit(vec![change], author, Mode::STRICT).await?;
     match outcome.problems.into_iter().next() {
-        Some(problem) => Err(RollbackError::Refused(problem.message)),
+        Some(problem) => Err(RollbackError::Rejected(problem.message)),
         None => Ok(Some(outcome.revision.unwrap_or(current.modified).get())),
     }
 }
@@ -192,7 +169,7 @@ async fn apply_earlier(
 mod tests {
     use std::time::Duration;
 
-    use resources::kinds::objective::Goal;
+    use resources::kinds::objective::Sli;
 
     use super::*;
 
@@ -210,7 +187,7 @@ mod tests {
     fn is_rolled_back_if(previous: u64, failed: impl Fn(u64) -> u64) -> bool {
         let settings = ObjectiveSettings {
             host: "orders".into(),
-            goal: Goal::Availability,
+            sli: Sli::Availability,
             target: 0.99,
             window: Duration::from_hours(720),
             rollback: None,
@@ -218,12 +195,13 @@ mod tests {
         let mut record = Record { state: FAST.to_owned(), ..Record::default() };
         record_change(&mut record, 10, previous);
         record_change(&mut record, 12, 2000);
-        let requests = (1000..2020).map(|second| (second, Counts { good: 100 - failed(second), all: 100 })).collect();
+        let requests =
+            (1000..2020).map(|second| (second, SliCounts { good: 100 - failed(second), all: 100 })).collect();
         is_candidate(&record, 2020) && is_regression(&settings, &record, &requests)
     }
 
     #[test]
-    fn a_change_is_judged_by_the_requests_since_it() {
+    fn a_change_is_evaluated_by_the_requests_since_it() {
         let cases = [
             (0, 0, 50, true),
             (1970, 0, 50, true), // The second bad change, soon after the first was rolled back.
@@ -239,41 +217,6 @@ mod tests {
         }
         let outage_of_a_minute = |second| if second < 1940 { 0 } else { 100 };
         assert!(!is_rolled_back_if(0, outage_of_a_minute));
-    }
-
-    #[test]
-    fn only_confirmed_reports_count() {
-        const HOST: &str = "pay.bank.svc.cluster.local";
-        let edge = |caller: &str, inbound, traffic| {
-            let peer = |namespace: &str| TrafficPeer {
-                namespace: namespace.into(),
-                service_account: "a".into(),
-                ..TrafficPeer::default()
-            };
-            let destination = Some(TrafficPeer { service: HOST.into(), ..peer("bank") });
-            Edge {
-                source: Some(peer(caller)),
-                destination,
-                inbound,
-                mutual_tls: true,
-                traffic: Some(traffic),
-                ..Edge::default()
-            }
-        };
-        let served = proto::mesh::Traffic { succeeded: 1, ..Default::default() };
-        let denied = proto::mesh::Traffic { client_errors: 1, ..Default::default() };
-        let outbound = ["shop", "blog", "bank"].map(|caller| edge(caller, false, served.clone()));
-        let inbound = [edge("shop", true, served), edge("blog", true, denied)];
-        let callers = |edges| {
-            let edges = confirmed(TrafficResponse { edges, ..Default::default() }, HOST, "bank").edges;
-            edges
-                .into_iter()
-                .filter(|edge| !edge.inbound)
-                .map(|edge| edge.source.unwrap().namespace)
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(callers([&outbound[..], &inbound].concat()), ["shop"]);
-        assert_eq!(callers(outbound.to_vec()), ["bank"]);
     }
 
     #[test]

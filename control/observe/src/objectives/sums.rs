@@ -5,29 +5,29 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::goal::Counts;
+use super::sli::SliCounts;
 
 /// The time that is known by minute, in minutes.
 pub(super) const MINUTES: u64 = 6 * 60;
 
 #[derive(Debug, Default)]
-pub(super) struct Sums {
-    minutes: BTreeMap<u64, Counts>,
-    hours: BTreeMap<u64, Counts>,
+pub(super) struct RequestSums {
+    minutes: BTreeMap<u64, SliCounts>,
+    hours: BTreeMap<u64, SliCounts>,
     /// The first minute that is not in `hours`.
     open_from: u64,
     /// The first hour that is not stored as it is.
     unsaved_from: u64,
 }
 
-impl Sums {
+impl RequestSums {
     /// The sums that were stored.
-    pub(super) fn stored(hours: BTreeMap<u64, Counts>, open_from: u64) -> Self {
+    pub(super) fn stored(hours: BTreeMap<u64, SliCounts>, open_from: u64) -> Self {
         Self { minutes: BTreeMap::new(), hours, open_from, unsaved_from: open_from / 60 }
     }
 
     /// Sets the counts of these minutes.
-    pub(super) fn set(&mut self, from: u64, minutes: BTreeMap<u64, Counts>) {
+    pub(super) fn set(&mut self, from: u64, minutes: BTreeMap<u64, SliCounts>) {
         self.minutes.retain(|minute, _| *minute < from);
         self.minutes.extend(minutes.into_iter().filter(|(minute, _)| *minute >= from));
     }
@@ -53,7 +53,7 @@ impl Sums {
     }
 
     /// The hours that changed since the last call of [`saved`](Self::saved).
-    pub(super) fn unsaved(&self) -> impl Iterator<Item = (u64, Counts)> + '_ {
+    pub(super) fn unsaved(&self) -> impl Iterator<Item = (u64, SliCounts)> + '_ {
         self.hours.range(self.unsaved_from..).map(|(hour, counts)| (*hour, *counts))
     }
 
@@ -63,9 +63,9 @@ impl Sums {
     }
 
     /// The requests within `window` before the end of `minute`.
-    pub(super) fn within(&self, minute: u64, window: Duration) -> Counts {
+    pub(super) fn within(&self, minute: u64, window: Duration) -> SliCounts {
         let from = minute.saturating_sub(window.as_secs() / 60);
-        let mut total = Counts::default();
+        let mut total = SliCounts::default();
         if minute - from <= MINUTES {
             self.minutes.range(from..=minute).for_each(|(_, counts)| total.add(*counts));
         } else {
@@ -82,38 +82,38 @@ mod tests {
 
     const HOUR: Duration = Duration::from_hours(1);
 
-    fn minutes(range: std::ops::Range<u64>) -> BTreeMap<u64, Counts> {
-        range.map(|minute| (minute, Counts { good: 1, all: 2 })).collect()
+    fn minutes(range: std::ops::Range<u64>) -> BTreeMap<u64, SliCounts> {
+        range.map(|minute| (minute, SliCounts { good: 1, all: 2 })).collect()
     }
 
     #[test]
     fn each_minute_is_added_once() {
-        let mut sums = Sums::default();
+        let mut sums = RequestSums::default();
         sums.set(6000, minutes(6000..6100));
         sums.close(6090, HOUR * 720);
         sums.close(6090, HOUR * 720);
         sums.set(6098, minutes(6098..6101));
-        assert_eq!(sums.within(6100, HOUR * 24), Counts { good: 101, all: 202 });
-        assert_eq!(sums.within(6100, Duration::from_mins(5)), Counts { good: 6, all: 12 });
+        assert_eq!(sums.within(6100, HOUR * 24), SliCounts { good: 101, all: 202 });
+        assert_eq!(sums.within(6100, Duration::from_mins(5)), SliCounts { good: 6, all: 12 });
         assert_eq!(
             sums.unsaved().collect::<Vec<_>>(),
-            [(100, Counts { good: 60, all: 120 }), (101, Counts { good: 30, all: 60 })]
+            [(100, SliCounts { good: 60, all: 120 }), (101, SliCounts { good: 30, all: 60 })]
         );
         sums.saved();
-        assert_eq!(sums.unsaved().count(), 1, "the last hour goes on");
+        assert_eq!(sums.unsaved().count(), 1, "the last hour is still open");
     }
 
     #[test]
-    fn another_member_goes_on_where_the_last_one_was() {
-        let stored = BTreeMap::from([(100, Counts { good: 50, all: 60 }), (101, Counts { good: 5, all: 10 })]);
-        let mut sums = Sums::stored(stored, 6070);
+    fn another_member_resumes_from_the_stored_sums() {
+        let stored = BTreeMap::from([(100, SliCounts { good: 50, all: 60 }), (101, SliCounts { good: 5, all: 10 })]);
+        let mut sums = RequestSums::stored(stored, 6070);
         sums.set(6000, minutes(6000..6081)); // What members still have in memory.
         sums.close(6080, HOUR * 24);
-        assert_eq!(sums.within(6080, HOUR * 24), Counts { good: 50 + 5 + 11, all: 60 + 10 + 22 });
+        assert_eq!(sums.within(6080, HOUR * 24), SliCounts { good: 50 + 5 + 11, all: 60 + 10 + 22 });
         sums.close(6000 + 24 * 60 + 60, HOUR * 24);
         assert_eq!(
             sums.within(6000 + 24 * 60 + 60, HOUR * 24),
-            Counts { good: 5 + 11, all: 10 + 22 },
+            SliCounts { good: 5 + 11, all: 10 + 22 },
             "an hour is too old"
         );
     }

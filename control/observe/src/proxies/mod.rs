@@ -2,7 +2,7 @@
 //!
 //! - A proxy whose connection broke stays listed for some time. One that shut down gracefully does not.
 
-mod newest;
+mod dedup;
 mod state;
 
 use std::{
@@ -13,7 +13,7 @@ use std::{
 use proto::mesh::{ObservedProxy, ProxyReport, ProxyState, UnhealthyEndpoint};
 use types::SpiffeId;
 
-pub(crate) use newest::newest;
+pub(crate) use dedup::dedup_proxies;
 pub use state::{ConfigState, ProxyNode, proxy_problems};
 
 /// Problems of one proxy that are kept.
@@ -26,6 +26,8 @@ const UNHEALTHY_MAX: usize = 100;
 /// A proxy, by its certificate and the ID of its xDS node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ProxyKey {
+    /// The account, or the joined host, whose limits it uses.
+    pub(crate) origin: SpiffeId,
     pub(crate) account: SpiffeId,
     pub(crate) node: String,
 }
@@ -64,7 +66,7 @@ impl Reports {
     }
 
     pub(crate) fn put(&mut self, key: &ProxyKey, stream: u64, report: &ProxyReport) {
-        if !self.proxies.contains_key(key) && !self.has_capacity(&key.account) {
+        if !self.proxies.contains_key(key) && !self.has_capacity(&key.origin) {
             return;
         }
         let shorten = |text: &String| text.chars().take(PROBLEM_LENGTH_MAX).collect::<String>();
@@ -87,8 +89,8 @@ impl Reports {
 
     /// Whether the account may have one more proxy. Evicts its proxy that has been disconnected for longest, if it has
     /// to.
-    fn has_capacity(&mut self, account: &SpiffeId) -> bool {
-        let own = self.proxies.iter().filter(|(key, _)| key.account == *account);
+    fn has_capacity(&mut self, origin: &SpiffeId) -> bool {
+        let own = self.proxies.iter().filter(|(key, _)| key.origin == *origin);
         if own.clone().count() >= self.account_max {
             let disconnected = own.filter_map(|(key, reported)| Some((reported.disconnected?, key.clone())));
             let Some((_, oldest)) = disconnected.min_by_key(|(disconnected, _)| *disconnected) else { return false };
@@ -166,7 +168,8 @@ mod tests {
     const ACCOUNT: &str = "spiffe://cluster.local/ns/default/sa/a";
 
     fn key(node: &str) -> ProxyKey {
-        ProxyKey { account: SpiffeId::parse(ACCOUNT).expect("valid"), node: node.to_owned() }
+        let account = SpiffeId::parse(ACCOUNT).expect("valid");
+        ProxyKey { origin: account.clone(), account, node: node.to_owned() }
     }
 
     fn state(node: &str) -> ProxyState {
@@ -226,7 +229,7 @@ mod tests {
             reports.proxies.contains_key(&key("c")) && !reports.proxies.contains_key(&key("b")),
             "it was disconnected"
         );
-        let other = |node: &str| ProxyKey { account: SpiffeId::parse("spiffe://a/b").expect("valid"), ..key(node) };
+        let other = |node: &str| ProxyKey { origin: SpiffeId::parse("spiffe://a/b").expect("valid"), ..key(node) };
         for node in ["a", "b"] {
             reports.put(&other(node), 1, &ProxyReport::default());
         }

@@ -1,4 +1,4 @@
-//! Who may tap what. Single requests show paths and clients, so an editor sees only those of its own services.
+//! Authorization of taps. Single requests show paths and clients, so an editor sees only those of its own services.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,8 +18,8 @@ use crate::ObserveState;
 /// How often the access to an open tap is checked again.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Opens a tap that ends when `user` loses the right to it, or when the dashboard's `session` ends. `user` is `None` where the
-/// dashboard is open without signing in.
+/// Opens a tap that ends when `user` loses permission, or when the dashboard's `session` ends. `user` is `None` where
+/// the dashboard is open without signing in.
 pub(crate) async fn tap_as(
     shared: &Arc<ObserveState>,
     request: TapRequest,

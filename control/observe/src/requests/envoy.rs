@@ -5,6 +5,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use control::OpenStream;
 use parking_lot::Mutex;
 use proto::{
     envoy::service::accesslog::v3::{
@@ -15,10 +16,17 @@ use proto::{
     mesh::{LoggedRequest, ReportedEdge, Responses, Traffic, TrafficPeer},
 };
 use tonic::{Request, Response, Status, Streaming};
-use types::{Durations, SpiffeId};
+use types::{DurationHistogram, SpiffeId};
 
-use super::{envoy_entry, log::sanitized};
-use crate::{ObserveState, report::own_peer, series::number};
+use super::{
+    envoy_entry,
+    log::{REQUESTS_MAX, sanitized},
+};
+use crate::{
+    ObserveState,
+    report::{own_peer, shorten, truncated},
+    series::number,
+};
 
 /// The log that every Envoy of the mesh has.
 const MESH_LOG: &str = "meshstore";
@@ -43,15 +51,15 @@ impl AccessLogService for AccessLogs {
         let shared = &self.0;
         let open = shared.requests.envoy_streams.open(&request)?;
         let mut messages = request.into_inner();
-        let Some(first) = messages.message().await? else { return Ok(Response::new(StreamAccessLogsResponse {})) };
-        let Identifier { node, log_name } =
-            first.identifier.clone().ok_or_else(|| Status::invalid_argument("the first message names no log"))?;
-        let own = node.as_ref().map(envoy_entry::workload).unwrap_or_default();
-        let account = open.account();
-        let _reporting = (log_name == MESH_LOG).then(|| shared.requests.envoys.add(account));
+        let Some(mut first) = messages.message().await? else { return Ok(Response::new(StreamAccessLogsResponse {})) };
+        let identifier = first.identifier.take();
+        let (log_name, own) = identifier
+            .map(log_and_workload)
+            .ok_or_else(|| Status::invalid_argument("the first message names no log"))?;
+        let _reporting = (log_name == MESH_LOG).then(|| shared.requests.envoys.add(open.account()));
         let mut next = Some(first);
         while let Some(message) = next {
-            shared.receive_log(account, &own, &log_name, message);
+            shared.receive_log(&open, &own, &log_name, message);
             next = tokio::select! {
                 ended = open.ended() => return Err(ended),
                 message = messages.message() => message?,
@@ -62,30 +70,45 @@ impl AccessLogService for AccessLogs {
 }
 
 impl ObserveState {
-    fn receive_log(&self, account: &SpiffeId, own: &TrafficPeer, log: &str, message: StreamAccessLogsMessage) {
-        let requests: Vec<_> = match message.log_entries {
-            Some(LogEntries::HttpLogs(logs)) => {
-                logs.log_entry.into_iter().map(|entry| envoy_entry::http(entry, own)).collect()
-            }
-            Some(LogEntries::TcpLogs(logs)) => {
-                logs.log_entry.into_iter().filter_map(|entry| envoy_entry::tcp(entry, own)).collect()
-            }
-            None => return,
-        };
-        let mut requests: Vec<_> = requests.into_iter().map(|request| sanitized(request, account)).collect();
+    fn receive_log(&self, stream: &OpenStream, own: &TrafficPeer, log: &str, message: StreamAccessLogsMessage) {
+        let account = stream.account();
+        let mut requests = logged_requests(message, account, own);
         if log == MESH_LOG {
-            self.add_edges(&own_peer(account, own.clone()), requests.iter().map(edge).collect());
+            self.add_edges(stream.origin(), &own_peer(account, own.clone()), requests.iter().map(edge).collect());
         } else {
             for request in &mut requests {
                 request.providers = vec![log.to_owned()];
             }
         }
-        self.receive_requests(account, requests);
+        self.receive_requests(stream.origin(), requests);
     }
 }
 
+/// Both are bounded, since each entry gets a copy.
+fn log_and_workload(Identifier { node, log_name }: Identifier) -> (String, TrafficPeer) {
+    (shorten(&log_name), truncated(node.as_ref().map(envoy_entry::workload).unwrap_or_default()))
+}
+
+/// The entries of an access log, as far as the certificate of `account` confirms them.
+pub(crate) fn logged_requests(
+    message: StreamAccessLogsMessage,
+    account: &SpiffeId,
+    own: &TrafficPeer,
+) -> Vec<LoggedRequest> {
+    let requests: Vec<_> = match message.log_entries {
+        Some(LogEntries::HttpLogs(logs)) => {
+            logs.log_entry.into_iter().take(REQUESTS_MAX).map(|entry| envoy_entry::http(entry, own)).collect()
+        }
+        Some(LogEntries::TcpLogs(logs)) => {
+            logs.log_entry.into_iter().take(REQUESTS_MAX).filter_map(|entry| envoy_entry::tcp(entry, own)).collect()
+        }
+        None => Vec::new(),
+    };
+    requests.into_iter().map(|request| sanitized(request, account)).collect()
+}
+
 /// One request as traffic.
-fn edge(request: &LoggedRequest) -> ReportedEdge {
+pub(crate) fn edge(request: &LoggedRequest) -> ReportedEdge {
     let traffic_peer = |traffic_peer: &Option<TrafficPeer>| traffic_peer.clone().unwrap_or_default();
     let source = traffic_peer(&request.source);
     let destination = traffic_peer(&request.destination);
@@ -110,7 +133,7 @@ fn traffic(request: &LoggedRequest) -> Traffic {
     }
     *traffic.class_mut(request.response_code, request.grpc_status) = 1;
     let duration = Duration::from_micros(request.duration_micros);
-    traffic.durations = one_in(Durations::MESH.iter().take_while(|bound| **bound < duration).count());
+    traffic.durations = one_in(DurationHistogram::MESH.iter().take_while(|bound| **bound < duration).count());
     traffic.duration_micros = request.duration_micros;
     traffic.request_sizes = one_in(size_bucket(request_bytes));
     traffic.response_sizes = one_in(size_bucket(response_bytes));
@@ -119,7 +142,7 @@ fn traffic(request: &LoggedRequest) -> Traffic {
 
 /// The bucket of a size. The numbers of the bounds in bytes are those of the durations in milliseconds.
 fn size_bucket(bytes: u64) -> usize {
-    Durations::MESH.iter().take_while(|bound| bound.as_secs_f64() * 1000.0 < number(bytes)).count()
+    DurationHistogram::MESH.iter().take_while(|bound| bound.as_secs_f64() * 1000.0 < number(bytes)).count()
 }
 
 /// A histogram with one count.
@@ -145,9 +168,9 @@ pub(crate) struct EnvoyAccounts(Arc<Mutex<HashMap<SpiffeId, usize>>>);
 
 impl EnvoyAccounts {
     /// Counts a stream until the result is dropped.
-    fn add(&self, account: &SpiffeId) -> Reporting {
+    fn add(&self, account: &SpiffeId) -> ReportingGuard {
         *self.0.lock().entry(account.clone()).or_default() += 1;
-        Reporting { accounts: Arc::clone(&self.0), account: account.clone() }
+        ReportingGuard { accounts: Arc::clone(&self.0), account: account.clone() }
     }
 
     /// `NAMESPACE/SERVICE_ACCOUNT` of each.
@@ -158,12 +181,12 @@ impl EnvoyAccounts {
     }
 }
 
-struct Reporting {
+struct ReportingGuard {
     accounts: Arc<Mutex<HashMap<SpiffeId, usize>>>,
     account: SpiffeId,
 }
 
-impl Drop for Reporting {
+impl Drop for ReportingGuard {
     fn drop(&mut self) {
         let mut accounts = self.accounts.lock();
         if let Some(streams) = accounts.get_mut(&self.account) {
@@ -189,8 +212,8 @@ mod tests {
             ..LoggedRequest::default()
         };
         let counts = |request| {
-            let Traffic { succeeded, client_errors, server_errors, unanswered, .. } = traffic(&request);
-            [succeeded, client_errors, server_errors, unanswered]
+            let Traffic { succeeded, client_errors, server_errors, no_response, .. } = traffic(&request);
+            [succeeded, client_errors, server_errors, no_response]
         };
         let cases = [
             (200, None, [1, 0, 0, 0]),
@@ -208,6 +231,12 @@ mod tests {
             (vec![0, 0, 1], 10),
             "up to 5 ms, and up to 1000 bytes"
         );
+    }
+
+    #[test]
+    fn what_each_entry_repeats_is_bounded() {
+        let (log, _) = log_and_workload(Identifier { node: None, log_name: "a".repeat(1 << 20) });
+        assert_eq!(log.len(), 253);
     }
 
     #[test]

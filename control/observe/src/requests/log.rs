@@ -16,6 +16,8 @@ use crate::{
 
 /// Maximum length of a string field of a request. Longer ones are truncated.
 const TEXT_LENGTH_MAX: usize = 2048;
+/// Requests of one message that count. Even an empty one takes kilobytes as a log record. Our proxy sends at most 1,000.
+pub(super) const REQUESTS_MAX: usize = 4096;
 
 /// Receives the requests of a proxy, and sends it the tap filters.
 pub(crate) fn log_requests(
@@ -57,8 +59,8 @@ impl LogStream {
                 message = self.requests.message() => {
                     let Some(message) = message? else { return Ok(None) };
                     let account = self.open.account();
-                    let requests = message.requests.into_iter().map(|request| sanitized(request, account)).collect();
-                    self.shared.receive_requests(account, requests);
+                    let requests = message.requests.into_iter().take(REQUESTS_MAX).map(|request| sanitized(request, account)).collect();
+                    self.shared.receive_requests(self.open.origin(), requests);
                 }
             }
         }
@@ -67,12 +69,11 @@ impl LogStream {
 
 impl ObserveState {
     /// Passes requests on to the open taps, and to the backends that they name.
-    pub(super) fn receive_requests(&self, account: &SpiffeId, requests: Vec<LoggedRequest>) {
+    pub(super) fn receive_requests(&self, origin: &SpiffeId, requests: Vec<LoggedRequest>) {
         self.requests.taps.publish(&requests);
         let logged: Vec<_> = requests.into_iter().filter(|request| !request.providers.is_empty()).collect();
-        let bytes: usize = logged.iter().map(prost::Message::encoded_len).sum();
-        if !logged.is_empty() && self.requests.allows(account, bytes) {
-            self.backends.log(&logged);
+        if !logged.is_empty() {
+            self.requests.export(origin, || self.backends.log(&logged));
         }
     }
 }

@@ -10,7 +10,7 @@
 
 mod access;
 mod cluster;
-mod envoy;
+pub(crate) mod envoy;
 mod envoy_entry;
 mod log;
 mod pairs;
@@ -42,7 +42,7 @@ pub(crate) struct Requests {
     taps: Arc<Taps>,
     /// The accounts whose traffic is known from Envoys.
     pub(crate) envoys: EnvoyAccounts,
-    /// Bytes for backends, by account.
+    /// Bytes for backends, by account or host.
     rates: Mutex<RateLimiter<SpiffeId>>,
 }
 
@@ -58,8 +58,14 @@ impl Requests {
         }
     }
 
-    /// Whether the proxies of an account may send this much to backends now.
-    fn allows(&self, account: &SpiffeId, bytes: usize) -> bool {
-        self.rates.lock().take(account, bytes as u64, Instant::now()).is_ok()
+    /// Runs `export`, unless `origin` has sent too much to backends. It returns the encoded bytes, which may be a hundred times
+    /// those on the wire.
+    fn export(&self, origin: &SpiffeId, export: impl FnOnce() -> usize) -> bool {
+        let is_allowed = self.rates.lock().take(origin, 0, Instant::now()).is_ok();
+        if is_allowed {
+            let bytes = export();
+            self.rates.lock().charge(origin, bytes as u64, Instant::now());
+        }
+        is_allowed
     }
 }

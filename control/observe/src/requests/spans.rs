@@ -39,20 +39,19 @@ impl TraceService for Spans {
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
         let account = control::caller(&request)?;
+        let origin = self.0.streams.origin_of(&request)?;
         let names = backends(request.metadata());
         let mut spans = request.into_inner();
-        if !self.0.requests.allows(&account, prost::Message::encoded_len(&spans)) {
-            return Err(Status::resource_exhausted(format!(
-                "the proxies of {account} send too many spans: try again later"
-            )));
-        }
         for resource in &mut spans.resource_spans {
             let attributes = &mut resource.resource.get_or_insert_default().attributes;
             attributes.retain(|attribute| attribute.key != SENDER);
             let value = Some(AnyValue { value: Some(Value::StringValue(account.to_string())) });
             attributes.push(KeyValue { key: SENDER.to_owned(), value, ..KeyValue::default() });
         }
-        self.0.backends.trace(names.as_deref(), &spans);
+        if !self.0.requests.export(&origin, || self.0.backends.trace(names.as_deref(), &spans)) {
+            let text = format!("the proxies of {origin} send too many spans: try again later");
+            return Err(Status::resource_exhausted(text));
+        }
         Ok(Response::new(ExportTraceServiceResponse::default()))
     }
 }

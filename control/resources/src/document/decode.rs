@@ -46,7 +46,7 @@ pub(crate) type Ignored = (&'static str, &'static str, &'static [&'static str]);
 /// The name of the type that durations are read as.
 const DURATION: &str = "DurationText";
 /// The most values of a wrong type that one document reports.
-const WRONG_TYPES_MAX: usize = 50;
+const TYPE_ERRORS_MAX: usize = 50;
 
 impl Schema {
     fn unsupported(&self, of: &str, name: &str) -> Option<&'static Unsupported> {
@@ -62,25 +62,25 @@ impl Schema {
 
 /// Reads `node` as a `T` and adds the errors to `findings`. Returns `None` if a value could not be read.
 pub(crate) fn decode<T: DeserializeOwned>(node: &Node, schema: Schema, findings: &mut Vec<Finding>) -> Option<T> {
-    let mut wrong = Vec::<Finding>::new();
+    let mut type_errors = Vec::<Finding>::new();
     loop {
-        let state = DecoderState { schema, findings: RefCell::default(), wrong: &wrong };
+        let state = DecoderState { schema, findings: RefCell::default(), type_errors: &type_errors };
         let result = T::deserialize(Decoder { node, path: &Path::Root, state: &state });
         let found = state.findings.into_inner();
         let (value, is_last) = match result {
-            Ok(value) => (Some(value).filter(|_| wrong.is_empty()), true),
+            Ok(value) => (Some(value).filter(|_| type_errors.is_empty()), true),
             Err(failure) => {
                 let finding = failure.finding(node);
                 let is_last = finding.field.is_empty()
-                    || wrong.len() == WRONG_TYPES_MAX
-                    || wrong.iter().any(|earlier| earlier.field == finding.field);
-                wrong.push(finding);
+                    || type_errors.len() == TYPE_ERRORS_MAX
+                    || type_errors.iter().any(|earlier| earlier.field == finding.field);
+                type_errors.push(finding);
                 (None, is_last)
             }
         };
         if is_last {
             let start = findings.len();
-            findings.extend(found.into_iter().chain(wrong));
+            findings.extend(found.into_iter().chain(type_errors));
             findings[start..].sort_by_key(|finding| finding.line);
             return value;
         }
@@ -106,14 +106,14 @@ struct DecoderState<'a> {
     schema: Schema,
     findings: RefCell<Vec<Finding>>,
     /// Values of a wrong type, which are omitted.
-    wrong: &'a [Finding],
+    type_errors: &'a [Finding],
 }
 
 impl DecoderState<'_> {
-    fn is_wrong(&self, path: &Path<'_>) -> bool {
-        !self.wrong.is_empty() && {
+    fn has_type_error(&self, path: &Path<'_>) -> bool {
+        !self.type_errors.is_empty() && {
             let path = path.to_string();
-            self.wrong.iter().any(|finding| finding.field == path)
+            self.type_errors.iter().any(|finding| finding.field == path)
         }
     }
 }
@@ -240,7 +240,7 @@ impl Decoder<'_> {
         let key = if self.state.schema.allows_snake_case { camel_case(&entry.key) } else { Cow::Borrowed(&*entry.key) };
         if self.state.schema.is_ignored(name, &key, &entry.node)
             || entry.node.value == Value::Null && fields.contains(&&*key)
-            || self.state.is_wrong(&Path::Field(self.path, &key))
+            || self.state.has_type_error(&Path::Field(self.path, &key))
         {
             return None;
         }
@@ -344,7 +344,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         let Value::Map(entries) = &self.node.value else { return Err(self.expected("a map", String::new())) };
-        let valid = entries.iter().filter(|entry| !self.state.is_wrong(&Path::Field(self.path, &entry.key)));
+        let valid = entries.iter().filter(|entry| !self.state.has_type_error(&Path::Field(self.path, &entry.key)));
         let fields = valid.map(|entry| (Cow::Borrowed(&*entry.key), &entry.node)).collect::<Vec<_>>();
         visitor.visit_map(Fields::of(self, fields)).map_err(|failure| self.locate(failure))
     }
@@ -371,9 +371,9 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         let one_of = format!("one of {}", named.join(", "));
         let text = self.node.text().ok_or_else(|| self.expected(&one_of, String::new()))?;
         // In Istio's API, a gateway's protocol is a string in any case.
-        let is_meant =
+        let is_match =
             |variant: &&&str| **variant == text || (name == "GatewayProtocol" && variant.eq_ignore_ascii_case(text));
-        if let Some(variant) = variants.iter().find(is_meant) {
+        if let Some(variant) = variants.iter().find(is_match) {
             return visitor.visit_enum(StrDeserializer::new(variant)).map_err(|failure| self.locate(failure));
         }
         let unsupported = self.state.schema.unsupported(name, text);
@@ -394,8 +394,8 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         let (message, suggestion) = if let Some(row) = unsupported {
             (row.message(text), choice)
         } else {
-            let meant = closest(text, named);
-            (format!("unknown value {text:?}"), meant.map_or(choice, |meant| format!("did you mean {meant}?")))
+            let similar = closest(text, named);
+            (format!("unknown value {text:?}"), similar.map_or(choice, |similar| format!("did you mean {similar}?")))
         };
         Err(self.locate(DecodeError { message, suggestion, at: None }))
     }
@@ -417,7 +417,8 @@ impl<'de, 'a, I: Iterator<Item = (usize, &'a Node)>> SeqAccess<'de> for Items<'_
 
     fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, DecodeError> {
         let of = self.of;
-        let Some((index, node)) = self.items.find(|(index, _)| !of.state.is_wrong(&Path::Item(of.path, *index))) else {
+        let Some((index, node)) = self.items.find(|(index, _)| !of.state.has_type_error(&Path::Item(of.path, *index)))
+        else {
             return Ok(None);
         };
         let path = Path::Item(self.of.path, index);

@@ -35,7 +35,7 @@ impl Unsupported {
 
     /// The error or warning about `subject`, which is one of the fields or values.
     pub(crate) fn message(&self, subject: &str) -> String {
-        let verdict = if self.is_ignored { "has no effect here" } else { "is not supported" };
-        format!("{subject} {verdict}: {}", self.reason)
+        let result = if self.is_ignored { "has no effect here" } else { "is not supported" };
+        format!("{subject} {result}: {}", self.reason)
     }
 }

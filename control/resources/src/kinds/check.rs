@@ -235,10 +235,10 @@ impl Check {
         self.accepted_by_proxy(field, xds::check_expression(text));
     }
 
-    fn accepted_by_proxy(&mut self, field: impl Display, verdict: Result<(), xds::CheckError>) {
-        let Err(error) = verdict else { return };
-        let meant = error.unknown.map(|unknown| did_you_mean(&unknown.name, unknown.known));
-        self.issue(field, error.message, meant.filter(|meant| !meant.is_empty()).unwrap_or(error.suggestion));
+    fn accepted_by_proxy(&mut self, field: impl Display, result: Result<(), xds::CheckError>) {
+        let Err(error) = result else { return };
+        let similar = error.unknown.map(|unknown| did_you_mean(&unknown.name, unknown.known));
+        self.issue(field, error.message, similar.filter(|similar| !similar.is_empty()).unwrap_or(error.suggestion));
     }
 
     /// Text that becomes a part of a header.

@@ -93,7 +93,7 @@ message! {
 }
 
 /// What Kubernetes copies from pods, nodes and the Service.
-const COPIED: &[Ignored] = &[
+const KUBERNETES_FIELDS: &[Ignored] = &[
     ("EndpointAddress", "hostname", &[]),
     ("EndpointAddress", "nodeName", &[]),
     ("EndpointAddress", "targetRef", &[]),
@@ -124,7 +124,7 @@ impl ConfigKind for EndpointSlice {
         "Kubernetes has deprecated it: a ServiceEntry may list names",
     )];
 
-    const FILLED_IN: &'static [Ignored] = COPIED;
+    const FILLED_IN: &'static [Ignored] = KUBERNETES_FIELDS;
 
     const FIELDS_AT_TOP: bool = true;
 
@@ -144,7 +144,7 @@ impl ConfigKind for EndpointSlice {
 impl ConfigKind for Endpoints {
     const NAMES: Names = Names::core("Endpoints", "endpoints", &["ep"]);
 
-    const FILLED_IN: &'static [Ignored] = COPIED;
+    const FILLED_IN: &'static [Ignored] = KUBERNETES_FIELDS;
 
     const FIELDS_AT_TOP: bool = true;
 

@@ -87,7 +87,7 @@ pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
     const HAS_REFERENCES: bool = true;
 
     /// Whether the kind's resources come from other clusters. The mesh API does not change them, and `all` does not list them.
-    const IS_LEARNED: bool = false;
+    const IS_IMPORTED: bool = false;
 
     /// Redacts confidential values.
     fn redact_secrets(&mut self) {}

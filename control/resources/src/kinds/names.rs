@@ -133,7 +133,7 @@ impl KindFilter {
 
     /// Whether the filter selects this kind.
     pub fn contains(self, kind: Kind) -> bool {
-        (self == Self::All && !kind.is_learned()) || self == Self::One(kind) || self == Self::Named(kind.name())
+        (self == Self::All && !kind.is_imported()) || self == Self::One(kind) || self == Self::Named(kind.name())
     }
 }
 
@@ -141,7 +141,7 @@ fn unknown_kind(kind: &str) -> UnknownKind {
     let is_first = |kind: &&Kind| Kind::named(kind.name()).next() == Some(**kind);
     let names = || Kind::ALL.iter().filter(is_first).map(|kind| kind.name());
     let supported = format!("supported kinds are {}", names().collect::<Vec<_>>().join(", "));
-    let suggestion = closest(kind, names()).map_or(supported, |meant| format!("did you mean {meant:?}?"));
+    let suggestion = closest(kind, names()).map_or(supported, |similar| format!("did you mean {similar:?}?"));
     UnknownKind { field: "kind", message: format!("unknown kind {kind:?}"), suggestion }
 }
 

@@ -145,14 +145,14 @@ impl Objective {
 
     /// The settings for members.
     pub fn settings(&self, stored: &Stored) -> Option<ObjectiveSettings> {
-        let (goal, target) = match (&self.availability, &self.latency) {
-            (Some(Availability { target }), _) => (Goal::Availability, target),
-            (None, Some(Latency { threshold, target })) => (Goal::Latency(threshold.as_ref()?.0), target),
+        let (sli, target) = match (&self.availability, &self.latency) {
+            (Some(Availability { target }), _) => (Sli::Availability, target),
+            (None, Some(Latency { threshold, target })) => (Sli::Latency(threshold.as_ref()?.0), target),
             (None, None) => return None,
         };
         Some(ObjectiveSettings {
             host: stored.full_name(&self.service),
-            goal,
+            sli,
             target: target / 100.0,
             window: self.window.map_or(WINDOW, |Window(window)| window),
             rollback: self.rollback_id(stored.id()).map(|id| (id.namespace, id.name)),
@@ -160,7 +160,7 @@ impl Objective {
     }
 
     /// For example `99.9 % of requests succeed in 30 days`.
-    pub fn goal(&self) -> String {
+    pub fn summary(&self) -> String {
         let Window(window) = self.window.unwrap_or(Window(WINDOW));
         let hours = window.as_secs() / 3600;
         let window = if hours.is_multiple_of(24) { format!("{} days", hours / 24) } else { format!("{hours} hours") };
@@ -181,8 +181,8 @@ pub struct ObjectiveSettings {
     /// The host name of the service.
     pub host: String,
     /// Which requests are good.
-    pub goal: Goal,
-    /// The share of good requests, from 0 to 1.
+    pub sli: Sli,
+    /// The ratio of good requests, from 0 to 1.
     pub target: f64,
     /// The time in which the target holds.
     pub window: Duration,
@@ -191,9 +191,9 @@ pub struct ObjectiveSettings {
     pub rollback: Option<(String, String)>,
 }
 
-/// Which requests an SLO counts as good.
+/// The service level indicator (SLI): which requests an SLO counts as good.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Goal {
+pub enum Sli {
     /// Those with a response below 500, and by gRPC with the status OK.
     Availability,
     /// Those that complete within this time.

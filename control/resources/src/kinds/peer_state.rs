@@ -40,7 +40,7 @@ impl ConfigKind for PeerState {
 
     const HAS_REFERENCES: bool = false;
 
-    const IS_LEARNED: bool = true;
+    const IS_IMPORTED: bool = true;
 
     /// The link checks what a peer sends before it stores it.
     fn validate(&self, _check: &mut Check) {}

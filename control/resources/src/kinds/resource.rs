@@ -59,19 +59,19 @@ pub struct Resource {
 /// Why a stored value cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum UnreadableResource {
-    /// It is damaged, or has a field that this release does not know.
-    #[error("the stored value is damaged, or from a later release: {0}")]
+    /// It is corrupt, or has a field that this release does not know.
+    #[error("the stored value is corrupt, or from a later release: {0}")]
     Json(#[from] serde_json::Error),
     /// The same for a confidential kind, whose content must not be quoted.
-    #[error("the stored value is damaged, or from a later release")]
+    #[error("the stored value is corrupt, or from a later release")]
     Confidential,
     /// The `MeshConfig` in it has a field that this release does not know.
-    #[error("the stored MeshConfig is damaged, or from a later release: {0}")]
+    #[error("the stored MeshConfig is corrupt, or from a later release: {0}")]
     Settings(String),
     /// A later release has written it.
     #[error("this release does not know its kind")]
     UnknownKind,
-    /// This member lacks the key, or the value is damaged.
+    /// This member lacks the key, or the value is corrupt.
     #[error("cannot decrypt the stored value: {0}")]
     Encrypted(#[from] CipherError),
     /// The value names another resource than its key does.

@@ -113,7 +113,7 @@ impl ConfigKind for Secret {
             let message = "gateways do not staple OCSP responses, since nothing here renews them before they expire";
             check.warn(self.field(name), message, "");
         }
-        for name in REVOCATIONS.iter().filter(|name| self.get(name).is_some_and(|lists| !self.can_revoke_by(&lists))) {
+        for name in REVOCATIONS.iter().filter(|name| self.get(name).is_some_and(|lists| !self.is_valid_crl(&lists))) {
             let message = "this must be a version 2 CRL in PEM, with its CA certificates in ca.crt";
             check.issue(self.field(name), message, "OpenSSL writes version 2 if its configuration has a crlnumber");
         }
@@ -135,7 +135,7 @@ impl ConfigKind for Secret {
         {
             check.issue(self.field(name), error.to_string(), "");
         }
-        if let Some(Err(error)) = ca_certificates.map(|text| tls::web::authorities(&text)) {
+        if let Some(Err(error)) = ca_certificates.map(|text| tls::web::ca_certificates(&text)) {
             check.issue("data", error.to_string(), "use certificates in PEM");
         }
     }
@@ -176,8 +176,8 @@ impl Secret {
     }
 
     /// Whether a proxy can check certificates by these revocation lists.
-    fn can_revoke_by(&self, lists: &[u8]) -> bool {
-        let roots = self.ca_certificates().and_then(|text| tls::web::authorities(&text).ok());
+    fn is_valid_crl(&self, lists: &[u8]) -> bool {
+        let roots = self.ca_certificates().and_then(|text| tls::web::ca_certificates(&text).ok());
         let lists = CertificateRevocationListDer::pem_slice_iter(lists).collect::<Result<Vec<_>, _>>();
         let (Some(roots), Ok(lists)) = (roots, lists) else { return false };
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), tls::provider());

@@ -85,8 +85,8 @@ impl ConfigKind for Service {
     const NAMES: Names = Names::core("Service", "services", &["svc"]);
 
     const UNSUPPORTED: &'static [Unsupported] = &[
-        Unsupported::ignored("ServiceType", &["LoadBalancer", "NodePort"], FROM_OUTSIDE),
-        Unsupported::ignored("ServicePort", &["nodePort"], FROM_OUTSIDE),
+        Unsupported::ignored("ServiceType", &["LoadBalancer", "NodePort"], USE_GATEWAY),
+        Unsupported::ignored("ServicePort", &["nodePort"], USE_GATEWAY),
         Unsupported::ignored(
             "Service",
             &[
@@ -98,7 +98,7 @@ impl ConfigKind for Service {
                 "loadBalancerIP",
                 "loadBalancerSourceRanges",
             ],
-            FROM_OUTSIDE,
+            USE_GATEWAY,
         ),
         Unsupported::ignored(
             "Service",
@@ -197,7 +197,7 @@ impl ServicePort {
 
 /// The warning about a port for UDP or SCTP.
 pub(super) const TCP_ONLY: &str = "this port has no effect here: proxies forward TCP only";
-const FROM_OUTSIDE: &str = "use a Gateway for ingress traffic";
+const USE_GATEWAY: &str = "use a Gateway for ingress traffic";
 /// The `clusterIP` of a Service without an address.
 const HEADLESS: &str = "None";
 
@@ -224,8 +224,8 @@ impl Serialize for TargetPort {
 
 impl<'de> Deserialize<'de> for TargetPort {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Either;
-        impl Visitor<'_> for Either {
+        struct TargetPortVisitor;
+        impl Visitor<'_> for TargetPortVisitor {
             type Value = TargetPort;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -244,6 +244,6 @@ impl<'de> Deserialize<'de> for TargetPort {
                 Ok(TargetPort::Name(value.to_owned()))
             }
         }
-        deserializer.deserialize_any(Either)
+        deserializer.deserialize_any(TargetPortVisitor)
     }
 }

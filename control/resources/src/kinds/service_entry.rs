@@ -132,8 +132,8 @@ impl ServiceEntry {
         match self.resolution {
             Resolution::Static => host::Resolution::Static,
             Resolution::None if self.workload_selector.is_some() => host::Resolution::Static,
-            Resolution::None if !self.addresses.is_empty() => host::Resolution::Requested,
-            Resolution::None | Resolution::DynamicDns if host.starts_with('*') => host::Resolution::Requested,
+            Resolution::None if !self.addresses.is_empty() => host::Resolution::Passthrough,
+            Resolution::None | Resolution::DynamicDns if host.starts_with('*') => host::Resolution::Passthrough,
             // Clients leave DNS resolution to the proxy, which can resolve an exact host in advance.
             Resolution::None | Resolution::DynamicDns | Resolution::Dns => host::Resolution::Dns,
             Resolution::DnsRoundRobin => host::Resolution::DnsRoundRobin,
@@ -164,10 +164,10 @@ fn check_ports(check: &mut Check, entry: &ServiceEntry) {
     for (index, port) in entry.ports.iter().enumerate() {
         let field = format!("spec.ports[{index}]");
         check.port(format_args!("{field}.number"), port.number);
-        let is_requested = |host: &String| entry.resolution_of(host) == host::Resolution::Requested;
+        let is_passthrough = |host: &String| entry.resolution_of(host) == host::Resolution::Passthrough;
         // A proxy that starts TLS uses port 443 for a host without a port.
         let is_implied = [0, port.number].contains(&port.target_port) || (port.number, port.target_port) == (80, 443);
-        if !is_implied && entry.hosts.iter().any(is_requested) {
+        if !is_implied && entry.hosts.iter().any(is_passthrough) {
             let message = "this has no effect here: the proxy connects to the host and port that the client names";
             check.warn(format_args!("{field}.targetPort"), message, "use exact hosts with the resolution DNS");
         }

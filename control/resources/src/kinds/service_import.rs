@@ -61,7 +61,7 @@ impl ConfigKind for ServiceImport {
 
     const HAS_REFERENCES: bool = false;
 
-    const IS_LEARNED: bool = true;
+    const IS_IMPORTED: bool = true;
 
     fn validate(&self, check: &mut Check) {
         if !Self::service_and_peer(check.id()).is_some_and(|(service, peer)| is_label(service) && is_label(peer)) {

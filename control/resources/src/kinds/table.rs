@@ -41,8 +41,8 @@ macro_rules! kinds {
             }
 
             /// Whether its resources come from other clusters.
-            pub fn is_learned(self) -> bool {
-                match self { $(Self::$kind => $kind::IS_LEARNED,)* }
+            pub fn is_imported(self) -> bool {
+                match self { $(Self::$kind => $kind::IS_IMPORTED,)* }
             }
 
             /// Whether each of its resources belongs to a namespace.

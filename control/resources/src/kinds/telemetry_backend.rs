@@ -64,7 +64,8 @@ message! {
 message! {
     /// A file on each control plane member.
     FileTarget {
-        /// Required. A relative path below the directory `telemetry` in the member's data directory.
+        /// Required. A relative path below the directory `telemetry` in the member's data directory. At 100 MiB the
+        /// file is rotated to `PATH.1`, which replaces the one before.
         path: String,
     }
 }

@@ -7,7 +7,7 @@ use types::{is_dns_name, names::CREATE_SERVICE_LABEL};
 use super::{
     ConfigKind, Names,
     check::Check,
-    destination_rule::{LOCALITY_LABELS, Locality, WHOLE_LABEL},
+    destination_rule::{ISTIO_LOCALITY_LABEL, LOCALITY_LABELS, Locality},
 };
 use crate::document::field::message;
 
@@ -47,8 +47,8 @@ const APP_PORT_PREFIX: &str = "app-port.meshstore.io/";
 
 /// Whether any workload may have this label, with any value. Every other label, except `app` with the name of the workload's
 /// service account, needs an administrator's binding.
-pub fn is_free_label(key: &str) -> bool {
-    ["version", WHOLE_LABEL, TLS_MODE_LABEL, GROUP_LABEL, CREATE_SERVICE_LABEL].contains(&key)
+pub fn is_self_assignable_label(key: &str) -> bool {
+    ["version", ISTIO_LOCALITY_LABEL, TLS_MODE_LABEL, GROUP_LABEL, CREATE_SERVICE_LABEL].contains(&key)
         || LOCALITY_LABELS.contains(&key)
         || key.starts_with(APP_PORT_PREFIX)
 }
@@ -56,7 +56,7 @@ pub fn is_free_label(key: &str) -> bool {
 /// Checks a selector that decides which workloads get traffic or Secrets.
 pub(super) fn check_selector(check: &mut Check, field: &str, selector: &BTreeMap<String, String>) {
     check.labels(field, selector);
-    if !selector.is_empty() && selector.keys().all(|key| is_free_label(key)) {
+    if !selector.is_empty() && selector.keys().all(|key| is_self_assignable_label(key)) {
         let message = "a workload of any service account can give itself these labels";
         check.warn(field, message, "add app, or a label that join tokens or HostGrants bind");
     }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use config::{
-    Compiled, Encoded, ProxyConfig, ResourceType, Role,
+    Compiled, EncodedResource, ProxyConfig, ResourceType, Role,
     fuzzing::{mesh, proxy, trust_domain},
 };
 
@@ -81,22 +81,29 @@ struct ClientSubscription {
     /// The client subscribed to all resources with an empty list of names.
     implicit_wildcard: bool,
     names: BTreeSet<String>,
-    held: BTreeMap<String, Arc<Encoded>>,
+    client_resources: BTreeMap<String, Arc<EncodedResource>>,
 }
 
 struct Client {
     protocol: Protocol,
     session: Session,
     config: usize,
-    have: BTreeMap<ResourceType, ClientSubscription>,
+    subscriptions: BTreeMap<ResourceType, ClientSubscription>,
     /// Responses that the client has not read yet.
     inbox: VecDeque<Response>,
 }
 
 impl Client {
     fn new(protocol: Protocol) -> Self {
-        let have = ResourceType::all().map(|resource_type| (resource_type, ClientSubscription::default())).collect();
-        Self { protocol, session: Session::new(protocol, CONFIGS[0].clone()), config: 0, have, inbox: VecDeque::new() }
+        let subscriptions =
+            ResourceType::all().map(|resource_type| (resource_type, ClientSubscription::default())).collect();
+        Self {
+            protocol,
+            session: Session::new(protocol, CONFIGS[0].clone()),
+            config: 0,
+            subscriptions,
+            inbox: VecDeque::new(),
+        }
     }
 
     fn step(&mut self, action: u8, argument: u8) {
@@ -118,45 +125,46 @@ impl Client {
 
     /// Changes the subscription.
     fn subscribe(&mut self, resource_type: ResourceType, names: Vec<String>, is_unsubscribe: bool) {
-        let have = self.have.get_mut(&resource_type).expect("every type");
-        let first = !std::mem::replace(&mut have.is_open, true);
+        let subscription = self.subscriptions.get_mut(&resource_type).expect("every type");
+        let first = !std::mem::replace(&mut subscription.is_open, true);
         let is_all = names.iter().any(|name| name == WILDCARD);
         let without_wildcard: BTreeSet<String> = names.iter().filter(|name| *name != WILDCARD).cloned().collect();
         let names = match self.protocol {
             Protocol::StateOfTheWorld => {
                 let may_be_implicit =
-                    resource_type.is_wildcard() && (first || (have.wildcard && have.names.is_empty()));
-                have.implicit_wildcard = names.is_empty() && may_be_implicit;
-                (have.wildcard, have.names) = (is_all || have.implicit_wildcard, without_wildcard);
+                    resource_type.is_wildcard() && (first || (subscription.wildcard && subscription.names.is_empty()));
+                subscription.implicit_wildcard = names.is_empty() && may_be_implicit;
+                (subscription.wildcard, subscription.names) =
+                    (is_all || subscription.implicit_wildcard, without_wildcard);
                 Names::All(names)
             }
             Protocol::Delta if is_unsubscribe => {
-                have.wildcard &= !is_all;
-                have.names.retain(|name| !without_wildcard.contains(name));
-                have.wildcard |= first && resource_type.is_wildcard() && names.is_empty();
-                Names::Change { subscribe: Vec::new(), unsubscribe: names, held: Vec::new() }
+                subscription.wildcard &= !is_all;
+                subscription.names.retain(|name| !without_wildcard.contains(name));
+                subscription.wildcard |= first && resource_type.is_wildcard() && names.is_empty();
+                Names::Change { subscribe: Vec::new(), unsubscribe: names, client_resources: Vec::new() }
             }
             Protocol::Delta => {
-                have.wildcard |= is_all || (first && resource_type.is_wildcard() && names.is_empty());
-                have.names.extend(without_wildcard);
-                Names::Change { subscribe: names, unsubscribe: Vec::new(), held: Vec::new() }
+                subscription.wildcard |= is_all || (first && resource_type.is_wildcard() && names.is_empty());
+                subscription.names.extend(without_wildcard);
+                Names::Change { subscribe: names, unsubscribe: Vec::new(), client_resources: Vec::new() }
             }
         };
-        let wildcard = have.wildcard;
-        let wanted = &have.names;
-        have.held.retain(|name, _| wildcard || wanted.contains(name));
+        let wildcard = subscription.wildcard;
+        let wanted = &subscription.names;
+        subscription.client_resources.retain(|name, _| wildcard || wanted.contains(name));
         self.session.request(resource_type, Request { names, ..Request::default() });
     }
 
     /// Accepts or rejects a response, without changing the subscription.
     fn acknowledge(&mut self, resource_type: ResourceType, nonce: &str, error: Option<&str>) {
-        let have = &self.have[&resource_type];
-        if !have.is_open {
+        let subscription = &self.subscriptions[&resource_type];
+        if !subscription.is_open {
             return;
         }
         let names = match self.protocol {
             Protocol::Delta => Names::default(),
-            Protocol::StateOfTheWorld => Names::All(have.all()),
+            Protocol::StateOfTheWorld => Names::All(subscription.all()),
         };
         self.session
             .request(resource_type, Request { nonce: nonce.to_owned(), error: error.map(str::to_owned), names });
@@ -166,16 +174,16 @@ impl Client {
     /// sent again.
     fn read(&mut self, error: Option<&str>) {
         let Some(response) = self.inbox.pop_front() else { return };
-        let have = self.have.get_mut(&response.resource_type).expect("every type");
+        let subscription = self.subscriptions.get_mut(&response.resource_type).expect("every type");
         if self.protocol == Protocol::StateOfTheWorld && response.resource_type.is_wildcard() {
-            have.held.clear();
+            subscription.client_resources.clear();
         }
         for resource in response.resources {
-            if have.wildcard || have.names.contains(&resource.name) {
-                have.held.insert(resource.name.clone(), resource);
+            if subscription.wildcard || subscription.names.contains(&resource.name) {
+                subscription.client_resources.insert(resource.name.clone(), resource);
             }
         }
-        response.removed.iter().for_each(|name| drop(have.held.remove(name)));
+        response.removed.iter().for_each(|name| drop(subscription.client_resources.remove(name)));
         self.acknowledge(response.resource_type, &response.nonce, error);
     }
 
@@ -183,20 +191,24 @@ impl Client {
     fn reconnect(&mut self) {
         self.inbox.clear();
         self.session = Session::new(self.protocol, CONFIGS[self.config].clone());
-        for (resource_type, have) in &mut self.have {
-            if !have.wildcard && have.names.is_empty() {
+        for (resource_type, subscription) in &mut self.subscriptions {
+            if !subscription.wildcard && subscription.names.is_empty() {
                 // An empty list of names could mean all resources.
-                *have = ClientSubscription::default();
+                *subscription = ClientSubscription::default();
                 continue;
             }
             let names = match self.protocol {
                 Protocol::Delta => {
-                    let held = have.held.iter().map(|(name, held)| (name.clone(), held.version.to_string())).collect();
-                    Names::Change { subscribe: have.all(), unsubscribe: Vec::new(), held }
+                    let client_resources = subscription
+                        .client_resources
+                        .iter()
+                        .map(|(name, resource)| (name.clone(), resource.version.to_string()))
+                        .collect();
+                    Names::Change { subscribe: subscription.all(), unsubscribe: Vec::new(), client_resources }
                 }
                 Protocol::StateOfTheWorld => {
-                    have.held.clear();
-                    Names::All(have.all())
+                    subscription.client_resources.clear();
+                    Names::All(subscription.all())
                 }
             };
             self.session.request(*resource_type, Request { names, ..Request::default() });
@@ -214,21 +226,22 @@ impl Client {
         }
         let is_rejected = |resource_type| self.session.subscriptions[&resource_type].progress.rejected.is_some();
         let keeps = is_rejected(ResourceType::Listener) || is_rejected(ResourceType::Route);
-        for (resource_type, have) in self.have.iter().filter(|(_, have)| have.is_open) {
+        for (resource_type, subscription) in self.subscriptions.iter().filter(|(_, subscription)| subscription.is_open)
+        {
             let resources = CONFIGS[self.config].resources(*resource_type);
-            let wanted = resources.iter().filter(|one| have.wildcard || have.names.contains(&one.name));
+            let wanted = resources.iter().filter(|one| subscription.wildcard || subscription.names.contains(&one.name));
             let wanted: BTreeMap<_, _> = wanted.map(|one| (one.name.as_str(), one.version)).collect();
             for (name, version) in &wanted {
-                let held = have.held.get(*name);
-                assert!(held.is_some(), "{resource_type:?} {name} was not sent");
-                let is_same = held.is_some_and(|held| held.version.is_same_content(*version));
+                let received = subscription.client_resources.get(*name);
+                assert!(received.is_some(), "{resource_type:?} {name} was not sent");
+                let is_same = received.is_some_and(|resource| resource.version.is_same_content(*version));
                 assert!(is_same, "{resource_type:?} {name} is outdated");
             }
             let is_named_only = self.protocol == Protocol::StateOfTheWorld && !resource_type.is_wildcard();
             let is_referenced = matches!(resource_type, ResourceType::Cluster | ResourceType::Endpoints);
             if !(is_named_only || keeps && is_referenced) {
                 assert_eq!(
-                    have.held.keys().collect::<Vec<_>>(),
+                    subscription.client_resources.keys().collect::<Vec<_>>(),
                     wanted.keys().collect::<Vec<_>>(),
                     "{resource_type:?}"
                 );

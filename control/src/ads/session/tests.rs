@@ -53,7 +53,9 @@ impl Fixture {
         let names = names.iter().map(|&name| name.to_owned()).collect();
         let names = match self.session.protocol {
             Protocol::StateOfTheWorld => Names::All(names),
-            Protocol::Delta => Names::Change { subscribe: names, unsubscribe: Vec::new(), held: Vec::new() },
+            Protocol::Delta => {
+                Names::Change { subscribe: names, unsubscribe: Vec::new(), client_resources: Vec::new() }
+            }
         };
         self.session.request(resource_type, Request { names, ..Request::default() });
     }
@@ -187,7 +189,7 @@ fn clusters_are_removed_after_the_routes_to_them() {
     fixture.delete("b");
     let route = fixture.session.next().expect("the route table lost a host");
     assert_eq!(route.resource_type, ResourceType::Route);
-    assert!(fixture.session.next().is_none(), "the cluster stays until the routes are in force");
+    assert!(fixture.session.next().is_none(), "the cluster stays until the routes are ACKed");
     fixture.acknowledge(&route, None);
     let sent = fixture.accept_all();
     assert!(sent.contains(&(ResourceType::Cluster, vec![], names(&[B]))), "{sent:?}");
@@ -227,7 +229,7 @@ fn after_a_rejection_the_client_keeps_the_clusters_of_its_old_routes() {
         let next = fixture.session.next().expect("the next content");
         assert_eq!(next.resource_type, ResourceType::Route);
         fixture.acknowledge(&next, Some("still no"));
-        assert!(fixture.session.next().is_none(), "the routes in force may still point at b");
+        assert!(fixture.session.next().is_none(), "the active routes may still point at b");
         fixture.apply("apiVersion: v1\nkind: Service\nmetadata: {name: c}\nspec: {ports: [{name: http, port: 80}]}\n");
         let sent = fixture.accept_all();
         assert!(sent.iter().any(|(resource_type, ..)| *resource_type == ResourceType::Route), "{sent:?}");
@@ -288,7 +290,7 @@ fn an_old_nonce_is_ignored_but_its_names_count() {
         fixture.apply(WORKLOAD);
         fixture.session.next().expect("A again");
         let names = match protocol {
-            Protocol::Delta => Names::Change { subscribe: names(&[B]), unsubscribe: vec![], held: vec![] },
+            Protocol::Delta => Names::Change { subscribe: names(&[B]), unsubscribe: vec![], client_resources: vec![] },
             Protocol::StateOfTheWorld => Names::All(names(&[A, B])),
         };
         fixture
@@ -305,7 +307,7 @@ fn an_old_nonce_is_ignored_but_its_names_count() {
 fn a_reconnected_client_gets_only_changes() {
     let mut fixture = Fixture::new(Protocol::Delta);
     fixture.start();
-    let held: Vec<_> = fixture
+    let client_resources: Vec<_> = fixture
         .session
         .config()
         .resources(ResourceType::Cluster)
@@ -317,7 +319,7 @@ fn a_reconnected_client_gets_only_changes() {
     // Another member, which has compiled everything at another revision.
     let other = Compiled::new(fixture.snapshot.clone(), &trust_domain(), None);
     fixture.session = Session::new(Protocol::Delta, Arc::new(other.for_proxy(&sidecar("x"), None)));
-    let names_ = Names::Change { subscribe: names(&["*"]), unsubscribe: vec![], held };
+    let names_ = Names::Change { subscribe: names(&["*"]), unsubscribe: vec![], client_resources };
     fixture.session.request(ResourceType::Cluster, Request { names: names_, ..Request::default() });
     let sent = fixture.accept_all();
     assert_eq!(sent, [(ResourceType::Cluster, names(&[A]), vec![]), (ResourceType::Cluster, vec![], names(&["gone"]))]);
@@ -326,8 +328,8 @@ fn a_reconnected_client_gets_only_changes() {
 #[test]
 fn a_resource_that_a_reconnected_client_has_is_removed() {
     let mut fixture = Fixture::new(Protocol::Delta);
-    let held = vec![(A.to_owned(), "7-0000000000000000".to_owned())];
-    let names_ = Names::Change { subscribe: names(&["*"]), unsubscribe: vec![], held };
+    let client_resources = vec![(A.to_owned(), "7-0000000000000000".to_owned())];
+    let names_ = Names::Change { subscribe: names(&["*"]), unsubscribe: vec![], client_resources };
     fixture.session.request(ResourceType::Cluster, Request { names: names_, ..Request::default() });
     fixture.delete("a");
     let sent = fixture.accept_all();
@@ -340,7 +342,7 @@ fn a_deleted_resource_that_is_in_flight_is_removed() {
     let change = |subscribe: &[&str], unsubscribe: &[&str]| Names::Change {
         subscribe: names(subscribe),
         unsubscribe: names(unsubscribe),
-        held: vec![],
+        client_resources: vec![],
     };
     let cases = [
         (Protocol::StateOfTheWorld, [Names::All(vec![]), Names::All(names(&[B]))], (vec![], vec![])),
@@ -366,7 +368,9 @@ fn a_wildcard_without_resources_gets_an_empty_response() {
         let compiled = Compiled::new(Snapshot::empty(Revision::FIRST), &trust_domain(), None);
         let mut session = Session::new(protocol, Arc::new(compiled.for_proxy(&gateway(), None)));
         let names = match protocol {
-            Protocol::Delta => Names::Change { subscribe: names(&["*"]), unsubscribe: vec![], held: vec![] },
+            Protocol::Delta => {
+                Names::Change { subscribe: names(&["*"]), unsubscribe: vec![], client_resources: vec![] }
+            }
             Protocol::StateOfTheWorld => Names::All(vec![]),
         };
         session.request(ResourceType::Cluster, Request { names, ..Request::default() });

@@ -130,7 +130,7 @@ async fn a_signed_in_user_is_known_to_every_service() {
 }
 
 #[tokio::test]
-async fn a_user_header_from_outside_is_not_believed() {
+async fn an_end_user_header_from_outside_is_not_trusted() {
     let shop = Shop::open(Version::V2, "").await;
     let forged = HeaderMap::from_iter([(headers::END_USER, HeaderValue::from_static("jason"))]);
     shop.get(shop.page, "/productpage", forged).await;
@@ -144,8 +144,8 @@ async fn a_missing_service_shows_an_error_and_reviews_are_retried() {
     let response = shop.get(shop.page, "/productpage", HeaderMap::new()).await;
     assert_eq!(response.status, StatusCode::OK);
     assert!(response.text().contains("data-service=\"reviews\" data-failed=\"404\""), "{}", response.text());
-    let asked = shop.proxy.seen.lock().unwrap().iter().filter(|(host, _)| host == "reviews:9080").count();
-    assert_eq!(asked, 2);
+    let requests = shop.proxy.seen.lock().unwrap().iter().filter(|(host, _)| host == "reviews:9080").count();
+    assert_eq!(requests, 2);
 
     let shop = Shop::open(Version::V2, "ratings:9080").await;
     let response = shop.json(shop.reviews, "/reviews/0").await;

@@ -12,13 +12,13 @@ use crate::{
 
 /// Ratings accepts reviews, and denies productpage.
 pub(super) async fn unauthorized_denied(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
-    let ask = async |app| {
+    let call_ratings = async |app| {
         let pod = bookinfo.topology.pod(app, Version::V1);
         let probe = Probe { pod, host: "ratings:9080", path: "/ratings/0", user: None, client: Client::new() };
         probe.send().await
     };
-    let allowed = ask(App::Reviews).await?;
-    let refused = ask(App::Productpage).await?;
+    let allowed = call_ratings(App::Reviews).await?;
+    let denied = call_ratings(App::Productpage).await?;
     let from = format!("{NAMESPACE}/bookinfo-{}", App::Productpage.name());
     let reason = bookinfo.reason(&["--from", &from, "--to", "ratings", "GET /ratings/0"]).await?;
     Ok(Row {
@@ -26,11 +26,11 @@ pub(super) async fn unauthorized_denied(bookinfo: &Bookinfo) -> anyhow::Result<R
         expected: "denied by policy; reviews may call it".to_owned(),
         measured: format!(
             "productpage: {} {} ({reason}); reviews: {}",
-            refused.status.as_u16(),
-            refused.text(),
+            denied.status.as_u16(),
+            denied.text(),
             allowed.status
         ),
         effect: None,
-        passed: !reason.is_empty() && refused.status == StatusCode::FORBIDDEN && allowed.status == StatusCode::OK,
+        passed: !reason.is_empty() && denied.status == StatusCode::FORBIDDEN && allowed.status == StatusCode::OK,
     })
 }

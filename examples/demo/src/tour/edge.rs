@@ -44,19 +44,19 @@ pub(super) async fn token_required(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
     let claims = json!({ "iss": ISSUER, "sub": "jason", "exp": now + 600 });
     let token = encode(&Header::new(Algorithm::ES256), &claims, &key)?;
     let client = Client::new();
-    let ask = async |path, token: Option<&str>| {
+    let request_status = async |path, token: Option<&str>| {
         let value = token.map(|token| HeaderValue::from_str(&format!("Bearer {token}"))).transpose()?;
         let headers = HeaderMap::from_iter(value.map(|value| (header::AUTHORIZATION, value)));
         let call = Call { to: bookinfo.topology.page, host: HOST, path, headers, deadline: DEADLINE };
         Ok::<_, anyhow::Error>(client.get(call).await?.status)
     };
     // The gateway closes the connections that it has accepted before the policy, perhaps just when one is used.
-    let is_required = async || Ok(ask(API, None).await.is_ok_and(|status| status == StatusCode::FORBIDDEN));
+    let is_required = async || Ok(request_status(API, None).await.is_ok_and(|status| status == StatusCode::FORBIDDEN));
     eventually("the policy for the product API", is_required).await?;
-    let without = ask(API, None).await?;
-    let with = ask(API, Some(&token)).await?;
-    let forged = ask(API, Some("e30.e30.")).await?;
-    let page = ask("/productpage", None).await?;
+    let without = request_status(API, None).await?;
+    let with = request_status(API, Some(&token)).await?;
+    let forged = request_status(API, Some("e30.e30.")).await?;
+    let page = request_status("/productpage", None).await?;
     Ok(Row {
         step: "JWT authentication for the product API",
         expected: "403 without a JWT, 401 with a forged one, 200 with a valid one; the page needs none".to_owned(),
@@ -156,7 +156,7 @@ async fn visit(bookinfo: &Bookinfo, root: &CertificateDer<'_>) -> anyhow::Result
     roots.add(root.clone().into_owned())?;
     let config = ClientConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions()?;
     let connector = TlsConnector::from(Arc::new(config.with_root_certificates(roots).with_no_client_auth()));
-    let answer = async {
+    let response_status = async {
         let stream = TcpStream::connect(bookinfo.topology.secure_page).await?;
         let stream = connector.connect(ServerName::try_from(HOST)?, stream).await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
@@ -172,5 +172,5 @@ async fn visit(bookinfo: &Bookinfo, root: &CertificateDer<'_>) -> anyhow::Result
             exited = connection => { exited?; anyhow::bail!("the gateway closed the connection") }
         }
     };
-    timeout(DEADLINE, answer).await.context("the gateway did not respond in time")?
+    timeout(DEADLINE, response_status).await.context("the gateway did not respond in time")?
 }

@@ -106,7 +106,7 @@ async fn received(client: &Client, admin: SocketAddr) -> anyhow::Result<Vec<(Hop
 /// Checks that sidecars reject requests without TLS.
 pub(super) async fn plain_text_rejected(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
     let client = Client::new();
-    let mut answered = Vec::new();
+    let mut accepted = Vec::new();
     for pod in &bookinfo.topology.pods {
         let host = pod.inbound.to_string();
         let call =
@@ -116,14 +116,14 @@ pub(super) async fn plain_text_rejected(bookinfo: &Bookinfo) -> anyhow::Result<R
             Err(error) => error.to_string(),
             Ok(response) => format!("responded {}", response.status),
         };
-        answered.push(format!("{}: {outcome}", pod.workload.name()));
+        accepted.push(format!("{}: {outcome}", pod.workload.name()));
     }
     let pods = bookinfo.topology.pods.len();
     Ok(Row {
         step: "plain text to a sidecar",
         expected: format!("refused by all {pods}"),
-        measured: if answered.is_empty() { format!("refused by all {pods}") } else { answered.join("; ") },
+        measured: if accepted.is_empty() { format!("refused by all {pods}") } else { accepted.join("; ") },
         effect: None,
-        passed: answered.is_empty(),
+        passed: accepted.is_empty(),
     })
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use tls::{Credentials, Expect};
+use tls::{Credentials, ExpectedPeer};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -29,38 +29,38 @@ use crate::{
 
 const DEADLINE: Duration = Duration::from_secs(10);
 /// The workload whose certificate is stolen.
-const ROBBED: App = App::Productpage;
+const COMPROMISED: App = App::Productpage;
 
-/// A thief calls details with a copied certificate. Its open connection is closed, new ones are rejected, and no visit
+/// An attacker calls details with a copied certificate. Its open connection is closed, new ones are rejected, and no visit
 /// fails.
 pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, visitors: &Visitors) -> anyhow::Result<Row> {
-    let (visits, exited) = during(visitors, async |mut visited| {
+    let (visits, closed_after) = during(visitors, async |mut visited| {
         visited.more().await?;
-        let exited = revoke(bookinfo).await?;
+        let closed_after = revoke(bookinfo).await?;
         visited.more().await?;
-        Ok(exited)
+        Ok(closed_after)
     })
     .await?;
-    Ok(row(&visits, exited))
+    Ok(row(&visits, closed_after))
 }
 
-/// Returns the time from the command to the end of the thief's connection.
+/// Returns the time from the command to the end of the attacker's connection.
 async fn revoke(bookinfo: &mut Bookinfo) -> anyhow::Result<Duration> {
     let directory = bookinfo.dir.state().join("thief");
-    let account = format!("{NAMESPACE}/bookinfo-{}", ROBBED.name());
+    let account = format!("{NAMESPACE}/bookinfo-{}", COMPROMISED.name());
     let out = directory.display().to_string();
     bookinfo.command(&["identity", "issue", &account, "--out", &out]).await?;
     let details = bookinfo.topology.pod(App::Details, Version::V1).inbound;
-    let mut thief = connect(&directory, details).await?;
-    ensure!(answers(&mut thief).await?, "details refused the certificate before it was revoked");
+    let mut attacker = connect(&directory, details).await?;
+    ensure!(is_served(&mut attacker).await?, "details refused the certificate before it was revoked");
 
     let certificate = directory.join("tls.crt").display().to_string();
     let since = Instant::now();
     bookinfo.command(&["identity", "revoke", "--key", &certificate, "--reason", "it was stolen"]).await?;
-    let end = timeout(DEADLINE, thief.read_to_end(&mut Vec::new())).await;
+    let end = timeout(DEADLINE, attacker.read_to_end(&mut Vec::new())).await;
     drop(end.context("the connection of the revoked certificate stays open")?);
     let took = since.elapsed();
-    let again = async { answers(&mut connect(&directory, details).await?).await };
+    let again = async { is_served(&mut connect(&directory, details).await?).await };
     ensure!(!again.await.unwrap_or(false), "details accepts the revoked certificate");
     Ok(took)
 }
@@ -69,26 +69,26 @@ async fn connect(directory: &Path, to: SocketAddr) -> anyhow::Result<TlsStream<T
     let file = |name| directory.join(name);
     let credentials = Credentials::from_files(&file("tls.crt"), &file("tls.key"), &file("ca.crt"))?;
     let details = SpiffeId::parse(&spiffe_id(&format!("bookinfo-{}", App::Details.name())))?;
-    let config = tls::client_config(&credentials, Expect::OneOf(vec![details]), &[b"http/1.1"]);
+    let config = tls::client_config(&credentials, ExpectedPeer::OneOf(vec![details]), &[b"http/1.1"]);
     let stream = TcpStream::connect(to).await?;
     Ok(TlsConnector::from(config).connect(ServerName::try_from("details")?, stream).await?)
 }
 
 /// Whether a request on the connection gets status 200.
-async fn answers(stream: &mut TlsStream<TcpStream>) -> anyhow::Result<bool> {
+async fn is_served(stream: &mut TlsStream<TcpStream>) -> anyhow::Result<bool> {
     stream.write_all(b"GET /details/0 HTTP/1.1\r\nhost: details:9080\r\n\r\n").await?;
     let mut response = vec![0; 4096];
     let length = timeout(DEADLINE, stream.read(&mut response)).await??;
     Ok(response[..length].starts_with(b"HTTP/1.1 200"))
 }
 
-fn row(visits: &Visits, exited: Duration) -> Row {
+fn row(visits: &Visits, closed_after: Duration) -> Row {
     Row {
         step: "stolen certificate revoked under traffic",
         expected: "its connection is closed, new ones are rejected, and no visit fails".to_owned(),
         measured: format!(
             "its connection was closed {} after the command; {} visits, {} failed",
-            types::rounded_duration(exited),
+            types::rounded_duration(closed_after),
             visits.total(),
             visits.failed()
         ),

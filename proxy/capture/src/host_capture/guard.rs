@@ -1,4 +1,4 @@
-//! The nftables table that keeps a captured service closed where its sidecar is not in the way.
+//! The nftables table that rejects traffic of a captured service that bypasses its sidecar (fail closed).
 //!
 //! - The table only filters, and sees packets after the redirects. While the sidecar runs, redirected connections pass. When it
 //!   has been killed, its redirects are gone, and the same connections are rejected.

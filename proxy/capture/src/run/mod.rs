@@ -69,7 +69,7 @@ pub async fn run(
         () = ready.cancelled() => {
             let child = program::start(command, network.as_ref(), variables);
             match child {
-                Ok(child) => follow(child, &mut signals, &mut proxy, network.as_mut(), (&program, &stop)).await.map(Some),
+                Ok(child) => supervise(child, &mut signals, &mut proxy, network.as_mut(), (&program, &stop)).await.map(Some),
                 Err(error) => Err(error),
             }
         }
@@ -89,7 +89,7 @@ pub async fn run(
 }
 
 /// Waits for the program to exit. After the first SIGTERM, the workload is deregistered before the program is stopped.
-async fn follow(
+async fn supervise(
     mut child: Child,
     signals: &mut Signals,
     proxy: &mut JoinHandle<Result<(), ProxyError>>,

@@ -55,7 +55,7 @@ pub struct Network {
     /// The other end of the namespace holder's standard input.
     socket: Arc<OwnedFd>,
     /// Is cancelled when the thread that passes sockets on has exited, also by a panic.
-    passing_stopped: CancellationToken,
+    forwarding_stopped: CancellationToken,
     identity: PathBuf,
     /// Whether it also has a user namespace, which an unprivileged user needs.
     has_user_namespace: bool,
@@ -103,8 +103,8 @@ impl Network {
         let (requests, queue) = mpsc::channel(REQUESTS_MAX);
         let (ready, first) = oneshot::channel();
         let other = socket.clone();
-        let passing_stopped = CancellationToken::new();
-        let guard = passing_stopped.clone().drop_guard();
+        let forwarding_stopped = CancellationToken::new();
+        let guard = forwarding_stopped.clone().drop_guard();
         thread::Builder::new().name("program-sockets".to_owned()).spawn(move || {
             let _guard = guard;
             forward_sockets(&other, ready, queue);
@@ -120,12 +120,12 @@ impl Network {
             thread::spawn(move || io::copy(&mut errors, &mut io::stderr()));
         }
         let id = holder.id().context("the namespace holder has exited")?;
-        let (capture, directory) = sort(files, requests).context("the namespace holder sent too few sockets")?;
+        let (capture, directory) = split_files(files, requests).context("the namespace holder sent too few sockets")?;
         let identity = processes::network_of(&id.to_string())?;
         Ok(Self {
             holder,
             socket,
-            passing_stopped,
+            forwarding_stopped,
             identity,
             has_user_namespace,
             capture: Arc::new(capture),
@@ -187,7 +187,7 @@ pub(super) async fn lost(network: Option<&mut Network>) -> anyhow::Error {
     let reason = tokio::select! {
         biased;
         _status = network.holder.wait() => "the process that holds the program's network namespace was killed",
-        () = network.passing_stopped.cancelled() => "task program-sockets exited early, or the namespace holder was killed",
+        () = network.forwarding_stopped.cancelled() => "task program-sockets exited early, or the namespace holder was killed",
     };
     let identity = network.identity.clone();
     drop(tokio::task::spawn_blocking(move || processes::terminate_all(&identity)));
@@ -215,8 +215,8 @@ fn forward_sockets(holder: &OwnedFd, ready: FirstSocketsSender, mut requests: mp
     }
 }
 
-/// Sorts the files of the namespace holder's first message.
-fn sort(mut files: Vec<OwnedFd>, sockets: mpsc::Sender<SocketRequest>) -> Option<(Capture, OwnedFd)> {
+/// Splits the files of the namespace holder's first message.
+fn split_files(mut files: Vec<OwnedFd>, sockets: mpsc::Sender<SocketRequest>) -> Option<(Capture, OwnedFd)> {
     let directory = files.pop()?;
     let tcp = files.pop()?;
     let udp = files.pop()?;

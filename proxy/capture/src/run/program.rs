@@ -21,7 +21,7 @@ pub struct Args {
     /// How many files it may open
     #[arg(long)]
     open_files: Option<u64>,
-    /// Keep it from the files and the memory of other processes
+    /// Deny it access to the files and the memory of other processes
     #[arg(long)]
     isolated: bool,
     /// The program and its arguments

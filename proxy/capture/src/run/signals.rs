@@ -28,7 +28,7 @@ impl Signals {
         })
     }
 
-    /// The next signal for the program. What a user types, such as Ctrl-C, has reached it already.
+    /// The next signal for the program. A signal from the terminal, such as Ctrl-C, has reached it already.
     pub(super) async fn next(&mut self) -> Signal {
         loop {
             let [first, second] = &mut self.user;
@@ -40,8 +40,8 @@ impl Signals {
                 _ = first.recv() => Signal::USR1,
                 _ = second.recv() => Signal::USR2,
             };
-            let is_typed = matches!(signal, Signal::INT | Signal::QUIT) && is_at_terminal();
-            if !is_typed {
+            let is_from_terminal = matches!(signal, Signal::INT | Signal::QUIT) && is_at_terminal();
+            if !is_from_terminal {
                 return signal;
             }
         }

@@ -12,7 +12,7 @@ use crate::{
         response_body::ResponseBody,
     },
     telemetry::peer_metadata,
-    upstream::{CLOSED, Preference, Resource, SendFailure, Sent, send},
+    upstream::{Preference, REFUSED_BACKOFF, Resource, SendFailure, UpstreamResponse, send},
     websocket::mark_upgrade,
 };
 
@@ -27,13 +27,13 @@ impl Handle for Balance {
         let per_priority = exchange.retry.as_ref().and_then(|policy| policy.attempts_per_priority);
         let priorities_tried = per_priority.map_or(0, |attempts| exchange.stats.attempts / attempts) as usize;
         let preference = Preference { hash: exchange.hash, tried: &exchange.tried, priorities_tried };
-        let endpoint = match exchange.private.as_ref().and_then(|private| private.endpoint_in(&cluster)) {
-            Some(logged_in) => logged_in,
+        let endpoint = match exchange.pinned.as_ref().and_then(|pinned| pinned.endpoint_in(&cluster)) {
+            Some(pinned_endpoint) => pinned_endpoint,
             None => cluster.balancer.choose(preference).await.ok_or(Failure::NoHealthy)?.clone(),
         };
         let Some(mut request) = exchange.request.take() else { return Err(Failure::Reset) };
         let permit = exchange.permit.take();
-        let permit = permit.unwrap_or_else(|| cluster.breakers.acquire_regardless(Resource::Requests));
+        let permit = permit.unwrap_or_else(|| cluster.breakers.acquire_unchecked(Resource::Requests));
         if avoid {
             exchange.tried.push(endpoint.address);
         }
@@ -51,7 +51,7 @@ impl Handle for Balance {
         if let Some(spans) = &mut exchange.stats.spans {
             spans.begin(request.headers_mut(), endpoint.address);
         }
-        match send(&cluster, &endpoint, exchange.worker, request, permit, exchange.client, exchange.private.as_ref())
+        match send(&cluster, &endpoint, exchange.worker, request, permit, exchange.client, exchange.pinned.as_ref())
             .await
         {
             Ok(mut sent) => {
@@ -62,12 +62,12 @@ impl Handle for Balance {
                     spans.end(Ok(sent.response.status().as_u16()));
                 }
                 if sent.response.headers_mut().remove(WORKLOAD_CLOSED).is_some() {
-                    endpoint.health.mark_unreachable(CLOSED);
+                    endpoint.health.mark_unreachable(REFUSED_BACKOFF);
                 }
                 respond(exchange, sent)
             }
             Err(failure) => {
-                let failure = keep(exchange, failure);
+                let failure = keep_unsent(exchange, failure);
                 if let Some(spans) = &mut exchange.stats.spans {
                     spans.end(Err(failure.reason()));
                 }
@@ -77,7 +77,7 @@ impl Handle for Balance {
     }
 }
 
-fn respond(exchange: &Exchange, sent: Sent) -> Outcome {
+fn respond(exchange: &Exchange, sent: UpstreamResponse) -> Outcome {
     let (mut parts, body) = sent.response.into_parts();
     let body = ResponseBody::upstream(body, sent.pooled);
     let protocol = parts.headers.get(UPGRADE).cloned();
@@ -94,7 +94,7 @@ fn respond(exchange: &Exchange, sent: Sent) -> Outcome {
 }
 
 /// Keeps a request that was not sent, for another attempt.
-fn keep(exchange: &mut Exchange, failure: SendFailure) -> Failure {
+fn keep_unsent(exchange: &mut Exchange, failure: SendFailure) -> Failure {
     let (request, failure) = match failure {
         SendFailure::Overflow(request) => (Some(request), Failure::Overflow),
         SendFailure::Connect(request, failure) => (Some(request), Failure::Connect(failure)),

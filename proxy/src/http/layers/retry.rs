@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use xds::{Flags, RetryPolicy};
+use xds::{ResponseFlags, RetryPolicy};
 
 use super::Handle;
 use crate::{
@@ -22,27 +22,27 @@ impl<S: Handle> Handle for WithRetry<S> {
         };
         let replay = policy.needs_replay(cluster.config.http.protocol);
         if replay {
-            exchange.keep_body();
+            exchange.buffer_body();
         }
         let mut retrying: Option<Permit> = None;
         for retry in 1.. {
-            let spare = exchange.request.as_ref().filter(|_| replay).map(head_of);
+            let saved_head = exchange.request.as_ref().filter(|_| replay).map(head_of);
             let outcome = self.0.handle(exchange).await;
             if !should_retry(&policy, &outcome) {
                 return outcome;
             }
             if retry > policy.retries {
-                exchange.stats.flags.add(Flags::RETRY_LIMIT);
+                exchange.stats.flags.add(ResponseFlags::RETRY_LIMIT);
                 return outcome;
             }
-            if !exchange.restore(spare) {
+            if !exchange.restore(saved_head) {
                 return outcome;
             }
             // Release the previous permit first: a request counts as one retry at a time.
             drop(retrying.take());
             retrying = cluster.breakers.acquire_retry(&cluster.config.thresholds);
             if retrying.is_none() {
-                exchange.stats.flags.add(Flags::OVERFLOW);
+                exchange.stats.flags.add(ResponseFlags::OVERFLOW);
                 return outcome;
             }
             tokio::time::sleep(jittered(policy.back_off(retry))).await;

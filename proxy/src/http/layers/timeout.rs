@@ -18,7 +18,7 @@ impl<S: Handle> Handle for WithTimeout<S> {
         let mut response = timeout_at(deadline, self.0.handle(exchange))
             .await
             .map_err(|_| exchange.record_no_response(Failure::Timeout))??;
-        response.body_mut().until(deadline);
+        response.body_mut().set_deadline(deadline);
         Ok(response)
     }
 }

@@ -14,7 +14,7 @@ pub(crate) struct Gauges {
     pub(crate) xds_connected: SharedFlag,
     pub(crate) certificates_issued: Counter,
     pub(crate) certificate_failures: Counter,
-    /// Tokens for programs.
+    /// JWT-SVIDs for Workload API clients.
     pub(crate) tokens_issued: Arc<Counter>,
     pub(crate) dns_failures: Counter,
     /// Requests and connections that `AUDIT` policies match.

@@ -1,16 +1,16 @@
 //! Histograms with the buckets of Istio's metrics.
 
 use types::{
-    Durations,
+    DurationHistogram,
     prometheus::{Family, Labels},
 };
 
 /// Upper bounds of the buckets, for milliseconds and bytes. Reports have the same buckets.
-const BUCKET_BOUNDS: [f64; Durations::MESH.len()] = {
-    let mut bounds = [0.0; Durations::MESH.len()];
+const BUCKET_BOUNDS: [f64; DurationHistogram::MESH.len()] = {
+    let mut bounds = [0.0; DurationHistogram::MESH.len()];
     let mut index = 0;
     while index < bounds.len() {
-        bounds[index] = Durations::MESH[index].as_secs_f64() * 1_000.0;
+        bounds[index] = DurationHistogram::MESH[index].as_secs_f64() * 1_000.0;
         index += 1;
     }
     bounds
@@ -58,7 +58,10 @@ impl Histogram {
     /// Adds the buckets to `counts`. The last one has no upper bound.
     pub(crate) fn add_to(&self, counts: &mut Vec<u64>) {
         counts.resize(BUCKET_BOUNDS.len() + 1, 0);
-        counts.iter_mut().zip(self.buckets.into_iter().chain([self.beyond()])).for_each(|(count, more)| *count += more);
+        counts
+            .iter_mut()
+            .zip(self.buckets.into_iter().chain([self.overflow()]))
+            .for_each(|(count, more)| *count += more);
     }
 
     pub(super) fn write(&self, family: &mut Family<'_>, labels: Labels<'_>) {
@@ -72,7 +75,7 @@ impl Histogram {
     }
 
     /// The values above the last bound.
-    fn beyond(&self) -> u64 {
+    fn overflow(&self) -> u64 {
         self.count - self.buckets.iter().sum::<u64>()
     }
 }

@@ -10,7 +10,7 @@ mod scrape;
 use std::{collections::HashMap, time::Duration};
 
 use histogram::Histogram;
-use xds::{Direction, Flags};
+use xds::{Direction, ResponseFlags};
 
 use super::{PeerLabelsId, TagsId};
 
@@ -28,7 +28,7 @@ pub(crate) struct RequestKey {
     pub(crate) protocol: RequestProtocol,
     pub(crate) status: u16,
     pub(crate) grpc_status: Option<u32>,
-    pub(crate) flags: Flags,
+    pub(crate) flags: ResponseFlags,
     pub(crate) tags: TagsId,
 }
 
@@ -44,13 +44,13 @@ pub(crate) struct TcpKey {
     pub(crate) direction: Direction,
     pub(crate) source: PeerLabelsId,
     pub(crate) destination: PeerLabelsId,
-    pub(crate) flags: Flags,
+    pub(crate) flags: ResponseFlags,
     pub(crate) tags: TagsId,
 }
 
 /// What is measured of one request.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Measured {
+pub(crate) struct RequestStats {
     pub(crate) duration: Duration,
     /// Bytes of the request's body.
     pub(crate) received: u64,
@@ -110,7 +110,7 @@ impl Counts for TcpCounts {
 }
 
 impl Shard {
-    pub(super) fn request(&mut self, key: RequestKey, measured: &Measured) {
+    pub(super) fn request(&mut self, key: RequestKey, request_stats: &RequestStats) {
         let full = self.requests.len() >= SERIES_MAX && !self.requests.contains_key(&key);
         let key = if full {
             RequestKey { source: PeerLabelsId::UNKNOWN, destination: PeerLabelsId::UNKNOWN, ..key }
@@ -118,11 +118,11 @@ impl Shard {
             key
         };
         let counts = self.requests.entry(key).or_default();
-        counts.duration.observe(measured.duration.as_secs_f64() * 1_000.0);
-        counts.received.observe(bytes(measured.received));
-        counts.sent.observe(bytes(measured.sent));
-        counts.request_messages += measured.request_messages;
-        counts.response_messages += measured.response_messages;
+        counts.duration.observe(request_stats.duration.as_secs_f64() * 1_000.0);
+        counts.received.observe(bytes(request_stats.received));
+        counts.sent.observe(bytes(request_stats.sent));
+        counts.request_messages += request_stats.request_messages;
+        counts.response_messages += request_stats.response_messages;
     }
 
     pub(super) fn tcp(&mut self, key: TcpKey, count: impl FnOnce(&mut TcpCounts)) {

@@ -151,12 +151,12 @@ fn family<C>(page: &mut Page, name: &str, help: &str, series: &BTreeMap<Labels, 
 mod tests {
     use std::time::Duration;
 
-    use xds::{Direction, Flags};
+    use xds::{Direction, ResponseFlags};
 
     use super::*;
     use crate::{
         settings::Config,
-        telemetry::{Measured, OwnWorkload, PeerLabelsId, RequestKey, TagsId},
+        telemetry::{OwnWorkload, PeerLabelsId, RequestKey, RequestStats, TagsId},
     };
 
     fn telemetry() -> Arc<Telemetry> {
@@ -168,11 +168,12 @@ mod tests {
             protocol: RequestProtocol::Grpc,
             status: 200,
             grpc_status: Some(0),
-            flags: Flags::default(),
+            flags: ResponseFlags::default(),
             tags: TagsId::default(),
         };
-        let measured = Measured { duration: Duration::from_hours(2), request_messages: 3, ..Measured::default() };
-        telemetry.request(0, key, &measured);
+        let request_stats =
+            RequestStats { duration: Duration::from_hours(2), request_messages: 3, ..RequestStats::default() };
+        telemetry.request(0, key, &request_stats);
         Arc::new(telemetry)
     }
 

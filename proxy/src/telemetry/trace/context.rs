@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn each_form_alone_is_enough_to_go_on() {
+    fn each_header_format_alone_propagates_the_trace() {
         let context = SpanContext { trace: 0xabc, span: 7 };
         let mut recorded = headers("x-b3-parentspanid: 1\nx-b3-flags: 0");
         context.write(&mut recorded);

@@ -20,17 +20,17 @@ use tonic::{
 use xds::SpanTarget;
 
 use super::span::Attributes;
-use crate::{servers::Links, telemetry::Telemetry};
+use crate::{servers::ServerConnections, telemetry::Telemetry};
 
 /// Time for one call.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Attempts to send a batch, and the wait between them.
 const ATTEMPTS: usize = 10;
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Telemetry {
     /// Sends spans as they come.
-    pub(crate) async fn send_spans(&self, mut links: Links) {
+    pub(crate) async fn send_spans(&self, mut connections: ServerConnections) {
         loop {
             let mut by_target = HashMap::<Arc<SpanTarget>, Vec<Span>>::new();
             for (target, span) in self.spans.next().await {
@@ -38,7 +38,7 @@ impl Telemetry {
             }
             for (target, spans) in by_target {
                 let count = spans.len();
-                if !self.send_batch(&mut links, &target, spans).await {
+                if !self.send_batch(&mut connections, &target, spans).await {
                     self.spans.lost(count);
                 }
             }
@@ -46,17 +46,17 @@ impl Telemetry {
     }
 
     /// Returns false if no member has taken the spans.
-    async fn send_batch(&self, links: &mut Links, target: &SpanTarget, spans: Vec<Span>) -> bool {
+    async fn send_batch(&self, connections: &mut ServerConnections, target: &SpanTarget, spans: Vec<Span>) -> bool {
         let message = ExportTraceServiceRequest { resource_spans: vec![self.resource_spans(target, spans)] };
         for _ in 0..ATTEMPTS {
-            let channel = links.next().await.channel;
+            let channel = connections.next().await.channel;
             match timeout(TIMEOUT, export(channel, target, message.clone())).await {
                 Ok(Ok(())) => return true,
                 Ok(Err(status)) if !is_temporary(&status) => {
                     tracing::debug!(error = net::call_error(&status), "the server rejects spans");
                     return false;
                 }
-                _ => sleep(PAUSE).await,
+                _ => sleep(RETRY_INTERVAL).await,
             }
         }
         false

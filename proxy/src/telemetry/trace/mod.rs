@@ -15,7 +15,7 @@ use xds::{Direction, HttpConfig, Record, Tracing};
 
 use self::{
     context::{Incoming, SpanContext},
-    span::Traced,
+    span::SpanBuilder,
 };
 use super::Telemetry;
 
@@ -32,7 +32,7 @@ pub(crate) struct Trace {
     pub(crate) received: Option<u64>,
     /// What tracing systems have added to the trace.
     state: String,
-    sends_spans: bool,
+    has_client_spans: bool,
     propagates: bool,
 }
 
@@ -53,10 +53,16 @@ impl Trace {
         }
         let begun = || (rand::random(), 0);
         let (id, parent) = incoming.context.map_or_else(begun, |SpanContext { trace, span }| (trace, span));
-        let (receives_spans, sends_spans) = sides(tracing, config);
-        let received = receives_spans.then(context::new_id);
-        let trace =
-            Self { id, parent, received, state: context::state(headers), sends_spans, propagates: tracing.propagates };
+        let (has_server_span, has_client_spans) = span_kinds(tracing, config);
+        let received = has_server_span.then(context::new_id);
+        let trace = Self {
+            id,
+            parent,
+            received,
+            state: context::state(headers),
+            has_client_spans,
+            propagates: tracing.propagates,
+        };
         if let Some(span) = received.filter(|_| trace.propagates) {
             SpanContext { trace: id, span }.write(headers);
         }
@@ -64,29 +70,29 @@ impl Trace {
     }
 
     /// The spans of the requests that are sent for this one.
-    pub(crate) fn sent(&self) -> Option<SentSpans> {
+    pub(crate) fn sent(&self) -> Option<ClientSpans> {
         let trace = self.id;
         let propagates = self.propagates;
-        self.sends_spans.then(|| SentSpans { trace, propagates, spans: Vec::new() })
+        self.has_client_spans.then(|| ClientSpans { trace, propagates, spans: Vec::new() })
     }
 
     /// The parent of the spans of sent requests.
-    fn parent_of_sent(&self) -> u64 {
+    fn client_span_parent(&self) -> u64 {
         self.received.unwrap_or(self.parent)
     }
 }
 
 /// Whether the request that arrives is a span, and whether those that are sent are.
-fn sides(tracing: &Tracing, config: &HttpConfig) -> (bool, bool) {
+fn span_kinds(tracing: &Tracing, config: &HttpConfig) -> (bool, bool) {
     let is_inbound = config.direction == Direction::Inbound;
-    (is_inbound || config.edge || tracing.is_hop, !is_inbound || tracing.is_hop)
+    (is_inbound || config.edge || tracing.spawns_upstream_span, !is_inbound || tracing.spawns_upstream_span)
 }
 
 impl Telemetry {
     /// Queues the spans of a request that is over.
-    pub(crate) fn trace(&self, tracing: &Tracing, record: &Record, trace: &Trace, sent: Option<&SentSpans>) {
+    pub(crate) fn trace(&self, tracing: &Tracing, record: &Record, trace: &Trace, sent: Option<&ClientSpans>) {
         let Some(http) = &record.http else { return };
-        for span in (Traced { record, http, tracing, trace }).spans(sent) {
+        for span in (SpanBuilder { record, http, tracing, trace }).spans(sent) {
             self.spans.push((tracing.target.clone(), span));
         }
     }
@@ -99,15 +105,15 @@ pub(crate) fn trace_of(headers: &HeaderMap) -> Option<(u128, u64)> {
 
 /// The spans of the requests that are sent for another one.
 #[derive(Debug)]
-pub(crate) struct SentSpans {
+pub(crate) struct ClientSpans {
     trace: u128,
     propagates: bool,
-    spans: Vec<SentSpan>,
+    spans: Vec<ClientSpan>,
 }
 
 /// One request to an endpoint.
 #[derive(Debug)]
-pub(crate) struct SentSpan {
+pub(crate) struct ClientSpan {
     pub(crate) id: u64,
     pub(crate) begun: SystemTime,
     pub(crate) endpoint: SocketAddr,
@@ -117,14 +123,14 @@ pub(crate) struct SentSpan {
     pub(crate) outcome: Result<u16, String>,
 }
 
-impl SentSpans {
+impl ClientSpans {
     pub(crate) fn begin(&mut self, headers: &mut HeaderMap, endpoint: SocketAddr) {
         let id = context::new_id();
         if self.propagates {
             SpanContext { trace: self.trace, span: id }.write(headers);
         }
         let outcome = Err("no response in time".to_owned());
-        self.spans.push(SentSpan { id, begun: SystemTime::now(), endpoint, ended: None, outcome });
+        self.spans.push(ClientSpan { id, begun: SystemTime::now(), endpoint, ended: None, outcome });
     }
 
     /// Records the outcome of the last one.

@@ -8,19 +8,19 @@ use proto::opentelemetry::{
 };
 use xds::{Direction, HttpRecord, Record, Tracing};
 
-use super::{SentSpan, SentSpans, Trace};
+use super::{ClientSpan, ClientSpans, Trace};
 
 /// What all spans of a request are made from.
-pub(super) struct Traced<'a> {
+pub(super) struct SpanBuilder<'a> {
     pub(super) record: &'a Record,
     pub(super) http: &'a HttpRecord,
     pub(super) tracing: &'a Tracing,
     pub(super) trace: &'a Trace,
 }
 
-impl Traced<'_> {
+impl SpanBuilder<'_> {
     /// The request's own span, and one for each attempt to send it.
-    pub(super) fn spans(&self, sent: Option<&SentSpans>) -> Vec<Span> {
+    pub(super) fn spans(&self, sent: Option<&ClientSpans>) -> Vec<Span> {
         let mut spans: Vec<_> = self.trace.received.map(|id| self.received(id)).into_iter().collect();
         let attempts = sent.map_or(&[][..], |sent| &sent.spans);
         spans.extend(attempts.iter().enumerate().map(|(index, attempt)| {
@@ -51,7 +51,7 @@ impl Traced<'_> {
         }
     }
 
-    fn sent(&self, attempt: &SentSpan, index: usize, is_last: bool) -> Span {
+    fn sent(&self, attempt: &ClientSpan, index: usize, is_last: bool) -> Span {
         let record = self.record;
         let mut attributes = self.attributes();
         attributes.add("network.peer.address", attempt.endpoint.ip().to_string());
@@ -74,7 +74,7 @@ impl Traced<'_> {
         Span {
             name: self.name(true),
             kind: SpanKind::Client.into(),
-            parent_span_id: parent(self.trace.parent_of_sent()),
+            parent_span_id: parent(self.trace.client_span_parent()),
             status,
             attributes: attributes.0,
             ..self.span(attempt.id, attempt.begun, end)
@@ -128,7 +128,7 @@ impl Traced<'_> {
         };
         let mut all = Attributes::default();
         all.add("http.request.method", http.method.clone());
-        let path = shortened(&http.path, self.tracing.path_bytes_max);
+        let path = truncated(&http.path, self.tracing.path_bytes_max);
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
         all.add("url.path", path.to_owned());
         all.add("url.query", query.to_owned());
@@ -191,7 +191,7 @@ fn nanos(time: SystemTime) -> u64 {
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }
 
-fn shortened(text: &str, bytes_max: usize) -> &str {
+fn truncated(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
 }
 

@@ -23,14 +23,14 @@ pub(super) struct Group {
     members: Vec<usize>,
     method: Method,
     /// The next position in the schedule of round robin.
-    turn: AtomicUsize,
+    position: AtomicUsize,
 }
 
 #[derive(Debug)]
 enum Method {
     RoundRobin(Vec<u32>),
     /// Least request: the least loaded of this many random members.
-    LeastBusy(u32, Weights),
+    LeastRequest(u32, Weights),
     Hash(Table),
 }
 
@@ -46,8 +46,8 @@ impl Group {
         let weights: Vec<_> = members.iter().map(|member| member.weight).collect();
         let method = match algorithm {
             Algorithm::RoundRobin => Method::RoundRobin(schedule(&weights)),
-            Algorithm::LeastRequest(choices) => Method::LeastBusy(choices, Weights::new(&weights)),
-            Algorithm::Random | Algorithm::Hash(_) => Method::LeastBusy(1, Weights::new(&weights)),
+            Algorithm::LeastRequest(choices) => Method::LeastRequest(choices, Weights::new(&weights)),
+            Algorithm::Random | Algorithm::Hash(_) => Method::LeastRequest(1, Weights::new(&weights)),
         };
         Self::new(members.iter(), method)
     }
@@ -66,12 +66,12 @@ impl Group {
     }
 
     fn new<'a>(members: impl Iterator<Item = &'a Member>, method: Method) -> Self {
-        let turn = AtomicUsize::new(rand::random_range(0..1 << 16));
-        Self { members: members.map(|member| member.slot).collect(), method, turn }
+        let position = AtomicUsize::new(rand::random_range(0..1 << 16));
+        Self { members: members.map(|member| member.slot).collect(), method, position }
     }
 
     pub(super) fn continue_after(&self, earlier: &Self) {
-        self.turn.store(earlier.turn.load(Relaxed), Relaxed);
+        self.position.store(earlier.position.load(Relaxed), Relaxed);
     }
 
     /// `None` if no member is accepted.
@@ -86,12 +86,12 @@ impl Group {
         let mut choices = 0..CHOICES_MAX;
         let chosen = match &self.method {
             Method::RoundRobin(schedule) => {
-                let turn = self.turn.fetch_add(1, Relaxed);
-                choices.find_map(|skipped| accepted(schedule[turn.wrapping_add(skipped) % schedule.len()] as usize))
+                let position = self.position.fetch_add(1, Relaxed);
+                choices.find_map(|skipped| accepted(schedule[position.wrapping_add(skipped) % schedule.len()] as usize))
             }
-            Method::LeastBusy(count, weights) => choices.find_map(|_| {
-                let drawn = (0..*count).filter_map(|_| accepted(weights.draw()));
-                drawn.min_by_key(|endpoint| endpoint.active.load(Relaxed))
+            Method::LeastRequest(count, weights) => choices.find_map(|_| {
+                let sampled = (0..*count).filter_map(|_| accepted(weights.sample()));
+                sampled.min_by_key(|endpoint| endpoint.active.load(Relaxed))
             }),
             Method::Hash(table) => {
                 let hash = hash.unwrap_or_else(rand::random);
@@ -121,7 +121,7 @@ impl Weights {
         point.map_or(0, |point| self.0.partition_point(|sum| *sum <= point))
     }
 
-    pub(super) fn draw(&self) -> usize {
+    pub(super) fn sample(&self) -> usize {
         if self.0.len() == 1 { 0 } else { self.at(rand::random()) }
     }
 }

@@ -56,35 +56,45 @@ fn ring(members: &[(String, f64)], size_min: u32, size_max: u32) -> Vec<(u64, u3
 }
 
 /// A member's permutation of all slots of a Maglev table. It reaches each one, because the size is a prime number.
-struct Walk {
+struct Permutation {
     member: u32,
     slot: usize,
-    step: usize,
+    skip: usize,
     share: f64,
-    /// It earns its share in each round, and pays the largest share for a slot.
-    paid: f64,
+    /// It takes a slot when `round * share` reaches this, which then grows by the largest share.
+    target_weight: f64,
 }
 
 fn maglev(members: &[(String, f64)], size: usize) -> Vec<u32> {
     const FREE: u32 = u32::MAX;
-    let price = members.iter().map(|(_, share)| *share).fold(0.0, f64::max);
-    let walks = (0..).zip(members).map(|(member, (address, share))| {
-        let [start, step] = [0, 1].map(|seed| xxhash(seed, address.as_bytes()));
-        Walk { member, slot: modulo(start, size), step: modulo(step, size - 1) + 1, share: *share, paid: 0.0 }
+    let share_max = members.iter().map(|(_, share)| *share).fold(0.0, f64::max);
+    let permutations = (0..).zip(members).map(|(member, (address, share))| {
+        let [start, skip] = [0, 1].map(|seed| xxhash(seed, address.as_bytes()));
+        Permutation {
+            member,
+            slot: modulo(start, size),
+            skip: modulo(skip, size - 1) + 1,
+            share: *share,
+            target_weight: 0.0,
+        }
     });
-    let mut walks: Vec<_> = walks.collect();
-    walks.sort_by_key(|walk| &members[walk.member as usize].0);
+    let mut permutations: Vec<_> = permutations.collect();
+    permutations.sort_by_key(|permutation| &members[permutation.member as usize].0);
     let mut table = vec![FREE; size];
     let mut free = size;
     let mut round = 0.0;
     while free > 0 {
         round += 1.0;
-        for walk in walks.iter_mut().filter(|walk| round * walk.share >= walk.paid).take(free) {
-            while table[walk.slot] != FREE {
-                walk.slot = (walk.slot + walk.step) % size;
+        for permutation in permutations
+            .iter_mut()
+            .filter(|permutation| round * permutation.share >= permutation.target_weight)
+            .take(free)
+        {
+            while table[permutation.slot] != FREE {
+                permutation.slot = (permutation.slot + permutation.skip) % size;
             }
-            table[walk.slot] = walk.member;
-            walk.paid += price;
+            table[permutation.slot] = permutation.member;
+            permutation.target_weight += share_max;
             free -= 1;
         }
     }

@@ -9,12 +9,12 @@ const SCHEDULE_MAX: u64 = 4_096;
 pub(super) fn schedule(weights: &[u64]) -> Vec<u32> {
     let weights = scaled(weights);
     let total: i64 = weights.iter().sum();
-    let mut turns = turns(&weights);
+    let mut groups = groups(&weights);
     let next = |_| {
-        for turn in &mut turns {
-            turn.credit += turn.weight;
+        for group in &mut groups {
+            group.current_weight += group.weight;
         }
-        let chosen = turns.iter_mut().max_by_key(|turn| (turn.credit, Reverse(turn.slots[turn.next])))?;
+        let chosen = groups.iter_mut().max_by_key(|group| (group.current_weight, Reverse(group.slots[group.next])))?;
         Some(chosen.take(total))
     };
     (0..total).filter_map(next).collect()
@@ -30,32 +30,32 @@ fn scaled(weights: &[u64]) -> Vec<i64> {
 
 /// Slots of the same weight, which take turns in order. Only the next slot of each group has to be compared with other
 /// groups, so that many slots cost little.
-struct Turn {
+struct WeightGroup {
     weight: i64,
     slots: Vec<u32>,
     next: usize,
-    /// The credit of the next slot and those after it. The slots before it have already paid.
-    credit: i64,
+    /// The current weight of the next slot and those after it. The slots before it have already lost the total.
+    current_weight: i64,
 }
 
-impl Turn {
-    fn take(&mut self, price: i64) -> u32 {
+impl WeightGroup {
+    fn take(&mut self, total: i64) -> u32 {
         let slot = self.slots[self.next];
         self.next += 1;
         if self.next == self.slots.len() {
             self.next = 0;
-            self.credit -= price;
+            self.current_weight -= total;
         }
         slot
     }
 }
 
-fn turns(weights: &[i64]) -> Vec<Turn> {
+fn groups(weights: &[i64]) -> Vec<WeightGroup> {
     let mut by_weight: BTreeMap<i64, Vec<u32>> = BTreeMap::new();
     for (slot, weight) in weights.iter().enumerate() {
         by_weight.entry(*weight).or_default().push(u32::try_from(slot).unwrap_or(u32::MAX));
     }
-    by_weight.into_iter().map(|(weight, slots)| Turn { weight, slots, next: 0, credit: 0 }).collect()
+    by_weight.into_iter().map(|(weight, slots)| WeightGroup { weight, slots, next: 0, current_weight: 0 }).collect()
 }
 
 fn gcd(a: u64, b: u64) -> u64 {
@@ -68,15 +68,18 @@ mod tests {
 
     use super::*;
 
-    /// The textbook algorithm: in each step every slot gains its weight, and the slot with most credit pays the total.
+    /// The textbook algorithm: in each step every slot gains its weight, and the slot with the highest current weight
+    /// loses the total.
     fn textbook(weights: &[u64]) -> Vec<u32> {
         let weights = scaled(weights);
         let total: i64 = weights.iter().sum();
-        let mut credit = vec![0; weights.len()];
+        let mut current_weight = vec![0; weights.len()];
         let mut next = |_| {
-            credit.iter_mut().zip(&weights).for_each(|(credit, weight)| *credit += weight);
-            let chosen = (0..credit.len()).max_by_key(|at| (credit[*at], Reverse(*at))).expect("there are weights");
-            credit[chosen] -= total;
+            current_weight.iter_mut().zip(&weights).for_each(|(current_weight, weight)| *current_weight += weight);
+            let chosen = (0..current_weight.len())
+                .max_by_key(|at| (current_weight[*at], Reverse(*at)))
+                .expect("there are weights");
+            current_weight[chosen] -= total;
             u32::try_from(chosen).expect("few")
         };
         (0..total).map(&mut next).collect()

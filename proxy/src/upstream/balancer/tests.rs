@@ -1,4 +1,4 @@
-//! The shares of endpoints. Each test says what time it is.
+//! The shares of endpoints. Each test supplies the current time.
 
 use std::{collections::BTreeMap, time::Duration};
 

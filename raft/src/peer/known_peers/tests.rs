@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// A running member, as far as other members can see it.
-struct Side {
+struct TestMember {
     member: u64,
     known_peers: KnownPeers,
     fatal: Fatal,
@@ -27,7 +27,7 @@ fn disk() -> Engine {
     Engine::in_memory(log::SPACES)
 }
 
-impl Side {
+impl TestMember {
     fn start(member: u64, disk: &Engine) -> Self {
         Self::try_start(member, disk).unwrap()
     }
@@ -50,15 +50,15 @@ impl Side {
         self.writer.await.unwrap();
     }
 
-    fn header(&self, to: &Side) -> pb::Header {
+    fn header(&self, to: &TestMember) -> pb::Header {
         self.known_peers.header(to.member)
     }
 
-    async fn check_caller(&self, header: pb::Header) -> Result<u64, Refusal> {
+    async fn check_caller(&self, header: pb::Header) -> Result<u64, Rejection> {
         self.known_peers.check_caller(Some(&header)).await
     }
 
-    async fn call(&self, to: &Side) -> Result<u64, Refusal> {
+    async fn call(&self, to: &TestMember) -> Result<u64, Rejection> {
         to.check_caller(self.header(to)).await
     }
 
@@ -75,23 +75,23 @@ impl Side {
     }
 }
 
-fn data_lost(refused: Result<u64, Refusal>) -> String {
+fn data_lost(refused: Result<u64, Rejection>) -> String {
     match refused {
-        Err(Refusal::LostData(reason)) => reason,
+        Err(Rejection::LostData(reason)) => reason,
         other => panic!("{other:?}"),
     }
 }
 
 /// Member 1, which knows member 2; member 2 on an older copy of its disk, with the same number of starts; and the copy.
-async fn one_and_a_copy() -> (Side, Side, Engine) {
-    let one = Side::start(1, &disk());
+async fn one_and_a_copy() -> (TestMember, TestMember, Engine) {
+    let one = TestMember::start(1, &disk());
     let right = disk();
-    Side::start(2, &right).end().await;
+    TestMember::start(2, &right).end().await;
     let older = copy(&right, log::SPACES);
-    let two = Side::start(2, &right);
+    let two = TestMember::start(2, &right);
     two.call(&one).await.unwrap();
     two.end().await;
-    (one, Side::start(2, &older), older)
+    (one, TestMember::start(2, &older), older)
 }
 
 #[tokio::test]
@@ -107,20 +107,20 @@ async fn a_caller_on_an_older_copy_is_refused() {
 #[tokio::test]
 async fn a_called_member_on_an_older_copy_stops_for_good() {
     let (one, copied, older) = one_and_a_copy().await;
-    assert_eq!(one.call(&copied).await, Err(Refusal::Stopped));
+    assert_eq!(one.call(&copied).await, Err(Rejection::Stopped));
     let reason = copied.reason();
     assert!(reason.starts_with("member 1 reports that this member had another start 2"), "{reason}");
-    let third = Side::start(3, &disk());
-    assert_eq!(third.call(&copied).await, Err(Refusal::Stopped), "for any caller");
+    let third = TestMember::start(3, &disk());
+    assert_eq!(third.call(&copied).await, Err(Rejection::Stopped), "for any caller");
     copied.end().await;
-    match Side::try_start(2, &older) {
+    match TestMember::try_start(2, &older) {
         Err(RaftError::LostData { reason: kept }) => assert_eq!(kept, reason),
         other => panic!("{:?}", other.err()),
     }
 }
 
 #[tokio::test]
-async fn a_member_that_hears_that_its_disk_is_older_stops() {
+async fn a_member_stops_when_a_peer_reports_that_its_disk_is_stale() {
     let (one, copied, _) = one_and_a_copy().await;
     copied.known_peers.merge(1, one.known_peers.all()).await;
     assert!(copied.reason().starts_with("member 1 reports that this member had another start 2"));
@@ -129,26 +129,26 @@ async fn a_member_that_hears_that_its_disk_is_older_stops() {
 /// Release 0.1 sends only the disk that it expects the other side to be on.
 #[tokio::test]
 async fn a_called_member_on_another_disk_stops() {
-    let (one, two) = (Side::start(1, &disk()), Side::start(2, &disk()));
+    let (one, two) = (TestMember::start(1, &disk()), TestMember::start(2, &disk()));
     two.call(&one).await.unwrap();
-    let emptied = Side::start(2, &disk());
+    let emptied = TestMember::start(2, &disk());
     let header = pb::Header { addressee_known: None, ..one.header(&emptied) };
-    assert_eq!(emptied.check_caller(header).await, Err(Refusal::Stopped));
+    assert_eq!(emptied.check_caller(header).await, Err(Rejection::Stopped));
     assert_eq!(emptied.reason(), "member 1 reports that this member was on another disk before");
 }
 
 #[tokio::test]
 async fn a_caller_without_an_incarnation_is_refused() {
-    let (one, two) = (Side::start(1, &disk()), Side::start(2, &disk()));
+    let (one, two) = (TestMember::start(1, &disk()), TestMember::start(2, &disk()));
     let header = pb::Header { sender_incarnation: 0, ..two.header(&one) };
-    assert_eq!(one.check_caller(header).await, Err(Refusal::Invalid(Fault::Missing("incarnation"))));
+    assert_eq!(one.check_caller(header).await, Err(Rejection::Invalid(InvalidMessage::Missing("incarnation"))));
     assert_eq!(one.known(2), None);
 }
 
 /// Release 0.1 sends no sessions. The same start may be seen with its session later.
 #[tokio::test]
 async fn a_session_that_is_sent_later_is_remembered() {
-    let (one, two) = (Side::start(1, &disk()), Side::start(2, &disk()));
+    let (one, two) = (TestMember::start(1, &disk()), TestMember::start(2, &disk()));
     one.check_caller(pb::Header { sender_sessions: Vec::new(), ..two.header(&one) }).await.unwrap();
     assert_eq!(one.known(2).unwrap().session, 0);
     two.call(&one).await.unwrap();
@@ -157,43 +157,43 @@ async fn a_session_that_is_sent_later_is_remembered() {
 
 #[tokio::test]
 async fn a_member_that_lost_entries_is_refused_until_its_next_start() {
-    let one = Side::start(1, &disk());
+    let one = TestMember::start(1, &disk());
     let right = disk();
-    let two = Side::start(2, &right);
+    let two = TestMember::start(2, &right);
     two.call(&one).await.unwrap();
     one.known_peers.report_lost_entries(2, &log_id(1, 5));
     assert_eq!(data_lost(two.call(&one).await), "member 2 lost entries that it had acknowledged");
     let header = one.header(&two);
     two.end().await;
 
-    let two = Side::start(2, &right);
+    let two = TestMember::start(2, &right);
     two.check_caller(header.clone()).await.unwrap();
     two.call(&one).await.unwrap();
     assert!(header.addressee_lost && !one.header(&two).addressee_lost);
     one.known_peers.report_lost_entries(2, &log_id(1, 5));
-    assert_eq!(one.call(&two).await, Err(Refusal::Stopped));
+    assert_eq!(one.call(&two).await, Err(Rejection::Stopped));
     assert_eq!(two.reason(), "member 1 reports that this member lost entries that it had acknowledged");
 }
 
 #[tokio::test]
 async fn held_entries_are_remembered_across_starts_and_shared() {
-    let held = |index| Some(HeldEntry { starts: 1, log_id: log_id(1, index) });
+    let held = |index| Some(AcknowledgedEntry { starts: 1, log_id: log_id(1, index) });
     let (mine, right) = (disk(), disk());
-    let (one, two, third) = (Side::start(1, &mine), Side::start(2, &right), Side::start(3, &disk()));
+    let (one, two, third) = (TestMember::start(1, &mine), TestMember::start(2, &right), TestMember::start(3, &disk()));
     two.call(&one).await.unwrap();
     two.call(&third).await.unwrap();
-    one.known_peers.record_held(2, held(5).unwrap());
+    one.known_peers.record_acknowledged(2, held(5).unwrap());
     one.known_peers.save_changes().await;
     one.end().await;
     two.end().await;
 
-    let (one, two) = (Side::start(1, &mine), Side::start(2, &right));
+    let (one, two) = (TestMember::start(1, &mine), TestMember::start(2, &right));
     assert_eq!(one.known(2).unwrap().held, held(5), "it is on the disk");
     assert!(data_lost(two.call(&one).await).contains("its log ended at entry 0"));
     let found = Some(pb::LogId { term: 1, index: 5 });
-    one.check_caller(pb::Header { sender_found: found, ..two.header(&one) }).await.unwrap();
+    one.check_caller(pb::Header { sender_log_end_at_start: found, ..two.header(&one) }).await.unwrap();
     one.end().await;
-    let one = Side::start(1, &mine);
+    let one = TestMember::start(1, &mine);
     assert_eq!(
         one.known(2),
         Some(LastSeen { held: held(5), ..two.known_peers.own().last_seen() }),
@@ -201,7 +201,7 @@ async fn held_entries_are_remembered_across_starts_and_shared() {
     );
 
     // For a member that knows member 2, and one that does not.
-    let fourth = Side::start(4, &disk());
+    let fourth = TestMember::start(4, &disk());
     for other in [&third, &fourth] {
         other.known_peers.merge(1, one.known_peers.all()).await;
         let known = other.known(2).unwrap();

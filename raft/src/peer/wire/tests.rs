@@ -39,14 +39,17 @@ fn entries_that_are_not_consecutive_are_refused() {
         ),
     ];
     for (case, bad) in cases {
-        assert!(matches!(append_from_wire(append_to_wire(None, &bad)), Err(Fault::Contradiction(_))), "{case}");
+        assert!(
+            matches!(append_from_wire(append_to_wire(None, &bad)), Err(InvalidMessage::Contradiction(_))),
+            "{case}"
+        );
     }
     let damaged = pb::AppendRequest {
         entries: vec![Bytes::from_static(&[1, 2])],
         ..append_to_wire(None, &request(None, vec![]))
     };
-    assert!(matches!(append_from_wire(damaged), Err(Fault::Damaged("entry", _))));
-    assert_eq!(append_from_wire(pb::AppendRequest::default()).unwrap_err(), Fault::Missing("vote"));
+    assert!(matches!(append_from_wire(damaged), Err(InvalidMessage::Damaged("entry", _))));
+    assert_eq!(append_from_wire(pb::AppendRequest::default()).unwrap_err(), InvalidMessage::Missing("vote"));
 }
 
 #[test]
@@ -55,29 +58,29 @@ fn impossibly_large_numbers_are_refused() {
     let vote = |term| Some(pb::Vote { term, member: 1, committed: true });
     for far in [COUNT_MAX + 1, u64::MAX] {
         let append = pb::AppendRequest { vote: vote(5), previous: at(5, far), ..pb::AppendRequest::default() };
-        assert_eq!(append_from_wire(append).unwrap_err(), Fault::Impossible("index"));
+        assert_eq!(append_from_wire(append).unwrap_err(), InvalidMessage::Impossible("index"));
         let append = pb::AppendRequest { vote: vote(5), committed: at(5, far), ..pb::AppendRequest::default() };
-        assert_eq!(append_from_wire(append).unwrap_err(), Fault::Impossible("index"));
+        assert_eq!(append_from_wire(append).unwrap_err(), InvalidMessage::Impossible("index"));
         let requested = pb::VoteRequest { vote: vote(far), ..pb::VoteRequest::default() };
-        assert_eq!(vote_request_from_wire(&requested).unwrap_err(), Fault::Impossible("term"));
+        assert_eq!(vote_request_from_wire(&requested).unwrap_err(), InvalidMessage::Impossible("term"));
         let requested = pb::VoteRequest { vote: vote(5), last_log_id: at(far, 1), ..pb::VoteRequest::default() };
-        assert_eq!(vote_request_from_wire(&requested).unwrap_err(), Fault::Impossible("term"));
+        assert_eq!(vote_request_from_wire(&requested).unwrap_err(), InvalidMessage::Impossible("term"));
         let response = pb::VoteResponse { vote: vote(5), last_log_id: at(5, far), granted: true };
-        assert_eq!(vote_response_from_wire(response).unwrap_err(), Fault::Impossible("index"));
+        assert_eq!(vote_response_from_wire(response).unwrap_err(), InvalidMessage::Impossible("index"));
         let outcome = Some(pb::append_response::Outcome::Conflict(pb::LogId { term: 1, index: far }));
         assert_eq!(
             append_result_from_wire(pb::AppendResponse { outcome, starts: 1 }).unwrap_err(),
-            Fault::Impossible("index")
+            InvalidMessage::Impossible("index")
         );
         let transfer = pb::TransferRequest { vote: vote(5), last_log_id: at(5, far), ..pb::TransferRequest::default() };
-        assert_eq!(transfer_from_wire(&transfer).unwrap_err(), Fault::Impossible("index"));
+        assert_eq!(transfer_from_wire(&transfer).unwrap_err(), InvalidMessage::Impossible("index"));
     }
 }
 
 #[test]
-fn refusals_of_changes_survive_the_wire() {
+fn rejected_changes_survive_the_wire() {
     let member = MemberId(7);
-    let refusals = [
+    let rejections = [
         ChangeError::Unknown,
         ChangeError::InProgress,
         ChangeError::Exists(member),
@@ -91,22 +94,22 @@ fn refusals_of_changes_survive_the_wire() {
         ChangeError::Invalid("why".to_owned()),
         ChangeError::NoLeader,
     ];
-    for refusal in refusals {
-        assert_eq!(refusal_from_wire(refusal_to_wire(&refusal)), refusal);
+    for rejection in rejections {
+        assert_eq!(rejection_from_wire(rejection_to_wire(&rejection)), rejection);
     }
-    assert_eq!(refusal_from_wire(refusal_to_wire(&ChangeError::Stopped)), ChangeError::NoLeader);
+    assert_eq!(rejection_from_wire(rejection_to_wire(&ChangeError::Stopped)), ChangeError::NoLeader);
 }
 
 #[test]
 fn deadlines_are_relative_to_the_opening_of_the_stream() {
     let (opened, seen) = (Instant::now(), Instant::now() + Duration::from_secs(5));
     for us in [1, 300_000, 3_600_000_000] {
-        let until_us = until_to_wire(opened, opened + Duration::from_micros(us));
-        assert_eq!(until_from_wire(seen, until_us), Some(seen + Duration::from_micros(us)));
+        let deadline_us = deadline_to_wire(opened, opened + Duration::from_micros(us));
+        assert_eq!(deadline_from_wire(seen, deadline_us), Some(seen + Duration::from_micros(us)));
     }
-    assert_eq!(until_to_wire(seen, opened), 1, "it was over before");
-    assert_eq!(until_from_wire(seen, 0), None, "an earlier release sends none");
-    assert!(until_from_wire(seen, u64::MAX).is_none_or(|until| until > seen));
+    assert_eq!(deadline_to_wire(seen, opened), 1, "it was over before");
+    assert_eq!(deadline_from_wire(seen, 0), None, "an earlier release sends none");
+    assert!(deadline_from_wire(seen, u64::MAX).is_none_or(|deadline| deadline > seen));
 }
 
 fn any_at() -> impl Strategy<Value = Option<pb::LogId>> {

@@ -25,8 +25,8 @@ async fn clients_cannot_use_the_lease_of_a_workload() {
     let member =
         Member::start(Config { data_dir: dir.path().join("data"), ..Config::default() }).await.expect("starts");
     let keys = KeyStore::new(dir.path().join("ca"), dir.path().join("kek"));
-    let genesis = keys.create(&TrustDomain::parse("cluster.local").expect("a name"), Time::now()).expect("new");
-    member.ledger_log().propose(LedgerCommand::Genesis(genesis)).await.expect("a leader").expect("the first");
+    let ca_init = keys.create(&TrustDomain::parse("cluster.local").expect("a name"), Time::now()).expect("new");
+    member.ledger_log().propose(LedgerCommand::CaInit(ca_init)).await.expect("a leader").expect("the first");
 
     let mut mesh_keys = KvClient::new(member.control_plane_routes());
     let mut mesh = LeaseClient::new(member.control_plane_routes());
@@ -67,4 +67,56 @@ async fn clients_cannot_use_the_lease_of_a_workload() {
     leases.lease_revoke(LeaseRevokeRequest { id: 2 }).await.expect("its own");
     mesh.lease_revoke(LeaseRevokeRequest { id: 1 }).await.expect("the control plane may");
     tokio::time::timeout(Duration::from_secs(30), member.shutdown()).await.expect("in time").expect("stops");
+}
+
+/// A member with a mesh and a quota of 4 MiB.
+async fn small_member(dir: &std::path::Path, auto_compaction: Option<store::AutoCompaction>) -> Member {
+    let store = store::Limits { quota_backend_bytes: 4 << 20, auto_compaction, ..store::Limits::default() };
+    let member =
+        Member::start(Config { data_dir: dir.join("data"), store, ..Config::default() }).await.expect("starts");
+    let keys = KeyStore::new(dir.join("ca"), dir.join("kek"));
+    let ca_init = keys.create(&TrustDomain::parse("cluster.local").expect("a name"), Time::now()).expect("new");
+    member.ledger_log().propose(LedgerCommand::CaInit(ca_init)).await.expect("a leader").expect("the first");
+    member
+}
+
+/// 256 KiB that cannot be compressed.
+fn large_put() -> PutRequest {
+    PutRequest { value: (0..256 << 10).map(|_| rand::random::<u8>()).collect(), ..put("/mesh/workloads/a", 0) }
+}
+
+#[tokio::test]
+async fn a_full_store_accepts_only_users_changes_of_the_mesh() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let member = small_member(dir.path(), None).await;
+    let mut mesh = KvClient::new(member.control_plane_routes());
+    while mesh.put(large_put()).await.is_ok() {}
+    let full = mesh.txn(txn(put("/mesh/workloads/b", 0))).await.expect_err("NOSPACE");
+    assert_eq!(full.code(), Code::ResourceExhausted);
+    let mut change = txn(large_put());
+    change.success.extend(txn(put(types::names::LAST_CHANGE_KEY, 0)).success);
+    assert!(mesh.txn(change).await.expect("exempt").into_inner().succeeded);
+}
+
+#[tokio::test]
+async fn a_mesh_compacts_its_history_when_half_the_quota_is_used() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let member = small_member(dir.path(), Some(store::AutoCompaction::WhenHalfFull(Duration::from_millis(50)))).await;
+    let mut mesh = KvClient::new(member.control_plane_routes());
+    let first = mesh.put(large_put()).await.expect("stored").into_inner().header.expect("a header").revision;
+    let oldest = proto::etcdserverpb::RangeRequest { key: "a".into(), revision: first, ..Default::default() };
+    for _ in 0..4 {
+        mesh.put(large_put()).await.expect("stored");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    mesh.range(oldest.clone()).await.expect("there is space for all history");
+    for _ in 0..6 {
+        mesh.put(large_put()).await.expect("stored");
+    }
+    let compacted = async {
+        while mesh.range(oldest.clone()).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_mins(1), compacted).await.expect("compacted");
 }

@@ -77,27 +77,27 @@ pub(crate) fn to_text(output: &MessageDescriptor, message: Bytes) -> Result<Vec<
 
 /// Splits a stream into JSON objects.
 #[derive(Debug)]
-pub(crate) struct Objects {
+pub(crate) struct ObjectSplitter {
     bytes_max: usize,
     buffer: BytesMut,
     /// Bytes of `buffer` that were scanned already.
     scanned: usize,
     depth: usize,
-    string: Text,
+    string: StringState,
 }
 
 /// Whether the scan is inside a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Text {
+enum StringState {
     Outside,
     Inside,
     Escaped,
 }
 
-impl Objects {
+impl ObjectSplitter {
     /// `bytes_max`: the longest object.
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, buffer: BytesMut::new(), scanned: 0, depth: 0, string: Text::Outside }
+        Self { bytes_max, buffer: BytesMut::new(), scanned: 0, depth: 0, string: StringState::Outside }
     }
 
     /// Adds bytes that have arrived.
@@ -138,15 +138,15 @@ impl Objects {
     /// Scans one byte. Returns true if it completes an object.
     fn ends_with(&mut self, byte: u8) -> bool {
         match (self.string, byte) {
-            (Text::Inside, b'\\') => self.string = Text::Escaped,
-            (Text::Inside, b'"') => self.string = Text::Outside,
-            (Text::Escaped, _) | (Text::Outside, b'"') => self.string = Text::Inside,
-            (Text::Outside, b'{' | b'[') => self.depth += 1,
-            (Text::Outside, b'}' | b']') => {
+            (StringState::Inside, b'\\') => self.string = StringState::Escaped,
+            (StringState::Inside, b'"') => self.string = StringState::Outside,
+            (StringState::Escaped, _) | (StringState::Outside, b'"') => self.string = StringState::Inside,
+            (StringState::Outside, b'{' | b'[') => self.depth += 1,
+            (StringState::Outside, b'}' | b']') => {
                 self.depth -= 1;
                 return self.depth == 0;
             }
-            (Text::Inside | Text::Outside, _) => {}
+            (StringState::Inside | StringState::Outside, _) => {}
         }
         false
     }

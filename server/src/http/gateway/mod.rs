@@ -30,7 +30,7 @@ use tonic::{
 };
 
 use self::{
-    json::{Malformed, Objects},
+    json::{Malformed, ObjectSplitter},
     paths::PATHS,
     raw_codec::Raw,
 };
@@ -48,7 +48,7 @@ use crate::{
 const JSON_PER_MESSAGE: usize = 2;
 
 /// Longer messages are converted on a thread that may block.
-const AT_ONCE_BYTES_MAX: usize = 256 << 10;
+const INLINE_BYTES_MAX: usize = 256 << 10;
 const RANGE_PATH: &str = "/etcdserverpb.KV/Range";
 
 /// The gateway of one serving thread.
@@ -130,7 +130,7 @@ impl Gateway {
         let mut services = self.services();
         let response = services.unary(request.map(Ok), rpc.path.clone(), Raw).await?;
         let (metadata, message) = (response.metadata().clone(), response.into_inner());
-        let text = if message.len() <= AT_ONCE_BYTES_MAX {
+        let text = if message.len() <= INLINE_BYTES_MAX {
             json::to_text(&rpc.output, message)?
         } else {
             let output = rpc.output.clone();
@@ -203,8 +203,8 @@ fn grpc_request<T>(headers: &HeaderMap, message: T) -> Result<tonic::Request<T>,
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
         let stripped = name.as_str().strip_prefix(PREFIX).and_then(|rest| rest.parse::<header::HeaderName>().ok());
-        let is_meant = *name == header::AUTHORIZATION || *name == deadline::HEADER;
-        if let Some(name) = stripped.or_else(|| is_meant.then(|| name.clone())) {
+        let is_forwarded = *name == header::AUTHORIZATION || *name == deadline::HEADER;
+        if let Some(name) = stripped.or_else(|| is_forwarded.then(|| name.clone())) {
             metadata.append(name, value.clone());
         }
     }
@@ -220,7 +220,7 @@ fn messages(
     bytes_max: usize,
     failed: oneshot::Sender<Malformed>,
 ) -> impl Stream<Item = Result<Bytes, Status>> + Send + 'static {
-    let start = Some((body.into_data_stream(), Objects::new(bytes_max), failed));
+    let start = Some((body.into_data_stream(), ObjectSplitter::new(bytes_max), failed));
     stream::unfold(start, move |request| {
         let input = input.clone();
         async move {

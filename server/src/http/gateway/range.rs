@@ -9,7 +9,7 @@ use futures_util::{Stream, StreamExt, stream};
 use prost::Message;
 use prost_reflect::MessageDescriptor;
 use proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
-use store::Show;
+use store::Projection;
 use tonic::{Status, Streaming};
 use types::KeyRange;
 
@@ -28,7 +28,7 @@ pub(crate) fn may_be_long(request: &Bytes) -> bool {
     let range = RangeRequest::decode(request.clone()).ok().and_then(|request| convert::range(request).ok());
     range.is_some_and(|range| {
         let is_short = matches!(range.keys, KeyRange::One(_)) || range.limit.is_some_and(|keys| keys.get() < KEYS_MIN);
-        !is_short && range.show != Show::CountOnly
+        !is_short && range.projection != Projection::CountOnly
     })
 }
 

@@ -167,8 +167,8 @@ fn permission(key: &str, end: &str) -> authpb::Permission {
 async fn a_login_returns_a_token_in_etcds_format() {
     let server = Server::start().await;
     let token = server.log_in("user", "user").await.expect("the password is right");
-    let (word, index) = token.split_once('.').expect("two parts");
-    assert!(word.len() == 16 && word.bytes().all(|byte| byte.is_ascii_alphabetic()));
+    let (prefix, index) = token.split_once('.').expect("two parts");
+    assert!(prefix.len() == 16 && prefix.bytes().all(|byte| byte.is_ascii_alphabetic()));
     assert!(index.parse::<u64>().expect("a number") > 0);
     assert!(server.get(&TestCredential::Token(token), "b").await.is_ok());
     server.stop().await;

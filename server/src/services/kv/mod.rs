@@ -81,9 +81,9 @@ impl Kv for KvService {
         let txn = convert::txn(request)?;
         let response = match txn.read_only() {
             Some(reads) => {
-                store::validate_read_only(&reads, &self.limits).map_err(|refusal| refused(&refusal))?;
+                store::validate_read_only(&reads, &self.limits).map_err(|rejection| refused(&rejection))?;
                 if !serializable {
-                    self.core.wait_for_read_index_until(caller.until()).await?;
+                    self.core.wait_for_read_index_with_deadline(caller.deadline()).await?;
                 }
                 let actor = caller.actor();
                 let read = self.core.read(true, move |view| {
@@ -144,12 +144,12 @@ impl KvService {
         let request = request.into_inner();
         let serializable = request.serializable;
         let range = convert::range(request)?;
-        store::validate_range(&range).map_err(|refusal| refused(&refusal))?;
+        store::validate_range(&range).map_err(|rejection| refused(&rejection))?;
         if !serializable && self.core.raft.is_learner() {
             return Err(not_for_learners());
         }
         if !serializable {
-            self.core.wait_for_read_index_until(caller.until()).await?;
+            self.core.wait_for_read_index_with_deadline(caller.deadline()).await?;
         }
         Ok((caller.actor(), range))
     }

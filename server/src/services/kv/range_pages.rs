@@ -13,8 +13,8 @@ use crate::core::Core;
 pub(crate) async fn begin(core: &Core, actor: Actor, range: Range) -> Result<PagedRange, Status> {
     let begin = move |view: &store::View| {
         let keys = range.keys.clone();
-        let may = |access: &Access<'_>| Ok(access.read(&keys)?);
-        view.read_as(&actor, may, |view| Ok(view.paged_range(range)?))
+        let authorize_read = |access: &Access<'_>| Ok(access.read(&keys)?);
+        view.read_as(&actor, authorize_read, |view| Ok(view.paged_range(range)?))
     };
     core.read(false, begin).await
 }

@@ -69,12 +69,12 @@ pub(crate) type Batch = Result<Vec<WatchMessage>, Status>;
 #[derive(Debug)]
 pub(crate) struct WatchMessages {
     batches: mpsc::Receiver<Batch>,
-    here: vec::IntoIter<WatchMessage>,
+    current: vec::IntoIter<WatchMessage>,
 }
 
 impl WatchMessages {
     pub(crate) fn new(batches: mpsc::Receiver<Batch>) -> Self {
-        Self { batches, here: Vec::new().into_iter() }
+        Self { batches, current: Vec::new().into_iter() }
     }
 }
 
@@ -83,11 +83,11 @@ impl Stream for WatchMessages {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
-            if let Some(message) = self.here.next() {
+            if let Some(message) = self.current.next() {
                 return Poll::Ready(Some(Ok(message)));
             }
             match ready!(self.batches.poll_recv(cx)) {
-                Some(Ok(batch)) => self.here = batch.into_iter(),
+                Some(Ok(batch)) => self.current = batch.into_iter(),
                 Some(Err(status)) => return Poll::Ready(Some(Err(status))),
                 None => return Poll::Ready(None),
             }

@@ -28,7 +28,7 @@ use crate::{
     auth::caller::Caller,
     core::{Core, response_stream},
     services::watch::encode::{WatchMessage, WatchMessages},
-    wire::status::{COMPACTED, auth_refused, go_error_string, server_stopped},
+    wire::status::{COMPACTED, auth_rejected, go_error_string, server_stopped},
 };
 
 /// Batches in the queue of a slow client, and most deliveries in one batch.
@@ -169,9 +169,9 @@ impl Session {
         if !self.core.view.auth_is_enabled() {
             return Ok(());
         }
-        let actor = self.core.authenticate_again(&self.caller).await?;
+        let actor = self.core.reauthenticate(&self.caller).await?;
         let auth = self.core.view.auth();
-        auth.access(&actor).and_then(|access| access.read(keys)).map_err(auth_refused)?;
+        auth.access(&actor).and_then(|access| access.read(keys)).map_err(auth_rejected)?;
         self.caller.set_user(actor);
         Ok(())
     }

@@ -1,8 +1,8 @@
 //! `check datascale`: how much memory the first endpoint needs for many keys.
 
 use super::{
-    Common, Load, clean_up, clients,
-    load::{self, Pacer, Shape},
+    CheckFlags, Load, clean_up, clients,
+    load::{self, KeyValueSpec, Pacer},
     require_no_keys,
 };
 use crate::cli::{
@@ -29,21 +29,21 @@ fn keys(load: Load) -> usize {
     }
 }
 
-pub(super) async fn run(context: &Context, common: &Common, prefix: &str) -> Result<(), Failure> {
-    let clients = clients(context, common.load)?;
+pub(super) async fn run(context: &Context, flags: &CheckFlags, prefix: &str) -> Result<(), Failure> {
+    let clients = clients(context, flags.load)?;
     require_no_keys(&clients[0], prefix).await?;
     let before = memory(context).await?;
-    let shape = Shape { prefix: prefix.to_owned(), key_bytes: 512, value_bytes: 512 };
-    let (count, pacer) = (keys(common.load), Pacer::new(clients.len()));
-    let size = shape.key_bytes + shape.value_bytes;
+    let spec = KeyValueSpec { prefix: prefix.to_owned(), key_bytes: 512, value_bytes: 512 };
+    let (count, pacer) = (keys(flags.load), Pacer::new(clients.len()));
+    let size = spec.key_bytes + spec.value_bytes;
     writeln!(
         io::stdout(),
         "Start data scale check for work load [{count} key-value pairs, {size} bytes per key-value, {} concurrent clients].",
         clients.len()
     )?;
-    let outcome = load::run(&clients, &shape, &pacer, write_all(count, &pacer)).await;
+    let outcome = load::run(&clients, &spec, &pacer, write_all(count, &pacer)).await;
     let after = memory(context).await?;
-    clean_up(context, &clients[0], common, prefix).await?;
+    clean_up(context, &clients[0], flags, prefix).await?;
     if outcome.errors.is_empty() {
         let used = (after - before) / f64::from(1 << 20);
         return Ok(writeln!(io::stdout(), "PASS: Approximate system memory used : {used:.2} MB.")?);

@@ -16,7 +16,7 @@ use tokio::{sync::Semaphore, task::JoinSet, time::Instant};
 
 /// The results of all writes.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Outcome {
+pub(super) struct LoadResult {
     /// Latency of each successful write in seconds.
     latencies: Vec<f64>,
     /// Errors and their number.
@@ -25,7 +25,7 @@ pub(super) struct Outcome {
     elapsed: Duration,
 }
 
-impl Outcome {
+impl LoadResult {
     /// Successful writes per second.
     pub(super) fn rate(&self) -> f64 {
         let seconds = self.elapsed.as_secs_f64();
@@ -62,14 +62,14 @@ fn count(number: usize) -> f64 {
 
 /// Size of keys and values.
 #[derive(Clone, Debug)]
-pub(super) struct Shape {
+pub(super) struct KeyValueSpec {
     pub(super) prefix: String,
     /// Without the prefix.
     pub(super) key_bytes: usize,
     pub(super) value_bytes: usize,
 }
 
-impl Shape {
+impl KeyValueSpec {
     /// A put with a random key.
     fn put(&self) -> Put {
         let mut key = self.prefix.clone().into_bytes();
@@ -111,15 +111,20 @@ impl Pacer {
 }
 
 /// Lets the clients write until `pacing` completes.
-pub(super) async fn run(clients: &[Client], shape: &Shape, pacer: &Pacer, pacing: impl Future<Output = ()>) -> Outcome {
+pub(super) async fn run(
+    clients: &[Client],
+    spec: &KeyValueSpec,
+    pacer: &Pacer,
+    pacing: impl Future<Output = ()>,
+) -> LoadResult {
     let started = Instant::now();
     let mut writers = JoinSet::new();
     for client in clients {
-        writers.spawn(write(client.clone(), shape.clone(), pacer.clone()));
+        writers.spawn(write(client.clone(), spec.clone(), pacer.clone()));
     }
     pacing.await;
     pacer.stop();
-    let mut outcome = Outcome::default();
+    let mut outcome = LoadResult::default();
     while let Some(one) = writers.join_next().await {
         outcome.add(one.unwrap_or_default());
     }
@@ -127,12 +132,12 @@ pub(super) async fn run(clients: &[Client], shape: &Shape, pacer: &Pacer, pacing
     outcome
 }
 
-async fn write(client: Client, shape: Shape, pacer: Pacer) -> Outcome {
-    let mut outcome = Outcome::default();
+async fn write(client: Client, spec: KeyValueSpec, pacer: Pacer) -> LoadResult {
+    let mut outcome = LoadResult::default();
     while let Ok(permit) = pacer.permits.acquire().await {
         permit.forget();
         let started = Instant::now();
-        match client.put(shape.put()).await {
+        match client.put(spec.put()).await {
             Ok(_) => outcome.latencies.push(started.elapsed().as_secs_f64()),
             Err(error) => *outcome.errors.entry(error.to_string()).or_default() += 1,
         }
@@ -147,15 +152,19 @@ mod tests {
 
     #[test]
     fn rate_slowest_and_deviation_are_computed() {
-        let mut outcome = Outcome { latencies: vec![0.1, 0.3], ..Outcome::default() };
-        outcome.add(Outcome { latencies: vec![0.2], errors: [("no".to_owned(), 2)].into(), ..Outcome::default() });
-        outcome.add(Outcome { errors: [("no".to_owned(), 1)].into(), ..Outcome::default() });
+        let mut outcome = LoadResult { latencies: vec![0.1, 0.3], ..LoadResult::default() };
+        outcome.add(LoadResult {
+            latencies: vec![0.2],
+            errors: [("no".to_owned(), 2)].into(),
+            ..LoadResult::default()
+        });
+        outcome.add(LoadResult { errors: [("no".to_owned(), 1)].into(), ..LoadResult::default() });
         outcome.elapsed = Duration::from_secs(2);
         assert!((outcome.rate() - 1.5).abs() < 1e-9);
         assert!((outcome.slowest() - 0.3).abs() < 1e-9);
         assert!((outcome.standard_deviation() - (0.02_f64 / 3.0).sqrt()).abs() < 1e-9);
         assert_eq!(outcome.errors["no"], 3);
-        assert!(Outcome::default().rate().abs() < 1e-9 && Outcome::default().standard_deviation().abs() < 1e-9);
+        assert!(LoadResult::default().rate().abs() < 1e-9 && LoadResult::default().standard_deviation().abs() < 1e-9);
     }
 
     #[test]
@@ -166,9 +175,9 @@ mod tests {
 
     #[test]
     fn keys_and_values_have_the_given_size() {
-        let shape = Shape { prefix: "/p/".into(), key_bytes: 256, value_bytes: 10 };
-        let put = shape.put();
+        let spec = KeyValueSpec { prefix: "/p/".into(), key_bytes: 256, value_bytes: 10 };
+        let put = spec.put();
         assert_eq!((put.key.len(), put.value.len()), (3 + 256, 10));
-        assert!(put.key.starts_with(b"/p/") && put.key != shape.put().key);
+        assert!(put.key.starts_with(b"/p/") && put.key != spec.put().key);
     }
 }

@@ -1,8 +1,8 @@
 //! `check perf`: writes at a fixed rate for a minute.
 
 use super::{
-    Common, Load, clean_up, clients,
-    load::{self, Outcome, Pacer, Shape},
+    CheckFlags, Load, clean_up, clients,
+    load::{self, KeyValueSpec, LoadResult, Pacer},
     require_no_keys,
 };
 use crate::cli::{
@@ -35,13 +35,13 @@ fn rate(load: Load) -> u32 {
     }
 }
 
-pub(super) async fn run(context: &Context, common: &Common, prefix: &str) -> Result<(), Failure> {
-    let clients = clients(context, common.load)?;
+pub(super) async fn run(context: &Context, flags: &CheckFlags, prefix: &str) -> Result<(), Failure> {
+    let clients = clients(context, flags.load)?;
     let first = &clients[0];
     require_no_keys(first, prefix).await?;
-    let shape = Shape { prefix: prefix.to_owned(), key_bytes: 256, value_bytes: 1024 };
+    let spec = KeyValueSpec { prefix: prefix.to_owned(), key_bytes: 256, value_bytes: 1024 };
     let pacer = Pacer::new(clients.len());
-    let wanted = rate(common.load);
+    let wanted = rate(flags.load);
     let (outcome, interrupted) = {
         let mut interrupted = false;
         let pacing = async {
@@ -50,9 +50,9 @@ pub(super) async fn run(context: &Context, common: &Common, prefix: &str) -> Res
                 _ = tokio::signal::ctrl_c() => interrupted = true,
             }
         };
-        (load::run(&clients, &shape, &pacer, pacing).await, interrupted)
+        (load::run(&clients, &spec, &pacer, pacing).await, interrupted)
     };
-    clean_up(context, first, common, prefix).await?;
+    clean_up(context, first, flags, prefix).await?;
     if interrupted {
         return Err(Failure::new(Exit::Error, "interrupted; the keys are deleted"));
     }
@@ -76,7 +76,7 @@ async fn write_at_rate(rate: u32, pacer: &Pacer) {
 }
 
 /// Prints the results like etcdctl, and fails if the cluster was too slow.
-fn report(outcome: &Outcome, wanted: u32) -> Result<(), Failure> {
+fn report(outcome: &LoadResult, wanted: u32) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     let mut passed = outcome.errors.is_empty();
     if !passed {

@@ -112,7 +112,7 @@ fn summary(restored: &RestoreSummary, data_dir: &str) -> String {
     lines.join("\n")
 }
 
-/// Says that earlier join tokens and invitations are void, lists those in the snapshot, and says how to make others.
+/// Says that earlier join tokens and invitations are invalid, lists those in the snapshot, and says how to make others.
 fn revoked_lines(revoked: &OpenSecrets) -> Vec<String> {
     /// Most service accounts that are named.
     const NAMED_MAX: usize = 20;
@@ -125,7 +125,7 @@ fn revoked_lines(revoked: &OpenSecrets) -> Vec<String> {
         accounts.push(format!("{more} more service accounts"));
     }
     let mut lines =
-        vec!["All earlier join tokens and invitations are void, since they may have been used already".to_owned()];
+        vec!["All earlier join tokens and invitations are invalid, since they may have been used already".to_owned()];
     if !accounts.is_empty() {
         lines.push(format!("- unused join tokens of {}: make others with", accounts.join(", ")));
         lines.push("  meshstore cluster token create NAMESPACE/SERVICE_ACCOUNT".to_owned());

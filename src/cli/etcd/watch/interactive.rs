@@ -1,6 +1,6 @@
 //! `watch --interactive`: opens a watch for each input line.
 
-use super::Watched;
+use super::WatchSpec;
 use crate::cli::{
     etcd::{Context, tokenizer},
     failure::{Exit, Failure},
@@ -21,7 +21,7 @@ const LINES_MAX: usize = 16;
 #[command(no_binary_name = true, disable_help_flag = true, disable_version_flag = true)]
 struct Line {
     #[command(flatten)]
-    watched: Watched,
+    spec: WatchSpec,
 }
 
 /// Opens watches until the input ends or a command fails. If the server cancels a watch, the others go on.
@@ -37,10 +37,10 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
                     let failure = Failure::new(Exit::InvalidInput, "error reading watch request line: EOF");
                     return Err(failure.hint("the watches end with the input: keep it open"));
                 };
-                if let Some((watched, watch)) = execute(context, &line, &progress).await? {
+                if let Some((spec, watch)) = execute(context, &line, &progress).await? {
                     progress.push(watch.progress());
                     let context = context.clone();
-                    watches.spawn(async move { watched.print(&context, watch).await });
+                    watches.spawn(async move { spec.print(&context, watch).await });
                 }
             }
         }
@@ -52,12 +52,12 @@ fn ignore_canceled(failure: Failure) -> Result<(), Failure> {
 }
 
 /// Executes a line. Returns the watch if it opened one.
-async fn execute(context: &Context, line: &str, progress: &[Progress]) -> Result<Option<(Watched, Watch)>, Failure> {
+async fn execute(context: &Context, line: &str, progress: &[Progress]) -> Result<Option<(WatchSpec, Watch)>, Failure> {
     let words = tokenizer::split(line).unwrap_or_default();
     let words: Vec<_> = words.iter().map(|word| OsStr::from_bytes(word)).collect();
     match words.as_slice() {
         [verb, rest @ ..] if *verb == "watch" => match Line::try_parse_from(rest) {
-            Ok(Line { watched }) => open(context, watched, line).await,
+            Ok(Line { spec }) => open(context, spec, line).await,
             Err(error) => invalid(line, error.to_string().lines().next().unwrap_or_default()),
         },
         [verb] if *verb == "progress" => {
@@ -68,9 +68,9 @@ async fn execute(context: &Context, line: &str, progress: &[Progress]) -> Result
     }
 }
 
-async fn open(context: &Context, watched: Watched, line: &str) -> Result<Option<(Watched, Watch)>, Failure> {
-    match watched.open(context).await {
-        Ok(watch) => Ok(Some((watched, watch))),
+async fn open(context: &Context, spec: WatchSpec, line: &str) -> Result<Option<(WatchSpec, Watch)>, Failure> {
+    match spec.open(context).await {
+        Ok(watch) => Ok(Some((spec, watch))),
         Err(failure) if failure.exit == Exit::BadArgs => invalid(line, &failure.text),
         Err(failure) => ignore_canceled(failure).map(|()| None),
     }

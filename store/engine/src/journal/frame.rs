@@ -81,8 +81,8 @@ impl Header {
         let (bytes, rest) = rest.split_first_chunk()?;
         let (sum, rest) = rest.split_first_chunk()?;
         let (check, _) = rest.split_first_chunk()?;
-        let is_sound = crc32c::crc32c(&fields[..CHECKED_BYTES]) == u32::from_le_bytes(*check);
-        is_sound.then_some(Self {
+        let checksum_matches = crc32c::crc32c(&fields[..CHECKED_BYTES]) == u32::from_le_bytes(*check);
+        checksum_matches.then_some(Self {
             mark: u64::from_le_bytes(*mark),
             sequence: u64::from_le_bytes(*sequence),
             bytes: u32::from_le_bytes(*bytes),

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sample_is_whole_and_of_several_segments() {
+    fn the_sample_is_intact_and_has_several_segments() {
         assert!(SAMPLE.len() > 2, "{}", SAMPLE.len());
         journal(&[0]);
         journal(&[1]);

@@ -33,19 +33,19 @@ pub(super) struct Remover {
     queue: Option<SyncSender<Arc<Segment>>>,
     thread: Option<JoinHandle<Result<(), EngineError>>>,
     /// Signals the thread to stop pausing.
-    is_ending: Arc<AtomicBool>,
+    is_closing: Arc<AtomicBool>,
 }
 
 impl Remover {
     /// Starts the thread for the segments in the directory `dir`.
     pub(super) fn start(dir: &Path) -> Result<Self, EngineError> {
         let (queue, segments) = sync_channel(QUEUE_MAX);
-        let is_ending = Arc::new(AtomicBool::new(false));
+        let is_closing = Arc::new(AtomicBool::new(false));
         let directory = dir.to_owned();
-        let ends = Arc::clone(&is_ending);
+        let closing = Arc::clone(&is_closing);
         let thread = thread::Builder::new().name("journal-remove".to_owned());
-        let thread = thread.spawn(move || remove(&directory, &segments, &ends)).map_err(io_error(dir))?;
-        Ok(Self { queue: Some(queue), thread: Some(thread), is_ending })
+        let thread = thread.spawn(move || remove(&directory, &segments, &closing)).map_err(io_error(dir))?;
+        Ok(Self { queue: Some(queue), thread: Some(thread), is_closing })
     }
 
     /// Queues a segment for deletion. Snapshots that use it can still read it.
@@ -57,7 +57,7 @@ impl Remover {
     /// Waits until the queue is empty. Returns how the thread exited.
     fn end(&mut self) -> Result<(), EngineError> {
         self.queue = None;
-        self.is_ending.store(true, Ordering::Relaxed);
+        self.is_closing.store(true, Ordering::Relaxed);
         if let Some(thread) = &self.thread {
             thread.thread().unpark();
         }
@@ -78,13 +78,13 @@ impl Drop for Remover {
     }
 }
 
-fn remove(dir: &Path, segments: &Receiver<Arc<Segment>>, is_ending: &AtomicBool) -> Result<(), EngineError> {
+fn remove(dir: &Path, segments: &Receiver<Arc<Segment>>, is_closing: &AtomicBool) -> Result<(), EngineError> {
     while let Ok(segment) = segments.recv() {
         fs::remove_file(segment.path()).map_err(io_error(segment.path()))?;
         sync_dir(dir)?;
         // The file system frees the space when the last user closes the file.
         drop(segment);
-        if !is_ending.load(Ordering::Relaxed) {
+        if !is_closing.load(Ordering::Relaxed) {
             thread::park_timeout(PAUSE);
         }
     }

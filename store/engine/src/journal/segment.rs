@@ -187,9 +187,9 @@ fn header(bytes: &[u8], number: u64) -> Option<(u64, u64)> {
     let (found, fields_after) = fields_after.split_first_chunk()?;
     let (first, fields_after) = fields_after.split_first_chunk()?;
     let (salt, _) = fields_after.split_first_chunk()?;
-    let is_sound = crc32c::crc32c(fields) == u32::from_le_bytes(*sum);
-    let is_it = is_sound && magic == MAGIC && u64::from_le_bytes(*found) == number;
-    is_it.then(|| (u64::from_le_bytes(*first), u64::from_le_bytes(*salt)))
+    let checksum_matches = crc32c::crc32c(fields) == u32::from_le_bytes(*sum);
+    let is_valid = checksum_matches && magic == MAGIC && u64::from_le_bytes(*found) == number;
+    is_valid.then(|| (u64::from_le_bytes(*first), u64::from_le_bytes(*salt)))
 }
 
 /// Reads a segment's frames in order.

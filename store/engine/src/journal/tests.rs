@@ -40,7 +40,7 @@ fn keys(journal: &Journal, space: Space) -> Vec<u64> {
         keys.push(u64::from_be_bytes(key.try_into().expect("8 bytes")));
         cursor.next();
     }
-    cursor.status().expect("the disk is sound");
+    cursor.status().expect("the disk works");
     keys
 }
 
@@ -93,7 +93,7 @@ fn the_oldest_segments_are_removed_and_their_live_rows_are_moved() {
     };
     check(&journal);
     drop(journal);
-    check(&open(dir.path()).expect("sound"));
+    check(&open(dir.path()).expect("intact"));
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn all_released_segments_are_removed_when_the_journal_closes() {
 }
 
 #[test]
-fn a_second_process_is_kept_out() {
+fn a_second_process_is_locked_out() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let _journal = open(dir.path()).expect("a fresh directory");
     assert!(matches!(open(dir.path()), Err(EngineError::InUse(_))));
@@ -145,7 +145,7 @@ fn a_write_torn_at_any_sector_is_discarded_and_the_journal_continues() {
         assert_eq!(keys(&journal, LOG), (0..9).collect::<Vec<_>>(), "{missing:b}");
         put(&journal, LOG, 9, b"again");
         drop(journal);
-        let journal = Journal::open(dir.path(), &[LOG, META]).expect("sound");
+        let journal = Journal::open(dir.path(), &[LOG, META]).expect("intact");
         assert_eq!(keys(&journal, LOG), (0..10).collect::<Vec<_>>(), "{missing:b}");
     }
 }
@@ -188,12 +188,12 @@ fn any_bit_flip_is_reported_as_corruption_with_the_file_name() {
 }
 
 #[test]
-fn a_value_that_spoils_while_the_journal_is_open_is_not_given_out() {
+fn a_value_corrupted_while_the_journal_is_open_is_not_returned() {
     let (dir, _) = ten(2000);
-    let journal = Journal::open(dir.path(), &[LOG, META]).expect("sound");
+    let journal = Journal::open(dir.path(), &[LOG, META]).expect("intact");
     let file = segments(dir.path()).pop().expect("a segment");
     let file = OpenOptions::new().write(true).open(&file).expect("there");
-    file.write_all_at(b"x", 1000).expect("spoiled");
+    file.write_all_at(b"x", 1000).expect("corrupted");
     let error = journal.get(LOG, &0_u64.to_be_bytes()).expect_err("damaged");
     assert!(error.is_damage(), "{error}");
     let mut cursor = journal.cursor(LOG).expect("the space exists");
@@ -203,7 +203,7 @@ fn a_value_that_spoils_while_the_journal_is_open_is_not_given_out() {
 }
 
 #[test]
-fn a_segment_that_is_missing_is_noticed_unless_it_is_the_oldest() {
+fn a_missing_segment_is_detected_unless_it_is_the_oldest() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let journal = open(dir.path()).expect("a fresh directory");
     (0..200).for_each(|key| put(&journal, LOG, key, &[b'v'; 100]));
@@ -215,7 +215,7 @@ fn a_segment_that_is_missing_is_noticed_unless_it_is_the_oldest() {
 }
 
 #[test]
-fn a_segment_that_claims_a_number_to_which_nothing_counts_is_damaged() {
+fn a_segment_with_an_out_of_range_sequence_number_is_corrupt() {
     for (number, first) in [(1, u64::MAX), (1, u64::MAX - 1), (u64::MAX, 1)] {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let segment = Segment::create(dir.path(), number, first).expect("a fresh directory");

@@ -82,7 +82,7 @@ fn copy(checkpoint: &Checkpoint, incoming: &mut IncomingCheckpoint, chunks_max: 
     true
 }
 
-fn collect(checkpoint: &Checkpoint, dir: &EngineDir) -> IncomingCheckpoint {
+fn receive_all(checkpoint: &Checkpoint, dir: &EngineDir) -> IncomingCheckpoint {
     let mut incoming = dir.receive_checkpoint(checkpoint.id()).expect("an id");
     assert!(copy(checkpoint, &mut incoming, usize::MAX));
     incoming.finish(checkpoint.parts()).expect("it is whole");
@@ -99,27 +99,27 @@ fn a_checkpoint_replaces_the_state_while_existing_readers_continue() {
         let before = to.dir.engine();
         put(&before, 7, 7);
         let mut cursor = before.cursor(A).expect("the space exists");
-        let adopted = to.dir.install_checkpoint(&collect(&checkpoint, &to.dir)).expect("adopted");
-        assert_eq!((value(&adopted, 1), value(&adopted, 7)), (Some(vec![1].into()), None));
+        let installed = to.dir.install_checkpoint(&receive_all(&checkpoint, &to.dir)).expect("installed");
+        assert_eq!((value(&installed, 1), value(&installed, 7)), (Some(vec![1].into()), None));
         assert_eq!(value(&to.dir.engine(), 1), Some(vec![1].into()));
         cursor.seek(&[]);
         assert_eq!(cursor.entry(), Some((&[7][..], &[7][..])));
         assert_eq!(value(&before, 7), Some(vec![7].into()));
-        put(&adopted, 2, 2);
+        put(&installed, 2, 2);
     }
 }
 
 #[test]
-fn only_the_adopted_checkpoint_is_present_after_a_restart() {
+fn only_the_installed_checkpoint_is_present_after_a_restart() {
     let (from, to) = (TestDir::on_disk(), TestDir::on_disk());
     put(&from.dir.engine(), 1, 1);
     let before = to.dir.engine();
     put(&before, 7, 7);
     let checkpoint = from.dir.create_checkpoint().expect("made");
-    let adopted = to.dir.install_checkpoint(&collect(&checkpoint, &to.dir)).expect("adopted");
-    put(&adopted, 2, 2);
+    let installed = to.dir.install_checkpoint(&receive_all(&checkpoint, &to.dir)).expect("installed");
+    put(&installed, 2, 2);
     assert_eq!(to.names(), ["db-1", "db-2", "incoming", "lock"]);
-    drop((before, adopted));
+    drop((before, installed));
     assert_eq!(to.names(), ["db-2", "incoming", "lock"], "the old one goes with its last reader");
     let to = to.reopen();
     let engine = to.dir.engine();
@@ -127,12 +127,12 @@ fn only_the_adopted_checkpoint_is_present_after_a_restart() {
 }
 
 #[test]
-fn a_crash_after_the_new_one_has_its_name_leaves_the_new_one() {
+fn a_crash_after_the_rename_keeps_the_new_state() {
     let (from, to) = (TestDir::on_disk(), TestDir::on_disk());
     put(&from.dir.engine(), 1, 1);
     put(&to.dir.engine(), 7, 7);
     let checkpoint = from.dir.create_checkpoint().expect("made");
-    drop(collect(&checkpoint, &to.dir));
+    drop(receive_all(&checkpoint, &to.dir));
     // What `install_checkpoint` does up to its rename, and no further.
     fs::rename(to.path().join("incoming").join(checkpoint.id()), to.path().join("db-2")).expect("renamed");
     let to = to.reopen();
@@ -142,7 +142,7 @@ fn a_crash_after_the_new_one_has_its_name_leaves_the_new_one() {
 }
 
 #[test]
-fn a_crash_before_adoption_keeps_the_old_state_and_the_received_chunks() {
+fn a_crash_before_the_install_keeps_the_old_state_and_the_received_chunks() {
     for (from, to) in TestDir::both().into_iter().zip(TestDir::both()) {
         (0..200).for_each(|key| put(&from.dir.engine(), key, key));
         put(&to.dir.engine(), 7, 9);
@@ -157,7 +157,7 @@ fn a_crash_before_adoption_keeps_the_old_state_and_the_received_chunks() {
         let incoming = to.dir.receive_checkpoint(checkpoint.id()).expect("an id");
         assert!(held > 0);
         assert_eq!(checkpoint.parts().iter().map(|part| incoming.held(part)).sum::<u64>(), held);
-        to.dir.install_checkpoint(&collect(&checkpoint, &to.dir)).expect("adopted");
+        to.dir.install_checkpoint(&receive_all(&checkpoint, &to.dir)).expect("installed");
         assert_eq!(value(&to.dir.engine(), 7), Some(vec![7].into()));
     }
 }
@@ -192,7 +192,7 @@ fn a_checkpoint_is_deleted_on_drop_or_at_the_start_after_a_crash() {
 }
 
 #[test]
-fn an_incomplete_checkpoint_is_not_adopted_and_a_corrupt_part_is_requested_again() {
+fn an_incomplete_checkpoint_is_not_installed_and_a_corrupt_part_is_requested_again() {
     let (from, to) = (TestDir::on_disk(), TestDir::on_disk());
     (0..200).for_each(|key| put(&from.dir.engine(), key, key));
     let checkpoint = from.dir.create_checkpoint().expect("made");
@@ -210,11 +210,11 @@ fn an_incomplete_checkpoint_is_not_adopted_and_a_corrupt_part_is_requested_again
     assert!(to.dir.install_checkpoint(&incoming).is_err());
     assert!(copy(&checkpoint, &mut incoming, usize::MAX));
     incoming.finish(checkpoint.parts()).expect("it is whole now");
-    to.dir.install_checkpoint(&incoming).expect("adopted");
+    to.dir.install_checkpoint(&incoming).expect("installed");
 }
 
 #[test]
-fn a_checkpoint_corrupted_at_its_source_is_not_adopted() {
+fn a_checkpoint_corrupted_at_its_source_is_not_installed() {
     let (from, to) = (TestDir::on_disk(), TestDir::on_disk());
     (0..200).for_each(|key| put(&from.dir.engine(), key, key));
     let checkpoint = from.dir.create_checkpoint().expect("made");
@@ -274,11 +274,11 @@ fn a_checkpoint_of_a_newer_version_is_refused_and_one_of_an_older_is_not() {
     copy(&checkpoint, &mut incoming, usize::MAX);
     let error = incoming.finish(checkpoint.parts()).expect_err("of a newer version");
     assert!(error.to_string().contains("newer version"), "{error}");
-    let adopted = test_dir
+    let installed = test_dir
         .dir
-        .install_checkpoint(&collect(&older.create_checkpoint().expect("made"), &test_dir.dir))
-        .expect("adopted");
-    adopted.write(batch(&Step::Put(false, 1, 1)), Durability::Buffered).expect("space b was made");
+        .install_checkpoint(&receive_all(&older.create_checkpoint().expect("made"), &test_dir.dir))
+        .expect("installed");
+    installed.write(batch(&Step::Put(false, 1, 1)), Durability::Buffered).expect("space b was made");
 }
 
 /// A part that holds data.
@@ -317,7 +317,7 @@ proptest! {
             let expected = contents(&from.dir.engine());
             let checkpoint = from.dir.create_checkpoint().expect("made");
             write(&from, &after);
-            to.dir.install_checkpoint(&collect(&checkpoint, &to.dir)).expect("adopted");
+            to.dir.install_checkpoint(&receive_all(&checkpoint, &to.dir)).expect("installed");
             prop_assert_eq!(&contents(&to.dir.engine()), &expected);
             let to = to.reopen();
             prop_assert_eq!(&contents(&to.dir.engine()), &expected);

@@ -64,7 +64,7 @@ fn expect_damage(dir: &tempfile::TempDir, file: &Path, what: &str) {
 }
 
 #[test]
-fn a_table_with_a_byte_turned_is_noticed_wherever_it_is() {
+fn a_flipped_byte_anywhere_in_a_table_is_detected() {
     let bytes = {
         let dir = filled(true);
         fs::metadata(files(&dir, "", ".sst").pop().expect("a table")).expect("there").len()
@@ -84,7 +84,7 @@ fn a_table_with_a_byte_turned_is_noticed_wherever_it_is() {
 }
 
 #[test]
-fn a_data_block_with_a_byte_turned_names_its_file() {
+fn a_corrupt_data_block_is_reported_with_its_file_name() {
     let dir = filled(true);
     let table = files(&dir, "", ".sst").pop().expect("a table");
     flip(&table, 50);
@@ -103,7 +103,7 @@ fn a_missing_or_truncated_table_is_detected() {
 }
 
 #[test]
-fn a_manifest_with_a_byte_turned_is_noticed() {
+fn a_flipped_byte_in_the_manifest_is_detected() {
     let dir = filled(true);
     let manifest = files(&dir, "MANIFEST", "").pop().expect("a manifest");
     flip(&manifest, 30);
@@ -112,7 +112,7 @@ fn a_manifest_with_a_byte_turned_is_noticed() {
 }
 
 #[test]
-fn a_torn_tail_of_the_log_is_cut_and_damage_before_it_is_not() {
+fn a_torn_tail_of_the_log_is_truncated_and_earlier_corruption_is_not() {
     let whole = {
         let dir = filled(false);
         let log = files(&dir, "", ".log").pop().expect("a log");

@@ -9,8 +9,8 @@ use super::*;
 use crate::{
     Change, Command, KeyValue, Limits, QueueLimits,
     tests::{
-        Rig,
-        model::{Happened, Model},
+        Fixture,
+        model::{Model, ModelEvent},
         strategy,
     },
 };
@@ -20,9 +20,9 @@ use crate::{
 enum Step {
     Batch(Vec<Command>),
     /// Another member applies more commands, and this store takes over its state.
-    Adopt(Vec<Command>),
+    InstallSnapshot(Vec<Command>),
     Sweep,
-    SweepThere,
+    SweepOther,
     Watch {
         id: i64,
         keys: KeyRange,
@@ -48,9 +48,9 @@ fn step() -> impl Strategy<Value = Step> {
     ];
     prop_oneof![
         8 => vec(strategy::command(), 1..8).prop_map(Step::Batch),
-        1 => vec(strategy::command(), 0..12).prop_map(Step::Adopt),
+        1 => vec(strategy::command(), 0..12).prop_map(Step::InstallSnapshot),
         1 => Just(Step::Sweep),
-        1 => Just(Step::SweepThere),
+        1 => Just(Step::SweepOther),
         4 => (0..6_i64, strategy::keys(), prop::option::of(1..40_i64), filter, any::<bool>())
             .prop_map(|(id, keys, start, filter, prev_kv)| Step::Watch { id, keys, start, filter, prev_kv }),
         1 => (0..6_i64).prop_map(|id| Step::Cancel { id }),
@@ -66,9 +66,9 @@ struct Expected {
 }
 
 struct Watching {
-    rig: Rig,
+    fixture: Fixture,
     /// Another member with the same log.
-    other: Rig,
+    other: Fixture,
     model: Model,
     stream: WatchStream,
     watchers: BTreeMap<i64, Expected>,
@@ -80,10 +80,10 @@ impl Watching {
         let tiny = QueueLimits { revisions: 2, bytes: 1 << 20 };
         let limits =
             Limits { watch_queue: tiny, watch_feed: QueueLimits { revisions: 6, ..tiny }, ..Limits::default() };
-        let other = Rig::with_limits(limits.clone());
-        let rig = Rig::with_limits(limits);
-        let stream = rig.view().watches().stream();
-        Self { rig, other, model: Model::default(), stream, watchers: BTreeMap::new(), progress: None }
+        let other = Fixture::with_limits(limits.clone());
+        let fixture = Fixture::with_limits(limits);
+        let stream = fixture.view().watches().stream();
+        Self { fixture, other, model: Model::default(), stream, watchers: BTreeMap::new(), progress: None }
     }
 
     async fn step(&mut self, step: Step) {
@@ -93,21 +93,21 @@ impl Watching {
                     let _response = self.model.apply(command);
                 }
                 self.other.apply(commands.clone());
-                self.rig.apply(commands);
+                self.fixture.apply(commands);
             }
-            Step::Adopt(commands) => {
+            Step::InstallSnapshot(commands) => {
                 for command in &commands {
                     let _response = self.model.apply(command);
                 }
-                self.other.apply_alone(commands);
-                self.rig.replace_state(&self.other);
-                self.rig.clean_up_leases();
+                self.other.apply_without_cleanup(commands);
+                self.fixture.replace_state(&self.other);
+                self.fixture.clean_up_leases();
                 self.other.clean_up_leases();
             }
             Step::Sweep => {
-                self.rig.sweep();
+                self.fixture.sweep();
             }
-            Step::SweepThere => {
+            Step::SweepOther => {
                 self.other.sweep();
             }
             Step::Watch { id, keys, start, filter, prev_kv } => self.watch(id, keys, start, filter, prev_kv),
@@ -145,14 +145,17 @@ impl Watching {
         match next(&mut self.stream).await {
             Delivery::Events(events) => self.check_events(&events),
             Delivery::Compacted { watcher, oldest } => {
-                let ended = self.watchers.remove(&watcher.0).expect("a watcher that is there");
-                assert!(ended.next < oldest.get() && oldest.get() <= self.model.compacted, "ended without a reason");
+                let cancelled = self.watchers.remove(&watcher.0).expect("a watcher that is there");
+                assert!(
+                    cancelled.next < oldest.get() && oldest.get() <= self.model.compacted,
+                    "cancelled without a reason"
+                );
             }
             Delivery::Progress { revision, .. } => {
                 assert!(revision >= self.progress.take().expect("requested"));
-                let owes =
+                let is_missing_events =
                     |watcher: &Expected| self.missing(watcher).is_some_and(|(missing, _)| missing <= revision.get());
-                assert!(!self.watchers.values().any(owes), "progress overtook its events");
+                assert!(!self.watchers.values().any(is_missing_events), "progress overtook its events");
             }
         }
     }
@@ -161,9 +164,10 @@ impl Watching {
         let id = events.watcher().0;
         let delivered: Vec<_> = events.iter().collect();
         for delivered in delivered.chunk_by(|(one, _), (next, _)| one.revision() == next.revision()) {
-            let (revision, missing) = self.missing(&self.watchers[&id]).expect("nothing is delivered that is not owed");
+            let (revision, missing) =
+                self.missing(&self.watchers[&id]).expect("nothing is delivered that is not expected");
             assert_eq!(delivered[0].0.revision().get(), revision, "watcher {id} has a gap or a duplicate");
-            assert_eq!(delivered.iter().map(|(change, _)| happened(change)).collect::<Vec<_>>(), missing);
+            assert_eq!(delivered.iter().map(|(change, _)| model_event(change)).collect::<Vec<_>>(), missing);
             for (change, previous) in delivered {
                 self.check_previous(&self.watchers[&id], revision, change.key(), *previous);
             }
@@ -181,10 +185,10 @@ impl Watching {
     }
 
     /// The next revision that a watcher must receive, with its changes.
-    fn missing(&self, watcher: &Expected) -> Option<(i64, Vec<Happened>)> {
+    fn missing(&self, watcher: &Expected) -> Option<(i64, Vec<ModelEvent>)> {
         (watcher.next..=self.model.revision().get()).find_map(|revision| {
             let events = &self.model.events[usize::try_from(revision - 1).expect("positive")];
-            let wanted = |(key, kv): &&Happened| {
+            let wanted = |(key, kv): &&ModelEvent| {
                 let Filter { no_put, no_delete } = watcher.request.filter;
                 watcher.request.keys.contains(key) && !if kv.is_some() { no_put } else { no_delete }
             };
@@ -194,7 +198,7 @@ impl Watching {
     }
 }
 
-fn happened(change: &Change) -> Happened {
+fn model_event(change: &Change) -> ModelEvent {
     match change {
         Change::Put(kv) => (kv.key.clone(), Some(kv.clone())),
         Change::Delete { key, .. } => (key.clone(), None),
@@ -222,10 +226,10 @@ proptest! {
 async fn readers_of_any_speed_see_the_log() {
     const REVISIONS: i64 = 6000;
     let queue = QueueLimits { revisions: 16, bytes: 1 << 20 };
-    let mut rig = Rig::with_limits(Limits { watch_queue: queue, watch_feed: queue, ..Limits::default() });
+    let mut fixture = Fixture::with_limits(Limits { watch_queue: queue, watch_feed: queue, ..Limits::default() });
     let readers: Vec<_> = (0..4_u64)
         .map(|pause_every| {
-            let mut stream = Reader::new(&rig);
+            let mut stream = Reader::new(&fixture);
             stream.watch(request(0, KeyRange::prefix("k"), WatchStart::Next)).expect("a free id");
             tokio::spawn(async move {
                 for expected in 2..=REVISIONS {
@@ -240,9 +244,9 @@ async fn readers_of_any_speed_see_the_log() {
     let writer = tokio::task::spawn_blocking(move || {
         for first in (2..=REVISIONS).step_by(7) {
             let last = (first + 6).min(REVISIONS);
-            rig.apply((first..=last).map(|value| crate::tests::put(&format!("k{}", value % 10), "v")).collect());
+            fixture.apply((first..=last).map(|value| crate::tests::put(&format!("k{}", value % 10), "v")).collect());
         }
-        rig
+        fixture
     });
     for reader in readers {
         reader.await.expect("it saw the log");

@@ -1,13 +1,13 @@
 requests:
 - GET ca-secret.test/ x-do:connection@secure => 200 secure <client
-- GET ca-wrong.test/ => 503 asked:none
-- GET ca-missing.test/ => 503 asked:none
+- GET ca-wrong.test/ => 503 upstreams:none
+- GET ca-missing.test/ => 503 upstreams:none
 - gateway GET key-gateways.test/ x-do:connection@secure => 200 client:alice
-- GET key-gateways.test/ => 503 asked:none
+- GET key-gateways.test/ => 503 upstreams:none
 - GET key-selected.test/ x-do:connection@secure => 200 client:bob
 - GET crl-file.test/ => 200 secure
-- GET revoked-file.test/ => 503 asked:none
-- GET revoked-secret.test/ => 503 asked:none
+- GET revoked-file.test/ => 503 upstreams:none
+- GET revoked-secret.test/ => 503 upstreams:none
 - GET revoked-unknown.test/ => 200 revoked
 ---
 apiVersion: networking.istio.io/v1
@@ -44,7 +44,7 @@ stringData: {ca.crt: {text:ca.crt}, ca.crl: {text:ca.crl}}
 apiVersion: v1
 kind: Secret
 metadata: {name: other-servers}
-stringData: {ca.crt: {text:stranger.crt}}
+stringData: {ca.crt: {text:untrusted.crt}}
 ---
 apiVersion: v1
 kind: Secret

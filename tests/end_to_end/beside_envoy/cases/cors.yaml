@@ -1,5 +1,5 @@
 requests:
-- gateway OPTIONS cors.test/ origin:https://a.test access-control-request-method:PUT => 200 asked:none access-control-max-age:90
+- gateway OPTIONS cors.test/ origin:https://a.test access-control-request-method:PUT => 200 upstreams:none access-control-max-age:90
 - OPTIONS cors.test/ origin:https://a.test access-control-request-method:DELETE => 200 access-control-allow-methods:GET,PUT
 - OPTIONS cors.test/ origin:https://evil.test access-control-request-method:PUT => 200 v1 <access-control-allow-origin
 - OPTIONS cors.test/ origin:https://a.test => 200 v1 access-control-allow-origin:https://a.test
@@ -18,7 +18,7 @@ requests:
   => 200 access-control-allow-methods:PATCH access-control-allow-headers:x-a
 - request: OPTIONS cors.test/any origin:https://c.test access-control-request-method:PATCH => 200 <access-control-allow-headers
   difference: Envoy sends the header without a value.
-- OPTIONS cors.test/ignore origin:https://evil.test access-control-request-method:PUT => 200 asked:none <access-control-allow-origin
+- OPTIONS cors.test/ignore origin:https://evil.test access-control-request-method:PUT => 200 upstreams:none <access-control-allow-origin
 - GET cors.test/ignore origin:https://evil.test => 200 v1
 - request: GET cors.test/direct origin:https://a.test => 200 access-control-allow-origin:https://a.test
   difference: Envoy ignores the policy of a route that does not forward.

@@ -1,7 +1,7 @@
 requests:
 - gateway GET delegates.test/cart/pay => 200 v2 >x-team:cart >x-owner
 - gateway GET delegates.test/cart/list => 200 v1 >x-owner:root
-- GET delegates.test/cart/list x-do:500@v1 => 500 asked:v1,v1
+- GET delegates.test/cart/list x-do:500@v1 => 500 upstreams:v1,v1
 - GET delegates.test/basket/list x-beta:1 => 200 v2
 - GET delegates.test/cart/old => 301 location:http://delegates.test/cart/list
 - GET delegates.test/admin => 200 v3

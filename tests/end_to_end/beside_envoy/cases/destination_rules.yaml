@@ -10,7 +10,7 @@ requests:
 - GET of-port.test/ x-do:connection@v1 => 200 version:HTTP/1.1
 - GET merged.test/inherits x-do:connection@v1 => 200 version:HTTP/2.0
 - GET merged.test/replaces x-do:connection@v1 => 200 version:HTTP/1.1
-- GET budget.test/ x-do:once-503@v1 => 200 asked:v1,v1
+- GET budget.test/ x-do:once-503@v1 => 200 upstreams:v1,v1
 - 40x GET warming.test/ => 200 v1|v2|v3
 - gateway:7103 GET tunnel.test/ x-do:connection@v1 => 200 tunnel:far.test:8080
 - gateway:7103 POST tunnel.test/ body:100000 => 200 v1

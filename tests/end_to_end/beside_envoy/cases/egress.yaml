@@ -8,7 +8,7 @@ requests:
 - GET egress.test/mutual => 200 v1 >x-gateway:mutual >x-forwarded-proto:https
 - GET egress.test/plain/originated => 200 secure
 - GET egress.test/mutual/originated => 200 secure
-- GET egress.test/restricted => 503 asked:none
+- GET egress.test/restricted => 503 upstreams:none
 - gateway:7200 GET other.test/ => 404
 - gateway:7201 GET https://egress.test/ => closed
 # AUTO_PASSTHROUGH leads only to endpoints that check their callers themselves.

@@ -30,9 +30,9 @@ requests:
 - gateway:443 GET https://unknown.test/ sni:shop.test => 404
 - gateway:443 GET https://bob.test/ => closed
 - gateway:444 GET https://shop.test/ cert:alice => 200 v1
-- gateway:444 GET https://shop.test/ cert:stranger => closed
+- gateway:444 GET https://shop.test/ cert:untrusted => closed
 - gateway:444 GET https://shop.test/ => closed
-- gateway:445 GET https://shop.test/ cert:stranger => 200 v1
+- gateway:445 GET https://shop.test/ cert:untrusted => 200 v1
 - gateway:445 GET https://shop.test/ => 200 v1
 - gateway:445 GET https://other.test/ => 200 cert:other
 # The Gateway's own certificate towards a backend

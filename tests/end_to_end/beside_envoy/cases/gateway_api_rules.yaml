@@ -38,44 +38,44 @@ requests:
 - gateway GET redirect.gw.test/strip/a => 307 location:https://redirect.gw.test:8443/a
 - gateway GET redirect.gw.test/strip => 307 location:https://redirect.gw.test:8443/
 - gateway POST redirect.gw.test/full/a?b=c => 308 location:http://redirect.gw.test:PORT/moved?b=c cache-control:no-store
-- gateway GET redirect.gw.test/backend => 302 asked:none
+- gateway GET redirect.gw.test/backend => 302 upstreams:none
 # Headers, mirrors, CORS
 - gateway GET filter.gw.test/headers x-env:test x-debug:1 => 200 >x-env:100% >x-debug >x-via:edge
 - gateway GET filter.gw.test/headers x-via:phone => 200 '>x-via:phone, edge'
 - gateway GET filter.gw.test/headers x-do:x-secret=1@v1 => 200 x-served:shop <x-secret
 - 60x gateway GET filter.gw.test/backends => 200 v1|v2|v3 >x-group:own
-- gateway POST filter.gw.test/mirror body:100 x-do:500@v2 => 200 v1 asked:v1,v2,v3
-- gateway GET filter.gw.test/no-mirror => 200 asked:v1
+- gateway POST filter.gw.test/mirror body:100 x-do:500@v2 => 200 v1 upstreams:v1,v2,v3
+- gateway GET filter.gw.test/no-mirror => 200 upstreams:v1
 - gateway GET filter.gw.test/cors origin:https://app.test => 200 v1 access-control-allow-origin:https://app.test access-control-expose-headers:x-total
 - gateway GET filter.gw.test/cors origin:https://a.b.pages.test => 200 access-control-allow-credentials:true
 - gateway GET filter.gw.test/cors origin:https://evilpages.test => 200 v1 <access-control-allow-origin
-- request: gateway OPTIONS filter.gw.test/cors origin:https://app.test access-control-request-method:PUT => 200 asked:none access-control-allow-methods:PUT access-control-max-age:5
+- request: gateway OPTIONS filter.gw.test/cors origin:https://app.test access-control-request-method:PUT => 200 upstreams:none access-control-allow-methods:PUT access-control-max-age:5
   difference: Envoy sends an empty access-control-allow-headers, which the specification wants left out.
 - gateway OPTIONS filter.gw.test/cors origin:https://app.test access-control-request-method:PUT access-control-request-headers:x-a => 200 access-control-allow-headers:x-a
-- request: gateway OPTIONS filter.gw.test/cors origin:http://app.test access-control-request-method:PUT => 200 asked:none <access-control-allow-origin
+- request: gateway OPTIONS filter.gw.test/cors origin:http://app.test access-control-request-method:PUT => 200 upstreams:none <access-control-allow-origin
   difference: Envoy sends the other CORS headers also to an origin that is not allowed.
-- gateway GET filter.gw.test/extension => 500 asked:none
+- gateway GET filter.gw.test/extension => 500 upstreams:none
 # Backends, timeouts, retries
 - 40x gateway GET backend.gw.test/weights => 200 v1|v2
-- gateway GET backend.gw.test/zero => 500 asked:none
+- gateway GET backend.gw.test/zero => 500 upstreams:none
 - gateway GET backend.gw.test/none => 500
 - gateway GET backend.gw.test/missing => 500
-- gateway GET backend.gw.test/kind => 500 asked:none
+- gateway GET backend.gw.test/kind => 500 upstreams:none
 - gateway GET backend.gw.test/hostname => 200 v2
 - gateway GET backend.gw.test/unmatched => 404
-- gateway GET backend.gw.test/request x-do:20000ms@v1 => 504 asked:v1
-- gateway GET backend.gw.test/attempt x-do:20000ms@v1 => 504 asked:v1
-- gateway GET backend.gw.test/retry x-do:once-502@v1 => 200 asked:v1,v1
-- gateway GET backend.gw.test/retry x-do:500@v1 => 500 asked:v1
+- gateway GET backend.gw.test/request x-do:20000ms@v1 => 504 upstreams:v1
+- gateway GET backend.gw.test/attempt x-do:20000ms@v1 => 504 upstreams:v1
+- gateway GET backend.gw.test/retry x-do:once-502@v1 => 200 upstreams:v1,v1
+- gateway GET backend.gw.test/retry x-do:500@v1 => 500 upstreams:v1
 - gateway GET team.gw.test/granted => 200 v1
-- gateway GET team.gw.test/not-granted => 500 asked:none
+- gateway GET team.gw.test/not-granted => 500 upstreams:none
 # gRPC
 - gateway POST grpc.gw.test/shop.Orders/Put http:2 content-type:application/grpc => 200 v1
 - gateway POST grpc.gw.test/shop.Orders/Get http:2 content-type:application/grpc => 200 v2 >x-cached:yes
 - gateway POST grpc.gw.test/shop.Orders/Put http:2 content-type:application/grpc x-beta:yes => 200 v3
 - gateway POST grpc.gw.test/shop.Stock/Put http:2 content-type:application/grpc => 200 v3
 - gateway POST grpc.gw.test/bank.v2.Loans/Get http:2 content-type:application/grpc => 200 v3
-- gateway POST grpc.gw.test/shop.OrdersArchive/Get http:2 content-type:application/grpc => 200 grpc-status:12 asked:none
+- gateway POST grpc.gw.test/shop.OrdersArchive/Get http:2 content-type:application/grpc => 200 grpc-status:12 upstreams:none
 - gateway POST grpc.gw.test/shop.Gone/Get http:2 content-type:application/grpc => 200 grpc-status:14
 ---
 apiVersion: gateway.networking.k8s.io/v1

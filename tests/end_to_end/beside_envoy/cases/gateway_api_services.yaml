@@ -12,11 +12,11 @@ requests:
 - GET remote.far:81/theirs => 200 v3
 # BackendTLSPolicy
 - GET own-tls:1/ => 200 secure
-- GET own-tls:2/ => 503 asked:none
+- GET own-tls:2/ => 503 upstreams:none
 - GET own-tls:3/ => 200 secure
-- GET own-tls:4/ => 503 asked:none
-- GET own-tls:5/ => 503 asked:none
-- GET own-tls:6/ => 503 asked:none
+- GET own-tls:4/ => 503 upstreams:none
+- GET own-tls:5/ => 503 upstreams:none
+- GET own-tls:6/ => 503 upstreams:none
 ---
 apiVersion: v1
 kind: Service

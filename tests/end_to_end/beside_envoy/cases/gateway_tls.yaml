@@ -9,13 +9,13 @@ requests:
 - gateway:7443 GET https://mutual.tls.test/ cert:alice => 200 >x-subject:O=Partner,CN=alice
 - gateway:7443 GET https://mutual.tls.test/ cert:alice tls:1.2 x-forwarded-client-cert:forged => 200
 - gateway:7443 GET https://mutual.tls.test/ => closed
-- gateway:7443 GET https://mutual.tls.test/ cert:stranger => closed
+- gateway:7443 GET https://mutual.tls.test/ cert:untrusted => closed
 - gateway:7443 GET https://mutual.tls.test/ cert:revoked => closed
 - gateway:7443 GET https://mutual.tls.test/ sni:simple.tls.test => 421
 - gateway:7443 GET https://optional.tls.test/ => 200 >x-subject
 - gateway:7443 GET https://optional.tls.test/ cert:bob => 200 cert:other >x-subject:O=Partner,CN=bob
-- gateway:7443 GET https://optional.tls.test/ cert:stranger => closed
-- gateway:7443 GET https://unchecked.tls.test/ cert:stranger => 200
+- gateway:7443 GET https://optional.tls.test/ cert:untrusted => closed
+- gateway:7443 GET https://unchecked.tls.test/ cert:untrusted => 200
 - gateway:7443 GET https://names.tls.test/ cert:alice => 200
 - gateway:7443 GET https://names.tls.test/ cert:bob => 200
 - gateway:7443 GET https://names.tls.test/ cert:other => closed
@@ -23,7 +23,7 @@ requests:
 - gateway:7443 GET https://hashes.tls.test/ cert:alice => 200
 - gateway:7443 GET https://hashes.tls.test/ cert:bob => 200
 - gateway:7443 GET https://hashes.tls.test/ cert:other => closed
-- gateway:7443 GET https://hashes.tls.test/ cert:stranger => closed
+- gateway:7443 GET https://hashes.tls.test/ cert:untrusted => closed
 - gateway:7443 GET https://files.tls.test/ cert:alice => 200 cert:other
 - gateway:7443 GET https://files.tls.test/ cert:revoked => closed
 - gateway:7443 GET https://new.tls.test/ => 200 tls:1.3
@@ -83,7 +83,7 @@ spec:
     tls:
       mode: MUTUAL
       credentialName: tls-shop
-      verifyCertificateHash: [{text:alice.hash}, {text:stranger.hash}]
+      verifyCertificateHash: [{text:alice.hash}, {text:untrusted.hash}]
       verifyCertificateSpki: [{text:bob.spki}]
   - port: {number: {port:7443}, protocol: HTTPS}
     bind: 127.0.0.1

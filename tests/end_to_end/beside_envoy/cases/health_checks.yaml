@@ -6,7 +6,7 @@ requests:
 - 30x GET check-status.test/ => 200 v2|v3
 - 8x GET check-listed.test/ => 200 v3
 - 8x GET check-reset.test/ => 200 v1
-- GET check-none.test/ => 503 asked:none
+- GET check-none.test/ => 503 upstreams:none
 - 50x GET check-other-port.test/ => 200 v1|v2|v3
 - 8x GET check-http2.test/ => 200 v3
 - 8x GET check-grpc.test/ => 200 v2

@@ -1,7 +1,7 @@
 alone: true
 requests:
-- GET defaults.test/ x-do:500@v1 => 500 asked:v1,v1,v1
-- GET defaults.test/own x-do:500@v1 => 500 asked:v1
+- GET defaults.test/ x-do:500@v1 => 500 upstreams:v1,v1,v1
+- GET defaults.test/own x-do:500@v1 => 500 upstreams:v1
 - GET defaults.test/ => 200 server:shop <x-envoy-upstream-service-time >x-request-id >x-forwarded-port
 - gateway GET defaults.test/ x-forwarded-port:1 => 200 >x-forwarded-port:PORT >x-envoy-attempt-count:1
 - gateway GET defaults.test/own => 200 >x-forwarded-host:defaults.test >x-envoy-original-path >x-envoy-expected-rq-timeout-ms

@@ -1,16 +1,16 @@
 requests:
-- GET mirrors.test/one?a=b x-user:alice => 200 v2 asked:v1,v2 >path:/one?a=b >x-user:alice >host:mirrors.test
-- gateway POST mirrors.test/one body:300000 => 200 v2 asked:v1,v2 >content-length:300000
-- POST mirrors.test/one body:5000 transfer-encoding:chunked => 200 v2 asked:v1,v2
-- POST mirrors.test/one body:5000 http:2 => 200 v2 asked:v1,v2
-- GET mirrors.test/one x-do:500@v1 => 200 v2 asked:v1,v2
-- POST mirrors.test/one body:1 x-do:close@v1 => 200 v2 asked:v1,v2
-- GET mirrors.test/one x-do:60000ms@v1 => 200 v2 asked:v1,v2
-- POST mirrors.test/one body:100 x-do:503@v2 => 503 v2 asked:v1,v2,v2
-- POST mirrors.test/several body:5000 => 200 v2 asked:v1,v2,v3
-- 10x GET mirrors.test/zero => 200 asked:v2
-- GET mirrors.test/changed => 200 asked:v1,v2 >path:/new >x-set:yes
-- GET mirrors.test/aborted => 500 asked:none
+- GET mirrors.test/one?a=b x-user:alice => 200 v2 upstreams:v1,v2 >path:/one?a=b >x-user:alice >host:mirrors.test
+- gateway POST mirrors.test/one body:300000 => 200 v2 upstreams:v1,v2 >content-length:300000
+- POST mirrors.test/one body:5000 transfer-encoding:chunked => 200 v2 upstreams:v1,v2
+- POST mirrors.test/one body:5000 http:2 => 200 v2 upstreams:v1,v2
+- GET mirrors.test/one x-do:500@v1 => 200 v2 upstreams:v1,v2
+- POST mirrors.test/one body:1 x-do:close@v1 => 200 v2 upstreams:v1,v2
+- GET mirrors.test/one x-do:60000ms@v1 => 200 v2 upstreams:v1,v2
+- POST mirrors.test/one body:100 x-do:503@v2 => 503 v2 upstreams:v1,v2,v2
+- POST mirrors.test/several body:5000 => 200 v2 upstreams:v1,v2,v3
+- 10x GET mirrors.test/zero => 200 upstreams:v2
+- GET mirrors.test/changed => 200 upstreams:v1,v2 >path:/new >x-set:yes
+- GET mirrors.test/aborted => 500 upstreams:none
 ---
 apiVersion: networking.istio.io/v1
 kind: VirtualService

@@ -9,11 +9,11 @@ ready:
 - 12x GET eject-local.test/fail => 200 v1
 - 4x GET keep-resets.test/fail x-do:close@v1 => 503
 requests:
-- GET eject-5xx.test/ => 503 asked:none
-- GET eject-gateway.test/ => 503 asked:none
-- GET eject-listed.test/ => 503 asked:none
-- GET eject-grpc.test/ => 503 asked:none
-- GET eject-slow.test/ => 503 asked:none
+- GET eject-5xx.test/ => 503 upstreams:none
+- GET eject-gateway.test/ => 503 upstreams:none
+- GET eject-listed.test/ => 503 upstreams:none
+- GET eject-grpc.test/ => 503 upstreams:none
+- GET eject-slow.test/ => 503 upstreams:none
 - 8x GET eject-closed.test/ => 200 v1
 - 8x GET eject-local.test/ x-do:500@v1 => 500 v1
 - GET keep-resets.test/ => 200 v1

@@ -1,5 +1,5 @@
 requests:
-- GET redirects.test/path/a?b=c => 301 location:http://redirects.test/new?b=c asked:none
+- GET redirects.test/path/a?b=c => 301 location:http://redirects.test/new?b=c upstreams:none
 - gateway GET redirects.test:8080/path => 301 location:http://redirects.test:8080/new
 - GET redirects.test/query?b=c => 302 location:http://redirects.test/new?from=old
 - GET redirects.test/relative => 301 location:http://redirects.test/new
@@ -12,7 +12,7 @@ requests:
 - GET redirects.test/443 => 301 location:https://redirects.test/443
 - gateway GET redirects.test/derived => 301 location:http://other.test:PORT/derived
 - GET redirects.test/derived => 301 location:http://other.test/derived
-- GET redirects.test/text => 200 text:closed content-type:text/plain asked:none
+- GET redirects.test/text => 200 text:closed content-type:text/plain upstreams:none
 - HEAD redirects.test/text => 200 content-length:6
 - GET redirects.test/json => 200 text:{} content-type:application/json
 - GET redirects.test/bytes => 200 text:GIF

@@ -1,32 +1,32 @@
 requests:
-- GET retries.test/default x-do:503@v1 => 503 asked:v1
-- GET retries.test/off x-do:503@v1 => 503 asked:v1
-- GET retries.test/5xx x-do:500@v1 => 500 asked:v1,v1,v1
-- GET retries.test/5xx x-do:once-500@v1 => 200 asked:v1,v1
-- POST retries.test/5xx body:20000 x-do:once-500@v1 => 200 asked:v1,v1
-- POST retries.test/5xx body:1 x-do:once-close@v1 => 200 asked:v1,v1
-- GET retries.test/5xx x-do:404@v1 => 404 asked:v1
-- GET retries.test/5xx x-do:503@v1,x-envoy-ratelimited=true@v1 => 503 asked:v1
-- GET retries.test/gateway x-do:502@v1 => 502 asked:v1,v1
-- GET retries.test/gateway x-do:500@v1 => 500 asked:v1
-- GET retries.test/codes x-do:429@v1 => 429 asked:v1,v1
-- GET retries.test/codes x-do:409@v1 => 409 asked:v1,v1
-- GET retries.test/codes x-do:503@v1 => 503 asked:v1
-- GET retries.test/codes x-do:403@v1,x-envoy-ratelimited=true@v1 => 403 asked:v1,v1
-- POST retries.test/reset body:1 x-do:close@v1 => 503 asked:v1,v1
-- GET retries.test/reset x-do:503@v1 => 503 asked:v1
-- POST retries.test/unsent body:1 x-do:close@v1 => 503 asked:v1
-- GET retries.test/grpc x-do:grpc-status=14@v1 => 200 asked:v1,v1
-- GET retries.test/grpc x-do:grpc-status=8@v1 => 200 asked:v1,v1
-- GET retries.test/grpc x-do:grpc-status=5@v1 => 200 asked:v1
-- gateway GET retries.test/default x-envoy-retry-on:5xx x-do:500@v1 => 500 asked:v1
-- GET remote.test/ x-do:500@v1 => 200 v2 asked:v1,v1,v2
-- GET remote.test/near x-do:500@v1 => 500 asked:v1,v1,v1
-- GET retries.test/slow-try x-do:once-20000ms@v1 => 200 asked:v1,v1 >x-envoy-expected-rq-timeout-ms:3000
-- GET retries.test/timeout x-do:20000ms@v1 => 504 asked:v1
-- GET retries.test/abort => 418 asked:none x-fault:yes
+- GET retries.test/default x-do:503@v1 => 503 upstreams:v1
+- GET retries.test/off x-do:503@v1 => 503 upstreams:v1
+- GET retries.test/5xx x-do:500@v1 => 500 upstreams:v1,v1,v1
+- GET retries.test/5xx x-do:once-500@v1 => 200 upstreams:v1,v1
+- POST retries.test/5xx body:20000 x-do:once-500@v1 => 200 upstreams:v1,v1
+- POST retries.test/5xx body:1 x-do:once-close@v1 => 200 upstreams:v1,v1
+- GET retries.test/5xx x-do:404@v1 => 404 upstreams:v1
+- GET retries.test/5xx x-do:503@v1,x-envoy-ratelimited=true@v1 => 503 upstreams:v1
+- GET retries.test/gateway x-do:502@v1 => 502 upstreams:v1,v1
+- GET retries.test/gateway x-do:500@v1 => 500 upstreams:v1
+- GET retries.test/codes x-do:429@v1 => 429 upstreams:v1,v1
+- GET retries.test/codes x-do:409@v1 => 409 upstreams:v1,v1
+- GET retries.test/codes x-do:503@v1 => 503 upstreams:v1
+- GET retries.test/codes x-do:403@v1,x-envoy-ratelimited=true@v1 => 403 upstreams:v1,v1
+- POST retries.test/reset body:1 x-do:close@v1 => 503 upstreams:v1,v1
+- GET retries.test/reset x-do:503@v1 => 503 upstreams:v1
+- POST retries.test/unsent body:1 x-do:close@v1 => 503 upstreams:v1
+- GET retries.test/grpc x-do:grpc-status=14@v1 => 200 upstreams:v1,v1
+- GET retries.test/grpc x-do:grpc-status=8@v1 => 200 upstreams:v1,v1
+- GET retries.test/grpc x-do:grpc-status=5@v1 => 200 upstreams:v1
+- gateway GET retries.test/default x-envoy-retry-on:5xx x-do:500@v1 => 500 upstreams:v1
+- GET remote.test/ x-do:500@v1 => 200 v2 upstreams:v1,v1,v2
+- GET remote.test/near x-do:500@v1 => 500 upstreams:v1,v1,v1
+- GET retries.test/slow-try x-do:once-20000ms@v1 => 200 upstreams:v1,v1 >x-envoy-expected-rq-timeout-ms:3000
+- GET retries.test/timeout x-do:20000ms@v1 => 504 upstreams:v1
+- GET retries.test/abort => 418 upstreams:none x-fault:yes
 - POST retries.test/abort http:2 content-type:application/grpc => 200 grpc-status:2
-- POST retries.test/status http:2 content-type:application/grpc => 200 grpc-status:14 asked:none
+- POST retries.test/status http:2 content-type:application/grpc => 200 grpc-status:14 upstreams:none
 - 10x GET retries.test/never => 200 v1
 - GET retries.test/delay => 200 v1
 ---

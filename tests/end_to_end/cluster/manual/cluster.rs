@@ -45,37 +45,37 @@ impl Hosts<'_> {
 
 pub(super) async fn follow(manual: &mut Commands) {
     let site = Site::new();
-    let prepared = Prepared::of(manual);
-    prepared.on(&site);
+    let exports = Exports::of(manual);
+    exports.on(&site);
     // The cluster is upgraded later.
     site.set("ETCD_AS_RELEASE", Release::THIS.before().to_string());
     site.set("ETCD_CORRUPT_CHECK_TIME", "500ms");
     let mut hosts = Hosts { site: &site, servers: [const { None }; 4] };
-    founded(manual, &mut hosts).await;
-    grown(manual, &mut hosts).await;
-    replaced(manual, &mut hosts).await;
-    compared(manual, &mut hosts).await;
+    bootstrap_cluster(manual, &mut hosts).await;
+    add_members(manual, &mut hosts).await;
+    replace_member(manual, &mut hosts).await;
+    detect_corruption(manual, &mut hosts).await;
 
     site.retry(1, &manual.next("meshstore cluster remove d")).await;
     assert_ne!(wait_for_exit(hosts.server(4)).await, Some(0), "the removed server must fail");
     voters(&site, 3).await;
 
-    upgraded(manual, &mut hosts).await;
+    rolling_upgrade(manual, &mut hosts).await;
     site.run_ok(1, &manual.next("meshstore store snapshot save backup.db")).await;
     assert!(!site.run_ok(1, &manual.next("meshstore store snapshot status backup.db")).await.is_empty());
-    forced(manual, &mut hosts).await;
-    restored(manual, &mut hosts).await;
+    force_new_cluster(manual, &mut hosts).await;
+    restore_snapshot(manual, &mut hosts).await;
     drop(hosts);
-    etcds_way(manual, &prepared).await;
+    static_bootstrap(manual, &exports).await;
 }
 
 /// The `export` commands for all shells.
-struct Prepared {
+struct Exports {
     servers: [String; 2],
     administrators: [String; 3],
 }
 
-impl Prepared {
+impl Exports {
     fn of(manual: &mut Commands) -> Self {
         Self { servers: manual.all("export ETCD_"), administrators: manual.all("export ") }
     }
@@ -107,7 +107,7 @@ async fn put(site: &Site, key: &str, value: &str) {
 }
 
 /// The value of a key on one host's member, and the response's revision.
-async fn got(site: &Site, host: usize, key: &str) -> (String, i64) {
+async fn get_value(site: &Site, host: usize, key: &str) -> (String, i64) {
     let reported =
         site.retry(host, &format!("meshstore get {key} -w fields --endpoints https://10.0.0.{host}:2379")).await;
     let field = |name: &str| {
@@ -117,7 +117,7 @@ async fn got(site: &Site, host: usize, key: &str) -> (String, i64) {
     (field("Value"), field("Revision").parse().unwrap())
 }
 
-async fn founded(manual: &mut Commands, hosts: &mut Hosts<'_>) {
+async fn bootstrap_cluster(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     let site = hosts.site;
     let printed = site.run_ok(1, &manual.next("meshstore cluster bootstrap")).await;
     hosts.serve(1, &manual.next("meshstore server")).await;
@@ -132,7 +132,7 @@ async fn founded(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     put(site, "kept", "as it was written").await;
 }
 
-async fn grown(manual: &mut Commands, hosts: &mut Hosts<'_>) {
+async fn add_members(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     let site = hosts.site;
     let line = site.retry(1, &manual.next("meshstore cluster add c")).await;
     hosts.join(3, &line).await;
@@ -160,16 +160,16 @@ async fn leader(site: &Site) -> String {
     eventually("a leader", || async { site.run(1, REPORT).await.ok()?.lines().find_map(leads) }).await
 }
 
-async fn replaced(manual: &mut Commands, hosts: &mut Hosts<'_>) {
+async fn replace_member(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     hosts.lose(2);
     let printed = hosts.site.retry(1, &manual.next("meshstore cluster replace member-2")).await;
     hosts.join(2, &printed).await;
     voters(hosts.site, 4).await;
-    assert_eq!(got(hosts.site, 2, "kept").await.0, "as it was written");
+    assert_eq!(get_value(hosts.site, 2, "kept").await.0, "as it was written");
 }
 
 /// A member whose data differs.
-async fn compared(manual: &mut Commands, hosts: &mut Hosts<'_>) {
+async fn detect_corruption(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     let site = hosts.site;
     stop(hosts.server(3)).await;
     rewrite(&site.dir(3).join("default.meshstore"), b"as it was written", b"as it was made up");
@@ -182,11 +182,11 @@ async fn compared(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     hosts.join(3, &printed).await;
     site.retry(1, &manual.next("meshstore store alarm disarm")).await;
     voters(site, 4).await;
-    assert_eq!(got(site, 3, "kept").await.0, "as it was written");
+    assert_eq!(get_value(site, 3, "kept").await.0, "as it was written");
 }
 
 /// A rolling upgrade, the leader last.
-async fn upgraded(manual: &mut Commands, hosts: &mut Hosts<'_>) {
+async fn rolling_upgrade(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     let site = hosts.site;
     site.unset("ETCD_AS_RELEASE");
     let (first, report) = (manual.next("meshstore server"), manual.next(REPORT));
@@ -204,28 +204,28 @@ async fn upgraded(manual: &mut Commands, hosts: &mut Hosts<'_>) {
 }
 
 /// Two of three members are lost.
-async fn forced(manual: &mut Commands, hosts: &mut Hosts<'_>) {
+async fn force_new_cluster(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     let site = hosts.site;
     put(site, "late", "1").await;
-    let (_, before) = got(site, 1, "late").await;
+    let (_, before) = get_value(site, 1, "late").await;
     hosts.lose(2);
     hosts.lose(3);
     site.run_ok(1, &manual.next("meshstore store snapshot save rescue.db")).await;
     stop(hosts.server(1)).await;
     hosts.serve(1, &manual.next("meshstore server")).await;
     site.retry_until(1, &manual.next(REPORT), "1 of 1 voter is healthy").await;
-    let (value, after) = got(site, 1, "late").await;
+    let (value, after) = get_value(site, 1, "late").await;
     assert!(value == "1" && after >= before, "{value} at revision {after}, before {before}");
     let line = site.retry(1, &manual.next("meshstore cluster add c")).await;
     hosts.join(3, &line).await;
     voters(site, 2).await;
-    assert_eq!(got(site, 3, "late").await.0, "1");
+    assert_eq!(get_value(site, 3, "late").await.0, "1");
 }
 
 /// The last member is lost too; a snapshot is left.
-async fn restored(manual: &mut Commands, hosts: &mut Hosts<'_>) {
+async fn restore_snapshot(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     let site = hosts.site;
-    let (_, before) = got(site, 1, "late").await;
+    let (_, before) = get_value(site, 1, "late").await;
     hosts.lose(3);
     drop(hosts.server(1));
     site.run_ok(1, &manual.next("meshstore store snapshot restore rescue.db")).await;
@@ -235,15 +235,15 @@ async fn restored(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     hosts.join(2, &printed).await;
     voters(site, 2).await;
     for (host, key) in [(1, "kept"), (1, "late"), (2, "kept"), (2, "late")] {
-        let (_, revision) = got(site, host, key).await;
+        let (_, revision) = get_value(site, host, key).await;
         assert!(revision > before, "a revision that clients may have seen is used again");
     }
 }
 
 /// A cluster formed by etcd's flags.
-async fn etcds_way(manual: &mut Commands, prepared: &Prepared) {
+async fn static_bootstrap(manual: &mut Commands, exports: &Exports) {
     let site = Site::new();
-    prepared.on(&site);
+    exports.on(&site);
     let command = manual.next("meshstore server --name a");
     let mut servers = Vec::new();
     for (host, name) in [(1, "a"), (2, "b"), (3, "c")] {

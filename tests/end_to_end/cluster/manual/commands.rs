@@ -8,13 +8,13 @@ use crate::book::page;
 pub(super) struct Commands(vec::IntoIter<String>);
 
 /// What a page says about a single server, and what it says about a cluster.
-struct Halves {
+struct Sections {
     single: String,
     cluster: String,
 }
 
-impl Halves {
-    /// `heading` starts the half about a cluster.
+impl Sections {
+    /// `heading` starts the section about a cluster.
     fn of(name: &str, heading: &str) -> Self {
         let page = page(name);
         let (single, cluster) = page.split_once(heading).unwrap_or_else(|| panic!("{name} has no {heading:?}"));
@@ -36,15 +36,15 @@ impl Halves {
 
 impl Commands {
     pub(super) fn of(texts: &[String]) -> Self {
-        Self(of_a_part(&texts.concat()).into_iter())
+        Self(parse_commands(&texts.concat()).into_iter())
     }
 
     pub(super) fn of_a_single_server() -> Self {
         Self::of(&[
             page("operations/server.md"),
-            Halves::backup().single,
-            Halves::migration().single,
-            Halves::upgrade().single,
+            Sections::backup().single,
+            Sections::migration().single,
+            Sections::upgrade().single,
             page("operations/storage.md"),
         ])
     }
@@ -53,25 +53,25 @@ impl Commands {
         Self::of(&[
             page("operations/cluster.md"),
             page("operations/members.md"),
-            Halves::upgrade().cluster,
-            Halves::backup().cluster,
+            Sections::upgrade().cluster,
+            Sections::backup().cluster,
             page("operations/disaster-recovery.md"),
-            Halves::migration().cluster,
+            Sections::migration().cluster,
         ])
     }
 
-    /// The next command. It must start with `begins`.
+    /// The next command. It must start with `prefix`.
     #[track_caller]
-    pub(super) fn next(&mut self, begins: &str) -> String {
-        let next = self.0.next().unwrap_or_else(|| panic!("the text has no more commands; expected {begins:?}"));
-        assert!(next.starts_with(begins), "the text has {next:?}; expected {begins:?}");
+    pub(super) fn next(&mut self, prefix: &str) -> String {
+        let next = self.0.next().unwrap_or_else(|| panic!("the text has no more commands; expected {prefix:?}"));
+        assert!(next.starts_with(prefix), "the text has {next:?}; expected {prefix:?}");
         next
     }
 
-    /// The next `COUNT` commands. All must start with `begins`.
+    /// The next `COUNT` commands. All must start with `prefix`.
     #[track_caller]
-    pub(super) fn all<const COUNT: usize>(&mut self, begins: &str) -> [String; COUNT] {
-        std::array::from_fn(|_| self.next(begins))
+    pub(super) fn all<const COUNT: usize>(&mut self, prefix: &str) -> [String; COUNT] {
+        std::array::from_fn(|_| self.next(prefix))
     }
 
     /// Checks that all commands were run.
@@ -86,13 +86,13 @@ pub(super) fn matches_except_secrets(printed: &str, manual: &str) -> bool {
     let manual = manual.split(' ').collect::<Vec<_>>();
     printed.len() == manual.len()
         && printed.iter().zip(manual).all(|(printed, manual)| match manual.strip_suffix('…') {
-            Some(begins) => begins == "5f" || printed.starts_with(begins),
+            Some(prefix) => prefix == "5f" || printed.starts_with(prefix),
             None => *printed == manual,
         })
 }
 
 /// The commands in the `sh` blocks of a part, without comments. Continued lines are joined.
-fn of_a_part(part: &str) -> Vec<String> {
+fn parse_commands(part: &str) -> Vec<String> {
     // Every second part is a code block.
     let chunks: Vec<_> = part.split("\n```").collect();
     assert_eq!(chunks.len() % 2, 1, "a code block is not closed");
@@ -114,7 +114,7 @@ fn of_a_part(part: &str) -> Vec<String> {
 #[test]
 fn continued_lines_are_one_command() {
     let part = "one\n\nprose\n```sh\na b \\\n    c\nd  # why\n```\nprose\n```text\nshown\n```\n```sh\ne\n```\n";
-    assert_eq!(of_a_part(part), ["a b      c", "d", "e"]);
+    assert_eq!(parse_commands(part), ["a b      c", "d", "e"]);
 }
 
 #[test]

@@ -16,13 +16,13 @@ const VALUE_BYTES: usize = 512 << 10;
 
 pub(super) async fn follow(manual: &mut Commands) {
     let site = Site::with_defaults();
-    let server = started(manual, &site).await;
-    backed_up(manual, &site, server).await;
-    restored(manual, &site).await;
-    let server = moved_from_etcd(manual, &site).await;
-    moved_to_etcd(manual, &site, server).await;
-    upgraded(manual, &site).await;
-    log_moved(manual, &site).await;
+    let server = start_server(manual, &site).await;
+    back_up(manual, &site, server).await;
+    restore_snapshot(manual, &site).await;
+    let server = migrate_from_etcd(manual, &site).await;
+    migrate_to_etcd(manual, &site, server).await;
+    upgrade(manual, &site).await;
+    move_wal(manual, &site).await;
     out_of_space(manual, &site).await;
 }
 
@@ -36,7 +36,7 @@ async fn revision(site: &Site) -> i64 {
     status[0]["Status"]["header"]["revision"].as_i64().unwrap()
 }
 
-async fn started(manual: &mut Commands, site: &Site) -> Process {
+async fn start_server(manual: &mut Commands, site: &Site) -> Process {
     // A server creates its mesh only on the default ports, which a test cannot use.
     site.run_ok(1, "meshstore cluster bootstrap --data-dir data").await;
     let server = site.serve(1, &manual.next("meshstore server")).await;
@@ -57,7 +57,7 @@ async fn started(manual: &mut Commands, site: &Site) -> Process {
     server
 }
 
-async fn backed_up(manual: &mut Commands, site: &Site, server: Process) {
+async fn back_up(manual: &mut Commands, site: &Site, server: Process) {
     let revision = revision(site).await;
     let of_the_file = |status: &str| status.split(", ").nth(1).unwrap().parse::<i64>().unwrap();
     // The control plane may write in between.
@@ -72,7 +72,7 @@ async fn backed_up(manual: &mut Commands, site: &Site, server: Process) {
     site.run_ok(1, &manual.next("meshstore store snapshot export")).await;
 }
 
-async fn restored(manual: &mut Commands, site: &Site) {
+async fn restore_snapshot(manual: &mut Commands, site: &Site) {
     for above in [0, 1_000_000_000] {
         site.run_ok(1, &manual.next("meshstore store snapshot restore backup.db")).await;
         site.run_ok(1, &manual.next("tar -xf")).await;
@@ -99,7 +99,7 @@ async fn stop_etcd(etcd: Process) {
     wait_for_exit(etcd).await;
 }
 
-async fn moved_from_etcd(manual: &mut Commands, site: &Site) -> Process {
+async fn migrate_from_etcd(manual: &mut Commands, site: &Site) -> Process {
     let etcd = etcd(site, "etcd --data-dir old").await;
     for value in ["welcome", "hello"] {
         site.retry(1, &format!("etcdctl put greeting {value}")).await;
@@ -114,7 +114,7 @@ async fn moved_from_etcd(manual: &mut Commands, site: &Site) -> Process {
     server
 }
 
-async fn moved_to_etcd(manual: &mut Commands, site: &Site, server: Process) {
+async fn migrate_to_etcd(manual: &mut Commands, site: &Site, server: Process) {
     let hash = site.run_ok(1, &manual.next("meshstore store endpoint hashkv")).await;
     site.run_ok(1, &manual.next("meshstore store snapshot export")).await;
     stop(server).await;
@@ -126,7 +126,7 @@ async fn moved_to_etcd(manual: &mut Commands, site: &Site, server: Process) {
 }
 
 /// From the previous release.
-async fn upgraded(manual: &mut Commands, site: &Site) {
+async fn upgrade(manual: &mut Commands, site: &Site) {
     site.wipe(1);
     site.set("ETCD_AS_RELEASE", Release::THIS.before().to_string());
     let server = site.serve(1, "meshstore server --data-dir data").await;
@@ -143,7 +143,7 @@ async fn upgraded(manual: &mut Commands, site: &Site) {
 }
 
 /// Uses the data of the chapter before.
-async fn log_moved(manual: &mut Commands, site: &Site) {
+async fn move_wal(manual: &mut Commands, site: &Site) {
     site.run_ok(1, &manual.next("mv data/log")).await;
     let server = site.serve(1, &manual.next("meshstore server")).await;
     assert_eq!(greeting(site).await, "hello");

@@ -146,16 +146,16 @@ impl Site {
         self.retry_until(host, command, "").await
     }
 
-    /// Repeats a command until its output contains `words`.
-    pub(super) async fn retry_until(&self, host: usize, command: &str, words: &str) -> String {
+    /// Repeats a command until its output contains `expected`.
+    pub(super) async fn retry_until(&self, host: usize, command: &str, expected: &str) -> String {
         let last = RefCell::new(String::new());
         let requested = || async {
             let outcome = self.run(host, command).await;
             last.replace(format!("{outcome:?}"));
-            outcome.ok().filter(|printed| printed.contains(words))
+            outcome.ok().filter(|printed| printed.contains(expected))
         };
         let waited = tokio::time::timeout(TIMEOUT, eventually(command, requested)).await;
-        waited.unwrap_or_else(|_| panic!("{command}, until {words:?}: {}", last.borrow()))
+        waited.unwrap_or_else(|_| panic!("{command}, until {expected:?}: {}", last.borrow()))
     }
 
     /// Starts a server by a command, and waits until it accepts connections.
@@ -164,9 +164,9 @@ impl Site {
         let variables = variables.iter().map(|(name, value)| format!("{name}={value}"));
         // `exec` replaces the shell, so that signals reach the server.
         let script = self.script(host, &format!("exec env {command}"));
-        let words = variables.chain(["sh", "-e", "-c", &script].map(str::to_owned));
+        let argv = variables.chain(["sh", "-e", "-c", &script].map(str::to_owned));
         let log = format!("host-{host}-{}", self.logs.replace(self.logs.get() + 1));
-        let process = Process::start(&log, "env", words, self.dir.path());
+        let process = Process::start(&log, "env", argv, self.dir.path());
         listening(self.address(host, CLIENTS).parse().unwrap()).await;
         process
     }

@@ -1,12 +1,12 @@
-"""Posts to HOST:PORT, on kept and on new connections, until the file `stop` exists. Retries nothing; a failure ends it."""
+"""Posts to HOST:PORT, on keep-alive and on new connections, until the file `stop` exists. Retries nothing; a failure ends it."""
 import http.client
 import itertools
 import os
 import sys
 
-kept = http.client.HTTPConnection(sys.argv[1], timeout=60)
+keep_alive = http.client.HTTPConnection(sys.argv[1], timeout=60)
 for number in itertools.count(1):
-    for connection in kept, http.client.HTTPConnection(sys.argv[1], timeout=60):
+    for connection in keep_alive, http.client.HTTPConnection(sys.argv[1], timeout=60):
         connection.request("POST", "/", b"order")
         response = connection.getresponse()
         outcome = response.status, response.read()

@@ -15,7 +15,7 @@ class Web(http.server.BaseHTTPRequestHandler):
 
     def do_GET(self):
         time.sleep(3 if self.path == "/slow" else 0)
-        self.respond("python, called by " + self.headers.get("x-forwarded-client-cert", "nobody").split("/")[-1])
+        self.respond("python, called by " + self.headers.get("x-forwarded-client-cert", "anonymous").split("/")[-1])
 
     def do_POST(self):
         self.respond(str(len(self.rfile.read(int(self.headers["content-length"])))))

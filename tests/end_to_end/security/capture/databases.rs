@@ -1,4 +1,4 @@
-//! Real databases with their default settings refuse in the mesh what they refuse outside it, even in a permissive one.
+//! Real databases with their default settings reject in the mesh what they reject outside it, even in a permissive one.
 
 use harness::{Requirement, skip};
 

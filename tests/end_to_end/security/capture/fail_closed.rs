@@ -3,7 +3,7 @@
 use super::{AS_SERVICE, get, host_and_outside, start_sidecar};
 use crate::run::host::Host;
 
-/// Answers each datagram on the port of its argument.
+/// Echoes each datagram on the port of its argument.
 const ECHO: &str = "import socket, sys
 udp = socket.socket(type=socket.SOCK_DGRAM)
 udp.bind(('', int(sys.argv[1])))
@@ -15,7 +15,7 @@ while True:
 ";
 
 /// Sends a datagram to the address and port of its arguments.
-const ASK: &str = "import socket, sys
+const UDP_CLIENT: &str = "import socket, sys
 udp = socket.socket(type=socket.SOCK_DGRAM)
 udp.settimeout(2)
 try:
@@ -39,7 +39,7 @@ async fn a_service_is_closed_without_its_sidecar_and_on_ports_that_are_not_captu
     for (at, one) in [(1, &host), (2, &outside)] {
         one.run(&format!("ip address add fd00::{at}/64 dev eth0 nodad")).await.unwrap();
         one.write("echo.py", ECHO);
-        one.write("ask.py", ASK);
+        one.write("udp_client.py", UDP_CLIENT);
     }
     for port in [8001, 8002] {
         host.start(&format!("tcp-{port}"), &format!("{AS_SERVICE} python3 peer.py :: {port}"));
@@ -52,11 +52,11 @@ async fn a_service_is_closed_without_its_sidecar_and_on_ports_that_are_not_captu
     let unnamed = get("http://10.0.0.1:8002/");
     let captured_v6 = get("http://[fd00::1]:8001/");
     let unnamed_v6 = get("http://[fd00::1]:8002/");
-    let udp = ["python3 ask.py 10.0.0.1 8001", "python3 ask.py 10.0.0.1 8002"];
+    let udp = ["python3 udp_client.py 10.0.0.1 8001", "python3 udp_client.py 10.0.0.1 8002"];
     let bypasses = [&*unnamed, &captured_v6, &unnamed_v6, udp[0], udp[1]];
     let egress = format!("{AS_SERVICE} {}", get("http://10.0.0.2:8001/"));
     let egress_v6 = format!("{AS_SERVICE} {}", get("http://[fd00::2]:8001/"));
-    let egress_udp = format!("{AS_SERVICE} python3 ask.py 10.0.0.2 8001");
+    let egress_udp = format!("{AS_SERVICE} python3 udp_client.py 10.0.0.2 8001");
     outside.expect(&captured_v6, "fd00::2").await;
     outside.expect(&unnamed_v6, "fd00::2").await;
     for command in udp {

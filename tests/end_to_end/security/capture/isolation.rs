@@ -6,7 +6,7 @@ use super::{AS_SERVICE, PEER, get, host_and_outside, start_sidecar};
 use crate::run::host::{Host, USERS, User};
 
 /// Prints each path by which it can read a secret of the directory in which it runs.
-const THIEF: &str = r#"
+const SECRET_SCAN: &str = r#"
 search() {
     for secret in credentials default.meshstore host state token extra; do
         grep -rls . "$1/$secret"
@@ -29,13 +29,13 @@ async fn a_program_reads_no_key_and_no_token() {
         host.start("server", "meshstore server");
         let invite = "meshstore host invite vm --service-accounts web";
         host.join(&eventually("an invitation", || async { host.run(invite).await.ok() }).await).await;
-        host.write("thief.sh", THIEF);
+        host.write("secret_scan.sh", SECRET_SCAN);
         host.run("pwd > marker && echo secret > extra && meshstore cluster token create default/shop --labels app=shop > token")
             .await
             .unwrap();
-        assert!(host.run("sh thief.sh").await.unwrap().contains("credentials/admin.key"), "outside the mesh");
+        assert!(host.run("sh secret_scan.sh").await.unwrap().contains("credentials/admin.key"), "outside the mesh");
         let run = "meshstore run --service shop --trust-bundle credentials/ca.crt --token-file token --state-dir state --hide extra";
-        assert_eq!(host.run(&format!("{run} -- sh thief.sh")).await.unwrap(), "searched\n", "{user:?}");
+        assert_eq!(host.run(&format!("{run} -- sh secret_scan.sh")).await.unwrap(), "searched\n", "{user:?}");
         if user == User::Anonymous {
             let unmount = "umount credentials; unshare -Urm sh -c 'umount credentials; mount --bind . /mnt; cat /mnt/credentials/* credentials/*'";
             host.write("unmount.sh", unmount);
@@ -72,6 +72,10 @@ async fn a_program_does_not_reach_the_loopback_of_its_host() {
     assert!(!printed.contains("200") && printed.contains("closed to this workload"), "{printed}");
     host.apply(ENTRY).await;
     host.expect("meshstore run --service shop -- curl --silent http://local.test:8001/", "127.0.0.1").await;
+    // An editor may name a host whose DNS records it controls. RFC 6761 puts this one on loopback.
+    host.apply(&ENTRY.replace("STATIC", "DNS").replace("127.0.0.1", "trick.localhost")).await;
+    let status = "curl --silent --output /dev/null --write-out '%{http_code}' http://local.test:8001/";
+    host.expect(&format!("meshstore run --service shop -- {status}"), "503").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,7 +9,7 @@ const MODES: &str =
     "meshstore mesh get peerauthentications -A -o yaml > policies && grep -c STRICT policies || test -e policies";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_mesh_refuses_plain_text_until_its_policy_is_deleted() {
+async fn a_new_mesh_rejects_plain_text_until_its_policy_is_deleted() {
     let Some(mut host) = Host::new(User::Anonymous) else { return };
     host.start("server", "meshstore server");
     host.serve("web", "--port 8080 -- python3 web.py").await;
@@ -23,7 +23,7 @@ async fn a_new_mesh_refuses_plain_text_until_its_policy_is_deleted() {
     host.expect(MODES, "1").await;
 
     host.run("meshstore mesh delete peerauthentication default -n istio-system").await.unwrap();
-    host.expect(&plain, "python, called by nobody").await;
+    host.expect(&plain, "python, called by anonymous").await;
     host.terminate("server").await;
     let again = host.run("meshstore cluster bootstrap --mtls strict 2>&1").await.unwrap();
     assert!(again.contains("--mtls has no effect"), "{again}");

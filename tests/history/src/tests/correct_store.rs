@@ -48,14 +48,14 @@ impl CorrectStore {
     /// Makes a call that completes at once.
     pub(crate) fn issue(&mut self, request: &Request) {
         let call = self.recorder.call(1, MEMBER, request.clone());
-        let outcome = self.happen(request);
+        let outcome = self.apply(request);
         self.recorder.returned(call, outcome);
     }
 
     /// Makes a call that is applied, but its response is lost.
     pub(crate) fn indeterminate(&mut self, request: &Request) {
         let call = self.recorder.call(1, MEMBER, request.clone());
-        self.happen(request);
+        self.apply(request);
         self.recorder.returned(call, Outcome::Unknown("the response is lost".into()));
     }
 
@@ -71,7 +71,7 @@ impl CorrectStore {
     }
 
     /// Applies a request and notifies the watchers, without a recorded call.
-    pub(crate) fn happen(&mut self, request: &Request) -> Outcome {
+    pub(crate) fn apply(&mut self, request: &Request) -> Outcome {
         if let Request::Range { keys, revision, limit, .. } = request
             && *revision > 0
         {
@@ -113,7 +113,7 @@ impl CorrectStore {
             return;
         }
         let (call, request) = self.waiting.swap_remove(rng.random_range(0..self.waiting.len()));
-        let outcome = self.happen(&request);
+        let outcome = self.apply(&request);
         self.executed.push((call, outcome));
     }
 

@@ -10,14 +10,14 @@ use std::{
 };
 
 /// A finished run.
-pub(crate) struct Ran {
+pub(crate) struct RunResult {
     pub(crate) passed: bool,
     /// Its standard output.
     pub(crate) stdout: String,
 }
 
 /// Runs a seed, with or without a planted bug. With a log filter, the logs go to standard error.
-pub(crate) fn run(seed: u64, bug: Option<&str>, log: Option<&str>) -> Ran {
+pub(crate) fn run(seed: u64, bug: Option<&str>, log: Option<&str>) -> RunResult {
     let mut command = Command::new(env!("CARGO_BIN_EXE_meshstore-sim"));
     command.arg(seed.to_string()).args(bug).env_remove("RUST_LOG");
     if let Some(log) = log {
@@ -32,7 +32,7 @@ pub(crate) fn run(seed: u64, bug: Option<&str>, log: Option<&str>) -> Ran {
             stdout = format!("seed {seed}: {}", output.status);
         }
     }
-    Ran { passed: output.status.success(), stdout }
+    RunResult { passed: output.status.success(), stdout }
 }
 
 /// Runs `work` for each item, on all cores, and returns the results in order.

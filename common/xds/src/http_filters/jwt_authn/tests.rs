@@ -1,4 +1,4 @@
-//! Which tokens pass, and what later filters and the workload get. `tests/end_to_end/envoy/tokens.rs` compares with Envoy.
+//! Which JWTs pass, and what later filters and the workload get. `tests/end_to_end/envoy/tokens.rs` compares with Envoy.
 
 use jsonwebtoken::{EncodingKey, Header, encode};
 use prost::{Message, Name};
@@ -87,15 +87,15 @@ fn only_valid_tokens_pass() {
         ("as a parameter", http::Request::get(format!("/?a=b&access_token={good}")), 200),
         ("a password", get().header("authorization", "Basic YTpi"), 200),
         ("no JWT", bearer("opaque".to_owned()), 401),
-        ("forged", bearer(token("thief", &json!({"iss": "id", "aud": "shop"}))), 401),
+        ("forged", bearer(token("wrong key", &json!({"iss": "id", "aud": "shop"}))), 401),
         ("not signed", bearer(unsigned), 401),
-        ("of an unknown issuer", bearer(token("secret", &json!({"iss": "stranger"}))), 401),
+        ("of an unknown issuer", bearer(token("secret", &json!({"iss": "unknown"}))), 401),
         ("of no issuer", bearer(token("secret", &json!({"aud": "shop"}))), 401),
         ("expired", bearer(token("secret", &json!({"iss": "other", "exp": 1}))), 401),
-        ("with a strange end", bearer(token("secret", &json!({"iss": "other", "exp": "never"}))), 401),
-        ("of the future", bearer(token("secret", &json!({"iss": "other", "nbf": 99_999_999_999_u64}))), 401),
-        ("for others", bearer(token("secret", &json!({"iss": "id", "aud": "bank"}))), 403),
-        ("for nobody", bearer(token("secret", &json!({"iss": "id"}))), 403),
+        ("with a malformed exp", bearer(token("secret", &json!({"iss": "other", "exp": "never"}))), 401),
+        ("not valid yet", bearer(token("secret", &json!({"iss": "other", "nbf": 99_999_999_999_u64}))), 401),
+        ("for another audience", bearer(token("secret", &json!({"iss": "id", "aud": "bank"}))), 403),
+        ("without an audience", bearer(token("secret", &json!({"iss": "id"}))), 403),
         ("a good and a bad one", bearer(good.clone()).uri("/?access_token=bad"), 401),
         ("two values", bearer(good.clone()).header("authorization", "Bearer bad"), 401),
     ];

@@ -41,7 +41,7 @@ pub(crate) enum PermissionTest {
     ServerName(StringMatcher),
 }
 
-/// The conditions of a rule. Both have to hold.
+/// The conditions of a rule. Both must match.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct RuleConditions {
     pub(crate) caller: Condition<PrincipalTest>,

@@ -14,7 +14,7 @@ use resources::kinds::{
 };
 
 use super::condition::{Condition, IsHttp, PermissionTest, PrincipalTest, RuleConditions};
-use crate::compile::wire::{exactly, whole_text};
+use crate::compile::wire::{exact_matcher, safe_regex_matcher};
 
 /// The port for which a rule is compiled.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +53,7 @@ pub(crate) fn rule_conditions(rule: &Rule, namespace: &str, port: Port<'_>, allo
     ];
     let sources: Vec<_> = sources.collect();
     if sources.is_empty() && allows {
-        callers[0].extend(context.intended(&[], rule).map(|intended| vec![intended]));
+        callers[0].extend(context.in_scope(&[], rule).map(|in_scope| vec![in_scope]));
     }
     let mut requests = vec![operations.map(|operation| of_operation(operation, context)).collect::<Vec<_>>()];
     for when in &rule.when {
@@ -117,11 +117,11 @@ fn of_operation(operation: &Operation, context: RuleContext<'_>) -> Vec<Conditio
 }
 
 /// The condition of a `when`: on the caller, or on the request.
-type OfWhen = Either<Vec<Condition<PrincipalTest>>, Vec<Condition<PermissionTest>>>;
+type WhenCondition = Either<Vec<Condition<PrincipalTest>>, Vec<Condition<PermissionTest>>>;
 
 impl RuleContext<'_> {
     /// `None` for an unknown key.
-    fn condition(self, when: &When) -> Option<OfWhen> {
+    fn condition(self, when: &When) -> Option<WhenCondition> {
         let When { key, values, not_values } = when;
         let caller = |condition: &dyn Fn(&str) -> _| Either::Left(Condition::values(values, not_values, condition));
         let request = |condition: &dyn Fn(&str) -> _| Either::Right(Condition::values(values, not_values, condition));
@@ -157,24 +157,24 @@ impl RuleContext<'_> {
         rule: &Rule,
         allows: bool,
     ) -> Vec<Condition<PrincipalTest>> {
-        let Some(intended) = self.intended(sources, rule) else { return fields };
+        let Some(in_scope) = self.in_scope(sources, rule) else { return fields };
         if allows {
-            fields.push(intended);
+            fields.push(in_scope);
             return fields;
         }
         let narrow = |field: Condition<PrincipalTest>| match field {
             // A JWT means the same from every cluster.
             Condition::Not(excepted) if !excepted.is_http() => {
-                Condition::Not(Box::new(Condition::All(vec![*excepted, intended.clone()])))
+                Condition::Not(Box::new(Condition::All(vec![*excepted, in_scope.clone()])))
             }
             other => other,
         };
         fields.into_iter().map(narrow).collect()
     }
 
-    /// The callers that the author had in mind: all but those of other clusters whose trust domain is not spelled out. `None`
-    /// without other clusters.
-    fn intended(self, sources: &[&Source], rule: &Rule) -> Option<Condition<PrincipalTest>> {
+    /// The callers in the rule's scope: all but those of other clusters whose trust domain the rule does not name.
+    /// `None` without other clusters.
+    fn in_scope(self, sources: &[&Source], rule: &Rule) -> Option<Condition<PrincipalTest>> {
         let of_key = |key| {
             rule.when.iter().filter(move |when| when.key == key).flat_map(|when| [&when.values, &when.not_values])
         };
@@ -214,7 +214,7 @@ impl RuleContext<'_> {
             return Condition::any(own.iter().map(one).collect());
         }
         let name = name.split('*').map(regex::escape).collect::<Vec<_>>().join("[^/]*");
-        identity(whole_text(&format!("spiffe://{name}/.*")))
+        identity(safe_regex_matcher(&format!("spiffe://{name}/.*")))
     }
 
     /// `NAMESPACE/NAME`, or `NAME`. The ID in a certificate may continue after the account's name.
@@ -222,14 +222,14 @@ impl RuleContext<'_> {
         let (namespace, name) = name.split_once('/').unwrap_or((self.namespace, name));
         let namespace = regex::escape(namespace);
         let name = regex::escape(name);
-        identity(whole_text(&format!("spiffe://[^/]+/ns/{namespace}/sa/{name}(/.+)?")))
+        identity(safe_regex_matcher(&format!("spiffe://[^/]+/ns/{namespace}/sa/{name}(/.+)?")))
     }
 }
 
 /// `*` may appear anywhere in the name.
 fn in_namespace(name: &str) -> Condition<PrincipalTest> {
     let name = name.split('*').map(regex::escape).collect::<Vec<_>>().join("[^/]*");
-    identity(whole_text(&format!("spiffe://[^/]+/ns/{name}/.+")))
+    identity(safe_regex_matcher(&format!("spiffe://[^/]+/ns/{name}/.+")))
 }
 
 fn identity(matcher: StringMatcher) -> Condition<PrincipalTest> {
@@ -241,14 +241,14 @@ fn identity(matcher: StringMatcher) -> Condition<PrincipalTest> {
 fn request_principal(value: &str) -> Condition<PrincipalTest> {
     let (issuer, subject) = match value.rsplit_once('/') {
         // At the other end, `*` is a literal character.
-        Some((issuer, subject)) if issuer.starts_with('*') => (text(issuer), exactly(subject)),
+        Some((issuer, subject)) if issuer.starts_with('*') => (text(issuer), exact_matcher(subject)),
         Some((issuer, subject)) => (
-            exactly(issuer),
-            if subject.len() > 1 && subject.starts_with('*') { exactly(subject) } else { text(subject) },
+            exact_matcher(issuer),
+            if subject.len() > 1 && subject.starts_with('*') { exact_matcher(subject) } else { text(subject) },
         ),
         None if value.starts_with('*') => (text("*"), text(value)),
         None if value.ends_with('*') => (text(value), text("*")),
-        None => (exactly(value), exactly("")),
+        None => (exact_matcher(value), exact_matcher("")),
     };
     Condition::All(vec![claim(&["iss"], issuer), claim(&["sub"], subject)])
 }
@@ -260,7 +260,7 @@ fn claim(path: &[&str], value: StringMatcher) -> Condition<PrincipalTest> {
 /// A string, `PREFIX*`, `*SUFFIX`, or `*` for any that is not empty.
 fn text(value: &str) -> StringMatcher {
     let pattern = match (value.strip_prefix('*'), value.strip_suffix('*')) {
-        (Some(""), _) => return whole_text(".+"),
+        (Some(""), _) => return safe_regex_matcher(".+"),
         (Some(suffix), _) => MatchPattern::Suffix(suffix.to_owned()),
         (None, Some(prefix)) => MatchPattern::Prefix(prefix.to_owned()),
         (None, None) => MatchPattern::Exact(value.to_owned()),
@@ -293,7 +293,7 @@ fn path_matcher(path: &str) -> StringMatcher {
         "{**}" => ".*".to_owned(),
         segment => regex::escape(segment),
     };
-    whole_text(&path.split('/').map(segment).collect::<Vec<_>>().join("/"))
+    safe_regex_matcher(&path.split('/').map(segment).collect::<Vec<_>>().join("/"))
 }
 
 #[cfg(test)]

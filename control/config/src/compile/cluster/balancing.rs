@@ -30,13 +30,13 @@ pub(super) fn set(cluster: &mut Cluster, destination: &Destination<'_>) {
     let balancer = &policy.load_balancer;
     let (algorithm, config) = balancer.consistent_hash.as_ref().map_or_else(|| simple(balancer), hashing);
     (cluster.lb_policy, cluster.lb_config) = (algorithm.into(), config);
-    let has_shares =
-        policy.locality(&snapshot.settings).is_some_and(|setting| setting.shares(&caller.labels).is_some());
+    let has_distribute =
+        policy.locality(&snapshot.settings).is_some_and(|setting| setting.weights(&caller.labels).is_some());
     // If fewer endpoints than this percentage are healthy, a proxy uses all of them.
     let panic_percent = policy.outliers.as_ref().map_or(0, |outliers| outliers.min_health_percent);
     cluster.common_lb_config = Some(CommonLbConfig {
         healthy_panic_threshold: Some(Percent { value: panic_percent.into() }),
-        locality_config_specifier: has_shares
+        locality_config_specifier: has_distribute
             .then_some(LocalityConfigSpecifier::LocalityWeightedLbConfig(LocalityWeightedLbConfig {})),
         ..Default::default()
     });
@@ -60,7 +60,7 @@ fn simple(balancer: &LoadBalancer) -> (LbPolicy, Option<LbConfig>) {
 }
 
 fn slow_start(warmup: &Warmup) -> SlowStartConfig {
-    // Older Envoys demand a key.
+    // Older Envoys require a `runtime_key`.
     let fixed = |default_value| RuntimeDouble { default_value, runtime_key: "meshstore.aggression".to_owned() };
     SlowStartConfig {
         slow_start_window: optional_duration(warmup.duration),

@@ -37,7 +37,7 @@ use super::{
     limits::{optional_duration, unless_zero},
 };
 use crate::{
-    compile::wire::{any, edit, whole_text},
+    compile::wire::{any, edit, safe_regex_matcher},
     mesh::destination_rules::Policy,
 };
 
@@ -48,12 +48,12 @@ const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptio
 pub(super) enum Version {
     Fixed(Protocol),
     /// The version of each downstream request.
-    OfClient,
+    Downstream,
 }
 
 impl Version {
     pub(super) fn of(destination: &Destination<'_>) -> Self {
-        // A host outside the mesh may not know HTTP/2, so it needs a rule of its own.
+        // A host outside the mesh may not support HTTP/2, so it needs a rule of its own.
         let by_mesh = destination.snapshot.settings.h2_upgrade_policy == H2UpgradePolicy::Upgrade
             && destination.host.is_service();
         match (destination.port.protocol, &destination.policy.pool) {
@@ -66,10 +66,10 @@ impl Version {
     pub(super) fn of_pool(declared: Protocol, pool: &ConnectionPool, by_mesh: bool) -> Self {
         let http = pool.http.clone().unwrap_or_default();
         match (declared, http.h2_upgrade_policy) {
-            (protocol, _) if protocol.is_http() && http.use_client_protocol => Self::OfClient,
+            (protocol, _) if protocol.is_http() && http.use_client_protocol => Self::Downstream,
             (Protocol::Http | Protocol::Unknown, H2Upgrade::Upgrade) => Self::Fixed(Protocol::Http2),
             (Protocol::Http, H2Upgrade::Default) if by_mesh => Self::Fixed(Protocol::Http2),
-            (Protocol::Unknown, _) => Self::OfClient,
+            (Protocol::Unknown, _) => Self::Downstream,
             (protocol, _) => Self::Fixed(protocol),
         }
     }
@@ -78,7 +78,7 @@ impl Version {
     pub(super) fn protocol(self) -> Option<Protocol> {
         match self {
             Self::Fixed(protocol) => Some(protocol),
-            Self::OfClient => None,
+            Self::Downstream => None,
         }
     }
 }
@@ -108,7 +108,7 @@ pub(super) fn options(version: Version, policy: &Policy) -> HashMap<String, Any>
 }
 
 /// With TLS to a wildcard host, takes the SNI and the expected SAN from each request, unless the rule sets them.
-pub(super) fn name_server_by_request(cluster: &mut Cluster, policy: &Policy) {
+pub(super) fn set_auto_sni(cluster: &mut Cluster, policy: &Policy) {
     let tls = policy.tls.as_ref().filter(|tls| matches!(tls.mode, ClientTlsMode::Simple | ClientTlsMode::Mutual));
     let (Some(tls), Some(options)) = (tls, cluster.typed_extension_protocol_options.get_mut(HTTP_OPTIONS)) else {
         return;
@@ -138,7 +138,7 @@ fn protocol_options(version: Version, pool: &HttpPool) -> UpstreamProtocolOption
     match version {
         Version::Fixed(protocol) if protocol.is_http2() => only(ProtocolConfig::Http2ProtocolOptions(http2)),
         Version::Fixed(_) => only(ProtocolConfig::HttpProtocolOptions(Http1ProtocolOptions::default())),
-        Version::OfClient => UpstreamProtocolOptions::UseDownstreamProtocolConfig(UseDownstreamHttpConfig {
+        Version::Downstream => UpstreamProtocolOptions::UseDownstreamProtocolConfig(UseDownstreamHttpConfig {
             http_protocol_options: Some(Http1ProtocolOptions::default()),
             http2_protocol_options: Some(http2),
             ..Default::default()
@@ -154,7 +154,7 @@ fn errors(statuses: &[u32]) -> Option<OutlierDetection> {
     let statuses: Vec<_> = statuses.iter().map(u32::to_string).collect();
     let status = HeaderMatcher {
         name: ":status".to_owned(),
-        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(whole_text(&statuses.join("|")))),
+        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(safe_regex_matcher(&statuses.join("|")))),
         ..Default::default()
     };
     let rule = Rule::HttpResponseHeadersMatch(HttpHeadersMatch { headers: vec![status] });

@@ -8,7 +8,7 @@ use proto::envoy::config::endpoint::v3::ClusterLoadAssignment;
 
 use super::*;
 use crate::{
-    compile::{Compiled, Encoded, ResourceType},
+    compile::{Compiled, EncodedResource, ResourceType},
     proxy::Proxy,
     testing::{gateway, labels, mesh, problems, secret, sidecar, trust_domain, warnings},
 };
@@ -48,7 +48,7 @@ fn compiled(more: &str) -> Compiled {
     Compiled::new(mesh(&format!("{SHOP}{more}")), &trust_domain(), None)
 }
 
-fn resource(compiled: &Compiled, proxy: &Proxy, kind: ResourceType) -> Arc<Encoded> {
+fn resource(compiled: &Compiled, proxy: &Proxy, kind: ResourceType) -> Arc<EncodedResource> {
     compiled.for_proxy(proxy, None).resources(kind).get("outbound|80||shop.test").unwrap().clone()
 }
 
@@ -183,7 +183,7 @@ fn settings_without_effect_get_a_warning() {
         (failover.clone(), Some("without outlier detection")),
         (failover + &check("host: shop.test, tcp: {}"), None),
         (
-            policy("retryBudget: {}") + &policy("outlierDetection: {}").replace("name: shop", "name: younger"),
+            policy("retryBudget: {}") + &policy("outlierDetection: {}").replace("name: shop", "name: newer"),
             Some("the older"),
         ),
         (policy("tls: {mode: SIMPLE, credentialName: missing}"), Some("no Secret")),

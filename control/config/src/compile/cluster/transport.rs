@@ -30,7 +30,7 @@ use crate::{
     compile::{
         endpoint,
         names::{self, server_name},
-        tls::{self, Accept, Credential},
+        tls::{self, Credential, SanPolicy},
         wire::{fields, text},
     },
     mesh::{
@@ -56,7 +56,8 @@ pub(super) fn set(cluster: &mut Cluster, destination: &Destination<'_>, version:
         ClientTlsMode::IstioMutual => cluster.transport_socket = Some(of_mesh(destination, settings, protocol)),
         ClientTlsMode::Simple | ClientTlsMode::Mutual => match credential(destination, settings) {
             Some(credential) => {
-                cluster.transport_socket = Some(tls::web(settings, credential, &destination.host.name, protocol));
+                cluster.transport_socket =
+                    Some(tls::origination(settings, credential, &destination.host.name, protocol));
             }
             None => *cluster = without_endpoints(cluster),
         },
@@ -73,7 +74,7 @@ fn set_by_policy(cluster: &mut Cluster, destination: &Destination<'_>, policy: B
     let certificate = client_certificate(snapshot, &caller.namespace, &caller.labels).map(|(id, _)| names::secret(&id));
     let settings = ClientTls { sni, subject_alt_names: names, ..ClientTls::default() };
     let credential = Credential { ca_certificates, certificate, ..Credential::default() };
-    cluster.transport_socket = Some(tls::web(&settings, credential, &host.name, protocol));
+    cluster.transport_socket = Some(tls::origination(&settings, credential, &host.name, protocol));
 }
 
 /// The protocol that ALPN names. As for TCP, there is none if connections differ: a proxy offers what it opens each one for.
@@ -100,9 +101,9 @@ fn of_mesh(destination: &Destination<'_>, settings: &ClientTls, protocol: Protoc
     let identities: Vec<_> = identities.into_iter().map(|uri| resolve_alias(uri, trust_domain)).collect();
     // Without endpoints, their service accounts are not known yet. Accept any account of the service's namespace.
     let accept = if identities.is_empty() {
-        Accept::Prefix(format!("spiffe://{trust_domain}/ns/{}/sa/", host.namespace()))
+        SanPolicy::Prefix(format!("spiffe://{trust_domain}/ns/{}/sa/", host.namespace()))
     } else {
-        Accept::OneOf(identities)
+        SanPolicy::OneOf(identities)
     };
     let sni = if sni.is_empty() { server_name(port, destination.subset_name(), &host.name) } else { sni };
     tls::upstream(&accept, sni, protocol)

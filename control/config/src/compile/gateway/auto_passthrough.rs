@@ -32,7 +32,7 @@ pub(super) fn clusters(gateways: Gateways<'_>, servers: &PortServers<'_>) -> Vec
             && !host.name.starts_with('*')
             && patterns.any(|pattern| covers(pattern, &host.name))
     };
-    let hosts = gateways.catalog.seen_by(&gateways.proxy.namespace).filter(|host| is_exposed(host));
+    let hosts = gateways.catalog.visible_to(&gateways.proxy.namespace).filter(|host| is_exposed(host));
     hosts.flat_map(|host| clusters_of(gateways, host)).collect()
 }
 

@@ -38,7 +38,7 @@ const MISDIRECTED_REQUEST: u32 = 421;
 const CA_SUFFIX: &str = "-cacert";
 
 /// The servers of a port with the same settings.
-struct Group<'a> {
+struct ServerGroup<'a> {
     settings: &'a ServerTls,
     protocol: GatewayProtocol,
     servers: PortServers<'a>,
@@ -46,8 +46,8 @@ struct Group<'a> {
     names: Vec<&'a str>,
 }
 
-fn groups<'a>(servers: &PortServers<'a>) -> Vec<Group<'a>> {
-    let mut groups = Vec::<Group<'a>>::new();
+fn groups<'a>(servers: &PortServers<'a>) -> Vec<ServerGroup<'a>> {
+    let mut groups = Vec::<ServerGroup<'a>>::new();
     let mut taken = BTreeSet::new();
     for (gateway, server) in servers.iter().copied() {
         let Some(settings) = server.tls() else { continue };
@@ -58,14 +58,19 @@ fn groups<'a>(servers: &PortServers<'a>) -> Vec<Group<'a>> {
                 group.names.extend(names);
                 group.servers.push((gateway, server));
             }
-            None => groups.push(Group { settings, protocol, names: names.collect(), servers: vec![(gateway, server)] }),
+            None => groups.push(ServerGroup {
+                settings,
+                protocol,
+                names: names.collect(),
+                servers: vec![(gateway, server)],
+            }),
         }
     }
     groups.retain(|group| !group.names.is_empty());
     groups
 }
 
-impl Group<'_> {
+impl ServerGroup<'_> {
     fn terminates_tls(&self) -> bool {
         !matches!(self.settings.mode, TlsMode::Passthrough | TlsMode::AutoPassthrough)
     }
@@ -83,7 +88,7 @@ pub(super) fn chains(
     declared: &PortListeners<'_>,
     authorization: &Authorization,
 ) -> Vec<FilterChain> {
-    let (terminating, passing): (Vec<_>, Vec<_>) = groups(servers).into_iter().partition(Group::terminates_tls);
+    let (terminating, passing): (Vec<_>, Vec<_>) = groups(servers).into_iter().partition(ServerGroup::terminates_tls);
     let mut chains = Chains::default();
     for group in terminating {
         let filters = if group.protocol == GatewayProtocol::Https {
@@ -124,7 +129,7 @@ impl Chains {
 }
 
 /// How the servers terminate TLS. `None` if their certificate is missing.
-fn transport_socket(gateways: Gateways<'_>, group: &Group<'_>) -> Option<TransportSocket> {
+fn transport_socket(gateways: Gateways<'_>, group: &ServerGroup<'_>) -> Option<TransportSocket> {
     let protocol = if group.protocol == GatewayProtocol::Https { Protocol::Http } else { Protocol::Tcp };
     let mesh = &gateways.snapshot.settings;
     if group.settings.mode == TlsMode::IstioMutual {
@@ -134,7 +139,7 @@ fn transport_socket(gateways: Gateways<'_>, group: &Group<'_>) -> Option<Transpo
 }
 
 /// The server names and weighted clusters of connections that pass through.
-fn passthrough(port: GatewayPort<'_>, group: &Group<'_>) -> Vec<(Vec<String>, WeightedClusters)> {
+fn passthrough(port: GatewayPort<'_>, group: &ServerGroup<'_>) -> Vec<(Vec<String>, WeightedClusters)> {
     if group.settings.mode == TlsMode::AutoPassthrough {
         let clusters = auto_passthrough::clusters(port.gateways, &group.servers).into_iter();
         return clusters.map(|cluster| (vec![cluster.name.clone()], vec![(cluster.name, 1)])).collect();
@@ -160,7 +165,7 @@ fn passthrough(port: GatewayPort<'_>, group: &Group<'_>) -> Vec<(Vec<String>, We
 /// The route tables of the servers that terminate TLS for HTTP.
 pub(super) fn route_tables(port: GatewayPort<'_>, servers: &PortServers<'_>) -> Vec<RouteConfiguration> {
     let groups = groups(servers).into_iter();
-    let table = |group: Group<'_>| {
+    let table = |group: ServerGroup<'_>| {
         let mut hosts = port.hosts(&group.servers);
         reject_hosts_with_client_auth(&mut hosts, &group, servers);
         port.table(group.table(port), hosts, |_| false)
@@ -169,7 +174,7 @@ pub(super) fn route_tables(port: GatewayPort<'_>, servers: &PortServers<'_>) -> 
 }
 
 /// Rejects requests to hosts for which another server requires a client certificate, since this connection has none.
-fn reject_hosts_with_client_auth(hosts: &mut Hosts, group: &Group<'_>, servers: &PortServers<'_>) {
+fn reject_hosts_with_client_auth(hosts: &mut Hosts, group: &ServerGroup<'_>, servers: &PortServers<'_>) {
     let has_client_auth = |server: &Server| server.needs_client_certificate() && server.tls() != Some(group.settings);
     for host in servers.iter().filter(|(_, server)| has_client_auth(server)).flat_map(|(_, server)| server.host_names())
     {

@@ -25,11 +25,12 @@ use crate::{compile::routes::RETRY_ON, mesh::gateway_api::Resolver};
 const MILLION: u64 = 1_000_000;
 
 /// An entry of a virtual service, with one match.
-pub(super) struct Entry {
+pub(super) struct RouteEntry {
     pub(super) http: HttpEntry,
     pub(super) rank: Rank,
-    /// Each request draws one number below a million. The entry takes those that draw less than this. `None` means all.
-    pub(super) below: Option<u32>,
+    /// The numerator, per million, of the route's `runtime_fraction`. Envoy uses one random value per request, so it is
+    /// cumulative. `None` means all.
+    pub(super) runtime_fraction: Option<u32>,
 }
 
 /// The listener or Service port at which requests arrive.
@@ -51,8 +52,8 @@ pub(super) struct Translation<'a> {
 }
 
 /// What happens to some of the requests of a rule.
-struct Share<'a> {
-    below: Option<u32>,
+struct BackendShare<'a> {
+    runtime_fraction: Option<u32>,
     /// Empty if there is no valid backend.
     destinations: Vec<HttpDestination>,
     /// The backend's own filters.
@@ -60,17 +61,17 @@ struct Share<'a> {
 }
 
 impl<'a> Translation<'a> {
-    pub(super) fn entries(&self) -> Vec<Entry> {
+    pub(super) fn entries(&self) -> Vec<RouteEntry> {
         let shares = self.shares();
         let mut entries = Vec::new();
         for matched in &self.rule.matches {
             for alternative in matched.alternatives() {
                 for share in &shares {
                     let variants = self.with_redirect_port(self.entry(&alternative, share));
-                    entries.extend(variants.into_iter().map(|http| Entry {
+                    entries.extend(variants.into_iter().map(|http| RouteEntry {
                         http,
                         rank: matched.rank,
-                        below: share.below,
+                        runtime_fraction: share.runtime_fraction,
                     }));
                 }
             }
@@ -78,18 +79,22 @@ impl<'a> Translation<'a> {
         entries
     }
 
-    fn shares(&self) -> Vec<Share<'a>> {
+    fn shares(&self) -> Vec<BackendShare<'a>> {
         let backends: Vec<_> = self.rule.backends.iter().filter(|backend| backend.weight > 0).collect();
         let plain = backends.iter().map(|backend| self.destination(backend).filter(|_| backend.filters.is_empty()));
         if let Some(destinations) = plain.collect() {
-            return vec![Share { below: None, destinations, filters: &[] }];
+            return vec![BackendShare { runtime_fraction: None, destinations, filters: &[] }];
         }
         let mut sum = 0;
         let total = backends.iter().map(|backend| u64::from(backend.weight)).sum::<u64>();
         let share = |backend: &Backend<'a>| {
             sum += u64::from(backend.weight);
-            let below = u32::try_from(sum * MILLION / total).ok().filter(|_| sum < total);
-            Share { below, destinations: self.destination(backend).into_iter().collect(), filters: backend.filters }
+            let runtime_fraction = u32::try_from(sum * MILLION / total).ok().filter(|_| sum < total);
+            BackendShare {
+                runtime_fraction,
+                destinations: self.destination(backend).into_iter().collect(),
+                filters: backend.filters,
+            }
         };
         backends.into_iter().map(share).collect()
     }
@@ -100,7 +105,7 @@ impl<'a> Translation<'a> {
         Some(HttpDestination { destination: Some(destination), weight: backend.weight, headers: None })
     }
 
-    fn entry(&self, matched: &HttpMatch, share: &Share<'_>) -> HttpEntry {
+    fn entry(&self, matched: &HttpMatch, share: &BackendShare<'_>) -> HttpEntry {
         let mut entry = HttpEntry {
             name: self.name.clone(),
             r#match: vec![matched.clone()],
@@ -162,7 +167,7 @@ impl<'a> Translation<'a> {
     /// `None` if the backend is invalid. The request itself is served anyway.
     fn mirror(&self, mirror: &Mirror) -> Option<HttpMirror> {
         let destination = self.destination(&mirror.backend(&self.route.namespace))?.destination;
-        Some(HttpMirror { destination, percentage: Some(Percent { value: mirror.share() }) })
+        Some(HttpMirror { destination, percentage: Some(Percent { value: mirror.percentage() }) })
     }
 
     fn redirect(&self, redirect: &Redirect, matched: &HttpMatch) -> HttpRedirect {

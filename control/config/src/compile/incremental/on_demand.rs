@@ -11,7 +11,7 @@ use super::*;
 use crate::{
     compile::{Stage, on_demand::OnDemandResources, wire},
     mesh::{Read, recording},
-    proxy::{Demand, Role},
+    proxy::{OnDemandState, Role},
 };
 
 /// The names that workloads call.
@@ -34,28 +34,28 @@ const CALLED: &[&str] = &[
 /// The same proxy, after its workload has called the names whose bits are set.
 pub(super) fn calling(proxy: &Proxy, bits: u32) -> Proxy {
     let called = CALLED.iter().enumerate().filter(|(at, _)| bits & (1 << at) != 0 && proxy.role == Role::Sidecar);
-    let demand = Demand { preloaded_max: 1, hosts: called.map(|(_, name)| (*name).into()).collect() };
-    Proxy { demand: Some(demand), ..proxy.clone() }
+    let on_demand = OnDemandState { preloaded_max: 1, hosts: called.map(|(_, name)| (*name).into()).collect() };
+    Proxy { on_demand: Some(on_demand), ..proxy.clone() }
 }
 
 /// Compares `part`, the configuration of `proxy`, with the one that it would get without loading on demand.
-pub(super) fn assert_like_whole(compiled: &Compiled, proxy: &Proxy, part: &ProxyConfig) {
-    let Some(demand) = &proxy.demand else { return };
-    let whole = compiled.for_proxy(&Proxy { demand: None, ..proxy.clone() }, None);
+pub(super) fn assert_matches_full(compiled: &Compiled, proxy: &Proxy, part: &ProxyConfig) {
+    let Some(on_demand) = &proxy.on_demand else { return };
+    let full = compiled.for_proxy(&Proxy { on_demand: None, ..proxy.clone() }, None);
     let held = contents(part);
     let referring = held.iter().filter(|((kind, _), _)| kind.stage() == Stage::Referring);
     let referring: String = referring.map(|(_, bytes)| String::from_utf8_lossy(bytes)).collect();
-    for (key @ (kind, name), bytes) in contents(&whole) {
+    for (key @ (kind, name), bytes) in contents(&full) {
         if name != HTTP_PROXY_ROUTES && (kind.stage() == Stage::Referring || referring.contains(name)) {
             assert_eq!(held.get(&key), Some(&bytes), "{key:?}");
         }
     }
-    let (Some(base), Some(whole)) = (table(part, HTTP_PROXY_ROUTES), table(&whole, HTTP_PROXY_ROUTES)) else { return };
-    for name in &demand.hosts {
+    let (Some(base), Some(full)) = (table(part, HTTP_PROXY_ROUTES), table(&full, HTTP_PROXY_ROUTES)) else { return };
+    for name in &on_demand.hosts {
         let own = table(part, &format!("{HTTP_PROXY_ROUTES}/{name}")).filter(|_| subscribes_to(&base, name));
         for authority in ["", ":80", ":81", ":443", ":8080"].map(|port| format!("{name}{port}")) {
             let found = own.iter().chain([&base]).find_map(|table| routes(table, &authority));
-            assert_eq!(found, routes(&whole, &authority), "{authority}");
+            assert_eq!(found, routes(&full, &authority), "{authority}");
         }
     }
 }
@@ -112,14 +112,14 @@ fn a_proxy_is_not_compiled_from_the_whole_mesh() {
             let proxy = calling(proxy, u32::MAX);
             let (_, reads) = recording(|| {
                 let (_, own) = compiled.compile(|| compiled.own(&proxy, None));
-                compiled.used(&proxy, proxy.demand.as_ref().expect("set"), &own, &OnDemandResources::default())
+                compiled.used(&proxy, proxy.on_demand.as_ref().expect("set"), &own, &OnDemandResources::default())
             });
             let is_wide = |read: &&Read| match read {
                 Read::Kind(kind) | Read::KindIn(kind, _) => NUMEROUS.contains(&kind.name()),
                 other => **other == Read::Hosts,
             };
             assert_eq!(reads.iter().find(is_wide), None);
-            assert_like_whole(&compiled, &proxy, &compiled.for_proxy(&proxy, None));
+            assert_matches_full(&compiled, &proxy, &compiled.for_proxy(&proxy, None));
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     compile::{
         listener,
         names::outbound_cluster,
-        routes::{Called, connection_routes},
+        routes::{ConnectionMatch, connection_routes},
     },
     mesh::{Mesh, gateway_api::Resolver, sidecars::sidecar_of},
     proxy::Proxy,
@@ -42,7 +42,7 @@ impl Router<'_> {
         let names = egress.hosts.iter().filter_map(|entry| Some(entry.split_once('/')?.1));
         let hosts: Vec<_> = if names.clone().any(|name| name.starts_with('*')) {
             // Another cluster chooses its names, so it could always be the first.
-            catalog.seen_by(client_namespace).filter(|host| !host.is_of_peer()).collect()
+            catalog.visible_to(client_namespace).filter(|host| !host.is_imported()).collect()
         } else {
             names.filter_map(|name| catalog.find(name, client_namespace)).collect()
         };
@@ -67,7 +67,7 @@ impl Router<'_> {
         let routes = self
             .service(name, port)
             .map(|service| connection_routes(service.spec, name, &addresses, self.context(&service, port)));
-        let route = routes.into_iter().flatten().find(|route| route.called == Called::Any);
+        let route = routes.into_iter().flatten().find(|route| route.matcher == ConnectionMatch::Any);
         let attached = host.and_then(|host| {
             let port = host.ports.iter().find(|known| known.number == port)?;
             Resolver::of(self.mesh).service_clusters(host, port, &self.proxy.namespace)

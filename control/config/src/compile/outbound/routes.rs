@@ -14,18 +14,18 @@ use proto::envoy::{
 use types::names::BLOCK_ALL_ROUTE;
 
 use crate::compile::{
-    routes::{Called, ConnectionRoute, WeightedClusters, direct_response},
+    routes::{ConnectionMatch, ConnectionRoute, WeightedClusters, direct_response},
     wire,
 };
 
 /// The tunnels of `tls` and `tcp` entries.
 pub(super) fn tunnels(routes: Vec<ConnectionRoute>) -> Vec<Route> {
-    let one = |ConnectionRoute { called, clusters }| {
+    let one = |ConnectionRoute { matcher, clusters }| {
         let routes = vec![tunnel(clusters)];
-        match called {
-            Called::Any => routes,
-            Called::Name(name) => only_for(with_any_port(&host_regex(&name)), routes),
-            Called::Subnet(subnet) => only_for(with_any_port(&subnet.regex()), routes),
+        match matcher {
+            ConnectionMatch::Any => routes,
+            ConnectionMatch::Name(name) => only_for(with_any_port(&host_regex(&name)), routes),
+            ConnectionMatch::Subnet(subnet) => only_for(with_any_port(&subnet.regex()), routes),
         }
     };
     routes.into_iter().flat_map(one).collect()

@@ -10,13 +10,13 @@ use super::{Context, WeightedClusters, is_for_gateway, weighted_clusters};
 
 /// Some of the connections to a port of a host, and where they go.
 pub(crate) struct ConnectionRoute {
-    pub(crate) called: Called,
+    pub(crate) matcher: ConnectionMatch,
     pub(crate) clusters: WeightedClusters,
 }
 
-/// What a client has called, of all names and addresses of a host.
+/// Which of a host's names and addresses a connection must target.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Called {
+pub(crate) enum ConnectionMatch {
     Any,
     /// A name or a wildcard that the host's own wildcard covers.
     Name(String),
@@ -25,13 +25,13 @@ pub(crate) enum Called {
 }
 
 /// The part of a host with these addresses that is in `subnets`. No subnets mean all.
-fn within(subnets: &[String], addresses: &[Subnet]) -> Vec<Called> {
+fn within(subnets: &[String], addresses: &[Subnet]) -> Vec<ConnectionMatch> {
     let subnets: Vec<Subnet> = subnets.iter().filter_map(|text| text.parse().ok()).collect();
     let is_within = |address: &Subnet| subnets.iter().any(|subnet| subnet.contains(*address));
     if subnets.is_empty() || !addresses.is_empty() && addresses.iter().all(is_within) {
-        return vec![Called::Any];
+        return vec![ConnectionMatch::Any];
     }
-    subnets.into_iter().map(Called::Subnet).collect()
+    subnets.into_iter().map(ConnectionMatch::Subnet).collect()
 }
 
 /// The routes of connections to `host`, which has these addresses. The first that matches wins.
@@ -43,22 +43,25 @@ pub(crate) fn connection_routes(
 ) -> Vec<ConnectionRoute> {
     let mut found = Vec::new();
     for entry in &service.tls {
-        let matches = entry.r#match.iter().filter(|matched| tls_match_applies(matched, context));
-        let called = matches.flat_map(|matched| called_by_name(matched, host, addresses, context));
-        found.extend(called.map(|called| (called, &entry.route)));
+        let applying = entry.r#match.iter().filter(|matched| tls_match_applies(matched, context));
+        let matchers = applying.flat_map(|matched| sni_matches(matched, host, addresses, context));
+        found.extend(matchers.map(|matcher| (matcher, &entry.route)));
     }
     for entry in &service.tcp {
-        let matches = entry.r#match.iter().filter(|matched| tcp_match_applies(matched, context));
-        let called = matches.flat_map(|matched| within(&matched.destination_subnets, addresses));
-        found
-            .extend(called.chain(entry.r#match.is_empty().then_some(Called::Any)).map(|called| (called, &entry.route)));
+        let applying = entry.r#match.iter().filter(|matched| tcp_match_applies(matched, context));
+        let matchers = applying.flat_map(|matched| within(&matched.destination_subnets, addresses));
+        found.extend(
+            matchers
+                .chain(entry.r#match.is_empty().then_some(ConnectionMatch::Any))
+                .map(|matcher| (matcher, &entry.route)),
+        );
     }
-    if let Some(last) = found.iter().position(|(called, _)| *called == Called::Any) {
+    if let Some(last) = found.iter().position(|(matcher, _)| *matcher == ConnectionMatch::Any) {
         found.truncate(last + 1);
     }
     found
         .into_iter()
-        .map(|(called, route)| ConnectionRoute { called, clusters: weighted_clusters(route, context) })
+        .map(|(matcher, route)| ConnectionRoute { matcher, clusters: weighted_clusters(route, context) })
         .collect()
 }
 
@@ -77,17 +80,20 @@ pub(super) fn tls_match_applies(matched: &TlsMatch, context: Context<'_>) -> boo
 }
 
 /// The host that a client calls is taken as its SNI.
-pub(super) fn called_by_name(
+pub(super) fn sni_matches(
     matched: &TlsMatch,
     host: &str,
     addresses: &[Subnet],
     context: Context<'_>,
-) -> Vec<Called> {
+) -> Vec<ConnectionMatch> {
     let subnets = within(&matched.destination_subnets, addresses);
     let names =
         matched.sni_hosts.iter().map(|name| context.snapshot.domain.full_name(name, &context.service.namespace));
     if names.clone().any(|name| covers(&name, host)) {
         return subnets;
     }
-    names.filter(|name| subnets.contains(&Called::Any) && covers(host, name)).map(Called::Name).collect()
+    names
+        .filter(|name| subnets.contains(&ConnectionMatch::Any) && covers(host, name))
+        .map(ConnectionMatch::Name)
+        .collect()
 }

@@ -3,13 +3,13 @@
 use proto::envoy::extensions::filters::http::cors::v3::CorsPolicy as WirePolicy;
 use resources::kinds::virtual_service::{CorsPolicy, UnmatchedPreflights};
 
-use crate::compile::wire::{boolean, exactly, string_matcher};
+use crate::compile::wire::{boolean, exact_matcher, string_matcher};
 
 /// The configuration of a route for the CORS filter.
 pub(crate) fn cors_policy(cors: &CorsPolicy) -> WirePolicy {
     WirePolicy {
         allow_origin_string_match: if cors.allow_origins.is_empty() {
-            cors.allow_origin.iter().map(exactly).collect()
+            cors.allow_origin.iter().map(exact_matcher).collect()
         } else {
             cors.allow_origins.iter().filter_map(string_matcher).collect()
         },

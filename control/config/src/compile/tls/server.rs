@@ -23,7 +23,7 @@ use resources::{
 use types::TrustDomain;
 
 use super::{ca_secret_name, certificate_name, common, file_source, san};
-use crate::compile::wire::{boolean, exactly, from_ads, starting_with, transport_socket};
+use crate::compile::wire::{boolean, exact_matcher, from_ads, prefix_matcher, transport_socket};
 
 /// The TLS settings of a sidecar's inbound port. Clients need a certificate of the trust domain.
 pub(crate) fn downstream(trust_domain: &TrustDomain, protocol: Protocol, mesh: &MeshConfig) -> TransportSocket {
@@ -38,8 +38,8 @@ pub(crate) fn istio_mutual(
     mesh: &MeshConfig,
 ) -> TransportSocket {
     let names = match &settings.subject_alt_names[..] {
-        [] => vec![san(starting_with(format!("spiffe://{trust_domain}/")))],
-        names => names.iter().map(exactly).map(san).collect(),
+        [] => vec![san(prefix_matcher(format!("spiffe://{trust_domain}/")))],
+        names => names.iter().map(exact_matcher).map(san).collect(),
     };
     let tls_params = Some(parameters(settings, mesh.mesh_mtls.as_ref()));
     socket(CommonTlsContext { tls_params, ..common(names, alpn(protocol)) }, true)
@@ -95,8 +95,8 @@ fn parameters(settings: &ServerTls, defaults: Option<&TlsConfig>) -> TlsParamete
     TlsParameters {
         tls_minimum_protocol_version: min.into(),
         tls_maximum_protocol_version: max.into(),
-        cipher_suites: CIPHER_SUITES.among(suites),
-        ecdh_curves: CURVES.among(&defaults.ecdh_curves),
+        cipher_suites: CIPHER_SUITES.supported(suites),
+        ecdh_curves: CURVES.supported(&defaults.ecdh_curves),
         ..Default::default()
     }
 }
@@ -134,5 +134,5 @@ fn client_name(name: &str) -> SubjectAltNameMatcher {
         _ if name.contains('@') => SanType::Email,
         _ => SanType::Dns,
     };
-    SubjectAltNameMatcher { san_type: san_type.into(), ..san(exactly(name)) }
+    SubjectAltNameMatcher { san_type: san_type.into(), ..san(exact_matcher(name)) }
 }

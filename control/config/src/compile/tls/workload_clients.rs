@@ -1,4 +1,4 @@
-//! Makes an Envoy refuse the certificates of hosts and administrators on its mesh mTLS ports. Our proxy needs no
+//! Makes an Envoy reject the certificates of hosts and administrators on its mesh mTLS ports. Our proxy needs no
 //! configuration for that.
 //!
 //! - Envoy's SAN matchers cannot be negated, and RE2 has no lookahead. So the expression spells out every other path.
@@ -16,12 +16,12 @@ use types::{RESERVED_NAMESPACES, SpiffeId};
 
 use super::CERTIFICATE;
 use crate::compile::{
-    Encoded,
+    EncodedResource,
     wire::{edit, regex},
 };
 
 /// The same resource, in which no listener accepts an identity of [`RESERVED_NAMESPACES`].
-pub fn with_workload_clients_only(resource: &Encoded) -> Encoded {
+pub fn with_workload_clients_only(resource: &EncodedResource) -> EncodedResource {
     let mut body = resource.body.clone();
     edit(&mut body, |listener: &mut Listener| {
         let chains = listener.filter_chains.iter_mut().chain(&mut listener.default_filter_chain);
@@ -31,7 +31,7 @@ pub fn with_workload_clients_only(resource: &Encoded) -> Encoded {
             }
         }
     });
-    Encoded { name: resource.name.clone(), version: resource.version, body }
+    EncodedResource { name: resource.name.clone(), version: resource.version, body }
 }
 
 fn restrict(context: &mut CommonTlsContext) {

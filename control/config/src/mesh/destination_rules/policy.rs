@@ -97,9 +97,9 @@ impl Policy {
     /// Which endpoints callers prefer. Failover needs outlier detection or a health check.
     pub(crate) fn locality(&self, mesh: &MeshConfig) -> Option<LocalityLbSetting> {
         let own = self.load_balancer.locality_lb_setting.as_ref();
-        let notices_failures = self.outliers.is_some() || self.health_check.is_some();
+        let detects_failures = self.outliers.is_some() || self.health_check.is_some();
         LocalityLbSetting::effective(own, mesh.locality_lb_setting.as_ref())
-            .filter(|setting| notices_failures || !setting.distribute.is_empty())
+            .filter(|setting| detects_failures || !setting.distribute.is_empty())
     }
 
     /// Replaces the blocks that `over` sets for `port`.

@@ -55,7 +55,7 @@ fn ca_certificate(
     let stored = existing(snapshot, &id, INVALID_CA)?;
     let pem =
         stored.spec().and_then(ConfigMap::ca_certificates).or_else(|| stored.spec().and_then(Secret::ca_certificates));
-    let pem = pem.filter(|pem| tls::web::authorities(pem).is_ok());
+    let pem = pem.filter(|pem| tls::web::ca_certificates(pem).is_ok());
     pem.ok_or_else(|| {
         ConditionError::new(INVALID_CA, format!("{id} has no {CA_CERTIFICATES} with certificates in PEM"))
     })

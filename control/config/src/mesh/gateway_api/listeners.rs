@@ -24,7 +24,7 @@ pub(super) struct Parent<'a> {
 }
 
 /// A listener as a resource declares it.
-pub(super) struct Declared<'a> {
+pub(super) struct DeclaredListener<'a> {
     pub(super) parent: Parent<'a>,
     pub(super) spec: &'a ListenerSpec,
     pub(super) conflict: Option<ConditionError>,
@@ -81,7 +81,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// All listeners of the Gateway that `member` is or belongs to, in the order of their precedence.
-    pub(super) fn declared(self, member: Parent<'a>) -> Vec<Declared<'a>> {
+    pub(super) fn declared(self, member: Parent<'a>) -> Vec<DeclaredListener<'a>> {
         let gateway = Parent { id: member.gateway_id, listeners: &member.gateway.listeners, ..member };
         let attached = self.snapshot.attached(gateway.id).into_iter();
         let sets = attached.filter_map(|stored| self.listener_set(stored.id(), stored.spec()?).ok());
@@ -98,15 +98,15 @@ impl<'a> Resolver<'a> {
                 if conflict.is_none() && spec.protocol().is_some() {
                     taken.insert((spec.port, spec.hostname()), (parent.id, spec));
                 }
-                all.push(Declared { parent, spec, conflict });
+                all.push(DeclaredListener { parent, spec, conflict });
             }
         }
         all
     }
 
     /// Checks that a listener is valid, apart from its certificates.
-    pub(super) fn accepted(self, listener: &Declared<'a>) -> Result<ListenerProtocol, ConditionError> {
-        let Declared { parent, spec, conflict } = listener;
+    pub(super) fn accepted(self, listener: &DeclaredListener<'a>) -> Result<ListenerProtocol, ConditionError> {
+        let DeclaredListener { parent, spec, conflict } = listener;
         if let Some(error) = conflict.clone().or_else(|| self.client_ca_certificates(*parent, spec).none_valid()) {
             return Err(error);
         }
@@ -115,8 +115,8 @@ impl<'a> Resolver<'a> {
     }
 
     /// The listener as proxies serve it.
-    pub(super) fn programmed(self, listener: &Declared<'a>) -> Result<Listener<'a>, ConditionError> {
-        let Declared { parent, spec, .. } = *listener;
+    pub(super) fn programmed(self, listener: &DeclaredListener<'a>) -> Result<Listener<'a>, ConditionError> {
+        let DeclaredListener { parent, spec, .. } = *listener;
         let invalid = |error| listener.conflict.clone().unwrap_or(ConditionError { reason: "Invalid", ..error });
         Ok(Listener {
             owner: parent.id,

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::{
     Resolver,
     backend_tls::{gateway_certificate, policy_ca_certificates},
-    listeners::{CONTROLLER, Declared, PENDING},
+    listeners::{CONTROLLER, DeclaredListener, PENDING},
 };
 
 const ACCEPTED: &str = "Accepted";
@@ -58,7 +58,7 @@ impl<'a> StatusBuilder<'a> {
             let rejection = self.resolver.attach(route, parent).err();
             let accepted = self.check(ACCEPTED, &format!("spec.parentRefs[{index}]"), rejection);
             let unresolved = self.resolver.unresolved(route, parent.attachment_point());
-            let resolved = self.unless(RESOLVED_REFS, unresolved.first().map(|(_, error)| error));
+            let resolved = self.condition_from(RESOLVED_REFS, unresolved.first().map(|(_, error)| error));
             for (field, error) in unresolved {
                 self.record_error(&field, error);
             }
@@ -73,7 +73,7 @@ impl<'a> StatusBuilder<'a> {
         let resolved = self.check(RESOLVED_REFS, "spec.validation.caCertificateRefs", ca_certificates.error.clone());
         let ancestors = policy.target_refs.iter().enumerate().map(|(index, target)| {
             let accepted = match self.resolver.attach_policy(self.stored.id(), target) {
-                Ok(()) => self.unless(ACCEPTED, ca_certificates.none_valid().as_ref()),
+                Ok(()) => self.condition_from(ACCEPTED, ca_certificates.none_valid().as_ref()),
                 Err(error) => self.check(ACCEPTED, &format!("spec.targetRefs[{index}]"), Some(error)),
             };
             json!({ "ancestorRef": target, "controllerName": CONTROLLER, "conditions": [accepted, resolved] })
@@ -105,14 +105,14 @@ impl<'a> StatusBuilder<'a> {
     }
 
     /// `Accepted` and `Programmed`, which are true if one listener serves. `not_programmed` is the reason if none does.
-    fn summary(&self, listeners: &[&Declared<'a>], not_programmed: &'static str) -> Vec<Value> {
+    fn summary(&self, listeners: &[&DeclaredListener<'a>], not_programmed: &'static str) -> Vec<Value> {
         let invalid = listeners.iter().filter(|listener| self.resolver.programmed(listener).is_err());
         let invalid: Vec<_> = invalid.map(|listener| listener.spec.name.as_str()).collect();
         let message = format!("these listeners are not valid: {}", invalid.join(", "));
         if invalid.is_empty() {
-            vec![self.unless(ACCEPTED, None), self.unless(PROGRAMMED, None)]
+            vec![self.condition_from(ACCEPTED, None), self.condition_from(PROGRAMMED, None)]
         } else if invalid.len() < listeners.len() {
-            vec![self.condition(ACCEPTED, "True", LISTENERS_NOT_VALID, &message), self.unless(PROGRAMMED, None)]
+            vec![self.condition(ACCEPTED, "True", LISTENERS_NOT_VALID, &message), self.condition_from(PROGRAMMED, None)]
         } else {
             vec![
                 self.condition(ACCEPTED, "False", LISTENERS_NOT_VALID, &message),
@@ -121,12 +121,12 @@ impl<'a> StatusBuilder<'a> {
         }
     }
 
-    fn gateway_conditions(&mut self, gateway: &KubernetesGateway, listeners: &[&Declared<'a>]) -> Vec<Value> {
+    fn gateway_conditions(&mut self, gateway: &KubernetesGateway, listeners: &[&DeclaredListener<'a>]) -> Vec<Value> {
         let unresolved = listeners.iter().find_map(|listener| self.unresolved(listener));
         let unresolved = unresolved.map(|error| ConditionError { reason: "ListenersNotResolved", ..error });
         let mut conditions = vec![match gateway_certificate(gateway, self.stored.id(), self.resolver.snapshot) {
             Some(Err(error)) => self.check(RESOLVED_REFS, "spec.tls.backend.clientCertificateRef", Some(error)),
-            _ => self.unless(RESOLVED_REFS, unresolved.as_ref()),
+            _ => self.condition_from(RESOLVED_REFS, unresolved.as_ref()),
         }];
         if gateway.tls.has_insecure_fallback() {
             let kind = "InsecureFrontendValidationMode";
@@ -137,7 +137,7 @@ impl<'a> StatusBuilder<'a> {
         conditions
     }
 
-    fn listener(&mut self, index: usize, listener: &Declared<'a>, all: &[Declared<'a>]) -> Value {
+    fn listener(&mut self, index: usize, listener: &DeclaredListener<'a>, all: &[DeclaredListener<'a>]) -> Value {
         let field = format!("spec.listeners[{index}]");
         let spec = listener.spec;
         let mut conditions = vec![
@@ -160,8 +160,8 @@ impl<'a> StatusBuilder<'a> {
     }
 
     /// The first broken reference of a listener.
-    fn unresolved(&self, listener: &Declared<'a>) -> Option<ConditionError> {
-        let Declared { parent, spec, .. } = *listener;
+    fn unresolved(&self, listener: &DeclaredListener<'a>) -> Option<ConditionError> {
+        let DeclaredListener { parent, spec, .. } = *listener;
         let supported = spec.route_kinds();
         let invalid =
             spec.allowed_routes.kinds.iter().find(|one| !one.kind().is_some_and(|kind| supported.contains(&kind)));
@@ -178,9 +178,9 @@ impl<'a> StatusBuilder<'a> {
             .or(kinds)
     }
 
-    /// As [`Self::unless`], and records the error for a warning about `field`.
+    /// As [`Self::condition_from`], and records the error for a warning about `field`.
     fn check(&mut self, kind: &str, field: &str, error: Option<ConditionError>) -> Value {
-        let condition = self.unless(kind, error.as_ref());
+        let condition = self.condition_from(kind, error.as_ref());
         if let Some(error) = error {
             self.record_error(field, error);
         }
@@ -195,7 +195,7 @@ impl<'a> StatusBuilder<'a> {
     }
 
     /// A condition that is true unless there is an error.
-    fn unless(&self, kind: &str, error: Option<&ConditionError>) -> Value {
+    fn condition_from(&self, kind: &str, error: Option<&ConditionError>) -> Value {
         match error {
             None => self.condition(kind, "True", kind, ""),
             Some(ConditionError { reason: PENDING, message }) => self.condition(kind, "Unknown", PENDING, message),

@@ -71,15 +71,15 @@ impl<'a> Resolver<'a> {
     }
 }
 
-/// The secret with a certificate that `user` refers to. If it is invalid, the error has `reason`.
+/// The secret with a certificate that `referrer` refers to. If it is invalid, the error has `reason`.
 pub(super) fn certificate<'a>(
     snapshot: &'a Snapshot,
-    user: &Id,
+    referrer: &Id,
     reference: &ObjectRef,
     reason: &'static str,
 ) -> Result<(Id, &'a Secret), ConditionError> {
-    let id = reference.target(&user.namespace).of_kinds(&[Kind::Secret], reason)?;
-    permit(snapshot, user, &id)?;
+    let id = reference.target(&referrer.namespace).of_kinds(&[Kind::Secret], reason)?;
+    permit(snapshot, referrer, &id)?;
     match existing(snapshot, &id, reason)?.spec::<Secret>() {
         Some(secret) if secret.certificate().is_some() => Ok((id, secret)),
         _ => Err(ConditionError::new(reason, format!("{id} lacks tls.crt or tls.key"))),

@@ -53,10 +53,10 @@ fn status(before: &Snapshot, text: &str) -> Value {
 }
 
 /// The abnormal conditions, as `TYPE:REASON`.
-fn unusual(part: &Value) -> String {
+fn abnormal(part: &Value) -> String {
     let conditions = part["conditions"].as_array().expect("conditions").iter();
-    let unusual = conditions.filter(|one| one["type"] != one["reason"] && one["reason"] != "NoConflicts");
-    unusual.map(|one| format!("{}:{}", one["type"], one["reason"]).replace('"', "")).collect::<Vec<_>>().join(" ")
+    let abnormal = conditions.filter(|one| one["type"] != one["reason"] && one["reason"] != "NoConflicts");
+    abnormal.map(|one| format!("{}:{}", one["type"], one["reason"]).replace('"', "")).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn a_route_reports_why_it_is_not_attached() {
         ("r", "group: '', kind: Service, name: web, port: 81", "", "Accepted:NotAllowedByListeners"),
     ] {
         let route = resource("HTTPRoute", name, &format!("parentRefs: [{{{parent}}}], hostnames: [{hostname}]"));
-        assert_eq!(unusual(&status(&base, &route)["parents"][0]), expected, "{route}");
+        assert_eq!(abnormal(&status(&base, &route)["parents"][0]), expected, "{route}");
         assert_eq!(warnings(&base, &route).len(), usize::from(!expected.is_empty()), "{route}");
     }
 }
@@ -95,7 +95,7 @@ fn a_route_reports_which_backend_is_invalid() {
         let spec =
             format!("parentRefs: [{{name: edge, namespace: default}}], rules: [{{backendRefs: [{{{backend}}}]}}]");
         let route = resource("GRPCRoute", name, &spec);
-        assert_eq!(unusual(&status(&base, &route)["parents"][0]), format!("ResolvedRefs:{expected}"), "{route}");
+        assert_eq!(abnormal(&status(&base, &route)["parents"][0]), format!("ResolvedRefs:{expected}"), "{route}");
         assert_eq!(warnings(&base, &route)[0].field, "spec.rules[0].backendRefs[0]");
     }
 }
@@ -127,7 +127,7 @@ fn a_listener_reports_why_it_is_not_programmed() {
         let tls = "{frontend: {perPort: [{port: 444, tls: {validation: {caCertificateRefs: [{kind: ConfigMap, name: x}]}}}]}}";
         let listeners = format!("[{{name: a, {listener}}}, {{name: b, port: 80, protocol: HTTP}}]");
         let gateway = resource("Gateway", "g", &format!("gatewayClassName: istio, tls: {tls}, listeners: {listeners}"));
-        assert_eq!(unusual(&status(&base, &gateway)["listeners"][0]), expected, "{listener}");
+        assert_eq!(abnormal(&status(&base, &gateway)["listeners"][0]), expected, "{listener}");
         assert_eq!(warnings(&base, &gateway).is_empty(), expected.is_empty(), "{listener}");
     }
 }
@@ -139,7 +139,7 @@ fn only_gateways_of_our_classes_are_served() {
     let pending = "Accepted:Pending Programmed:Pending";
     for (class, expected) in [(String::new(), pending), (class("example.com/other"), pending), (class(CONTROLLER), "")]
     {
-        assert_eq!(unusual(&status(&mesh(&class), &gateway)), expected, "{class}");
+        assert_eq!(abnormal(&status(&mesh(&class), &gateway)), expected, "{class}");
     }
 }
 
@@ -148,7 +148,7 @@ fn a_listener_set_loses_conflicts_with_earlier_listeners() {
     let invalid = "Accepted:ListenersNotValid Programmed:ListenersNotValid";
     let mut snapshot = base();
     for (name, listener, expected) in [
-        ("blue/stranger", "protocol: HTTP, hostname: a.test", "Accepted:NotAllowed Programmed:NotAllowed"),
+        ("blue/foreign", "protocol: HTTP, hostname: a.test", "Accepted:NotAllowed Programmed:NotAllowed"),
         ("tcp", "protocol: TCP", invalid),
         ("older", "protocol: HTTP, hostname: a.test", ""),
         ("newer", "protocol: HTTP, hostname: a.test", invalid),
@@ -156,7 +156,7 @@ fn a_listener_set_loses_conflicts_with_earlier_listeners() {
         let spec =
             format!("parentRef: {{name: edge, namespace: default}}, listeners: [{{name: a, port: 80, {listener}}}]");
         let set = resource("ListenerSet", name, &spec);
-        assert_eq!(unusual(&status(&snapshot, &set)), expected, "{name}");
+        assert_eq!(abnormal(&status(&snapshot, &set)), expected, "{name}");
         snapshot = with(&snapshot, &set);
     }
     let gateway = status(&with(&snapshot, &resource("HTTPRoute", "r", "parentRefs: [{name: edge}]")), BASE);
@@ -182,7 +182,7 @@ fn one_policy_applies_to_a_port() {
             format!("{{hostname: {name}.test, caCertificateRefs: [{{kind: ConfigMap, name: {ca_certificate}}}]}}");
         let policy =
             resource("BackendTLSPolicy", name, &format!("targetRefs: [{{{target}}}], validation: {validation}"));
-        assert_eq!(unusual(&status(&snapshot, &policy)["ancestors"][0]), expected, "{name}");
+        assert_eq!(abnormal(&status(&snapshot, &policy)["ancestors"][0]), expected, "{name}");
         snapshot = with(&snapshot, &policy);
     }
     let catalog = Catalog::new(&snapshot);

@@ -9,7 +9,7 @@ use resources::{
 use crate::mesh::Snapshot;
 
 /// A virtual service that is bound to a gateway, or to the sidecars.
-pub(crate) struct Bound<'a> {
+pub(crate) struct BoundVirtualService<'a> {
     pub(crate) stored: &'a Stored,
     pub(crate) spec: &'a VirtualService,
     /// Its hosts as full names.
@@ -18,7 +18,11 @@ pub(crate) struct Bound<'a> {
 
 /// The virtual services that are bound to `gateway` (`NAMESPACE/NAME` or `mesh`) and visible in the namespace `client_namespace`.
 /// The oldest first.
-pub(crate) fn bound_to<'a>(snapshot: &'a Snapshot, gateway: &str, client_namespace: &str) -> Vec<Bound<'a>> {
+pub(crate) fn bound_to<'a>(
+    snapshot: &'a Snapshot,
+    gateway: &str,
+    client_namespace: &str,
+) -> Vec<BoundVirtualService<'a>> {
     let candidates: Vec<&Stored> = if gateway == MESH {
         snapshot.all::<VirtualService>().map(|(stored, _)| &**stored).collect()
     } else {
@@ -26,7 +30,7 @@ pub(crate) fn bound_to<'a>(snapshot: &'a Snapshot, gateway: &str, client_namespa
     };
     let mut bound: Vec<_> =
         candidates.into_iter().filter_map(|stored| bind(stored, gateway, client_namespace)).collect();
-    bound.retain(|Bound { stored, spec, .. }| {
+    bound.retain(|BoundVirtualService { stored, spec, .. }| {
         snapshot
             .export_by_settings(stored, &spec.export_to)
             .is_none_or(|to| visible(&to, &stored.id().namespace, client_namespace))
@@ -36,7 +40,7 @@ pub(crate) fn bound_to<'a>(snapshot: &'a Snapshot, gateway: &str, client_namespa
 }
 
 /// The virtual service, if it is bound to `gateway` and visible in the namespace `client_namespace`.
-pub(super) fn bind<'a>(stored: &'a Stored, gateway: &str, client_namespace: &str) -> Option<Bound<'a>> {
+pub(super) fn bind<'a>(stored: &'a Stored, gateway: &str, client_namespace: &str) -> Option<BoundVirtualService<'a>> {
     let spec = stored.spec::<VirtualService>()?;
     let owner = &stored.id().namespace;
     let is_bound = if spec.gateways.is_empty() {
@@ -45,7 +49,11 @@ pub(super) fn bind<'a>(stored: &'a Stored, gateway: &str, client_namespace: &str
         spec.gateways.iter().any(|name| gateway_name(name, owner) == gateway)
     };
     let hosts = || spec.hosts.iter().map(|host| stored.full_name(host)).collect();
-    (is_bound && visible(&spec.export_to, owner, client_namespace)).then(|| Bound { stored, spec, hosts: hosts() })
+    (is_bound && visible(&spec.export_to, owner, client_namespace)).then(|| BoundVirtualService {
+        stored,
+        spec,
+        hosts: hosts(),
+    })
 }
 
 /// A gateway as `NAMESPACE/NAME`, or `mesh`.

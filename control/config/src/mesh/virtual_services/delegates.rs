@@ -27,16 +27,16 @@ pub(crate) fn merged_entries(
     snapshot: &Snapshot,
     root: &Id,
     entry: &HttpRoute,
-) -> Result<Vec<Option<HttpRoute>>, Unusable> {
+) -> Result<Vec<Option<HttpRoute>>, DelegateError> {
     let id = delegate.id(root);
-    let stored = snapshot.get(&id).ok_or(Unusable::Missing)?;
-    let service = stored.spec::<VirtualService>().ok_or(Unusable::Missing)?;
+    let stored = snapshot.get(&id).ok_or(DelegateError::Missing)?;
+    let service = stored.spec::<VirtualService>().ok_or(DelegateError::Missing)?;
     if !service.is_delegate() {
-        return Err(Unusable::HasHosts);
+        return Err(DelegateError::HasHosts);
     }
     let by_settings = snapshot.export_by_settings(stored, &service.export_to);
     if !visible(by_settings.as_deref().unwrap_or(&service.export_to), &id.namespace, &root.namespace) {
-        return Err(Unusable::Hidden);
+        return Err(DelegateError::NotExported);
     }
     let outer = with_full_names(entry, &root.namespace, &snapshot.domain);
     Ok(service
@@ -48,13 +48,13 @@ pub(crate) fn merged_entries(
 
 /// Why a root cannot use the virtual service that it names.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unusable {
+pub(crate) enum DelegateError {
     #[error("does not exist")]
     Missing,
     #[error("has hosts, which a delegate must not have")]
     HasHosts,
     #[error("is not exported to this namespace")]
-    Hidden,
+    NotExported,
 }
 
 /// The entry, with names of gateways and mirrors that mean the same in another namespace.
@@ -117,12 +117,14 @@ fn merge_match(outer: &HttpMatch, inner: &HttpMatch) -> Option<HttpMatch> {
         scheme: text(&outer.scheme, &inner.scheme)?,
         method: text(&outer.method, &inner.method)?,
         authority: text(&outer.authority, &inner.authority)?,
-        headers: united(&outer.headers, &inner.headers, includes)?,
+        headers: merge_conditions(&outer.headers, &inner.headers, includes)?,
         // A match is narrower if it excludes more.
-        without_headers: united(&outer.without_headers, &inner.without_headers, |outer, inner| includes(inner, outer))?,
-        query_params: united(&outer.query_params, &inner.query_params, includes)?,
+        without_headers: merge_conditions(&outer.without_headers, &inner.without_headers, |outer, inner| {
+            includes(inner, outer)
+        })?,
+        query_params: merge_conditions(&outer.query_params, &inner.query_params, includes)?,
         port: narrowed(&outer.port, &inner.port, PartialEq::eq)?,
-        source_labels: united(&outer.source_labels, &inner.source_labels, PartialEq::eq)?,
+        source_labels: merge_conditions(&outer.source_labels, &inner.source_labels, PartialEq::eq)?,
         source_namespace: narrowed(&outer.source_namespace, &inner.source_namespace, PartialEq::eq)?,
         gateways: narrowed(&outer.gateways, &inner.gateways, |outer, inner| {
             inner.iter().all(|one| outer.contains(one))
@@ -139,7 +141,7 @@ fn narrowed<T: Clone + Default + PartialEq>(outer: &T, inner: &T, includes: fn(&
 }
 
 /// The conditions of both. `None` if an inner one matches more than the outer one of the same name.
-fn united<T: Clone>(
+fn merge_conditions<T: Clone>(
     outer: &BTreeMap<String, T>,
     inner: &BTreeMap<String, T>,
     includes: fn(&T, &T) -> bool,

@@ -89,7 +89,7 @@ fn check_subset(id: &Id, field: &str, subset: &str, host: &Host, mesh: &MeshInde
 
 fn suggest_subset(subset: &str, known: &[&str]) -> String {
     match closest(subset, known.iter().copied()) {
-        Some(meant) => format!("did you mean {meant:?}?"),
+        Some(similar) => format!("did you mean {similar:?}?"),
         None if known.is_empty() => "it has no subsets".to_owned(),
         None => format!("its subsets are {}", known.join(", ")),
     }

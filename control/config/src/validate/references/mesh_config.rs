@@ -58,8 +58,8 @@ pub(super) fn check_telemetry_providers(id: &Id, mesh: &MeshIndex<'_>, reference
                 "there is no Service or ServiceEntry {:?}: the control plane resolves it by DNS",
                 collector.service
             );
-            let meant = did_you_mean(parts(&collector.service).1, mesh.catalog.names());
-            references.warn(id, field, message, meant);
+            let similar = did_you_mean(parts(&collector.service).1, mesh.catalog.names());
+            references.warn(id, field, message, similar);
         }
     }
     let Some(defaults) = &settings.default_providers else { return };

@@ -38,8 +38,9 @@ pub(super) fn check_providers(mesh: &MeshIndex<'_>, references: &mut References)
             references.unresolved(None, stored.id(), field, message, did_you_mean(name, known));
         }
         let mut others = enforced.iter().filter(|(_, _, provider)| provider != name);
-        let same = others
-            .find(|(other, theirs, _)| covers(other, theirs, stored, policy) || covers(stored, policy, other, theirs));
+        let same = others.find(|(other, other_policy, _)| {
+            covers(other, other_policy, stored, policy) || covers(stored, policy, other, other_policy)
+        });
         if let Some((other, _, provider)) = same {
             let message = format!(
                 "{} names the provider {provider:?} for the same workloads: requests that match either policy are denied",

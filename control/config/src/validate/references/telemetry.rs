@@ -73,11 +73,11 @@ pub(super) fn check_provider(
     let Some((provider, signals)) = find_provider(snapshot, name) else {
         let backends = snapshot.all::<TelemetryBackend>().map(|(stored, _)| &*stored.id().name);
         let others = snapshot.settings.extension_providers.iter().map(|provider| &*provider.name);
-        let meant = did_you_mean(name, backends.chain(others).chain([ENVOY, PROMETHEUS]));
-        let suggestion = if meant.is_empty() {
+        let similar = did_you_mean(name, backends.chain(others).chain([ENVOY, PROMETHEUS]));
+        let suggestion = if similar.is_empty() {
             "add a TelemetryBackend with this name, or an entry in extensionProviders".to_owned()
         } else {
-            meant
+            similar
         };
         let message = format!("there is no TelemetryBackend or extension provider {name:?}");
         return references.missing(id, field, message, suggestion);
@@ -168,7 +168,7 @@ mod objective_tests {
         ));
         let (stored, objective) = mesh.all::<Objective>().next().expect("stored");
         assert!(stored.resource.to_json().contains(r#""window":"7d""#));
-        assert_eq!(objective.goal(), "99.9 % of requests succeed in 7 days");
+        assert_eq!(objective.summary(), "99.9 % of requests succeed in 7 days");
         let settings = objective.settings(stored).expect("settings");
         assert_eq!(
             (settings.window, settings.host.as_str()),

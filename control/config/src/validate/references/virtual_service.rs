@@ -131,13 +131,13 @@ impl Checker<'_> {
     fn destination(&mut self, field: &str, destination: Option<&Destination>, matched: &[u32]) {
         let Some(destination) = destination else { return };
         let Some(host) = destination::check(self.id, field, destination, self.mesh, self.references) else { return };
-        if host.resolution == Resolution::Requested && field.contains(".mirror") {
+        if host.resolution == Resolution::Passthrough && field.contains(".mirror") {
             let message = format!("{} cannot receive mirrored requests: it has no endpoints of its own", host.name);
             self.references.warn(self.id, format_args!("{field}.host"), message, "use a host with the resolution DNS");
         }
         let is_at_gateway = self.service.gateways.iter().any(|gateway| gateway != MESH);
         let is_http = field.starts_with("spec.http");
-        if is_at_gateway && host.resolution == Resolution::Requested && !is_http {
+        if is_at_gateway && host.resolution == Resolution::Passthrough && !is_http {
             let message =
                 format!("a gateway cannot send connections to {}: only a request names its address", host.name);
             self.references.warn(self.id, format_args!("{field}.host"), message, "use a host with the resolution DNS");
@@ -160,7 +160,7 @@ impl Checker<'_> {
     }
 }
 
-/// Finds hosts with two virtual services for the sidecars. The younger one would have no effect.
+/// Finds hosts with two virtual services for the sidecars. The newer one would have no effect.
 fn check_duplicate_hosts(id: &Id, service: &VirtualService, mesh: &MeshIndex<'_>, references: &mut References) {
     let competes = |other: &Stored| {
         other.id().namespace == id.namespace && other.spec().is_some_and(VirtualService::is_for_sidecars)
@@ -186,8 +186,8 @@ pub(super) fn check_delegate(
 ) {
     let id = delegate.id(root);
     match merged_entries(delegate, snapshot, root, entry) {
-        Err(why) => {
-            let message = format!("this entry has no effect: {id} {why}");
+        Err(reason) => {
+            let message = format!("this entry has no effect: {id} {reason}");
             references.unresolved(None, root, format_args!("spec.http[{at}].delegate"), message, "");
         }
         Ok(entries) => {

@@ -135,14 +135,14 @@ fn a_node_that_is_down_has_a_reason() {
     let disconnected = ObservedProxy { state: Some(state), disconnected_seconds: 7, ..ObservedProxy::default() };
     let (nodes, links) =
         draw(&Catalog::new(Arc::new(services), &edges, &[disconnected]), &edges, &Selection::default(), 10.0);
-    let verdict = |id: &str| {
+    let health_status = |id: &str| {
         let node = nodes.iter().find(|node| node.id == id).expect("it is shown");
         (node.health, node.reason.clone().unwrap_or_default())
     };
     let disconnected = "the proxy of reviews-v2 has been disconnected for 7 s".to_owned();
-    assert_eq!(verdict("version/default/reviews/v2"), (Health::Down, disconnected.clone()));
-    assert_eq!(verdict("service/default/reviews"), (Health::Degraded, disconnected));
-    assert_eq!(verdict("version/default/reviews/v1").0, Health::Healthy);
-    assert_eq!(verdict("service/default/ratings").0, Health::Down);
+    assert_eq!(health_status("version/default/reviews/v2"), (Health::Down, disconnected.clone()));
+    assert_eq!(health_status("service/default/reviews"), (Health::Degraded, disconnected));
+    assert_eq!(health_status("version/default/reviews/v1").0, Health::Healthy);
+    assert_eq!(health_status("service/default/ratings").0, Health::Down);
     assert!(links.iter().any(|link| link.to == "service/default/ratings" && link.mutual_tls.is_none()));
 }

@@ -140,9 +140,9 @@ fn when(when: &When, field: &str, check: &mut Check) {
     } else if key.starts_with("experimental.") {
         check.issue(field, format!("{key:?} is not supported: proxies have none of Envoy's filters for databases"), "");
     } else if !KEYS.contains(&key) {
-        let meant = did_you_mean(key, KEYS);
+        let similar = did_you_mean(key, KEYS);
         let known = format!("use request.headers[NAME], request.auth.claims[NAME], {}", KEYS.join(", "));
-        check.issue(field, format!("there is no key {key:?}"), if meant.is_empty() { known } else { meant });
+        check.issue(field, format!("there is no key {key:?}"), if similar.is_empty() { known } else { similar });
     }
 }
 

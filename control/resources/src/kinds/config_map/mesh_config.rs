@@ -216,7 +216,7 @@ impl MeshConfig {
         self.topology().map_or(0, |topology| topology.num_trusted_proxies)
     }
 
-    /// The share of requests that get a trace, in percent. 0 means unset, as in Istio.
+    /// The trace sampling percentage. 0 means unset, as in Istio.
     pub fn sampling(&self) -> Option<f64> {
         let tracing = self.default_config.as_ref()?.tracing.as_ref()?;
         Some(tracing.sampling).filter(|sampling| *sampling > 0.0)

@@ -3,7 +3,7 @@
 use super::{MESH, MeshConfig};
 use crate::kinds::check::Check;
 
-/// The algorithms of one sort that configuration may choose from.
+/// The algorithms of one type that configuration may choose from.
 pub struct Algorithms {
     names: &'static [&'static str],
     /// Why there are no others.
@@ -29,7 +29,7 @@ pub const CURVES: Algorithms =
 
 impl Algorithms {
     /// Those of `chosen` that exist, each once and in the chosen order.
-    pub fn among(&self, chosen: &[String]) -> Vec<String> {
+    pub fn supported(&self, chosen: &[String]) -> Vec<String> {
         let position = |name: &&str| Some((chosen.iter().position(|one| one == name)?, (*name).to_owned()));
         let mut known: Vec<_> = self.names.iter().filter_map(position).collect();
         known.sort();

@@ -125,8 +125,9 @@ message! {
 impl LoadBalancer {
     /// Slow start, in whichever form it is written.
     pub fn slow_start(&self) -> Option<Warmup> {
-        let older = self.warmup_duration_secs.map(|duration| Warmup { duration: Some(duration), ..Warmup::default() });
-        self.warmup.clone().or(older)
+        let deprecated =
+            self.warmup_duration_secs.map(|duration| Warmup { duration: Some(duration), ..Warmup::default() });
+        self.warmup.clone().or(deprecated)
     }
 
     pub(super) fn validate(&self, check: &mut Check, field: &str) {
@@ -147,9 +148,9 @@ impl LoadBalancer {
             }
             warmup.validate(check, &format!("{field}.warmup"));
         }
-        let has_none =
+        let lacks_slow_start =
             self.consistent_hash.is_some() || matches!(self.simple, SimpleLb::Random | SimpleLb::Passthrough);
-        if has_none && self.slow_start().is_some() {
+        if lacks_slow_start && self.slow_start().is_some() {
             check.warn(field, "warmup has no effect with this load balancer", "use ROUND_ROBIN or LEAST_REQUEST");
         }
     }
@@ -159,6 +160,13 @@ impl ConsistentHash {
     /// The least number of points on the ring; 0 if it is not set.
     pub fn ring_size(&self) -> u32 {
         self.ring_hash.as_ref().map_or(self.minimum_ring_size, |ring| ring.minimum_ring_size)
+    }
+
+    /// The entries of its ring or table. Source: Envoy's defaults.
+    pub(crate) fn entries(&self) -> u32 {
+        let (size, default) =
+            self.maglev.as_ref().map_or((self.ring_size(), 1024), |maglev| (maglev.table_size, 65_537));
+        if size == 0 { default } else { size }
     }
 
     fn validate_key(&self, check: &mut Check, field: &str) {

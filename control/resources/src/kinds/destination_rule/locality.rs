@@ -14,7 +14,7 @@ type Labels = BTreeMap<String, String>;
 pub const LOCALITY_LABELS: [&str; 3] =
     ["topology.kubernetes.io/region", "topology.kubernetes.io/zone", "topology.istio.io/subzone"];
 /// The label with `REGION.ZONE.SUBZONE`. It has precedence over the three others.
-pub(crate) const WHOLE_LABEL: &str = "istio-locality";
+pub(crate) const ISTIO_LOCALITY_LABEL: &str = "istio-locality";
 /// Envoy accepts 128 priorities, and each label makes up to five.
 const PRIORITY_LABELS_MAX: usize = 20;
 
@@ -82,7 +82,7 @@ impl<'a> Locality<'a> {
 
     /// The locality in the labels of a workload or proxy.
     pub fn of_labels(labels: &'a Labels) -> Self {
-        match labels.get(WHOLE_LABEL) {
+        match labels.get(ISTIO_LOCALITY_LABEL) {
             Some(whole) => Self::split(whole, '.'),
             None => Self(LOCALITY_LABELS.map(|name| labels.get(name).map_or("", String::as_str))),
         }
@@ -112,8 +112,8 @@ impl LocalityLbSetting {
         self.failover_priority.iter().filter(|label| !label.contains('='))
     }
 
-    /// The share of each pattern of localities, if `distribute` has an entry for the caller.
-    pub fn shares(&self, caller: &Labels) -> Option<&BTreeMap<String, u32>> {
+    /// The weight of each locality pattern, if `distribute` has an entry for the caller.
+    pub fn weights(&self, caller: &Labels) -> Option<&BTreeMap<String, u32>> {
         let own = Locality::of_labels(caller);
         self.distribute.iter().find(|entry| own.is_in(&entry.from)).map(|entry| &entry.to)
     }
@@ -139,7 +139,7 @@ impl LocalityLbSetting {
         }
     }
 
-    /// Whether it says in which order endpoints take over.
+    /// Whether it says in which order endpoints fail over.
     pub fn has_failover(&self) -> bool {
         !self.failover.is_empty() || !self.failover_priority.is_empty()
     }

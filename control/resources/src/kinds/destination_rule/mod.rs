@@ -13,7 +13,7 @@ use crate::document::{
 };
 
 pub use load_balancer::{ConsistentHash, LoadBalancer, SimpleLb, Warmup};
-pub(super) use locality::WHOLE_LABEL;
+pub(super) use locality::ISTIO_LOCALITY_LABEL;
 pub use locality::{Distance, LOCALITY_LABELS, Locality, LocalityLbSetting};
 pub(crate) use validate::check_pool;
 

@@ -2,7 +2,7 @@
 //!
 //! - A resource is *private* if only the proxies of the editor's namespaces follow it. It may then name any host.
 //! - Any other resource may claim only the editor's hosts, and send traffic only to them. The proxies that follow it call its
-//!   destinations with their own identities, so a foreign destination would borrow those.
+//!   destinations with their own identities, so a foreign destination would be called with those.
 //! - A new kind does not compile until [`administrators_only`] decides about it.
 
 use std::collections::BTreeSet;
@@ -15,16 +15,19 @@ use crate::{
     kinds::{
         Id, Issue, Kind, Resource, Spec, Stored,
         check::Check,
-        destination_rule::{ClientTls, DestinationRule},
+        destination_rule::{ClientTls, ConsistentHash, DestinationRule},
         gateway_api::{AttachmentPoint, Backend, Route},
         objective::Objective,
         service_entry::ServiceEntry,
+        sidecar::Sidecar,
         virtual_service::VirtualService,
     },
 };
 
 const MAKE_PRIVATE: &str = "set exportTo: [\".\"], or ask an administrator";
-const ASK: &str = "ask an administrator";
+const ASK_ADMINISTRATOR: &str = "ask an administrator";
+/// Enough for Maglev's default table with three subsets.
+const HASH_ENTRIES_MAX: usize = 300_000;
 
 /// The namespaces and hosts of one editor.
 #[derive(Debug)]
@@ -54,7 +57,7 @@ impl EditorScope {
                 id,
                 "kind",
                 format!("an editor cannot change a {}: {reason}", id.kind.name()),
-                ASK,
+                ASK_ADMINISTRATOR,
             ));
         }
         let own: Vec<_> = self.namespaces.iter().map(String::as_str).collect();
@@ -75,7 +78,11 @@ impl EditorScope {
         let mut check = Check::new(&resource.id);
         match &resource.spec {
             Spec::Service(service) if service.alias_of().is_some() => {
-                check.issue("spec.type", "an editor cannot send the callers of a Service to another host", ASK);
+                check.issue(
+                    "spec.type",
+                    "an editor cannot send the callers of a Service to another host",
+                    ASK_ADMINISTRATOR,
+                );
             }
             Spec::Service(service) if service.addresses().next().is_some() => {
                 check.issue("spec.clusterIP", "an editor cannot claim an IP address for the whole mesh", "remove it");
@@ -84,18 +91,40 @@ impl EditorScope {
             Spec::VirtualService(service) if !self.is_private(&service.export_to) || service.is_delegate() => {
                 self.virtual_service(service, &mut check);
             }
-            Spec::DestinationRule(rule) if names_key_file(rule) => {
-                let message = "an editor cannot make a proxy present a key from a file of its host";
+            Spec::DestinationRule(rule) if names_file(rule) => {
+                let message = "an editor cannot make a proxy read a file of its host";
                 check.issue("spec.trafficPolicy", message, "name a Secret in credentialName");
+            }
+            Spec::DestinationRule(rule) if hash_entries(rule) > HASH_ENTRIES_MAX => {
+                let message = format!(
+                    "an editor's consistent hashing can have at most {HASH_ENTRIES_MAX} entries, over all subsets of a rule"
+                );
+                check.issue("spec.trafficPolicy", message, "use ringHash, with a smaller minimumRingSize");
             }
             Spec::DestinationRule(rule) if !self.is_private(&rule.export_to) && rule.selector().is_none() => {
                 self.destination_rule(rule, &mut check);
             }
             Spec::ListenerSet(set) if !self.has_namespace(set.parent_ref.target(&resource.id.namespace).namespace) => {
-                check.issue("spec.parentRef", "an editor cannot add listeners to another namespace's Gateway", ASK);
+                check.issue(
+                    "spec.parentRef",
+                    "an editor cannot add listeners to another namespace's Gateway",
+                    ASK_ADMINISTRATOR,
+                );
             }
             Spec::Sidecar(sidecar) if sidecar.ingress.iter().any(|listener| listener.endpoint().is_some()) => {
-                check.issue("spec.ingress", "an editor cannot publish a port of a host by defaultEndpoint", ASK);
+                check.issue(
+                    "spec.ingress",
+                    "an editor cannot publish a port of a host by defaultEndpoint",
+                    ASK_ADMINISTRATOR,
+                );
+            }
+            Spec::Sidecar(sidecar) if opens_port(sidecar) => {
+                let message = "an editor cannot make a sidecar open a port of its host";
+                check.issue(
+                    "spec",
+                    message,
+                    "leave out captureMode: NONE, HTTP_PROXY and bind, or ask an administrator",
+                );
             }
             Spec::Objective(objective) => self.objective(objective, &mut check),
             Spec::HttpRoute(_) | Spec::GrpcRoute(_) | Spec::TlsRoute(_) | Spec::TcpRoute(_) => {
@@ -139,7 +168,7 @@ impl EditorScope {
         };
         if entry.hosts.iter().chain(entry.endpoints.iter().map(|endpoint| &endpoint.address)).any(|host| is_local(host))
         {
-            check.issue("spec", "an editor cannot let workloads reach the loopback of their hosts", ASK);
+            check.issue("spec", "an editor cannot let workloads reach the loopback of their hosts", ASK_ADMINISTRATOR);
         }
     }
 
@@ -158,7 +187,11 @@ impl EditorScope {
                 self.host(&field, &destination.host, MAKE_PRIVATE, check);
             }
             if route.delegate.as_ref().is_some_and(|delegate| !self.has_namespace(&delegate.id(check.id()).namespace)) {
-                check.issue(format_args!("{field}.delegate"), "an editor cannot delegate to another namespace", ASK);
+                check.issue(
+                    format_args!("{field}.delegate"),
+                    "an editor cannot delegate to another namespace",
+                    ASK_ADMINISTRATOR,
+                );
             }
         }
         let tcp = service.tcp.iter().flat_map(|route| &route.route).map(|to| ("spec.tcp", to));
@@ -182,9 +215,13 @@ impl EditorScope {
     }
 
     fn objective(&self, objective: &Objective, check: &mut Check) {
-        self.host("spec.service", &objective.service, ASK, check);
+        self.host("spec.service", &objective.service, ASK_ADMINISTRATOR, check);
         if objective.rollback_id(check.id()).is_some_and(|route| !self.has_namespace(&route.namespace)) {
-            check.issue("spec.rollback", "an editor cannot roll back the routes of another namespace", ASK);
+            check.issue(
+                "spec.rollback",
+                "an editor cannot roll back the routes of another namespace",
+                ASK_ADMINISTRATOR,
+            );
         }
     }
 
@@ -209,7 +246,7 @@ impl EditorScope {
                 self.host(
                     &format!("spec.hostnames[{index}]"),
                     &if host.contains('.') { host.clone() } else { format!("{host}.") },
-                    ASK,
+                    ASK_ADMINISTRATOR,
                     check,
                 );
             }
@@ -221,19 +258,37 @@ impl EditorScope {
                 if target.kind != Kind::Service.name() || !self.has_namespace(target.namespace) {
                     let message =
                         format!("other namespaces follow this route, and {target} is not a Service of this editor");
-                    check.issue(format_args!("spec.rules[{index}]"), message, ASK);
+                    check.issue(format_args!("spec.rules[{index}]"), message, ASK_ADMINISTRATOR);
                 }
             }
         }
     }
 }
 
-/// Whether the rule names a private key by its path. A proxy may be able to read the keys of its host and of an administrator.
-fn names_key_file(rule: &DestinationRule) -> bool {
+/// Whether the rule names a key, certificate or CRL by its path. A proxy may be able to read the keys of its host and of an administrator.
+fn names_file(rule: &DestinationRule) -> bool {
     rule.policies().any(|policy| {
         let mut settings = policy.port_level_settings.iter().map(|port| &port.tls).chain([&policy.tls]).flatten();
-        settings.any(|tls| !tls.private_key.is_empty())
+        settings.any(|tls| {
+            let paths = [&tls.private_key, &tls.client_certificate, &tls.ca_crl];
+            paths.iter().any(|path| !path.is_empty()) || !["", "system"].contains(&tls.ca_certificates.as_str())
+        })
     })
+}
+
+/// The most entries that the hash tables of one port of the rule's host can have together. Every proxy that follows it builds them.
+fn hash_entries(rule: &DestinationRule) -> usize {
+    let balancers = rule.policies().flat_map(|policy| {
+        policy.port_level_settings.iter().map(|port| &port.load_balancer).chain([&policy.load_balancer]).flatten()
+    });
+    let largest = balancers.filter_map(|balancer| balancer.consistent_hash.as_ref()).map(ConsistentHash::entries).max();
+    largest.unwrap_or_default() as usize * (rule.subsets.len() + 1)
+}
+
+/// Other users of a host, or other hosts, could use such a port, and another program may need it.
+fn opens_port(sidecar: &Sidecar) -> bool {
+    sidecar.egress.iter().any(|listener| listener.own_address().is_some())
+        || sidecar.ingress.iter().any(|listener| listener.own_address().is_some())
 }
 
 /// Why only administrators may change resources of this kind.

@@ -36,6 +36,8 @@ fn an_editor_manages_its_own_services() {
             "{hosts: [pay.bank.svc.cluster.local], exportTo: [.], http: [{route: [{destination: {host: web}}]}]}",
         ),
         ("DestinationRule", "{host: web, trafficPolicy: {tls: {mode: ISTIO_MUTUAL}}}"),
+        ("DestinationRule", "{host: web, trafficPolicy: {loadBalancer: {consistentHash: {maglev: {}}}}}"),
+        ("Sidecar", "{egress: [{port: {number: 80, protocol: HTTP}, hosts: ['./*']}]}"),
         ("ServiceEntry", "{hosts: [bank.example.com], exportTo: [.]}"),
         ("HTTPRoute", "{parentRefs: [{name: own}], rules: [{backendRefs: [{name: pay, namespace: bank, port: 80}]}]}"),
         ("HTTPRoute", "{parentRefs: [{name: public, namespace: edge}], hostnames: [a.shop.example.com]}"),
@@ -84,6 +86,17 @@ fn an_editor_takes_nothing_of_another_namespace() {
             "spec.trafficPolicy",
         ),
         ("Sidecar", "{ingress: [{defaultEndpoint: '127.0.0.1:2379'}]}", "spec.ingress"),
+        ("Sidecar", "{egress: [{port: {number: 9, protocol: HTTP_PROXY}, bind: 0.0.0.0, hosts: ['*/*']}]}", "spec"),
+        (
+            "DestinationRule",
+            "{host: web, exportTo: [.], trafficPolicy: {tls: {mode: SIMPLE, caCertificates: /dev/zero}}}",
+            "spec.trafficPolicy",
+        ),
+        (
+            "DestinationRule",
+            "{host: web, trafficPolicy: {loadBalancer: {consistentHash: {ringHash: {minimumRingSize: 8000000}}}}}",
+            "spec.trafficPolicy",
+        ),
         ("ListenerSet", "{parentRef: {name: public, namespace: edge}}", "spec.parentRef"),
         ("TCPRoute", "{parentRefs: [{name: public, namespace: edge}]}", "spec.hostnames"),
         (

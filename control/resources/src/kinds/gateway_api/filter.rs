@@ -357,8 +357,8 @@ impl Mirror {
         Backend::new(self.backend_ref.target(namespace), self.backend_ref.port, None)
     }
 
-    /// The share of the requests that is mirrored, in percent.
-    pub fn share(&self) -> f64 {
+    /// The percentage of requests that is mirrored.
+    pub fn percentage(&self) -> f64 {
         match &self.fraction {
             Some(Fraction { numerator, denominator }) => {
                 100.0 * f64::from(*numerator) / f64::from(denominator.unwrap_or(100))
@@ -371,7 +371,7 @@ impl Mirror {
         self.backend("").validate(check, &format!("{field}.backendRef"));
         if self.percent.is_some() && self.fraction.is_some() {
             check.issue(field, "percent and fraction exclude each other", "keep one");
-        } else if !(0.0..=100.0).contains(&self.share()) {
+        } else if !(0.0..=100.0).contains(&self.percentage()) {
             check.issue(field, "the share of the requests must be from 0 to 100 percent", "");
         }
     }

@@ -45,20 +45,20 @@ pub struct MetricOverride {
 pub type Overrides = BTreeMap<Metric, MetricOverride>;
 
 impl Tracing {
-    /// Overrides the fields that `over` sets.
-    pub fn replace(&mut self, over: &Self) {
-        if !over.providers.is_empty() {
-            self.providers.clone_from(&over.providers);
+    /// Overrides the fields that `narrower` sets.
+    pub fn replace(&mut self, narrower: &Self) {
+        if !narrower.providers.is_empty() {
+            self.providers.clone_from(&narrower.providers);
         }
-        if !over.custom_tags.is_empty() {
-            self.custom_tags.clone_from(&over.custom_tags);
+        if !narrower.custom_tags.is_empty() {
+            self.custom_tags.clone_from(&narrower.custom_tags);
         }
-        self.random_sampling_percentage = over.random_sampling_percentage.or(self.random_sampling_percentage);
-        self.disable_span_reporting = over.disable_span_reporting.or(self.disable_span_reporting);
-        self.enable_istio_tags = over.enable_istio_tags.or(self.enable_istio_tags);
-        self.disable_context_propagation = over.disable_context_propagation.or(self.disable_context_propagation);
+        self.random_sampling_percentage = narrower.random_sampling_percentage.or(self.random_sampling_percentage);
+        self.disable_span_reporting = narrower.disable_span_reporting.or(self.disable_span_reporting);
+        self.enable_istio_tags = narrower.enable_istio_tags.or(self.enable_istio_tags);
+        self.disable_context_propagation = narrower.disable_context_propagation.or(self.disable_context_propagation);
         self.use_request_id_for_trace_sampling =
-            over.use_request_id_for_trace_sampling.or(self.use_request_id_for_trace_sampling);
+            narrower.use_request_id_for_trace_sampling.or(self.use_request_id_for_trace_sampling);
     }
 }
 

@@ -272,7 +272,7 @@ impl Telemetry {
     }
 
     /// Whether it applies to a whole namespace or mesh.
-    pub fn is_wide(&self) -> bool {
+    pub fn is_namespace_wide(&self) -> bool {
         self.labels().is_none() && !self.scope().has_targets()
     }
 

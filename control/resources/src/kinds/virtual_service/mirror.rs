@@ -17,15 +17,15 @@ message! {
 }
 
 pub(super) fn validate(check: &mut Check, field: &str, entry: &HttpRoute) {
-    let older = entry.mirror_percent.map(|percent| Percent { value: percent.into() });
-    check.percentage(format_args!("{field}.mirrorPercent"), older.as_ref());
+    let deprecated = entry.mirror_percent.map(|percent| Percent { value: percent.into() });
+    check.percentage(format_args!("{field}.mirrorPercent"), deprecated.as_ref());
     check.percentage(format_args!("{field}.mirrorPercentage.value"), entry.mirror_percentage.as_ref());
     if entry.mirror.is_some() {
         destination(check, &format!("{field}.mirror"), entry.mirror.as_ref());
     }
     if !entry.mirrors.is_empty() && entry.mirror.is_some() {
         check.issue(field, "mirror and mirrors exclude each other", "move mirror into mirrors");
-    } else if !entry.mirrors.is_empty() && (older.is_some() || entry.mirror_percentage.is_some()) {
+    } else if !entry.mirrors.is_empty() && (deprecated.is_some() || entry.mirror_percentage.is_some()) {
         check.warn(field, "mirrorPercentage has no effect on mirrors", "give each of them a percentage");
     }
     for (index, mirror) in entry.mirrors.iter().enumerate() {

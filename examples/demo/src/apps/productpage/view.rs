@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn escapes_all_that_came_from_elsewhere() {
+    fn escapes_all_untrusted_text() {
         let evil = "<script>alert('x')</script>\"&";
         let reviews = json!({ "podname": evil, "reviews": [
             { "reviewer": evil, "text": evil, "rating": { "error": evil } },
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_service_costs_its_part_only() {
+    fn a_failed_service_affects_only_its_section() {
         let html = shown(Err(StatusCode::SERVICE_UNAVAILABLE), Ok(json!({ "podname": "reviews-v1", "reviews": [] })));
         assert!(html.contains("data-service=\"details\" data-failed=\"503\""), "{html}");
         assert!(html.contains("data-service=\"reviews\" data-pod=\"reviews-v1\""), "{html}");

@@ -78,7 +78,7 @@ fn objects_are_found_however_the_stream_is_split() {
     let stream = br#" {"a":"}{\"\\"} {"b":[{}]}
 {}"#;
     for step in 1..stream.len() {
-        let mut objects = Objects::new(64);
+        let mut objects = ObjectSplitter::new(64);
         let mut found = Vec::new();
         for part in stream.chunks(step) {
             objects.push(part);
@@ -98,11 +98,11 @@ fn an_invalid_object_ends_the_stream() {
         ("]", Malformed::Invalid("expected an object".to_owned())),
         (r#"{"a":"0123456789"#, Malformed::TooLong(8)),
     ] {
-        let mut objects = Objects::new(8);
+        let mut objects = ObjectSplitter::new(8);
         objects.push(stream.as_bytes());
         assert_eq!(objects.next(), Err(expected), "{stream}");
     }
-    let mut objects = Objects::new(8);
+    let mut objects = ObjectSplitter::new(8);
     objects.push(b"{\"a\"");
     assert_eq!(objects.next(), Ok(None));
     assert!(!objects.is_complete());
@@ -141,7 +141,7 @@ proptest! {
 
 /// The objects of a stream, until what is none.
 fn cut(parts: &[&[u8]]) -> (Vec<Bytes>, Option<Malformed>) {
-    let mut objects = Objects::new(1024);
+    let mut objects = ObjectSplitter::new(1024);
     let mut found = Vec::new();
     for part in parts {
         objects.push(part);

@@ -77,7 +77,7 @@ async fn call(
 }
 
 /// Why access was denied, if it was. A watch says so in its response; locks and elections use no code.
-fn turned_away(path: &str, outcome: &Result<Bytes, Status>) -> Option<&'static str> {
+fn denial(path: &str, outcome: &Result<Bytes, Status>) -> Option<&'static str> {
     let known = [USER_EMPTY, DENIED, INVALID_TOKEN].into_iter();
     let known = |is: &dyn Fn((Code, &str)) -> bool| known.clone().find(|one| is(*one)).map(|(_, message)| message);
     match outcome {
@@ -130,7 +130,7 @@ async fn every_method_enforces_its_rule() {
     let server = Server::start().await;
     let (root, user) = (server.as_user("root").await, server.as_user("user").await);
     let bad = TestCredential::Token("bad.1".into());
-    let turned = |known: (Code, &'static str)| Some(known.1);
+    let denied_with = |known: (Code, &'static str)| Some(known.1);
     for (path, rule) in RULES.iter().filter(|(path, _)| !path.ends_with("/AuthDisable")) {
         if matches!(call(&server, &root, path, Bytes::new()).await, Err(status) if status.code() == Code::Unimplemented)
         {
@@ -151,10 +151,10 @@ async fn every_method_enforces_its_rule() {
             Rule::Keys | Rule::KeysOfEachMessage => about(path, FOREIGN.0, FOREIGN.1),
         };
         let as_credential = async |credential: &TestCredential, message: Bytes| {
-            turned_away(path, &call(&server, credential, path, message).await)
+            denial(path, &call(&server, credential, path, message).await)
         };
         let public = *rule == Rule::Public;
-        let expected = |known| if public { None } else { turned(known) };
+        let expected = |known| if public { None } else { denied_with(known) };
         assert_eq!(
             as_credential(&TestCredential::Nothing, foreign.clone()).await,
             expected(USER_EMPTY),
@@ -165,8 +165,8 @@ async fn every_method_enforces_its_rule() {
         let others = path.ends_with("/UserGet") || path.ends_with("/RoleGet");
         let for_user = match rule {
             Rule::Public => None,
-            Rule::User => turned(DENIED).filter(|_| others),
-            Rule::Keys | Rule::KeysOfEachMessage | Rule::Root => turned(DENIED),
+            Rule::User => denied_with(DENIED).filter(|_| others),
+            Rule::Keys | Rule::KeysOfEachMessage | Rule::Root => denied_with(DENIED),
         };
         assert_eq!(as_credential(&user, foreign.clone()).await, for_user, "{path} as a user");
         if matches!(rule, Rule::Keys | Rule::KeysOfEachMessage) && !path.ends_with("/LeaseLeases") {
@@ -176,10 +176,11 @@ async fn every_method_enforces_its_rule() {
         assert_eq!(as_credential(&root, foreign).await, None, "{path} as root");
     }
     let disable = "/etcdserverpb.Auth/AuthDisable";
-    for (credential, expected) in [(TestCredential::Nothing, turned(USER_EMPTY)), (user, turned(DENIED)), (root, None)]
+    for (credential, expected) in
+        [(TestCredential::Nothing, denied_with(USER_EMPTY)), (user, denied_with(DENIED)), (root, None)]
     {
         let outcome = call(&server, &credential, disable, Bytes::new()).await;
-        assert_eq!(turned_away(disable, &outcome), expected, "{credential:?}");
+        assert_eq!(denial(disable, &outcome), expected, "{credential:?}");
     }
     server.stop().await;
 }

@@ -12,7 +12,7 @@ use crate::{
 
 fn policy(spec: &str) -> String {
     format!(
-        "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {{name: tried, namespace: default}}\n\
+        "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {{name: example, namespace: default}}\n\
          spec: {spec}\n"
     )
 }
@@ -100,7 +100,7 @@ fn a_policy_applies_to_the_workloads_that_it_selects() {
         one("default", "own", ""),
         one("istio-system", "mesh", ""),
         one("other", "foreign", ""),
-        one("default", "trial", ", annotations: {istio.io/dry-run: 'true'}"),
+        one("default", "dry-run", ", annotations: {istio.io/dry-run: 'true'}"),
         one("default", "spelt", ", annotations: {istio.io/dry-run: 'yes'}"),
     ];
     let mesh = mesh(&text.concat());
@@ -110,9 +110,9 @@ fn a_policy_applies_to_the_workloads_that_it_selects() {
         found.iter().map(|one| (one.rule_name(0), one.is_dry_run)).collect::<Vec<_>>()
     };
     let expected = [
+        ("ns[default]-policy[dry-run]-rule[0]", true),
         ("ns[default]-policy[own]-rule[0]", false),
         ("ns[default]-policy[spelt]-rule[0]", false),
-        ("ns[default]-policy[trial]-rule[0]", true),
         ("ns[istio-system]-policy[mesh]-rule[0]", false),
     ];
     assert_eq!(names("web"), expected.map(|(name, is_dry_run)| (name.to_owned(), is_dry_run)));
@@ -135,7 +135,7 @@ data:
         policy(&format!(
             "{{selector: {{matchLabels: {{{app}}}}}, action: CUSTOM, provider: {{name: {provider}}}, rules: [{{}}]}}"
         ))
-        .replace("tried", name)
+        .replace("example", name)
     };
     let mesh = mesh(&[settings, "---\n", &custom("first", "opa", "app: web")].concat());
     let cases = [

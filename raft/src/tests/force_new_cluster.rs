@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{
     Disk,
-    cluster::{Cluster, in_time, node},
+    cluster::{Cluster, node, with_timeout},
     command, config,
     membership::begin_voter_change,
 };
@@ -37,7 +37,7 @@ async fn add_voter(cluster: &mut Cluster, by: u64, member: u64) {
             tokio::task::yield_now().await;
         }
     };
-    in_time("vote", promoted).await;
+    with_timeout("vote", promoted).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -46,7 +46,7 @@ async fn the_remaining_member_keeps_all_data_and_the_others_stay_out() {
     for number in 0..30 {
         cluster.raft(1).propose(command(number)).await.unwrap();
     }
-    cluster.agreed(&[1, 2, 3], 30).await;
+    cluster.wait_for_agreement(&[1, 2, 3], 30).await;
     let left = cluster.follower().await;
     stop_all(&mut cluster).await;
     force(&mut cluster, left).await;
@@ -63,14 +63,14 @@ async fn the_remaining_member_keeps_all_data_and_the_others_stay_out() {
     cluster.leader_among(&others).await;
     cluster.net.heal();
     for other in others {
-        let fatal = in_time("end", cluster.raft(other).fatal()).await;
+        let fatal = with_timeout("end", cluster.raft(other).fatal()).await;
         assert!(matches!(fatal, RaftError::Removed), "{fatal}");
         drop(cluster.stop(other).await);
     }
     assert!(cluster.raft(left).leadership().borrow().acting, "nothing has disturbed it");
 
     add_voter(&mut cluster, left, 4).await;
-    let all = cluster.agreed(&[left, 4], 31).await;
+    let all = cluster.wait_for_agreement(&[left, 4], 31).await;
     assert_eq!(all, (0..31).map(command).collect::<Vec<_>>());
 
     // The next start still has the flag.
@@ -80,7 +80,7 @@ async fn the_remaining_member_keeps_all_data_and_the_others_stay_out() {
     assert!(matches!(refused, Err(RaftError::ForceNewCluster { .. })), "{refused:?}");
     cluster.config.force_new_cluster = false;
     cluster.start(left).await;
-    in_time("response", cluster.raft(4).propose(command(31))).await.unwrap();
+    with_timeout("response", cluster.raft(4).propose(command(31))).await.unwrap();
     assert_eq!(cluster.raft(left).members().len(), 2);
     cluster.end().await;
 }
@@ -128,7 +128,7 @@ async fn a_remaining_learner_becomes_the_only_voter() {
     cluster.raft(1).propose(command(0)).await.unwrap();
     cluster.raft(1).add_learner(MemberId(2), node(2)).await.unwrap();
     cluster.start(2).await;
-    cluster.agreed(&[1, 2], 1).await;
+    cluster.wait_for_agreement(&[1, 2], 1).await;
     stop_all(&mut cluster).await;
     force(&mut cluster, 2).await;
     cluster.raft(2).propose(command(1)).await.unwrap();

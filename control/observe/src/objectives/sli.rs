@@ -1,24 +1,24 @@
-//! Counts good requests.
+//! The SLI: counts good requests and all requests.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use proto::mesh::{ObserveRequest, Traffic, TrafficResponse};
-use resources::kinds::objective::{Goal, ObjectiveSettings};
+use resources::kinds::objective::{ObjectiveSettings, Sli};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
-use types::Durations;
+use types::DurationHistogram;
 
 use super::burn::window_text;
 use crate::{ObserveState, counts::requests, edges, series::number};
 
-/// Requests of a time.
+/// The good requests and all requests of a time range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Counts {
+pub(super) struct SliCounts {
     pub(super) good: u64,
     pub(super) all: u64,
 }
 
-impl Counts {
+impl SliCounts {
     pub(super) fn add(&mut self, more: Self) {
         self.good = self.good.saturating_add(more.good);
         self.all = self.all.saturating_add(more.all);
@@ -48,28 +48,28 @@ pub(super) async fn query(
 }
 
 /// The requests to a service in each `span` of seconds, by Unix time divided by `span`.
-pub(super) fn by_time(reports: TrafficResponse, settings: &ObjectiveSettings, span: u64) -> BTreeMap<u64, Counts> {
+pub(super) fn by_time(reports: TrafficResponse, settings: &ObjectiveSettings, span: u64) -> BTreeMap<u64, SliCounts> {
     let edges = edges::deduplicate(reports.edges, &reports.reporting.into_iter().collect());
     let calls = edges
         .iter()
         .filter(|edge| edge.destination.as_ref().is_some_and(|destination| destination.service == settings.host));
-    let mut sums = BTreeMap::<_, Counts>::new();
+    let mut sums = BTreeMap::<_, SliCounts>::new();
     for step in calls.flat_map(|edge| &edge.steps) {
         let time = u64::try_from(step.start).unwrap_or(0) / span;
         if let Some(traffic) = &step.traffic {
-            sums.entry(time).or_default().add(counts(traffic, settings.goal));
+            sums.entry(time).or_default().add(counts(traffic, settings.sli));
         }
     }
     sums
 }
 
-fn counts(traffic: &Traffic, goal: Goal) -> Counts {
+fn counts(traffic: &Traffic, sli: Sli) -> SliCounts {
     let all = requests(traffic);
-    let good = match goal {
-        Goal::Availability => traffic.succeeded + traffic.client_errors,
-        Goal::Latency(limit) => within(&traffic.durations, limit).min(all.saturating_sub(traffic.unanswered)),
+    let good = match sli {
+        Sli::Availability => traffic.succeeded + traffic.client_errors,
+        Sli::Latency(limit) => within(&traffic.durations, limit).min(all.saturating_sub(traffic.no_response)),
     };
-    Counts { good, all }
+    SliCounts { good, all }
 }
 
 /// The requests that took at most this time. Between the bounds of a bucket it is estimated.
@@ -77,7 +77,7 @@ fn counts(traffic: &Traffic, goal: Goal) -> Counts {
 fn within(durations: &[u64], limit: Duration) -> u64 {
     let mut total = 0;
     let mut lower = Duration::ZERO;
-    for (count, upper) in durations.iter().zip(Durations::MESH) {
+    for (count, upper) in durations.iter().zip(DurationHistogram::MESH) {
         if limit < *upper {
             let part = limit.saturating_sub(lower).as_secs_f64() / upper.saturating_sub(lower).as_secs_f64();
             return total + (number(*count) * part).round() as u64;
@@ -91,9 +91,9 @@ fn within(durations: &[u64], limit: Duration) -> u64 {
 /// For example `99.9 % of requests succeed in 30 days`.
 pub(super) fn text(settings: &ObjectiveSettings) -> String {
     let percent = (settings.target * 1e6).round() / 1e4;
-    let good = match settings.goal {
-        Goal::Availability => "succeed".to_owned(),
-        Goal::Latency(limit) => format!("complete within {limit:?}"),
+    let good = match settings.sli {
+        Sli::Availability => "succeed".to_owned(),
+        Sli::Latency(limit) => format!("complete within {limit:?}"),
     };
     format!("{percent} % of requests {good} in {}", window_text(settings.window))
 }
@@ -104,15 +104,15 @@ mod tests {
 
     use super::*;
 
-    fn objective(goal: Goal) -> ObjectiveSettings {
+    fn objective(sli: Sli) -> ObjectiveSettings {
         let window = Duration::from_hours(720);
-        ObjectiveSettings { host: "orders".into(), goal, target: 0.999, window, rollback: None }
+        ObjectiveSettings { host: "orders".into(), sli, target: 0.999, window, rollback: None }
     }
 
     #[test]
     fn an_slo_is_described_by_a_sentence() {
-        assert_eq!(text(&objective(Goal::Availability)), "99.9 % of requests succeed in 30 days");
-        let latency = objective(Goal::Latency(Duration::from_millis(300)));
+        assert_eq!(text(&objective(Sli::Availability)), "99.9 % of requests succeed in 30 days");
+        let latency = objective(Sli::Latency(Duration::from_millis(300)));
         assert_eq!(text(&latency), "99.9 % of requests complete within 300ms in 30 days");
     }
 
@@ -122,12 +122,12 @@ mod tests {
             succeeded: 5,
             client_errors: 1,
             server_errors: 2,
-            unanswered: 2,
+            no_response: 2,
             durations: vec![0, 4, 6],
             ..Default::default()
         };
-        assert_eq!(counts(&traffic, Goal::Availability), Counts { good: 6, all: 10 });
-        let latency = |ms| counts(&traffic, Goal::Latency(Duration::from_millis(ms))).good;
+        assert_eq!(counts(&traffic, Sli::Availability), SliCounts { good: 6, all: 10 });
+        let latency = |ms| counts(&traffic, Sli::Latency(Duration::from_millis(ms))).good;
         assert_eq!([latency(1), latency(3), latency(5)], [4, 7, 8], "two got no response");
     }
 
@@ -139,8 +139,8 @@ mod tests {
             Edge { destination, steps: vec![Step { start, traffic }], ..Edge::default() }
         };
         let edges = vec![edge("orders", 60), edge("orders", 115), edge("orders", 120), edge("ratings", 60)];
-        let minutes = by_time(TrafficResponse { edges, ..Default::default() }, &objective(Goal::Availability), 60);
-        let expected = [(1, Counts { good: 2, all: 2 }), (2, Counts { good: 1, all: 1 })];
+        let minutes = by_time(TrafficResponse { edges, ..Default::default() }, &objective(Sli::Availability), 60);
+        let expected = [(1, SliCounts { good: 2, all: 2 }), (2, SliCounts { good: 1, all: 1 })];
         assert_eq!(minutes, expected.into());
     }
 }

@@ -6,11 +6,11 @@ use crate::time::Time;
 
 /// Why a command was rejected. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    /// Genesis is accepted only once.
+pub enum Rejection {
+    /// The CA is initialized only once.
     #[error("this cluster already has a CA")]
     CaExists,
-    /// Nothing is issued before genesis.
+    /// Nothing is issued before the CA is initialized.
     #[error("this cluster has no CA: run 'meshstore cluster bootstrap' first")]
     NoCa,
     /// The command's time is more than an hour ahead of the ledger's. [`LedgerCommand::Tick`](super::LedgerCommand::Tick) advances the ledger's time.
@@ -53,7 +53,7 @@ pub enum Refusal {
     /// The proposing member has another issuing key than the ledger names.
     #[error("this server's issuing key is not the cluster's")]
     WrongIssuer,
-    /// Another certificate has the serial number: draw another.
+    /// Another certificate has the serial number: generate another.
     #[error("the serial number is in use: try again")]
     SerialTaken,
     /// The issuing certificate has expired, or is about to.
@@ -61,7 +61,7 @@ pub enum Refusal {
     IssuerExpires(Time),
     /// A rotation is already in progress.
     #[error("a CA rotation is already in progress: 'meshstore identity rotate --status' shows its state")]
-    RotationUnderWay,
+    RotationInProgress,
     /// Earlier CAs are still trusted.
     #[error(
         "the certificates of several previous CAs are still in use: 'meshstore identity rotate --status' lists them"
@@ -72,14 +72,14 @@ pub enum Refusal {
     CaActive,
     /// The CA is not at this step: another member has taken it, or the CA was removed.
     #[error("the CA has already completed this rotation step, or was removed")]
-    StepTaken,
+    StepAlreadyDone,
     /// The caller's certificate was revoked. It proves nothing any more.
     #[error(
         "the certificate was revoked: make a join token with 'meshstore cluster token create NAMESPACE/SERVICE_ACCOUNT', and \
          give it to the proxy"
     )]
     CertificateRevoked,
-    /// The certificate was handed to a program, by an administrator or by a proxy's Workload API.
+    /// The certificate was handed to a workload, by an administrator or by a proxy's Workload API.
     #[error(
         "this certificate does not renew itself: get the next one as this one was obtained, by 'meshstore identity issue' \
          or from the Workload API"

@@ -43,7 +43,7 @@ fn flip_a_bit(record: &Bytes) -> Bytes {
     bytes.into()
 }
 
-/// Starts on the disk, and returns the record that the refusal names.
+/// Starts on the disk, and returns the record that the rejection names.
 async fn refused(disk: &Disk) -> String {
     match disk.start(config()).await {
         Err(RaftError::Corrupt { what, .. }) => what,

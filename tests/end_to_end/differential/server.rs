@@ -17,7 +17,7 @@ use tonic::{
 
 use super::{
     operation::{Operation, StoreState},
-    users::{About, Caller, with_token},
+    users::{AuthOp, Caller, with_token},
     watches::{Violation, Watches},
 };
 
@@ -40,10 +40,10 @@ pub(crate) enum Reply {
     HashKv(pb::HashKvResponse),
     Alarm(pb::AlarmResponse),
     /// As text.
-    About(String),
+    AuthOp(String),
     /// Responses on the watch stream are compared separately.
     Watched,
-    Refused {
+    Rejected {
         code: Code,
         text: String,
     },
@@ -65,7 +65,7 @@ impl Reply {
             Self::LeaseKeepAlive(reply) => &reply.header,
             Self::HashKv(reply) => &reply.header,
             Self::Alarm(reply) => &reply.header,
-            Self::About(_) | Self::Watched | Self::Refused { .. } => &None,
+            Self::AuthOp(_) | Self::Watched | Self::Rejected { .. } => &None,
         };
         header.as_ref().map(|header| header.revision)
     }
@@ -96,7 +96,7 @@ pub(crate) fn comparable_header(header: &mut Option<pb::ResponseHeader>) {
 }
 
 /// A server with one client, which sends one request at a time.
-pub(crate) struct Peer {
+pub(crate) struct TestServer {
     kv: KvClient<Channel>,
     lease: LeaseClient<Channel>,
     maintenance: MaintenanceClient<Channel>,
@@ -109,7 +109,7 @@ pub(crate) struct Peer {
     _dir: TempDir,
 }
 
-impl Peer {
+impl TestServer {
     /// Ours.
     pub(crate) async fn meshstore() -> Self {
         let mesh = free_port().to_string();
@@ -202,18 +202,18 @@ impl Peer {
                     comparable_header(&mut response.header);
                     Reply::LeaseKeepAlive(response)
                 }
-                Err(status) => refused(&status),
+                Err(status) => error_reply(&status),
             },
             Operation::WatchCreate(request) => {
-                let ends = request.start_revision > 0 && request.start_revision < state.compacted;
-                self.watches.create(request, ends).await?;
+                let is_compacted = request.start_revision > 0 && request.start_revision < state.compacted;
+                self.watches.create(request, is_compacted).await?;
                 Reply::Watched
             }
             Operation::WatchCancel(request) => {
                 self.watches.cancel(request).await?;
                 Reply::Watched
             }
-            Operation::About(about) => self.about(about, token).await,
+            Operation::AuthOp(auth_op) => self.auth_op(auth_op, token).await,
             Operation::HashKv(request) => {
                 to_reply(self.maintenance.hash_kv(with_token(request, token)).await, Reply::HashKv, |it| &mut it.header)
             }
@@ -247,14 +247,14 @@ impl Peer {
     }
 
     /// Makes a call about users and keeps the token that it returns, if any.
-    async fn about(&mut self, about: About, token: Option<&str>) -> Reply {
-        let user = if let About::Authenticate(request) = &about { request.name.clone() } else { String::new() };
-        match about.call(&mut self.auth, token).await {
+    async fn auth_op(&mut self, auth_op: AuthOp, token: Option<&str>) -> Reply {
+        let user = if let AuthOp::Authenticate(request) = &auth_op { request.name.clone() } else { String::new() };
+        match auth_op.call(&mut self.auth, token).await {
             Ok((text, given)) => {
                 self.tokens.extend(given.map(|token| (user, token)));
-                Reply::About(text)
+                Reply::AuthOp(text)
             }
-            Err(status) => refused(&status),
+            Err(status) => error_reply(&status),
         }
     }
 
@@ -284,7 +284,7 @@ fn to_reply<T>(
             comparable_header(header(&mut response));
             wrap(response)
         }
-        Err(status) => refused(&status),
+        Err(status) => error_reply(&status),
     }
 }
 
@@ -310,7 +310,7 @@ fn volatile_dir() -> TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_none| tempfile::tempdir()).unwrap()
 }
 
-fn refused(status: &Status) -> Reply {
+fn error_reply(status: &Status) -> Reply {
     // etcd's maintenance service has other texts for the same errors.
     let (code, text) = match (status.code(), status.message()) {
         (Code::Unknown, "auth: permission denied") => (Code::PermissionDenied, "etcdserver: permission denied"),
@@ -318,5 +318,5 @@ fn refused(status: &Status) -> Reply {
         (Code::Unknown, "auth: invalid auth token") => (Code::Unauthenticated, "etcdserver: invalid auth token"),
         other => other,
     };
-    Reply::Refused { code, text: text.to_owned() }
+    Reply::Rejected { code, text: text.to_owned() }
 }

@@ -17,7 +17,7 @@ use types::TrustDomain;
 
 /// The peer of an open connection. One task waits for its revocation.
 #[derive(Debug)]
-pub struct LivePeer(Arc<State>);
+pub struct RevocationWatch(Arc<State>);
 
 #[derive(Debug)]
 struct State {
@@ -28,7 +28,7 @@ struct State {
     waiting: AtomicWaker,
 }
 
-impl LivePeer {
+impl RevocationWatch {
     /// Whether its certificate was revoked.
     pub fn is_revoked(&self) -> bool {
         self.0.revoked.load(SeqCst)
@@ -40,8 +40,8 @@ impl LivePeer {
     }
 
     /// Closes the connection. Returns whether it was open.
-    pub(crate) fn end(&self) -> bool {
-        self.0.end()
+    pub(crate) fn close(&self) -> bool {
+        self.0.close()
     }
 
     /// Ready once its certificate is revoked.
@@ -52,7 +52,7 @@ impl LivePeer {
 }
 
 impl State {
-    fn end(&self) -> bool {
+    fn close(&self) -> bool {
         let was_open = !self.revoked.swap(true, SeqCst);
         self.waiting.wake();
         was_open
@@ -61,10 +61,10 @@ impl State {
 
 /// The peers of all open connections.
 #[derive(Debug, Default)]
-pub(crate) struct LivePeers(Mutex<Vec<Weak<State>>>);
+pub(crate) struct RevocationWatches(Mutex<Vec<Weak<State>>>);
 
-impl LivePeers {
-    pub(crate) fn add(&self, federated: Option<TrustDomain>, serial: [u8; 16]) -> LivePeer {
+impl RevocationWatches {
+    pub(crate) fn add(&self, federated: Option<TrustDomain>, serial: [u8; 16]) -> RevocationWatch {
         let state = Arc::new(State { federated, serial, revoked: AtomicBool::new(false), waiting: AtomicWaker::new() });
         let mut all = self.0.lock();
         // Before the list grows, the entries of closed connections are removed.
@@ -72,14 +72,14 @@ impl LivePeers {
             all.retain(|peer| peer.strong_count() > 0);
         }
         all.push(Arc::downgrade(&state));
-        LivePeer(state)
+        RevocationWatch(state)
     }
 
-    /// Closes the connections whose trust domain and serial number `refuses` is true for.
-    pub(crate) fn end(&self, refuses: impl Fn(Option<&TrustDomain>, &[u8; 16]) -> bool) {
-        let revoked = |peer: &Weak<State>| peer.upgrade().filter(|peer| refuses(peer.federated.as_ref(), &peer.serial));
+    /// Closes the connections whose trust domain and serial number `rejects` is true for.
+    pub(crate) fn close(&self, rejects: impl Fn(Option<&TrustDomain>, &[u8; 16]) -> bool) {
+        let revoked = |peer: &Weak<State>| peer.upgrade().filter(|peer| rejects(peer.federated.as_ref(), &peer.serial));
         let ended: Vec<_> = self.0.lock().iter().filter_map(revoked).collect();
-        let count = ended.iter().filter(|peer| peer.end()).count();
+        let count = ended.iter().filter(|peer| peer.close()).count();
         if count > 0 {
             tracing::info!(count, "closed connections: their peers' certificates are revoked");
         }
@@ -91,7 +91,7 @@ mod tests {
     use rustls::{CertificateError, Error};
 
     use crate::{
-        ClientAuth, Credentials, Expect, H2, Revocations, TrustBundle, client_config, server_config,
+        ClientAuth, Credentials, ExpectedPeer, H2, Revocations, TrustBundle, client_config, server_config,
         testing::{TestCa, handshake},
     };
 
@@ -106,17 +106,17 @@ mod tests {
         let stolen = client(1);
         let honest = client(2);
         let connect = |client| {
-            let server = server_config(&server, ClientAuth::Required, Expect::OwnTrustDomain, H2);
-            handshake(server, client_config(client, Expect::OwnTrustDomain, H2)).map(drop)
+            let server = server_config(&server, ClientAuth::Required, ExpectedPeer::OwnTrustDomain, H2);
+            handshake(server, client_config(client, ExpectedPeer::OwnTrustDomain, H2)).map(drop)
         };
         assert_eq!((connect(&stolen), connect(&honest)), (Ok(()), Ok(())));
-        let live = |client: &Credentials| server.live_peer(client.svid().unwrap().chain()).unwrap();
-        let connection = live(&stolen);
-        let other = live(&honest);
+        let watch = |client: &Credentials| server.watch_revocation(client.svid().unwrap().chain()).unwrap();
+        let connection = watch(&stolen);
+        let other = watch(&honest);
 
         server.replace_revocations(&Revocations::default().with([1; 16]));
         assert!(connection.is_revoked());
-        assert!(live(&stolen).is_revoked() && !other.is_revoked());
+        assert!(watch(&stolen).is_revoked() && !other.is_revoked());
         assert_eq!(connect(&stolen), Err(Error::InvalidCertificate(CertificateError::Revoked)));
         assert_eq!(connect(&honest), Ok(()));
     }
@@ -132,10 +132,11 @@ mod tests {
             bundle
         };
         server.replace_federated(&[theirs.bundle()]);
-        let live = |test_ca: &TestCa, serial| server.live_peer_by(test_ca.bundle().trust_domain(), [serial; 16]);
-        let own = live(&ours, 1);
-        let stolen = live(&theirs, 1);
-        let honest = live(&theirs, 2);
+        let watch =
+            |test_ca: &TestCa, serial| server.watch_revocation_of(test_ca.bundle().trust_domain(), [serial; 16]);
+        let own = watch(&ours, 1);
+        let stolen = watch(&theirs, 1);
+        let honest = watch(&theirs, 2);
 
         server.replace_federated(&[revoking(&theirs, 1), revoking(&TestCa::new("east"), 1)]);
         assert!(stolen.is_revoked() && !own.is_revoked() && !honest.is_revoked());

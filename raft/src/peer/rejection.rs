@@ -3,17 +3,17 @@
 use tonic::{Code, Status, metadata::MetadataValue};
 use types::Release;
 
-use super::wire::Fault;
+use super::wire::InvalidMessage;
 use crate::MemberId;
 
-/// The trailer with the kind of refusal.
+/// The trailer with the kind of rejection.
 const KIND: &str = "meshstore-refusal";
 /// The trailer with the cluster's version, as a number, for members that are too old for it.
 const VERSION: &str = "meshstore-cluster-version";
 
 /// Why a call is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum Rejection {
     /// The call is for another cluster or member: the sender has a wrong address.
     #[error("{0}")]
     WrongAddress(String),
@@ -33,14 +33,14 @@ pub(crate) enum Refusal {
     },
     /// The message is invalid.
     #[error("invalid message: {0}")]
-    Invalid(#[from] Fault),
+    Invalid(#[from] InvalidMessage),
     /// This member has stopped, or is about to stop.
     #[error("this member is stopped")]
     Stopped,
 }
 
-impl Refusal {
-    /// The value of the trailer, if the sender must act on the refusal.
+impl Rejection {
+    /// The value of the trailer, if the sender must act on the rejection.
     fn kind(&self) -> Option<&'static str> {
         match self {
             Self::LostData(_) => Some("forgetful"),
@@ -70,7 +70,7 @@ impl Refusal {
     }
 }
 
-/// Why this member must stop, according to another member's refusal.
+/// Why this member must stop, according to another member's rejection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StopReason {
     LostData,
@@ -79,7 +79,7 @@ pub(crate) enum StopReason {
     TooOld(Release),
 }
 
-/// Whether a refusal requires this member to stop, and why.
+/// Whether a rejection requires this member to stop, and why.
 pub(crate) fn stop_reason(status: &Status) -> Option<StopReason> {
     match status.metadata().get(KIND)?.to_str().ok()? {
         "forgetful" => Some(StopReason::LostData),

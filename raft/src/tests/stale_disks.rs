@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{
     Disk,
-    cluster::{Cluster, in_time},
+    cluster::{Cluster, with_timeout},
     command,
 };
 use crate::{Config, RaftError, types::log_id};
@@ -14,7 +14,7 @@ async fn refused(cluster: &mut Cluster, member: u64, disk: Disk) -> String {
     cluster.disks.insert(member, disk);
     let fatal = match cluster.try_start(member, cluster.new_cluster()).await {
         Ok(()) => {
-            let fatal = in_time("end", cluster.raft(member).fatal()).await;
+            let fatal = with_timeout("end", cluster.raft(member).fatal()).await;
             drop(cluster.stop(member).await);
             fatal
         }
@@ -27,7 +27,7 @@ async fn refused(cluster: &mut Cluster, member: u64, disk: Disk) -> String {
 }
 
 /// Starts a member, and waits until the others know of its start.
-async fn start_and_meet(cluster: &mut Cluster, member: u64) {
+async fn start_and_wait_until_known(cluster: &mut Cluster, member: u64) {
     cluster.start(member).await;
     cluster.all_pinged().await;
     let starts = |raft: crate::Raft<super::Journal>| {
@@ -36,12 +36,12 @@ async fn start_and_meet(cluster: &mut Cluster, member: u64) {
     };
     let all: Vec<u64> = cluster.members.keys().copied().collect();
     let met = || all.iter().all(|id| starts(cluster.raft(*id)) == starts(cluster.raft(member)));
-    cluster.until("acquaintance", || met().then_some(())).await;
+    cluster.until("all members to know the start", || met().then_some(())).await;
 }
 
 async fn restart(cluster: &mut Cluster, member: u64) {
     cluster.stop(member).await.unwrap();
-    start_and_meet(cluster, member).await;
+    start_and_wait_until_known(cluster, member).await;
 }
 
 fn others(member: u64) -> [u64; 2] {
@@ -57,7 +57,7 @@ async fn a_member_on_an_older_copy_of_its_disk_is_refused_for_good() {
     for (starts, expected) in [(1, "had another start"), (2, "this is start"), (3, "this is start")] {
         cluster.stop(member).await.unwrap();
         let copy = cluster.disks[&member].copy();
-        start_and_meet(&mut cluster, member).await;
+        start_and_wait_until_known(&mut cluster, member).await;
         for _ in 1..starts {
             restart(&mut cluster, member).await;
         }
@@ -68,11 +68,11 @@ async fn a_member_on_an_older_copy_of_its_disk_is_refused_for_good() {
         // Both others refuse it, so either of them may be the first to report.
         let again = refused(&mut cluster, member, copy).await;
         assert!(again.contains(expected), "it does not start again: {again}");
-        in_time("response", cluster.raft(left).propose(command(starts))).await.unwrap();
+        with_timeout("response", cluster.raft(left).propose(command(starts))).await.unwrap();
 
         cluster.disks.insert(member, right);
-        start_and_meet(&mut cluster, member).await;
-        in_time("read", cluster.raft(member).read_barrier()).await.unwrap();
+        start_and_wait_until_known(&mut cluster, member).await;
+        with_timeout("read", cluster.raft(member).read_barrier()).await.unwrap();
     }
     cluster.end().await;
 }
@@ -85,7 +85,7 @@ async fn a_copy_that_was_started_several_times_in_isolation_is_refused() {
     cluster.all_pinged().await;
     cluster.stop(member).await.unwrap();
     let copy = cluster.disks[&member].copy();
-    start_and_meet(&mut cluster, member).await;
+    start_and_wait_until_known(&mut cluster, member).await;
     cluster.stop(member).await.unwrap();
 
     cluster.disks.insert(member, copy.clone());
@@ -109,19 +109,19 @@ async fn a_copy_made_while_the_member_ran_is_refused() {
     for number in 0..20 {
         cluster.raft(leader).propose(command(number)).await.unwrap();
     }
-    cluster.agreed(&[1, 2, 3], 20).await;
+    cluster.wait_for_agreement(&[1, 2, 3], 20).await;
     cluster.stop(member).await.unwrap();
     let right = cluster.disks[&member].clone();
     // The third member would take the copy for the member, and then the member for a copy.
     cluster.net.isolate(member, [6 - leader - member]);
     let reason = refused(&mut cluster, member, copy).await;
     assert!(reason.contains("its log ended at"), "{reason}");
-    in_time("response", cluster.raft(leader).propose(command(20))).await.unwrap();
+    with_timeout("response", cluster.raft(leader).propose(command(20))).await.unwrap();
     cluster.net.heal();
 
     cluster.disks.insert(member, right);
     cluster.start(member).await;
-    cluster.agreed(&[1, 2, 3], 21).await;
+    cluster.wait_for_agreement(&[1, 2, 3], 21).await;
     cluster.end().await;
 }
 
@@ -136,7 +136,7 @@ async fn other_members_remember_the_entries_that_a_member_had() {
     for number in 0..20 {
         cluster.raft(leader).propose(command(number)).await.unwrap();
     }
-    cluster.agreed(&[1, 2, 3], 20).await;
+    cluster.wait_for_agreement(&[1, 2, 3], 20).await;
     // It pings the leader when it starts, and saves what it learns.
     restart(&mut cluster, other).await;
     let known = |raft: crate::Raft<super::Journal>| raft.known().into_iter().find(|(id, _)| *id == member).unwrap().1;
@@ -148,7 +148,7 @@ async fn other_members_remember_the_entries_that_a_member_had() {
     let reason = refused(&mut cluster, member, copy).await;
     assert!(reason.contains("its log ended at"), "{reason}");
     cluster.start(leader).await;
-    cluster.agreed(&[leader, other], 20).await;
+    cluster.wait_for_agreement(&[leader, other], 20).await;
     cluster.end().await;
 }
 
@@ -157,26 +157,26 @@ async fn an_older_copy_loses_no_acknowledged_write() {
     let mut cluster = Cluster::with_members(3).await;
     cluster.all_pinged().await;
     let (leader, member) = (cluster.leader().await, cluster.follower().await);
-    let away = 6 - leader - member;
+    let down = 6 - leader - member;
     cluster.stop(member).await.unwrap();
     let copy = cluster.disks[&member].copy();
-    start_and_meet(&mut cluster, member).await;
-    cluster.stop(away).await.unwrap();
+    start_and_wait_until_known(&mut cluster, member).await;
+    cluster.stop(down).await.unwrap();
     let among = [leader, member];
     let leader = cluster.leader_among(&among).await;
     cluster.raft(leader).propose(command(1)).await.unwrap();
-    cluster.agreed(&among, 1).await;
+    cluster.wait_for_agreement(&among, 1).await;
 
     // Now only one disk has the write, and its member is down.
     let one = among[0];
     cluster.stop(one).await.unwrap();
     cluster.stop(member).await.unwrap();
-    cluster.start(away).await;
+    cluster.start(down).await;
     refused(&mut cluster, member, copy).await;
-    assert_eq!(cluster.raft(away).status().leader, None);
+    assert_eq!(cluster.raft(down).status().leader, None);
     cluster.start(one).await;
     cluster.leader().await;
-    assert_eq!(cluster.agreed(&[one, away], 1).await, [command(1)]);
+    assert_eq!(cluster.wait_for_agreement(&[one, down], 1).await, [command(1)]);
     cluster.end().await;
 }
 
@@ -186,7 +186,7 @@ async fn a_member_that_lost_acknowledged_entries_stops() {
     cluster.all_pinged().await;
     let (leader, member) = (cluster.leader().await, cluster.follower().await);
     cluster.raft(leader).known_peers().report_lost_entries(member, &log_id(1, 1));
-    let fatal = in_time("end", cluster.raft(member).fatal()).await;
+    let fatal = with_timeout("end", cluster.raft(member).fatal()).await;
     assert!(matches!(&fatal, RaftError::LostData { reason } if reason.contains("lost entries")), "{fatal}");
     drop(cluster.stop(member).await);
     cluster.raft(leader).propose(command(0)).await.unwrap();
@@ -203,7 +203,7 @@ async fn a_copy_started_beside_the_running_member_is_refused() {
         let copy = cluster.disks[&member].copy();
         let fatal = match cluster.launch(member, cluster.new_cluster(), &copy).await {
             Ok(beside) => {
-                let fatal = in_time("end", beside.fatal()).await;
+                let fatal = with_timeout("end", beside.fatal()).await;
                 drop(beside.shutdown().await);
                 fatal
             }
@@ -211,8 +211,8 @@ async fn a_copy_started_beside_the_running_member_is_refused() {
         };
         assert!(matches!(&fatal, RaftError::LostData { reason } if reason.contains("this disk is a copy")), "{fatal}");
     }
-    in_time("response", cluster.raft(1).propose(command(1))).await.unwrap();
-    cluster.agreed(&[1, 2, 3], 1).await;
+    with_timeout("response", cluster.raft(1).propose(command(1))).await.unwrap();
+    cluster.wait_for_agreement(&[1, 2, 3], 1).await;
     // The other members still accept the original member, also after a restart.
     let member = cluster.follower().await;
     restart(&mut cluster, member).await;

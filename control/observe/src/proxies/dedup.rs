@@ -6,7 +6,7 @@ use proto::mesh::ObservedProxy;
 const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
 
 /// The proxies of all members, each once: a proxy that moved to another member is not listed as disconnected.
-pub(crate) fn newest(mut proxies: Vec<ObservedProxy>) -> Vec<ObservedProxy> {
+pub(crate) fn dedup_proxies(mut proxies: Vec<ObservedProxy>) -> Vec<ObservedProxy> {
     // Its address, which is the second part of its ID, may differ from member to member.
     let id = |proxy: &ObservedProxy| {
         let state = proxy.state.clone().unwrap_or_default();
@@ -52,7 +52,7 @@ mod tests {
             disconnected_seconds,
             ..ObservedProxy::default()
         };
-        let found = newest(vec![proxy("a", "1", 3), proxy("a", "2", 0), proxy("b", "1", 9)]);
+        let found = dedup_proxies(vec![proxy("a", "1", 3), proxy("a", "2", 0), proxy("b", "1", 9)]);
         let listed: Vec<_> = found.iter().map(|proxy| (proxy.member.as_str(), proxy.disconnected_seconds)).collect();
         assert_eq!(listed, [("2", 0), ("1", 9)]);
     }
@@ -68,7 +68,8 @@ mod tests {
         let roots = [SECRET];
         let all = ["cluster", "listener"];
         for (first, second) in [((&roots[..], 7), (&all[..], 0)), ((&all[..], 0), (&roots[..], 7))] {
-            let found = newest(vec![proxy("a", first.0, first.1), proxy("a", second.0, second.1), proxy("b", &all, 3)]);
+            let found =
+                dedup_proxies(vec![proxy("a", first.0, first.1), proxy("a", second.0, second.1), proxy("b", &all, 3)]);
             let states = found.into_iter().filter_map(|proxy| proxy.state);
             let listed: Vec<_> = states.map(|state| (state.id, state.types.len(), state.roots_version)).collect();
             assert_eq!(listed, [("a".to_owned(), 2, 7), ("b".to_owned(), 2, 3)]);

@@ -27,13 +27,13 @@ const READ_MAX: usize = 32 << 10;
 const LINGER_IDLE: Duration = Duration::from_secs(3);
 
 /// A byte stream, and the bytes that were read from it and not used yet.
-pub(crate) struct Wire {
+pub(crate) struct BufferedSocket {
     pub(crate) io: Io,
     pub(crate) input: BytesMut,
     read_bytes: usize,
 }
 
-impl Wire {
+impl BufferedSocket {
     pub(crate) fn new(io: Io) -> Self {
         Self { io, input: BytesMut::new(), read_bytes: READ_MIN }
     }
@@ -49,7 +49,7 @@ impl Wire {
         Poll::Ready(Ok(read))
     }
 
-    /// Gives back the memory that a long message needed, before the connection is idle.
+    /// Releases the memory that a long message needed, before the connection is idle.
     pub(crate) fn shrink(&mut self) {
         if self.input.is_empty() && self.read_bytes > READ_MIN {
             (self.input, self.read_bytes) = (BytesMut::new(), READ_MIN);
@@ -65,7 +65,7 @@ impl Wire {
     }
 
     /// Whether the peer has neither closed the connection nor sent anything unexpected, and its certificate is not revoked.
-    pub(crate) fn is_quiet(&mut self) -> bool {
+    pub(crate) fn is_idle(&mut self) -> bool {
         let is_revoked = matches!(&self.io, Io::Tls(tls) if tls.is_revoked());
         if is_revoked || !self.input.is_empty() {
             return false;
@@ -127,10 +127,10 @@ impl Wire {
     pub(crate) async fn close(mut self, sending: bool, limit: Duration) -> io::Result<()> {
         self.io.shutdown().await?;
         let end = Instant::now() + limit;
-        while sending || !self.is_quiet() {
+        while sending || !self.is_idle() {
             self.input.clear();
-            let until = end.min(Instant::now() + LINGER_IDLE);
-            match timeout_at(until, poll_fn(|cx| self.poll_fill(cx))).await {
+            let deadline = end.min(Instant::now() + LINGER_IDLE);
+            match timeout_at(deadline, poll_fn(|cx| self.poll_fill(cx))).await {
                 Ok(Ok(1..)) => {}
                 Ok(Ok(0)) | Err(_) => return Ok(()),
                 Ok(Err(error)) => return Err(error),
@@ -140,7 +140,7 @@ impl Wire {
     }
 }
 
-impl AsyncRead for Wire {
+impl AsyncRead for BufferedSocket {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.input.is_empty() {
@@ -156,4 +156,4 @@ impl AsyncRead for Wire {
     }
 }
 
-net::forward_write!(Wire, io);
+net::forward_write!(BufferedSocket, io);

@@ -8,13 +8,13 @@ use tokio::{sync::Notify, time::sleep};
 use super::Counter;
 
 /// Wait after the first item, for more that go with it.
-const PAUSE: Duration = Duration::from_millis(100);
+const BATCH_DELAY: Duration = Duration::from_millis(100);
 /// The most that goes into one message.
 const BATCH_ITEMS: usize = 1_000;
 const BATCH_BYTES: usize = 512 << 10;
 
 /// A bounded queue. Requests never wait for it: when it is full, an item is dropped and counted.
-pub(crate) struct Outbox<T> {
+pub(crate) struct ExportQueue<T> {
     waiting: Mutex<Vec<T>>,
     max: usize,
     /// The size of an item, bytes.
@@ -23,7 +23,7 @@ pub(crate) struct Outbox<T> {
     dropped: Counter,
 }
 
-impl<T> Outbox<T> {
+impl<T> ExportQueue<T> {
     pub(super) fn new(max: usize, size: fn(&T) -> usize) -> Self {
         Self { waiting: Mutex::default(), max, size, filled: Notify::new(), dropped: Counter::default() }
     }
@@ -47,7 +47,7 @@ impl<T> Outbox<T> {
                 return taken;
             }
             self.filled.notified().await;
-            sleep(PAUSE).await;
+            sleep(BATCH_DELAY).await;
         }
     }
 
@@ -82,13 +82,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_full_queue_drops_what_is_new() {
-        let outbox = Outbox::new(4, |bytes| *bytes);
+        let export_queue = ExportQueue::new(4, |bytes| *bytes);
         for item in [200 << 10, 300 << 10, 600 << 10, 1, 2, 3] {
-            outbox.push(item);
+            export_queue.push(item);
         }
-        assert_eq!((outbox.next().await, outbox.next().await), (vec![200 << 10, 300 << 10], vec![600 << 10]));
-        assert_eq!((outbox.next().await, outbox.dropped()), (vec![1], 2));
-        let (next, ()) = tokio::join!(outbox.next(), async { outbox.push(7) });
+        assert_eq!(
+            (export_queue.next().await, export_queue.next().await),
+            (vec![200 << 10, 300 << 10], vec![600 << 10])
+        );
+        assert_eq!((export_queue.next().await, export_queue.dropped()), (vec![1], 2));
+        let (next, ()) = tokio::join!(export_queue.next(), async { export_queue.push(7) });
         assert_eq!(next, [7]);
     }
 }

@@ -27,7 +27,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A connection to one of the servers.
 #[derive(Clone, Debug)]
-pub(crate) struct Link {
+pub(crate) struct ServerConnection {
     pub(crate) channel: Channel,
     pub(crate) address: SocketAddr,
     /// Ends all streams of the connection. A stream that fails cancels it, too.
@@ -36,7 +36,7 @@ pub(crate) struct Link {
     expires: Option<SystemTime>,
 }
 
-impl Link {
+impl ServerConnection {
     /// Whether the connection closed because its certificate expired. The proxy has a new one by then.
     pub(crate) fn has_expired(&self) -> bool {
         self.expires.is_some_and(|expires| expires <= SystemTime::now())
@@ -45,15 +45,16 @@ impl Link {
 
 /// The connection in use.
 #[derive(Clone)]
-pub(crate) struct Links(watch::Receiver<Option<Link>>);
+pub(crate) struct ServerConnections(watch::Receiver<Option<ServerConnection>>);
 
-impl Links {
+impl ServerConnections {
     /// Waits for a connection.
-    pub(crate) async fn next(&mut self) -> Link {
-        let usable = |link: &Option<Link>| link.as_ref().is_some_and(|link| !link.lost.is_cancelled());
-        let link = self.0.wait_for(usable).await.ok().and_then(|link| link.clone());
-        match link {
-            Some(link) => link,
+    pub(crate) async fn next(&mut self) -> ServerConnection {
+        let usable =
+            |shared: &Option<ServerConnection>| shared.as_ref().is_some_and(|shared| !shared.lost.is_cancelled());
+        let shared = self.0.wait_for(usable).await.ok().and_then(|shared| shared.clone());
+        match shared {
+            Some(shared) => shared,
             // The proxy is stopping.
             None => std::future::pending().await,
         }
@@ -61,13 +62,13 @@ impl Links {
 }
 
 /// Keeps a connection to one of the servers until `tasks` stop.
-pub(crate) fn keep_connected(servers: Servers, tasks: &TaskGroup) -> Links {
-    let (publish, links) = watch::channel(None);
-    tasks.spawn("control-plane-connection", async move { keep(&servers, &publish).await });
-    Links(links)
+pub(crate) fn keep_connected(servers: Servers, tasks: &TaskGroup) -> ServerConnections {
+    let (publish, receiver) = watch::channel(None);
+    tasks.spawn("control-plane-connection", async move { reconnect(&servers, &publish).await });
+    ServerConnections(receiver)
 }
 
-async fn keep(servers: &Servers, publish: &watch::Sender<Option<Link>>) {
+async fn reconnect(servers: &Servers, publish: &watch::Sender<Option<ServerConnection>>) {
     let mut backoff = BACKOFF;
     let mut reported = None::<Instant>;
     loop {
@@ -97,29 +98,29 @@ async fn keep(servers: &Servers, publish: &watch::Sender<Option<Link>>) {
 }
 
 /// Offers the connection to the proxy's streams until it is lost.
-async fn use_connection(servers: &Servers, publish: &watch::Sender<Option<Link>>, connection: Connection) {
+async fn use_connection(servers: &Servers, publish: &watch::Sender<Option<ServerConnection>>, connection: Connection) {
     let channel = connection.channel.clone();
     let address = connection.address;
     let expires = connection.expires;
-    let link = Link { channel, address, lost: CancellationToken::new(), expires };
-    let lost = link.lost.clone();
+    let shared = ServerConnection { channel, address, lost: CancellationToken::new(), expires };
+    let lost = shared.lost.clone();
     tracing::info!(server = %connection.server, "connected to the mesh");
-    publish.send_replace(Some(link.clone()));
+    publish.send_replace(Some(shared.clone()));
     let reason = tokio::select! {
         () = lost.cancelled() => Status::unavailable("a stream ended"),
-        status = follow(servers, &connection) => status,
+        status = watch_members(servers, &connection) => status,
     };
     lost.cancel();
     publish.send_replace(None);
-    if link.has_expired() {
+    if shared.has_expired() {
         return tracing::info!("connecting to the mesh again with the new certificate");
     }
     tracing::warn!(server = %connection.server, reason = net::call_error(&reason), "lost the mesh server, failing over to another");
     servers.mark_failed(connection.server);
 }
 
-/// Learns the addresses of all members until the member ends the stream.
-async fn follow(servers: &Servers, connection: &Connection) -> Status {
+/// Watches the addresses of all members until the member ends the stream.
+async fn watch_members(servers: &Servers, connection: &Connection) -> Status {
     let opened = WorkloadsClient::new(connection.channel.clone()).servers(ServersRequest {}).await;
     let mut responses = match opened {
         Ok(response) => response.into_inner(),
@@ -127,7 +128,7 @@ async fn follow(servers: &Servers, connection: &Connection) -> Status {
     };
     loop {
         match responses.message().await {
-            Ok(Some(response)) => servers.learn(connection.address, &response.servers).await,
+            Ok(Some(response)) => servers.update_members(connection.address, &response.servers).await,
             Ok(None) => return Status::unavailable("the server closed the stream"),
             Err(status) => return status,
         }

@@ -1,6 +1,6 @@
 //! Runs a store beside its model.
 
-use super::{Rig, model::Model};
+use super::{Fixture, model::Model};
 use crate::*;
 
 /// One step of a test.
@@ -17,32 +17,32 @@ pub(crate) enum Step {
 ///
 /// # Panics
 /// If the store and the model differ.
-pub(crate) fn agrees(mut rig: Rig, steps: Vec<Step>, ranges: &[Range]) {
+pub(crate) fn assert_matches_model(mut fixture: Fixture, steps: Vec<Step>, ranges: &[Range]) {
     let mut model = Model::default();
     for step in steps {
         match step {
             Step::Batch(commands) => {
                 let expected: Vec<_> = commands.iter().map(|command| model.apply(command)).collect();
-                assert_eq!(rig.apply_alone(commands), expected);
+                assert_eq!(fixture.apply_without_cleanup(commands), expected);
             }
-            Step::Reopen => rig.reopen(),
+            Step::Reopen => fixture.reopen(),
             Step::CleanUpLeases => {
-                rig.apply_alone(vec![Command::CleanUpLeases]);
+                fixture.apply_without_cleanup(vec![Command::CleanUpLeases]);
             }
             Step::Sweep => {
-                rig.sweep();
+                fixture.sweep();
             }
         }
-        same_view(&rig.view(), &model, ranges);
+        assert_same_view(&fixture.view(), &model, ranges);
     }
-    rig.clean_up_leases();
-    rig.sweep_all();
-    same_view(&rig.view(), &model, ranges);
-    rig.reopen();
-    same_view(&rig.view(), &model, ranges);
+    fixture.clean_up_leases();
+    fixture.sweep_all();
+    assert_same_view(&fixture.view(), &model, ranges);
+    fixture.reopen();
+    assert_same_view(&fixture.view(), &model, ranges);
 }
 
-pub(super) fn same_view(view: &View, model: &Model, ranges: &[Range]) {
+pub(super) fn assert_same_view(view: &View, model: &Model, ranges: &[Range]) {
     assert_eq!(view.revision(), model.revision());
     assert_eq!(view.compacted(), types::Revision::new(model.compacted));
     let leases: Vec<_> = model.leases.values().copied().collect();
@@ -51,11 +51,11 @@ pub(super) fn same_view(view: &View, model: &Model, ranges: &[Range]) {
     }
     assert_eq!(view.leases(), leases);
     for range in ranges {
-        let response = view.range(range).map_err(refusal);
+        let response = view.range(range).map_err(rejection);
         if let Some(at_once) = view.range_from_memory(range, usize::MAX).expect("the engine works") {
             assert_eq!(Ok(&at_once), response.as_ref(), "{range:?}");
         }
-        assert_eq!(in_pages(view, range).map_err(refusal), response, "{range:?}");
+        assert_eq!(in_pages(view, range).map_err(rejection), response, "{range:?}");
         assert_eq!(response, model.range(range), "{range:?}");
     }
 }
@@ -69,9 +69,9 @@ fn in_pages(view: &View, range: &Range) -> Result<RangeResponse, Failure> {
     Ok(RangeResponse { revision: pages.revision(), kvs, more: pages.has_more(), count: pages.count()? })
 }
 
-fn refusal(failure: Failure) -> Refusal {
+fn rejection(failure: Failure) -> Rejection {
     match failure {
-        Failure::Refused(refusal) => refusal,
-        Failure::Broken(error) => unreachable!("the engine works: {error}"),
+        Failure::Rejected(rejection) => rejection,
+        Failure::Storage(error) => unreachable!("the engine works: {error}"),
     }
 }

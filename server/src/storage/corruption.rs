@@ -1,4 +1,4 @@
-//! What to do about a damaged disk.
+//! Detects corruption on the disk, and says how to recover.
 //!
 //! - A member that cannot read its own state stops. It would give wrong responses, and the other members have all of
 //!   the data.
@@ -19,19 +19,19 @@ const ADVICE: &str = "nothing was removed or skipped. The other members have all
     replace` with this member's name on another one, and the line that it prints here, with an empty data directory. If this \
     is the only member, restore a snapshot (`meshstore store snapshot restore`)";
 
-/// The first damage that a running member has found.
+/// The first corruption that a running member has found.
 #[derive(Debug)]
-pub(crate) struct Damage(watch::Sender<Option<String>>);
+pub(crate) struct CorruptionMonitor(watch::Sender<Option<String>>);
 
-impl Damage {
+impl CorruptionMonitor {
     pub(crate) fn new() -> Self {
         Self(watch::Sender::new(None))
     }
 
-    /// Records a failed read if damage is the reason.
+    /// Records a failed read if corruption is the reason.
     pub(crate) fn check(&self, failure: &Failure) {
-        if let Failure::Broken(broken) = failure
-            && is_damage(broken)
+        if let Failure::Storage(broken) = failure
+            && is_corruption(broken)
         {
             let text = with_causes(broken);
             self.0.send_if_modified(|first| {
@@ -45,7 +45,7 @@ impl Damage {
         }
     }
 
-    /// Waits until damage is found, and returns a description.
+    /// Waits until corruption is found, and returns a description.
     pub(crate) async fn found(&self) -> String {
         let mut found = self.0.subscribe();
         let found = found.wait_for(Option::is_some).await.ok().and_then(|found| found.clone());
@@ -53,42 +53,42 @@ impl Damage {
     }
 }
 
-/// Adds advice to an error, if damage on the disk is the reason.
+/// Adds advice to an error, if corruption on the disk is the reason.
 pub(crate) fn with_advice(error: ServerError) -> ServerError {
-    if is_damage(&error) { ServerError::Damaged(advise(&with_causes(&error))) } else { error }
+    if is_corruption(&error) { ServerError::Damaged(advise(&with_causes(&error))) } else { error }
 }
 
-/// A description of the damage, with advice.
+/// A description of the corruption, with advice.
 pub(crate) fn advise(what: &str) -> String {
     format!("{what}; {ADVICE}")
 }
 
-/// Whether damage on the disk caused an error. Transparent errors hide their own type from `source`, so these are
+/// Whether corruption on the disk caused an error. Transparent errors hide their own type from `source`, so these are
 /// matched by name.
-fn is_damage(error: &(dyn Error + 'static)) -> bool {
+fn is_corruption(error: &(dyn Error + 'static)) -> bool {
     let is_engine = |error: &EngineError| error.is_damage();
     if let Some(error) = error.downcast_ref::<ServerError>() {
         return match error {
-            ServerError::Store(error) => is_damage(error),
-            ServerError::Ledger(error) => is_damage(error),
-            ServerError::Raft(error) => is_damage(error),
-            other => other.source().is_some_and(is_damage),
+            ServerError::Store(error) => is_corruption(error),
+            ServerError::Ledger(error) => is_corruption(error),
+            ServerError::Raft(error) => is_corruption(error),
+            other => other.source().is_some_and(is_corruption),
         };
     }
     if let Some(error) = error.downcast_ref::<RaftError>() {
         return match error {
             RaftError::Corrupt { .. } => true,
             RaftError::Log(error) => error.is_damage(),
-            other => other.source().is_some_and(is_damage),
+            other => other.source().is_some_and(is_corruption),
         };
     }
     match (error.downcast_ref::<LedgerError>(), error.downcast_ref::<Arc<dyn Error + Send + Sync>>()) {
         (Some(LedgerError::Engine(error)), _) => error.is_damage(),
-        (_, Some(shared)) => is_damage(&**shared),
+        (_, Some(shared)) => is_corruption(&**shared),
         _ => {
             error.downcast_ref().is_some_and(is_engine)
                 || matches!(error.downcast_ref(), Some(StoreError::Corrupt { .. }))
-                || error.source().is_some_and(is_damage)
+                || error.source().is_some_and(is_corruption)
         }
     }
 }
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_recognized_inside_any_error() {
+    fn corruption_is_recognized_inside_any_error() {
         let full = || EngineError::Full("no space".to_owned());
         let cases = [
             (ServerError::Engine { path: "/data/state".into(), source: damaged() }, true),

@@ -12,7 +12,7 @@ use types::Revision;
 use crate::{
     ObserveState, edges,
     history::{EdgeKey, QueryRange, SHORT},
-    proxies::newest,
+    proxies::dedup_proxies,
     report::unix_time,
 };
 
@@ -65,7 +65,7 @@ impl ObserveState {
         }
         all.revisions = revisions.into_iter().collect();
         all.members.sort_by(|left, right| left.name.cmp(&right.name));
-        all.proxies = newest(all.proxies);
+        all.proxies = dedup_proxies(all.proxies);
         all
     }
 

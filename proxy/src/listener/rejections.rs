@@ -1,4 +1,4 @@
-//! Shows refused connections in `meshstore mesh tap`. Their callers see only a closed connection.
+//! Shows rejected connections in `meshstore mesh tap`. Their callers see only a closed connection.
 
 use std::{
     net::IpAddr,
@@ -7,25 +7,25 @@ use std::{
 
 use parking_lot::Mutex;
 use types::RateLimiter;
-use xds::{Flags, ListenerConfig, Record};
+use xds::{ListenerConfig, Record, ResponseFlags};
 
 use crate::{downstream::Downstream, worker::ProxyShared};
 
-/// Refusals of one address that are shown within [`PERIOD`], for each listener and worker.
+/// Rejections of one address that are shown within [`PERIOD`], for each listener and worker.
 const SHOWN_MAX: u64 = 5;
 const PERIOD: Duration = Duration::from_secs(5);
 const ADDRESSES_MAX: usize = 256;
 
-/// Limits how many refusals are shown, so that a caller that retries in a loop does not displace other traffic.
-pub(super) struct Refusals(Mutex<RateLimiter<IpAddr>>);
+/// Limits how many rejections are shown, so that a caller that retries in a loop does not displace other traffic.
+pub(super) struct RejectionReporter(Mutex<RateLimiter<IpAddr>>);
 
-impl Default for Refusals {
+impl Default for RejectionReporter {
     fn default() -> Self {
         Self(Mutex::new(RateLimiter::new(SHOWN_MAX, PERIOD, ADDRESSES_MAX)))
     }
 }
 
-impl Refusals {
+impl RejectionReporter {
     pub(super) fn report(&self, shared: &ProxyShared, config: &ListenerConfig, client: &Downstream, reason: String) {
         let telemetry = &shared.telemetry;
         if !telemetry.records_all() || self.0.lock().take(&client.info.peer_address.ip(), 1, Instant::now()).is_err() {
@@ -37,6 +37,9 @@ impl Refusals {
         let (source, destination) = telemetry.source_and_destination(config.direction, client.labels, service);
         let begun = Record::begin(config.direction, client.info.clone(), None);
         // The flag is Envoy's for a connection without a filter chain. A tap counts only flagged connections as failed.
-        telemetry.log(&Record { source, destination, flags: Flags::NO_ROUTE, refusal: Some(reason), ..begun }, &[]);
+        telemetry.log(
+            &Record { source, destination, flags: ResponseFlags::NO_ROUTE, rejection: Some(reason), ..begun },
+            &[],
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Connections that belong to one client. With NTLM and Negotiate, a server authenticates the connection and not the
+//! Connections that are pinned to one client. With NTLM and Negotiate, a server authenticates the connection and not the
 //! request, so a proxy must not use it for another client (RFC 4559, section 6).
 
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use super::{Cluster, Endpoint, pool::H1};
 /// Idle connections that one client's connection keeps. Beyond that, the oldest is closed.
 const CONNECTIONS_MAX: usize = 8;
 
-/// The idle connections to endpoints on which one client's connection has logged in. They close with it.
+/// The idle connections to endpoints on which one client's connection has authenticated. They close with it.
 #[derive(Default)]
-pub(crate) struct PrivateConnections(Mutex<Vec<(Arc<Endpoint>, Box<H1>)>>);
+pub(crate) struct PinnedConnections(Mutex<Vec<(Arc<Endpoint>, Box<H1>)>>);
 
-impl PrivateConnections {
-    /// The endpoint of `cluster` at which the client has logged in.
+impl PinnedConnections {
+    /// The endpoint of `cluster` at which the client has authenticated.
     pub(crate) fn endpoint_in(&self, cluster: &Cluster) -> Option<Arc<Endpoint>> {
         let is_in_cluster = |own: &&Arc<Endpoint>| cluster.balancer.endpoints().any(|other| Arc::ptr_eq(own, other));
         self.0.lock().iter().map(|(endpoint, _)| endpoint).find(is_in_cluster).cloned()
@@ -38,8 +38,8 @@ impl PrivateConnections {
     }
 }
 
-/// Whether a request logs in for its whole connection.
-pub(super) fn logs_in(headers: &HeaderMap) -> bool {
+/// Whether a request authenticates its whole connection.
+pub(super) fn has_connection_auth(headers: &HeaderMap) -> bool {
     headers.get_all(AUTHORIZATION).iter().any(|value| {
         let scheme = value.as_bytes().trim_ascii_start().split(u8::is_ascii_whitespace).next().unwrap_or_default();
         [&b"ntlm"[..], b"negotiate", b"kerberos"].iter().any(|name| scheme.eq_ignore_ascii_case(name))

@@ -19,11 +19,11 @@ const WARMING_STEPS: u32 = 50;
 const WARMING_STEP_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
-pub(super) struct Plan {
+pub(super) struct Picker {
     /// The changes of health that it knows.
     changes: u64,
     /// When an ejection ends, or a weight grows.
-    until: Option<Instant>,
+    expires_at: Option<Instant>,
     /// Those that have usable endpoints.
     priorities: Vec<Priority>,
     loads: Weights,
@@ -36,7 +36,7 @@ struct Priority {
     shares: Weights,
 }
 
-/// A slot at the time of planning. Its health may change meanwhile, so it is read once.
+/// A slot at the time the picker is built. Its health may change meanwhile, so it is read once.
 struct Candidate<'a> {
     index: usize,
     slot: &'a Slot,
@@ -44,32 +44,36 @@ struct Candidate<'a> {
     age: Option<Duration>,
 }
 
-impl Plan {
-    /// Round robin continues where it was in the plan `before`.
+impl Picker {
+    /// Round robin continues where it was in the picker `before`.
     pub(super) fn new(settings: &Balancing, slots: &[Slot], changes: u64, now: Instant, before: Option<&Self>) -> Self {
         let age = |slot: &Slot| slot.healthy_since(now).map(|since| now.saturating_duration_since(since));
         let candidates: Vec<_> =
             slots.iter().enumerate().map(|(index, slot)| Candidate { index, slot, age: age(slot) }).collect();
         let levels = || candidates.chunk_by(|left, right| left.slot.locality.priority == right.slot.locality.priority);
         let loads = loads(&levels().map(count).collect::<Vec<_>>(), settings.panic_percent);
-        let planned = levels()
+        let weighted = levels()
             .zip(loads)
             .filter_map(|(level, load)| Some((Priority::new(settings, level, load)?, load.percent as u64)));
-        let (priorities, loads): (Vec<_>, Vec<_>) = planned.unzip();
-        let plan =
-            Self { changes, until: next_change(settings, &candidates, now), priorities, loads: Weights::new(&loads) };
-        for (group, earlier) in plan.groups().zip(before.into_iter().flat_map(Self::groups)) {
+        let (priorities, loads): (Vec<_>, Vec<_>) = weighted.unzip();
+        let picker = Self {
+            changes,
+            expires_at: next_change(settings, &candidates, now),
+            priorities,
+            loads: Weights::new(&loads),
+        };
+        for (group, earlier) in picker.groups().zip(before.into_iter().flat_map(Self::groups)) {
             group.continue_after(earlier);
         }
-        plan
+        picker
     }
 
     fn groups(&self) -> impl Iterator<Item = &Group> {
         self.priorities.iter().flat_map(|priority| &priority.groups)
     }
 
-    pub(super) fn holds(&self, changes: u64, now: Instant) -> bool {
-        self.changes == changes && self.until.is_none_or(|until| now < until)
+    pub(super) fn is_current(&self, changes: u64, now: Instant) -> bool {
+        self.changes == changes && self.expires_at.is_none_or(|expires_at| now < expires_at)
     }
 
     pub(super) fn pick<'a>(
@@ -79,15 +83,15 @@ impl Plan {
         preference: Preference<'_>,
     ) -> Option<&'a Arc<Endpoint>> {
         let Preference { hash, tried, priorities_tried } = preference;
-        let first = hash.map_or_else(|| self.loads.draw(), |hash| self.loads.at(hash));
+        let first = hash.map_or_else(|| self.loads.sample(), |hash| self.loads.at(hash));
         let priority = self.priorities.iter().cycle().nth(first + priorities_tried)?;
         let is_new = |endpoint: &Endpoint| !tried.contains(&endpoint.address);
-        let is_promising = |endpoint: &Endpoint| is_new(endpoint) && !endpoint.health.is_unreachable(now);
+        let is_preferred = |endpoint: &Endpoint| is_new(endpoint) && !endpoint.health.is_unreachable(now);
         // A service that spans clusters fails over at once, not only when the entries of its dead workloads expire.
         let is_remote = |slot: &Slot| slot.endpoint.connector.settings.transport.federated_roots().is_some();
-        let of_any_priority = || self.priorities.iter().find_map(|other| other.pick(slots, hash, is_promising));
+        let of_any_priority = || self.priorities.iter().find_map(|other| other.pick(slots, hash, is_preferred));
         priority
-            .pick(slots, hash, is_promising)
+            .pick(slots, hash, is_preferred)
             .or_else(|| slots.last().is_some_and(is_remote).then(of_any_priority).flatten())
             .or_else(|| priority.pick(slots, hash, is_new))
             .or_else(|| priority.pick(slots, hash, |_| true))
@@ -139,8 +143,8 @@ impl Priority {
         hash: Option<u64>,
         accepts: impl Fn(&Endpoint) -> bool,
     ) -> Option<&'a Arc<Endpoint>> {
-        let (before, from_drawn) = self.groups.split_at(self.shares.draw());
-        from_drawn.iter().chain(before).find_map(|group| group.pick(slots, hash, &accepts))
+        let (before, from_sampled) = self.groups.split_at(self.shares.sample());
+        from_sampled.iter().chain(before).find_map(|group| group.pick(slots, hash, &accepts))
     }
 }
 

@@ -1,0 +1,34 @@
+//! How many fields a request to each method of the mesh port may have.
+
+use net::DecodeLimit;
+use proto::{
+    envoy::{
+        config::core::v3::Extension,
+        data::accesslog::v3::HttpAccessLogEntry,
+        service::{
+            accesslog::v3::StreamAccessLogsMessage,
+            discovery::v3::{DeltaDiscoveryRequest, DiscoveryRequest},
+        },
+    },
+    federation::FollowRequest,
+    mesh::{ApplyRequest, DeleteRequest, LoggedRequest, LoggedRequests, ProxyReport, ReportedEdge, ResourceName},
+    opentelemetry::{collector::trace::v1::ExportTraceServiceRequest, trace::v1::Span},
+};
+
+/// The limit that keeps a decoded request to the gRPC method `/SERVICE/METHOD` at about `bytes_max`. A method whose requests can be
+/// longer than some 500 KB needs a row.
+pub fn decode_limit(path: &str, bytes_max: usize) -> DecodeLimit {
+    let of = match path.rsplit('/').next().unwrap_or_default() {
+        "DeltaAggregatedResources" => DecodeLimit::of::<DeltaDiscoveryRequest, Extension>,
+        "StreamAggregatedResources" => DecodeLimit::of::<DiscoveryRequest, Extension>,
+        "StreamAccessLogs" => DecodeLimit::of::<StreamAccessLogsMessage, HttpAccessLogEntry>,
+        "Export" => DecodeLimit::of::<ExportTraceServiceRequest, Span>,
+        "LogRequests" => DecodeLimit::of::<LoggedRequests, LoggedRequest>,
+        "Report" => DecodeLimit::of::<ProxyReport, ReportedEdge>,
+        "Apply" => DecodeLimit::of::<ApplyRequest, ResourceName>,
+        "Delete" => DecodeLimit::of::<DeleteRequest, ResourceName>,
+        "Follow" => DecodeLimit::of::<FollowRequest, [String; 2]>,
+        _ => DecodeLimit::of_any::<[u8; 256]>,
+    };
+    of(bytes_max)
+}

@@ -1,0 +1,80 @@
+//! Warns of what a revocation does not end by itself.
+
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
+
+use client::{Client, mesh::ProxiesResponse};
+use tokio::time::timeout;
+
+use crate::cli::mesh::proxy_name;
+
+/// Names in one warning.
+const NAMES_MAX: usize = 5;
+/// The revocation is stored by then, so a slow query only costs its warning.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Warns of Envoys, and of unhealthy members. Says nothing if the revocation has ended this client's own access.
+pub(crate) async fn warn_of_open_connections(client: &Client) -> io::Result<()> {
+    let Ok(Ok(response)) = timeout(QUERY_TIMEOUT, client.mesh_proxies()).await else { return Ok(()) };
+    warnings(&response).iter().try_for_each(|warning| writeln!(io::stderr(), "warning: {warning}"))
+}
+
+/// Warns of the hosts that get new certificates for `account`, which is `NAMESPACE/SERVICE_ACCOUNT`.
+pub(super) async fn warn_of_grants(client: &Client, account: &str) -> io::Result<()> {
+    let any = account.split_once('/').map(|(namespace, _)| format!("{namespace}/*")).unwrap_or_default();
+    let hosts =
+        timeout(QUERY_TIMEOUT, client.list_hosts()).await.ok().and_then(Result::ok).unwrap_or_default().into_iter();
+    let granted = hosts.filter(|host| host.service_accounts.iter().any(|one| one == account || *one == any));
+    let Some(hosts) = listed(granted.map(|host| host.name)) else { return Ok(()) };
+    writeln!(
+        io::stderr(),
+        "warning: a HostGrant lets these hosts start {account} again, with a new certificate: {hosts}. Change the grant, or use \
+         'meshstore host remove'"
+    )
+}
+
+fn warnings(response: &ProxiesResponse) -> Vec<String> {
+    let states = response.proxies.iter().filter_map(|proxy| proxy.state.as_ref());
+    let envoys = states.filter(|state| state.client_version.starts_with("envoy/")).map(|state| proxy_name(&state.id));
+    let unhealthy =
+        response.members.iter().filter(|member| !member.problem.is_empty()).map(|member| member.name.clone());
+    let envoys = listed(envoys)
+        .map(|names| format!("these Envoys keep open streams and TCP connections until they restart: {names}"));
+    let unhealthy = listed(unhealthy)
+        .map(|names| format!("these members are unhealthy, and may not have the revocation yet: {names}"));
+    envoys.into_iter().chain(unhealthy).collect()
+}
+
+fn listed(names: impl Iterator<Item = String>) -> Option<String> {
+    let mut names: Vec<_> = names.collect();
+    let more = names.len().saturating_sub(NAMES_MAX);
+    names.truncate(NAMES_MAX);
+    names.extend((more > 0).then(|| format!("and {more} more")));
+    (!names.is_empty()).then(|| types::printable(&names.join(", ")).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use client::mesh::{ObservedProxy, ProxyState};
+
+    use super::*;
+
+    #[test]
+    fn only_envoys_are_named() {
+        let proxy = |name: &str| {
+            let state = ProxyState {
+                id: format!("sidecar~10.0.0.1~{name}.shop~x"),
+                client_version: format!("{name}/1.0"),
+                ..ProxyState::default()
+            };
+            ObservedProxy { state: Some(state), ..ObservedProxy::default() }
+        };
+        let response = ProxiesResponse { proxies: ["meshstore", "envoy"].map(proxy).into(), ..Default::default() };
+        assert_eq!(
+            warnings(&response),
+            ["these Envoys keep open streams and TCP connections until they restart: shop/envoy"]
+        );
+    }
+}

@@ -1,0 +1,61 @@
+//! Warns when a proxy rejects a change of a security policy, since it then enforces the policy before.
+
+use std::time::Duration;
+
+use client::{
+    Client,
+    mesh::{Change, ObservedProxy, Problem},
+};
+use observe::ConfigState;
+use tokio::time::{sleep, timeout};
+
+use super::status::proxy_name;
+
+const SECURITY_KINDS: [&str; 3] = ["AuthorizationPolicy", "PeerAuthentication", "RequestAuthentication"];
+/// How long the proxies get to respond to the change.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The first pause between two queries. It doubles each time.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// Proxies that are named.
+const WARNINGS_MAX: usize = 5;
+
+/// A warning for each proxy that has rejected `revision`, if its `changes` include a security policy.
+pub(super) async fn of(client: &Client, changes: &[Change], revision: i64) -> Vec<Problem> {
+    let mut kinds = changes.iter().filter_map(|change| change.resource.as_ref()).map(|resource| &*resource.kind);
+    let mut proxies = Vec::new();
+    if revision > 0 && kinds.any(|kind| SECURITY_KINDS.contains(&kind)) {
+        // The change is stored, so neither a failed query nor a silent proxy is an error of the command.
+        let _elapsed = timeout(RESPONSE_TIMEOUT, query_until_responded(client, revision, &mut proxies)).await;
+    }
+    proxies.iter().filter_map(|proxy| warning(proxy, revision)).take(WARNINGS_MAX).collect()
+}
+
+async fn query_until_responded(client: &Client, revision: i64, proxies: &mut Vec<ObservedProxy>) {
+    let is_pending = |proxy: &ObservedProxy| {
+        let mut types = proxy.state.iter().flat_map(|state| &state.types);
+        ConfigState::of(proxy, &[]) != ConfigState::Starting
+            && types.any(|one| one.acknowledged.max(one.rejected) < revision)
+    };
+    let mut pause = PAUSE_MIN;
+    while let Ok(response) = client.mesh_proxies().await {
+        *proxies = response.proxies;
+        if !proxies.iter().any(is_pending) {
+            return;
+        }
+        sleep(pause).await;
+        pause *= 2;
+    }
+}
+
+fn warning(proxy: &ObservedProxy, revision: i64) -> Option<Problem> {
+    let state = proxy.state.as_ref()?;
+    // Policies are part of listeners.
+    let rejected = state.types.iter().find(|one| one.type_url.ends_with(".Listener") && one.rejected >= revision)?;
+    let message = format!(
+        "the proxy {} rejected this change, and still enforces its earlier policies: {}",
+        proxy_name(&state.id),
+        rejected.reject_reason
+    );
+    let suggestion = "'meshstore mesh status' lists all such proxies".to_owned();
+    Some(Problem { message: types::printable(&message).into(), suggestion, ..Problem::default() })
+}
