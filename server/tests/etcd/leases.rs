@@ -104,11 +104,11 @@ async fn a_large_lease_is_revoked_in_one_revision_while_others_write() {
     let (_dir, member) = start().await;
     let lease = || LeaseClient::new(member.routes());
     lease().lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 1 }).await.expect("granted");
-    let mut puts = JoinSet::new();
-    for key in 0..KEYS {
-        puts.spawn(put(member.routes(), format!("leased/{key:06}"), 1));
+    // In batches: all at once would overflow the member's queue of proposals.
+    for first in (0..KEYS).step_by(1000) {
+        let batch = (first..first + 1000).map(|key| put(member.routes(), format!("leased/{key:06}"), 1));
+        batch.collect::<JoinSet<_>>().join_all().await;
     }
-    puts.join_all().await;
 
     let routes = member.routes();
     let revoking = tokio::spawn(async move {
