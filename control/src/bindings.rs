@@ -34,7 +34,7 @@ pub(crate) async fn certificate_of(
     let serial = stream.serial().ok_or_else(|| Status::unauthenticated("the certificate is not one of this mesh"))?;
     // A ledger that was restored from a backup lacks later certificates. They bind nothing.
     Ok(Some(ledger.certificate(&serial).await?.unwrap_or_else(|| IssuedCertificate {
-        spiffe_id: stream.account().clone(),
+        spiffe_id: stream.spiffe_id().clone(),
         serial,
         expires_at: 0,
         labels: Labels::new(),

@@ -159,7 +159,7 @@ pub struct OpenStream {
 
 impl OpenStream {
     /// The caller's SPIFFE ID.
-    pub fn account(&self) -> &SpiffeId {
+    pub fn spiffe_id(&self) -> &SpiffeId {
         &self.certificate.account
     }
 

@@ -284,7 +284,7 @@ impl Registration {
 
     /// The proxy's SPIFFE ID.
     fn peer(&self) -> &SpiffeId {
-        self.stream.account()
+        self.stream.spiffe_id()
     }
 
     fn may_log(&self) -> bool {

@@ -26,7 +26,7 @@ use crate::{
     listener::Listeners,
     reports::Reporter,
     resolve::{DnsClusters, RequestedHosts, Resolver},
-    settings::Config,
+    settings::{Config, Role},
     snapshot::{AwaitedHosts, Snapshot, SnapshotBuilder},
     state_dir::StateDir,
     telemetry::{OwnWorkload, SharedFlag, Telemetry},
@@ -116,7 +116,8 @@ impl DataPlane {
             resolver.clone(),
             telemetry.clone(),
             limits.dns_endpoints_max,
-            config.passes_through_to_loopback(),
+            // The clients of a gateway are on other hosts.
+            config.role == Role::Sidecar && config.passes_through_to_loopback(),
         );
         let shared = Arc::new(ProxyShared {
             snapshot: ArcSwap::from_pointee(Snapshot::default()),

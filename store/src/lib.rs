@@ -67,7 +67,7 @@ pub use response::{
     RangeResponse, TxnResponse,
 };
 pub use sweep::{Sweep, Sweeper};
-pub use transfer::{Export, Load, LoadError, Loaded, Step, Steps};
+pub use transfer::{Export, KeyWrite, KeyWrites, Load, LoadError, Loaded};
 pub use user::{PasswordHash, Permission, PermissionKind, ROOT, Role, User};
 pub use validate::{validate, validate_range, validate_read_only};
 pub use view::View;

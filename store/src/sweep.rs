@@ -1,4 +1,4 @@
-//! Deletes the rows of compacted history.
+//! Physical compaction, as etcd calls it: a background sweep deletes the rows of compacted history.
 //!
 //! Owns: the progress of the deletion.
 //! In:   published compactions.

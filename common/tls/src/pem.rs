@@ -137,7 +137,11 @@ fn encode(label: &str, bytes: &[u8]) -> String {
 pub fn read_pem_file(path: &Path) -> Result<Vec<u8>, CredentialsError> {
     const BYTES_MAX: u64 = 16 << 20;
     let mut content = Vec::new();
-    let read = fs::File::open(path).and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut content));
+    let read = fs::File::open(path).and_then(|file| {
+        // A buffer that grows would leave parts of a key in freed memory.
+        content.reserve_exact(usize::try_from(file.metadata()?.len().min(BYTES_MAX) + 1).unwrap_or_default());
+        file.take(BYTES_MAX + 1).read_to_end(&mut content)
+    });
     let source = match read {
         Ok(length) if length as u64 <= BYTES_MAX => return Ok(content),
         Ok(_) => io::Error::new(io::ErrorKind::FileTooLarge, "it has more than 16 MiB"),

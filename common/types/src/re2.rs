@@ -40,6 +40,13 @@ pub fn part_regex(expression: &str) -> Result<Regex, RegexError> {
     build(&translate(expression)?)
 }
 
+/// An upper bound of the compiled size of an expression, bytes. 0 if it is invalid.
+pub fn regex_bytes(expression: &str) -> usize {
+    let Ok(translated) = translate(expression) else { return 0 };
+    let fits = |limit: &usize| RegexBuilder::new(&translated).size_limit(*limit).build().is_ok();
+    [PROGRAM_BYTES_MAX / 64, PROGRAM_BYTES_MAX / 8].into_iter().find(fits).unwrap_or(PROGRAM_BYTES_MAX)
+}
+
 /// Converts RE2's replacement text, in which `\1` is the first group, for [`Regex::replace_all`].
 pub fn replacement(regex: &Regex, text: &str) -> Result<String, RegexError> {
     let mut converted = String::with_capacity(text.len());

@@ -53,7 +53,7 @@ impl Peering for PeeringService {
 
     async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
         let open = self.0.streams.open(&request)?;
-        let feed = Feed::new(self.0.clone(), open.account().clone(), request.into_inner());
+        let feed = Feed::new(self.0.clone(), open.spiffe_id().clone(), request.into_inner());
         let updates = stream::try_unfold((feed, open), |(mut feed, open)| async {
             let update = tokio::select! {
                 update = feed.next() => update?,

@@ -41,7 +41,7 @@ impl ReportingProxy {
     }
 
     pub(crate) fn receive(&mut self, stream: &OpenStream, mut report: ProxyReport) {
-        let account = stream.account();
+        let account = stream.spiffe_id();
         // A stream belongs to one proxy: the first report names it.
         let node =
             || ProxyKey { origin: stream.origin().clone(), account: account.clone(), node: shorten(&report.node) };

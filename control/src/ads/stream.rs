@@ -54,7 +54,7 @@ pub(super) fn responses<F: XdsVariant>(
         requests,
         rate: RateLimiter::new(REQUESTS_MAX, Duration::from_secs(1), 1),
         next_request: Instant::now(),
-        entry: config.metrics.registry.add(open.account().clone(), F::PROTOCOL),
+        entry: config.metrics.registry.add(open.spiffe_id().clone(), F::PROTOCOL),
         open,
         compiled: config.compiled.clone(),
         trust: config.trust.clone(),
@@ -125,7 +125,7 @@ impl<F: XdsVariant> Connection<F> {
 
     /// The proxy's SPIFFE ID.
     fn peer(&self) -> &SpiffeId {
-        self.open.account()
+        self.open.spiffe_id()
     }
 
     fn ready(&mut self) -> Option<F::Response> {

@@ -116,14 +116,18 @@ impl MeshApi {
         dry_run: bool,
         strict: bool,
     ) -> Result<Outcome, Status> {
-        let problems = self.outside_scope(&author, &changes).await?;
-        if !problems.is_empty() {
-            return Ok(Outcome { problems, ..Outcome::default() });
-        }
         let mode = Mode::Strict { dry_run, require_references: strict };
         let bytes_max = if dry_run { 0 } else { scope::chargeable_bytes(&author, &changes) };
-        let commit = self.editor.commit(changes, Author::Administrator(author.to_string()), mode);
-        self.budgets.within(&author, bytes_max, async { commit.await.map_err(|error| status(&error)) }).await
+        let commit = async {
+            // Editors take turns, so each sees what the one before has added to the quota.
+            let problems = self.outside_scope(&author, &changes).await?;
+            if !problems.is_empty() {
+                return Ok(Outcome { problems, ..Outcome::default() });
+            }
+            let outcome = self.editor.commit(changes, Author::Administrator(author.to_string()), mode).await;
+            outcome.map_err(|error| status(&error))
+        };
+        self.budgets.within(&author, bytes_max, commit).await
     }
 
     /// The resource that a call to delete names.

@@ -1,14 +1,16 @@
-//! Confines editors to their namespaces, and keeps them from filling the store.
+//! Confines editors to their namespaces, and keeps them from filling the store or the memory of proxies.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use config::Snapshot;
 use parking_lot::Mutex;
 use resources::{
     Problem,
-    kinds::editor_grant::{EditorGrant, EditorScope},
+    kinds::editor_grant::{EditorGrant, EditorScope, Usage},
 };
 use tokio::sync::Semaphore;
 use tonic::Status;
@@ -81,6 +83,24 @@ impl MeshApi {
         let grants = compiled.snapshot.all::<EditorGrant>().filter(|(stored, _)| stored.id().name == name);
         let grants = grants.map(|(stored, grant)| (stored.id().namespace.as_str(), grant));
         let scope = EditorScope::new(grants, &compiled.snapshot.domain);
-        Ok(changes.iter().flat_map(|change| change.outside(&scope)).collect())
+        let problems: Vec<_> = changes.iter().flat_map(|change| change.outside(&scope)).collect();
+        Ok(if problems.is_empty() { beyond_quota(&compiled.snapshot, changes) } else { problems })
     }
+}
+
+/// One problem for each namespace that the changes would take beyond its quota.
+fn beyond_quota(snapshot: &Snapshot, changes: &[Change]) -> Vec<Problem> {
+    let before: Vec<_> = snapshot.iter().map(|stored| &stored.resource).collect();
+    let changed: BTreeSet<_> = changes.iter().filter_map(Change::id).collect();
+    let kept = before.iter().copied().filter(|resource| !changed.contains(&resource.id));
+    let after: Vec<_> = kept.chain(changes.iter().filter_map(Change::resource)).collect();
+    let last_changes: BTreeMap<_, _> =
+        changes.iter().filter_map(|change| Some((change.resource()?.id.namespace.as_str(), change))).collect();
+    let problem = |(namespace, change): (&str, &Change)| {
+        let usage = |mesh| Usage::of(namespace, mesh, &snapshot.domain);
+        let excess = usage(&after).excess(usage(&before))?;
+        let message = format!("the namespace {namespace} would have {excess}");
+        Some(change.problem("spec", message, "use fewer, or ask an administrator"))
+    };
+    last_changes.into_iter().filter_map(problem).collect()
 }

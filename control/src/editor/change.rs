@@ -1,6 +1,6 @@
 //! A change of one resource, and whether its author may make it.
 
-use resources::{Author, Key, Origin, Owner, Parsed, Problem, Record, kinds::editor_grant::EditorScope};
+use resources::{Author, Id, Key, Origin, Owner, Parsed, Problem, Record, Resource, kinds::editor_grant::EditorScope};
 use types::{LeaseId, Revision};
 
 /// Creates, replaces or deletes one resource.
@@ -59,7 +59,17 @@ impl Change {
         self.put.as_ref().map_or(0, |parsed| self.key.path().len() + parsed.resource.to_json().len())
     }
 
-    pub(super) fn problem(&self, field: &str, message: String, suggestion: impl Into<String>) -> Problem {
+    /// The name of its resource; `None` for an unknown kind.
+    pub(crate) fn id(&self) -> Option<Id> {
+        self.key.id()
+    }
+
+    /// The new content; `None` for a deletion.
+    pub(crate) fn resource(&self) -> Option<&Resource> {
+        self.put.as_ref().map(|parsed| &parsed.resource)
+    }
+
+    pub(crate) fn problem(&self, field: &str, message: String, suggestion: impl Into<String>) -> Problem {
         self.origin.problem(&self.key, field, message, suggestion.into())
     }
 

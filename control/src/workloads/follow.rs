@@ -32,7 +32,7 @@ pub(super) fn follow<T: Clone + PartialEq + Send + 'static>(
                 },
             }
             let current = compiled.borrow_and_update().clone();
-            let current = current.map(|current| read(&current, open.account()));
+            let current = current.map(|current| read(&current, open.spiffe_id()));
             if let Some(current) = current.filter(|current| known.as_ref() != Some(current)) {
                 return Some((Ok(current.clone()), Some((compiled, Some(current), leader_lost, open, read))));
             }

@@ -168,7 +168,9 @@ fn builder(settings: &ConnectionSettings) -> Builder {
 }
 
 fn failure(error: h2::Error) -> SendFailure {
-    let is_unprocessed = error.reason() == Some(h2::Reason::REFUSED_STREAM);
+    // A graceful GOAWAY fails only the streams above its last stream ID (RFC 9113, section 8.7).
+    let is_unprocessed = error.reason() == Some(h2::Reason::REFUSED_STREAM)
+        || (error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR));
     if is_unprocessed { SendFailure::Refused } else { SendFailure::Reset(error.into()) }
 }
 

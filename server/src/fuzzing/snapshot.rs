@@ -78,14 +78,14 @@ fn restored(path: &Path) {
         history.hash_keys().expect("history is read");
         let pinned = engine.snapshot();
         let export = Export::new(&pinned).expect("it is saved again");
-        assert_eq!(export.steps().expect("history is read").filter(Result::is_err).count(), 0);
+        assert_eq!(export.key_writes().expect("history is read").filter(Result::is_err).count(), 0);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::{collection::vec, prelude::*, sample::Index};
-    use store::{Change, KeyValue, Step};
+    use store::{Change, KeyValue, KeyWrite};
     use types::{LeaseId, Revision};
 
     use super::*;
@@ -112,8 +112,8 @@ mod tests {
             })
         };
         let changes = [put(2, 1), put(3, 2), Change::Delete { key: "k".into(), revision: revision(4) }];
-        let steps = changes.map(|change| format::entry(Step { sub_revision: 0, change }));
-        let keys = steps.map(|(key, value)| entry(0, &key, &value));
+        let key_writes = changes.map(|change| format::entry(KeyWrite { sub_revision: 0, change }));
+        let keys = key_writes.map(|(key, value)| entry(0, &key, &value));
         let ttl = std::time::Duration::from_mins(1);
         let lease = store::Lease { id: LeaseId::new(7).expect("not 0"), ttl, remaining: None };
         let (id, lease) = format::lease_entry(lease);

@@ -69,8 +69,8 @@ impl LiveKeys {
     /// Returns the revision of the write.
     fn record(&mut self, key: &[u8], value: &[u8]) -> Result<i64, &'static str> {
         let (revision, _, deleted) = read_revision_key(key).ok_or("a key is not a revision")?;
-        if let Entry::Step(step) = read_entry(key, value)? {
-            let name = self.hashers.each_ref().map(|hasher| hasher.hash_one(step.change.key()));
+        if let Entry::Write(key_write) = read_entry(key, value)? {
+            let name = self.hashers.each_ref().map(|hasher| hasher.hash_one(key_write.change.key()));
             if deleted {
                 self.keys.remove(&name)
             } else {

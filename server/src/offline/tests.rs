@@ -6,7 +6,7 @@ use std::{fs, path::Path, time::Duration};
 use bytes::Bytes;
 use proptest::prelude::*;
 use proto::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
-use store::{Alarm, AlarmKind, Change, KeyValue, Lease, Step};
+use store::{Alarm, AlarmKind, Change, KeyValue, KeyWrite, Lease};
 use types::{LeaseId, Release, Revision};
 
 use super::{
@@ -31,23 +31,23 @@ fn revision() -> impl Strategy<Value = Revision> {
 }
 
 prop_compose! {
-    fn step()(
+    fn key_write()(
         sub_revision: u32, key in proptest::collection::vec(any::<u8>(), 1..40), value: Vec<u8>, lease: i64,
         mod_revision in revision(), create_revision in revision(), version in 1..i64::MAX, deleted: bool,
-    ) -> Step {
+    ) -> KeyWrite {
         let key = Bytes::from(key);
         let lease = LeaseId::new(lease);
         let put = KeyValue { key: key.clone(), value: value.into(), create_revision, mod_revision, version, lease };
         let change = if deleted { Change::Delete { key, revision: mod_revision } } else { Change::Put(put) };
-        Step { sub_revision, change }
+        KeyWrite { sub_revision, change }
     }
 }
 
 proptest! {
     #[test]
-    fn a_write_survives_the_snapshot_format(step in step()) {
-        let (key, value) = entry(step.clone());
-        prop_assert_eq!(read_entry(&key, &value), Ok(Entry::Step(step)));
+    fn a_write_survives_the_snapshot_format(key_write in key_write()) {
+        let (key, value) = entry(key_write.clone());
+        prop_assert_eq!(read_entry(&key, &value), Ok(Entry::Write(key_write)));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use proto::{
     etcdserverpb::{AlarmMember, AlarmType},
     mvccpb,
 };
-use store::{Alarm, AlarmKind, Change, KeyValue, Lease, Step};
+use store::{Alarm, AlarmKind, Change, KeyValue, KeyWrite, Lease};
 use types::{LeaseId, Release, Revision};
 
 use crate::wire::convert;
@@ -87,9 +87,9 @@ pub(crate) fn read_revision_key(key: &[u8]) -> Option<(i64, u64, bool)> {
 }
 
 /// A write as an entry of [`KEY`].
-pub(crate) fn entry(step: Step) -> (Vec<u8>, Vec<u8>) {
-    let mut key = revision_key(step.revision().get(), step.sub_revision);
-    let value = match step.change {
+pub(crate) fn entry(key_write: KeyWrite) -> (Vec<u8>, Vec<u8>) {
+    let mut key = revision_key(key_write.revision().get(), key_write.sub_revision);
+    let value = match key_write.change {
         Change::Put(kv) => convert::key_value(kv),
         Change::Delete { key: deleted, .. } => {
             key.push(TOMBSTONE);
@@ -103,7 +103,7 @@ pub(crate) fn entry(step: Step) -> (Vec<u8>, Vec<u8>) {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Entry {
     /// A write.
-    Step(Step),
+    Write(KeyWrite),
     /// An entry without a key, which `etcdutl snapshot restore --bump-revision` writes.
     Filler,
 }
@@ -118,7 +118,7 @@ pub(crate) fn read_entry(key: &[u8], value: &[u8]) -> Result<Entry, &'static str
     let revision = Revision::new(revision).ok_or("a revision is not positive")?;
     let sub_revision = u32::try_from(sub_revision).map_err(|_| "a revision has too many writes")?;
     let change = if deleted { Change::Delete { key: kv.key, revision } } else { put(kv, revision)? };
-    Ok(Entry::Step(Step { sub_revision, change }))
+    Ok(Entry::Write(KeyWrite { sub_revision, change }))
 }
 
 fn put(kv: mvccpb::KeyValue, revision: Revision) -> Result<Change, &'static str> {

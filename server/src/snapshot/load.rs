@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use ca::Ledger;
 use engine::{Batch, Durability, Engine};
-use store::{Change, Load, Loaded, Step};
+use store::{Change, KeyWrite, Load, Loaded};
 
 use crate::snapshot::{
     SnapshotError,
@@ -63,12 +63,12 @@ struct UncheckedKeys {
 }
 
 impl UncheckedKeys {
-    fn record(&mut self, step: &Step) {
-        let key = step.change.key();
-        if self.saved_at.is_none_or(|saved_at| step.revision().get() <= saved_at) || !key.starts_with(b"/mesh/") {
+    fn record(&mut self, key_write: &KeyWrite) {
+        let key = key_write.change.key();
+        if self.saved_at.is_none_or(|saved_at| key_write.revision().get() <= saved_at) || !key.starts_with(b"/mesh/") {
             return;
         }
-        match step.change {
+        match key_write.change {
             Change::Put(_) => self.keys.insert(key.clone()),
             // The registrations of workloads expire in an etcd, too.
             Change::Delete { .. } => self.keys.remove(key),
@@ -111,10 +111,10 @@ fn load_keys(
     const REPORT_BYTES: u64 = 1 << 20;
     let (mut last, mut read, mut reported) = (1, 0, 0);
     source.visit_values(KEY, |key, value| {
-        if let Entry::Step(step) = read_entry(key, value).map_err(|what| invalid_entry(KEY, what))? {
-            last = step.revision().get();
-            unchecked.record(&step);
-            load.step(&step)?;
+        if let Entry::Write(key_write) = read_entry(key, value).map_err(|what| invalid_entry(KEY, what))? {
+            last = key_write.revision().get();
+            unchecked.record(&key_write);
+            load.key_write(&key_write)?;
         }
         read += (key.len() + value.len()) as u64;
         if read - reported >= REPORT_BYTES {

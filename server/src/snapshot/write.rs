@@ -100,11 +100,11 @@ fn write_keys(
     writer: &mut Writer<File>,
 ) -> Result<(), SnapshotError> {
     let mut bucket = writer.bucket(format::KEY.as_bytes())?;
-    for step in export.steps()? {
+    for key_write in export.key_writes()? {
         if stop.is_cancelled() {
             return Err(SnapshotError::Interrupted);
         }
-        let (key, value) = format::entry(step?);
+        let (key, value) = format::entry(key_write?);
         bucket.put(&key, &value)?;
     }
     Ok(bucket.finish()?)

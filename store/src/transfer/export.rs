@@ -4,7 +4,7 @@ use bytes::Bytes;
 use engine::{Cursor, Read};
 use types::Revision;
 
-use super::Step;
+use super::KeyWrite;
 use crate::{
     Alarm, Auth, Change, Lease, StoreError, auth,
     layout::{self, Compacted, HISTORY, HistoryPosition, HistoryRow, KEYS, Row, corrupt},
@@ -78,22 +78,22 @@ impl<'a, R: Read> Export<'a, R> {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub fn steps(&self) -> Result<Steps<'a, R>, StoreError> {
+    pub fn key_writes(&self) -> Result<KeyWrites<'a, R>, StoreError> {
         let mut history = self.from.cursor(HISTORY)?;
         history.seek(&[]);
-        Ok(Steps { from: self.from, history })
+        Ok(KeyWrites { from: self.from, history })
     }
 }
 
 /// An iterator over history.
 #[derive(Debug)]
-pub struct Steps<'a, R> {
+pub struct KeyWrites<'a, R> {
     from: &'a R,
     history: Cursor<'a>,
 }
 
-impl<R: Read> Steps<'_, R> {
-    fn read(&self) -> Result<Option<Step>, StoreError> {
+impl<R: Read> KeyWrites<'_, R> {
+    fn read(&self) -> Result<Option<KeyWrite>, StoreError> {
         let Some((key, row)) = self.history.entry() else {
             self.history.status()?;
             return Ok(None);
@@ -102,7 +102,7 @@ impl<R: Read> Steps<'_, R> {
         let HistoryRow { key, deleted, .. } = HistoryRow::decode(row)?;
         let key = Bytes::copy_from_slice(key);
         let change = if deleted { Change::Delete { key, revision } } else { self.put(key, revision)? };
-        Ok(Some(Step { sub_revision, change }))
+        Ok(Some(KeyWrite { sub_revision, change }))
     }
 
     fn put(&self, key: Bytes, revision: Revision) -> Result<Change, StoreError> {
@@ -115,12 +115,12 @@ impl<R: Read> Steps<'_, R> {
     }
 }
 
-impl<R: Read> Iterator for Steps<'_, R> {
-    type Item = Result<Step, StoreError>;
+impl<R: Read> Iterator for KeyWrites<'_, R> {
+    type Item = Result<KeyWrite, StoreError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let step = self.read().transpose()?;
+        let key_write = self.read().transpose()?;
         self.history.next();
-        Some(step)
+        Some(key_write)
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use engine::{Batch, Cursor, Durability, Engine};
 use types::{LeaseId, Revision};
 
-use super::Step;
+use super::KeyWrite;
 use crate::{
     Alarm, Auth, Change, Lease, StoreError,
     layout::{self, EncodedWrite, HISTORY, HistoryPosition, HistoryRow, KEYS, Meta, Row, corrupt},
@@ -50,7 +50,7 @@ pub struct Loaded {
     /// The store's revision.
     pub revision: Revision,
     /// Number of writes in history.
-    pub steps: u64,
+    pub key_writes: u64,
     /// Number of writes that were left out, because the same revision wrote the key again. In this store, a revision
     /// writes each key once.
     pub left_out: u64,
@@ -68,7 +68,7 @@ pub struct Load<'a> {
     newest: HashMap<Vec<u8>, LatestVersion>,
     leases: BTreeSet<LeaseId>,
     last: Option<HistoryPosition>,
-    steps: u64,
+    key_writes: u64,
     left_out: u64,
 }
 
@@ -82,7 +82,7 @@ struct LatestVersion {
 
 impl std::fmt::Debug for Load<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Load").field("last", &self.last).field("steps", &self.steps).finish_non_exhaustive()
+        f.debug_struct("Load").field("last", &self.last).field("key_writes", &self.key_writes).finish_non_exhaustive()
     }
 }
 
@@ -106,7 +106,7 @@ impl<'a> Load<'a> {
             newest: HashMap::new(),
             leases: BTreeSet::new(),
             last: None,
-            steps: 0,
+            key_writes: 0,
             left_out: 0,
         })
     }
@@ -116,7 +116,7 @@ impl<'a> Load<'a> {
     /// # Errors
     /// [`LoadError::Store`] if the engine fails.
     pub fn lease(&mut self, lease: &Lease) -> Result<(), LoadError> {
-        assert!(self.last.is_none(), "leases come before steps");
+        assert!(self.last.is_none(), "leases come before keys");
         self.batch.put(layout::LEASES, layout::lease_key(lease.id), layout::lease_value(lease));
         self.leases.insert(lease.id);
         self.flush_when_full()
@@ -140,26 +140,26 @@ impl<'a> Load<'a> {
     ///
     /// # Errors
     /// [`LoadError::Impossible`]; [`LoadError::Store`] if the engine fails.
-    pub fn step(&mut self, step: &Step) -> Result<(), LoadError> {
-        let position = HistoryPosition { revision: step.revision(), sub_revision: step.sub_revision };
+    pub fn key_write(&mut self, key_write: &KeyWrite) -> Result<(), LoadError> {
+        let position = HistoryPosition { revision: key_write.revision(), sub_revision: key_write.sub_revision };
         let impossible = |what| Err(LoadError::Impossible { revision: position.revision, what });
         if self.last.is_some_and(|last| last >= position) {
             return impossible("writes are out of order");
         }
-        let (key, put, value) = match &step.change {
+        let (key, put, value) = match &key_write.change {
             Change::Put(kv) => {
                 if kv.version < 1 || kv.create_revision > kv.mod_revision {
                     return impossible("the version or creation revision is invalid");
                 }
                 let (created, version, lease) = (kv.create_revision, kv.version, kv.lease);
-                (&kv.key, Some(Meta { sub_revision: step.sub_revision, created, version, lease }), &kv.value[..])
+                (&kv.key, Some(Meta { sub_revision: key_write.sub_revision, created, version, lease }), &kv.value[..])
             }
             Change::Delete { key, .. } => (key, None, &[][..]),
         };
         let before = self.before(key, position, put)?;
         self.write(key, position, put.map(|meta| (meta, value)), before.as_ref());
         self.last = Some(position);
-        self.steps += 1;
+        self.key_writes += 1;
         self.flush_when_full()
     }
 
@@ -228,7 +228,7 @@ impl<'a> Load<'a> {
         let before = lease(self.newest(key)?);
         self.attach(key, removed, before);
         self.left_out += 1;
-        self.steps -= 1;
+        self.key_writes -= 1;
         Ok(())
     }
 
@@ -280,7 +280,7 @@ impl<'a> Load<'a> {
         self.engine.sync()?;
         Ok(Loaded {
             revision: layout::revision(self.engine)?,
-            steps: self.steps,
+            key_writes: self.key_writes,
             left_out: self.left_out,
             leases: self.leases.len(),
         })

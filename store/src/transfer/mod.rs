@@ -12,21 +12,21 @@ mod load;
 
 use types::Revision;
 
-pub use export::{Export, Steps};
+pub use export::{Export, KeyWrites};
 pub use load::{Load, LoadError, Loaded};
 
 use crate::Change;
 
 /// One write of history.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Step {
+pub struct KeyWrite {
     /// The position within the revision. Positions ascend, but there may be gaps.
     pub sub_revision: u32,
     /// The change of the key.
     pub change: Change,
 }
 
-impl Step {
+impl KeyWrite {
     /// The revision of the write.
     pub fn revision(&self) -> Revision {
         match &self.change {

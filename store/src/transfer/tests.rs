@@ -29,8 +29,8 @@ fn moved(from: &Engine) -> (Engine, Loaded) {
     for alarm in export.alarms().expect("readable") {
         load.alarm(alarm).expect("the engine works");
     }
-    for step in export.steps().expect("readable") {
-        load.step(&step.expect("readable")).expect("in order");
+    for key_write in export.key_writes().expect("readable") {
+        load.key_write(&key_write.expect("readable")).expect("in order");
     }
     let loaded = load.finish(export.compacted(), export.swept()).expect("the engine works");
     assert_eq!(loaded.revision, export.revision());
@@ -94,7 +94,7 @@ proptest! {
     }
 }
 
-fn put(key: &'static str, at: i64, sub_revision: u32, version: i64, lease: Option<i64>) -> Step {
+fn put(key: &'static str, at: i64, sub_revision: u32, version: i64, lease: Option<i64>) -> KeyWrite {
     let change = Change::Put(KeyValue {
         key: key.into(),
         value: "v".into(),
@@ -103,19 +103,19 @@ fn put(key: &'static str, at: i64, sub_revision: u32, version: i64, lease: Optio
         version,
         lease: lease.and_then(LeaseId::new),
     });
-    Step { sub_revision, change }
+    KeyWrite { sub_revision, change }
 }
 
-fn delete(key: &'static str, at: i64, sub_revision: u32) -> Step {
-    Step { sub_revision, change: Change::Delete { key: key.into(), revision: revision(at) } }
+fn delete(key: &'static str, at: i64, sub_revision: u32) -> KeyWrite {
+    KeyWrite { sub_revision, change: Change::Delete { key: key.into(), revision: revision(at) } }
 }
 
-fn loaded(steps: &[Step], compacted: Option<i64>) -> Result<(Engine, Loaded), LoadError> {
+fn loaded(key_writes: &[KeyWrite], compacted: Option<i64>) -> Result<(Engine, Loaded), LoadError> {
     let engine = Engine::in_memory(Store::SPACES);
     let mut load = Load::new(&engine)?;
     let ttl = std::time::Duration::from_secs(9);
     load.lease(&crate::Lease { id: LeaseId::new(1).expect("not 0"), ttl, remaining: None })?;
-    steps.iter().try_for_each(|step| load.step(step))?;
+    key_writes.iter().try_for_each(|key_write| load.key_write(key_write))?;
     let loaded = load.finish(compacted, None)?;
     Ok((engine, loaded))
 }
@@ -124,13 +124,13 @@ fn loaded(steps: &[Step], compacted: Option<i64>) -> Result<(Engine, Loaded), Lo
 fn the_last_write_of_a_key_in_a_revision_wins() {
     let put_then_deleted = [put("a", 2, 0, 1, Some(1)), put("a", 3, 0, 2, None), delete("a", 3, 1)];
     let deleted_then_put = [put("a", 2, 0, 1, Some(1)), delete("a", 3, 0), put("a", 3, 1, 1, Some(1))];
-    for (steps, alive, attached) in [(put_then_deleted, 0, 0), (deleted_then_put, 1, 1)] {
-        let (engine, loaded) = loaded(&steps, None).expect("loads");
-        assert_eq!((loaded.steps, loaded.left_out), (2, 1));
+    for (key_writes, alive, attached) in [(put_then_deleted, 0, 0), (deleted_then_put, 1, 1)] {
+        let (engine, loaded) = loaded(&key_writes, None).expect("loads");
+        assert_eq!((loaded.key_writes, loaded.left_out), (2, 1));
         let (_, view) = open(&engine);
         assert_eq!(view.range(&Range::new(KeyRange::One("a".into()))).expect("readable").count, alive);
         assert_eq!(view.lease_keys(LeaseId::new(1).expect("not 0")).expect("it exists").len(), attached);
-        assert_eq!(moved(&engine).1.steps, 2);
+        assert_eq!(moved(&engine).1.key_writes, 2);
     }
 }
 
@@ -157,8 +157,8 @@ fn a_key_of_a_missing_lease_is_attached_to_none() {
 #[test]
 fn invalid_rows_are_rejected() {
     let cases = [vec![put("a", 2, 0, 0, None)], vec![put("a", 3, 0, 1, None), put("b", 2, 0, 1, None)]];
-    for steps in cases {
-        assert!(matches!(loaded(&steps, None), Err(LoadError::Impossible { .. })), "{steps:?}");
+    for key_writes in cases {
+        assert!(matches!(loaded(&key_writes, None), Err(LoadError::Impossible { .. })), "{key_writes:?}");
     }
     let (engine, _) = loaded(&[], None).expect("loads");
     assert!(matches!(Load::new(&engine), Err(LoadError::NotEmpty)));

@@ -14,14 +14,15 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
+use prost::Message;
 use proto::envoy::{
     config::{
         cluster::v3::Cluster,
-        core::v3::TrafficDirection,
-        listener::v3::{Filter, Listener},
+        core::v3::{TrafficDirection, transport_socket::ConfigType},
+        listener::v3::{Filter, FilterChain, Listener},
         route::v3::{Route, RouteConfiguration, VirtualHost, virtual_host::TlsRequirementType},
     },
-    extensions::transport_sockets::tls::v3::Secret,
+    extensions::transport_sockets::tls::v3::{DownstreamTlsContext, Secret},
 };
 use resources::{
     Id, Protocol, covers,
@@ -161,7 +162,10 @@ impl GatewayPort<'_> {
         authorization: &Authorization,
     ) -> Option<Listener> {
         if has_tls(servers, declared) {
-            let chains = tls::chains(self, servers, declared, authorization);
+            let mut chains = tls::chains(self, servers, declared, authorization);
+            for chain in chains.iter_mut().filter(|chain| self.gateways.proxy.is_envoy && requires_certificate(chain)) {
+                chain.filters.iter_mut().for_each(listener::limit_connection_age);
+            }
             return (!chains.is_empty()).then(|| listener::by_server_name(self.address(), self.port, chains));
         }
         let filters = if is_tcp(servers, declared) {
@@ -292,6 +296,13 @@ fn common_hosts<'a>(
     let served = servers.iter().filter(|(id, _)| *id == gateway).flat_map(|(_, server)| &server.hosts);
     let served = served.filter_map(|host| admitted(host, &gateway.namespace, &service.stored.id().namespace));
     served.flat_map(|served| service.hosts.iter().filter_map(move |host| narrower(host, served))).collect()
+}
+
+fn requires_certificate(chain: &FilterChain) -> bool {
+    let socket = chain.transport_socket.as_ref().and_then(|socket| socket.config_type.as_ref());
+    let Some(ConfigType::TypedConfig(config)) = socket else { return false };
+    let context = DownstreamTlsContext::decode(&config.value[..]).unwrap_or_default();
+    context.require_client_certificate.is_some_and(|required| required.value)
 }
 
 fn has_tls(servers: &PortServers<'_>, declared: &PortListeners<'_>) -> bool {

@@ -1,12 +1,9 @@
 //! The inbound listeners of a sidecar, and the clusters of its workload's ports.
 
-use std::{net::Ipv4Addr, time::Duration};
+use std::net::Ipv4Addr;
 
 use proto::envoy::{
-    config::{
-        cluster::v3::Cluster,
-        listener::v3::{Listener, filter::ConfigType},
-    },
+    config::{cluster::v3::Cluster, listener::v3::Listener},
     extensions::filters::network::http_connection_manager::v3::HttpConnectionManager,
 };
 use resources::{
@@ -35,11 +32,6 @@ use crate::{
     },
     proxy::{Inbound, Proxy},
 };
-
-/// After this time, an Envoy accepts no new request on an inbound connection.
-const ENVOY_CONNECTION_AGE_MAX: Duration = Duration::from_secs(30);
-/// How long an Envoy accepts requests after its first `GOAWAY`. It is longer than a round trip.
-const ENVOY_GOAWAY_DELAY: Duration = Duration::from_millis(500);
 
 /// Other spellings of `x-forwarded-client-cert`. Many applications read `_` in a header name as `-`, and would mistake
 /// a spoofed value for the identity that the proxy verified.
@@ -93,8 +85,8 @@ pub(super) fn listeners(
                 let mut declared = serving(catalog, proxy, inbound).map(|(_, port)| port.protocol).chain([protocol]);
                 let side = Side::Inbound { grpc_web: declared.any(|protocol| protocol == Protocol::GrpcWeb) };
                 let mut http = listener::http(&stats, routes, side, authorization.http(&ports), snapshot);
-                if let Some(ConfigType::TypedConfig(manager)) = http.config_type.as_mut().filter(|_| proxy.is_envoy) {
-                    super::wire::edit(manager, limit_connection_age);
+                if proxy.is_envoy {
+                    listener::limit_connection_age(&mut http);
                 }
                 vec![http]
             } else {
@@ -108,16 +100,6 @@ pub(super) fn listeners(
     };
     let hosts = |inbound| serving(catalog, proxy, inbound).map(|(host, _)| host);
     proxy.inbound.iter().map(|inbound| admit_peers(one(inbound), snapshot, authorization, hosts(inbound))).collect()
-}
-
-/// Envoy checks a certificate only in the handshake, and keeps the policies of a connection's start. So its callers must connect
-/// again soon. Requests in flight are not interrupted.
-fn limit_connection_age(manager: &mut HttpConnectionManager) {
-    let options = manager.common_http_protocol_options.get_or_insert_default();
-    options.max_connection_duration = Some(super::wire::duration(ENVOY_CONNECTION_AGE_MAX));
-    // Closing an idle connection would race with its next request.
-    manager.http1_safe_max_connection_duration = true;
-    manager.drain_timeout = Some(super::wire::duration(ENVOY_GOAWAY_DELAY));
 }
 
 /// How a workload's proxy reads the requests of an HTTP port. It has no routes.

@@ -29,12 +29,17 @@ use super::{
     endpoint::plain,
     http_filters::http_filters,
     names, proxy_headers,
-    wire::{any, boolean, from_ads, ip_socket, number, socket},
+    wire::{any, boolean, edit, from_ads, ip_socket, number, socket},
 };
 use crate::mesh::Snapshot;
 
 /// How long the TLS inspector waits for a client's first bytes.
 const LISTENER_FILTERS_TIMEOUT: Duration = Duration { seconds: 15, nanos: 0 };
+
+/// After this time, an Envoy accepts no new request on a connection whose client has a certificate.
+const ENVOY_CONNECTION_AGE_MAX: Duration = Duration { seconds: 30, nanos: 0 };
+/// How long an Envoy accepts requests after its first `GOAWAY`. It is longer than a round trip.
+const ENVOY_GOAWAY_DELAY: Duration = Duration { seconds: 0, nanos: 500_000_000 };
 
 /// The headers of metadata exchange, which identify the calling workload between proxies. They are removed so that
 /// clients cannot spoof them and applications do not see them.
@@ -124,7 +129,20 @@ pub(super) fn http(
     network_filter("envoy.filters.network.http_connection_manager", any(&manager))
 }
 
-/// The settings of that filter.
+/// Envoy checks a certificate only in the handshake, and keeps the policies of a connection's start. So its callers must connect
+/// again soon. Requests in flight are not interrupted. Other filters than that for HTTP stay as they are.
+pub(super) fn limit_connection_age(filter: &mut Filter) {
+    let Some(filter::ConfigType::TypedConfig(config)) = &mut filter.config_type else { return };
+    edit(config, |manager: &mut HttpConnectionManager| {
+        let options = manager.common_http_protocol_options.get_or_insert_default();
+        options.max_connection_duration = Some(ENVOY_CONNECTION_AGE_MAX);
+        // Closing an idle connection would race with its next request.
+        manager.http1_safe_max_connection_duration = true;
+        manager.drain_timeout = Some(ENVOY_GOAWAY_DELAY);
+    });
+}
+
+/// The settings of the filter for HTTP.
 pub(super) fn connection_manager(
     stat_prefix: &str,
     routes: Routes,

@@ -56,7 +56,7 @@ impl AccessLogService for AccessLogs {
         let (log_name, own) = identifier
             .map(log_and_workload)
             .ok_or_else(|| Status::invalid_argument("the first message names no log"))?;
-        let _reporting = (log_name == MESH_LOG).then(|| shared.requests.envoys.add(open.account()));
+        let _reporting = (log_name == MESH_LOG).then(|| shared.requests.envoys.add(open.spiffe_id()));
         let mut next = Some(first);
         while let Some(message) = next {
             shared.receive_log(&open, &own, &log_name, message);
@@ -71,7 +71,7 @@ impl AccessLogService for AccessLogs {
 
 impl ObserveState {
     fn receive_log(&self, stream: &OpenStream, own: &TrafficPeer, log: &str, message: StreamAccessLogsMessage) {
-        let account = stream.account();
+        let account = stream.spiffe_id();
         let mut requests = logged_requests(message, account, own);
         if log == MESH_LOG {
             self.add_edges(stream.origin(), &own_peer(account, own.clone()), requests.iter().map(edge).collect());

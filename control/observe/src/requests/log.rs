@@ -58,8 +58,8 @@ impl LogStream {
                 }
                 message = self.requests.message() => {
                     let Some(message) = message? else { return Ok(None) };
-                    let account = self.open.account();
-                    let requests = message.requests.into_iter().take(REQUESTS_MAX).map(|request| sanitized(request, account)).collect();
+                    let reporter = self.open.spiffe_id();
+                    let requests = message.requests.into_iter().take(REQUESTS_MAX).map(|request| sanitized(request, reporter)).collect();
                     self.shared.receive_requests(self.open.origin(), requests);
                 }
             }
@@ -79,13 +79,13 @@ impl ObserveState {
 }
 
 /// The request with the proxy's own side as its certificate has it, and texts of bounded length.
-pub(super) fn sanitized(mut request: LoggedRequest, account: &SpiffeId) -> LoggedRequest {
+pub(super) fn sanitized(mut request: LoggedRequest, reporter: &SpiffeId) -> LoggedRequest {
     let source = &mut request.source;
     let destination = &mut request.destination;
     let (own, peer) = if request.inbound { (destination, source) } else { (source, destination) };
     *peer = Some(truncated(peer.take().unwrap_or_default()));
     let claimed = truncated(own.take().unwrap_or_default());
-    *own = Some(TrafficPeer { service: claimed.service.clone(), ..own_peer(account, claimed) });
+    *own = Some(TrafficPeer { service: claimed.service.clone(), ..own_peer(reporter, claimed) });
     for text in [
         &mut request.method,
         &mut request.authority,

@@ -75,7 +75,11 @@ fn hashing(hash: &ConsistentHash) -> (LbPolicy, Option<LbConfig>) {
         let config = MaglevLbConfig { table_size: size(maglev.table_size) };
         return (LbPolicy::Maglev, Some(LbConfig::MaglevLbConfig(config)));
     }
-    let config = RingHashLbConfig { minimum_ring_size: size(hash.ring_size()), ..Default::default() };
+    let config = RingHashLbConfig {
+        minimum_ring_size: size(hash.ring_size()),
+        maximum_ring_size: size(hash.entries_max()),
+        ..Default::default()
+    };
     (LbPolicy::RingHash, Some(LbConfig::RingHashLbConfig(config)))
 }
 

@@ -162,11 +162,16 @@ impl ConsistentHash {
         self.ring_hash.as_ref().map_or(self.minimum_ring_size, |ring| ring.minimum_ring_size)
     }
 
-    /// The entries of its ring or table. Source: Envoy's defaults.
-    pub(crate) fn entries(&self) -> u32 {
-        let (size, default) =
-            self.maglev.as_ref().map_or((self.ring_size(), 1024), |maglev| (maglev.table_size, 65_537));
-        if size == 0 { default } else { size }
+    /// The most entries of its ring or table. Without a maximum, very unequal weights would make a ring grow to millions of points.
+    pub fn entries_max(&self) -> u32 {
+        /// Source: Envoy's default.
+        const MAGLEV_SIZE: u32 = 65_537;
+        const RING_SIZE_ALLOWED: u32 = 16_384;
+        match &self.maglev {
+            Some(maglev) if maglev.table_size == 0 => MAGLEV_SIZE,
+            Some(maglev) => maglev.table_size,
+            None => self.ring_size().saturating_mul(2).clamp(RING_SIZE_ALLOWED, RING_SIZE_MAX),
+        }
     }
 
     fn validate_key(&self, check: &mut Check, field: &str) {

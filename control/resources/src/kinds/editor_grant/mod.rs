@@ -1,5 +1,6 @@
 //! `EditorGrant`: which namespaces an editor may change. `meshstore cluster credential create` writes it.
 
+mod quota;
 mod scope;
 #[cfg(test)]
 mod tests;
@@ -9,6 +10,7 @@ use types::{HOSTS_NAMESPACE, SYSTEM_NAMESPACE};
 use super::{ConfigKind, Names, check::Check};
 use crate::{document::field::message, host::ROOT_NAMESPACE};
 
+pub use quota::Usage;
 pub use scope::EditorScope;
 
 message! {

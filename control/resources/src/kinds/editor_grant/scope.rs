@@ -15,19 +15,18 @@ use crate::{
     kinds::{
         Id, Issue, Kind, Resource, Spec, Stored,
         check::Check,
-        destination_rule::{ClientTls, ConsistentHash, DestinationRule},
+        destination_rule::{ClientTls, DestinationRule},
         gateway_api::{AttachmentPoint, Backend, Route},
         objective::Objective,
         service_entry::ServiceEntry,
         sidecar::Sidecar,
+        telemetry::Telemetry,
         virtual_service::VirtualService,
     },
 };
 
 const MAKE_PRIVATE: &str = "set exportTo: [\".\"], or ask an administrator";
 const ASK_ADMINISTRATOR: &str = "ask an administrator";
-/// Enough for Maglev's default table with three subsets.
-const HASH_ENTRIES_MAX: usize = 300_000;
 
 /// The namespaces and hosts of one editor.
 #[derive(Debug)]
@@ -95,12 +94,6 @@ impl EditorScope {
                 let message = "an editor cannot make a proxy read a file of its host";
                 check.issue("spec.trafficPolicy", message, "name a Secret in credentialName");
             }
-            Spec::DestinationRule(rule) if hash_entries(rule) > HASH_ENTRIES_MAX => {
-                let message = format!(
-                    "an editor's consistent hashing can have at most {HASH_ENTRIES_MAX} entries, over all subsets of a rule"
-                );
-                check.issue("spec.trafficPolicy", message, "use ringHash, with a smaller minimumRingSize");
-            }
             Spec::DestinationRule(rule) if !self.is_private(&rule.export_to) && rule.selector().is_none() => {
                 self.destination_rule(rule, &mut check);
             }
@@ -125,6 +118,9 @@ impl EditorScope {
                     message,
                     "leave out captureMode: NONE, HTTP_PROXY and bind, or ask an administrator",
                 );
+            }
+            Spec::Telemetry(telemetry) if reads_environment(telemetry) => {
+                check.issue("spec.tracing", "an editor cannot read the environment of proxies", "use a literal");
             }
             Spec::Objective(objective) => self.objective(objective, &mut check),
             Spec::HttpRoute(_) | Spec::GrpcRoute(_) | Spec::TlsRoute(_) | Spec::TcpRoute(_) => {
@@ -270,19 +266,18 @@ fn names_file(rule: &DestinationRule) -> bool {
     rule.policies().any(|policy| {
         let mut settings = policy.port_level_settings.iter().map(|port| &port.tls).chain([&policy.tls]).flatten();
         settings.any(|tls| {
-            let paths = [&tls.private_key, &tls.client_certificate, &tls.ca_crl];
-            paths.iter().any(|path| !path.is_empty()) || !["", "system"].contains(&tls.ca_certificates.as_str())
+            let paths = [&tls.private_key, &tls.client_certificate, &tls.ca_certificates, &tls.ca_crl];
+            paths.iter().any(|path| !path.is_empty())
         })
     })
 }
 
-/// The most entries that the hash tables of one port of the rule's host can have together. Every proxy that follows it builds them.
-fn hash_entries(rule: &DestinationRule) -> usize {
-    let balancers = rule.policies().flat_map(|policy| {
-        policy.port_level_settings.iter().map(|port| &port.load_balancer).chain([&policy.load_balancer]).flatten()
-    });
-    let largest = balancers.filter_map(|balancer| balancer.consistent_hash.as_ref()).map(ConsistentHash::entries).max();
-    largest.unwrap_or_default() as usize * (rule.subsets.len() + 1)
+/// The environment of a proxy can hold its secrets.
+fn reads_environment(telemetry: &Telemetry) -> bool {
+    let mut tags = telemetry.tracing.iter().flat_map(|tracing| tracing.custom_tags.values());
+    tags.any(|tag| {
+        tag.environment.is_some() || tag.formatter.iter().any(|format| format.value.contains("%ENVIRONMENT("))
+    })
 }
 
 /// Other users of a host, or other hosts, could use such a port, and another program may need it.

@@ -10,6 +10,7 @@ fn rejected_fields(kind: &str, spec: &str) -> Vec<String> {
         "Service" => "v1",
         "HTTPRoute" | "TCPRoute" | "ListenerSet" => "gateway.networking.k8s.io/v1",
         "AuthorizationPolicy" => "security.istio.io/v1",
+        "Telemetry" => "telemetry.istio.io/v1",
         "Objective" | "EditorGrant" | "TelemetryBackend" => "meshstore.io/v1",
         _ => "networking.istio.io/v1",
     };
@@ -92,11 +93,8 @@ fn an_editor_takes_nothing_of_another_namespace() {
             "{host: web, exportTo: [.], trafficPolicy: {tls: {mode: SIMPLE, caCertificates: /dev/zero}}}",
             "spec.trafficPolicy",
         ),
-        (
-            "DestinationRule",
-            "{host: web, trafficPolicy: {loadBalancer: {consistentHash: {ringHash: {minimumRingSize: 8000000}}}}}",
-            "spec.trafficPolicy",
-        ),
+        ("Telemetry", "{tracing: [{customTags: {x: {environment: {name: KEY}}}}]}", "spec.tracing"),
+        ("Telemetry", "{tracing: [{customTags: {x: {formatter: {value: '%ENVIRONMENT(KEY)%'}}}}]}", "spec.tracing"),
         ("ListenerSet", "{parentRef: {name: public, namespace: edge}}", "spec.parentRef"),
         ("TCPRoute", "{parentRefs: [{name: public, namespace: edge}]}", "spec.hostnames"),
         (
