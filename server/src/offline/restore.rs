@@ -89,7 +89,7 @@ pub async fn restore_snapshot(
     let revoked = member.revoke_secrets().await.map_err(member_error)?;
     let restored = RestoreSummary {
         revision: loaded.revision.get(),
-        writes: loaded.steps,
+        writes: loaded.key_writes,
         left_out: loaded.left_out,
         leases: loaded.leases,
         trust_domain: trust_domain(&member.ledger())?,
