@@ -18,7 +18,7 @@
 //! the `snapshot` that all `worker`s share, `upstream` sends it to an endpoint, and `telemetry` counts it.
 //!
 //! Above that path is what drives it: `run`, the `ads` client that builds each snapshot with the crate `xds`, `admin` and
-//! `reports`. Below it is what several steps share: `body`, `http1`, `io`, `settings`.
+//! `reports`. Below it is what several steps share: `body`, `settings`, and the crate `http1`.
 //!
 //! Beside it, `agent` keeps the proxy's `identity`, its connection to the control plane's `servers`, its registration and the `workload_api`.
 //! `envoy` runs an Envoy with the same agent in place of our data plane.
@@ -40,9 +40,7 @@ pub mod fuzzing;
 mod handover;
 mod health;
 mod http;
-mod http1;
 mod identity;
-mod io;
 mod listener;
 mod node;
 mod probe;

@@ -9,10 +9,10 @@ use std::{
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use http1::{BodyLength, BufferedSocket, Decoded, Decoder};
 use parking_lot::Mutex;
 
 use super::{BodyError, ClientBody};
-use crate::http1::{BodyLength, BufferedSocket, Decoded, Decoder};
 
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 

@@ -26,6 +26,7 @@ use std::{
 use bytes::Bytes;
 use http::StatusCode;
 use http_body::{Body, Frame, SizeHint};
+use http1::Malformed;
 use net::http2::Incoming;
 use tokio::time::{Instant, Sleep, sleep_until};
 
@@ -34,7 +35,6 @@ use self::{
     client_stream::ClientStream,
     tee::{MirroredBody, Tee},
 };
-use crate::http1::Malformed;
 
 pub(crate) use self::{
     client_stream::SharedSocket,

@@ -1,9 +1,9 @@
 //! Reads and normalizes requests from arbitrary bytes.
 
+use bytes::BytesMut;
 use http::{Method, Request, Uri, Version, header::HOST, request::Parts};
+use http1::{BodyLength, Decoded, Decoder, HeadLimits, take_request, take_response};
 use xds::{EscapedSlashes, PathRules, RequestRules, normalize};
-
-use crate::http1::read_any;
 
 /// Normalizes a request, and checks that the result is unambiguous. The first of `bytes` chooses method, version and
 /// rules; then follows an HTTP/1.1 message, or the `host` header, a zero and the target.
@@ -32,6 +32,24 @@ pub fn request(bytes: &[u8]) {
     }
     let Ok(request) = request.body(()) else { return };
     check(request.into_parts().0, rules);
+}
+
+/// Reads arbitrary bytes as a request or a response, with its body.
+fn read_any(bytes: &[u8]) -> Option<Parts> {
+    let limits = HeadLimits { bytes: 16 << 10, headers: 100, target_bytes: 8 << 10 };
+    let body = |length: BodyLength, mut input: BytesMut| {
+        let mut decoder = Decoder::from(length);
+        while let Ok(Decoded::Data(_) | Decoded::Trailers(_)) = decoder.decode(&mut input) {}
+    };
+    let mut input = BytesMut::from(bytes);
+    if let Ok(Some(head)) = take_response(&mut input, &mut 0, &Method::GET, limits) {
+        body(head.length, input);
+        return None;
+    }
+    let mut input = BytesMut::from(bytes);
+    let head = take_request(&mut input, &mut 0, limits).ok()??;
+    body(head.length, input);
+    Some(head.parts)
 }
 
 fn check(mut parts: Parts, rules: RequestRules) {

@@ -3,6 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use http::request::Parts;
+use http1::BufferedSocket;
 use net::Activity;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -13,8 +14,7 @@ use super::{
     http1_server, http2_server,
 };
 use crate::{
-    body::BodyError, downstream::Downstream, http1::BufferedSocket, telemetry::TagsId, upstream::PinnedConnections,
-    worker::ProxyShared,
+    body::BodyError, downstream::Downstream, telemetry::TagsId, upstream::PinnedConnections, worker::ProxyShared,
 };
 
 /// A connection with the latest configuration of its listener.

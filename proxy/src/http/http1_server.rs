@@ -18,6 +18,11 @@ use std::{
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body::{Body, Frame};
+use http1::{
+    BodyLength, BufferedSocket, DeadlineTimer, HeadLimits, Malformed, MalformedHead, Outgoing, RequestHead,
+    ResponseContext, first_line, take_request,
+};
+use net::ByteStream;
 use tokio_util::sync::WaitForCancellationFuture;
 
 use super::{
@@ -27,13 +32,7 @@ use super::{
     response_body::ResponseBody,
     tunnel::Tunnel,
 };
-use crate::{
-    body::SharedSocket,
-    http1::{
-        BodyLength, BufferedSocket, DeadlineTimer, HeadLimits, Malformed, MalformedHead, Outgoing, RequestHead,
-        ResponseContext, first_line, take_request,
-    },
-};
+use crate::body::SharedSocket;
 
 /// How long an idle connection that drains waits for a last request.
 const DRAIN_GRACE: Duration = Duration::from_secs(1);
@@ -120,8 +119,8 @@ impl Drop for Server {
     fn drop(&mut self) {
         let socket = self.shared.0.lock().socket.take();
         if let Some(socket) = socket.filter(|_| self.outgoing.ends_with_connection()) {
-            // Otherwise the client could mistake a partial body for the whole. If it fails, the client is gone.
-            let _reset = socket.reset_on_close();
+            // Otherwise the client could mistake a partial body for the whole.
+            socket.reset_on_close(true);
         }
     }
 }

@@ -24,6 +24,7 @@ use http::{
 };
 use http_body::Body;
 use http_body_util::BodyExt;
+use http1::{BufferedSocket, date};
 use net::http2::{FrameMeter, Incoming, Outgoing, SendBodyError, TunnelStream, strip_connection_headers};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -39,11 +40,7 @@ use super::{
     response_body::ResponseBody,
     tunnel::{from_connect, to_connect_response},
 };
-use crate::{
-    body::{ClientBody, RequestBody},
-    http1::{BufferedSocket, date},
-    io::ByteStream,
-};
+use crate::body::{ClientBody, RequestBody};
 
 /// How often a silent client is pinged, and how long it has to respond.
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_mins(1), Duration::from_secs(20));
@@ -95,7 +92,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
 /// Runs the connection for one poll, and starts a task for each new stream. Ready when it has closed or is flooded.
 fn poll_streams(
     cx: &mut Context<'_>,
-    connection: &mut Connection<impl ByteStream, Bytes>,
+    connection: &mut Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
     meter: &FrameMeter,
     versions: &ConnectionVersions,
     streams: &mut JoinSet<()>,

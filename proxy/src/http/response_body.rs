@@ -7,13 +7,13 @@ use std::{
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use net::ByteStream;
 use net::http2::Incoming;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::{grpc_web::ResponseEncoder, reply::Failure, report::Report, tunnel::Tunnel};
 use crate::{
     body::BodyError,
-    io::ByteStream,
     upstream::{H2Upload, PooledConnection, UpstreamBody},
 };
 

@@ -11,10 +11,10 @@ use http::{
     header::{CONTENT_LENGTH, SEC_WEBSOCKET_KEY},
     request, response,
 };
+use net::ByteStream;
 
 use super::{access::RequestAuthorization, report::Report};
 use crate::{
-    io::ByteStream,
     tcp,
     upstream::PooledConnection,
     websocket::{mark_upgrade, new_key},

@@ -10,7 +10,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use futures_util::future::OptionFuture;
-use net::{Revocable, Slot, expiry};
+use net::{Io, Revocable, Slot, expiry};
 use tls::RevocationWatch;
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -31,7 +31,7 @@ use super::{
     proxy_protocol,
     serve::ActiveConnection,
 };
-use crate::{capture::CaptureState, downstream::Downstream, io::Io, worker::ProxyShared};
+use crate::{capture::CaptureState, downstream::Downstream, worker::ProxyShared};
 
 /// Wait after an accept that failed, for example for lack of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);

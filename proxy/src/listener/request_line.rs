@@ -13,13 +13,15 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use http1::BufferedSocket;
+use net::ByteStream;
 use tokio::{
     io::{AsyncRead, ReadBuf},
     time::timeout,
 };
 
 use super::detect::{LINE_TIMEOUT, START_BYTES_MAX};
-use crate::{http1::BufferedSocket, tcp::Attempt};
+use crate::tcp::Attempt;
 
 const METHODS: [&[u8]; 10] =
     [b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"CONNECT", b"OPTIONS", b"TRACE", b"PATCH", b"PRI"];
@@ -87,6 +89,12 @@ impl AsyncRead for TcpClient {
             FirstLine::LikelyRequest | FirstLine::Undecided => {}
         }
         Poll::Ready(Ok(()))
+    }
+}
+
+impl ByteStream for TcpClient {
+    fn reset_on_close(&self, resets: bool) {
+        self.socket.reset_on_close(resets);
     }
 }
 

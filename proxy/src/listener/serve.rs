@@ -10,6 +10,8 @@ use std::{
     sync::Arc,
 };
 
+use http1::BufferedSocket;
+use net::Io;
 use tokio::{sync::watch, time::timeout};
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_util::sync::CancellationToken;
@@ -28,8 +30,6 @@ use super::{
 use crate::{
     downstream::Downstream,
     http::{self, HttpConnection},
-    http1::BufferedSocket,
-    io::Io,
     tcp::{self, Attempt},
     upstream::PinnedConnections,
 };

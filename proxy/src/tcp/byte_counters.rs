@@ -5,10 +5,11 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    time::{Instant, sleep_until},
+};
 use tokio_util::io::InspectReader;
-
-use crate::io::ByteStream;
 
 /// The bytes that passed a connection, and the time of the last one.
 pub(crate) struct ByteCounters {
@@ -46,9 +47,9 @@ impl ByteCounters {
     /// Both sides of the connection, which count the bytes that are read from them.
     pub(super) fn wrap(
         &self,
-        client: impl ByteStream,
-        endpoint: impl ByteStream,
-    ) -> (impl ByteStream, impl ByteStream) {
+        client: impl AsyncRead + AsyncWrite + Unpin,
+        endpoint: impl AsyncRead + AsyncWrite + Unpin,
+    ) -> (impl AsyncRead + AsyncWrite + Unpin, impl AsyncRead + AsyncWrite + Unpin) {
         (
             InspectReader::new(client, |bytes| self.count(&self.from_client, bytes)),
             InspectReader::new(endpoint, |bytes| self.count(&self.from_endpoint, bytes)),

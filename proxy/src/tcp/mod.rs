@@ -9,13 +9,13 @@ mod report;
 use std::{net::SocketAddr, sync::Arc};
 
 use futures_util::future::OptionFuture;
+use http1::BufferedSocket;
+use net::ByteStream;
 use xds::{ConnectionInfo, ResponseFlags, TcpConfig, TcpTimeouts};
 
 use self::report::Report;
 use crate::{
     downstream::Downstream,
-    http1::BufferedSocket,
-    io::ByteStream,
     resolve::HostFailure,
     telemetry::PeerLabelsId,
     upstream::{Cluster, ConnectFailure, InFlightGuard, Permit, Resource},

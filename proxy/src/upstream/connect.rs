@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use net::Revocable;
+use net::{Io, Revocable};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{net::TcpStream, time::timeout};
 use types::SpiffeId;
@@ -18,7 +18,6 @@ use super::{
     pool::HttpVersion,
     proxy_protocol,
 };
-use crate::io::Io;
 
 /// After this time without a connection, other requests prefer other endpoints.
 const SLOW_CONNECT: Duration = Duration::from_secs(1);

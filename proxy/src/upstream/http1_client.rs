@@ -16,14 +16,12 @@ use std::{
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Method, Request, StatusCode, response};
 use http_body::{Body, Frame};
-
-use crate::{
-    body::{BodyError, RequestBody},
-    http1::{
-        BodyLength, BufferedSocket, Decoded, Decoder, HeadLimits, Malformed, Outgoing, ResponseHead, take_response,
-    },
-    io::Io,
+use http1::{
+    BodyLength, BufferedSocket, Decoded, Decoder, HeadLimits, Malformed, Outgoing, ResponseHead, take_response,
 };
+use net::Io;
+
+use crate::body::{BodyError, RequestBody};
 
 /// Interim responses that an endpoint may send for one request.
 const INTERIM_MAX: u32 = 16;

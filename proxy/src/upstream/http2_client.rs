@@ -24,13 +24,13 @@ use http::{
     uri::Scheme,
 };
 use http_body::Body;
+use net::Io;
 use net::http2::{FrameMeter, Incoming, Outgoing, SendBodyError, TunnelStream, strip_connection_headers};
 use xds::Transport;
 
 use super::{SendFailure, UpstreamBody, endpoint::ConnectionSettings};
 use crate::{
     body::{BodyError, RequestBody},
-    io::Io,
     websocket::ExtendedConnect,
 };
 

@@ -16,6 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use http1::BufferedSocket;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 use xds::{TcpTimeouts, Thresholds};
@@ -27,7 +28,7 @@ use super::{
     http1_client::Client,
     http2_client,
 };
-use crate::{http1::BufferedSocket, telemetry::PeerLabelsId};
+use crate::telemetry::PeerLabelsId;
 
 /// Idle and shared connections.
 #[derive(Default)]

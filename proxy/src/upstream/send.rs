@@ -3,6 +3,8 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use http::{Method, Request, Response, StatusCode, Version, response};
+use http1::Malformed;
+use net::ByteStream;
 use net::http2::Incoming;
 use xds::Protocol;
 
@@ -15,8 +17,6 @@ use super::{
 };
 use crate::{
     body::{BodyError, RequestBody},
-    http1::Malformed,
-    io::ByteStream,
     telemetry::PeerLabelsId,
 };
 

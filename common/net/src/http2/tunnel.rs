@@ -12,6 +12,7 @@ use http_body::Body;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{Incoming, outgoing::poll_window};
+use crate::ByteStream;
 
 /// Both halves of a stream. A reset is an error, and dropping it before its end resets it.
 pub struct TunnelStream {
@@ -55,4 +56,9 @@ impl AsyncWrite for TunnelStream {
         let _ended = self.outgoing.send_data(Bytes::new(), true);
         Poll::Ready(Ok(()))
     }
+}
+
+impl ByteStream for TunnelStream {
+    /// Only a shutdown ends it in order.
+    fn reset_on_close(&self, _: bool) {}
 }

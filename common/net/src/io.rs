@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use net::Revocable;
 use socket2::SockRef;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -15,28 +14,46 @@ use tokio::{
 };
 use tokio_rustls::{TlsStream, rustls::pki_types::CertificateDer};
 
-/// A whole connection, or one stream of HTTP/2.
-pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+use crate::Revocable;
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
+/// A whole connection, or one stream of HTTP/2.
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {
+    /// Decides whether the peer sees a reset when the stream is dropped, or an orderly end. A reset discards unsent bytes.
+    fn reset_on_close(&self, resets: bool);
+}
+
+impl ByteStream for Box<dyn ByteStream> {
+    fn reset_on_close(&self, resets: bool) {
+        (**self).reset_on_close(resets);
+    }
+}
+
+impl ByteStream for Io {
+    fn reset_on_close(&self, resets: bool) {
+        // It fails only if the connection is gone.
+        let _gone = self.socket().set_linger(resets.then_some(Duration::ZERO));
+    }
+}
 
 /// A byte stream to a client or an endpoint.
-pub(crate) enum Io {
+pub enum Io {
+    /// Without TLS.
     Plain(TcpStream),
+    /// With TLS, as its client or its server.
     Tls(Box<Revocable<TlsStream<TcpStream>>>),
 }
 
 impl Io {
-    /// Decides whether a client without TLS sees an error when the connection closes, or a regular end.
-    pub(crate) fn reset_on_close(&self, resets: bool) {
-        if let Self::Plain(tcp) = self {
-            // If it fails, the client sees a regular end.
-            let _kept = SockRef::from(tcp).set_linger(resets.then_some(Duration::ZERO));
+    /// The TCP socket.
+    pub fn socket(&self) -> SockRef<'_> {
+        match self {
+            Self::Plain(tcp) => SockRef::from(tcp),
+            Self::Tls(tls) => SockRef::from(tls.get_ref().get_ref().0),
         }
     }
 
     /// The certificates that the peer has presented.
-    pub(crate) fn peer_certificates(&self) -> &[CertificateDer<'static>] {
+    pub fn peer_certificates(&self) -> &[CertificateDer<'static>] {
         match self {
             Self::Plain(_) => &[],
             Self::Tls(tls) => tls.get_ref().get_ref().1.peer_certificates().unwrap_or_default(),
@@ -44,7 +61,7 @@ impl Io {
     }
 
     /// Whether ALPN chose HTTP/2.
-    pub(crate) fn negotiated_h2(&self) -> bool {
+    pub fn negotiated_h2(&self) -> bool {
         match self {
             Self::Plain(_) => false,
             Self::Tls(tls) => tls.get_ref().get_ref().1.alpn_protocol() == Some(b"h2"),

@@ -18,11 +18,16 @@ const LAST: &[u8] = b"\r\n0\r\n\r\n";
 
 /// The rest of a body.
 #[derive(Debug)]
-pub(crate) enum Decoder {
+pub enum Decoder {
+    /// This many bytes.
     Exact(u64),
+    /// All bytes until the connection closes.
     UntilClose,
+    /// The size of the next chunk comes next.
     ChunkLine,
+    /// This many bytes of the current chunk.
     Chunk(u64),
+    /// The CR LF after a chunk comes next.
     ChunkEnd,
     /// The number of bytes that were searched for the end of the trailers.
     Trailers(usize),
@@ -32,9 +37,12 @@ pub(crate) enum Decoder {
 
 /// What the buffered bytes contain next.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Decoded {
+pub enum Decoded {
+    /// A part of the body.
     Data(Bytes),
+    /// The trailers, which end it.
     Trailers(HeaderMap),
+    /// The end of a body without trailers.
     End,
     /// More bytes must be read first.
     Incomplete,
@@ -52,12 +60,12 @@ impl From<BodyLength> for Decoder {
 
 impl Decoder {
     /// Whether the body was read completely.
-    pub(crate) fn is_done(&self) -> bool {
+    pub fn is_done(&self) -> bool {
         matches!(self, Self::Exact(0))
     }
 
     /// The bytes that are left, if that is known.
-    pub(crate) fn left(&self) -> Option<u64> {
+    pub fn left(&self) -> Option<u64> {
         match self {
             Self::Exact(left) => Some(*left),
             _ => None,
@@ -65,7 +73,7 @@ impl Decoder {
     }
 
     /// Takes the next part of the body out of `input`.
-    pub(crate) fn decode(&mut self, input: &mut BytesMut) -> Result<Decoded, Malformed> {
+    pub fn decode(&mut self, input: &mut BytesMut) -> Result<Decoded, Malformed> {
         self.decode_next(input).inspect_err(|why| *self = Self::Failed(*why))
     }
 

@@ -17,38 +17,46 @@ const HEADERS_MAX: usize = 512;
 
 /// Limits of a head.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct HeadLimits {
-    pub(crate) bytes: usize,
-    pub(crate) headers: usize,
-    pub(crate) target_bytes: usize,
+pub struct HeadLimits {
+    /// Bytes of the start line and the headers.
+    pub bytes: usize,
+    /// The number of headers.
+    pub headers: usize,
+    /// Bytes of a request's target.
+    pub target_bytes: usize,
 }
 
 /// The head of a request.
 #[derive(Debug)]
-pub(crate) struct RequestHead {
-    pub(crate) parts: request::Parts,
-    pub(crate) length: BodyLength,
+pub struct RequestHead {
+    /// Method, target and headers.
+    pub parts: request::Parts,
+    /// The framing of its body.
+    pub length: BodyLength,
     /// Whether the client wants to use the connection again.
-    pub(crate) keep_alive: bool,
+    pub keep_alive: bool,
     /// Whether the client waits for `100 Continue` before it sends the body.
-    pub(crate) expects_continue: bool,
+    pub expects_continue: bool,
 }
 
 /// A head that was rejected.
 #[derive(Debug)]
-pub(crate) struct MalformedHead {
-    pub(crate) why: Malformed,
+pub struct MalformedHead {
+    /// What is wrong.
+    pub why: Malformed,
     /// What had arrived of it.
-    pub(crate) head: Bytes,
+    pub head: Bytes,
 }
 
 /// The head of a response.
 #[derive(Debug)]
-pub(crate) struct ResponseHead {
-    pub(crate) parts: response::Parts,
-    pub(crate) length: BodyLength,
+pub struct ResponseHead {
+    /// Status and headers.
+    pub parts: response::Parts,
+    /// The framing of its body.
+    pub length: BodyLength,
     /// Whether the endpoint lets us use the connection again.
-    pub(crate) keep_alive: bool,
+    pub keep_alive: bool,
 }
 
 /// The length of the head at the start of `input`; `None` while its end has not arrived. `searched` remembers how far
@@ -69,7 +77,7 @@ pub(crate) fn head_length(input: &[u8], searched: &mut usize, strict: bool) -> R
 }
 
 /// Takes a request's head out of `input`, once it is complete.
-pub(crate) fn take_request(
+pub fn take_request(
     input: &mut BytesMut,
     searched: &mut usize,
     limits: HeadLimits,
@@ -160,7 +168,7 @@ fn uri(method: &Method, target: Bytes) -> Result<Uri, Malformed> {
 }
 
 /// Takes a response's head out of `input`, once it is complete.
-pub(crate) fn take_response(
+pub fn take_response(
     input: &mut BytesMut,
     searched: &mut usize,
     method: &Method,
@@ -262,7 +270,7 @@ fn keeps_alive(version: Version, headers: &HeaderMap) -> bool {
 }
 
 /// What can be read of a malformed request, for the access log: its method and target.
-pub(crate) fn first_line(input: &[u8]) -> (String, String) {
+pub fn first_line(input: &[u8]) -> (String, String) {
     const SHOWN_MAX: usize = 1 << 10;
     let line = input.split(|byte| matches!(byte, b'\r' | b'\n')).next().unwrap_or_default();
     let mut words = line.split(|byte| *byte == b' ').map(|word| {
@@ -270,26 +278,6 @@ pub(crate) fn first_line(input: &[u8]) -> (String, String) {
         shown.chars().filter(|shown| !shown.is_control()).collect()
     });
     (words.next().unwrap_or_default(), words.next().unwrap_or_default())
-}
-
-/// Reads arbitrary bytes as a request or a response, with its body. For the fuzz target.
-#[cfg(any(test, feature = "fuzzing"))]
-pub(crate) fn read_any(bytes: &[u8]) -> Option<request::Parts> {
-    use super::decoder::{Decoded, Decoder};
-    let limits = HeadLimits { bytes: 16 << 10, headers: 100, target_bytes: 8 << 10 };
-    let body = |length: BodyLength, mut input: BytesMut| {
-        let mut decoder = Decoder::from(length);
-        while let Ok(Decoded::Data(_) | Decoded::Trailers(_)) = decoder.decode(&mut input) {}
-    };
-    let mut input = BytesMut::from(bytes);
-    if let Ok(Some(head)) = take_response(&mut input, &mut 0, &Method::GET, limits) {
-        body(head.length, input);
-        return None;
-    }
-    let mut input = BytesMut::from(bytes);
-    let head = take_request(&mut input, &mut 0, limits).ok()??;
-    body(head.length, input);
-    Some(head.parts)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! HTTP/1.1 on the wire (RFC 9112), towards clients and endpoints.
 //!
 //! Owns: reading and writing message heads, and the framing of bodies.
-//! In:   byte streams, responses for clients from `http`, requests for endpoints from `upstream`.
+//! In:   byte streams, responses for clients, requests for endpoints.
 //! Out:  requests of clients, responses of endpoints.
 //!
 //! - A message has one length that every reader agrees on, or it is rejected.
@@ -15,11 +15,9 @@ mod framing;
 mod head;
 mod outgoing;
 
-pub(crate) use buffered_socket::BufferedSocket;
-pub(crate) use deadline::DeadlineTimer;
-pub(crate) use decoder::{Decoded, Decoder};
-pub(crate) use framing::{BodyLength, Malformed};
-#[cfg(any(test, feature = "fuzzing"))]
-pub(crate) use head::read_any;
-pub(crate) use head::{HeadLimits, MalformedHead, RequestHead, ResponseHead, first_line, take_request, take_response};
-pub(crate) use outgoing::{Outgoing, ResponseContext, date};
+pub use buffered_socket::BufferedSocket;
+pub use deadline::DeadlineTimer;
+pub use decoder::{Decoded, Decoder};
+pub use framing::{BodyLength, Malformed};
+pub use head::{HeadLimits, MalformedHead, RequestHead, ResponseHead, first_line, take_request, take_response};
+pub use outgoing::{Outgoing, ResponseContext, date};

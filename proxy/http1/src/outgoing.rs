@@ -17,11 +17,11 @@ use http::{
 use tokio::io::AsyncWrite;
 
 use super::framing::BodyLength;
-use crate::io::Io;
+use net::Io;
 
 /// One message on its way out: its head and the part of the body that is written now.
 #[derive(Default)]
-pub(crate) struct Outgoing {
+pub struct Outgoing {
     /// The head, and the line that begins a chunk.
     head: BytesMut,
     data: Bytes,
@@ -32,12 +32,12 @@ pub(crate) struct Outgoing {
     /// The bytes that a body of known length still needs.
     left: Option<u64>,
     /// Whether any byte of the message was written.
-    pub(crate) begun: bool,
+    pub begun: bool,
 }
 
 impl Outgoing {
     /// Begins a request.
-    pub(crate) fn request(&mut self, head: &request::Parts, length: BodyLength) {
+    pub fn request(&mut self, head: &request::Parts, length: BodyLength) {
         self.begin(length);
         let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
         self.put(&[head.method.as_str().as_bytes(), b" ", target.as_bytes(), b" HTTP/1.1\r\n"]);
@@ -54,7 +54,7 @@ impl Outgoing {
     }
 
     /// Begins a response. Returns whether the connection can be used again.
-    pub(crate) fn response(
+    pub fn response(
         &mut self,
         head: &response::Parts,
         to: &ResponseContext,
@@ -135,7 +135,7 @@ impl Outgoing {
     ///
     /// # Errors
     /// The body is longer than its head says.
-    pub(crate) fn data(&mut self, data: Bytes) -> io::Result<()> {
+    pub fn data(&mut self, data: Bytes) -> io::Result<()> {
         if data.is_empty() {
             return Ok(());
         }
@@ -154,7 +154,7 @@ impl Outgoing {
     ///
     /// # Errors
     /// The body is shorter than its head says.
-    pub(crate) fn end(&mut self, trailers: Option<&HeaderMap>) -> io::Result<()> {
+    pub fn end(&mut self, trailers: Option<&HeaderMap>) -> io::Result<()> {
         if self.left.is_some_and(|left| left > 0) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -174,22 +174,22 @@ impl Outgoing {
     }
 
     /// Whether the next part of the body can be added. The first part may leave together with the head.
-    pub(crate) fn takes_body(&self) -> bool {
+    pub fn takes_body(&self) -> bool {
         self.data.is_empty() && self.tail.is_empty() && (self.head.is_empty() || !self.begun)
     }
 
     /// Whether only the end of the connection ends the body.
-    pub(crate) fn ends_with_connection(&self) -> bool {
+    pub fn ends_with_connection(&self) -> bool {
         self.until_close
     }
 
     /// Whether nothing waits to be written.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.head.is_empty() && self.data.is_empty() && self.tail.is_empty()
     }
 
     /// Writes everything that was added.
-    pub(crate) fn poll_write(&mut self, io: &mut Io, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub fn poll_write(&mut self, io: &mut Io, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.is_empty() {
             let parts = [IoSlice::new(&self.head), IoSlice::new(&self.data), IoSlice::new(self.tail)];
             let written = ready!(Pin::new(&mut *io).poll_write_vectored(cx, &parts))?;
@@ -205,13 +205,16 @@ impl Outgoing {
 
 /// What a response must know about its request.
 #[derive(Clone, Debug)]
-pub(crate) struct ResponseContext {
-    pub(crate) method: Method,
-    pub(crate) version: Version,
+pub struct ResponseContext {
+    /// Its method.
+    pub method: Method,
+    /// Its version of HTTP.
+    pub version: Version,
 }
 
 impl ResponseContext {
-    pub(crate) fn has_body(&self, status: StatusCode) -> bool {
+    /// Whether a response with this status has a body.
+    pub fn has_body(&self, status: StatusCode) -> bool {
         let empty = matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
         let tunnel = self.method == Method::CONNECT && status.is_success();
         !empty && !tunnel && !status.is_informational() && self.method != Method::HEAD
@@ -219,7 +222,7 @@ impl ResponseContext {
 }
 
 /// The value of the `date` header, which changes once a second.
-pub(crate) fn date() -> HeaderValue {
+pub fn date() -> HeaderValue {
     thread_local! {
         static CACHED: RefCell<(SystemTime, HeaderValue)> =
             const { RefCell::new((SystemTime::UNIX_EPOCH, HeaderValue::from_static(""))) };

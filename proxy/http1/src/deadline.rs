@@ -9,19 +9,20 @@ use std::{
 use tokio::time::{Instant, Sleep, sleep_until};
 
 /// A deadline that moves with each step of a connection. Moving it to a later time does not touch the timer.
-pub(crate) struct DeadlineTimer {
+pub struct DeadlineTimer {
     timer: Pin<Box<Sleep>>,
     deadline: Instant,
 }
 
 impl DeadlineTimer {
-    pub(crate) fn after(limit: Duration) -> Self {
+    /// A deadline `limit` from now.
+    pub fn after(limit: Duration) -> Self {
         let deadline = Instant::now() + limit;
         Self { timer: Box::pin(sleep_until(deadline)), deadline }
     }
 
     /// Sets the deadline to `limit` from now.
-    pub(crate) fn set(&mut self, limit: Duration) {
+    pub fn set(&mut self, limit: Duration) {
         self.deadline = Instant::now() + limit;
         if self.deadline < self.timer.deadline() || self.timer.is_elapsed() {
             self.timer.as_mut().reset(self.deadline);
@@ -29,7 +30,7 @@ impl DeadlineTimer {
     }
 
     /// Waits until the deadline has passed.
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             ready!(self.timer.as_mut().poll(cx));
             if self.deadline <= self.timer.deadline() {

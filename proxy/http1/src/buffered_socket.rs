@@ -10,14 +10,12 @@ use std::{
 };
 
 use bytes::{Buf, BytesMut};
-use socket2::SockRef;
+use net::{ByteStream, Io};
 use tokio::{
     io::{AsyncRead, AsyncWriteExt, ReadBuf},
     time::{Instant, timeout_at},
 };
 use tokio_util::io::poll_read_buf;
-
-use crate::io::Io;
 
 /// The size of one read: at first, and after reads that filled the buffer.
 const READ_MIN: usize = 8 << 10;
@@ -27,19 +25,22 @@ const READ_MAX: usize = 32 << 10;
 const LINGER_IDLE: Duration = Duration::from_secs(3);
 
 /// A byte stream, and the bytes that were read from it and not used yet.
-pub(crate) struct BufferedSocket {
-    pub(crate) io: Io,
-    pub(crate) input: BytesMut,
+pub struct BufferedSocket {
+    /// The byte stream.
+    pub io: Io,
+    /// Read, and not used yet.
+    pub input: BytesMut,
     read_bytes: usize,
 }
 
 impl BufferedSocket {
-    pub(crate) fn new(io: Io) -> Self {
+    /// With an empty buffer.
+    pub fn new(io: Io) -> Self {
         Self { io, input: BytesMut::new(), read_bytes: READ_MIN }
     }
 
     /// Reads more bytes into the buffer. 0 is the end of the stream.
-    pub(crate) fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    pub fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if self.input.capacity() - self.input.len() < self.read_bytes / 2 {
             self.input.reserve(self.read_bytes);
         }
@@ -50,28 +51,21 @@ impl BufferedSocket {
     }
 
     /// Releases the memory that a long message needed, before the connection is idle.
-    pub(crate) fn shrink(&mut self) {
+    pub fn shrink(&mut self) {
         if self.input.is_empty() && self.read_bytes > READ_MIN {
             (self.input, self.read_bytes) = (BytesMut::new(), READ_MIN);
         }
     }
 
-    /// The socket, and whether it carries TLS.
-    fn socket(&self) -> (SockRef<'_>, bool) {
-        match &self.io {
-            Io::Plain(tcp) => (SockRef::from(tcp), false),
-            Io::Tls(tls) => (SockRef::from(tls.get_ref().get_ref().0), true),
-        }
-    }
-
     /// Whether the peer has neither closed the connection nor sent anything unexpected, and its certificate is not revoked.
-    pub(crate) fn is_idle(&mut self) -> bool {
+    pub fn is_idle(&mut self) -> bool {
         let is_revoked = matches!(&self.io, Io::Tls(tls) if tls.is_revoked());
         if is_revoked || !self.input.is_empty() {
             return false;
         }
-        let (socket, tls) = self.socket();
-        match socket.peek(&mut [MaybeUninit::uninit()]) {
+        let tls = matches!(self.io, Io::Tls(_));
+        let peeked = self.io.socket().peek(&mut [MaybeUninit::uninit()]);
+        match peeked {
             Err(error) => error.kind() == io::ErrorKind::WouldBlock,
             // TLS has messages of its own.
             Ok(1..) if tls => self.poll_fill(&mut Context::from_waker(Waker::noop())).is_pending(),
@@ -80,17 +74,17 @@ impl BufferedSocket {
     }
 
     /// Waits until there are bytes to use. Returns false if the stream ends first. Cancel-safe.
-    pub(crate) async fn has_input(&mut self) -> bool {
+    pub async fn has_input(&mut self) -> bool {
         !self.input.is_empty() || poll_fn(|cx| self.poll_fill(cx)).await.is_ok_and(|read| read > 0)
     }
 
     /// Whether ALPN chose HTTP/2.
-    pub(crate) fn negotiated_h2(&self) -> bool {
+    pub fn negotiated_h2(&self) -> bool {
         self.io.negotiated_h2()
     }
 
     /// Reads until the bytes of the HTTP/2 preface or of anything else have arrived. Returns whether it is HTTP/2.
-    pub(crate) async fn starts_http2(&mut self) -> io::Result<bool> {
+    pub async fn starts_http2(&mut self) -> io::Result<bool> {
         const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
         loop {
             let known = self.input.len().min(PREFACE.len());
@@ -107,7 +101,7 @@ impl BufferedSocket {
     }
 
     /// Discards what arrives until the end of the stream.
-    pub(crate) fn poll_discard(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub fn poll_discard(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             self.input.clear();
             if ready!(self.poll_fill(cx))? == 0 {
@@ -116,15 +110,10 @@ impl BufferedSocket {
         }
     }
 
-    /// Makes the kernel reset the connection when it closes, so that the peer sees an error.
-    pub(crate) fn reset_on_close(&self) -> io::Result<()> {
-        self.socket().0.set_linger(Some(Duration::ZERO))
-    }
-
     /// Closes the connection. With `sending`, the peer has not sent its whole request. What it still sends is discarded
     /// for `limit` at most: closing at once would make the kernel reset the connection, and the peer could lose our
     /// response.
-    pub(crate) async fn close(mut self, sending: bool, limit: Duration) -> io::Result<()> {
+    pub async fn close(mut self, sending: bool, limit: Duration) -> io::Result<()> {
         self.io.shutdown().await?;
         let end = Instant::now() + limit;
         while sending || !self.is_idle() {
@@ -153,6 +142,12 @@ impl AsyncRead for BufferedSocket {
             this.input = BytesMut::new();
         }
         Poll::Ready(Ok(()))
+    }
+}
+
+impl ByteStream for BufferedSocket {
+    fn reset_on_close(&self, resets: bool) {
+        self.io.reset_on_close(resets);
     }
 }
 

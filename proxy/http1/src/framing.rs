@@ -9,34 +9,45 @@ use http::{
 
 /// Why a message is rejected. Its connection closes, because the end of the message is not known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Malformed {
+pub enum Malformed {
+    /// Not the grammar of RFC 9112.
     #[error("the first line or a header is malformed")]
     Syntax,
+    /// A bare LF in a request.
     #[error("a line does not end with CR LF")]
     LineEnd,
+    /// Neither origin form, absolute form nor `*`.
     #[error("the request target must be a path or a URL")]
     Target,
+    /// Beyond [`HeadLimits::target_bytes`](crate::HeadLimits).
     #[error("the request target is too long")]
     TargetTooLong,
+    /// Beyond [`HeadLimits::bytes`](crate::HeadLimits).
     #[error("the headers are too long")]
     HeadTooLong,
+    /// Beyond [`HeadLimits::headers`](crate::HeadLimits).
     #[error("there are too many headers")]
     TooManyHeaders,
+    /// An invalid or ambiguous length.
     #[error("Content-Length must be one number")]
     ContentLength,
+    /// A means of request smuggling.
     #[error("it has both Content-Length and Transfer-Encoding")]
     TwoLengths,
+    /// The end of the body cannot be found.
     #[error("the last transfer coding must be chunked, once, in HTTP/1.1")]
     NotChunked,
+    /// A coding such as gzip.
     #[error("the only supported transfer coding is chunked")]
     Coding,
+    /// Invalid chunked framing.
     #[error("a chunk of the body is malformed")]
     Chunk,
 }
 
 impl Malformed {
     /// The response to a request with this error.
-    pub(crate) fn status(self) -> StatusCode {
+    pub fn status(self) -> StatusCode {
         match self {
             Self::TargetTooLong => StatusCode::URI_TOO_LONG,
             Self::HeadTooLong | Self::TooManyHeaders => StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
@@ -54,8 +65,10 @@ impl Malformed {
 
 /// How a reader finds the end of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum BodyLength {
+pub enum BodyLength {
+    /// It has this many bytes.
     Exact(u64),
+    /// It ends with an empty chunk.
     Chunked,
     /// It ends with the connection. Only a response can.
     UntilClose,
