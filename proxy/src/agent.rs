@@ -128,7 +128,7 @@ impl Agent {
         self.cause.lock().take().unwrap_or_else(|| failure.into())
     }
 
-    /// Stops the registration and keeps the workload's entry, for a successor or until it expires.
+    /// Stops the registration and keeps the workload's entry, for a child process or until it expires.
     pub(crate) fn stop_without_deregistering(&mut self) {
         self.registration.take().inspect(JoinHandle::abort);
         self.serving.stop_token().cancel();

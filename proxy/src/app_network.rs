@@ -1,11 +1,12 @@
 //! Connections to the workload's own ports.
 //!
-//! - No connection comes from 127.0.0.1, which many databases trust.
+//! - No connection comes from 127.0.0.1, which many databases trust. In its own network namespace, a program sees the real address
+//!   of its caller.
 //! - With an [`AppRoute`], a port that the program has bound to loopback is refused, unless it is published.
 
 use std::{
     io,
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
 };
 
@@ -44,19 +45,29 @@ impl AppNetwork {
         Self(Some(Arc::new(Workload { sockets, route: config.app_route.clone() })))
     }
 
-    /// Connects for a caller. A loopback `address` stands for the workload.
+    /// The address by which the workload can know this caller, if it can. A caller on the same host has that of the host.
+    pub(crate) fn source_for(&self, caller: IpAddr) -> Option<Ipv4Addr> {
+        let route = self.0.as_ref().filter(|workload| workload.sockets.is_some())?.route.as_ref()?;
+        match caller.to_canonical() {
+            caller if caller.is_loopback() => Some(route.destination),
+            IpAddr::V4(caller) => Some(caller),
+            IpAddr::V6(_) => None,
+        }
+    }
+
+    /// Connects for a caller, from what [`Self::source_for`] has returned. A loopback `address` stands for the workload.
     ///
     /// # Errors
     /// The system's. A refused connection may have [`LoopbackOnly`] as its cause.
-    pub(crate) async fn connect(&self, address: SocketAddr) -> io::Result<TcpStream> {
+    pub(crate) async fn connect(&self, address: SocketAddr, source: Option<Ipv4Addr>) -> io::Result<TcpStream> {
         let Some(workload) = &self.0 else { return TcpStream::connect(address).await };
-        workload.connect(address, false).await
+        workload.connect(address, source, false).await
     }
 
     /// Connects for a health check of the proxy itself, which may also use a port on loopback.
     pub(crate) async fn connect_probe(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let Some(workload) = &self.0 else { return TcpStream::connect(address).await };
-        workload.connect(address, true).await
+        workload.connect(address, None, true).await
     }
 
     /// Whether this port would be refused if the program bound it to loopback.
@@ -71,37 +82,60 @@ impl Workload {
         self.route.as_ref().filter(|route| !route.explicit_ports.contains(&port))
     }
 
-    async fn connect(&self, address: SocketAddr, is_probe: bool) -> io::Result<TcpStream> {
+    async fn connect(&self, address: SocketAddr, source: Option<Ipv4Addr>, is_probe: bool) -> io::Result<TcpStream> {
         let port = address.port();
         let route = match self.route_to(port) {
             Some(route) if address.ip().is_loopback() => route,
-            _ if address.is_ipv6() && self.sockets.is_none() => return TcpStream::connect(address).await,
-            _ if address.ip().is_loopback() => return self.socket(INBOUND_SOURCE, None).await?.connect(address).await,
-            _ => return self.socket(Ipv4Addr::UNSPECIFIED, None).await?.connect(address).await,
+            _ => {
+                let source: IpAddr = match address.ip() {
+                    IpAddr::V4(ip) if ip.is_loopback() => INBOUND_SOURCE.into(),
+                    IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+                    IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+                };
+                return self.socket(source, None).await?.connect(address).await;
+            }
         };
-        let connect =
-            async |ip: Ipv4Addr| self.socket(route.source, route.mark).await?.connect((ip, port).into()).await;
-        match connect(route.destination).await {
+        let source = IpAddr::from(source.unwrap_or(route.source));
+        let public = [&route.destination].into_iter().chain(&route.other_destinations).map(|ip| (source, (*ip).into()));
+        let public: Vec<_> = public.chain(route.ipv6.map(|v6| (v6.source.into(), v6.destination.into()))).collect();
+        match self.connect_to_any(&public, port, route.mark).await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
             connected => return connected,
         }
-        let on_loopback = connect(Ipv4Addr::LOCALHOST).await?;
+        let loopback_v6 = route.ipv6.map(|v6| (v6.source.into(), Ipv6Addr::LOCALHOST.into()));
+        let loopback: Vec<_> = [(source, Ipv4Addr::LOCALHOST.into())].into_iter().chain(loopback_v6).collect();
+        let on_loopback = self.connect_to_any(&loopback, port, route.mark).await?;
         if route.publishes_loopback || is_probe {
             return Ok(on_loopback);
         }
         // The program may have opened its port between the two attempts.
-        connect(route.destination).await.map_err(|error| io::Error::new(error.kind(), LoopbackOnly(port)))
+        let connected = self.connect_to_any(&public, port, route.mark).await;
+        connected.map_err(|error| io::Error::new(error.kind(), LoopbackOnly(port)))
+    }
+
+    /// Connects by the first of these pairs of a source and a destination that is not refused.
+    async fn connect_to_any(&self, pairs: &[(IpAddr, IpAddr)], port: u16, mark: Option<u32>) -> io::Result<TcpStream> {
+        let mut refused = io::ErrorKind::ConnectionRefused.into();
+        for (source, destination) in pairs {
+            match self.socket(*source, mark).await?.connect((*destination, port).into()).await {
+                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => refused = error,
+                connected => return connected,
+            }
+        }
+        Err(refused)
     }
 
     /// A socket in the workload's network namespace.
-    async fn socket(&self, source: Ipv4Addr, mark: Option<u32>) -> io::Result<TcpSocket> {
+    async fn socket(&self, source: IpAddr, mark: Option<u32>) -> io::Result<TcpSocket> {
         let socket = if let Some(sockets) = &self.sockets {
             let closed =
                 || io::Error::new(io::ErrorKind::NotConnected, "the program's network namespace no longer exists");
             let (response, socket) = oneshot::channel();
-            sockets.send(response).await.map_err(|_| closed())?;
-            // A socket belongs to the network namespace in which it was created.
+            sockets.send(SocketRequest { is_ipv6: source.is_ipv6(), response }).await.map_err(|_| closed())?;
+            // A socket belongs to the network namespace in which it was created. It can have any source address there.
             TcpSocket::from_std_stream(socket.await.map_err(|_| closed())?.into())
+        } else if source.is_ipv6() {
+            TcpSocket::new_v6()?
         } else {
             TcpSocket::new_v4()?
         };
@@ -126,6 +160,8 @@ mod tests {
         let route = |publishes_loopback| AppRoute {
             source: Ipv4Addr::new(127, 0, 0, 8),
             destination: Ipv4Addr::new(127, 0, 0, 9),
+            other_destinations: Vec::new(),
+            ipv6: None,
             mark: None,
             publishes_loopback,
             explicit_ports: Vec::new(),
@@ -140,7 +176,8 @@ mod tests {
             let listener = TcpListener::bind(bind).await.expect("a port");
             let address = (Ipv4Addr::LOCALHOST, listener.local_addr().expect("bound").port()).into();
             let app = AppNetwork::new(&Config { app_route, ..Config::default() });
-            let source = app.connect(address).await.map(|stream| stream.local_addr().expect("bound").ip().to_string());
+            let source =
+                app.connect(address, None).await.map(|stream| stream.local_addr().expect("bound").ip().to_string());
             let source = source.map_err(|error| error.downcast::<LoopbackOnly>().is_ok());
             assert_eq!(source, expected.map(str::to_owned), "{bind}");
             app.connect_probe(address).await.expect("a probe reaches loopback");

@@ -1,10 +1,11 @@
 //! The client of a connection, as both the HTTP and the TCP proxy know it.
 
-use std::{fmt, net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc};
 
 use http::HeaderValue;
 use parking_lot::Mutex;
-use xds::ConnectionInfo;
+use types::names::{ClusterName, service_of_host};
+use xds::{ConnectionInfo, without_port};
 
 use crate::telemetry::{PeerLabelsId, Telemetry};
 
@@ -37,29 +38,61 @@ impl Downstream {
     }
 }
 
-/// The original destination of a captured connection.
+/// The original destination of a captured connection. It chooses the routes of all that the connection carries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Destination {
-    /// A port of a host that the mesh knows.
-    Host(Arc<str>, u16),
-    /// Any other address.
-    Address(SocketAddr),
+pub(crate) struct Destination {
+    /// `HOST:PORT`. The host is an IP address unless the mesh knows it by a name.
+    pub(crate) authority: Arc<str>,
+    pub(crate) port: u16,
+    /// Where the connection goes if it passes through. `None` for a virtual address.
+    pub(crate) address: Option<SocketAddr>,
+    /// Only if the program has called one instance of the host, with the xDS cluster of all instances.
+    instance: Option<(Arc<str>, Instance)>,
+}
+
+/// How a program has called one endpoint of an xDS cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Instance {
+    Named(Arc<str>),
+    /// That of its sidecar.
+    At(SocketAddr),
 }
 
 impl Destination {
-    pub(crate) fn port(&self) -> u16 {
-        match self {
-            Self::Host(_, port) => *port,
-            Self::Address(address) => address.port(),
-        }
+    pub(crate) fn of_host(host: &str, port: u16) -> Self {
+        Self { authority: format!("{host}:{port}").into(), port, address: None, instance: None }
     }
-}
 
-impl fmt::Display for Destination {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Host(host, port) => write!(f, "{host}:{port}"),
-            Self::Address(address) => address.fmt(f),
-        }
+    pub(crate) fn of_address(address: SocketAddr) -> Self {
+        Self { authority: address.to_string().into(), port: address.port(), address: Some(address), instance: None }
+    }
+
+    /// An address that the mesh knows by a name.
+    pub(crate) fn of_named_address(name: &str, address: SocketAddr) -> Self {
+        Self { address: Some(address), ..Self::of_host(name, address.port()) }
+    }
+
+    /// An instance behind a port of a host.
+    pub(crate) fn of_instance(instance: Instance, host: &str, port: u16) -> Self {
+        let cluster = ClusterName::Outbound { port, subset: "", host }.to_string().into();
+        Self { instance: Some((cluster, instance)), ..Self::of_host(host, port) }
+    }
+
+    /// The xDS cluster of what a route sends to `routed`. A call to an instance reaches it, whichever subset or Service of its
+    /// namespace the route chooses. It follows a route that leads elsewhere, such as to an egress gateway.
+    pub(crate) fn cluster<'a>(&'a self, routed: &'a Arc<str>) -> &'a Arc<str> {
+        let Some((cluster, _)) = &self.instance else { return routed };
+        let namespace = |host| service_of_host(host).map_or(host, |(_, namespace)| namespace);
+        let routed_host = ClusterName::parse(routed).and_then(ClusterName::host);
+        if routed_host.map(namespace) == Some(namespace(self.host())) { cluster } else { routed }
+    }
+
+    /// The instance that the program has called, unless a route has led to another cluster.
+    pub(crate) fn instance_in(&self, cluster: &str) -> Option<&Instance> {
+        self.instance.as_ref().filter(|(own, _)| **own == *cluster).map(|(_, instance)| instance)
+    }
+
+    pub(crate) fn host(&self) -> &str {
+        without_port(&self.authority)
     }
 }

@@ -182,7 +182,7 @@ impl HealthChecker {
     }
 
     async fn connect_as_caller(&self, port: u16) -> Result<(), Failure> {
-        let connected = self.app.connect((Ipv4Addr::LOCALHOST, port).into()).await;
+        let connected = self.app.connect((Ipv4Addr::LOCALHOST, port).into(), None).await;
         connected.map(drop).map_err(|error| Failure::of_connect(port, error))
     }
 

@@ -23,7 +23,7 @@
 //! Beside it, `agent` keeps the proxy's `identity`, its connection to the control plane's `servers`, its registration and the `workload_api`.
 //! `envoy` runs an Envoy with the same agent in place of our data plane.
 //!
-//! `capture` handles the redirected connections of an unmodified program, `resolve` looks up DNS names, and `handover`
+//! `capture` handles the redirected connections of an unmodified program, `resolve` looks up DNS names, and `hot_restart`
 //! keeps the sockets for a hot restart.
 
 mod admin;
@@ -37,8 +37,8 @@ mod envoy;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
-mod handover;
 mod health;
+mod hot_restart;
 mod http;
 mod identity;
 mod listener;
@@ -60,13 +60,15 @@ mod websocket;
 mod worker;
 mod workload_api;
 
+pub use capture::{Egress, Handshake};
 pub use error::ProxyError;
-pub use handover::{Handover, NamedFiles};
+pub use hot_restart::{HotRestart, NamedFiles};
 pub use identity::{IdentityError, host_credentials};
 pub use listener::listen;
-pub use run::run;
+pub use run::{run, run_captured};
 pub use servers::ServersUnreachable;
 pub use settings::{
-    AccessLogTarget, AppRoute, Capture, Config, HealthCheck, InboundPort, InvalidHealthCheck, InvalidServerAddress,
-    JoinToken, Limits, OutboundUser, Program, Role, ServerAddress, SocketRequest, TcpOutbound, TokenSource,
+    AccessLogTarget, AppRoute, AppRouteV6, Capture, Config, HealthCheck, InboundPort, InvalidHealthCheck,
+    InvalidServerAddress, JoinToken, Limits, OutboundUser, Program, Role, ServerAddress, SocketRequest, TcpOutbound,
+    TokenSource,
 };

@@ -176,6 +176,9 @@ impl Registration {
         let ttl = next(&mut responses).await?.ttl_seconds;
         let ttl = Duration::from_secs(u64::try_from(ttl).unwrap_or(0).max(1));
         *was_registered = true;
+        if let Some(program) = &self.config.program {
+            program.registered.cancel();
+        }
         self.problems.set(ProblemSource::Registration, None);
         tracing::info!(ttl_seconds = ttl.as_secs(), "workload registered");
         loop {

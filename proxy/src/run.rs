@@ -10,7 +10,8 @@ use std::{
 use arc_swap::ArcSwap;
 use futures_util::FutureExt;
 use tasks::TaskGroup;
-use tokio_util::sync::CancellationToken;
+use tokio::{sync::oneshot, time::timeout};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use xds::Workload;
 
 use crate::{
@@ -19,7 +20,7 @@ use crate::{
     agent::Agent,
     app_network::AppNetwork,
     body::MirrorBudget,
-    capture::{self, CaptureState},
+    capture::{self, CaptureState, Egress},
     envoy,
     error::{ProxyError, cannot},
     identity::Identity,
@@ -38,6 +39,8 @@ use crate::{
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// A proxy without inbound ports stops after this time, in which its last report is sent.
 const LAST_REPORT_DELAY: Duration = Duration::from_millis(100);
+/// Time for what a program has sent before it exited, and the proxy has not passed on yet.
+const LAST_BYTES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a proxy until `stop` or until it is replaced, then drains connections for the time that [`Limits`](crate::Limits) allow.
 ///
@@ -45,15 +48,24 @@ const LAST_REPORT_DELAY: Duration = Duration::from_millis(100);
 /// [`ProxyError`] if the proxy cannot start, if the control plane rejects its identity or its workload permanently, or
 /// if one of its tasks fails. Other failures are logged and counted, and the proxy tries again.
 pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyError> {
+    run_captured(config, stop, oneshot::channel().0).await
+}
+
+/// As [`run`]. If the workload is captured, `egress` gets the proxy's decisions about its packets before the proxy is ready.
+pub async fn run_captured(
+    config: Config,
+    stop: CancellationToken,
+    egress: oneshot::Sender<Egress>,
+) -> Result<(), ProxyError> {
     if let Some(program) = config.envoy.clone() {
         return Box::pin(envoy::run(config, &program, stop)).await;
     }
-    let dir = StateDir::open(&config.state_dir, &config.handover).map_err(cannot("open the state directory"))?;
+    let dir = StateDir::open(&config.state_dir, &config.hot_restart).map_err(cannot("open the state directory"))?;
     let identity = Identity::load(&config, dir.clone())?;
     // These tasks stop last, since deregistration and the last connections need them.
     let tasks = config.supervisor.group(CancellationToken::new());
     let _stopped = tasks.stop_token().clone().drop_guard();
-    let DataPlane { shared, workers, mut client, ready } = DataPlane::start(&config, &identity, &tasks)?;
+    let DataPlane { shared, workers, mut client, ready } = DataPlane::start(&config, &identity, &tasks, egress)?;
     let (admin, admin_address) = bind_admin(&config)?.unzip();
     if let Some(admin) = admin {
         let state = AdminState { shared: shared.clone(), resources: client.resources.clone(), ready: ready.clone() };
@@ -65,6 +77,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
     let telemetry = &shared.telemetry;
     let mut agent = Agent::start(&config, &dir, identity, telemetry.gauges.clone(), &tasks, &stop).await?;
     agent.register(client.open_listeners(), telemetry.problems.clone(), telemetry.refused_locally.clone())?;
+    let upload_backlogs = shared.upload_backlogs.clone();
     let reporter = Reporter { config: config.clone(), shared, admin: admin_address, stopping: stop.clone() };
     reporter.spawn(agent.connections.clone(), &tasks);
     tasks
@@ -76,11 +89,11 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
     let failure = tokio::select! {
         biased;
         () = stop.cancelled() => None,
-        () = config.handover.replaced.cancelled() => None,
+        () = config.hot_restart.replaced.cancelled() => None,
         error = agent.failure() => Some(error),
     };
-    if config.handover.replaced.is_cancelled() {
-        // The successor keeps the workload's entry.
+    if config.hot_restart.replaced.is_cancelled() {
+        // The child process keeps the workload's entry.
         agent.stop_without_deregistering();
         tasks.stop_token().cancel();
     } else {
@@ -88,7 +101,7 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
         announce_shutdown(failure.as_ref(), &mut agent, &config).await;
     }
     accepting.shutdown().await;
-    let aborted = drain(workers, &config).await;
+    let aborted = drain(workers, &upload_backlogs, &config).await;
     tasks.shutdown().await;
     tracing::info!(aborted, "stopped");
     // A task may also have failed while the proxy drained.
@@ -104,7 +117,12 @@ struct DataPlane {
 }
 
 impl DataPlane {
-    fn start(config: &Config, identity: &Identity, tasks: &TaskGroup) -> Result<Self, ProxyError> {
+    fn start(
+        config: &Config,
+        identity: &Identity,
+        tasks: &TaskGroup,
+        decisions: oneshot::Sender<Egress>,
+    ) -> Result<Self, ProxyError> {
         let credentials = identity.credentials();
         let limits = &config.limits;
         let own_id = config.spiffe_id(&credentials.trust_domain()).to_string();
@@ -128,26 +146,23 @@ impl DataPlane {
             connections: net::ConnectionTable::new("connections-max", limits.client_connections()),
             limits: limits.clone(),
             mirrors: MirrorBudget::new(limits),
+            upload_backlogs: TaskTracker::new(),
+            window_budget: clusters.window_budget.clone(),
             own_id,
         });
         let workers =
             Workers::start(limits.worker_count(), &config.supervisor).map_err(cannot("start a worker thread"))?;
         let workers = Arc::new(workers);
-        let captured = CaptureState::new(config);
-        if let Some(captured) = captured.clone() {
-            tasks.spawn(
-                "dns-server",
-                capture::serve_dns(
-                    shared.clone(),
-                    captured,
-                    config.namespace.clone(),
-                    config.cluster_domain.clone(),
-                    resolver,
-                ),
-            );
+        let captured = CaptureState::new(config, &resolver);
+        if let Some(state) = captured.clone() {
+            let egress = Egress { shared: shared.clone(), state };
+            let _unused = decisions.send(egress.clone());
+            let served = tasks.stop_token().clone().run_until_cancelled_owned(capture::serve_dns(egress));
+            tasks.spawn_fallible("dns-server", served.map(|served| served.unwrap_or(Ok(()))));
         }
         let swept = shared.clone();
-        tasks.spawn_restarting("idle-connections", move || sweep(swept.clone()));
+        let swept_capture = captured.clone();
+        tasks.spawn_restarting("idle-connections", move || sweep(swept.clone(), swept_capture.clone()));
         let app = AppNetwork::new(config);
         let builder = SnapshotBuilder::new(clusters.with_app(app), names, limits.warming_timeout);
         let listeners = Listeners::new(shared.clone(), captured, config);
@@ -189,19 +204,30 @@ fn delay(config: &Config) -> Duration {
 fn bind_admin(config: &Config) -> Result<Option<(Admin, SocketAddr)>, ProxyError> {
     let Some(address) = config.admin else { return Ok(None) };
     let failed = |source| ProxyError::Admin { address, source };
-    let admin = Admin::bind(address, &config.handover).map_err(failed)?;
+    let admin = Admin::bind(address, &config.hot_restart).map_err(failed)?;
     let bound = admin.address().map_err(failed)?;
     Ok(Some((admin, bound)))
 }
 
 /// Waits for the open connections, and for the caller's program to exit. Returns how many were aborted.
-async fn drain(workers: Arc<Workers>, config: &Config) -> usize {
+async fn drain(workers: Arc<Workers>, upload_backlogs: &TaskTracker, config: &Config) -> usize {
     let Some(workers) = Arc::into_inner(workers) else { return 0 };
-    let aborted = workers.finish(config.limits.drain_timeout).await;
-    if let Some(program) = &config.program {
+    let limits = &config.limits;
+    let aborted = if let Some(program) = &config.program {
+        // A stream ends only when the program ends it, so the program gets its signal while the streams are open.
+        program.exited.run_until_cancelled(workers.finish(limits.program_signal_delay)).await;
         program.should_exit.cancel();
         program.exited.cancelled().await;
-    }
+        workers.program_connections.close();
+        let sent = timeout(LAST_BYTES_TIMEOUT, workers.program_connections.wait());
+        let (_, aborted) = tokio::join!(sent, workers.finish(LAST_BYTES_TIMEOUT));
+        // Without the mesh, the kernel would go on sending to a slow server.
+        upload_backlogs.close();
+        let _sent = timeout(limits.drain_timeout, upload_backlogs.wait()).await;
+        aborted
+    } else {
+        workers.finish(limits.drain_timeout).await
+    };
     workers.stop().await;
     aborted
 }
@@ -218,7 +244,7 @@ fn own_workload(config: &Config) -> Workload {
 }
 
 /// Closes upstream connections that have been idle for too long.
-async fn sweep(shared: Arc<ProxyShared>) {
+async fn sweep(shared: Arc<ProxyShared>, captured: Option<Arc<CaptureState>>) {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
         let now = Instant::now();
@@ -226,5 +252,8 @@ async fn sweep(shared: Arc<ProxyShared>) {
             cluster.sweep(now);
         }
         shared.requested_hosts.sweep(now);
+        if let Some(captured) = &captured {
+            captured.sweep(&shared, now);
+        }
     }
 }

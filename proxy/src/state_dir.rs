@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use crate::handover::Handover;
+use crate::hot_restart::HotRestart;
 
 const LOCK_FILE: &str = "lock";
 const INSTANCE_FILE: &str = "instance";
@@ -26,16 +26,16 @@ pub(crate) struct StateDir {
 }
 
 impl StateDir {
-    /// Creates the directory if necessary, sets its mode, and locks it. A proxy shares the lock with its successor.
+    /// Creates the directory if necessary, sets its mode, and locks it. A proxy shares the lock with its child process.
     ///
     /// # Errors
     /// [`io::ErrorKind::ResourceBusy`] if another proxy uses it; otherwise the system's error.
-    pub(crate) fn open(path: &Path, handover: &Handover) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path, hot_restart: &HotRestart) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         fs::set_permissions(path, fs::Permissions::from_mode(0o700))?;
         let mut options = OpenOptions::new();
         options.create(true).truncate(false).write(true).mode(0o600);
-        let lock = handover.open(LOCK_FILE, || options.open(path.join(LOCK_FILE)))?;
+        let lock = hot_restart.open(LOCK_FILE, || options.open(path.join(LOCK_FILE)))?;
         match lock.try_lock() {
             Ok(()) => Ok(Self { path: path.to_owned(), _lock: Arc::new(lock) }),
             Err(TryLockError::Error(error)) => Err(error),
@@ -83,7 +83,7 @@ impl StateDir {
 
     /// Replaces a file. This blocks, so never call it on a worker.
     pub(crate) fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        // During a handover, two processes write.
+        // During a hot restart, two processes write.
         let dir = File::open(&self.path)?;
         dir.lock()?;
         let temporary = format!(".{name}.new");
@@ -105,7 +105,7 @@ mod tests {
     fn a_file_is_replaced_and_only_its_owner_reads_it() {
         let root = tempfile::tempdir().expect("a directory");
         let path = root.path().join("state");
-        let dir = StateDir::open(&path, &Handover::default()).expect("made");
+        let dir = StateDir::open(&path, &HotRestart::default()).expect("made");
         assert_eq!(dir.read("config").expect("readable"), None);
         for bytes in [b"one", b"two"] {
             dir.write("config", bytes).expect("written");
@@ -118,13 +118,13 @@ mod tests {
     #[test]
     fn one_proxy_at_a_time_uses_a_directory() {
         let root = tempfile::tempdir().expect("a directory");
-        let first = StateDir::open(root.path(), &Handover::default()).expect("opened");
+        let first = StateDir::open(root.path(), &HotRestart::default()).expect("opened");
         let instance = first.instance().expect("written");
-        let error = StateDir::open(root.path(), &Handover::default()).expect_err("it is in use");
+        let error = StateDir::open(root.path(), &HotRestart::default()).expect_err("it is in use");
         assert!(error.to_string().ends_with("or its own --state-dir"), "{error}");
         drop(first);
         assert_eq!(
-            StateDir::open(root.path(), &Handover::default()).expect("free").instance().expect("readable"),
+            StateDir::open(root.path(), &HotRestart::default()).expect("free").instance().expect("readable"),
             instance
         );
     }

@@ -1,4 +1,4 @@
-//! The two forms of a WebSocket's handshake: `Upgrade` in HTTP/1.1, and extended `CONNECT` in HTTP/2 (RFC 8441).
+//! The two forms of a switch of protocols, such as a WebSocket's handshake: `Upgrade` in HTTP/1.1, and extended `CONNECT` in HTTP/2 (RFC 8441).
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use h2::ext::Protocol;
@@ -9,7 +9,6 @@ use http::{
 };
 use sha1::{Digest, Sha1};
 
-const WEBSOCKET: &str = "websocket";
 /// A server appends it to the client's key. Source: RFC 6455, section 1.3.
 const ACCEPT_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
@@ -19,25 +18,28 @@ pub(crate) fn mark_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
     headers.insert(UPGRADE, protocol);
 }
 
-/// A WebSocket's request that goes to an endpoint over HTTP/2.
+/// An upgrade request that goes to an endpoint over HTTP/2.
 pub(crate) struct ExtendedConnect {
+    protocol: HeaderValue,
     key: Option<HeaderValue>,
 }
 
 impl ExtendedConnect {
     /// Gives the request the form of HTTP/2; `None` if it requests no upgrade.
     pub(crate) fn begin<B>(request: &mut Request<B>) -> Option<Self> {
-        request.headers_mut().remove(UPGRADE)?;
+        let protocol = request.headers_mut().remove(UPGRADE)?;
         request.headers_mut().remove(CONNECTION);
         *request.method_mut() = Method::CONNECT;
-        request.extensions_mut().insert(Protocol::from_static(WEBSOCKET));
-        Some(Self { key: request.headers().get(SEC_WEBSOCKET_KEY).cloned() })
+        request
+            .extensions_mut()
+            .insert(Protocol::from(&*String::from_utf8_lossy(protocol.as_bytes()).to_ascii_lowercase()));
+        Some(Self { protocol, key: request.headers().get(SEC_WEBSOCKET_KEY).cloned() })
     }
 
     /// Gives the endpoint's successful response the form of HTTP/1.1.
     pub(crate) fn accepted(self, head: &mut response::Parts) {
         head.status = StatusCode::SWITCHING_PROTOCOLS;
-        mark_upgrade(&mut head.headers, HeaderValue::from_static(WEBSOCKET));
+        mark_upgrade(&mut head.headers, self.protocol);
         if let Some(key) = self.key {
             let digest = Sha1::new().chain_update(key).chain_update(ACCEPT_SUFFIX).finalize();
             head.headers.insert(SEC_WEBSOCKET_ACCEPT, base64(&digest));

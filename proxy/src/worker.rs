@@ -6,6 +6,7 @@
 use std::{io, sync::Arc, thread, time::Duration};
 
 use arc_swap::ArcSwap;
+use net::http2::WindowBudget;
 use tasks::{Supervisor, TaskGroup};
 use tls::Credentials;
 use tokio::{runtime, time::timeout};
@@ -29,6 +30,9 @@ pub(crate) struct ProxyShared {
     pub(crate) connections: Arc<net::ConnectionTable>,
     pub(crate) limits: Limits,
     pub(crate) mirrors: MirrorBudget,
+    pub(crate) window_budget: WindowBudget,
+    /// TCP connections whose endpoint is slower than their client.
+    pub(crate) upload_backlogs: TaskTracker,
     /// Hosts outside the mesh.
     pub(crate) requested_hosts: RequestedHosts,
     /// This proxy's SPIFFE ID.
@@ -75,6 +79,8 @@ pub(crate) struct Worker {
 /// All workers.
 pub(crate) struct Workers {
     pub(crate) all: Vec<Worker>,
+    /// The outbound connections of a program that the proxy's caller runs. They outlast all others.
+    pub(crate) program_connections: TaskTracker,
     stop: CancellationToken,
 }
 
@@ -83,7 +89,7 @@ impl Workers {
         let stop = CancellationToken::new();
         let threads = supervisor.group(stop.clone());
         let all = (0..count).map(|index| Worker::start(index, &threads)).collect::<io::Result<_>>()?;
-        Ok(Self { all, stop })
+        Ok(Self { all, program_connections: TaskTracker::new(), stop })
     }
 
     /// Waits until all connections have finished, at most for `limit`. Returns the number of the others.

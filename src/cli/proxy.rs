@@ -228,7 +228,7 @@ async fn serve(
             return Ok(());
         }
         ready.cancelled().await;
-        let rules_lost = rules.map(|rules| rules.enforce(&upgrades.handover)).transpose()?;
+        let rules_lost = rules.map(|rules| rules.enforce(&upgrades.hot_restart)).transpose()?;
         tokio::select! {
             () = upgrades.run() => Ok(()),
             Some(error) = OptionFuture::from(rules_lost) => Err(error),
@@ -264,14 +264,14 @@ impl SidecarArgs {
         request_service(&mut config.labels);
         let guard = Guard::of(&config.namespace, &config.name)?;
         let release = format!("meshstore proxy release {} --namespace {}", config.name, config.namespace);
-        let replaced = config.handover.replaced.clone();
+        let replaced = config.hot_restart.replaced.clone();
         let route = capture::host_route(config.address.into_iter().chain(host_address::find()), publish_loopback);
         let served = async {
             let rules = Rules::prepare(&mut config, &capture, capture_user.as_deref(), route)?;
             serve_until_stopped(config, Some(rules), host, upgrades).await
         };
-        match served.await {
-            // The rules belong to the successor now.
+        match Box::pin(served).await {
+            // The rules belong to the child process now.
             outcome if replaced.is_cancelled() => outcome,
             Ok(()) => Ok(guard.remove()?),
             Err(failure) => {
@@ -317,7 +317,7 @@ impl ProxyArgs {
         let upgrades = Upgrades::open()?;
         self.logging.start()?;
         let host = if self.trust_bundle.is_none() { self.host.joined().await? } else { None };
-        let join_config = Config { handover: upgrades.handover.clone(), ..self.join_config(host.as_ref())? };
+        let join_config = Config { hot_restart: upgrades.hot_restart.clone(), ..self.join_config(host.as_ref())? };
         Ok((join_config, host, upgrades))
     }
 

@@ -14,7 +14,7 @@ use super::{
     token::{label, token_source},
 };
 use crate::{allocator, host_address};
-use capture::{Network, NetworkSettings, ReservedPort};
+use capture::{Launch, NetworkNamespace, NetworkSettings, ReservedPort};
 use proxy::{Config, HealthCheck, InboundPort, JoinToken, Limits, ServerAddress};
 use rand::RngExt;
 use std::{
@@ -22,12 +22,13 @@ use std::{
     ffi::OsString,
     io::{self, Write},
     net::{IpAddr, Ipv4Addr, SocketAddr},
+    ops::RangeInclusive,
     os::unix::process::ExitStatusExt,
     path::PathBuf,
     time::Duration,
 };
 use tokio::{
-    net::TcpStream,
+    net::{TcpStream, lookup_host},
     time::{sleep, timeout},
 };
 use types::{ClusterDomain, Namespace, ServiceAccount};
@@ -41,8 +42,8 @@ const START_INTERVAL: Duration = Duration::from_millis(50);
 /// Runs a program in the mesh, unchanged
 ///
 /// The program calls services of the mesh by their names, and others reach it by the name of its service, all by mutual
-/// TLS. It runs in its own network namespace, where all its TCP connections are redirected to its sidecar. UDP does not leave
-/// the namespace, except DNS. The mesh's credentials, keys and tokens are hidden from the program.
+/// TLS. It runs in its own network namespace, where all its traffic passes its sidecar. UDP is not encrypted. The
+/// mesh's credentials, keys and tokens are hidden from the program.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("log_level", |level| level.default_value("warn")))]
 #[command(after_help = "Examples: a program that serves on port 9080; one that only calls others
@@ -54,12 +55,18 @@ pub(crate) struct Args {
     /// Service of the program, by whose name others call it; created if there is none
     #[arg(long, value_name = "NAME")]
     service: String,
+    /// Name of this instance, by which others call it as NAME.SERVICE [default: SERVICE-VERSION- and random letters]
+    #[arg(long, value_parser = instance_name)]
+    name: Option<String>,
     /// Version of the program, for routes to some versions only
     #[arg(long, value_name = "NAME")]
     version: Option<String>,
     /// Port on which the program serves, repeatable; without one, it only calls others
     #[arg(long = "port", value_name = "PORT")]
     ports: Vec<u16>,
+    /// Ports on which the sidecar may listen for other hosts, for a firewall [default: each --port, or any if that is taken]
+    #[arg(long, value_name = "FIRST-LAST", value_parser = port_range)]
+    proxy_ports: Option<RangeInclusive<u16>>,
     /// Let callers also reach a --port that the program binds to 127.0.0.1 only
     #[arg(long)]
     publish_loopback: bool,
@@ -97,6 +104,12 @@ pub(crate) struct Args {
     /// Directory for the proxy's certificate and last configuration, to start without the mesh's servers [default: in memory]
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
+    /// Time for the sidecar to get its certificate and configuration, before the program starts; 0s for no limit
+    #[arg(long, value_name = "TIME", default_value = "2m", value_parser = types::parse_duration)]
+    start_timeout: Duration,
+    /// Do not offer the program its certificate and key by the SPIFFE Workload API
+    #[arg(long)]
+    no_workload_api: bool,
     /// Another file or directory that appears empty to the program, repeatable
     #[arg(long, value_name = "PATH")]
     hide: Vec<PathBuf>,
@@ -134,34 +147,36 @@ impl Args {
         let needs_host = self.trust_bundle.is_none() && !self.admin.has_credentials();
         let host = if needs_host { self.host.joined().await? } else { None };
         let (join_config, ports) = self.join_config(host.as_ref()).await?;
-        let network = self.network(limits.worker_count()).await?;
+        let named = self.admin.server_flag().addresses()?;
+        let servers = if named.is_empty() { join_config.servers.clone() } else { named };
+        let network = self.network(limits.worker_count(), &servers).await?;
         // Without a network namespace, the program itself takes its port.
         let has_namespace = network.is_some();
         let temporary = if has_namespace || self.state_dir.is_some() { None } else { Some(tempfile::tempdir()?) };
-        let in_memory = network.as_ref().map(Network::directory);
+        let in_memory = network.as_ref().map(NetworkNamespace::directory);
         let directory =
             self.state_dir.clone().or(in_memory).or(temporary.as_ref().map(|directory| directory.path().to_owned()));
-        let named = self.admin.server_flag().addresses()?;
-        let servers = if named.is_empty() { join_config.servers.clone() } else { named };
         let bind = if self.address.is_none() && servers.iter().all(ServerAddress::is_loopback) {
             Ipv4Addr::LOCALHOST
         } else {
             Ipv4Addr::UNSPECIFIED
         };
         let outbound = if has_namespace { None } else { Some(ReservedPort::find(Ipv4Addr::LOCALHOST, None)?) };
-        let http_outbound = outbound.as_ref().map_or(Network::PORT, |port| port.number);
+        let http_outbound = outbound.as_ref().map_or(NetworkNamespace::PORT, |port| port.number);
         let preferred = ports.iter().map(|port| Some(port.number).filter(|_| has_namespace));
         let reserved_ports: Vec<_> =
-            preferred.map(|preferred| ReservedPort::find(bind, preferred)).collect::<io::Result<_>>()?;
+            preferred.map(|preferred| self.reserve_port(bind, preferred)).collect::<Result<_, _>>()?;
         let inbound = ports.into_iter().zip(&reserved_ports).map(|(port, own)| inbound(port, own, bind)).collect();
-        let app_route = if has_namespace {
-            Network::route(self.publish_loopback)
+        let app_route = if let Some(network) = &network {
+            network.route(self.publish_loopback)
         } else {
             capture::host_route(self.address.into_iter().chain(host_address::find()), self.publish_loopback)
         };
+        let with_api = network.as_ref().filter(|_| !self.no_workload_api);
         let config = Config {
             servers,
-            name: self.workload_name(),
+            name: self.name.clone().unwrap_or_else(|| self.random_name()),
+            workload_api: with_api.map(NetworkNamespace::workload_api),
             namespace: self.namespace.clone(),
             cluster_domain: self.cluster_domain.clone(),
             service_account: self.account()?,
@@ -170,14 +185,17 @@ impl Args {
             health: self.health.clone().unwrap_or(HealthCheck::Tcp { port: None }),
             http_outbound: Some(http_outbound),
             app_route: Some(app_route),
-            capture: network.as_ref().map(Network::capture),
+            capture: network.as_ref().map(NetworkNamespace::capture),
             state_dir: directory.unwrap_or_default(),
             admin: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
             limits,
             ..join_config
         };
-        let variables = if has_namespace { Vec::new() } else { proxy_variables(http_outbound) };
-        let status = Box::pin(host::renewing(host, capture::run(config, &self.command, network, &variables))).await;
+        let mut variables = if has_namespace { Vec::new() } else { proxy_variables(http_outbound) };
+        variables.extend(with_api.map(|network| ("SPIFFE_ENDPOINT_SOCKET", network.workload_api_endpoint())));
+        let start_timeout = Some(self.start_timeout).filter(|limit| !limit.is_zero());
+        let launch = Launch { command: &self.command, variables: &variables, start_timeout };
+        let status = Box::pin(host::renewing(host, capture::run(config, launch, network))).await;
         match status.map_err(|error| Failure::new(Exit::Error, chain(error.as_ref())))? {
             Some(status) if status.success() => Ok(()),
             // As in a shell.
@@ -188,6 +206,17 @@ impl Args {
             }
             None => Err(Failure::new(Exit::Interrupted, "stopped before the program was started")),
         }
+    }
+
+    /// A port for the sidecar: `preferred`, if that is free and allowed.
+    fn reserve_port(&self, bind: Ipv4Addr, preferred: Option<u16>) -> Result<ReservedPort, Failure> {
+        let Some(range) = &self.proxy_ports else { return Ok(ReservedPort::find(bind, preferred)?) };
+        let candidates = preferred.filter(|port| range.contains(port)).into_iter().chain(range.clone());
+        ReservedPort::first_free(bind, candidates).map_err(|error| {
+            let message = format!("no port from {} to {} is free: {error}", range.start(), range.end());
+            Failure::new(Exit::Error, message)
+                .hint("give --proxy-ports one port for each --port of each program on this host")
+        })
     }
 
     fn labels(&self) -> BTreeMap<String, String> {
@@ -258,7 +287,7 @@ impl Args {
     }
 
     /// The program's network namespace, unless it uses proxy variables.
-    async fn network(&self, workers: usize) -> Result<Option<Network>, Failure> {
+    async fn network(&self, workers: usize, servers: &[ServerAddress]) -> Result<Option<NetworkNamespace>, Failure> {
         if self.capture == CaptureMode::ProxyVariables {
             if !self.hide.is_empty() {
                 return Err(Failure::bad_args("--hide needs a namespace").hint("leave out --capture proxy-variables"));
@@ -266,9 +295,17 @@ impl Args {
             return Ok(None);
         }
         let hidden = self.hidden_paths()?;
-        let settings =
-            NetworkSettings { namespace: &self.namespace, domain: &self.cluster_domain, workers, hidden: &hidden };
-        match Network::open(&settings).await {
+        // The address that the workload registers.
+        let preferred: Vec<_> =
+            self.address.into_iter().chain(address_towards(servers).await).chain(host_address::find()).collect();
+        let settings = NetworkSettings {
+            namespace: &self.namespace,
+            domain: &self.cluster_domain,
+            workers,
+            preferred_addresses: &preferred,
+            hidden: &hidden,
+        };
+        match NetworkNamespace::open(&settings).await {
             Ok(network) => Ok(Some(network)),
             Err(error) if self.capture == CaptureMode::Auto && self.hide.is_empty() => {
                 let reason = types::printable(&format!("{error:#}")).to_string();
@@ -288,7 +325,7 @@ impl Args {
     }
 
     /// `SERVICE-VERSION-` and random letters, since several may run.
-    fn workload_name(&self) -> String {
+    fn random_name(&self) -> String {
         let mut random = rand::rng();
         let suffix: String = (0..5).map(|_| char::from(random.random_range(b'a'..=b'z'))).collect();
         let parts = [Some(self.service.as_str()), self.version.as_deref(), Some(&suffix)];
@@ -305,6 +342,25 @@ pub(super) fn helper_failed(error: anyhow::Error) -> Failure {
         _ => 1,
     };
     Failure { exit: Exit::Command(code), ..error.into() }
+}
+
+/// This host's address on the route to the first server.
+async fn address_towards(servers: &[ServerAddress]) -> Option<IpAddr> {
+    let mut addresses = timeout(START_DEADLINE, lookup_host(servers.first()?.to_string())).await.ok()?.ok()?;
+    net::own_address(addresses.find(SocketAddr::is_ipv4)?).ok()
+}
+
+/// Reads `FIRST-LAST`, or one port.
+fn port_range(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let range = first.parse().ok().zip(last.parse().ok()).map(|(first, last)| first..=last);
+    range.filter(|range| !range.is_empty() && *range.start() > 0).ok_or("write two ports in order, such as 20000-20099")
+}
+
+/// Accepts what can be a label of a DNS name.
+fn instance_name(text: &str) -> Result<String, &'static str> {
+    let is_label = Namespace::parse(text).is_ok();
+    is_label.then(|| text.to_owned()).ok_or("use at most 63 lower-case letters, digits and '-', such as db-0")
 }
 
 /// Where the proxy accepts requests for a port of the program.

@@ -2,12 +2,14 @@
 //!
 //! Each test has a host of its own, without a link to others, on which default ports are free.
 
+mod clustered;
 pub(crate) mod host;
 mod killed;
 mod languages;
 mod nothing_drops;
 mod protocols;
 mod stopped;
+mod transparency;
 
 use harness::eventually;
 use host::{Host, USERS};

@@ -12,6 +12,7 @@ mod incoming;
 mod meter;
 mod outgoing;
 mod tunnel;
+mod window;
 
 use http::{
     HeaderMap,
@@ -23,6 +24,7 @@ pub use self::{
     meter::FrameMeter,
     outgoing::{Outgoing, SendBodyError},
     tunnel::TunnelStream,
+    window::{WINDOW_BYTES_MAX, WindowBudget, Windows},
 };
 
 /// Removes the headers that HTTP/2 forbids (RFC 9113, section 8.2.2). A route may have added them.

@@ -18,20 +18,20 @@ use crate::Revocable;
 
 /// A whole connection, or one stream of HTTP/2.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {
-    /// Decides whether the peer sees a reset when the stream is dropped, or an orderly end. A reset discards unsent bytes.
-    fn reset_on_close(&self, resets: bool);
-}
+    /// The connection, unless this is one stream of many.
+    fn connection(&self) -> Option<&Io>;
 
-impl ByteStream for Box<dyn ByteStream> {
+    /// Decides whether the peer sees a reset when the connection is dropped, or an orderly end. A reset discards unsent bytes. A
+    /// stream of HTTP/2 is reset unless it was shut down.
     fn reset_on_close(&self, resets: bool) {
-        (**self).reset_on_close(resets);
+        // It fails only if the connection is gone.
+        let _gone = self.connection().map(|io| io.socket().set_linger(resets.then_some(Duration::ZERO)));
     }
 }
 
-impl ByteStream for Io {
-    fn reset_on_close(&self, resets: bool) {
-        // It fails only if the connection is gone.
-        let _gone = self.socket().set_linger(resets.then_some(Duration::ZERO));
+impl ByteStream for Box<dyn ByteStream> {
+    fn connection(&self) -> Option<&Io> {
+        (**self).connection()
     }
 }
 
@@ -58,6 +58,11 @@ impl Io {
             Self::Plain(_) => &[],
             Self::Tls(tls) => tls.get_ref().get_ref().1.peer_certificates().unwrap_or_default(),
         }
+    }
+
+    /// Whether the peer has presented a certificate with a SPIFFE ID.
+    pub fn has_mesh_peer(&self) -> bool {
+        tls::peer_id(self.peer_certificates()).is_ok()
     }
 
     /// Whether ALPN chose HTTP/2.

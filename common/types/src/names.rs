@@ -5,6 +5,8 @@ use std::{fmt, net::Ipv4Addr};
 
 /// The address from which a sidecar connects to its workload on loopback. Programs that trust 127.0.0.1 do not trust it.
 pub const INBOUND_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);
+/// In a program's network namespace, the DNS server that stands for all those of the system.
+pub const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 53);
 /// The route table of the outbound HTTP proxy.
 pub const HTTP_PROXY_ROUTES: &str = "http_proxy";
 /// The route for unknown hosts, under `ALLOW_ANY`.
@@ -17,6 +19,12 @@ pub const PASSTHROUGH_CLUSTER: &str = "PassthroughCluster";
 pub const BLACK_HOLE_CLUSTER: &str = "BlackHoleCluster";
 /// The SDS secret with the roots of the mesh and the revocation lists.
 pub const ROOTS_SECRET: &str = "ROOTCA";
+/// The metadata of xDS clusters and endpoints that only our proxy reads: what its DNS records and instance addresses need.
+pub const DISCOVERY_METADATA: &str = "meshstore.discovery";
+/// In the transport socket match of an endpoint: it accepts mutual TLS.
+pub const TLS_MODE_KEY: &str = "tlsMode";
+/// In the transport socket match of an endpoint: the other cluster whose gateway it is.
+pub const PEER_KEY: &str = "peer";
 /// The prefix of the dynamic metadata by which shadow rules select requests for external authorization.
 pub const EXT_AUTHZ_PREFIX: &str = "istio_ext_authz_";
 /// The label by which a workload requests a Service with the name of its service account.

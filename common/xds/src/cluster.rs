@@ -7,7 +7,7 @@ mod health_check;
 mod limits;
 mod options;
 
-use std::{collections::BTreeMap, mem, net::SocketAddr, sync::Arc, time::Duration};
+use std::{borrow::Cow, collections::BTreeMap, mem, net::SocketAddr, sync::Arc, time::Duration};
 
 use prost::Name;
 use proto::{
@@ -26,7 +26,7 @@ use proto::{
     },
     google::protobuf::{UInt32Value, Value, value::Kind},
 };
-use types::names::{ClusterName, INBOUND_SOURCE};
+use types::names::{ClusterName, DISCOVERY_METADATA, INBOUND_SOURCE, PEER_KEY, TLS_MODE_KEY};
 
 use self::{
     limits::{outlier, thresholds},
@@ -87,6 +87,12 @@ pub struct ClusterConfig {
     pub health_check: Option<Arc<HealthCheckConfig>>,
     /// The service that it belongs to.
     pub service: Service,
+    /// The hosts of all its services. A port of the proxy's own workload may have several.
+    pub hosts: Vec<String>,
+    /// The name of the Service's port, for SRV records. It may be empty.
+    pub port_name: String,
+    /// Whether the name of the Service stands for the addresses of its instances.
+    pub is_headless: bool,
 }
 
 /// Labels, and the transport of endpoints that have them.
@@ -142,6 +148,8 @@ pub struct EndpointConfig<A = SocketAddr> {
     pub transport_labels: BTreeMap<String, String>,
     /// The workload behind it.
     pub workload: Workload,
+    /// The port of the workload itself, if its sidecar listens on another.
+    pub app_port: Option<u16>,
 }
 
 /// The group of an endpoint in its load assignment.
@@ -175,7 +183,12 @@ impl ClusterConfig {
     pub fn compile(mut wire: Cluster) -> Result<Self, XdsError> {
         let name: Arc<str> = mem::take(&mut wire.name).into();
         let discovery = discovery(&name, &mut wire)?;
+        let mut records = metadata_strings(wire.metadata.as_ref(), DISCOVERY_METADATA);
+        let services = services(wire.metadata.as_ref());
         let config = Self {
+            hosts: services.iter().map(|service| service.host.clone()).collect(),
+            port_name: records.remove("port_name").unwrap_or_default(),
+            is_headless: records.contains_key("headless"),
             balancing: Balancing::compile(&mut wire)?,
             connect_timeout: optional_duration("connect_timeout", wire.connect_timeout.take())?
                 .unwrap_or(CONNECT_TIMEOUT),
@@ -189,9 +202,10 @@ impl ClusterConfig {
             transport: wire.transport_socket.take().map_or(Ok(Transport::Plain), tls_context::upstream)?,
             thresholds: thresholds(wire.circuit_breakers.take())?,
             outlier: wire.outlier_detection.take().map(outlier).transpose()?,
-            service: service(wire.metadata.take().as_ref()),
+            service: services.into_iter().next().unwrap_or_default(),
             name,
         };
+        wire.metadata = None;
         wire.alt_stat_name.clear();
         if config.is_inbound()
             && let Some(bind) = &mut wire.upstream_bind_config
@@ -328,14 +342,17 @@ fn transport_matches(wire: &mut Cluster) -> Result<Vec<TransportMatch>, XdsError
     compile.collect()
 }
 
-/// The first service of Istio's `istio` metadata.
-fn service(metadata: Option<&Metadata>) -> Service {
+/// The services of Istio's `istio` metadata.
+fn services(metadata: Option<&Metadata>) -> Vec<Service> {
     let services = metadata.and_then(|metadata| metadata.filter_metadata.get("istio")?.fields.get("services"));
-    let Some(Value { kind: Some(Kind::ListValue(list)) }) = services else { return Service::default() };
-    let Some(Value { kind: Some(Kind::StructValue(first)) }) = list.values.first() else { return Service::default() };
-    let mut fields = struct_strings(first);
-    let mut take = |name| fields.remove(name).unwrap_or_default();
-    Service { host: take("host"), name: take("name"), namespace: take("namespace") }
+    let Some(Value { kind: Some(Kind::ListValue(list)) }) = services else { return Vec::new() };
+    let service = |value: &Value| {
+        let Some(Kind::StructValue(fields)) = &value.kind else { return None };
+        let mut fields = struct_strings(fields);
+        let mut take = |name| fields.remove(name).unwrap_or_default();
+        Some(Service { host: take("host"), name: take("name"), namespace: take("namespace") })
+    };
+    list.values.iter().filter_map(service).collect()
 }
 
 /// Reads a load assignment whose endpoints are IP addresses.
@@ -388,7 +405,29 @@ fn endpoint_config<A>(
         healthy: matches!(health, HealthStatus::Unknown | HealthStatus::Healthy | HealthStatus::Degraded),
         transport_labels: metadata_strings(metadata, "envoy.transport_socket_match"),
         workload: Workload::parse(metadata_strings(metadata, "istio").remove("workload").as_deref()),
+        app_port: metadata_strings(metadata, DISCOVERY_METADATA).get("app_port").and_then(|port| port.parse().ok()),
     })
+}
+
+impl EndpointConfig {
+    /// Whether a sidecar of the mesh accepts mutual TLS there.
+    pub fn is_proxy(&self) -> bool {
+        self.transport_labels.contains_key(TLS_MODE_KEY)
+    }
+
+    /// Whether it is an east-west gateway of another cluster.
+    pub fn is_remote_gateway(&self) -> bool {
+        self.transport_labels.contains_key(PEER_KEY)
+    }
+
+    /// The first label of its DNS name: the workload's name, or as in Kubernetes its address with dashes.
+    pub fn instance_name(&self) -> Cow<'_, str> {
+        match self.workload.name.as_str() {
+            "" => self.address.ip().to_string().replace(['.', ':'], "-").into(),
+            name if name.contains('.') => name.replace('.', "-").into(),
+            name => name.into(),
+        }
+    }
 }
 
 impl<A> EndpointConfig<A> {
@@ -401,6 +440,7 @@ impl<A> EndpointConfig<A> {
             healthy: self.healthy,
             transport_labels: self.transport_labels.clone(),
             workload: self.workload.clone(),
+            app_port: self.app_port,
         }
     }
 }

@@ -53,6 +53,11 @@ impl HostIndex {
         exact.or_else(|| suffix().map(|(_, at)| *at)).or_else(|| self.find_prefix(authority)).or(self.any)
     }
 
+    /// The virtual host of `*`.
+    pub(crate) fn any(&self) -> Option<usize> {
+        self.any
+    }
+
     /// The virtual host of the longest prefix.
     fn find_prefix(&self, authority: &str) -> Option<usize> {
         let fits = |prefix: &str| authority.len() > prefix.len() && authority.starts_with(prefix);

@@ -150,7 +150,15 @@ impl RouteTable {
 
     /// The route of a request, whose authority is in lower case.
     pub fn route(&self, request: &RequestView<'_>) -> Option<&Arc<Route>> {
-        let host = self.virtual_host(request.authority)?;
+        self.route_to(request.authority, request)
+    }
+
+    /// The route of a request whose virtual host is that of `destination`, whatever its own authority is.
+    pub fn route_to(&self, destination: &str, request: &RequestView<'_>) -> Option<&Arc<Route>> {
+        let host = self.virtual_host(destination)?;
+        // The routes of `*` select ranges of addresses, wildcards and unknown hosts by the authority.
+        let is_any = self.hosts.any().is_some_and(|any| Arc::ptr_eq(host, &self.virtual_hosts[any]));
+        let request = &RequestView { authority: if is_any { destination } else { request.authority }, ..*request };
         let redirect = host.https_redirect.as_ref().filter(|_| request.scheme != "https");
         // As in Envoy, a request has one random value for all routes. So growing fractions divide the requests among them.
         let mut random_value = None;

@@ -1,7 +1,7 @@
 //! Confines editors to their namespaces, and keeps them from filling the store or the memory of proxies.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -12,7 +12,7 @@ use resources::{
     Problem,
     kinds::editor_grant::{EditorGrant, EditorScope, Usage},
 };
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, task::spawn_blocking};
 use tonic::Status;
 use types::{RateLimiter, SpiffeId, UserRole};
 
@@ -81,26 +81,32 @@ impl MeshApi {
         let Some((UserRole::Editor, name)) = author.user() else { return Ok(Vec::new()) };
         let compiled = self.editor.newest().await.map_err(|error| status(&error))?;
         let grants = compiled.snapshot.all::<EditorGrant>().filter(|(stored, _)| stored.id().name == name);
-        let grants = grants.map(|(stored, grant)| (stored.id().namespace.as_str(), grant));
-        let scope = EditorScope::new(grants, &compiled.snapshot.domain);
+        let grants: Vec<_> = grants.map(|(stored, grant)| (stored.id().namespace.as_str(), grant)).collect();
+        let scope = EditorScope::new(grants.iter().copied(), &compiled.snapshot.domain);
         let problems: Vec<_> = changes.iter().flat_map(|change| change.outside(&scope)).collect();
-        Ok(if problems.is_empty() { beyond_quota(&compiled.snapshot, changes) } else { problems })
+        if !problems.is_empty() {
+            return Ok(problems);
+        }
+        let namespaces: Vec<_> = grants.iter().map(|(namespace, _)| (*namespace).to_owned()).collect();
+        let changes = changes.to_vec();
+        let counted = spawn_blocking(move || beyond_quota(&compiled.snapshot, &namespaces, &changes)).await;
+        counted.map_err(|error| Status::internal(error.to_string()))
     }
 }
 
-/// One problem for each namespace that the changes would take beyond its quota.
-fn beyond_quota(snapshot: &Snapshot, changes: &[Change]) -> Vec<Problem> {
+/// One problem for each of the editor's namespaces that the changes would take beyond its quota. A rule in one may name a host of
+/// another.
+fn beyond_quota(snapshot: &Snapshot, namespaces: &[String], changes: &[Change]) -> Vec<Problem> {
+    let Some(last) = changes.iter().rfind(|change| change.resource().is_some()) else { return Vec::new() };
     let before: Vec<_> = snapshot.iter().map(|stored| &stored.resource).collect();
-    let changed: BTreeSet<_> = changes.iter().filter_map(Change::id).collect();
-    let kept = before.iter().copied().filter(|resource| !changed.contains(&resource.id));
+    let replaced: BTreeSet<_> = changes.iter().filter_map(Change::id).collect();
+    let kept = before.iter().copied().filter(|resource| !replaced.contains(&resource.id));
     let after: Vec<_> = kept.chain(changes.iter().filter_map(Change::resource)).collect();
-    let last_changes: BTreeMap<_, _> =
-        changes.iter().filter_map(|change| Some((change.resource()?.id.namespace.as_str(), change))).collect();
-    let problem = |(namespace, change): (&str, &Change)| {
+    let problem = |namespace: &String| {
         let usage = |mesh| Usage::of(namespace, mesh, &snapshot.domain);
         let excess = usage(&after).excess(usage(&before))?;
         let message = format!("the namespace {namespace} would have {excess}");
-        Some(change.problem("spec", message, "use fewer, or ask an administrator"))
+        Some(last.problem("spec", message, "use fewer, or ask an administrator"))
     };
-    last_changes.into_iter().filter_map(problem).collect()
+    namespaces.iter().filter_map(problem).collect()
 }

@@ -17,7 +17,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use proxy::{AppRoute, Capture, Config, Handover, InboundPort, OutboundUser};
+use proxy::{AppRoute, Capture, Config, HotRestart, InboundPort, OutboundUser};
 use tokio::{io::Interest, net::unix::pipe};
 
 pub use self::guard::Guard;
@@ -78,13 +78,13 @@ impl Rules {
         Ok(Self { table, command })
     }
 
-    /// Installs the rules, unless `handover` has those of a predecessor. The future yields an error if they disappear, since
+    /// Installs the rules, unless `hot_restart` has those of a parent process. The future yields an error if they disappear, since
     /// the service is unreachable from then on.
     ///
     /// # Errors
     /// `nft` cannot be run, or rejects the rules.
-    pub fn enforce(&self, handover: &Handover) -> io::Result<impl Future<Output = io::Error> + use<>> {
-        let pipe: ChildStdin = handover.open("capture rules", || self.install())?;
+    pub fn enforce(&self, hot_restart: &HotRestart) -> io::Result<impl Future<Output = io::Error> + use<>> {
+        let pipe: ChildStdin = hot_restart.open("capture rules", || self.install())?;
         Ok(reader_exited(pipe::Sender::from_owned_fd(pipe.into())?))
     }
 
@@ -152,16 +152,16 @@ fn open_outbound(config: &mut Config, uid: u32) -> anyhow::Result<Outbound> {
         all.extend(proxy::listen((Ipv6Addr::LOCALHOST, port).into(), 1).unwrap_or_default());
         Ok(all)
     };
-    let connections = config.handover.open_all("captured connections", listen);
+    let connections = config.hot_restart.open_all("captured connections", listen);
     let connections =
         connections.with_context(|| format!("cannot listen on port {port}, give another --http-outbound"))?;
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let udp = config.handover.open("captured DNS by UDP", || UdpSocket::bind(any))?;
-    let tcp = config.handover.open("captured DNS by TCP", || TcpListener::bind(any))?;
+    let udp = config.hot_restart.open("captured DNS by UDP", || UdpSocket::bind(any))?;
+    let tcp = config.hot_restart.open("captured DNS by TCP", || TcpListener::bind(any))?;
     udp.set_nonblocking(true)?;
     tcp.set_nonblocking(true)?;
     let outbound = Outbound { uid, port, dns_udp: udp.local_addr()?.port(), dns_tcp: tcp.local_addr()?.port() };
-    config.capture = Some(Arc::new(Capture { connections, dns: (udp, tcp), sockets: None }));
+    config.capture = Some(Arc::new(Capture { connections, dns_udp: Some(udp), dns_tcp: tcp, sockets: None }));
     Ok(outbound)
 }
 

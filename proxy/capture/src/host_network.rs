@@ -17,7 +17,15 @@ pub fn host_route(candidates: impl IntoIterator<Item = IpAddr>, publishes_loopba
     };
     // On a host without a network, this address still tells a port on 127.0.0.1 from one on all addresses.
     let address: Ipv4Addr = candidates.into_iter().find_map(own).unwrap_or(INBOUND_SOURCE);
-    AppRoute { source: address, destination: address, mark: None, publishes_loopback, explicit_ports: Vec::new() }
+    AppRoute {
+        source: address,
+        destination: address,
+        other_destinations: Vec::new(),
+        ipv6: None,
+        mark: None,
+        publishes_loopback,
+        explicit_ports: Vec::new(),
+    }
 }
 
 /// The UID of a user, given by name or number. `id` also knows the users of directory services.

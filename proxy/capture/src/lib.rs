@@ -5,7 +5,7 @@
 //! Out:  listening sockets for the proxy.
 //!
 //! - [`run()`] starts a program in a network namespace. [`Rules`] captures a service in the host's network namespace.
-//! - [`Upgrades`] hands the sockets of a running proxy over to its successor.
+//! - [`Upgrades`] hands the sockets of a running proxy over to its child process.
 //! - Namespaces and redirects are removed by the kernel when their processes exit, even after SIGKILL. A [`Guard`] stays, so that
 //!   the service fails closed.
 //! - Helper processes are the calling binary again. It has to run [`HelperProcess`] as its subcommand `internal`.
@@ -21,5 +21,5 @@ mod upgrade;
 pub use host_capture::{Guard, Rules};
 pub use host_network::{host_route, uid_of};
 pub use reserved_port::ReservedPort;
-pub use run::{HelperProcess, Network, NetworkSettings, run};
+pub use run::{HelperProcess, Launch, NetworkNamespace, NetworkSettings, run};
 pub use upgrade::Upgrades;

@@ -23,7 +23,11 @@ pub struct ReservedPort {
 impl ReservedPort {
     /// The wanted port if it is free, or else any free one.
     pub fn find(bind: Ipv4Addr, wanted: Option<u16>) -> io::Result<Self> {
-        let candidates = wanted.into_iter().chain([0; ATTEMPTS]);
+        Self::first_free(bind, wanted.into_iter().chain([0; ATTEMPTS]))
+    }
+
+    /// The first of these ports that is free.
+    pub fn first_free(bind: Ipv4Addr, candidates: impl Iterator<Item = u16>) -> io::Result<Self> {
         let mut last = io::ErrorKind::AddrInUse.into();
         for port in candidates {
             match Self::take(bind, port) {

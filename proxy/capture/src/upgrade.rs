@@ -13,7 +13,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use proxy::{Handover, NamedFiles};
+use proxy::{HotRestart, NamedFiles};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 use tasks::{
     exit_with_parent,
@@ -27,34 +27,34 @@ use tokio::{
 
 use crate::fd_passing::{FILES_MAX, receive, send};
 
-/// With this variable, standard input is a socket to the predecessor.
+/// With this variable, standard input is a socket to the parent process.
 const VARIABLE: &str = "MESHSTORE_UPGRADE";
-/// The predecessor's last message, and the successor's only one.
+/// The parent process's last message, and the child process's only one.
 const END: &str = "end";
 const READY: &str = "ready";
-/// How long a successor may take until it serves.
+/// How long a child process may take until it serves.
 const READY_DEADLINE: Duration = Duration::from_secs(30);
 
-/// This process between its predecessor and its successor.
+/// This process between its parent process and its child process.
 pub struct Upgrades {
     /// The open files of the proxy, by name.
-    pub handover: Handover,
-    has_predecessor: bool,
+    pub hot_restart: HotRestart,
+    has_parent: bool,
     /// Found at the start: once the file is replaced, the kernel no longer reports its path.
     binary: PathBuf,
     requests: Signal,
 }
 
 impl Upgrades {
-    /// Takes the files of the predecessor, if there is one.
+    /// Takes the files of the parent process, if there is one.
     pub fn open() -> anyhow::Result<Self> {
-        let has_predecessor = env::var_os(VARIABLE).is_some();
-        let inherited = if has_predecessor { inherit()? } else { NamedFiles::new() };
+        let has_parent = env::var_os(VARIABLE).is_some();
+        let inherited = if has_parent { inherit()? } else { NamedFiles::new() };
         // The command's own path may be a symlink that points to the next release later.
         let invoked = env::args_os().next().map(PathBuf::from).filter(|path| path.is_absolute());
         let binary = invoked.map_or_else(env::current_exe, Ok).context("cannot find the path of this binary")?;
         let requests = signal(SignalKind::user_defined2())?;
-        Ok(Self { handover: Handover::new(inherited), has_predecessor, binary, requests })
+        Ok(Self { hot_restart: HotRestart::new(inherited), has_parent, binary, requests })
     }
 
     /// Logs, at each signal, the reason why this proxy cannot be replaced.
@@ -66,17 +66,17 @@ impl Upgrades {
 
     /// Announces that the proxy serves. Then follows the signal, until it is replaced.
     pub async fn run(mut self) {
-        if !self.has_predecessor {
+        if !self.has_parent {
             systemd::notify(NotifyState::Ready);
         } else if let Err(error) = send(io::stdin(), READY, &[]) {
             tracing::warn!(%error, "the old process has exited");
         }
         while self.requests.recv().await.is_some() {
-            match start_successor(&self.binary, &self.handover).await {
+            match start_successor(&self.binary, &self.hot_restart).await {
                 Ok(pid) => {
                     tracing::info!(pid, "replaced by a new process, finishing open connections");
                     systemd::notify(NotifyState::MainPid(pid));
-                    return self.handover.replaced.cancel();
+                    return self.hot_restart.replaced.cancel();
                 }
                 Err(error) => {
                     tracing::error!(error = format!("{error:#}"), "upgrade failed, this process keeps serving");
@@ -108,9 +108,9 @@ impl Drop for KillOnDrop {
 }
 
 /// Starts the new process, and returns its ID when it serves.
-async fn start_successor(binary: &Path, handover: &Handover) -> anyhow::Result<u32> {
+async fn start_successor(binary: &Path, hot_restart: &HotRestart) -> anyhow::Result<u32> {
     let (socket, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
-    let files = handover.files()?;
+    let files = hot_restart.files()?;
     let started = Command::new(binary)
         .args(env::args_os().skip(1))
         .env(VARIABLE, "1")

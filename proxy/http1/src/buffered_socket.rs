@@ -146,8 +146,8 @@ impl AsyncRead for BufferedSocket {
 }
 
 impl ByteStream for BufferedSocket {
-    fn reset_on_close(&self, resets: bool) {
-        self.io.reset_on_close(resets);
+    fn connection(&self) -> Option<&Io> {
+        Some(&self.io)
     }
 }
 

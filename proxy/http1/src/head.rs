@@ -10,7 +10,10 @@ use http::{
 };
 use httparse::{Header, ParserConfig, Status};
 
-use super::framing::{BodyLength, Malformed};
+use super::{
+    framing::{BodyLength, Malformed},
+    spelling::{OriginalHead, escape},
+};
 
 /// Maximum number of headers of one message, whatever the settings say.
 const HEADERS_MAX: usize = 512;
@@ -133,9 +136,10 @@ fn read_request(head: &Bytes, limits: HeadLimits) -> Result<RequestHead, Malform
     }
     let (mut parts, ()) = Request::new(()).into_parts();
     parts.method = Method::from_bytes(method.as_bytes()).map_err(|_| Malformed::Syntax)?;
-    parts.uri = uri(&parts.method, head.slice_ref(target.as_bytes()))?;
+    parts.uri = uri(&parts.method, &head.slice_ref(target.as_bytes()))?;
     parts.version = if version == 0 { Version::HTTP_10 } else { Version::HTTP_11 };
     parts.headers = headers(head, read.headers)?;
+    parts.extensions.insert(OriginalHead(head.clone()));
     let length = BodyLength::of_request(parts.version, &parts.headers)?;
     if parts.method == Method::CONNECT && length != BodyLength::Exact(0) {
         // What follows is for the other end of the tunnel.
@@ -152,7 +156,7 @@ fn read_request(head: &Bytes, limits: HeadLimits) -> Result<RequestHead, Malform
 }
 
 /// Reads a request target: a path, a URL, or `*`. For CONNECT it is a host and a port.
-fn uri(method: &Method, target: Bytes) -> Result<Uri, Malformed> {
+fn uri(method: &Method, target: &Bytes) -> Result<Uri, Malformed> {
     let lower = |start: &[u8]| target.get(..start.len()).is_some_and(|found| found.eq_ignore_ascii_case(start));
     let known = match target.first() {
         _ if method == Method::CONNECT => true,
@@ -164,7 +168,7 @@ fn uri(method: &Method, target: Bytes) -> Result<Uri, Malformed> {
     if !known || target.contains(&b'#') {
         return Err(Malformed::Target);
     }
-    Uri::from_maybe_shared(target).map_err(|_| Malformed::Target)
+    Uri::from_maybe_shared(target.clone()).or_else(|_| Uri::try_from(escape(target))).map_err(|_| Malformed::Target)
 }
 
 /// Takes a response's head out of `input`, once it is complete.
@@ -196,6 +200,7 @@ fn read_response(head: &Bytes, method: &Method, limits: HeadLimits) -> Result<Re
     parts.status = StatusCode::from_u16(code).map_err(|_| Malformed::Syntax)?;
     parts.version = if version == 0 { Version::HTTP_10 } else { Version::HTTP_11 };
     parts.headers = headers(head, read.headers)?;
+    parts.extensions.insert(OriginalHead(head.clone()));
     let length = BodyLength::of_response(method, parts.status, &parts.headers)?;
     let both = parts.headers.contains_key(TRANSFER_ENCODING) && parts.headers.contains_key(CONTENT_LENGTH);
     if both || parts.status == StatusCode::NO_CONTENT {

@@ -14,6 +14,7 @@ mod decoder;
 mod framing;
 mod head;
 mod outgoing;
+mod spelling;
 
 pub use buffered_socket::BufferedSocket;
 pub use deadline::DeadlineTimer;
@@ -21,3 +22,4 @@ pub use decoder::{Decoded, Decoder};
 pub use framing::{BodyLength, Malformed};
 pub use head::{HeadLimits, MalformedHead, RequestHead, ResponseHead, first_line, take_request, take_response};
 pub use outgoing::{Outgoing, ResponseContext, date};
+pub use spelling::OriginalHead;

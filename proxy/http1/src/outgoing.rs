@@ -16,7 +16,7 @@ use http::{
 };
 use tokio::io::AsyncWrite;
 
-use super::framing::BodyLength;
+use super::{framing::BodyLength, spelling::Spelling};
 use net::Io;
 
 /// One message on its way out: its head and the part of the body that is written now.
@@ -31,6 +31,7 @@ pub struct Outgoing {
     until_close: bool,
     /// The bytes that a body of known length still needs.
     left: Option<u64>,
+    spelling: Spelling,
     /// Whether any byte of the message was written.
     pub begun: bool,
 }
@@ -39,8 +40,13 @@ impl Outgoing {
     /// Begins a request.
     pub fn request(&mut self, head: &request::Parts, length: BodyLength) {
         self.begin(length);
-        let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
-        self.put(&[head.method.as_str().as_bytes(), b" ", target.as_bytes(), b" HTTP/1.1\r\n"]);
+        self.spelling.load(&head.extensions);
+        let path = head.uri.path_and_query().map_or("/", |target| target.path());
+        put(&mut self.head, &[head.method.as_str().as_bytes(), b" ", path.as_bytes()]);
+        if let Some(query) = head.uri.query() {
+            put(&mut self.head, &[b"?", self.spelling.query(query)]);
+        }
+        self.head.put_slice(b" HTTP/1.1\r\n");
         if let Some(host) = head.headers.get(HOST) {
             self.header(&HOST, host.as_bytes());
         }
@@ -50,7 +56,15 @@ impl Outgoing {
         if length != BodyLength::Exact(0) || has_length || usual {
             self.length(length);
         }
-        self.head.put_slice(b"\r\n");
+        self.end_head();
+    }
+
+    /// The whole of an interim response (1xx).
+    pub fn interim(head: &response::Parts) -> BytesMut {
+        let mut message = Self::default();
+        message.status_and_headers(head);
+        message.end_head();
+        message.head
     }
 
     /// Begins a response. Returns whether the connection can be used again.
@@ -67,9 +81,7 @@ impl Outgoing {
             && (length == BodyLength::UntilClose || (length == BodyLength::Chunked && to.version == Version::HTTP_10));
         let length = if until_close { BodyLength::UntilClose } else { length };
         self.begin(if empty { BodyLength::Exact(0) } else { length });
-        let reason = head.status.canonical_reason().unwrap_or_default();
-        self.put(&[b"HTTP/1.1 ", head.status.as_str().as_bytes(), b" ", reason.as_bytes(), b"\r\n"]);
-        self.headers(&head.headers, &[&CONNECTION]);
+        self.status_and_headers(head);
         if !head.headers.contains_key(DATE) {
             self.header(&DATE, date().as_bytes());
         }
@@ -88,7 +100,7 @@ impl Outgoing {
         } else if to.version == Version::HTTP_10 {
             self.header(&CONNECTION, b"keep-alive");
         }
-        self.head.put_slice(b"\r\n");
+        self.end_head();
         keep_alive
     }
 
@@ -100,14 +112,20 @@ impl Outgoing {
         self.left = if let BodyLength::Exact(length) = length { Some(length) } else { None };
     }
 
-    fn put(&mut self, parts: &[&[u8]]) {
-        for part in parts {
-            self.head.put_slice(part);
-        }
+    fn status_and_headers(&mut self, head: &response::Parts) {
+        self.spelling.load(&head.extensions);
+        let reason = self.spelling.reason(head.status);
+        put(&mut self.head, &[b"HTTP/1.1 ", head.status.as_str().as_bytes(), b" ", reason, b"\r\n"]);
+        self.headers(&head.headers, &[&CONNECTION]);
+    }
+
+    fn end_head(&mut self) {
+        self.head.put_slice(b"\r\n");
+        self.spelling.clear();
     }
 
     fn header(&mut self, name: &HeaderName, value: &[u8]) {
-        self.put(&[name.as_str().as_bytes(), b": ", value, b"\r\n"]);
+        put(&mut self.head, &[self.spelling.name(name), b": ", value, b"\r\n"]);
     }
 
     /// Writes all headers but those that describe the framing, which are our own.
@@ -121,7 +139,10 @@ impl Outgoing {
 
     fn length(&mut self, length: BodyLength) {
         match length {
-            BodyLength::Exact(length) => self.line(format_args!("content-length: {length}")),
+            BodyLength::Exact(length) => {
+                self.head.put_slice(self.spelling.name(&CONTENT_LENGTH));
+                self.line(format_args!(": {length}"));
+            }
             BodyLength::Chunked => self.header(&TRANSFER_ENCODING, b"chunked"),
             BodyLength::UntilClose => {}
         }
@@ -203,6 +224,12 @@ impl Outgoing {
     }
 }
 
+fn put(buffer: &mut BytesMut, parts: &[&[u8]]) {
+    for part in parts {
+        buffer.put_slice(part);
+    }
+}
+
 /// What a response must know about its request.
 #[derive(Clone, Debug)]
 pub struct ResponseContext {
@@ -236,4 +263,47 @@ pub fn date() -> HeaderValue {
         }
         value.clone()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{HeadLimits, take_request, take_response};
+
+    const LIMITS: HeadLimits = HeadLimits { bytes: 1_000, headers: 10, target_bytes: 100 };
+
+    fn passed_on(request: &str, change: impl FnOnce(&mut request::Parts)) -> BytesMut {
+        let mut head = take_request(&mut request.into(), &mut 0, LIMITS).expect("well formed").expect("complete");
+        change(&mut head.parts);
+        let mut outgoing = Outgoing::default();
+        outgoing.request(&head.parts, head.length);
+        outgoing.head
+    }
+
+    #[test]
+    fn a_request_is_passed_on_as_it_was_written() {
+        for request in [
+            "POST /a?b={\"c\":\"<%22>\"} HTTP/1.1\r\nHOST: h\r\nSOAPAction: a\r\nlower: b\r\nContent-Length: 3\r\n\r\n",
+            "GET /? HTTP/1.1\r\nhost: h\r\n\r\n",
+            "OPTIONS * HTTP/1.1\r\nHost: h\r\n\r\n",
+        ] {
+            assert_eq!(passed_on(request, |_| ()), request);
+        }
+    }
+
+    #[test]
+    fn a_changed_query_replaces_the_original() {
+        let change = |head: &mut request::Parts| head.uri = http::Uri::from_static("/a?c=%22");
+        assert_eq!(passed_on("GET /a?b=\" HTTP/1.1\r\n\r\n", change), "GET /a?c=%22 HTTP/1.1\r\n\r\n");
+    }
+
+    #[test]
+    fn a_reason_phrase_stays_with_its_status() {
+        let response = "HTTP/1.1 103 Hints for you\r\nLink: </a>\r\n\r\n";
+        let head = take_response(&mut response.into(), &mut 0, &Method::GET, LIMITS);
+        let mut head = head.expect("well formed").expect("complete").parts;
+        assert_eq!(Outgoing::interim(&head), response);
+        head.status = StatusCode::PROCESSING;
+        assert!(Outgoing::interim(&head).starts_with(b"HTTP/1.1 102 Processing\r\n"));
+    }
 }

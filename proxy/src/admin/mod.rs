@@ -27,7 +27,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::prometheus::Page;
 
 use self::web_pages::is_from_web_page;
-use crate::{ads::Resources, handover::Handover, telemetry::SharedFlag, worker::ProxyShared};
+use crate::{ads::Resources, hot_restart::HotRestart, telemetry::SharedFlag, worker::ProxyShared};
 
 const CONNECTIONS_MAX: usize = 64;
 /// Time for a request's head to arrive, also for the next one on a connection.
@@ -46,8 +46,8 @@ pub(crate) struct AdminState {
 pub(crate) struct Admin(TcpListener);
 
 impl Admin {
-    pub(crate) fn bind(address: SocketAddr, handover: &Handover) -> io::Result<Self> {
-        let listener = handover.open("admin", || std::net::TcpListener::bind(address))?;
+    pub(crate) fn bind(address: SocketAddr, hot_restart: &HotRestart) -> io::Result<Self> {
+        let listener = hot_restart.open("admin", || std::net::TcpListener::bind(address))?;
         listener.set_nonblocking(true)?;
         TcpListener::from_std(listener).map(Self)
     }

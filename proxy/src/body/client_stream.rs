@@ -7,14 +7,16 @@ use std::{
     task::{Context, Poll, Waker, ready},
 };
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes, BytesMut};
 use http_body::{Body, Frame, SizeHint};
 use http1::{BodyLength, BufferedSocket, Decoded, Decoder};
 use parking_lot::Mutex;
+use tokio::io::AsyncWrite;
 
 use super::{BodyError, ClientBody};
 
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
+const INTERIM_BYTES_MAX: usize = 16 << 10;
 
 /// The part of a connection that its task shares with the body of the current request.
 pub(crate) struct SharedSocket(pub(crate) Mutex<SharedSocketState>);
@@ -26,8 +28,10 @@ pub(crate) struct SharedSocketState {
     decoder: Decoder,
     /// The number of the current request, by which the body of an earlier one knows that it has ended.
     request: u64,
-    /// What is left to write of `100 Continue`, for which the client waits.
-    interim: &'static [u8],
+    /// The client waits for `100 Continue` before it sends the body.
+    expects_continue: bool,
+    /// What is left to write of interim responses.
+    interim: BytesMut,
     /// Wakes the connection's task when the request was read completely.
     watcher: Option<Waker>,
 }
@@ -37,16 +41,21 @@ impl SharedSocketState {
         self.socket.as_mut().ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 
-    /// Sends `100 Continue` to a waiting client. Without `begin`, only finishes what was begun.
-    pub(crate) fn poll_interim(&mut self, cx: &mut Context<'_>, begin: bool) -> Poll<io::Result<()>> {
-        while !self.interim.is_empty() && (begin || self.interim.len() < CONTINUE.len()) {
-            let interim = self.interim;
-            let written = ready!(tokio::io::AsyncWrite::poll_write(Pin::new(&mut self.socket()?.io), cx, interim))?;
-            self.interim = &interim[written..];
-            if self.interim.is_empty() {
-                // What TLS may have kept back leaves with the next write, at the latest.
-                let _flushed = tokio::io::AsyncWrite::poll_flush(Pin::new(&mut self.socket()?.io), cx)?;
-            }
+    /// Adds an interim response, unless the client has not taken those before.
+    pub(crate) fn add_interim(&mut self, response: &[u8]) {
+        if self.interim.len() < INTERIM_BYTES_MAX {
+            self.interim.extend_from_slice(response);
+        }
+    }
+
+    /// Writes the interim responses.
+    pub(crate) fn poll_interim(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.interim.is_empty() {
+            let io = &mut self.socket.as_mut().ok_or(io::ErrorKind::NotConnected)?.io;
+            let written = ready!(Pin::new(&mut *io).poll_write(cx, &self.interim))?;
+            self.interim.advance(written);
+            // What TLS may have kept back leaves with the next write, at the latest.
+            let _flushed = Pin::new(io).poll_flush(cx)?;
         }
         Poll::Ready(Ok(()))
     }
@@ -58,7 +67,8 @@ impl SharedSocket {
             socket: Some(socket),
             decoder: Decoder::Exact(0),
             request: 0,
-            interim: b"",
+            expects_continue: false,
+            interim: BytesMut::new(),
             watcher: None,
         };
         Arc::new(Self(Mutex::new(state)))
@@ -67,7 +77,7 @@ impl SharedSocket {
     pub(crate) fn begin(self: &Arc<Self>, length: BodyLength, expects_continue: bool) -> ClientBody {
         let mut state = self.0.lock();
         state.decoder = length.into();
-        state.interim = if expects_continue { CONTINUE } else { b"" };
+        state.expects_continue = expects_continue;
         if length == BodyLength::Exact(0) {
             return ClientBody::Empty;
         }
@@ -75,7 +85,10 @@ impl SharedSocket {
     }
 
     /// Waits until the client has closed the connection. While the request or the next one still arrives, only a failed read or write detects that.
-    pub(crate) fn poll_disconnected(&self, cx: &mut Context<'_>) -> Poll<()> {
+    ///
+    /// # Errors
+    /// The connection has failed. Otherwise the client may have closed only its half.
+    pub(crate) fn poll_disconnected(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.0.lock();
         if !state.decoder.is_done() {
             if !state.watcher.as_ref().is_some_and(|watcher| watcher.will_wake(cx.waker())) {
@@ -83,14 +96,15 @@ impl SharedSocket {
             }
             return Poll::Pending;
         }
-        match state.socket() {
-            Ok(socket) if !socket.input.is_empty() => Poll::Pending,
-            Ok(socket) => match ready!(socket.poll_fill(cx)) {
-                Ok(1..) => Poll::Pending,
-                Ok(0) | Err(_) => Poll::Ready(()),
-            },
-            Err(_) => Poll::Ready(()),
-        }
+        let socket = state.socket()?;
+        if !socket.input.is_empty() || ready!(socket.poll_fill(cx))? > 0 { Poll::Pending } else { Poll::Ready(Ok(())) }
+    }
+
+    /// Writes what is left of interim responses, and allows no more.
+    pub(crate) fn poll_end_interim(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut state = self.0.lock();
+        state.expects_continue = false;
+        state.poll_interim(cx)
     }
 
     /// Discards what has arrived of the request's body. Returns whether that was all.
@@ -127,7 +141,10 @@ impl Body for ClientStream {
         if state.request != self.request {
             return Poll::Ready(Some(Err(BodyError::Superseded)));
         }
-        ready!(state.poll_interim(cx, true))?;
+        if std::mem::take(&mut state.expects_continue) {
+            state.interim.extend_from_slice(CONTINUE);
+        }
+        ready!(state.poll_interim(cx))?;
         let SharedSocketState { socket: Some(socket), decoder, watcher, .. } = &mut *state else {
             return Poll::Ready(Some(Err(BodyError::Superseded)));
         };

@@ -4,7 +4,7 @@
 
 use std::{
     collections::{HashMap, VecDeque},
-    net::{IpAddr, Ipv4Addr},
+    net::Ipv4Addr,
     sync::Arc,
 };
 
@@ -52,15 +52,19 @@ impl AddressAllocator {
     }
 
     /// The host with this address. If the table does not have it, the only one of `known` that would get it.
-    pub(super) fn host<'a>(&self, address: IpAddr, known: impl Iterator<Item = &'a str>) -> Option<Arc<str>> {
-        let IpAddr::V4(address) = address else { return None };
+    pub(super) fn host(&self, address: Ipv4Addr, known: impl Iterator<Item = String>) -> Option<Arc<str>> {
         let slot = u32::from(address).checked_sub(FIRST)?;
         if let Some(host) = self.table.lock().hosts.get(&slot) {
             return Some(host.clone());
         }
         let mut matching = known.filter(|host| first_slot(host) == slot);
         let host = matching.next()?;
-        (matching.all(|other| other == host) && self.of(host) == address).then(|| host.into())
+        (matching.all(|other| other == host) && self.of(&host) == address).then(|| host.into())
+    }
+
+    /// Whether any host with an address matches.
+    pub(super) fn any(&self, matches: impl Fn(&str) -> bool) -> bool {
+        self.table.lock().hosts.values().any(|host| matches(host))
     }
 }
 
@@ -79,7 +83,7 @@ mod tests {
         let addresses = AddressAllocator::new(1);
         let a = addresses.of("a");
         let b = addresses.of("b");
-        let host = |address: Ipv4Addr, known: &[&str]| addresses.host(address.into(), known.iter().copied());
+        let host = |address: Ipv4Addr, known: &[&str]| addresses.host(address, known.iter().map(ToString::to_string));
         assert_eq!(host(b, &[]).as_deref(), Some("b"));
         assert_eq!(host(a, &["b"]), None);
         assert_eq!(host(a, &["a", "b", "a"]).as_deref(), Some("a"));
@@ -94,6 +98,6 @@ mod tests {
         let addresses = AddressAllocator::new(2);
         let address = addresses.of(&one);
         assert_ne!(addresses.of(&other), address);
-        assert_eq!(AddressAllocator::new(2).host(address.into(), [&*one, &*other].into_iter()), None);
+        assert_eq!(AddressAllocator::new(2).host(address, [one, other].into_iter()), None);
     }
 }

@@ -1,104 +1,170 @@
-//! The original destination of a captured connection, and its route.
+//! The route of a captured connection.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
-use http::{Request, header::HOST};
+use http::{Method, Request, header::HOST};
 use tokio::time::{sleep, timeout};
-use types::names::{ALLOW_ANY_ROUTE, BLOCK_ALL_ROUTE, ClusterName};
+use types::names::{ALLOW_ANY_ROUTE, BLOCK_ALL_ROUTE};
 use xds::{Action, ConnectionInfo, RequestView, Route, Routes};
 
+use super::CaptureState;
 use crate::{
-    downstream::Destination, resolve::HostFailure, snapshot::Snapshot, tcp, upstream::Cluster, worker::ProxyShared,
+    downstream::Destination,
+    resolve::HostFailure,
+    tcp::{self, Attempt},
+    upstream::Cluster,
+    worker::ProxyShared,
 };
 
 /// Istio's names of the routes for hosts that the mesh does not know.
 const UNKNOWN_HOSTS: [&str; 2] = [ALLOW_ANY_ROUTE, BLOCK_ALL_ROUTE];
+const HTTP_PORT: u16 = 80;
 /// How often a host without endpoints is checked.
 const ENDPOINT_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The host's port as the mesh declares it.
-fn declared<'a>(snapshot: &'a Snapshot, destination: &Destination) -> Option<&'a Arc<Cluster>> {
-    let Destination::Host(host, port) = destination else { return None };
-    snapshot.clusters.get(&*ClusterName::Outbound { port: *port, subset: "", host }.to_string())
+/// The routes of one connection of a captured program.
+#[derive(Clone, Copy)]
+pub(crate) struct CapturedRoutes<'a> {
+    pub(crate) shared: &'a ProxyShared,
+    pub(crate) state: &'a CaptureState,
+    pub(crate) routes: &'a Routes,
+    pub(crate) client: &'a ConnectionInfo,
 }
 
-/// Waits for a while if a mesh host has no endpoint yet. Its programs may have been started together with this one.
-pub(crate) async fn await_endpoint(shared: &ProxyShared, destination: &Destination) {
-    if shared.load_host(&destination.to_string()).await.is_err() {
-        return;
-    }
-    let is_unserved = || {
-        let snapshot = shared.snapshot.load();
-        declared(&snapshot, destination)
-            .is_some_and(|cluster| cluster.config.requested().is_none() && cluster.health().0 == 0)
-    };
-    let served = async {
-        while is_unserved() {
-            sleep(ENDPOINT_INTERVAL).await;
+impl CapturedRoutes<'_> {
+    /// Gives an address outside the mesh a name that the mesh has routes for, if DNS gives that name this address. `claimed`: the
+    /// client's `Host` or SNI. Without one, the name is that which the program has looked up last.
+    pub(crate) async fn named(self, destination: &Destination, claimed: Option<&str>) -> Destination {
+        let Some(address) = destination.address else { return destination.clone() };
+        let resolved = self.state.resolved.get(&address.ip()).unwrap_or_default();
+        let candidates = claimed.map_or_else(|| resolved.iter().map(|name| &**name).collect(), |name| vec![name]);
+        if candidates.is_empty() || self.is_known(&destination.authority).await {
+            return destination.clone();
         }
-    };
-    // Without an endpoint, the connection or its requests fail as usual.
-    let _served = timeout(shared.limits.captured_endpoint_timeout, served).await;
+        for name in candidates {
+            let named = Destination::of_named_address(name, address);
+            if self.is_known(&named.authority).await
+                && !self.is_service(name)
+                && (resolved.iter().any(|known| **known == *name) || self.resolves_to(name, address).await)
+            {
+                return named;
+            }
+        }
+        destination.clone()
+    }
+
+    /// A Service has only its virtual address, whatever the real DNS says about its short name.
+    fn is_service(self, name: &str) -> bool {
+        self.state.names.find(self.shared.snapshot.load().directory(), name).is_some_and(|name| name.is_service)
+    }
+
+    /// The program may have the address from `/etc/hosts`, or from before this proxy started.
+    async fn resolves_to(self, name: &str, address: SocketAddr) -> bool {
+        let resolves = Box::pin(self.state.resolver.resolves_to(name, address.ip())).await;
+        if resolves {
+            self.state.record_resolved(name, address.ip());
+        }
+        resolves
+    }
+
+    /// Whether the mesh has routes of its own for requests or connections to this host and port.
+    async fn is_known(self, authority: &str) -> bool {
+        for method in [Method::GET, Method::CONNECT] {
+            let route = self.route(method, authority).await;
+            if !route.is_ok_and(|route| route.is_some_and(|route| UNKNOWN_HOSTS.contains(&&*route.name))) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Whether the proxy must not read requests in a connection: its port is declared as TCP, or it only passes through.
+    pub(crate) async fn is_opaque(self, destination: &Destination) -> bool {
+        let Ok(snapshot) = self.shared.load_host(&destination.authority).await else { return false };
+        let table = snapshot.route_table(self.routes, &destination.authority);
+        if table.is_some_and(|table| !table.has_requests(&destination.authority)) {
+            return true;
+        }
+        // With an egress proxy, unknown hosts have another cluster.
+        let cluster = self.routed_cluster(destination).await;
+        cluster.is_ok_and(|cluster| cluster.config.requested().is_some())
+            && !self.is_known(&destination.authority).await
+    }
+
+    /// Waits for a while if a mesh host has no endpoint yet. Its programs may have been started together with this one.
+    pub(crate) async fn await_endpoint(self, destination: &Destination) {
+        if destination.address.is_some() || self.shared.load_host(&destination.authority).await.is_err() {
+            return;
+        }
+        let is_unserved = || {
+            let snapshot = self.shared.snapshot.load();
+            let declared = snapshot.directory().port(destination.host(), destination.port);
+            declared.is_some_and(|port| port.cluster.config.requested().is_none() && port.cluster.endpoints.is_empty())
+        };
+        let served = async {
+            while is_unserved() {
+                sleep(ENDPOINT_INTERVAL).await;
+            }
+        };
+        // Without an endpoint, the connection or its requests fail as usual.
+        let _served = timeout(self.shared.limits.captured_endpoint_timeout, served).await;
+    }
+
+    /// Connects to the server of a connection that carries no HTTP.
+    pub(crate) async fn connect(self, destination: &Destination) -> Attempt {
+        self.connect_to(self.cluster(destination).await, destination).await
+    }
+
+    pub(super) async fn connect_to(self, cluster: Result<Arc<Cluster>, tcp::Failure>, to: &Destination) -> Attempt {
+        let instance = cluster.as_ref().ok().and_then(|cluster| to.instance_in(&cluster.config.name));
+        Attempt::connect(cluster, instance, self.client).await
+    }
+
+    /// The cluster of such a connection.
+    pub(super) async fn cluster(self, destination: &Destination) -> Result<Arc<Cluster>, tcp::Failure> {
+        Ok(original_cluster(self.shared, self.routed_cluster(destination).await?, destination).await?)
+    }
+
+    /// It has the route that `CONNECT` would have.
+    async fn routed_cluster(self, destination: &Destination) -> Result<Arc<Cluster>, tcp::Failure> {
+        let route = self.route(Method::CONNECT, &destination.authority).await?;
+        let Some(Action::Forward(forward)) = route.as_ref().map(|route| &route.action) else {
+            return Err(tcp::Failure::NoRoute);
+        };
+        tcp::cluster(self.shared, destination.cluster(&forward.target().cluster))
+    }
+
+    async fn route(self, method: Method, authority: &str) -> Result<Option<Arc<Route>>, HostFailure> {
+        let snapshot = self.shared.load_host(authority).await?;
+        let target = if method == Method::CONNECT { authority } else { "/" };
+        let request = Request::builder().method(method).uri(target).header(HOST, authority).body(());
+        let Ok((head, ())) = request.map(Request::into_parts) else { return Ok(None) };
+        let table = snapshot.route_table(self.routes, authority);
+        Ok(table.and_then(|table| table.route(&RequestView::new(&head, self.client))).cloned())
+    }
 }
 
-/// Whether the mesh knows that the destination takes no HTTP requests.
-pub(crate) fn is_declared_tcp(shared: &ProxyShared, routes: &Routes, destination: &Destination) -> bool {
-    let authority = destination.to_string();
-    shared.snapshot.load().route_table(routes, &authority).is_some_and(|table| !table.has_requests(&authority))
-}
-
-/// The cluster of a connection that carries no HTTP. It has the route that `CONNECT` would have: to the name in its SNI, if the mesh knows that name, or else to its destination.
-pub(crate) async fn tcp_cluster(
-    shared: &ProxyShared,
-    routes: &Routes,
-    destination: &Destination,
-    server_name: Option<&str>,
-    client: &ConnectionInfo,
-) -> Result<Arc<Cluster>, tcp::Failure> {
-    let by_name = match server_name {
-        Some(name) => connect_route(shared, routes, &format!("{name}:{}", destination.port()), client).await?,
-        None => None,
-    };
-    let route = match by_name.filter(|route| !UNKNOWN_HOSTS.contains(&&*route.name)) {
-        None => connect_route(shared, routes, &destination.to_string(), client).await?,
-        known => known,
-    };
-    let Some(Action::Forward(forward)) = route.as_ref().map(|route| &route.action) else {
-        return Err(tcp::Failure::NoRoute);
-    };
-    let cluster = tcp::cluster(shared, &forward.target().cluster)?;
-    Ok(original_cluster(shared, cluster, destination, client.local_address).await?)
-}
-
-/// The route of `CONNECT` to this host and port.
-async fn connect_route(
-    shared: &ProxyShared,
-    routes: &Routes,
-    authority: &str,
-    client: &ConnectionInfo,
-) -> Result<Option<Arc<Route>>, HostFailure> {
-    let snapshot = shared.load_host(authority).await?;
-    let Ok(request) = Request::connect(authority).header(HOST, authority).body(()) else { return Ok(None) };
-    let (head, ()) = request.into_parts();
-    Ok(snapshot.route_table(routes, authority).and_then(|table| table.route(&RequestView::new(&head, client))).cloned())
-}
-
-/// The cluster itself, or if it has no endpoints of its own, one for the original destination. `own` is the address
-/// where the proxy accepted the connection.
+/// The cluster itself, or if it has no endpoints of its own, one for the original destination.
 ///
 /// # Errors
-/// The destination's address cannot be found.
+/// The destination's address cannot be found, or is on the host's loopback.
 pub(crate) async fn original_cluster(
     shared: &ProxyShared,
     cluster: Arc<Cluster>,
     destination: &Destination,
-    own: SocketAddr,
 ) -> Result<Arc<Cluster>, HostFailure> {
     let Some(family) = cluster.config.requested() else { return Ok(cluster) };
-    let snapshot = shared.load_host(&destination.to_string()).await?;
-    let declared = declared(&snapshot, destination).cloned();
-    match declared.filter(|declared| declared.config.requested().is_none()) {
-        Some(declared) => Ok(declared),
-        None => shared.requested_hosts.cluster(&cluster.config, family, &destination.to_string(), own).await,
-    }
+    // TLS needs the host's name, and has its own default port.
+    let starts_tls = cluster.config.http.auto_sni || cluster.config.http.auto_san_validation;
+    let authority = match destination.address {
+        _ if starts_tls && destination.port == HTTP_PORT => destination.host().to_owned(),
+        Some(address) if !starts_tls => address.to_string(),
+        _ => destination.authority.to_string(),
+    };
+    // The program's own listener is on loopback, which it cannot reach this way.
+    shared.requested_hosts.cluster(&cluster.config, family, &authority, (Ipv4Addr::UNSPECIFIED, 0).into()).await
 }

@@ -1,8 +1,9 @@
-//! The DNS proxy in a program's network namespace.
+//! The DNS proxy of a captured program: the system's DNS, and the names of the mesh.
 //!
-//! - It resolves the names of the mesh: those that clusters have, and the short names of Services.
-//! - All other queries are forwarded unchanged to the host's own DNS servers, and their responses are returned unchanged.
-//! - A query that cannot be resolved now is dropped, or gets SERVFAIL: the program retries.
+//! - It has the addresses of the mesh's names, for all queries by UDP, and for those by TCP to the system's servers.
+//! - All other queries are forwarded unchanged to the server that the program has asked, and so are their responses. The program's
+//!   own resolver fails over to the next server.
+//! - A server other than the system's has to be allowed by the egress policy.
 
 use std::{
     io,
@@ -11,194 +12,183 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::{OptionFuture, select_ok};
 use hickory_resolver::proto::{
-    op::{Message, Query, ResponseCode},
-    rr::{RData, Record, RecordType},
+    op::{Message, ResponseCode},
+    rr::Record,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream, UdpSocket},
-    sync::Semaphore,
-    time::timeout,
+    task::JoinSet,
+    time::{sleep, timeout},
 };
-use types::{ClusterDomain, Namespace};
+use types::names::{NAME_SERVER, service_of_host};
 
-use super::CaptureState;
-use crate::{resolve::Resolver, worker::ProxyShared};
+use super::{
+    Egress,
+    records::{self, MeshRecords, name_of, port_and_host},
+};
 
-/// The TTL of a record. A host keeps its address, so it can be long.
-const TTL_SECONDS: u32 = 60;
-/// Concurrent queries that wait for the host's DNS servers. More are dropped.
-const FORWARDED_MAX: usize = 256;
-/// How long one of the host's DNS servers is awaited. Source: resolv.conf's default.
+/// Concurrent queries and connections. More are dropped.
+const TASKS_MAX: usize = 256;
+/// How long a DNS server is awaited. Source: resolv.conf's default.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Where the program cannot fail over itself, the next server is asked after this time.
+const FAILOVER_DELAY: Duration = Duration::from_millis(500);
+/// The search path leads every short name through the cluster domain first, which a server seldom has. It must not wait long there.
+const CLUSTER_DOMAIN_TIMEOUT: Duration = Duration::from_millis(750);
 /// A connection without a query is closed after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest DNS message.
 const MESSAGE_BYTES_MAX: usize = 65_535;
 
-/// The DNS server.
-struct DnsServer {
-    shared: Arc<ProxyShared>,
-    network: Arc<CaptureState>,
-    /// The program's namespace, whose Services have names without a dot.
-    namespace: Namespace,
-    /// Its names are never looked up elsewhere.
-    domain: ClusterDomain,
-    /// The host's DNS servers.
-    servers: Vec<SocketAddr>,
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DnsTransport {
+    Udp,
+    Tcp,
 }
 
-/// Serves the DNS queries of a program in its own network namespace, unless a socket fails. `resolver`: that of the
-/// host.
-pub(crate) async fn serve_dns(
-    shared: Arc<ProxyShared>,
-    network: Arc<CaptureState>,
-    namespace: Namespace,
-    domain: ClusterDomain,
-    resolver: Resolver,
-) {
-    let server = DnsServer { shared, network, namespace, domain, servers: resolver.servers() };
-    if let Err(error) = server.run().await {
-        tracing::error!(%error, "the DNS proxy has stopped");
-    }
-}
-
-impl DnsServer {
-    /// Serves queries forever.
-    ///
-    /// # Errors
-    /// A socket cannot be used.
-    async fn run(self) -> io::Result<()> {
-        let (udp, tcp) = &self.network.sockets.dns;
-        let udp = Arc::new(UdpSocket::from_std(udp.try_clone()?)?);
-        let tcp = TcpListener::from_std(tcp.try_clone()?)?;
-        let this = Arc::new(self);
-        let slots = Arc::new(Semaphore::new(FORWARDED_MAX));
-        let mut tasks = tokio::task::JoinSet::new();
-        let mut query = vec![0; MESSAGE_BYTES_MAX];
-        loop {
-            tokio::select! {
-                            received = udp.recv_from(&mut query) => {
-                                let Ok((length, client)) = received else { continue };
-                                let query = &query[..length];
-                                if let Some(response) = this.respond_to(query) {
-                                    // If it is lost, the program retries.
-                                    let _lost = udp.send_to(&response, client).await;
-                                } else if let Ok(slot) = slots.clone().try_acquire_owned() {
-            let this = this.clone();
-            let udp = udp.clone();
-            let query = query.to_vec();
-                                    tasks.spawn(async move {
-                                        let response = this.respond_later(&query, false).await;
-                                        let _lost = udp.send_to(&response, client).await;
-                                        drop(slot);
-                                    });
-                                }
-                            }
-                            accepted = tcp.accept() => {
-                                if let (Ok((stream, _)), Ok(slot)) = (accepted, slots.clone().try_acquire_owned()) {
-                                    let this = this.clone();
-                                    tasks.spawn(async move {
-                                        if let Err(error) = this.serve(stream).await {
-                                            tracing::debug!(%error, "DNS connection ended");
-                                        }
-                                        drop(slot);
-                                    });
-                                }
-                            }
-                            Some(_) = tasks.join_next() => {}
-                        }
-        }
-    }
-
-    /// Serves the queries of one TCP connection.
-    async fn serve(&self, mut stream: TcpStream) -> io::Result<()> {
-        while let Ok(Ok(query)) = timeout(IDLE_TIMEOUT, read(&mut stream)).await {
-            let response = match self.respond_to(&query) {
-                Some(response) => response,
-                None => self.respond_later(&query, true).await,
-            };
-            write(&mut stream, &response).await?;
-        }
-        Ok(())
-    }
-
-    /// The response for which a mesh server, or one of the host's DNS servers, has to be queried.
-    async fn respond_later(&self, query: &[u8], by_tcp: bool) -> Vec<u8> {
-        let name = Message::from_vec(query).ok().and_then(|message| message.queries.first().map(name_of));
-        if self.shared.load_host(&name.unwrap_or_default()).await.is_err() {
-            return servfail(query);
-        }
-        match self.respond_to(query) {
-            Some(response) => response,
-            None => self.forward(query, by_tcp).await,
-        }
-    }
-
-    /// The response about a name of the mesh that is loaded; `None` for all other queries.
-    fn respond_to(&self, bytes: &[u8]) -> Option<Vec<u8>> {
-        let message = Message::from_vec(bytes).ok()?;
-        let query = message.queries.first()?.clone();
-        let name = name_of(&query);
-        if self.shared.snapshot.load().needs_loading(&name) {
-            return None;
-        }
-        let host = self.host(&name);
-        if host.is_none() && !is_subdomain(&name, self.domain.as_str()) {
-            return None;
-        }
-        let mut response = message.into_response();
-        (response.metadata.authoritative, response.metadata.recursion_available) = (true, true);
-        response.additionals.clear();
-        match host {
-            None => response.metadata.response_code = ResponseCode::NXDomain,
-            Some(host) if query.query_type() == RecordType::A => {
-                let address = RData::A(self.network.addresses.of(&host).into());
-                response.add_answer(Record::from_rdata(query.name().clone(), TTL_SECONDS, address));
+/// Serves the queries that arrive at the sockets for DNS.
+///
+/// # Errors
+/// A socket cannot be used.
+pub(crate) async fn serve_dns(egress: Egress) -> io::Result<()> {
+    let sockets = egress.state.sockets.clone();
+    let udp = sockets.dns_udp.as_ref().map(|udp| UdpSocket::from_std(udp.try_clone()?)).transpose()?.map(Arc::new);
+    let tcp = TcpListener::from_std(sockets.dns_tcp.try_clone()?)?;
+    let mut tasks = JoinSet::new();
+    let mut query = vec![0; MESSAGE_BYTES_MAX];
+    loop {
+        tokio::select! {
+            Some(received) = OptionFuture::from(udp.as_ref().map(|udp| udp.recv_from(&mut query))) => {
+                if let (Ok((length, client)), Some(udp), true) = (received, &udp, tasks.len() < TASKS_MAX) {
+                    tasks.spawn(serve_datagram(egress.clone(), udp.clone(), query[..length].to_vec(), client));
+                }
             }
-            // It has no other records, such as IPv6 addresses.
-            Some(_) => {}
-        }
-        response.to_vec().ok()
-    }
-
-    /// The host of the mesh that a name means for this program.
-    fn host(&self, name: &str) -> Option<String> {
-        let snapshot = self.shared.snapshot.load();
-        let mut hosts: Vec<_> = snapshot.hosts().filter(|host| host.contains(name)).collect();
-        hosts.sort_unstable();
-        let names = names(name, self.namespace.as_str(), &self.domain);
-        names.into_iter().find(|name| hosts.binary_search(&name.as_str()).is_ok())
-    }
-
-    /// The response of the first of the host's DNS servers that gives one.
-    async fn forward(&self, query: &[u8], by_tcp: bool) -> Vec<u8> {
-        for server in &self.servers {
-            let querying =
-                async { if by_tcp { query_tcp(*server, query).await } else { query_udp(*server, query).await } };
-            match timeout(SERVER_TIMEOUT, querying).await {
-                Ok(Ok(response)) => return response,
-                Ok(Err(error)) => tracing::debug!(%server, %error, "cannot query a DNS server"),
-                Err(_) => tracing::debug!(%server, "a DNS server does not respond"),
+            accepted = tcp.accept() => {
+                if let (Ok((stream, _)), true) = (accepted, tasks.len() < TASKS_MAX) {
+                    tasks.spawn(serve_connection(egress.clone(), stream));
+                }
             }
+            Some(_) = tasks.join_next() => {}
         }
-        servfail(query)
     }
 }
 
-fn name_of(query: &Query) -> String {
-    query.name().to_ascii().trim_end_matches('.').to_ascii_lowercase()
+async fn serve_datagram(egress: Egress, socket: Arc<UdpSocket>, query: Vec<u8>, client: SocketAddr) {
+    // The redirect has lost the server's address.
+    if let Some(response) = respond(&egress, &query, None, DnsTransport::Udp).await {
+        // If it is lost, the program retries.
+        let _lost = socket.send_to(&response, client).await;
+    }
 }
 
-/// The hosts that a name may mean, in order.
-fn names(name: &str, namespace: &str, domain: &ClusterDomain) -> [String; 4] {
-    [
-        name.to_owned(),
-        format!("{name}.{namespace}.svc.{domain}"),
-        format!("{name}.svc.{domain}"),
-        format!("{name}.{domain}"),
-    ]
+async fn serve_connection(egress: Egress, mut stream: TcpStream) {
+    let server = egress.state.original_address(&stream);
+    while let Ok(Ok(query)) = timeout(IDLE_TIMEOUT, read(&mut stream)).await {
+        let Some(response) = respond(&egress, &query, server, DnsTransport::Tcp).await else { return };
+        if let Err(error) = write(&mut stream, &response).await {
+            return tracing::debug!(%error, "DNS connection ended");
+        }
+    }
+}
+
+/// The response to a query that the program has sent to `server`. `None` for a malformed query, and if the server is silent.
+pub(super) async fn respond(
+    egress: &Egress,
+    bytes: &[u8],
+    server: Option<SocketAddr>,
+    transport: DnsTransport,
+) -> Option<Vec<u8>> {
+    let Egress { shared, state } = egress;
+    let message = Message::from_vec(bytes).ok()?;
+    let query = message.queries.first()?;
+    let name = name_of(query);
+    let own = |code, records| own_response(&message, code, records, transport);
+    // An instance's name has one label more than its host, and an SRV record's has two.
+    let host = port_and_host(&name).map_or(&*name, |(_, host)| host);
+    let parent = host.split_once('.').map(|(_, parent)| parent).filter(|parent| service_of_host(parent).is_some());
+    for host in [host].into_iter().chain(parent) {
+        if shared.load_host(host).await.is_err() {
+            return own(ResponseCode::ServFail, Vec::new());
+        }
+    }
+    let records = records::find(&state.names, shared.snapshot.load().directory(), query);
+    let without_server = match records {
+        MeshRecords::Complete(records) => return own(ResponseCode::NoError, records),
+        MeshRecords::NameOnly => Some(ResponseCode::NoError),
+        MeshRecords::Unknown => is_subdomain(&name, state.names.domain.as_str()).then_some(ResponseCode::NXDomain),
+    };
+    let limit = if without_server == Some(ResponseCode::NXDomain) { CLUSTER_DOMAIN_TIMEOUT } else { SERVER_TIMEOUT };
+    let forwarded = timeout(limit, forward(egress, bytes, server, transport)).await;
+    let code = |response: &[u8]| response.get(3).map(|flags| ResponseCode::from_low(flags & 0xf));
+    match (forwarded, without_server) {
+        (Ok(Ok(response)), None) => Some(response),
+        (Ok(Ok(response)), Some(_)) if code(&response) == Some(ResponseCode::NoError) => Some(response),
+        (_, Some(code)) => own(code, Vec::new()),
+        (Ok(Err(error)), None) => {
+            tracing::debug!(?server, %error, "cannot query a DNS server");
+            own(ResponseCode::ServFail, Vec::new())
+        }
+        (Err(_), None) => None,
+    }
+}
+
+/// If the records do not fit into a datagram, the response says so, and the program asks again by TCP.
+fn own_response(query: &Message, code: ResponseCode, records: Vec<Record>, transport: DnsTransport) -> Option<Vec<u8>> {
+    let mut response = query.clone().into_response();
+    response.metadata.authoritative = true;
+    response.metadata.recursion_available = true;
+    response.metadata.response_code = code;
+    response.additionals.clear();
+    response.answers = records;
+    let bytes = response.to_vec().ok()?;
+    if transport == DnsTransport::Tcp || bytes.len() <= query.max_payload().into() {
+        return Some(bytes);
+    }
+    response.answers.clear();
+    response.metadata.truncation = true;
+    response.to_vec().ok()
+}
+
+/// Sends a query to `server`. Without one, or for an address of the program's own namespace, to the system's servers.
+async fn forward(
+    egress: &Egress,
+    query: &[u8],
+    server: Option<SocketAddr>,
+    transport: DnsTransport,
+) -> io::Result<Vec<u8>> {
+    let ask = async |server: SocketAddr, delay: Duration| {
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
+        match transport {
+            DnsTransport::Udp => query_udp(server, query).await,
+            DnsTransport::Tcp => query_tcp(server, query).await,
+        }
+    };
+    let system = egress.state.resolver.servers();
+    let servers = match server {
+        Some(server) if system.contains(&server) => vec![server],
+        Some(server) if !server.ip().is_loopback() && server.ip() != NAME_SERVER => {
+            let client = (Ipv4Addr::UNSPECIFIED, 0).into();
+            let allowed = Box::pin(egress.datagram_target(client, server, None)).await;
+            return ask(allowed.ok_or(io::ErrorKind::PermissionDenied)?, Duration::ZERO).await;
+        }
+        _ if system.is_empty() => return Err(io::ErrorKind::NotFound.into()),
+        _ => system,
+    };
+    let attempts = (0..).zip(servers).map(|(position, server)| Box::pin(ask(server, FAILOVER_DELAY * position)));
+    let (response, _) = select_ok(attempts).await?;
+    // Only the system's servers are believed: with a server of its choice, a program could give an allowed name any address.
+    if let Ok(message) = Message::from_vec(&response)
+        && let Some(name) = message.queries.first().map(name_of)
+    {
+        let addresses = message.answers.iter().filter_map(|record| record.data.ip_addr());
+        addresses.for_each(|address| egress.state.record_resolved(&name, address));
+    }
+    Ok(response)
 }
 
 fn is_subdomain(name: &str, domain: &str) -> bool {
@@ -237,27 +227,4 @@ async fn read(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
 async fn write(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
     let length = u16::try_from(message.len()).map_err(io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes()[..], message].concat()).await
-}
-
-/// The SERVFAIL response for a query that no server has responded to. Empty for a malformed query.
-fn servfail(query: &[u8]) -> Vec<u8> {
-    let Ok(message) = Message::from_vec(query) else { return Vec::new() };
-    let mut response = message.into_response();
-    response.metadata.response_code = ResponseCode::ServFail;
-    response.to_vec().unwrap_or_default()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn short_names_mean_services() {
-        let host = "reviews.default.svc.cluster.local".to_owned();
-        for name in ["reviews", "reviews.default", "reviews.default.svc", &host] {
-            assert!(names(name, "default", &ClusterDomain::default()).contains(&host), "{name}");
-        }
-        assert!(!names("reviews", "other", &ClusterDomain::default()).contains(&host));
-        assert!(is_subdomain("a.cluster.local", "cluster.local") && !is_subdomain("acluster.local", "cluster.local"));
-    }
 }

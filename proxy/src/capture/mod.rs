@@ -1,49 +1,92 @@
-//! Transparent proxying: handles the redirected connections of an unmodified program.
+//! Transparent proxying: handles the redirected traffic of an unmodified program.
 //!
-//! Owns: the addresses that names of the mesh have for the program, and its DNS server.
+//! Owns: the addresses that names of the mesh have for the program, its DNS server, and the connections that were opened before
+//!       the program's handshake ended.
 //! In:   connections that the kernel redirects to the proxy, and the program's DNS queries.
-//! Out:  the original destination of each connection, and connections to the program's own ports.
+//! Out:  the original destination of each connection and datagram.
 //!
 //! - The proxy stays in the host's network namespace. If the program has its own, the sockets were created there.
+//! - The address that the program has connected to chooses the service. `Host` and SNI only choose among the names that DNS
+//!   gives that address.
 //! - A name of the mesh gets an address of 240.0.0.0/4, which no host has. All other names keep theirs.
-//! - A connection to an address outside the mesh is passed through, unless the mesh forbids it.
+//! - A connection to an address outside the mesh is passed through as it is, unless the mesh forbids it.
 
 mod addresses;
 mod destination;
 mod dns;
+mod egress;
+mod names;
+mod records;
 
 use std::{
+    collections::HashMap,
     io,
-    net::{SocketAddr, TcpListener as StdListener},
+    net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener as StdListener},
     sync::Arc,
+    time::{Duration, Instant},
 };
 
+use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
+use quick_cache::sync::Cache;
 use socket2::SockRef;
 use tokio::net::TcpStream;
+use xds::{HttpConfig, ListenerConfig};
 
-use self::addresses::AddressAllocator;
+use self::names::MeshNames;
 use crate::{
-    downstream::Destination,
+    downstream::{Destination, Instance},
+    resolve::Resolver,
     settings::{Capture, Config},
+    tcp::Attempt,
     worker::ProxyShared,
 };
 
+pub use self::egress::{Egress, Handshake};
 pub(crate) use self::{
-    destination::{await_endpoint, is_declared_tcp, original_cluster, tcp_cluster},
+    destination::{CapturedRoutes, original_cluster},
     dns::serve_dns,
 };
+
+/// Addresses outside the mesh whose names are kept, and the names of each.
+const RESOLVED_ADDRESSES_MAX: usize = 4_096;
+const RESOLVED_NAMES_MAX: usize = 8;
+/// A connection that was opened for a handshake is closed if the program's does not arrive in this time.
+const PRECONNECTED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the proxy knows of a captured program.
 pub(crate) struct CaptureState {
     sockets: Arc<Capture>,
-    addresses: AddressAllocator,
+    names: MeshNames,
+    resolver: Resolver,
+    /// The program's own addresses, each with the ports that it serves.
+    own_ports: Vec<SocketAddr>,
+    /// The address at which the program knows its host.
+    host_address: Option<IpAddr>,
+    /// The names that the system's DNS servers have resolved to an address, the latest first. Programs keep addresses beyond their
+    /// TTL, so an entry does not expire.
+    resolved: Cache<IpAddr, Vec<Arc<str>>>,
+    /// That of the listener for the program's connections.
+    listener: ArcSwapOption<HttpConfig>,
+    /// By the address of the program's socket, and its destination.
+    preconnected: Mutex<HashMap<(SocketAddr, SocketAddr), (Instant, Attempt)>>,
 }
 
 impl CaptureState {
     /// `None` if the workload is not captured.
-    pub(crate) fn new(config: &Config) -> Option<Arc<Self>> {
-        let sockets = config.capture.clone()?;
-        Some(Arc::new(Self { sockets, addresses: AddressAllocator::new(config.limits.captured_hosts_max) }))
+    pub(crate) fn new(config: &Config, resolver: &Resolver) -> Option<Arc<Self>> {
+        let host_address = config.app_route.as_ref().map(|route| IpAddr::from(route.destination));
+        let own_ports = config.inbound.iter().filter_map(|port| Some(SocketAddr::new(host_address?, port.app_port)));
+        Some(Arc::new(Self {
+            sockets: config.capture.clone()?,
+            names: MeshNames::new(config),
+            resolver: resolver.clone(),
+            own_ports: own_ports.collect(),
+            host_address,
+            resolved: Cache::new(RESOLVED_ADDRESSES_MAX),
+            listener: ArcSwapOption::empty(),
+            preconnected: Mutex::default(),
+        }))
     }
 
     /// The listeners of the program's outgoing connections.
@@ -51,24 +94,67 @@ impl CaptureState {
         self.sockets.connections.iter().map(StdListener::try_clone).collect()
     }
 
+    /// Records their configuration.
+    pub(crate) fn configure(&self, listener: &ListenerConfig) {
+        self.listener.store(listener.only_chain().and_then(|chain| chain.http().cloned()));
+    }
+
     /// Whether the listeners are in the program's own network namespace, which no other program uses.
     pub(crate) fn has_network_namespace(&self) -> bool {
         self.sockets.sockets.is_some()
     }
 
-    /// The original destination of a connection. `None` if the program connected to the proxy's port itself.
-    pub(crate) fn destination(&self, shared: &ProxyShared, stream: &TcpStream) -> Option<Destination> {
-        let socket = SockRef::from(stream);
+    /// The address that the program has connected to. `None` if that is the proxy's own port on the host.
+    pub(crate) fn original_address(&self, stream: &TcpStream) -> Option<SocketAddr> {
         let local = stream.local_addr().ok()?;
-        let original = if local.is_ipv4() { socket.original_dst_v4() } else { socket.original_dst_v6() };
-        let original: SocketAddr = original.ok()?.as_socket()?;
-        if original == local {
-            return None;
+        // There the kernel passes connections on by TPROXY, which keeps their address.
+        if self.has_network_namespace() {
+            return Some(local);
         }
+        let socket = SockRef::from(stream);
+        let original = if local.is_ipv4() { socket.original_dst_v4() } else { socket.original_dst_v6() };
+        original.ok()?.as_socket().filter(|original| *original != local)
+    }
+
+    /// What an address stands for: a name of the mesh, an instance, or itself.
+    pub(crate) fn destination(&self, shared: &ProxyShared, address: SocketAddr) -> Destination {
         let snapshot = shared.snapshot.load();
-        Some(match self.addresses.host(original.ip(), snapshot.hosts()) {
-            Some(host) => Destination::Host(host, original.port()),
-            None => Destination::Address(original),
-        })
+        let directory = snapshot.directory();
+        if let IpAddr::V4(ip) = address.ip()
+            && let Some(name) = self.names.at(directory, ip)
+        {
+            return name.destination(address.port());
+        }
+        // In a mesh of one host, the sidecars listen on loopback.
+        let on_loopback =
+            (Some(address.ip()) == self.host_address).then(|| (Ipv4Addr::LOCALHOST, address.port()).into());
+        let mut instances =
+            [address].into_iter().chain(on_loopback).flat_map(|address| directory.instances_at(address));
+        // A workload may register any address. That must not divert the connections of programs that never call its namespace.
+        match instances.find(|(_, endpoint)| self.names.knows_namespace(&endpoint.workload.namespace)) {
+            Some((port, endpoint)) => Destination::of_instance(Instance::At(endpoint.address), &port.host, port.number),
+            None => Destination::of_address(address),
+        }
+    }
+
+    fn record_resolved(&self, name: &str, address: IpAddr) {
+        let earlier = self.resolved.get(&address).unwrap_or_default().into_iter().filter(|other| **other != *name);
+        self.resolved.insert(address, [name.into()].into_iter().chain(earlier).take(RESOLVED_NAMES_MAX).collect());
+    }
+
+    /// The connection to the server that was opened during the handshake of the program's.
+    pub(crate) fn take_preconnected(&self, client: SocketAddr, server: SocketAddr) -> Option<Attempt> {
+        let (_, attempt) = self.preconnected.lock().remove(&(client, server))?;
+        Some(attempt.adopt())
+    }
+
+    /// Closes the connections that the program has not taken. Loads the workload's own services, whose instances it may call by
+    /// address without ever looking up their name.
+    pub(crate) fn sweep(&self, shared: &ProxyShared, now: Instant) {
+        self.preconnected.lock().retain(|_, (opened, _)| now.duration_since(*opened) < PRECONNECTED_TIMEOUT);
+        let snapshot = shared.snapshot.load();
+        for host in snapshot.directory().own_hosts().filter(|host| snapshot.needs_loading(host)) {
+            shared.awaited_hosts.add(host, shared.limits.loaded_hosts_max);
+        }
     }
 }

@@ -37,7 +37,7 @@ const LISTENERS_CHECK: Duration = Duration::from_millis(250);
 
 /// Runs Envoy until `stop`.
 pub(crate) async fn run(config: Config, program: &Path, stop: CancellationToken) -> Result<(), ProxyError> {
-    let dir = StateDir::open(&config.state_dir, &config.handover).map_err(cannot("open the state directory"))?;
+    let dir = StateDir::open(&config.state_dir, &config.hot_restart).map_err(cannot("open the state directory"))?;
     let identity = Identity::load(&config, dir.clone())?;
     let credentials = identity.credentials();
     let trust = identity.trust();

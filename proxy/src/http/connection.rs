@@ -7,7 +7,7 @@ use http1::BufferedSocket;
 use net::Activity;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
-use xds::{Codec, FilterRequest, HttpConfig};
+use xds::{Codec, FilterRequest, HttpConfig, RequestView, Route, RouteTable};
 
 use super::{
     headers::{client_at_edge, client_behind_proxies},
@@ -42,6 +42,15 @@ impl HttpConnection {
     /// How long the connection may be without a request, or its client may read nothing of a response.
     pub(crate) fn idle_timeout(&self) -> Duration {
         self.config.idle_timeout.unwrap_or(self.shared.limits.downstream_idle_timeout)
+    }
+
+    /// The route of a request of this connection.
+    pub(super) fn route(&self, table: &RouteTable, head: &Parts) -> Option<Arc<Route>> {
+        let request = RequestView::new(head, &self.downstream.info);
+        match &self.downstream.destination {
+            Some(destination) => table.route_to(&destination.authority, &request).cloned(),
+            None => table.route(&request).cloned(),
+        }
     }
 
     /// A request of this connection, as filters see it.

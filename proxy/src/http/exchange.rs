@@ -7,13 +7,15 @@ use std::{
 };
 
 use http::{Request, Response, StatusCode, request::Parts};
+use http1::OriginalHead;
 use xds::{ResponseFlags, RetryPolicy};
 
 use super::{reply::Failure, response_body::ResponseBody};
 use crate::{
     body::{BodyStats, Replay, RequestBody},
+    downstream::Instance,
     telemetry::{ClientSpans, PeerLabelsId},
-    upstream::{ClientAddresses, Cluster, Permit, PinnedConnections},
+    upstream::{Cluster, Permit, Requester},
 };
 
 /// The response, whose body still streams, or the reason why there is none.
@@ -28,10 +30,9 @@ pub(crate) struct Exchange {
     /// Whether the client wants to switch protocols.
     pub(crate) upgrade: bool,
     pub(crate) worker: usize,
-    /// `None` for the proxy's own requests.
-    pub(crate) client: Option<ClientAddresses>,
-    /// The connections on which the client has authenticated.
-    pub(crate) pinned: Option<Arc<PinnedConnections>>,
+    pub(crate) requester: Requester,
+    /// The one endpoint that the client has called.
+    pub(crate) instance: Option<Instance>,
     pub(crate) cluster: Result<Arc<Cluster>, StatusCode>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) retry: Option<Arc<RetryPolicy>>,
@@ -68,8 +69,8 @@ impl Exchange {
     ) -> Self {
         Self {
             request: Some(request),
-            client: None,
-            pinned: None,
+            requester: Requester::default(),
+            instance: None,
             body_stats: None,
             replay: None,
             upgrade: false,
@@ -145,5 +146,8 @@ pub(super) fn head_of(request: &Request<RequestBody>) -> Parts {
     parts.uri = request.uri().clone();
     parts.version = request.version();
     parts.headers = request.headers().clone();
+    if let Some(original) = request.extensions().get::<OriginalHead>() {
+        parts.extensions.insert(original.clone());
+    }
     parts
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use http::{Extensions, Response, StatusCode, header::SERVER, request::Parts};
 use xds::{
-    BufferedBody, Decision, ExtAuthzCheck, FilterRequest, GrpcWebCall, LocalReply, RequestView, ResponseFlags, Route,
-    RouteTable, change_response,
+    BufferedBody, Decision, ExtAuthzCheck, FilterRequest, GrpcWebCall, LocalReply, ResponseFlags, Route, RouteTable,
+    change_response,
 };
 
 use super::{
@@ -27,7 +27,6 @@ pub(super) async fn run(
     checks: &mut Vec<ExtAuthzResult>,
     report: &mut Report,
 ) -> Result<Option<Arc<Route>>, Failure> {
-    let info = &connection.downstream.info;
     let mut request = connection.filter_request(head);
     for position in 0.. {
         let overrides = route.as_ref().map(|route| &route.filters);
@@ -45,7 +44,7 @@ pub(super) async fn run(
                 // Even without a route, unlike in Envoy: a later filter may find one, such as a route for JWT claims.
                 Decision::ExtAuthz(authz_check) => decide(connection, &authz_check, &mut request, body, checks).await?,
                 Decision::ClearRouteCache => {
-                    route = table.and_then(|table| table.route(&RequestView::new(request.head, info))).cloned();
+                    route = table.and_then(|table| connection.route(table, request.head));
                     break;
                 }
             }

@@ -2,19 +2,21 @@
 
 use std::{pin::pin, sync::Arc, time::Instant};
 
+use futures_util::future::OptionFuture;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts};
 use http_body::Body;
+use tokio::time::sleep;
 use types::names::BLOCK_ALL_ROUTE;
 use xds::{
-    Action, DirectResponse, Forward, GrpcWebCall, Malformed, Redirect, RequestView, ResponseFlags, Route, Routes,
-    Target, is_grpc, normalize,
+    Action, DirectResponse, Forward, GrpcWebCall, Malformed, Protocol, Redirect, RequestView, ResponseFlags, Route,
+    Routes, Target, is_grpc, normalize,
 };
 
 use super::{
     access::{AuthorizedRequest, RequestAuthorization},
     connection::HttpConnection,
     exchange::{AttemptStats, Exchange, Outcome},
-    filters, grpc_web,
+    filters, grpc_timeout, grpc_web,
     headers::{
         client_at_edge, client_behind_proxies, join_cookies, set_forwarded, strip_hop_by_hop, strip_internal, upgrade,
     },
@@ -31,7 +33,7 @@ use crate::{
     capture,
     snapshot::Snapshot,
     telemetry::peer_metadata,
-    upstream::Cluster,
+    upstream::{Cluster, InterimResponses, Requester},
     websocket::mark_upgrade,
 };
 
@@ -45,6 +47,7 @@ struct NormalizedRequest {
     body_stats: Option<Arc<BodyStats>>,
     /// The protocol that the client wants to switch to.
     upgrade: Option<HeaderValue>,
+    interim: Arc<InterimResponses>,
 }
 
 /// The cluster that was chosen for a request.
@@ -60,14 +63,22 @@ pub(super) async fn handle(
     connection: Arc<HttpConnection>,
     access: &mut RequestAuthorization,
     request: Request<ClientBody>,
+    interim: Arc<InterimResponses>,
 ) -> Response<ResponseBody> {
     let active = connection.activity.begin();
     let mut report = Report::begin(&connection, &request, active);
     let grpc = is_grpc(request.headers());
-    let response = match receive(&connection, request, &mut report) {
-        Ok(received) => serve(&connection, access, received, grpc, &mut report).await,
-        Err(failure) => reply(&failure, grpc, &mut report),
+    let allowed = grpc.then(|| grpc_timeout::read(request.headers())).flatten();
+    let outcome = match receive(&connection, request, interim, &mut report) {
+        // The deadline is the client's choice, so outlier detection does not learn of it.
+        Ok(received) => tokio::select! {
+            biased;
+            response = serve(&connection, access, received, grpc, &mut report) => Ok(response),
+            Some(()) = OptionFuture::from(allowed.map(sleep)) => Err(Failure::DeadlineExceeded),
+        },
+        Err(failure) => Err(failure),
     };
+    let response = outcome.unwrap_or_else(|failure| reply(&failure, grpc, &mut report));
     finish_response(response, report)
 }
 
@@ -105,6 +116,7 @@ fn reply(failure: &Failure, grpc: bool, report: &mut Report) -> Response<Respons
 fn receive(
     connection: &HttpConnection,
     request: Request<ClientBody>,
+    interim: Arc<InterimResponses>,
     report: &mut Report,
 ) -> Result<NormalizedRequest, Failure> {
     let (mut head, body) = request.into_parts();
@@ -112,10 +124,12 @@ fn receive(
     normalize(&mut head, rules).map_err(Failure::Malformed)?;
     let metadata = peer_metadata::take(&mut head.headers);
     report.sent_by(connection.downstream.labels_of(metadata, &connection.shared.telemetry));
-    // Clients offer HTTP/2 in this way, and continue with HTTP/1.1 if the server ignores the offer.
-    let is_supported = |protocol: &HeaderValue| !protocol.as_bytes().eq_ignore_ascii_case(b"h2c");
-    let upgrade = upgrade(&head.headers).filter(is_supported).filter(|_| head.version != Version::HTTP_10);
+    let upgrade = upgrade(&head.headers).filter(|_| head.version != Version::HTTP_10);
     strip_hop_by_hop(&mut head.headers);
+    if connection.config.upgrades.connect && connection.downstream.destination.is_none() {
+        // The client uses this proxy as its HTTP proxy, so the credentials are not for the endpoint.
+        head.headers.remove(header::PROXY_AUTHORIZATION);
+    }
     strip_internal(&mut head.headers, connection.config.edge);
     if head.version == Version::HTTP_2 {
         join_cookies(&mut head.headers);
@@ -132,7 +146,7 @@ fn receive(
         }
         None => RequestBody::Empty,
     };
-    Ok(NormalizedRequest { head, body, body_stats, upgrade })
+    Ok(NormalizedRequest { head, body, body_stats, upgrade, interim })
 }
 
 /// Finds the route, runs the filters, and acts on the route unless a filter has sent a local reply.
@@ -148,17 +162,20 @@ async fn serve(
     }
     let routes = &connection.config.routes;
     let request = RequestView::new(&received.head, &connection.downstream.info);
+    // The address that a captured program has connected to chooses the service. Its `Host` may come from an outsider.
+    let authority = connection.downstream.destination.as_ref().map_or(request.authority, |to| &to.authority);
     let snapshot = match routes {
         Routes::Inline(_) => connection.shared.snapshot.load_full(),
-        Routes::Named(_) => match connection.shared.load_host(request.authority).await {
+        Routes::Named(_) => match connection.shared.load_host(authority).await {
             Ok(snapshot) => snapshot,
             Err(failure) => return reply(&Failure::Host(failure), grpc, report),
         },
     };
-    let table = snapshot.route_table(routes, request.authority);
-    let route = table.and_then(|table| table.route(&request)).cloned();
+    let table = snapshot.route_table(routes, authority);
+    let route = table.and_then(|table| connection.route(table, &received.head));
     // The cluster is chosen first, as in Envoy, so that a request with a filter's local reply counts for its service.
-    let mut destination = route.as_deref().and_then(|route| choose_cluster(route, &received.head, &snapshot, report));
+    let mut destination =
+        route.as_deref().and_then(|route| choose_cluster(connection, route, &received.head, &snapshot, report));
 
     let original = connection.config.is_protected().then(|| received.head.clone());
     let mut checks = Vec::new();
@@ -173,7 +190,8 @@ async fn serve(
     }
     let (last, filter_failure) = passed.map_or_else(|failure| (route.clone(), Some(failure)), |last| (last, None));
     if last.as_ref().map(Arc::as_ptr) != route.as_ref().map(Arc::as_ptr) {
-        destination = last.as_deref().and_then(|last| choose_cluster(last, &received.head, &snapshot, report));
+        destination =
+            last.as_deref().and_then(|last| choose_cluster(connection, last, &received.head, &snapshot, report));
     }
     let target = destination.as_ref().map(|destination| destination.target);
     if (filter_failure.is_some() || target.is_none()) && received.head.version == Version::HTTP_2 {
@@ -205,6 +223,7 @@ async fn serve(
 
 /// Prepares the report for a route, and chooses its cluster if it forwards.
 fn choose_cluster<'a>(
+    connection: &HttpConnection,
     route: &'a Route,
     head: &Parts,
     snapshot: &Snapshot,
@@ -215,9 +234,10 @@ fn choose_cluster<'a>(
     }
     let Action::Forward(forward) = &route.action else { return None };
     let target = forward.target();
-    let cluster = snapshot.clusters.get(&target.cluster).cloned().ok_or(forward.no_cluster);
+    let name = connection.downstream.destination.as_ref().map_or(&target.cluster, |to| to.cluster(&target.cluster));
+    let cluster = snapshot.clusters.get(name).cloned().ok_or(forward.no_cluster);
     let service = cluster.as_ref().map(|cluster| cluster.labels).unwrap_or_default();
-    report.routed(&route.name, &target.cluster, service);
+    report.routed(&route.name, name, service);
     Some(Destination { forward, target, cluster })
 }
 
@@ -259,14 +279,21 @@ async fn forward(
     report: &mut Report,
 ) -> Outcome {
     let Destination { forward, target, cluster } = destination;
-    let NormalizedRequest { head, body, body_stats, upgrade } = received;
+    let NormalizedRequest { head, body, body_stats, upgrade, interim } = received;
     let mut request = Request::from_parts(head, body);
     let envoy_headers = connection.config.filters.envoy_headers;
+    let captured = connection.downstream.destination.as_ref();
     Rewrite { route, forward, target, envoy_headers }.apply(&mut request, report)?;
+    grpc_timeout::subtract(request.headers_mut(), report.started().elapsed());
     let cluster = match cluster {
         Ok(cluster) => Ok(requested_host(connection, cluster, &request).await?),
         missing => missing,
     };
+    // HTTP/2 has an upgrade only for GET without a body. Other requests go on as ordinary ones, as a server may treat them.
+    let is_http2 = cluster
+        .as_ref()
+        .is_ok_and(|cluster| matches!(cluster.config.http.protocol, Protocol::Http2 | Protocol::Negotiated));
+    let upgrade = upgrade.filter(|_| !is_http2 || (request.method() == Method::GET && body_stats.is_none()));
     if let Some(protocol) = &upgrade {
         accept_upgrade(connection, &mut request, protocol)?;
     } else if request.method() != Method::CONNECT {
@@ -276,8 +303,10 @@ async fn forward(
     // An HTTP/2 connection may carry the requests of many clients.
     let pinned = (request.version() != Version::HTTP_2).then(|| connection.pinned.clone());
     let mut exchange = Exchange {
-        pinned,
-        client: Some((&connection.downstream.info).into()),
+        requester: Requester { addresses: Some((&connection.downstream.info).into()), pinned, interim: Some(interim) },
+        instance: captured
+            .zip(cluster.as_ref().ok())
+            .and_then(|(to, cluster)| to.instance_in(&cluster.config.name).cloned()),
         request: Some(request),
         body_stats,
         replay: None,
@@ -331,24 +360,21 @@ async fn requested_host(
     request: &Request<RequestBody>,
 ) -> Result<Arc<Cluster>, Failure> {
     let Some(family) = cluster.config.requested() else { return Ok(cluster) };
-    let own = connection.downstream.info.local_address;
-    // TLS needs the host's name, and has another port than the client's plain connection.
-    let starts_tls = cluster.config.http.auto_sni || cluster.config.http.auto_san_validation;
-    if let Some(destination) = connection.downstream.destination.as_ref().filter(|_| !starts_tls) {
-        return capture::original_cluster(&connection.shared, cluster, destination, own).await.map_err(Failure::Host);
+    if let Some(destination) = &connection.downstream.destination {
+        return capture::original_cluster(&connection.shared, cluster, destination).await.map_err(Failure::Host);
     }
     let authority = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    let hosts = &connection.shared.requested_hosts;
-    hosts.cluster(&cluster.config, family, authority, own).await.map_err(Failure::Host)
+    let own = connection.downstream.info.local_address;
+    connection.shared.requested_hosts.cluster(&cluster.config, family, authority, own).await.map_err(Failure::Host)
 }
 
-/// Lets a WebSocket upgrade pass, where the listener allows it.
+/// Lets an upgrade pass, where the listener allows a WebSocket. Envoy's configuration cannot name all protocols.
 fn accept_upgrade(
     connection: &HttpConnection,
     request: &mut Request<RequestBody>,
     protocol: &HeaderValue,
 ) -> Result<(), Failure> {
-    if !connection.config.upgrades.websocket || !protocol.as_bytes().eq_ignore_ascii_case(b"websocket") {
+    if !connection.config.upgrades.websocket {
         return Err(Failure::UpgradeRejected);
     }
     mark_upgrade(request.headers_mut(), protocol.clone());

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use http::{
     HeaderMap, HeaderName, HeaderValue,
-    header::{CONNECTION, COOKIE, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE},
+    header::{CONNECTION, COOKIE, TE, TRANSFER_ENCODING, UPGRADE},
 };
 use xds::{HttpConfig, X_FORWARDED_PROTO};
 
@@ -45,9 +45,15 @@ const INTERNAL: [&str; 16] = [
 const INTERNAL_AT_EDGE: [&str; 5] =
     ["decorator-operation", "downstream-service-cluster", "downstream-service-node", "original-host", "original-path"];
 
-/// The protocol of a valid upgrade request.
+/// The protocols of a valid upgrade request. An offer of HTTP/2 or TLS is ignored, and its client continues with HTTP/1.1: such a
+/// tunnel would carry requests that no policy sees.
 pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     let value = headers.get(UPGRADE)?;
+    let mut names =
+        value.to_str().ok()?.split(',').map(|protocol| protocol.split('/').next().unwrap_or_default().trim());
+    if names.any(|name| ["h2c", "h2", "http", "tls"].iter().any(|ignored| name.eq_ignore_ascii_case(ignored))) {
+        return None;
+    }
     let tokens = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
     let is_listed = tokens.flat_map(|value| value.split(',')).any(|token| token.trim().eq_ignore_ascii_case("upgrade"));
     is_listed.then(|| value.clone())
@@ -79,9 +85,7 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
         }
         headers.remove(CONNECTION);
     }
-    for name in
-        [&KEEP_ALIVE, &PROXY_CONNECTION, &PROXY_AUTHENTICATE, &PROXY_AUTHORIZATION, &UPGRADE, &TRANSFER_ENCODING]
-    {
+    for name in [&KEEP_ALIVE, &PROXY_CONNECTION, &UPGRADE, &TRANSFER_ENCODING] {
         headers.remove(name);
     }
     if headers.get(TE).is_some_and(|te| te != "trailers") {
@@ -243,5 +247,9 @@ mod tests {
         assert_eq!(upgrade(&headers), None);
         headers.insert(CONNECTION, HeaderValue::from_static("keep-alive, Upgrade"));
         assert_eq!(upgrade(&headers), Some(HeaderValue::from_static("websocket")));
+        for (protocols, passes) in [("SPDY/3.1", true), ("tcp, H2C", false), ("TLS/1.2", false), ("HTTP/2.0", false)] {
+            headers.insert(UPGRADE, HeaderValue::from_static(protocols));
+            assert_eq!(upgrade(&headers).is_some(), passes, "{protocols}");
+        }
     }
 }

@@ -11,7 +11,7 @@ use std::{
     io,
     pin::{Pin, pin},
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
@@ -29,10 +29,11 @@ use super::{
     access::RequestAuthorization,
     connection::{ConnectionVersions, HttpConnection},
     handler::{handle, reject_malformed},
+    headers::strip_hop_by_hop,
     response_body::ResponseBody,
     tunnel::Tunnel,
 };
-use crate::body::SharedSocket;
+use crate::{body::SharedSocket, upstream::InterimResponses};
 
 /// How long an idle connection that drains waits for a last request.
 const DRAIN_GRACE: Duration = Duration::from_secs(1);
@@ -55,6 +56,8 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
         searched: 0,
         outgoing: Outgoing::default(),
         ended: false,
+        may_half_close: false,
+        interim: Arc::default(),
         timer: DeadlineTimer::after(connection.idle_timeout()),
         connection,
     };
@@ -111,6 +114,10 @@ struct Server {
     outgoing: Outgoing,
     /// Whether the whole response was added to `outgoing`.
     ended: bool,
+    /// After its last request, a client may close its half of the connection and still wait for the response (RFC 9112, section
+    /// 9.6). As nginx does, a gateway takes that for a client that has gone.
+    may_half_close: bool,
+    interim: Arc<InterimResponses>,
     timer: DeadlineTimer,
 }
 
@@ -176,12 +183,38 @@ impl Server {
         let RequestHead { parts, length, keep_alive, expects_continue } = head;
         let to = ResponseContext { method: parts.method.clone(), version: parts.version };
         let body = self.shared.begin(length, expects_continue);
-        let response = tokio::select! {
-            biased;
-            response = handle(self.connection.clone(), access, Request::from_parts(parts, body)) => response,
-            () = poll_fn(|cx| self.shared.poll_disconnected(cx)) => return Ok(AfterResponse::Close { sending: false }),
+        self.may_half_close = !keep_alive && !self.connection.config.edge;
+        self.timer.set(self.connection.idle_timeout());
+        let response = {
+            let request = Request::from_parts(parts, body);
+            let mut handled = pin!(handle(self.connection.clone(), access, request, self.interim.clone()));
+            let response = poll_fn(|cx| {
+                let response = handled.as_mut().poll(cx);
+                // A client of HTTP/1.0 would take an interim response for the final one.
+                for mut head in self.interim.take().into_iter().filter(|_| to.version == Version::HTTP_11) {
+                    strip_hop_by_hop(&mut head.headers);
+                    self.shared.0.lock().add_interim(&Outgoing::interim(&head));
+                }
+                match response {
+                    Poll::Ready(response) => Poll::Ready(Some(response)),
+                    Poll::Pending if matches!(self.shared.0.lock().poll_interim(cx), Poll::Ready(Err(_))) => {
+                        Poll::Ready(None)
+                    }
+                    Poll::Pending => self.poll_gone(cx).map(|()| None),
+                }
+            });
+            response.await
         };
+        let Some(response) = response else { return Ok(AfterResponse::Close { sending: false }) };
         self.respond(response, &to, keep_alive, access).await
+    }
+
+    /// Waits until the client no longer wants the response. One that has closed its half has the idle timeout.
+    fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        match ready!(self.shared.poll_disconnected(cx)) {
+            Ok(()) if self.may_half_close => self.timer.poll(cx),
+            _ => Poll::Ready(()),
+        }
     }
 
     /// Sends a local reply to a request whose head cannot be read.
@@ -224,13 +257,17 @@ impl Server {
         let readable = body.is_streaming() || self.shared.finish_request();
         let keep_alive = keep_alive && readable && !self.connection.drains();
         let length = body.size_hint().exact().map_or(BodyLength::Chunked, BodyLength::Exact);
-        poll_fn(|cx| self.shared.0.lock().poll_interim(cx, false)).await?;
+        self.timer.set(self.connection.idle_timeout());
+        poll_fn(|cx| match self.shared.poll_end_interim(cx) {
+            Poll::Pending => self.timer.poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into())),
+            written @ Poll::Ready(_) => written,
+        })
+        .await?;
         let keep_alive = self.outgoing.response(&head, to, length, keep_alive);
         self.ended = !to.has_body(head.status);
         if self.ended {
             body.finish();
         }
-        self.timer.set(self.connection.idle_timeout());
         let sent = access.guard(pin!(poll_fn(|cx| self.poll_send(cx, &mut body)))).await;
         match sent {
             Ok(sent) => sent?,
@@ -259,10 +296,7 @@ impl Server {
                         }
                     }
                     Poll::Pending if self.outgoing.is_empty() => {
-                        return self
-                            .shared
-                            .poll_disconnected(cx)
-                            .map(|()| Err(io::ErrorKind::ConnectionAborted.into()));
+                        return self.poll_gone(cx).map(|()| Err(io::ErrorKind::ConnectionAborted.into()));
                     }
                     Poll::Pending => {}
                 }

@@ -7,6 +7,7 @@ use std::{
     future::poll_fn,
     io,
     pin::{Pin, pin},
+    sync::Arc,
     task::{Context, Poll, Waker, ready},
     time::Duration,
 };
@@ -25,31 +26,38 @@ use http::{
 use http_body::Body;
 use http_body_util::BodyExt;
 use http1::{BufferedSocket, date};
-use net::http2::{FrameMeter, Incoming, Outgoing, SendBodyError, TunnelStream, strip_connection_headers};
+use net::http2::{FrameMeter, Incoming, Outgoing, SendBodyError, TunnelStream, Windows, strip_connection_headers};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     task::JoinSet,
     time::{Sleep, sleep, timeout},
 };
-use xds::is_grpc;
+use xds::{Direction, is_grpc};
 
 use super::{
     access::RequestAuthorization,
     connection::{ConnectionVersions, HttpConnection},
     handler::handle,
+    headers::strip_hop_by_hop,
+    reply::Failure,
     response_body::ResponseBody,
     tunnel::{from_connect, to_connect_response},
 };
-use crate::body::{ClientBody, RequestBody};
+use crate::{
+    body::{ClientBody, RequestBody},
+    upstream::InterimResponses,
+};
 
-/// How often a silent client is pinged, and how long it has to respond.
-const KEEP_ALIVE: (Duration, Duration) = (Duration::from_mins(1), Duration::from_secs(20));
+/// How often a silent client of the mesh is pinged, and how long it has to respond. TCP keepalive finds other dead clients.
+const KEEP_ALIVE: (Duration, Duration) = (Duration::from_mins(1), Duration::from_secs(30));
 /// Streams that the proxy has reset and remembers for a second. Trailers that are in flight on a forgotten one would close
 /// the connection.
 const RESET_STREAMS_MAX: usize = 10_000;
 /// Stream errors that a client may cause on one connection. Each queues an `RST_STREAM`, which takes memory until the client
 /// reads it. The `FrameMeter` does not bound them: a DATA frame on a closed stream causes one and takes no token.
 const STREAM_ERRORS_MAX: usize = 10_000;
+/// Interim responses to one request. Flow control does not bound them, so more are dropped.
+const INTERIM_MAX: u32 = 32;
 /// How long a client may send after the last frame of the connection.
 const LINGER: Duration = Duration::from_secs(1);
 /// A body of at most one frame follows its head at once.
@@ -61,10 +69,15 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let client = versions.borrow().clone();
     let limits = &client.shared.limits;
     let idle = client.idle_timeout();
-    let meter = FrameMeter::of_client(limits.h2_control_frames_max);
-    let handshake = builder(&client).handshake(meter.wrap(LingeringSocket { socket, end: None }));
+    let is_own_workload = !client.config.edge && client.config.direction == Direction::Outbound;
+    let streams_max = if is_own_workload { limits.outbound_h2_streams_max } else { limits.h2_streams_max };
+    // A connection may carry the requests of many clients, which must not wait for each other's uploads.
+    let windows = limits.h2_windows(streams_max);
+    let meter = FrameMeter::of_client(limits.h2_control_frames_max, windows, client.shared.window_budget.clone());
+    let handshake = builder(&client, streams_max, windows).handshake(meter.wrap(LingeringSocket { socket, end: None }));
     let mut connection = timeout(idle, handshake).await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
-    let mut is_dead = pin!(meter.keep_alive(connection.ping_pong(), KEEP_ALIVE, || true));
+    let mut is_dead =
+        pin!(meter.keep_alive(connection.ping_pong(), KEEP_ALIVE, || client.downstream.info.peer_identity.is_some()));
     let mut drains = pin!(client.drain.run_until_cancelled(client.activity.idle(idle)).fuse());
     let mut ignores_goaway = pin!(client.activity.idle(idle + limits.drain_timeout));
     let mut streams = JoinSet::new();
@@ -97,7 +110,10 @@ fn poll_streams(
     versions: &ConnectionVersions,
     streams: &mut JoinSet<()>,
 ) -> Poll<Result<(), h2::Error>> {
-    meter.begin_poll();
+    meter.begin_poll(|windows| {
+        connection.set_target_window_size(windows.connection);
+        connection.set_initial_window_size(windows.stream).is_ok()
+    });
     while streams.try_join_next().is_some() {}
     while let Poll::Ready(accepted) = connection.poll_accept(cx) {
         let Some((request, mut respond)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
@@ -125,11 +141,26 @@ async fn serve_stream(
     } else {
         (ClientBody::H2(incoming), None)
     };
-    let (mut head, mut body) = tokio::select! {
-        biased;
-        _ = poll_fn(|cx| respond.poll_reset(cx)) => return,
-        response = handle(connection.clone(), &mut access, Request::from_parts(head, body)) => response.into_parts(),
+    let response = {
+        let interim = Arc::<InterimResponses>::default();
+        let mut handled =
+            pin!(handle(connection.clone(), &mut access, Request::from_parts(head, body), interim.clone()));
+        let mut interim_left = 0..INTERIM_MAX;
+        let response = poll_fn(|cx| {
+            if respond.poll_reset(cx).is_ready() {
+                return Poll::Ready(None);
+            }
+            let response = handled.as_mut().poll(cx);
+            for (mut head, _) in interim.take().into_iter().zip(&mut interim_left) {
+                strip_hop_by_hop(&mut head.headers);
+                // The final response fails for the same reason.
+                let _sent = respond.send_informational(Response::from_parts(head, ()));
+            }
+            response.map(Some)
+        });
+        response.await
     };
+    let Some((mut head, mut body)) = response.map(Response::into_parts) else { return };
     let tunnel = body.take_tunnel();
     if tunnel_input.is_some() {
         to_connect_response(&mut head, tunnel.is_some());
@@ -173,7 +204,13 @@ async fn send_body(access: &mut RequestAuthorization, mut outgoing: Outgoing, mu
     let sent = access.guard(pin!(sending)).await;
     match sent {
         Ok(Ok(()) | Err(SendBodyError::Stream)) => {}
-        Ok(Err(SendBodyError::Body(error))) => outgoing.stream.send_reset(error.reset_reason()),
+        Ok(Err(SendBodyError::Body(error))) => {
+            // gRPC clients read a reset as INTERNAL, and reconnect only after UNAVAILABLE.
+            let failure = Failure::of_response_body(&error).filter(|_| grpc);
+            if failure.is_none_or(|failure| outgoing.stream.send_trailers(failure.grpc_trailers()).is_err()) {
+                outgoing.stream.send_reset(error.reset_reason());
+            }
+        }
         Err(denial) => {
             body.revoke(&denial);
             if !grpc || outgoing.stream.send_trailers(denial.grpc_trailers()).is_err() {
@@ -193,16 +230,15 @@ pub(super) async fn discard_short_body(body: &mut RequestBody) {
     }
 }
 
-fn builder(connection: &HttpConnection) -> Builder {
+fn builder(connection: &HttpConnection, streams_max: u32, windows: Windows) -> Builder {
     let limits = &connection.shared.limits;
     let mut builder = Builder::new();
     builder
-        .max_concurrent_streams(limits.h2_streams_max)
+        .max_concurrent_streams(streams_max)
         .max_header_list_size(limits.h2_header_bytes_max)
-        .initial_window_size(limits.h2_window_bytes)
-        // A connection may carry the requests of many clients, which must not wait for each other's uploads.
-        .initial_connection_window_size(limits.connection_window(limits.h2_streams_max))
-        .max_send_buffer_size(limits.h2_window_bytes as usize)
+        .initial_window_size(windows.stream)
+        .initial_connection_window_size(windows.connection)
+        .max_send_buffer_size(windows.stream as usize)
         .max_concurrent_reset_streams(RESET_STREAMS_MAX)
         .max_local_error_reset_streams(Some(STREAM_ERRORS_MAX))
         // Ordinary clients reach these two limits, which close the connection. The `FrameMeter` replaces them.

@@ -7,10 +7,16 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use xds::{LocalReply, ResponseFlags};
 
 use super::response_body::ResponseBody;
-use crate::{body::ClientBodyError, resolve::HostFailure, upstream::ConnectFailure};
+use crate::{
+    body::{BodyError, ClientBodyError},
+    resolve::HostFailure,
+    upstream::ConnectFailure,
+};
 
 /// In a response from a sidecar: its workload did not get the request, because its port is closed.
 pub(crate) const WORKLOAD_CLOSED: HeaderName = HeaderName::from_static("x-meshstore-workload-closed");
+/// In the response of an open circuit breaker, as in Envoy.
+const OVERLOADED: HeaderName = HeaderName::from_static("x-envoy-overloaded");
 
 /// Why a request gets no response from an endpoint.
 #[derive(Debug)]
@@ -25,10 +31,14 @@ pub(crate) enum Failure {
     Unsent,
     RefusedStream,
     Reset,
+    /// The connection to the endpoint has failed after the response began.
+    BrokenResponse,
     /// The route's timeout has expired.
     Timeout,
     /// The timeout of one attempt has expired.
     TryTimeout,
+    /// The time that a gRPC client has allowed is over.
+    DeadlineExceeded,
     /// A filter sent a local reply.
     Filter(Box<LocalReply>),
     UpgradeRejected,
@@ -41,6 +51,15 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
+    /// Why a response has broken off. `None` if the endpoint has reset the stream itself, whose code is passed on.
+    pub(super) fn of_response_body(error: &BodyError) -> Option<Self> {
+        match error {
+            BodyError::Peer(error) if error.is_reset() && error.is_remote() => None,
+            BodyError::Timeout => Some(Self::Timeout),
+            _ => Some(Self::BrokenResponse),
+        }
+    }
+
     pub(crate) fn flags(&self) -> ResponseFlags {
         match self {
             Self::Malformed(_) | Self::UpgradeRejected | Self::Body(_) => ResponseFlags::PROTOCOL,
@@ -51,9 +70,9 @@ impl Failure {
             Self::NoHealthy => ResponseFlags::NO_HEALTHY,
             Self::Overflow => ResponseFlags::OVERFLOW,
             Self::Connect(_) => ResponseFlags::CONNECT,
-            Self::Unsent | Self::Reset => ResponseFlags::TERMINATED,
+            Self::Unsent | Self::Reset | Self::BrokenResponse => ResponseFlags::TERMINATED,
             Self::RefusedStream => ResponseFlags::REFUSED_STREAM,
-            Self::Timeout | Self::TryTimeout => ResponseFlags::TIMEOUT,
+            Self::Timeout | Self::TryTimeout | Self::DeadlineExceeded => ResponseFlags::TIMEOUT,
             Self::Filter(local_reply) => local_reply.flags,
         }
     }
@@ -88,8 +107,9 @@ impl Failure {
             }
             Self::Connect(_) => unavailable(format!("{RESET}remote connection failure")),
             Self::Unsent | Self::Reset => unavailable(format!("{RESET}connection termination")),
+            Self::BrokenResponse => unavailable("upstream connection termination".to_owned()),
             Self::RefusedStream => unavailable(format!("{RESET}remote refused stream reset")),
-            Self::Timeout | Self::TryTimeout => {
+            Self::Timeout | Self::TryTimeout | Self::DeadlineExceeded => {
                 (StatusCode::GATEWAY_TIMEOUT, Bytes::from_static(b"upstream request timeout"))
             }
             Self::Filter(local_reply) => (local_reply.status, local_reply.body.clone()),
@@ -112,6 +132,7 @@ impl Failure {
         let (status, text) = self.status_and_text();
         let grpc = match self {
             Self::Filter(local_reply) if local_reply.grpc_status.is_some() => local_reply.grpc_status,
+            Self::DeadlineExceeded => Some(tonic::Code::DeadlineExceeded as u32),
             _ => grpc_client.then(|| grpc_status(status)),
         };
         let mut response = match grpc {
@@ -121,6 +142,9 @@ impl Failure {
         match self {
             Self::Connect(failure) if matches!(**failure, ConnectFailure::WorkloadClosed(_)) => {
                 response.headers_mut().insert(WORKLOAD_CLOSED, HeaderValue::from_static("1"));
+            }
+            Self::Overflow => {
+                response.headers_mut().insert(OVERLOADED, HeaderValue::from_static("true"));
             }
             Self::Filter(local_reply) => replace(response.headers_mut(), &local_reply.headers, grpc.is_some()),
             _ => {}

@@ -7,8 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
-use net::ByteStream;
-use net::http2::Incoming;
+use net::{ByteStream, http2::Incoming};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::{grpc_web::ResponseEncoder, reply::Failure, report::Report, tunnel::Tunnel};

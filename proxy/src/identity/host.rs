@@ -46,7 +46,7 @@ pub async fn host_credentials(config: &Config) -> Result<Credentials, IdentityEr
 
 async fn lock(config: &Config) -> io::Result<StateDir> {
     for _ in 0..LOCK_ATTEMPTS {
-        match StateDir::open(&config.state_dir, &config.handover) {
+        match StateDir::open(&config.state_dir, &config.hot_restart) {
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => sleep(LOCK_RETRY_INTERVAL).await,
             opened => return opened,
         }

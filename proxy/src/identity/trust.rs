@@ -120,7 +120,7 @@ mod tests {
 
     /// Starts with the administrator's bundle, and with what earlier starts have saved.
     fn start(dir: &Path, configured: &str) -> Result<TrustStore, IdentityError> {
-        let dir = StateDir::open(dir, &crate::Handover::default())?;
+        let dir = StateDir::open(dir, &crate::HotRestart::default())?;
         let credentials = Credentials::new(load(configured.as_bytes(), &dir)?, None)?;
         Ok(TrustStore::new(credentials, configured.into(), dir))
     }

@@ -117,7 +117,7 @@ impl AcceptLoop {
     fn check_user(&self, stream: &TcpStream, client: SocketAddr) -> Result<(), UserRejected> {
         let Some(users) = &self.users else { return Ok(()) };
         // The kernel redirects only the connections of the captured user.
-        if self.captured.as_ref().is_some_and(|captured| captured.destination(&self.shared, stream).is_some()) {
+        if self.captured.as_ref().is_some_and(|captured| captured.original_address(stream).is_some()) {
             return Ok(());
         }
         users.check(client, stream.local_addr()?)
@@ -143,7 +143,10 @@ impl AcceptLoop {
             return Err(rejection);
         }
         let chain = chain.ok_or(CloseReason::NoChain)?.clone();
-        let destination = self.captured.as_ref().and_then(|captured| captured.destination(&self.shared, &stream));
+        let destination = self
+            .captured
+            .as_ref()
+            .and_then(|captured| Some(captured.destination(&self.shared, captured.original_address(&stream)?)));
         let SecuredConnection { io, identity, revocation, server_name } =
             self.secure(&generation, &chain, stream).await?;
         // For TLS passthrough, the ClientHello has supplied the SNI.

@@ -3,14 +3,18 @@
 //! - The side that speaks first decides. While the client is silent, the proxy connects to the server and listens to both.
 //!   So a slow HTTP client is never mistaken for the client of a server that speaks first.
 //! - On a port that is declared as TCP, the proxy skips detection.
+//! - A connection that only passes through is never read as HTTP.
 
-use std::{io, pin::pin};
+use std::{io, task::Poll};
 
-use tokio::{net::TcpStream, time::timeout};
-use xds::{ConnectionInfo, Routes, TransportProtocol};
+use tokio::{
+    net::TcpStream,
+    time::{sleep, timeout},
+};
+use xds::{TransportProtocol, without_port};
 
-use super::detect::{read_start, transport_protocol};
-use crate::{capture, downstream::Destination, tcp::Attempt, worker::ProxyShared};
+use super::detect::{LINE_TIMEOUT, START_BYTES_MAX, peek_until, read_start, transport_protocol};
+use crate::{capture::CapturedRoutes, downstream::Destination, tcp::Attempt};
 
 /// The detected protocol of a captured connection.
 pub(super) enum DetectedProtocol {
@@ -19,54 +23,113 @@ pub(super) enum DetectedProtocol {
     Tcp(Box<Attempt>),
 }
 
-/// Finds out what a connection to `destination` carries.
+/// Finds out what a connection carries, and by which name the mesh knows the address that it is `called` by.
 ///
 /// # Errors
 /// The client's connection failed.
 pub(super) async fn detect(
-    shared: &ProxyShared,
-    routes: &Routes,
-    destination: &Destination,
-    client: &ConnectionInfo,
+    routes: CapturedRoutes<'_>,
+    called: &Destination,
     stream: &TcpStream,
-) -> io::Result<DetectedProtocol> {
-    let limits = &shared.limits;
-    let connect = async |server_name: Option<String>| {
-        let cluster = capture::tcp_cluster(shared, routes, destination, server_name.as_deref(), client).await;
-        Box::new(Attempt::connect(cluster, client).await)
+) -> io::Result<(Destination, DetectedProtocol)> {
+    let mut early = routes.state.take_preconnected(routes.client.peer_address, routes.client.local_address);
+    let assumed = routes.named(called, None).await;
+    if early.is_none() {
+        routes.await_endpoint(&assumed).await;
+    }
+    // A real address may have several names.
+    let is_inspected = called.address.is_some() || !routes.is_opaque(&assumed).await;
+    let first = if is_inspected { client_speaks_first(routes, &assumed, stream, &mut early).await } else { None };
+    let (is_http, claimed) = match first {
+        Some(protocol) => inspect(routes, called, stream, protocol).await?,
+        None => (false, None),
     };
-    capture::await_endpoint(shared, destination).await;
-    if capture::is_declared_tcp(shared, routes, destination) {
-        return Ok(DetectedProtocol::Tcp(connect(None).await));
+    let destination = match claimed {
+        Some(name) => routes.named(called, Some(&name)).await,
+        None => assumed.clone(),
+    };
+    if is_http && !routes.is_opaque(&destination).await {
+        return Ok((destination, DetectedProtocol::Http));
     }
-    let is_in_mesh = matches!(destination, Destination::Host(..));
-    let mut first_byte = pin!(transport_protocol(stream));
-    let mut early = None;
-    let mut first = timeout(limits.captured_protocol_detection_timeout, &mut first_byte).await.ok();
-    if first.is_none() {
-        let server_decides = async {
-            // A service may refuse plain connections and still take requests, so its client gets more time.
-            if !early.insert(connect(None).await).server_speaks_first().await && is_in_mesh {
-                tokio::time::sleep(limits.protocol_detection_timeout).await;
-            }
-        };
-        first = tokio::select! {
-            biased;
-            first = first_byte => Some(first),
-            _ = timeout(limits.tcp_idle_timeout, server_decides) => None,
-        };
-    }
-    // A client that has half-closed without sending anything may still want to read.
-    let mut server_name = None;
-    if let Some(Ok(protocol)) = first {
-        let start = read_start(stream, protocol, limits.protocol_detection_timeout).await?;
-        if protocol == TransportProtocol::Raw && !start.application_protocols.is_empty() {
-            return Ok(DetectedProtocol::Http);
-        }
-        server_name = start.server_name.filter(|_| !is_in_mesh);
-    }
-    Ok(DetectedProtocol::Tcp(match early.filter(|_| server_name.is_none()) {
+    let attempt = match early.filter(|_| destination == assumed) {
         Some(attempt) => attempt,
-        None => connect(server_name).await,
-    }))
+        None => routes.connect(&destination).await,
+    };
+    Ok((destination, DetectedProtocol::Tcp(Box::new(attempt))))
+}
+
+/// Waits until either side speaks. Returns what the client begins with, if it is first. `early` gets the connection to the server,
+/// if one is needed for that.
+async fn client_speaks_first(
+    routes: CapturedRoutes<'_>,
+    destination: &Destination,
+    stream: &TcpStream,
+    early: &mut Option<Attempt>,
+) -> Option<TransportProtocol> {
+    let limits = &routes.shared.limits;
+    let server_decides = async {
+        let attempt = if let Some(attempt) = early {
+            attempt
+        } else {
+            sleep(limits.captured_protocol_detection_timeout).await;
+            early.insert(routes.connect(destination).await)
+        };
+        // A service may refuse plain connections and still take requests, so its client gets more time.
+        if !attempt.server_speaks_first().await && destination.address.is_none() {
+            sleep(limits.protocol_detection_timeout).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        // A client that has half-closed without sending anything may still want to read.
+        first = transport_protocol(stream) => first.ok(),
+        () = server_decides => None,
+    }
+}
+
+/// Whether the client speaks HTTP, and the name that it claims for a real address.
+async fn inspect(
+    routes: CapturedRoutes<'_>,
+    called: &Destination,
+    stream: &TcpStream,
+    protocol: TransportProtocol,
+) -> io::Result<(bool, Option<String>)> {
+    let start = read_start(stream, protocol, routes.shared.limits.protocol_detection_timeout).await?;
+    let is_http = protocol == TransportProtocol::Raw && !start.application_protocols.is_empty();
+    if !is_http || called.address.is_none() {
+        return Ok((is_http, start.server_name));
+    }
+    Ok((true, timeout(LINE_TIMEOUT, peek_until(stream, host_header)).await.unwrap_or(Ok(None))?))
+}
+
+/// The host of the first request of an HTTP/1.1 connection, in lower case and without its port.
+fn host_header(start: &[u8]) -> Poll<Option<String>> {
+    for line in start.split_inclusive(|byte| *byte == b'\n').filter_map(|line| line.strip_suffix(b"\n")) {
+        match line.trim_ascii().split_at_checked("host:".len()) {
+            Some((name, value)) if name.eq_ignore_ascii_case(b"host:") => {
+                let host = str::from_utf8(value).ok().map(|host| without_port(host.trim()).trim_end_matches('.'));
+                return Poll::Ready(host.map(str::to_ascii_lowercase));
+            }
+            _ if line.trim_ascii().is_empty() => return Poll::Ready(None),
+            _ => {}
+        }
+    }
+    if start.len() < START_BYTES_MAX { Poll::Pending } else { Poll::Ready(None) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_host_is_read_once_its_line_is_complete() {
+        for (start, expected) in [
+            ("GET / HTTP/1.1\r\nA: b\r\nHOST: Web.Example.:80\r\n", Poll::Ready(Some("web.example"))),
+            ("GET / HTTP/1.1\r\nHost: web.exam", Poll::Pending),
+            ("GET / HTTP/1.0\r\n\r\nHost: body\r\n", Poll::Ready(None)),
+            ("PRI * HTTP/2.0\r\n\r\nSM", Poll::Ready(None)),
+        ] {
+            assert_eq!(host_header(start.as_bytes()), expected.map(|host| host.map(str::to_owned)), "{start:?}");
+        }
+    }
 }

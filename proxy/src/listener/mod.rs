@@ -6,8 +6,7 @@
 //!
 //! - A port that cannot be opened is tried again, less and less often. The failure is logged once and reported.
 //! - A listener with unchanged configuration is not touched. A listener with the same address keeps its sockets.
-//! - The listener of a program that the proxy's caller runs stays open until the program has exited. Its connections
-//!   are not awaited.
+//! - The listener of a program that the proxy's caller runs stays open until the program has exited.
 //! - New configuration also applies to open connections, at once: see [`serve`].
 
 mod accept;
@@ -34,22 +33,23 @@ use socket2::{Domain, Socket, Type};
 use tasks::Backoff;
 use tokio::net::TcpListener;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 use xds::{Direction, DownstreamTls, ListenerConfig, SecretContent};
 
 use self::{local_users::LocalUsers, rejections::RejectionReporter, tls_acceptor::TlsServer};
 use crate::{
     capture::CaptureState,
-    handover::Handover,
+    hot_restart::HotRestart,
     settings::{Config, Role},
     telemetry::ProblemSource,
+    upstream::{SLOW_KEEPALIVE, keep_alive},
     worker::{ProxyShared, Workers},
 };
 
 /// Connections that the kernel queues for one worker.
 const BACKLOG: i32 = 1_024;
 /// With its address, the name under which the sockets of a listener are handed over.
-const HANDOVER_PREFIX: &str = "listener ";
+const HOT_RESTART_PREFIX: &str = "listener ";
 /// First and longest wait before the next attempt to open a port.
 const BIND_RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 
@@ -113,7 +113,7 @@ pub(crate) struct Listeners {
 
     /// Only if the workload is captured.
     captured: Option<Arc<CaptureState>>,
-    handover: Handover,
+    hot_restart: HotRestart,
     /// The listener of the workload's outgoing connections.
     outbound: Option<SocketAddr>,
     has_program: bool,
@@ -129,7 +129,7 @@ impl Listeners {
             shared,
 
             captured,
-            handover: config.handover.clone(),
+            hot_restart: config.hot_restart.clone(),
             outbound: config.outbound_listener(),
             has_program: config.program.is_some(),
             users: (config.role == Role::Sidecar).then(|| LocalUsers::named(config)),
@@ -150,12 +150,15 @@ impl Listeners {
             if removed {
                 tracing::info!(listener = %name, address = %listener.address, "listener closed");
                 listener.close();
-                self.handover.close(|name| name == handover_name(listener.address));
+                self.hot_restart.close(|name| name == hot_restart_name(listener.address));
             }
             !removed
         });
         let now = Instant::now();
         for config in configured {
+            if let Some(captured) = self.captured.as_ref().filter(|_| self.outbound == Some(config.address)) {
+                captured.configure(config);
+            }
             match self.open.get(&config.name) {
                 Some(listener) if listener.current.load().is_current(config, &self.shared) => {}
                 Some(listener) => {
@@ -201,9 +204,9 @@ impl Listeners {
         let captured = self.captured.as_ref().filter(|_| is_outbound);
         let sockets = match captured {
             Some(captured) => captured.listeners()?,
-            None => {
-                self.handover.open_all(&handover_name(config.address), || listen(config.address, workers.all.len()))?
-            }
+            None => self
+                .hot_restart
+                .open_all(&hot_restart_name(config.address), || listen(config.address, workers.all.len()))?,
         };
         // All workers listen before the proxy reports that it is ready.
         let sockets = workers.all.iter().enumerate().cycle().zip(sockets).map(|((index, worker), socket)| {
@@ -224,7 +227,11 @@ impl Listeners {
                 worker: index,
 
                 current: listener.current.clone(),
-                connections: if outlives_drain { TaskTracker::new() } else { worker.connections.clone() },
+                connections: if outlives_drain {
+                    workers.program_connections.clone()
+                } else {
+                    worker.connections.clone()
+                },
                 closed: listener.stop.clone(),
                 captured: captured.cloned(),
                 users: self.users_of(config, captured),
@@ -253,10 +260,10 @@ impl Listeners {
         self.close_unused();
     }
 
-    /// Closes sockets that no open listener uses, such as those of a predecessor with an older configuration.
+    /// Closes sockets that no open listener uses, such as those of a parent process with an older configuration.
     pub(crate) fn close_unused(&self) {
-        let used: BTreeSet<_> = self.addresses().into_iter().map(handover_name).collect();
-        self.handover.close(|name| name.starts_with(HANDOVER_PREFIX) && !used.contains(name));
+        let used: BTreeSet<_> = self.addresses().into_iter().map(hot_restart_name).collect();
+        self.hot_restart.close(|name| name.starts_with(HOT_RESTART_PREFIX) && !used.contains(name));
     }
 
     /// The addresses of all open listeners.
@@ -284,8 +291,8 @@ impl Drop for Listeners {
     }
 }
 
-fn handover_name(address: SocketAddr) -> String {
-    format!("{HANDOVER_PREFIX}{address}")
+fn hot_restart_name(address: SocketAddr) -> String {
+    format!("{HOT_RESTART_PREFIX}{address}")
 }
 
 /// `count` sockets that share a port, one for each worker. They do not block.
@@ -299,6 +306,8 @@ pub fn listen(address: SocketAddr, count: usize) -> io::Result<Vec<StdListener>>
         let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
         socket.set_reuse_address(true)?;
         socket.set_reuse_port(true)?;
+        // Accepted connections inherit it.
+        keep_alive(&socket, &SLOW_KEEPALIVE)?;
         socket.bind(&address.into())?;
         socket.listen(BACKLOG)?;
         Ok(socket.into())

@@ -14,7 +14,7 @@ use std::{
 };
 
 use http1::BufferedSocket;
-use net::ByteStream;
+use net::{ByteStream, Io};
 use tokio::{
     io::{AsyncRead, ReadBuf},
     time::timeout,
@@ -93,8 +93,8 @@ impl AsyncRead for TcpClient {
 }
 
 impl ByteStream for TcpClient {
-    fn reset_on_close(&self, resets: bool) {
-        self.socket.reset_on_close(resets);
+    fn connection(&self) -> Option<&Io> {
+        Some(&self.socket.io)
     }
 }
 

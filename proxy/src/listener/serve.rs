@@ -28,6 +28,7 @@ use super::{
     request_line::{TcpClient, client_starts_http},
 };
 use crate::{
+    capture::CapturedRoutes,
     downstream::Downstream,
     http::{self, HttpConnection},
     tcp::{self, Attempt},
@@ -59,13 +60,14 @@ impl ActiveConnection<'_> {
     pub(super) async fn serve(&mut self, io: Io) -> Result<(), CloseReason> {
         let chain = self.chain.clone();
         self.admit(&chain).await?;
-        let shared = &self.listener.shared;
-        let socket = match (&chain.terminal, &self.downstream.destination, &io) {
-            (TerminalFilter::Http(config), Some(destination), Io::Plain(stream)) => {
-                let detected = captured::detect(shared, &config.routes, destination, &self.downstream.info, stream);
-                if let DetectedProtocol::Tcp(attempt) = detected.await? {
-                    // The program has a connection already. If there is none behind it, an error is closest to the truth.
-                    io.reset_on_close(attempt.has_failed());
+        let AcceptLoop { shared, captured, .. } = self.listener;
+        let socket = match (&chain.terminal, captured.as_ref().zip(self.downstream.destination.as_ref()), &io) {
+            (TerminalFilter::Http(config), Some((state, called)), Io::Plain(stream)) => {
+                let routes = CapturedRoutes { shared, state, routes: &config.routes, client: &self.downstream.info };
+                // Boxed, so that the future of every connection does not grow by it.
+                let (destination, protocol) = Box::pin(captured::detect(routes, called, stream)).await?;
+                self.downstream.destination = Some(destination);
+                if let DetectedProtocol::Tcp(attempt) = protocol {
                     let client = TcpClient::new(BufferedSocket::new(io), false);
                     return self.serve_tcp(&TcpConfig::from_http(config), client, *attempt).await;
                 }
@@ -103,7 +105,7 @@ impl ActiveConnection<'_> {
         let shared = &self.listener.shared;
         let info = self.downstream.info.clone();
         let connected = async {
-            let mut attempt = Attempt::connect(tcp::cluster(shared, config.target()), &info).await;
+            let mut attempt = Attempt::connect(tcp::cluster(shared, config.target()), None, &info).await;
             let limit = shared.limits.downstream_idle_timeout;
             let is_http =
                 is_undeclared && timeout(limit, client_starts_http(client, &mut attempt)).await.unwrap_or(false);

@@ -193,6 +193,7 @@ mod tests {
             healthy: true,
             transport_labels: Map::new(),
             workload: Workload::default(),
+            app_port: None,
         }
     }
 

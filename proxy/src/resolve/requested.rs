@@ -173,6 +173,7 @@ fn endpoint(address: SocketAddr) -> EndpointConfig {
         healthy: true,
         transport_labels: std::collections::BTreeMap::new(),
         workload: Workload::default(),
+        app_port: None,
     }
 }
 

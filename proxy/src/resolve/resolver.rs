@@ -92,6 +92,12 @@ impl Resolver {
         self.0.servers.clone()
     }
 
+    /// Whether a name has this address now.
+    pub(crate) async fn resolves_to(&self, host: &str, address: IpAddr) -> bool {
+        let found = self.lookup(host, if address.is_ipv4() { Family::V4 } else { Family::V6 }).await;
+        matches!(found, Ok(DnsResponse::Addresses(addresses, _)) if addresses.contains(&address))
+    }
+
     /// Looks up the addresses of a name. The timeout starts when the lookup does.
     pub(super) async fn lookup(&self, host: &str, family: Family) -> Lookup {
         let _slot = self.0.slots.acquire().await;

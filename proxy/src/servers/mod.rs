@@ -205,7 +205,7 @@ mod tests {
         let pem = root.self_signed(&key).expect("signed").pem();
         let credentials = Credentials::new(tls::TrustBundle::from_pem(pem.as_bytes()).expect("a bundle"), None);
         let configured = ["10.0.0.1:15012".parse().expect("an address")];
-        let dir = StateDir::open(dir, &crate::Handover::default()).expect("a directory");
+        let dir = StateDir::open(dir, &crate::HotRestart::default()).expect("a directory");
         Servers::load(&configured, &credentials.expect("credentials"), dir).expect("loaded")
     }
 

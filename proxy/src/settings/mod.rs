@@ -6,7 +6,7 @@ mod server_address;
 use std::{
     collections::BTreeMap,
     fmt, fs, io,
-    net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener as StdListener, UdpSocket as StdUdpSocket},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener as StdListener, UdpSocket as StdUdpSocket},
     os::fd::OwnedFd,
     path::{Path, PathBuf},
     sync::Arc,
@@ -14,13 +14,14 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
+use net::http2::{WINDOW_BYTES_MAX, Windows};
 use tasks::Supervisor;
 use tls::Credentials;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use types::{ClusterDomain, Namespace, ServiceAccount, SpiffeId, TrustDomain};
 
-use crate::handover::Handover;
+use crate::hot_restart::HotRestart;
 
 pub use self::{
     health_check::{HealthCheck, InvalidHealthCheck},
@@ -138,23 +139,33 @@ pub enum AccessLogTarget {
 /// A program that the proxy's caller runs. They signal each other by cancellation tokens.
 #[derive(Clone, Debug, Default)]
 pub struct Program {
-    /// The program gets no more requests: it should exit. Its own connections still work.
+    /// Other proxies can find the program.
+    pub registered: CancellationToken,
+    /// The program gets no new requests: it should exit. Its own connections still work.
     pub should_exit: CancellationToken,
     /// The program has exited. The caller cancels it.
     pub exited: CancellationToken,
 }
 
 /// A request for a TCP socket that was created in the program's network namespace.
-pub type SocketRequest = oneshot::Sender<OwnedFd>;
+#[derive(Debug)]
+pub struct SocketRequest {
+    /// Its address family.
+    pub is_ipv6: bool,
+    /// Gets the socket.
+    pub response: oneshot::Sender<OwnedFd>,
+}
 
 /// The sockets by which a proxy serves a captured program. They do not block.
 #[derive(Debug)]
 pub struct Capture {
-    /// Listeners to which the kernel redirects the program's outgoing connections. Their port is
+    /// Listeners to which the kernel redirects the program's outgoing connections. They have the configuration of the port
     /// [`Config::http_outbound`].
     pub connections: Vec<StdListener>,
-    /// The sockets of the program's DNS server.
-    pub dns: (StdUdpSocket, StdListener),
+    /// Gets the program's DNS queries by UDP, unless the caller passes them to [`Egress`](crate::Egress).
+    pub dns_udp: Option<StdUdpSocket>,
+    /// Gets those by TCP.
+    pub dns_tcp: StdListener,
     /// Gives sockets for connections to a program that has its own network namespace.
     pub sockets: Option<mpsc::Sender<SocketRequest>>,
 }
@@ -162,16 +173,29 @@ pub struct Capture {
 /// How the proxy reaches a program that does not know of it, so that callers look as remote as they are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppRoute {
-    /// The address that the program sees as its caller's.
+    /// The address that the program sees as its caller's. In a network namespace of its own, only if the caller has no IPv4 address.
     pub source: Ipv4Addr,
     /// An address of the program's network namespace, other than 127.0.0.1.
     pub destination: Ipv4Addr,
+    /// More addresses on which the program may listen instead.
+    pub other_destinations: Vec<Ipv4Addr>,
+    /// For a program that listens on IPv6 only.
+    pub ipv6: Option<AppRouteV6>,
     /// The packet mark by which capture rules recognize these connections.
     pub mark: Option<u32>,
     /// Callers also reach the ports that the program has bound to 127.0.0.1.
     pub publishes_loopback: bool,
     /// Ports that the operator has published one by one. They are reached as without a route.
     pub explicit_ports: Vec<u16>,
+}
+
+/// The addresses of an [`AppRoute`] over IPv6.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AppRouteV6 {
+    /// The address that the program sees as its caller's.
+    pub source: Ipv6Addr,
+    /// An address of the program's network namespace, other than `::1`.
+    pub destination: Ipv6Addr,
 }
 
 /// A local user who may send requests with the workload's identity.
@@ -236,8 +260,8 @@ pub struct Config {
     /// Watches the proxy's long-running tasks. The caller may add its own: they count for `/ready` and the metrics, and a fatal
     /// failure stops the proxy. Default a new one.
     pub supervisor: Supervisor,
-    /// The files of a predecessor, and those for a successor. Default none.
-    pub handover: Handover,
+    /// The files of a parent process, and those for a child process. Default none.
+    pub hot_restart: HotRestart,
     /// For a gateway: how many proxies, such as a load balancer, are in front of it and add the client's address to
     /// `x-forwarded-for`. `None`: as many as the settings of the mesh say. Default none.
     pub trusted_proxies: Option<u32>,
@@ -284,7 +308,7 @@ impl Default for Config {
             program: None,
             ready: CancellationToken::new(),
             supervisor: Supervisor::default(),
-            handover: Handover::default(),
+            hot_restart: HotRestart::default(),
             trusted_proxies: None,
             state_dir: PathBuf::from("meshstore-proxy"),
             admin: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 15000))),
@@ -357,10 +381,15 @@ types::limits! {
         pub h2_header_bytes_max: u32 = 60 << 10,
         /// Maximum size of a request URI.
         pub uri_bytes_max: usize = xds::URI_BYTES_MAX,
-        /// Concurrent streams of a client's HTTP/2 connection.
+        /// Concurrent streams of a client's HTTP/2 connection. Proxies open another connection at this limit.
         pub h2_streams_max: u32 = 100,
-        /// HTTP/2 flow control window of each stream, in either direction.
+        /// The same for a sidecar's own workload. A gRPC client opens no second connection.
+        pub outbound_h2_streams_max: u32 = 16_384,
+        /// Initial HTTP/2 flow control window of each stream, in either direction.
         pub h2_window_bytes: u32 = 64 << 10,
+        /// Bytes by which the HTTP/2 windows of all connections may grow, where they limit the throughput. One connection takes at
+        /// most 16 MiB.
+        pub h2_window_growth_bytes_max: usize = 256 << 20,
         /// HTTP/2 control frames a second, beyond those that a client's requests and responses need. A client that sends
         /// five times as many at once, or more over time, loses its connection.
         pub h2_control_frames_max: u32 = 2_000,
@@ -384,8 +413,9 @@ types::limits! {
         pub captured_hosts_max: usize = 65_536,
         /// An HTTP connection without a request is closed after this time.
         pub downstream_idle_timeout: Duration = Duration::from_mins(5),
-        /// A TCP connection without traffic in either direction is closed after this time.
-        pub tcp_idle_timeout: Duration = Duration::from_hours(1),
+        /// A TCP connection without traffic in either direction is closed after this time; 0 for never. TCP keepalive finds
+        /// dead peers.
+        pub tcp_idle_timeout: Duration = Duration::ZERO,
         /// An idle connection to an endpoint is closed after this time.
         pub upstream_idle_timeout: Duration = Duration::from_mins(1),
         /// Idle HTTP/1.1 connections that each worker keeps for each endpoint.
@@ -441,15 +471,18 @@ types::limits! {
         pub deregister_timeout: Duration = Duration::from_secs(5),
         /// After deregistration, the proxy still accepts connections for this time, until its callers have the change.
         pub drain_delay: Duration = Duration::from_secs(1),
+        /// After `drain-delay`, a program of `meshstore run` gets SIGTERM when its requests have finished, or after this time.
+        pub program_signal_delay: Duration = Duration::from_secs(3),
         /// After `drain-delay`, and when a listener closes, requests in flight have this time to finish.
         pub drain_timeout: Duration = Duration::from_secs(30),
     }
 }
 
 impl Limits {
-    /// The window of an HTTP/2 connection on which `slow` streams can wait without stopping the others.
-    pub(crate) fn connection_window(&self, slow: u32) -> u32 {
-        self.h2_window_bytes.saturating_mul(slow).min((1 << 31) - 1)
+    /// The initial windows of an HTTP/2 connection on which `slow` streams can wait without stopping the others.
+    pub(crate) fn h2_windows(&self, slow: u32) -> Windows {
+        let stream = self.h2_window_bytes;
+        Windows { stream, connection: stream.saturating_mul(slow).min(WINDOW_BYTES_MAX) }
     }
 
     /// Client connections of the whole proxy at once. Endpoints need as many files again.

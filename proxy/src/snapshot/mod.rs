@@ -8,18 +8,19 @@
 //! - That order holds only once a new stream has responded for all types. Until then, tables wait for all of their
 //!   clusters, and none that they name is removed.
 
+mod directory;
 mod on_demand;
 mod resource_type;
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
 use proto::{envoy::config::endpoint::v3::ClusterLoadAssignment, google::protobuf::Any};
 use tokio::sync::Notify;
-use types::names::{ClusterName, ROOTS_SECRET};
+use types::names::ROOTS_SECRET;
 use xds::{
     ClusterConfig, Discovery, EndpointConfig, ListenerConfig, RouteTable, Secret, SecretContent, XdsError, endpoints,
     unpack,
@@ -32,6 +33,7 @@ use crate::{
 };
 
 pub(crate) use self::{
+    directory::{Directory, HostPort},
     on_demand::{AwaitedHosts, host_of_authority, host_of_table},
     resource_type::{RESOURCE_TYPES, ResourceType},
 };
@@ -44,12 +46,13 @@ pub(crate) struct Snapshot {
     pub(crate) secrets: HashMap<Arc<str>, SecretContent>,
     /// `None` if the proxy has all hosts that it can call.
     loaded: Option<LoadedHosts>,
+    directory: OnceLock<Directory>,
 }
 
 impl Snapshot {
-    /// The hosts of all outbound clusters. A host with several ports or subsets occurs several times.
-    pub(crate) fn hosts(&self) -> impl Iterator<Item = &str> {
-        self.clusters.keys().filter_map(|name| ClusterName::parse(name)?.host())
+    /// Its hosts and instances. The first call builds the index.
+    pub(crate) fn directory(&self) -> &Directory {
+        self.directory.get_or_init(|| Directory::new(self.clusters.values()))
     }
 }
 
@@ -251,7 +254,8 @@ impl SnapshotBuilder {
             accepted || clusters.get(name).is_some_and(|cluster| uses_dns(&cluster.config))
         });
         let loaded = self.hosts.loaded(&routes);
-        self.current = Arc::new(Snapshot { clusters, routes, loaded, secrets: self.secrets.clone() });
+        self.current =
+            Arc::new(Snapshot { clusters, routes, loaded, secrets: self.secrets.clone(), directory: OnceLock::new() });
         self.current_listeners = listeners;
         let listeners = self.current_listeners.values().cloned().collect();
         BuiltSnapshot { snapshot: self.current.clone(), listeners, build_again }

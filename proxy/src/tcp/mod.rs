@@ -1,21 +1,24 @@
 //! The TCP proxy: connects a client to an endpoint and copies bytes both ways.
 //!
 //! - After one side has closed its half of the connection, the other side can still send.
+//! - A reset of one side resets the other. So does a policy or a revocation that ends the connection.
 //! - A connection without traffic for the idle timeout is closed.
 
 mod byte_counters;
+mod relayed;
 mod report;
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{future::poll_fn, net::SocketAddr, sync::Arc};
 
-use futures_util::future::OptionFuture;
+use futures_util::{FutureExt, future::OptionFuture};
 use http1::BufferedSocket;
-use net::ByteStream;
-use xds::{ConnectionInfo, ResponseFlags, TcpConfig, TcpTimeouts};
+use net::{ByteStream, Io};
+use tokio::{io::AsyncWriteExt, net::TcpStream};
+use xds::{ConnectionInfo, Discovery, ResponseFlags, TcpConfig, TcpTimeouts};
 
-use self::report::Report;
+use self::{relayed::Relayed, report::Report};
 use crate::{
-    downstream::Downstream,
+    downstream::{Downstream, Instance},
     resolve::HostFailure,
     telemetry::PeerLabelsId,
     upstream::{Cluster, ConnectFailure, InFlightGuard, Permit, Resource},
@@ -23,6 +26,9 @@ use crate::{
 };
 
 pub(crate) use self::byte_counters::ByteCounters;
+
+/// Addresses of a DNS name that one connection tries.
+const ADDRESSES_TRIED_MAX: usize = 4;
 
 /// Why a client was not connected to an endpoint.
 #[derive(Debug, thiserror::Error)]
@@ -73,41 +79,83 @@ struct Upstream {
     _counted: (Permit, InFlightGuard),
 }
 
-impl Attempt {
-    /// Connects to an endpoint of the cluster, for this client.
-    pub(crate) async fn connect(cluster: Result<Arc<Cluster>, Failure>, client: &ConnectionInfo) -> Self {
-        let found = cluster.as_ref().ok().cloned();
-        let mut address = None;
-        let outcome = async {
-            let cluster = cluster?;
-            let limit = cluster.config.thresholds.connections;
-            let permit = cluster.breakers.acquire(Resource::Connections, limit).ok_or(Failure::Overflow)?;
-            let endpoint = cluster.choose_for(client.peer_address.ip()).await.ok_or(Failure::NoHealthy)?.clone();
+impl Upstream {
+    /// Adds each endpoint that it tries to `tried`.
+    async fn open(
+        cluster: &Cluster,
+        instance: Option<&Instance>,
+        client: &ConnectionInfo,
+        tried: &mut Vec<SocketAddr>,
+    ) -> Result<Self, Failure> {
+        let limit = cluster.config.thresholds.connections;
+        let permit = cluster.breakers.acquire(Resource::Connections, limit).ok_or(Failure::Overflow)?;
+        // Without the mesh, the client would try the other addresses of a DNS name itself.
+        let has_names = matches!(cluster.config.discovery, Discovery::Dns(_) | Discovery::DynamicForwardProxy(_));
+        let attempts_max = if has_names { cluster.endpoints.len().min(ADDRESSES_TRIED_MAX) } else { 1 };
+        loop {
+            let endpoint = match instance {
+                Some(instance) => cluster.instance(instance),
+                None => cluster.choose_for(client.peer_address.ip(), tried).await,
+            };
+            let endpoint = endpoint.ok_or(Failure::NoHealthy)?;
             let busy = endpoint.busy();
-            address = Some(endpoint.address);
-            let connected = cluster.open_stream(&endpoint, Some(client.into())).await?;
-            let labels = endpoint.labels(connected.peer.map(|peer| peer.to_string()));
-            Ok(Upstream {
+            tried.push(endpoint.address);
+            let connected = match cluster.open_stream(endpoint, Some(client.into())).await {
+                Err(_) if tried.len() < attempts_max => continue,
+                connected => connected?,
+            };
+            return Ok(Self {
+                labels: endpoint.labels(connected.peer.map(|peer| peer.to_string())),
                 socket: BufferedSocket::new(connected.io),
-                labels,
                 timeouts: cluster.config.tcp.timeouts,
                 _counted: (permit, busy),
-            })
+            });
+        }
+    }
+}
+
+impl Attempt {
+    /// Connects to an endpoint of the cluster, for this client. `instance`: the one endpoint that it has called.
+    pub(crate) async fn connect(
+        cluster: Result<Arc<Cluster>, Failure>,
+        instance: Option<&Instance>,
+        client: &ConnectionInfo,
+    ) -> Self {
+        let mut tried = Vec::new();
+        let found = cluster.as_ref().ok().cloned();
+        let outcome = match cluster {
+            Ok(cluster) => Upstream::open(&cluster, instance, client, &mut tried).await,
+            Err(failure) => Err(failure),
         };
-        Self { outcome: outcome.await, cluster: found, endpoint: address }
+        Self { cluster: found, endpoint: tried.pop(), outcome }
     }
 
-    /// Whether there is no connection.
-    pub(crate) fn has_failed(&self) -> bool {
-        self.outcome.is_err()
+    /// Why there is no connection.
+    pub(crate) fn failure(&self) -> Option<&Failure> {
+        self.outcome.as_ref().err()
+    }
+
+    /// Moves a plain connection to the runtime of this thread, which serves it from now on.
+    pub(crate) fn adopt(self) -> Self {
+        let adopt = |upstream: Upstream| match upstream.socket.io {
+            Io::Plain(tcp) => {
+                let tcp = tcp.into_std().and_then(TcpStream::from_std).map_err(ConnectFailure::Io)?;
+                Ok(Upstream { socket: BufferedSocket::new(Io::Plain(tcp)), ..upstream })
+            }
+            Io::Tls(_) => Ok(upstream),
+        };
+        Self { outcome: self.outcome.and_then(adopt), ..self }
     }
 
     /// Waits until the server has sent something. Returns false if it never will. Cancel-safe.
     pub(crate) async fn server_speaks_first(&mut self) -> bool {
-        match &mut self.outcome {
-            Ok(upstream) => upstream.socket.has_input().await,
-            Err(_) => false,
+        let Ok(Upstream { socket, .. }) = &mut self.outcome else { return false };
+        if !socket.input.is_empty() {
+            return true;
         }
+        // The kernel reports a reset only once.
+        let read = poll_fn(|cx| socket.poll_fill(cx)).await;
+        read.map_err(|error| self.outcome = Err(ConnectFailure::Io(error).into())).is_ok_and(|read| read > 0)
     }
 }
 
@@ -118,26 +166,25 @@ pub(crate) async fn serve(
     config: &TcpConfig,
     downstream: &Downstream,
     client: impl ByteStream,
-    Attempt { cluster, endpoint, outcome }: Attempt,
+    attempt: Attempt,
 ) {
-    let (name, service) = cluster.map(|cluster| (cluster.config.name.clone(), cluster.labels)).unwrap_or_default();
+    let name = attempt.cluster.as_ref().map(|cluster| cluster.config.name.clone()).unwrap_or_default();
     let mut report = Report::begin(shared, worker, config, downstream, &name);
-    report.upstream = endpoint;
-    match outcome {
-        Ok(mut upstream) => {
-            report.key.destination = upstream.labels;
-            report.opened();
-            upstream.timeouts.idle = upstream.timeouts.idle.or(config.idle_timeout);
-            relay(shared, client, &mut upstream.socket, upstream.timeouts, &report.counters).await;
+    report.attempted(&attempt);
+    match attempt.outcome {
+        Ok(Upstream { socket, mut timeouts, _counted, .. }) => {
+            timeouts.idle = timeouts.idle.or(config.idle_timeout);
+            relay(shared, client, socket, timeouts, &report.counters).await;
         }
-        Err(error) => {
-            (report.key.destination, report.key.flags) = (service, error.flags());
-            report.opened();
-            let peer = downstream.info.peer_address;
-            let destination = &downstream.destination;
-            tracing::debug!(cluster = %name, %peer, ?destination, %error, "connection not forwarded");
-        }
+        // A captured program takes its connection for one to the server, so an error is closest to the truth.
+        Err(_) => client.reset_on_close(downstream.destination.is_some()),
     }
+}
+
+/// Reports a failed attempt whose client was never accepted.
+pub(crate) fn report_refusal(shared: &ProxyShared, config: &TcpConfig, downstream: &Downstream, attempt: &Attempt) {
+    let name = attempt.cluster.as_ref().map_or("", |cluster| &cluster.config.name);
+    Report::begin(shared, 0, config, downstream, name).attempted(attempt);
 }
 
 /// Copies bytes both ways until both sides have closed, or one of the timeouts is over.
@@ -148,14 +195,24 @@ pub(crate) async fn relay(
     timeouts: TcpTimeouts,
     counters: &ByteCounters,
 ) {
-    let (mut client, mut endpoint) = counters.wrap(client, endpoint);
-    tokio::select! {
-        copied = tokio::io::copy_bidirectional(&mut client, &mut endpoint) => {
-            if let Err(error) = copied {
-                tracing::debug!(%error, "connection ended");
-            }
+    let mut client = Relayed::new(client, None);
+    let mut endpoint = Relayed::new(endpoint, Some(&shared.upload_backlogs));
+    let idle = timeouts.idle.or(Some(shared.limits.tcp_idle_timeout).filter(|limit| !limit.is_zero()));
+    let copied = {
+        let (mut client, mut endpoint) = counters.wrap(&mut client, &mut endpoint);
+        tokio::select! {
+            copied = tokio::io::copy_bidirectional(&mut client, &mut endpoint) => copied.map(drop),
+            Some(()) = OptionFuture::from(idle.map(|limit| counters.idle(limit))) => Ok(()),
+            Some(()) = OptionFuture::from(timeouts.lifetime.map(tokio::time::sleep)) => Ok(()),
         }
-        () = counters.idle(timeouts.idle.unwrap_or(shared.limits.tcp_idle_timeout)) => {}
-        Some(()) = OptionFuture::from(timeouts.lifetime.map(tokio::time::sleep)) => {}
+    };
+    match copied {
+        Ok(()) => {
+            // After a timeout, a peer with TLS still needs `close_notify`. One that does not read goes without.
+            let _closed = (client.shutdown().now_or_never(), endpoint.shutdown().now_or_never());
+            client.stream.reset_on_close(false);
+            endpoint.stream.reset_on_close(false);
+        }
+        Err(error) => tracing::debug!(%error, "connection ended"),
     }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use xds::{Record, ResponseFlags, TcpConfig};
 
-use super::byte_counters::ByteCounters;
+use super::{Attempt, byte_counters::ByteCounters};
 use crate::{
     downstream::Downstream,
     telemetry::{PeerLabelsId, TagsId, TcpKey},
@@ -22,8 +22,8 @@ pub(super) struct Report<'a> {
     downstream: &'a Downstream,
     cluster: &'a str,
     started: (SystemTime, Instant),
-    pub(super) key: TcpKey,
-    pub(super) upstream: Option<SocketAddr>,
+    key: TcpKey,
+    upstream: Option<SocketAddr>,
     pub(super) counters: ByteCounters,
     is_open: bool,
 }
@@ -61,7 +61,18 @@ impl<'a> Report<'a> {
     }
 
     /// Counts the connection. Its key does not change from now on.
-    pub(super) fn opened(&mut self) {
+    pub(super) fn attempted(&mut self, attempt: &Attempt) {
+        self.upstream = attempt.endpoint;
+        match &attempt.outcome {
+            Ok(upstream) => self.key.destination = upstream.labels,
+            Err(error) => {
+                self.key.destination = attempt.cluster.as_ref().map(|cluster| cluster.labels).unwrap_or_default();
+                self.key.flags = error.flags();
+                let Downstream { info, destination, .. } = self.downstream;
+                let peer = info.peer_address;
+                tracing::debug!(cluster = self.cluster, %peer, ?destination, %error, "connection not forwarded");
+            }
+        }
         self.is_open = true;
         let telemetry = &self.shared.telemetry;
         if let Some(overrides) = &self.config.metrics {

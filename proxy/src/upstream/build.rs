@@ -8,6 +8,7 @@ use std::{
     time::Instant,
 };
 
+use net::http2::WindowBudget;
 use tls::Credentials;
 use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
@@ -25,6 +26,7 @@ use super::{
 };
 use crate::{
     app_network::AppNetwork,
+    downstream::Instance,
     settings::Limits,
     telemetry::{PeerLabelsId, Telemetry},
 };
@@ -32,7 +34,7 @@ use crate::{
 /// One xDS cluster that serves.
 pub(crate) struct Cluster {
     pub(crate) config: Arc<ClusterConfig>,
-    endpoints: Arc<Vec<EndpointConfig>>,
+    pub(crate) endpoints: Arc<Vec<EndpointConfig>>,
     pub(crate) balancer: Balancer,
     pub(crate) breakers: Arc<Breakers>,
     /// The service, as telemetry labels it until an endpoint is chosen.
@@ -77,10 +79,19 @@ impl Cluster {
         }
     }
 
-    /// Chooses the endpoint of a connection that is not HTTP, for the client at `source`.
-    pub(crate) async fn choose_for(&self, source: IpAddr) -> Option<&Arc<Endpoint>> {
+    /// The endpoint of an instance, whatever its health: its caller wants no other.
+    pub(crate) fn instance(&self, instance: &Instance) -> Option<&Arc<Endpoint>> {
+        let address = match instance {
+            Instance::Named(name) => self.endpoints.iter().find(|endpoint| endpoint.instance_name() == **name)?.address,
+            Instance::At(address) => *address,
+        };
+        self.balancer.endpoints().find(|endpoint| endpoint.address == address)
+    }
+
+    /// Chooses the endpoint of a connection that is not HTTP, for the client at `source`. Those in `tried` come last.
+    pub(crate) async fn choose_for(&self, source: IpAddr, tried: &[SocketAddr]) -> Option<&Arc<Endpoint>> {
         let hash = self.config.tcp.hashes_source.then(|| hash_of_ip(source));
-        self.balancer.choose(Preference { hash, ..Preference::default() }).await
+        self.balancer.choose(Preference { hash, tried, ..Preference::default() }).await
     }
 
     /// Opens a connection for bytes that are forwarded as they are, and records the result.
@@ -136,6 +147,7 @@ impl Cluster {
 #[derive(Clone)]
 pub(crate) struct ClusterBuilder {
     pub(crate) certificates: ClientCertificates,
+    pub(crate) window_budget: WindowBudget,
     credentials: Credentials,
     telemetry: Arc<Telemetry>,
     limits: Limits,
@@ -148,6 +160,7 @@ impl ClusterBuilder {
     pub(crate) fn new(credentials: Credentials, telemetry: Arc<Telemetry>, limits: Limits) -> Self {
         Self {
             certificates: ClientCertificates::default(),
+            window_budget: WindowBudget::new(limits.h2_window_growth_bytes_max),
             credentials,
             telemetry,
             limits,
@@ -201,7 +214,7 @@ impl ClusterBuilder {
         let now = Instant::now();
         for wire in endpoints {
             let before = known.get(&wire.address).copied();
-            let settings = self.connection_settings(config, config.transport_of(&wire.transport_labels));
+            let settings = self.connection_settings(config, wire);
             let same = |endpoint: &&Arc<Endpoint>| {
                 endpoint.connector.settings == settings
                     && endpoint.workload == wire.workload
@@ -239,8 +252,10 @@ impl ClusterBuilder {
         Arc::new(Endpoint::new(wire.address, connector, service, workload, self.telemetry.clone(), self.epoch))
     }
 
-    fn connection_settings(&self, config: &ClusterConfig, transport: &Transport) -> ConnectionSettings {
+    fn connection_settings(&self, config: &ClusterConfig, endpoint: &EndpointConfig) -> ConnectionSettings {
+        let transport = config.transport_of(&endpoint.transport_labels);
         ConnectionSettings {
+            is_proxy: endpoint.is_proxy() && matches!(transport, Transport::Tls(_)),
             transport: transport.clone(),
             protocol: config.http.protocol,
             connect_timeout: config.connect_timeout,
@@ -252,8 +267,7 @@ impl ClusterBuilder {
             lifetime: config.http.lifetime,
             h2_pings: config.http.http2.pings,
             h2_streams_max: config.http.http2.streams_max.unwrap_or(u32::MAX).min(self.limits.upstream_h2_streams_max),
-            h2_window_bytes: self.limits.h2_window_bytes,
-            h2_connection_window_bytes: self.limits.connection_window(self.limits.upstream_h2_streams_max),
+            h2_windows: self.limits.h2_windows(self.limits.upstream_h2_streams_max),
             head_bytes_max: self.limits.head_bytes_max,
         }
     }
@@ -276,7 +290,13 @@ impl ClusterBuilder {
             }
         };
         let network = if is_inbound { self.app.clone() } else { AppNetwork::default() };
-        Connector { settings, tls, credentials: self.credentials.clone(), network }
+        Connector {
+            settings,
+            tls,
+            credentials: self.credentials.clone(),
+            network,
+            window_budget: self.window_budget.clone(),
+        }
     }
 }
 

@@ -7,8 +7,8 @@ use std::{
 };
 
 use net::{Io, Revocable};
-use socket2::{SockRef, TcpKeepalive};
-use tokio::{net::TcpStream, time::timeout};
+use socket2::{SockRef, Socket, TcpKeepalive};
+use tokio::time::timeout;
 use types::SpiffeId;
 use xds::{Keepalive, Transport};
 
@@ -21,9 +21,12 @@ use super::{
 
 /// After this time without a connection, other requests prefer other endpoints.
 const SLOW_CONNECT: Duration = Duration::from_secs(1);
-/// Without settings of the cluster, a connection closes about 11 s after its host has died, also while a response is awaited.
-const KEEPALIVE: Keepalive =
-    Keepalive { probes: Some(3), idle: Some(Duration::from_secs(5)), interval: Some(Duration::from_secs(2)) };
+/// Without settings of the cluster, a connection to a proxy closes 40 s after its host has died. It outlasts a pause of 25 s.
+const MESH_KEEPALIVE: Keepalive =
+    Keepalive { probes: Some(6), idle: Some(Duration::from_secs(10)), interval: Some(Duration::from_secs(5)) };
+/// Other peers have not asked for keepalive, so their connections outlast half an hour. Source: ztunnel's defaults.
+pub(crate) const SLOW_KEEPALIVE: Keepalive =
+    Keepalive { probes: Some(9), idle: Some(Duration::from_mins(3)), interval: Some(Duration::from_mins(3)) };
 
 /// Why a connection could not be opened. Nothing was sent.
 #[derive(Debug, thiserror::Error)]
@@ -110,15 +113,18 @@ impl Endpoint {
         http: Option<HttpVersion>,
         client: Option<ClientAddresses>,
     ) -> Result<Connected, ConnectFailure> {
-        let mut tcp = self.connector.network.connect(self.address).await.map_err(|error| {
-            if error.kind() == io::ErrorKind::ConnectionRefused && self.address.ip().is_loopback() {
-                self.telemetry.refused_locally.notify_one();
-                return ConnectFailure::WorkloadClosed(error);
-            }
-            error.into()
-        })?;
+        let mut tcp =
+            self.connector.network.connect(self.address, self.connector.source_for(client)).await.map_err(|error| {
+                if error.kind() == io::ErrorKind::ConnectionRefused && self.address.ip().is_loopback() {
+                    self.telemetry.refused_locally.notify_one();
+                    return ConnectFailure::WorkloadClosed(error);
+                }
+                error.into()
+            })?;
         tcp.set_nodelay(true)?;
-        keep_alive(&tcp, self.connector.settings.keepalive.as_ref().unwrap_or(&KEEPALIVE))?;
+        let settings = &self.connector.settings;
+        let default = if matches!(settings.transport, Transport::Tls(_)) { MESH_KEEPALIVE } else { SLOW_KEEPALIVE };
+        keep_alive(&SockRef::from(&tcp), &settings.keepalive.unwrap_or(default))?;
         if let Some(version) = self.connector.settings.proxy_protocol {
             proxy_protocol::write(&mut tcp, version, client).await?;
         }
@@ -160,7 +166,7 @@ impl Endpoint {
 }
 
 /// Turns on TCP keepalive.
-fn keep_alive(tcp: &TcpStream, keepalive: &Keepalive) -> io::Result<()> {
+pub(crate) fn keep_alive(socket: &Socket, keepalive: &Keepalive) -> io::Result<()> {
     let mut wanted = TcpKeepalive::new();
     if let Some(idle) = keepalive.idle {
         wanted = wanted.with_time(idle);
@@ -171,12 +177,12 @@ fn keep_alive(tcp: &TcpStream, keepalive: &Keepalive) -> io::Result<()> {
     if let Some(probes) = keepalive.probes {
         wanted = wanted.with_retries(probes);
     }
-    SockRef::from(tcp).set_tcp_keepalive(&wanted)
+    socket.set_tcp_keepalive(&wanted)
 }
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
 
@@ -188,7 +194,7 @@ mod tests {
         assert!(!socket.keepalive().expect("readable"));
         let usual = socket.tcp_keepalive_interval().expect("readable");
         let keepalive = Keepalive { probes: Some(4), idle: Some(Duration::from_secs(30)), interval: None };
-        keep_alive(&tcp, &keepalive).expect("set");
+        keep_alive(&socket, &keepalive).expect("set");
         assert!(socket.keepalive().expect("readable"));
         assert_eq!(socket.tcp_keepalive_time().expect("readable"), Duration::from_secs(30));
         assert_eq!(socket.tcp_keepalive_retries().expect("readable"), 4);

@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    net::SocketAddr,
+    net::{Ipv4Addr, SocketAddr},
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering::Relaxed},
@@ -10,11 +10,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use net::http2::{WindowBudget, Windows};
 use tls::Credentials;
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 use xds::{Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload};
 
-use super::{connect::CertificateExpiry, outlier::Health, pool::Pool, web_tls::TlsOriginationError};
+use super::{ClientAddresses, connect::CertificateExpiry, outlier::Health, pool::Pool, web_tls::TlsOriginationError};
 use crate::{
     app_network::AppNetwork,
     telemetry::{PeerLabelsId, Telemetry},
@@ -30,12 +31,15 @@ pub(crate) struct Connector {
     pub(crate) credentials: Credentials,
     /// The network namespace of the endpoints. Only the workload's own ports may be in another one.
     pub(crate) network: AppNetwork,
+    pub(crate) window_budget: WindowBudget,
 }
 
 /// The settings that a [`Connector`] is built from.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ConnectionSettings {
     pub(crate) transport: Transport,
+    /// Whether the endpoint is a sidecar of the mesh, and not an application with mutual TLS of its own.
+    pub(crate) is_proxy: bool,
     pub(crate) protocol: Protocol,
     pub(crate) connect_timeout: Duration,
     pub(crate) keepalive: Option<Keepalive>,
@@ -48,12 +52,16 @@ pub(crate) struct ConnectionSettings {
     /// The interval between pings, and their timeout.
     pub(crate) h2_pings: Option<(Duration, Duration)>,
     pub(crate) h2_streams_max: u32,
-    pub(crate) h2_window_bytes: u32,
-    pub(crate) h2_connection_window_bytes: u32,
+    pub(crate) h2_windows: Windows,
     pub(crate) head_bytes_max: usize,
 }
 
 impl Connector {
+    /// The source address of a connection for this client, if that depends on the client. Only such clients share it.
+    pub(super) fn source_for(&self, client: Option<ClientAddresses>) -> Option<Ipv4Addr> {
+        self.network.source_for(client?.source.ip())
+    }
+
     /// Whether a connection has reached its maximum number of requests or its maximum age, or has old certificates.
     pub(super) fn is_retired(&self, served: u32, opened: Instant, certificates: Option<&CertificateExpiry>) -> bool {
         let settings = &self.settings;

@@ -21,10 +21,9 @@ use http1::{
 };
 use net::Io;
 
+use super::InterimResponses;
 use crate::body::{BodyError, RequestBody};
 
-/// Interim responses that an endpoint may send for one request.
-const INTERIM_MAX: u32 = 16;
 /// A connection is retired this long before the timeout that its endpoint has announced.
 const CLOSE_MARGIN: Duration = Duration::from_millis(500);
 static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
@@ -96,14 +95,31 @@ impl Client {
     }
 
     /// Sends a request and waits for the response's head.
-    pub(crate) async fn exchange(&mut self, request: Request<RequestBody>) -> Result<response::Parts, ExchangeFailure> {
+    pub(crate) async fn exchange(
+        &mut self,
+        request: Request<RequestBody>,
+        interim: Option<&InterimResponses>,
+    ) -> Result<response::Parts, ExchangeFailure> {
         let (head, body) = request.into_parts();
         let length = length_of(&body);
         self.outgoing.request(&head, length);
         self.upload = Some(body);
         let mut searched = 0;
-        let mut interim = 0;
-        let read = poll_fn(|cx| self.poll_head(cx, &head.method, &mut searched, &mut interim)).await;
+        let mut has_interim = false;
+        let read = poll_fn(|cx| {
+            loop {
+                let response = ready!(self.poll_head(cx, &head.method, &mut searched))?;
+                let status = response.parts.status;
+                if !status.is_informational() || status == StatusCode::SWITCHING_PROTOCOLS {
+                    return Poll::Ready(Ok(response));
+                }
+                has_interim = true;
+                if let Some(interim) = interim {
+                    interim.add(response.parts);
+                }
+            }
+        });
+        let read = read.await;
         let first = !std::mem::replace(&mut self.reused, true);
         let last_part = std::mem::take(&mut self.last_part);
         match read {
@@ -115,7 +131,7 @@ impl Client {
             }
             Err(ExchangeFailure::Io(error)) => {
                 // The endpoint may close a persistent connection at any time (RFC 9112, section 9.3.1).
-                let silent = interim == 0 && self.socket.input.is_empty();
+                let silent = !has_interim && self.socket.input.is_empty();
                 let unsent = !self.outgoing.begun || (!first && silent && head.method.is_idempotent());
                 if unsent && length == BodyLength::Exact(last_part.len() as u64) {
                     return Err(ExchangeFailure::Unsent(Request::from_parts(head, RequestBody::Full(last_part))));
@@ -131,7 +147,6 @@ impl Client {
         cx: &mut Context<'_>,
         method: &Method,
         searched: &mut usize,
-        interim: &mut u32,
     ) -> Poll<Result<ResponseHead, ExchangeFailure>> {
         if let Poll::Ready(Err(error)) = self.poll_upload(cx) {
             return Poll::Ready(Err(ExchangeFailure::Body(error)));
@@ -139,13 +154,6 @@ impl Client {
         loop {
             let head = take_response(&mut self.socket.input, searched, method, self.limits);
             match head.map_err(ExchangeFailure::Malformed)? {
-                Some(head) if head.parts.status == StatusCode::SWITCHING_PROTOCOLS => return Poll::Ready(Ok(head)),
-                Some(head) if head.parts.status.is_informational() => {
-                    *interim += 1;
-                    if *interim > INTERIM_MAX {
-                        return Poll::Ready(Err(ExchangeFailure::Malformed(Malformed::Syntax)));
-                    }
-                }
                 Some(head) => return Poll::Ready(Ok(head)),
                 None => {
                     if ready!(self.socket.poll_fill(cx)).map_err(ExchangeFailure::Io)? == 0 {
@@ -275,7 +283,7 @@ mod tests {
         let mut client = Client::new(Io::Plain(stream), 1024);
         let (mut endpoint, _) = listener.accept().await.expect("accepted");
         endpoint.write_all(format!("HTTP/1.1 204 No Content\r\n{headers}\r\n").as_bytes()).await.expect("written");
-        assert!(client.exchange(Request::new(RequestBody::Empty)).await.is_ok());
+        assert!(client.exchange(Request::new(RequestBody::Empty), None).await.is_ok());
         (client, endpoint)
     }
 
@@ -293,7 +301,7 @@ mod tests {
                 endpoint.shutdown().await.expect("closed");
             }
             let request = Request::builder().method(method).body(RequestBody::Full("order".into())).expect("valid");
-            let outcome = client.exchange(request).await;
+            let outcome = client.exchange(request, None).await;
             let is_whole = |request: &Request<RequestBody>| request.body().size_hint().exact() == Some(5);
             assert_eq!(
                 matches!(outcome, Err(ExchangeFailure::Unsent(request)) if is_whole(&request)),

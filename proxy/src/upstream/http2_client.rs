@@ -24,20 +24,24 @@ use http::{
     uri::Scheme,
 };
 use http_body::Body;
-use net::Io;
-use net::http2::{FrameMeter, Incoming, Outgoing, SendBodyError, TunnelStream, strip_connection_headers};
-use xds::Transport;
+use net::{
+    Io,
+    http2::{FrameMeter, Incoming, Outgoing, SendBodyError, TunnelStream, strip_connection_headers},
+};
 
-use super::{SendFailure, UpstreamBody, endpoint::ConnectionSettings};
+use super::{
+    InterimResponses, SendFailure, UpstreamBody,
+    endpoint::{ConnectionSettings, Connector},
+};
 use crate::{
     body::{BodyError, RequestBody},
     websocket::ExtendedConnect,
 };
 
-/// A proxy of the mesh is pinged this often while it processes requests, and has as long to respond.
+/// A silent proxy of the mesh is pinged after this time. If it takes as long to respond, it gets no new requests.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
-/// The streams that are opened before the endpoint has named its limit. Source: RFC 9113, section 6.5.2.
-const INITIAL_STREAMS_MAX: usize = 100;
+/// After this time without a response, its streams fail. They outlast a pause of the network of 25 s, with TCP's backoff.
+const PING_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this many requests were cancelled before their response, a connection gets no more. Servers take many
 /// cancellations for an attack, Envoy from 250 on, and would close the connection under all its streams.
 const CANCELLED_MAX: u32 = 200;
@@ -59,26 +63,39 @@ pub(crate) struct H2Upload {
 }
 
 impl Client {
-    /// Returns the client, and the future that runs its connection.
+    /// Returns the client, and the future that runs its connection. It waits for the endpoint's limit of streams, beyond which
+    /// requests would be refused.
     pub(super) async fn handshake(
         io: Io,
-        settings: &ConnectionSettings,
+        connector: &Connector,
     ) -> Result<(Self, impl Future<Output = Result<(), h2::Error>> + Send + use<>), h2::Error> {
-        let meter = FrameMeter::of_endpoint();
+        let settings = &connector.settings;
+        let meter = FrameMeter::of_endpoint(settings.h2_windows, connector.window_budget.clone());
         let (sender, mut connection) = builder(settings).handshake(meter.wrap(io)).await?;
+        poll_fn(|cx| {
+            meter.begin_poll(|_| false);
+            match Pin::new(&mut connection).poll(cx) {
+                Poll::Ready(closed) => Poll::Ready(closed.and(Err(h2::Reason::REFUSED_STREAM.into()))),
+                Poll::Pending if connection.max_concurrent_send_streams() > 0 => Poll::Ready(Ok(())),
+                Poll::Pending => Poll::Pending,
+            }
+        })
+        .await?;
         let client =
             Self { sender, meter: meter.clone(), streams: Arc::default(), without_response: AtomicU32::new(0) };
         let streams = client.streams.clone();
         let pings_while_idle = settings.h2_pings.is_some();
         // Its streams must not wait for a dead host. Applications may reject pings, the mesh's proxies do not.
-        let is_in_mesh = matches!(settings.transport, Transport::Tls(_));
-        let times = settings.h2_pings.or(is_in_mesh.then_some((PING_INTERVAL, PING_INTERVAL)));
+        let times = settings.h2_pings.or(settings.is_proxy.then_some((PING_INTERVAL, PING_TIMEOUT)));
         let run = async move {
             let is_wanted = || pings_while_idle || streams.load(Relaxed) > 0;
             let is_dead =
                 OptionFuture::from(times.map(|times| meter.keep_alive(connection.ping_pong(), times, is_wanted)));
             let closed = poll_fn(|cx| {
-                meter.begin_poll();
+                meter.begin_poll(|windows| {
+                    connection.set_target_window_size(windows.connection);
+                    connection.set_initial_window_size(windows.stream).is_ok()
+                });
                 Pin::new(&mut connection).poll(cx)
             });
             tokio::select! {
@@ -93,7 +110,13 @@ impl Client {
     /// Whether the connection takes another request.
     pub(super) fn is_reusable(&self) -> bool {
         let cancelled = self.without_response.load(Relaxed).saturating_sub(self.streams.load(Relaxed));
-        cancelled < CANCELLED_MAX && self.open_sender().is_some()
+        cancelled < CANCELLED_MAX && !self.meter.is_unresponsive(PING_INTERVAL) && self.open_sender().is_some()
+    }
+
+    /// Whether another stream is within `streams_max`, and within the endpoint's limit.
+    pub(super) fn has_capacity(&self, streams_max: u32) -> bool {
+        let streams = self.streams.load(Relaxed);
+        streams < streams_max && (streams as usize) < self.sender.current_max_send_streams()
     }
 
     /// A sender without a waiting stream of its own is ready, unless the connection is closing.
@@ -106,6 +129,7 @@ impl Client {
     pub(super) async fn exchange(
         &self,
         mut request: Request<RequestBody>,
+        interim: Option<&InterimResponses>,
     ) -> Result<(response::Parts, UpstreamBody), SendFailure> {
         let Some(mut sender) = self.open_sender() else { return Err(SendFailure::Unsent(request)) };
         let upgrade = ExtendedConnect::begin(&mut request);
@@ -120,6 +144,11 @@ impl Client {
         self.without_response.fetch_add(1, Relaxed);
         let response = poll_fn(|cx| {
             H2Upload::progress(&mut upload, cx).map_err(SendFailure::Reset)?;
+            while let Some(interim) = interim
+                && let Poll::Ready(Some(head)) = response.poll_informational(cx)
+            {
+                interim.add(head.map_err(failure)?.into_parts().0);
+            }
             Pin::new(&mut response).poll(cx).map_err(failure)
         });
         let (mut head, stream) = response.await?.into_parts();
@@ -156,10 +185,10 @@ fn builder(settings: &ConnectionSettings) -> Builder {
     let mut builder = Builder::new();
     builder
         .enable_push(false)
-        .initial_max_send_streams(INITIAL_STREAMS_MAX)
-        .initial_window_size(settings.h2_window_bytes)
-        .initial_connection_window_size(settings.h2_connection_window_bytes)
-        .max_send_buffer_size(settings.h2_window_bytes as usize)
+        .initial_max_send_streams(0)
+        .initial_window_size(settings.h2_windows.stream)
+        .initial_connection_window_size(settings.h2_windows.connection)
+        .max_send_buffer_size(settings.h2_windows.stream as usize)
         .max_header_list_size(64 << 10)
         // Frames that were in flight when a client cancelled would count for both limits.
         .max_local_error_reset_streams(None)

@@ -3,7 +3,10 @@
 
 use std::sync::Arc;
 
-use http::{HeaderMap, header::AUTHORIZATION};
+use http::{
+    HeaderMap,
+    header::{AUTHORIZATION, PROXY_AUTHORIZATION},
+};
 use parking_lot::Mutex;
 
 use super::{Cluster, Endpoint, pool::H1};
@@ -40,7 +43,7 @@ impl PinnedConnections {
 
 /// Whether a request authenticates its whole connection.
 pub(super) fn has_connection_auth(headers: &HeaderMap) -> bool {
-    headers.get_all(AUTHORIZATION).iter().any(|value| {
+    headers.get_all(AUTHORIZATION).iter().chain(headers.get_all(PROXY_AUTHORIZATION)).any(|value| {
         let scheme = value.as_bytes().trim_ascii_start().split(u8::is_ascii_whitespace).next().unwrap_or_default();
         [&b"ntlm"[..], b"negotiate", b"kerberos"].iter().any(|name| scheme.eq_ignore_ascii_case(name))
     })

@@ -8,7 +8,7 @@
 
 use std::{
     io,
-    net::SocketAddr,
+    net::{Ipv4Addr, SocketAddr},
     sync::{
         Arc, Weak,
         atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
@@ -18,7 +18,10 @@ use std::{
 
 use http1::BufferedSocket;
 use parking_lot::Mutex;
-use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
+use tokio::{
+    sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard},
+    time::timeout,
+};
 use xds::{TcpTimeouts, Thresholds};
 
 use super::{
@@ -62,6 +65,8 @@ pub(crate) struct H1 {
     pub(crate) address: SocketAddr,
     /// The client that has authenticated on it. It never returns to the pool.
     pub(super) owner: Option<Weak<PinnedConnections>>,
+    /// See [`Connector::source_for`].
+    source: Option<Ipv4Addr>,
     certificates: Option<CertificateExpiry>,
     served: u32,
     opened: Instant,
@@ -74,6 +79,8 @@ pub(crate) struct H2 {
     pub(super) client: http2_client::Client,
     pub(crate) labels: PeerLabelsId,
     pub(crate) address: SocketAddr,
+    /// See [`Connector::source_for`].
+    source: Option<Ipv4Addr>,
     certificates: Option<CertificateExpiry>,
     served: AtomicU32,
     opened: Instant,
@@ -146,9 +153,9 @@ impl Pool {
     }
 
     /// An open connection that can take another request.
-    fn reuse(&self, version: HttpVersion, connector: &Connector) -> Option<Checkout> {
-        let shared = || self.share_h2(connector).map(Checkout::H2);
-        let idle = || self.take_idle(connector).map(Checkout::H1);
+    fn reuse(&self, version: HttpVersion, source: Option<Ipv4Addr>, connector: &Connector) -> Option<Checkout> {
+        let shared = || self.share_h2(source, connector).map(Checkout::H2);
+        let idle = || self.take_idle(source, connector).map(Checkout::H1);
         match version {
             HttpVersion::H1 => idle(),
             HttpVersion::H2 => shared(),
@@ -157,22 +164,23 @@ impl Pool {
     }
 
     /// Takes the connection that was used last. It is the least likely to be closed soon.
-    fn take_idle(&self, connector: &Connector) -> Option<Box<H1>> {
+    fn take_idle(&self, source: Option<Ipv4Addr>, connector: &Connector) -> Option<Box<H1>> {
+        let idle = &mut self.state.lock().idle;
         loop {
-            let mut connection = self.state.lock().idle.pop()?;
+            let position = idle.iter().rposition(|connection| connection.source == source)?;
+            let mut connection = idle.remove(position);
             if connection.is_usable(connector) {
                 return Some(connection);
             }
         }
     }
 
-    fn share_h2(&self, connector: &Connector) -> Option<Stream> {
+    fn share_h2(&self, source: Option<Ipv4Addr>, connector: &Connector) -> Option<Stream> {
         let mut state = self.state.lock();
         state.h2.retain(|connection| connection.is_usable(connector));
-        let found = state
-            .h2
-            .iter()
-            .find(|connection| connection.client.streams.load(Relaxed) < connector.settings.h2_streams_max)?;
+        let found = state.h2.iter().find(|connection| {
+            connection.source == source && connection.client.has_capacity(connector.settings.h2_streams_max)
+        })?;
         found.client.streams.fetch_add(1, Relaxed);
         found.served.fetch_add(1, Relaxed);
         Some(Stream(found.clone()))
@@ -191,7 +199,8 @@ impl Endpoint {
     ) -> Result<Checkout, CheckoutFailure> {
         let pool = &self.pools[worker];
         let connector = &*self.connector;
-        if let Some(open) = pool.reuse(version, connector) {
+        let source = connector.source_for(client);
+        if let Some(open) = pool.reuse(version, source, connector) {
             return Ok(open);
         }
         // Only a request that has to wait for a connection counts as pending, as for Envoy's `max_pending_requests`.
@@ -205,7 +214,7 @@ impl Endpoint {
         };
         loop {
             // A connection may have been opened or returned while this request waited.
-            if let Some(open) = pool.reuse(version, connector) {
+            if let Some(open) = pool.reuse(version, source, connector) {
                 return Ok(open);
             }
             // An attempt that failed while this request waited is its failure too. Otherwise the last of N waiters
@@ -218,7 +227,8 @@ impl Endpoint {
             // As in Envoy, each worker may always open one connection, even beyond the circuit breaker's limit.
             // Otherwise the idle connections of other workers, which this one cannot use, could starve it.
             // A retired HTTP/2 connection does not count: its streams may last for hours.
-            let first = pool.open.load(Relaxed) == 0 || (version == HttpVersion::H2 && pool.state.lock().h2.is_empty());
+            let has_h2 = || pool.state.lock().h2.iter().any(|connection| connection.source == source);
+            let first = pool.open.load(Relaxed) == 0 || (version == HttpVersion::H2 && !has_h2());
             let permit = match breakers.acquire(Resource::Connections, thresholds.connections) {
                 Some(permit) => Some(permit),
                 None if first => Some(breakers.acquire_unchecked(Resource::Connections)),
@@ -232,8 +242,11 @@ impl Endpoint {
                 };
                 return opened.map_err(CheckoutFailure::Connect);
             }
-            // The circuit breaker allows no further connection, but this pool has one that will be returned or closed.
-            pool.freed.notified().await;
+            // The circuit breaker allows no further connection. An idle one that this request cannot use makes way for it, or else
+            // one will be returned or closed.
+            if pool.state.lock().idle.pop().is_none() {
+                pool.freed.notified().await;
+            }
         }
     }
 
@@ -272,17 +285,20 @@ impl Endpoint {
         let settings = &self.connector.settings;
         let connected = self.connect(Some(version), client).await?;
         let address = self.address;
+        let source = self.connector.source_for(client);
         let labels = self.labels(connected.peer.map(|peer| peer.to_string()));
         let h2 = version == HttpVersion::H2 || (version == HttpVersion::Negotiated && connected.io.negotiated_h2());
         if h2 {
-            let (client, connection) =
-                http2_client::Client::handshake(connected.io, settings).await.map_err(ConnectFailure::Http)?;
+            let handshake = http2_client::Client::handshake(connected.io, &self.connector);
+            let handshake = timeout(settings.connect_timeout, handshake).await.map_err(|_| ConnectFailure::Timeout)?;
+            let (client, connection) = handshake.map_err(ConnectFailure::Http)?;
             client.streams.store(1, Relaxed);
             drive(open, address, connection);
             let connection = Arc::new(H2 {
                 client,
                 labels,
                 address,
+                source,
                 certificates: connected.certificates,
                 served: AtomicU32::new(1),
                 opened: Instant::now(),
@@ -298,6 +314,7 @@ impl Endpoint {
             labels,
             address,
             owner: None,
+            source,
             certificates: connected.certificates,
             served: 0,
             opened: Instant::now(),

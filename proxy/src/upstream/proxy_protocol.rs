@@ -12,7 +12,7 @@ use xds::{ConnectionInfo, ProxyProtocol};
 /// The two ends of a client's connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientAddresses {
-    source: SocketAddr,
+    pub(super) source: SocketAddr,
     destination: SocketAddr,
 }
 

@@ -4,12 +4,12 @@ use std::{net::SocketAddr, sync::Arc};
 
 use http::{Method, Request, Response, StatusCode, Version, response};
 use http1::Malformed;
-use net::ByteStream;
-use net::http2::Incoming;
+use net::{ByteStream, http2::Incoming};
 use xds::Protocol;
 
 use super::{
-    ClientAddresses, Cluster, ConnectFailure, Endpoint, H2Upload, Permit, PinnedConnections, PooledConnection,
+    ClientAddresses, Cluster, ConnectFailure, Endpoint, H2Upload, InterimResponses, Permit, PooledConnection,
+    Requester,
     http1_client::ExchangeFailure,
     outlier::RequestResult,
     pinned::has_connection_auth,
@@ -44,17 +44,17 @@ pub(crate) enum SendFailure {
     Reset(BodyError),
 }
 
-/// Sends a request and waits for the response's head. `pinned` keeps the connections on which the client authenticates.
-/// Without it, such a connection is closed after its response.
+/// Sends a request and waits for the response's head.
 pub(crate) async fn send(
     cluster: &Cluster,
     endpoint: &Arc<Endpoint>,
     worker: usize,
     mut request: Request<RequestBody>,
     permit: Permit,
-    client: Option<ClientAddresses>,
-    pinned: Option<&Arc<PinnedConnections>>,
+    requester: &Requester,
 ) -> Result<UpstreamResponse, SendFailure> {
+    let client = requester.addresses;
+    let pinned = requester.pinned.as_ref();
     if request.method() == Method::CONNECT {
         return connect(cluster, endpoint, worker, request, permit, client).await;
     }
@@ -86,7 +86,7 @@ pub(crate) async fn send(
         let reused = held.is_reused();
         let labels = held.labels();
         let address = held.address();
-        match held.exchange(request).await {
+        match held.exchange(request, requester.interim.as_deref()).await {
             Ok((parts, body)) => {
                 cluster.record_response(endpoint, &parts);
                 let mut pooled = PooledConnection::new(held, worker, busy, permit);
@@ -155,16 +155,17 @@ impl Checkout {
     async fn exchange(
         &mut self,
         request: Request<RequestBody>,
+        interim: Option<&InterimResponses>,
     ) -> Result<(response::Parts, UpstreamBody), SendFailure> {
         match self {
-            Self::H1(connection) => match connection.client.exchange(request).await {
+            Self::H1(connection) => match connection.client.exchange(request, interim).await {
                 Ok(head) => Ok((head, UpstreamBody::H1)),
                 Err(ExchangeFailure::Unsent(request)) => Err(SendFailure::Unsent(request)),
                 Err(ExchangeFailure::Malformed(why)) => Err(SendFailure::Malformed(why)),
                 Err(ExchangeFailure::Body(error)) => Err(SendFailure::Reset(error)),
                 Err(ExchangeFailure::Io(error)) => Err(SendFailure::Reset(error.into())),
             },
-            Self::H2(stream) => stream.0.client.exchange(request).await,
+            Self::H2(stream) => stream.0.client.exchange(request, interim).await,
         }
     }
 }

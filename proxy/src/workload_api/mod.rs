@@ -68,7 +68,7 @@ impl WorkloadApiTasks {
         tasks: &TaskGroup,
     ) -> Result<Option<Self>, ProxyError> {
         let Some(path) = &config.workload_api else { return Ok(None) };
-        let socket = Socket::bind(path, &config.handover)
+        let socket = Socket::bind(path, &config.hot_restart)
             .map_err(|source| ProxyError::WorkloadApi { path: path.clone(), source })?;
         let entries = Entries::load(dir.clone()).map_err(cannot("read the state directory"))?;
         tracing::info!(socket = %path.display(), "the Workload API is listening");

@@ -28,16 +28,16 @@ use tokio::{
 use tonic::transport::server::Connected;
 
 use super::{authority_rewriter::AuthorityRewriter, caller::Caller};
-use crate::handover::Handover;
+use crate::hot_restart::HotRestart;
 
 /// Wait after an accept that failed, for example for lack of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
-/// The socket. Its file is removed with it, unless a successor serves on it.
+/// The socket. Its file is removed with it, unless a child process serves on it.
 pub(super) struct Socket {
     listener: UnixListener,
     path: PathBuf,
-    handover: Handover,
+    hot_restart: HotRestart,
     open: OpenByUser,
 }
 
@@ -45,10 +45,10 @@ pub(super) struct Socket {
 type OpenByUser = Arc<Mutex<HashMap<u32, usize>>>;
 
 impl Socket {
-    /// Takes over the socket of a predecessor, or creates it.
-    pub(super) fn bind(path: &Path, handover: &Handover) -> io::Result<Self> {
-        let listener = UnixListener::from_std(handover.open("workload-api", || Self::create(path))?)?;
-        Ok(Self { listener, path: path.to_owned(), handover: handover.clone(), open: OpenByUser::default() })
+    /// Takes over the socket of a parent process, or creates it.
+    pub(super) fn bind(path: &Path, hot_restart: &HotRestart) -> io::Result<Self> {
+        let listener = UnixListener::from_std(hot_restart.open("workload-api", || Self::create(path))?)?;
+        Ok(Self { listener, path: path.to_owned(), hot_restart: hot_restart.clone(), open: OpenByUser::default() })
     }
 
     /// Creates the socket, and its directory if necessary. Replaces the file that a killed proxy left.
@@ -94,7 +94,7 @@ impl Socket {
 impl Drop for Socket {
     fn drop(&mut self) {
         // Without the file, clients see at once that the API is down. It may have been removed already.
-        if !self.handover.replaced.is_cancelled() {
+        if !self.hot_restart.replaced.is_cancelled() {
             let _ = fs::remove_file(&self.path);
         }
     }
@@ -178,21 +178,21 @@ mod tests {
             &path
         });
         drop(left.expect("bound"));
-        let socket = Socket::bind(&path, &Handover::default()).expect("the file is stale");
+        let socket = Socket::bind(&path, &HotRestart::default()).expect("the file is stale");
         assert_eq!(fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o666);
-        let error = Socket::bind(&path, &Handover::default()).err().expect("in use");
+        let error = Socket::bind(&path, &HotRestart::default()).err().expect("in use");
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
         drop(socket);
         assert!(!path.exists());
         fs::write(&path, "x").expect("written");
-        assert!(Socket::bind(&path, &Handover::default()).is_err() && path.exists());
+        assert!(Socket::bind(&path, &HotRestart::default()).is_err() && path.exists());
     }
 
     #[tokio::test]
     async fn connections_are_limited_per_user() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("spiffe.sock");
-        let mut connections = pin!(Socket::bind(&path, &Handover::default()).expect("bound").connections(1));
+        let mut connections = pin!(Socket::bind(&path, &HotRestart::default()).expect("bound").connections(1));
         let _first = UnixStream::connect(&path).await.expect("connected");
         let accepted = connections.next().await.expect("endless").expect("accepted");
         let rejected = UnixStream::connect(&path).await.expect("connected");

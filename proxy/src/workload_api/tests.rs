@@ -74,7 +74,7 @@ impl Proxy {
         let directory = tempfile::tempdir().expect("a directory");
         let credentials = Credentials::new(ca.roots(), Some(ca.svid())).expect("credentials");
         let path = directory.path().join("spiffe.sock");
-        let socket = Socket::bind(&path, &crate::Handover::default()).expect("bound");
+        let socket = Socket::bind(&path, &crate::HotRestart::default()).expect("bound");
         let (entries, identities) = identities(&credentials, directory.path());
         let service = WorkloadApi { identities, jwt_svids: Arc::new(JwtSvids::new(Arc::default())) };
         let serving = tokio::spawn(serve(socket, service, 10, CancellationToken::new()));
@@ -102,7 +102,7 @@ impl Proxy {
 
 /// The identities of a proxy without registration entries, and without a server.
 fn identities(credentials: &Credentials, directory: &Path) -> (watch::Sender<entries::KnownEntries>, Arc<Identities>) {
-    let dir = StateDir::open(&directory.join("state"), &crate::Handover::default()).expect("a directory");
+    let dir = StateDir::open(&directory.join("state"), &crate::HotRestart::default()).expect("a directory");
     let issued = SvidCache::new(Servers::load(&[], credentials, dir).expect("loaded"), tasks::Supervisor::default());
     let known = watch::Sender::new(Some(Arc::default()));
     let identities =

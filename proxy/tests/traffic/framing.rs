@@ -227,7 +227,9 @@ async fn a_response_means_the_same_before_the_proxy() {
         for _ in 0..2 {
             let response_to_client =
                 round_trip(fixture.port, "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await;
-            let (head, body) = response_to_client.split_once("\r\n\r\n").unwrap();
+            let hints = "HTTP/1.1 103 Early Hints\r\nx: y\r\n\r\n";
+            assert_eq!(response_to_client.starts_with(hints), response.starts_with(hints));
+            let (head, body) = response_to_client.trim_start_matches(hints).split_once("\r\n\r\n").unwrap();
             match expected {
                 Ok(expected) => {
                     let framing =

@@ -11,6 +11,7 @@ mod configuration;
 mod detection;
 mod framing;
 mod full_ports;
+mod grpc;
 mod http2;
 mod identity;
 mod mesh;

@@ -34,6 +34,10 @@ async fn an_old_copy_is_rejected_and_no_acknowledged_write_is_lost() {
     copy(&cluster.member(2).data, &stopped);
     cluster.start(2).await;
     cluster.wait_for_voters(3).await;
+    // Two followers learn of each other's starts only by their pings.
+    let restarted = &*cluster.member_mut(2).process().unwrap();
+    let has_pinged = || async { (restarted.log().matches("member is reachable").count() >= 2).then_some(()) };
+    eventually("both other members know the second start", has_pinged).await;
     cluster.stop(1).await;
     let put = || async { cluster.client().put(Put::new("x", "acknowledged")).await.ok() };
     eventually("a put on two members", put).await;

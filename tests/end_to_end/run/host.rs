@@ -114,6 +114,11 @@ impl Host {
         fs::write(self.dir.path().join(name), text).unwrap();
     }
 
+    /// Puts a program into the user's directory, where every user can run it.
+    pub(crate) fn install(&self, program: &Path) {
+        fs::copy(program, self.dir.path().join(program.file_name().unwrap())).unwrap();
+    }
+
     /// The arguments that run a shell command on the host as its user.
     fn argv(&self, command: &str) -> Vec<String> {
         let id = self.user.id();
@@ -170,7 +175,7 @@ impl Host {
 }
 
 impl Drop for Host {
-    /// Also kills the successors of proxies, which are orphans.
+    /// Also kills the children of proxies, which are orphans.
     fn drop(&mut self) {
         self.processes.clear();
         for process in running(self.dir.path()).into_iter().filter_map(|id| Pid::from_raw(id.try_into().ok()?)) {

@@ -108,7 +108,7 @@ const ONE_NAME: &str = "{apiVersion: networking.istio.io/v1, kind: ServiceEntry,
 {apiVersion: networking.istio.io/v1, kind: Sidecar, metadata: {name: default}, spec: {outboundTrafficPolicy: {mode: REGISTRY_ONLY}}}";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tls_is_routed_by_its_server_name() {
+async fn a_server_name_does_not_open_another_address() {
     let Some(mut host) = Host::new(User::Root) else { return };
     host.start("server", "meshstore server");
     host.run("openssl req -x509 -newkey ed25519 -nodes -subj /CN=test -keyout key -out crt").await.unwrap();
@@ -120,5 +120,7 @@ async fn tls_is_routed_by_its_server_name() {
     host.expect(&call("other.test", "10.0.0.1"), "served").await;
     host.apply(ONE_NAME).await;
     host.expect(&call("other.test", "10.0.0.1"), "refused").await;
-    host.expect(&call("known.test", "192.0.2.1"), "served").await;
+    host.expect(&call("known.test", "10.0.0.1"), "refused").await;
+    host.expect("meshstore run --service shop -- curl -sk -o /dev/null https://known.test/ && echo served", "served")
+        .await;
 }

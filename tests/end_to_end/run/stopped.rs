@@ -1,7 +1,8 @@
 //! Graceful shutdown of a program: it leaves the mesh, serves its last requests, and then gets the signal.
 
-use super::host::{Host, User};
+use super::host::{Host, User, signal};
 use harness::eventually;
+use rustix::process::Signal;
 
 /// Takes two seconds for a request, and calls another service when it gets SIGTERM.
 const SLOW: &str = "import http.server, signal, sys, time, urllib.request
@@ -52,4 +53,66 @@ async fn a_token_admits_a_program_where_there_are_no_credentials() {
     assert_eq!(host.run(&run).await.unwrap(), "joined\n");
     let rejection = host.run("MESHSTORE_CREDENTIALS=/nowhere meshstore run --service shop -- true").await.unwrap_err();
     assert!(rejection.contains("there are no administrator's credentials here"), "{rejection}");
+}
+
+/// Becomes a daemon, and notes the signals that it gets. It writes its last words to a connection that is still open.
+const DAEMON: &str = "import os, signal, socket, sys
+if os.fork():
+    sys.exit()
+os.setsid()
+listener = socket.create_server(('', 8000))
+clients = []
+def end(*_):
+    clients[-1].sendall(b'goodbye')
+    sys.exit()
+signal.signal(signal.SIGWINCH, lambda *_: print('got WINCH', flush=True))
+signal.signal(signal.SIGTERM, end)
+while True:
+    client = listener.accept()[0]
+    if client.recv(1):
+        clients.append(client)
+        print('connected', flush=True)
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_daemon_gets_its_signals_while_its_connections_are_open() {
+    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    host.write("daemon.py", DAEMON);
+    host.start("server", "meshstore server");
+    host.serve("daemon", "--protocol tcp --port 8000 --proxy-ports 20000-20001 -- python3 daemon.py").await;
+    host.expect("meshstore mesh get workloadentries -o yaml | grep -c ': 20000$'", "1").await;
+    let client = "import socket; c = socket.create_connection(('daemon', 8000)); c.send(b'!'); print(c.recv(9))";
+    host.start("client", &format!("meshstore run --service shop -- python3 -c \"{client}\""));
+    eventually("a connection", || async { host.log("daemon").contains("connected").then_some(()) }).await;
+    signal(host.process("daemon").id(), Signal::WINCH);
+    eventually("the signal", || async { host.log("daemon").contains("got WINCH").then_some(()) }).await;
+    host.terminate("daemon").await;
+    assert!(host.process("client").wait().success());
+    assert_eq!(host.log("client"), "b'goodbye'\n");
+}
+
+/// Prints the first notification that it gets, as systemd would.
+const SYSTEMD: &str = "import socket
+listener = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+listener.bind('notify')
+print(listener.recv(100).decode(), flush=True)
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_is_announced_or_times_out() {
+    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    host.write("systemd.py", SYSTEMD);
+    host.start("systemd", "python3 systemd.py");
+    host.start("server", "meshstore server");
+    host.expect("test -S notify && meshstore cluster token create default/shop > shop.token && echo up", "up").await;
+    host.start("web", "env NOTIFY_SOCKET=$PWD/notify meshstore run --service web --port 8080 -- python3 web.py");
+    assert!(host.process("systemd").wait().success());
+    assert_eq!(host.log("systemd").trim(), "READY=1");
+    host.run("meshstore mesh get workloadentries | grep web-").await.expect("it is registered by then");
+    let api = "meshstore run --service shop -- sh -c 'test -S ${SPIFFE_ENDPOINT_SOCKET#unix://} && echo offered'";
+    assert_eq!(host.run(api).await.unwrap(), "offered\n");
+
+    let flags = "--server 127.0.0.1:1 --trust-bundle credentials/ca.crt --token-file shop.token --start-timeout 1s";
+    let failure = host.run(&format!("meshstore run --service shop {flags} -- true")).await.unwrap_err();
+    assert!(failure.contains("--start-timeout"), "{failure}");
 }

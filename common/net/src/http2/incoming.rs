@@ -54,6 +54,17 @@ impl Received {
         }
     }
 
+    /// `h2` announces window only when some is released. After the window has shrunk, a stream that was read to its end would wait
+    /// forever for what it has released before.
+    pub(super) fn announce_window(&mut self) {
+        let _closed = self.stream.flow_control().release_capacity(0);
+    }
+
+    /// The bytes that have arrived, and that the reader has not taken.
+    pub(super) fn unread(&mut self) -> usize {
+        self.stream.flow_control().used_capacity()
+    }
+
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
         self.reader.clone_from(cx.waker());
         let data = if self.coalesced.is_empty() {

@@ -20,11 +20,15 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use super::incoming::Received;
+use super::{
+    incoming::Received,
+    window::{WindowBudget, WindowSizer, Windows},
+};
 
 const PREFACE_BYTES: usize = 24;
 const FRAME_HEAD_BYTES: usize = 9;
 const DATA: u8 = 0;
+const SETTINGS: u8 = 4;
 
 /// After this many frames, a connection reads no more in this poll.
 const FRAMES_PER_POLL_MAX: u32 = 256;
@@ -46,7 +50,15 @@ pub struct FrameMeter(Arc<Mutex<Counters>>);
 struct Counters {
     received: FrameScanner,
     sent: FrameScanner,
+    opened: Instant,
     last_read: Instant,
+    /// When the ping was sent that has no response yet.
+    pinged: Option<Instant>,
+    /// The second one acknowledges ours, which gives the round trip without a ping.
+    settings_frames: u32,
+    round_trip: Duration,
+    acknowledgement: Acknowledgement,
+    windows: WindowSizer,
     frames_in_poll: u32,
     small_frames: u32,
     bodies: Vec<Weak<Mutex<Received>>>,
@@ -55,22 +67,37 @@ struct Counters {
     tokens: f64,
 }
 
+/// How far a later SETTINGS frame has come, which may acknowledge a smaller window.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Acknowledgement {
+    None,
+    Read,
+    /// `h2` reads again only after it has processed all that it has.
+    Processed,
+}
+
 impl FrameMeter {
     /// For a client that may send `control_frames_max` control frames a second without useful work.
-    pub fn of_client(control_frames_max: u32) -> Self {
-        Self::new(PREFACE_BYTES, Some(control_frames_max.into()))
+    pub fn of_client(control_frames_max: u32, windows: Windows, budget: WindowBudget) -> Self {
+        Self::new(PREFACE_BYTES, Some(control_frames_max.into()), WindowSizer::new(windows, budget))
     }
 
     /// For an endpoint, whose control frames have no limit.
-    pub fn of_endpoint() -> Self {
-        Self::new(0, None)
+    pub fn of_endpoint(windows: Windows, budget: WindowBudget) -> Self {
+        Self::new(0, None, WindowSizer::new(windows, budget))
     }
 
-    fn new(preface_bytes: usize, rate: Option<f64>) -> Self {
+    fn new(preface_bytes: usize, rate: Option<f64>, windows: WindowSizer) -> Self {
         Self(Arc::new(Mutex::new(Counters {
             received: FrameScanner { skipped: preface_bytes, ..FrameScanner::default() },
             sent: FrameScanner::default(),
+            opened: Instant::now(),
             last_read: Instant::now(),
+            pinged: None,
+            settings_frames: 0,
+            round_trip: Duration::ZERO,
+            acknowledgement: Acknowledgement::None,
+            windows,
             frames_in_poll: 0,
             small_frames: 0,
             bodies: Vec::new(),
@@ -84,9 +111,17 @@ impl FrameMeter {
         Metered { io, meter: self.clone() }
     }
 
-    /// Call it whenever the connection's task is about to poll `h2`.
-    pub fn begin_poll(&self) {
+    /// Call it whenever the connection's task is about to poll `h2`. If the receive windows should change, it passes them to
+    /// `set_windows`, which returns whether `h2` has taken them.
+    pub fn begin_poll(&self, set_windows: impl FnOnce(Windows) -> bool) {
         let mut counters = self.0.lock();
+        let Counters { windows, bodies, round_trip, .. } = &mut *counters;
+        windows.update(*round_trip, || bodies.iter().filter_map(Weak::upgrade).map(|body| body.lock().unread()).sum());
+        windows.apply(set_windows);
+        if counters.acknowledgement == Acknowledgement::Processed {
+            counters.acknowledgement = Acknowledgement::None;
+            counters.bodies.iter().filter_map(Weak::upgrade).for_each(|body| body.lock().announce_window());
+        }
         counters.frames_in_poll = 0;
         if counters.small_frames >= SMALL_FRAMES_MAX {
             counters.small_frames = 0;
@@ -113,6 +148,11 @@ impl FrameMeter {
         self.0.lock().tokens < 0.0
     }
 
+    /// Whether a ping has had no response for `limit`.
+    pub fn is_unresponsive(&self, limit: Duration) -> bool {
+        self.0.lock().pinged.is_some_and(|pinged| pinged.elapsed() > limit)
+    }
+
     /// Pings a peer that has been silent for `interval`, if `is_wanted`. Returns when it does not respond within `limit`.
     pub async fn keep_alive(
         &self,
@@ -127,8 +167,12 @@ impl FrameMeter {
                 sleep_until(due).await;
             } else if !is_wanted() {
                 sleep(interval).await;
-            } else if !matches!(timeout(limit, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
-                return;
+            } else {
+                self.0.lock().pinged = Some(Instant::now());
+                if !matches!(timeout(limit, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
+                    return;
+                }
+                self.0.lock().pinged = None;
             }
         }
     }
@@ -146,8 +190,15 @@ impl Counters {
             self.frames_in_poll += 1;
             if kind == DATA && length > 0 {
                 self.small_frames += u32::from(length < SMALL_FRAME_BYTES);
+                self.windows.received(length);
             } else {
                 self.tokens -= 1.0;
+            }
+            if kind == SETTINGS && self.settings_frames < 2 {
+                self.settings_frames += 1;
+                self.round_trip = now - self.opened;
+            } else if kind == SETTINGS && self.windows.has_grown() {
+                self.acknowledgement = Acknowledgement::Read;
             }
         });
     }
@@ -200,6 +251,10 @@ impl<T: AsyncRead + Unpin> AsyncRead for Metered<T> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let mut counters = this.meter.0.lock();
+        if counters.acknowledgement == Acknowledgement::Read {
+            counters.acknowledgement = Acknowledgement::Processed;
+            cx.waker().wake_by_ref();
+        }
         if counters.frames_in_poll >= FRAMES_PER_POLL_MAX {
             cx.waker().wake_by_ref();
             return Poll::Pending;

@@ -12,7 +12,7 @@ use http_body::Body;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{Incoming, outgoing::poll_window};
-use crate::ByteStream;
+use crate::{ByteStream, Io};
 
 /// Both halves of a stream. A reset is an error, and dropping it before its end resets it.
 pub struct TunnelStream {
@@ -59,6 +59,7 @@ impl AsyncWrite for TunnelStream {
 }
 
 impl ByteStream for TunnelStream {
-    /// Only a shutdown ends it in order.
-    fn reset_on_close(&self, _: bool) {}
+    fn connection(&self) -> Option<&Io> {
+        None
+    }
 }

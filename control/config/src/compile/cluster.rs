@@ -33,9 +33,13 @@ use resources::{
     kinds::{
         config_map::MeshConfig,
         destination_rule::{ConnectionPool, SimpleLb, Subset},
+        service::Service,
     },
 };
-use types::{TrustDomain, names::PASSTHROUGH_CLUSTER};
+use types::{
+    TrustDomain,
+    names::{DISCOVERY_METADATA, PASSTHROUGH_CLUSTER},
+};
 
 use super::{
     endpoint,
@@ -101,6 +105,7 @@ pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
         }),
         ..with_pool(destination.name(), version, policy, &snapshot.settings)
     };
+    set_dns_records(&mut cluster, destination);
     balancing::set(&mut cluster, destination);
     set_discovery(&mut cluster, destination);
     if host.resolution == Resolution::Passthrough {
@@ -113,6 +118,16 @@ pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
     let of_peers = transports(destination, transport::alpn(destination, version));
     cluster.transport_socket_matches.splice(..0, of_peers);
     cluster
+}
+
+/// Adds what the DNS proxy needs for the records of a Service.
+fn set_dns_records(cluster: &mut Cluster, destination: &Destination<'_>) {
+    let Some(service) = destination.host.stored.spec::<Service>().filter(|_| destination.subset.is_none()) else {
+        return;
+    };
+    let headless = service.is_headless().then(|| ("headless", text("true")));
+    let records = fields([("port_name", text(&destination.port.name))].into_iter().chain(headless));
+    cluster.metadata.get_or_insert_default().filter_metadata.insert(DISCOVERY_METADATA.to_owned(), records);
 }
 
 /// The cluster through which an `AUTO_PASSTHROUGH` gateway forwards mTLS. It is named after the SNI that sidecars send.

@@ -18,7 +18,10 @@ use resources::{
     },
     selects,
 };
-use types::TrustDomain;
+use types::{
+    TrustDomain,
+    names::{DISCOVERY_METADATA, TLS_MODE_KEY},
+};
 
 use super::{
     cluster::Destination,
@@ -75,7 +78,8 @@ fn by_address<'a>(destination: &Destination<'a>) -> BTreeMap<String, (&'a Worklo
             && (host.resolution != Resolution::Static || workload.has_ip());
         let Some(number) = port.at(workload).filter(|_| serves) else { continue };
         let accepts_tls = terminates_mtls(policies, port, workload, number);
-        let endpoint = endpoint(id, workload, socket(&*workload.address, number), accepts_tls);
+        let app_port = app_port(workload, number).filter(|app_port| *app_port != number);
+        let endpoint = endpoint(id, workload, socket(&*workload.address, number), accepts_tls, app_port);
         found.entry(format!("{}:{number}", workload.address)).or_insert((workload, endpoint));
     }
     found
@@ -109,18 +113,32 @@ pub(super) fn terminates_mtls(policies: &Policies, port: &Port, workload: &Workl
 /// The numbers by which a policy may name a port: that of the workload itself, and `number`, that of its proxy. Proxies
 /// register the former as a label.
 fn policy_ports(port: &Port, workload: &WorkloadEntry, number: u16) -> [u16; 2] {
-    let registered = app_ports(&workload.labels).find(|(name, _)| workload.ports.get(*name) == Some(&number.into()));
     let target = match port.target {
         Target::Number(target) => target,
         Target::Name(_) => number,
     };
-    [registered.map_or(target, |(_, port)| port), number]
+    [app_port(workload, number).unwrap_or(target), number]
 }
 
-fn endpoint(id: Option<&Id>, workload: &WorkloadEntry, address: Address, accepts_tls: bool) -> LbEndpoint {
+/// The port of a registered workload behind the port `number` of its proxy.
+fn app_port(workload: &WorkloadEntry, number: u16) -> Option<u16> {
+    let mut registered = app_ports(&workload.labels);
+    registered.find(|(name, _)| workload.ports.get(*name) == Some(&number.into())).map(|(_, port)| port)
+}
+
+fn endpoint(
+    id: Option<&Id>,
+    workload: &WorkloadEntry,
+    address: Address,
+    accepts_tls: bool,
+    app_port: Option<u16>,
+) -> LbEndpoint {
     let mut entries = Vec::new();
+    if let Some(port) = app_port {
+        entries.push((DISCOVERY_METADATA, fields([("app_port", text(&port.to_string()))])));
+    }
     if accepts_tls {
-        entries.push((SOCKET_MATCH, fields([("tlsMode", text(TLS_MODE))])));
+        entries.push((SOCKET_MATCH, fields([(TLS_MODE_KEY, text(TLS_MODE))])));
     }
     if let Some(id) = id {
         entries.push(("istio", fields([("workload", text(&workload_name(id, workload)))])));

@@ -163,7 +163,7 @@ impl GatewayPort<'_> {
     ) -> Option<Listener> {
         if has_tls(servers, declared) {
             let mut chains = tls::chains(self, servers, declared, authorization);
-            for chain in chains.iter_mut().filter(|chain| self.gateways.proxy.is_envoy && requires_certificate(chain)) {
+            for chain in chains.iter_mut().filter(|chain| self.gateways.proxy.is_envoy && verifies_clients(chain)) {
                 chain.filters.iter_mut().for_each(listener::limit_connection_age);
             }
             return (!chains.is_empty()).then(|| listener::by_server_name(self.address(), self.port, chains));
@@ -298,11 +298,11 @@ fn common_hosts<'a>(
     served.flat_map(|served| service.hosts.iter().filter_map(move |host| narrower(host, served))).collect()
 }
 
-fn requires_certificate(chain: &FilterChain) -> bool {
+fn verifies_clients(chain: &FilterChain) -> bool {
     let socket = chain.transport_socket.as_ref().and_then(|socket| socket.config_type.as_ref());
     let Some(ConfigType::TypedConfig(config)) = socket else { return false };
     let context = DownstreamTlsContext::decode(&config.value[..]).unwrap_or_default();
-    context.require_client_certificate.is_some_and(|required| required.value)
+    context.common_tls_context.is_some_and(|common| common.validation_context_type.is_some())
 }
 
 fn has_tls(servers: &PortServers<'_>, declared: &PortListeners<'_>) -> bool {

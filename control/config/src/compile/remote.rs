@@ -24,6 +24,7 @@ use resources::{
         workload_entry::WorkloadEntry,
     },
 };
+use types::names::{PEER_KEY, TLS_MODE_KEY};
 
 use super::{
     cluster::Destination,
@@ -33,8 +34,6 @@ use super::{
 };
 use crate::mesh::{Host, Peer, Snapshot};
 
-/// The label of an endpoint that selects the TLS settings for its peer.
-const PEER_LABEL: &str = "peer";
 /// A peer's share of the traffic grows with its workloads, up to this many.
 const WEIGHT_MAX: u32 = 1000;
 /// Divides a peer's share among its gateways.
@@ -75,8 +74,8 @@ pub(super) fn transports(destination: &Destination<'_>, protocol: Protocol) -> V
         let identities: Vec<_> = import.service_accounts.iter().map(|account| format!("{accounts}{account}")).collect();
         let accept = if identities.is_empty() { SanPolicy::Prefix(accounts) } else { SanPolicy::OneOf(identities) };
         TransportSocketMatch {
-            name: format!("{PEER_LABEL}-{}", peer.name()),
-            r#match: Some(fields([(PEER_LABEL, text(peer.name()))])),
+            name: format!("{PEER_KEY}-{}", peer.name()),
+            r#match: Some(fields([(PEER_KEY, text(peer.name()))])),
             transport_socket: Some(tls::with_roots_of(
                 &peer,
                 tls::upstream(&accept, subset.server_name.clone(), protocol),
@@ -118,7 +117,7 @@ fn endpoint_of(peer: &Peer, address: SocketAddr, subset: &ImportedSubset) -> LbE
     let gateways = u32::try_from(peer.gateways().len()).unwrap_or(u32::MAX);
     // When a peer is removed, its TLS settings are removed before its endpoints. With `tlsMode`, nothing leaves in
     // plaintext meanwhile.
-    let labels = fields([(PEER_LABEL, text(peer.name())), ("tlsMode", text(TLS_MODE))]);
+    let labels = fields([(PEER_KEY, text(peer.name())), (TLS_MODE_KEY, text(TLS_MODE))]);
     let weight = subset.endpoints.min(WEIGHT_MAX) * WEIGHT_SCALE / gateways;
     let plain = endpoint::plain(ip_socket(address.ip(), address.port()), weight);
     LbEndpoint { metadata: Some(metadata([(SOCKET_MATCH, labels)])), ..plain }

@@ -161,6 +161,11 @@ impl Service {
         all.filter(|address| !matches!(address.as_str(), "" | HEADLESS))
     }
 
+    /// Whether its name stands for the addresses of its instances.
+    pub fn is_headless(&self) -> bool {
+        self.cluster_ip == HEADLESS
+    }
+
     /// The host that it is an alias of.
     pub fn alias_of(&self) -> Option<&str> {
         (self.r#type == ServiceType::ExternalName).then(|| self.external_name.trim_end_matches('.'))

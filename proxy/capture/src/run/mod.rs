@@ -4,30 +4,36 @@
 //! In:   the proxy's configuration, the program's command line, signals.
 //! Out:  the program's exit status.
 //!
-//! - The program runs in its own network namespace, without an external interface. All its connections are redirected
-//!   to the proxy, which runs in this process, in the host's namespace. The kernel removes the namespace with its last
+//! - The program runs in its own network namespace, with the host's addresses but without a link. All its traffic is
+//!   passed to the proxy, which runs in this process, in the host's namespace. The kernel removes the namespace with its last
 //!   process.
 //! - There are three processes: this one, the program, and the [`namespace_holder`]. When one exits, for any reason, so
 //!   do the others.
 //! - Where network namespaces are unavailable, the program learns of its proxy from environment variables.
 
+mod addresses;
+mod datagrams;
+mod handshakes;
 mod namespace_holder;
 mod network;
+mod packets;
 mod processes;
 mod program;
+mod rules;
 mod signals;
 
-use std::{ffi::OsString, process::ExitStatus};
+use std::{ffi::OsString, process::ExitStatus, time::Duration};
 
 use anyhow::{Context, anyhow};
 use proxy::{Config, Program, ProxyError};
 use rustix::process::Signal;
-use tokio::{process::Child, task::JoinHandle};
+use tasks::systemd::{self, NotifyState};
+use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::namespace_holder::{SYSTEM_PATH, run_with_input};
-pub use self::network::{Network, NetworkSettings};
-use self::signals::Signals;
+pub use self::network::{NetworkNamespace, NetworkSettings};
+use self::{processes::ProgramProcess, signals::Signals};
 
 /// The processes that `meshstore run` starts besides the program.
 #[derive(Debug, clap::Subcommand)]
@@ -48,74 +54,121 @@ impl HelperProcess {
     }
 }
 
-/// Runs the program with its proxy, until the program exits. With a `network`, the program runs in that namespace.
-/// Without, `variables` are added to its environment. Returns `None` if a signal came before the program was started.
+/// What to run.
+#[derive(Debug)]
+pub struct Launch<'a> {
+    /// The program and its arguments.
+    pub command: &'a [OsString],
+    /// They are added to its environment.
+    pub variables: &'a [(&'a str, String)],
+    /// How long the proxy may take to get its certificate and its configuration. `None` for no limit.
+    pub start_timeout: Option<Duration>,
+}
+
+/// Runs the program with its proxy, until the program exits. With a `network`, the program runs in that namespace. Returns `None` if
+/// a signal came before the program was started.
 ///
 /// # Errors
 /// The proxy or the program cannot run, or the proxy has exited before the program.
 pub async fn run(
     mut config: Config,
-    command: &[OsString],
-    mut network: Option<Network>,
-    variables: &[(&str, String)],
+    launch: Launch<'_>,
+    mut network: Option<NetworkNamespace>,
 ) -> anyhow::Result<Option<ExitStatus>> {
     let program = Program::default();
     config.program = Some(program.clone());
+    let is_server = !config.inbound.is_empty();
     let ready = config.ready.clone();
+    let tasks = config.supervisor.group(CancellationToken::new());
     let stop = CancellationToken::new();
     let mut signals = Signals::open()?;
-    let mut proxy = tokio::spawn(proxy::run(config, stop.clone()));
-    let status = tokio::select! {
-        () = ready.cancelled() => {
-            let child = program::start(command, network.as_ref(), variables);
-            match child {
-                Ok(child) => supervise(child, &mut signals, &mut proxy, network.as_mut(), (&program, &stop)).await.map(Some),
-                Err(error) => Err(error),
-            }
+    let (decisions, egress) = oneshot::channel();
+    let mut proxy = tokio::spawn(proxy::run_captured(config, stop.clone(), decisions));
+    let started = async {
+        ready.cancelled().await;
+        if let Some(network) = &network {
+            network.serve_packets(&egress.await?, &tasks)?;
         }
+        program::start(launch.command, network.as_ref(), launch.variables)
+    };
+    let limit = launch.start_timeout.unwrap_or(Duration::MAX);
+    let child = tokio::select! {
+        child = timeout(limit, started) => child.unwrap_or_else(|_| Err(not_ready(limit))).map(Some),
         result = &mut proxy => Err(early_exit(result)),
         () = signals.terminated() => Ok(None),
+    };
+    let status = match child {
+        Ok(Some(child)) => {
+            if !is_server {
+                program.registered.cancel();
+            }
+            // A client may leave a helper behind, such as a build daemon, that nobody waits for.
+            let process =
+                ProgramProcess::new(child, network.as_ref().filter(|_| is_server).map(NetworkNamespace::identity));
+            supervise(process, &mut signals, &mut proxy, network.as_mut(), (&program, &stop)).await.map(Some)
+        }
+        Ok(None) => Ok(None),
+        Err(error) => Err(error),
     };
     program.exited.cancel();
     stop.cancel();
     if !proxy.is_finished() {
         // The program has exited, so a later failure of its proxy no longer matters.
-        let _exited = proxy.await;
+        tokio::select! {
+            _exited = &mut proxy => {}
+            () = signals.terminated() => proxy.abort(),
+        }
     }
+    tasks.shutdown().await;
     if let Some(network) = network {
         network.close().await;
     }
     status
 }
 
+fn not_ready(limit: Duration) -> anyhow::Error {
+    anyhow!(
+        "the program was not started, because its sidecar has no certificate or no configuration after {limit:?}: check \
+         'meshstore mesh status' and --server, or raise --start-timeout"
+    )
+}
+
 /// Waits for the program to exit. After the first SIGTERM, the workload is deregistered before the program is stopped.
 async fn supervise(
-    mut child: Child,
+    mut process: ProgramProcess,
     signals: &mut Signals,
     proxy: &mut JoinHandle<Result<(), ProxyError>>,
-    mut network: Option<&mut Network>,
+    mut network: Option<&mut NetworkNamespace>,
     (program, stop): (&Program, &CancellationToken),
 ) -> anyhow::Result<ExitStatus> {
+    let mut is_announced = false;
     let mut is_signalled = false;
     let mut failure = None;
     loop {
         tokio::select! {
-            status = child.wait() => {
+            status = process.wait() => {
                 let status = status.context("cannot wait for the program")?;
                 return failure.map_or(Ok(status), Err);
             }
+            () = program.registered.cancelled(), if !is_announced => {
+                is_announced = true;
+                systemd::notify(NotifyState::Ready);
+            }
             signal = signals.next() => match signal {
-                Signal::TERM if !stop.is_cancelled() => stop.cancel(),
-                signal => processes::signal(&child, signal),
+                Signal::TERM if !stop.is_cancelled() => {
+                    systemd::notify(NotifyState::Stopping);
+                    stop.cancel();
+                }
+                signal => process.signal(signal),
             },
             () = program.should_exit.cancelled(), if !is_signalled => {
                 is_signalled = true;
-                processes::signal(&child, Signal::TERM);
+                process.terminate();
             }
             reason = network::lost(network.as_deref_mut()), if failure.is_none() => failure = Some(reason),
             result = &mut *proxy, if failure.is_none() => {
                 failure = Some(early_exit(result));
-                processes::signal(&child, Signal::TERM);
+                process.terminate();
             }
         }
     }

@@ -9,7 +9,7 @@
 use std::{
     fs,
     io::{self, Write},
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::{
         fd::{AsFd, OwnedFd},
         unix::fs::PermissionsExt,
@@ -19,41 +19,31 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use rustix::{
-    mount::{
-        FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, fsconfig_create, fsmount, fsopen, mount, mount_bind,
-    },
-    net::{AddressFamily, SocketFlags, SocketType, socket_with},
+use nix::{libc::IPPROTO_RAW, unistd::gethostname};
+use rustix::mount::{
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, UnmountFlags, fsconfig_create, fsmount, fsopen, mount,
+    mount_bind, unmount,
 };
+use socket2::{Domain, SockRef, Socket, Type};
 use tokio::signal::unix::{SignalKind, signal};
+use types::names::NAME_SERVER;
 
-use super::processes::{network_of, terminate_all};
+use super::{
+    addresses, datagrams, handshakes,
+    processes::{netns_of, terminate_all},
+    rules::{self, DNS_LISTENER_PORT, INJECTED_MARK, PROXY_PORT},
+};
 use crate::fd_passing::{receive, send};
 
-/// The port to which the program's connections are redirected.
-pub(super) const PORT: u16 = 15001;
 /// Sockets that the proxy gets at a time, for connections to the program.
 const SOCKETS: usize = 16;
 /// The PATH for `ip` and `nft`. A user's own PATH may lack the `sbin` directories.
 pub(crate) const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin";
-/// Programs connect from this address, unless they connect to loopback.
-pub(super) const SOURCE: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 1);
-const SOURCE_V6: &str = "fd6d:6573:6873::1/128";
-/// The proxy connects to the program from this address. It belongs to no interface, so the program does not take it for its own.
-pub(super) const CALLER: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 2);
-
-/// All connections are redirected to the proxy, except those to the program itself, and those of the proxy.
-const RULES: &str = "table inet meshstore {
-  chain output {
-    type nat hook output priority -100;
-    ip daddr 127.0.0.0/8 return
-    ip6 daddr ::1 return
-    ip saddr 169.254.99.2 return
-    meta l4proto tcp redirect to :15001
-    udp dport 53 redirect to :53
-  }
-}
-";
+/// The first message of a holder that has succeeded, without and with IPv6 in its namespace.
+pub(super) const READY: &str = "ready";
+pub(super) const READY_WITH_IPV6: &str = "ready with IPv6";
+/// The request for sockets of IPv6. Any other text is one for IPv4.
+pub(super) const IPV6_SOCKETS: &str = "IPv6 sockets";
 
 /// The arguments of the namespace holder.
 #[derive(Debug, clap::Args)]
@@ -66,6 +56,12 @@ pub struct Args {
     /// Listeners for the program's connections
     #[arg(long)]
     listeners: usize,
+    /// An address of the namespace; the first is the source of connections
+    #[arg(long = "address", required = true)]
+    addresses: Vec<Ipv4Addr>,
+    /// An empty directory for the socket of the Workload API, which the holder removes
+    #[arg(long)]
+    api_directory: PathBuf,
     /// The host has IPv6 connectivity
     #[arg(long)]
     ipv6: bool,
@@ -79,56 +75,81 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     // A supervisor that signals all processes at once, as systemd does, still gets a graceful shutdown.
     let _ignored = [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?, signal(SignalKind::hangup())?];
     let proxy = io::stdin();
+    let held = hold(&proxy, args);
+    // The mount may be missing. Whatever fails here leaves only an empty directory.
+    let _unmounted = unmount(&args.api_directory, UnmountFlags::DETACH);
+    let _removed = fs::remove_dir(&args.api_directory);
+    terminate_all(&netns_of("self")?);
+    held
+}
+
+fn hold(proxy: &io::Stdin, args: &Args) -> anyhow::Result<()> {
     match prepare(args) {
-        Ok(files) => send(&proxy, "ready", &files.iter().map(AsFd::as_fd).collect::<Vec<_>>())?,
-        Err(error) => return Ok(send(&proxy, &format!("{error:#}"), &[])?),
+        Ok((text, files)) => send(proxy, text, &files.iter().map(AsFd::as_fd).collect::<Vec<_>>())?,
+        Err(error) => return Ok(send(proxy, &format!("{error:#}"), &[])?),
     }
     // An error means the same as end of file.
-    while receive(&proxy).is_ok_and(|(request, _)| !request.is_empty()) {
-        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-        let make = |_| socket_with(AddressFamily::INET, SocketType::STREAM, flags, None);
-        let sockets = (0..SOCKETS).map(make).collect::<Result<Vec<_>, _>>()?;
-        if send(&proxy, "sockets", &sockets.iter().map(AsFd::as_fd).collect::<Vec<_>>()).is_err() {
+    while let Some((request, _)) = receive(proxy).ok().filter(|(request, _)| !request.is_empty()) {
+        let domain = if request == IPV6_SOCKETS { Domain::IPV6 } else { Domain::IPV4 };
+        let sockets = (0..SOCKETS).map(|_| transparent_socket(domain)).collect::<io::Result<Vec<_>>>()?;
+        if send(proxy, "sockets", &sockets.iter().map(AsFd::as_fd).collect::<Vec<_>>()).is_err() {
             break;
         }
     }
-    terminate_all(&network_of("self")?);
     Ok(())
 }
 
-/// Sets up the namespace. Returns the listeners, the two sockets for DNS, and a directory for the proxy's files.
-fn prepare(args: &Args) -> anyhow::Result<Vec<OwnedFd>> {
-    run_with_input(
-        "ip",
-        &["-batch", "-"],
-        &format!(
-            "link set lo up\naddress add {SOURCE}/32 dev lo\nroute add local {CALLER} dev lo\nroute add default dev lo\n"
-        ),
-    )?;
-    if args.ipv6 {
-        run_with_input(
-            "ip",
-            &["-6", "-batch", "-"],
-            &format!("address add {SOURCE_V6} dev lo\nroute add default dev lo\n"),
-        )?;
-    }
-    run_with_input("nft", &["-f", "-"], RULES)?;
-    use_own_dns(&args.namespace, &args.cluster_domain).context("cannot give the program a resolv.conf of its own")?;
+/// A TCP socket that may have any address.
+fn transparent_socket(domain: Domain) -> io::Result<Socket> {
+    let socket = Socket::new(domain, Type::STREAM.nonblocking(), None)?;
+    // The option holds for both families.
+    socket.set_ip_transparent_v4(true)?;
+    Ok(socket)
+}
+
+/// Sets up the namespace. Returns the first message, with the files in the order in which `NetworkNamespace` takes them.
+fn prepare(args: &Args) -> anyhow::Result<(&'static str, Vec<OwnedFd>)> {
+    let has_interface = run_with_input("ip", &["-batch", "-"], rules::INTERFACE_COMMANDS).is_ok();
+    run_with_input("ip", &["-batch", "-"], &rules::ipv4_commands(&args.addresses, has_interface))?;
+    let has_ipv6 = match run_with_input("ip", &["-6", "-batch", "-"], &rules::ipv6_commands(args.ipv6)) {
+        Err(error) if args.ipv6 => return Err(error),
+        added => added.is_ok(),
+    };
+    let name_servers = use_own_dns(&args.namespace, &args.cluster_domain)
+        .context("cannot give the program a resolv.conf of its own")?;
+    run_with_input("nft", &["-f", "-"], &rules::table(&args.addresses, &name_servers, args.ipv6))
+        .context("capture needs the kernel modules nft_tproxy, nft_socket, nft_limit, nft_log and nfnetlink_log")?;
+    use_own_hostname(args.addresses[0]).context("cannot give the program an /etc/hosts of its own")?;
     for path in &args.hide {
         hide(path).with_context(|| format!("cannot hide {} from the program", path.display()))?;
     }
-    let mut listeners = proxy::listen((Ipv4Addr::LOCALHOST, PORT).into(), args.listeners).context("cannot listen")?;
-    if args.ipv6 {
-        listeners.extend(proxy::listen((Ipv6Addr::LOCALHOST, PORT).into(), 1).context("cannot listen")?);
+    // Only this program sees the socket, so no other gets its identity.
+    mount("tmpfs", &args.api_directory, "tmpfs", MountFlags::NOSUID, c"mode=0755").context("cannot mount a tmpfs")?;
+    let mut files = vec![
+        directory().context("cannot mount a tmpfs")?,
+        fs::File::open(&args.api_directory)?.into(),
+        handshakes::open_log().context("cannot read the log of nftables")?,
+    ];
+    files.extend(listeners((Ipv4Addr::LOCALHOST, DNS_LISTENER_PORT).into(), 1)?);
+    let loopback_v6 = args.ipv6.then_some(IpAddr::from(Ipv6Addr::LOCALHOST));
+    for loopback in [Ipv4Addr::LOCALHOST.into()].into_iter().chain(loopback_v6) {
+        let address = SocketAddr::new(loopback, PROXY_PORT);
+        let raw = Socket::new(Domain::for_address(address), Type::RAW.nonblocking(), Some(IPPROTO_RAW.into()))?;
+        raw.set_mark(INJECTED_MARK)?;
+        files.extend([raw.into(), datagrams::open(loopback)?.into()]);
     }
-    let mut files: Vec<OwnedFd> = listeners.into_iter().map(Into::into).collect();
-    let dns = SocketAddr::from((Ipv4Addr::LOCALHOST, 53));
-    let udp = UdpSocket::bind(dns)?;
-    let tcp = TcpListener::bind(dns)?;
-    udp.set_nonblocking(true)?;
-    tcp.set_nonblocking(true)?;
-    files.extend([udp.into(), tcp.into(), directory().context("cannot mount a tmpfs")?]);
-    Ok(files)
+    files.extend(listeners((Ipv4Addr::LOCALHOST, PROXY_PORT).into(), args.listeners)?);
+    if let Some(loopback) = loopback_v6 {
+        files.extend(listeners((loopback, PROXY_PORT).into(), 1)?);
+    }
+    Ok((if has_ipv6 { READY_WITH_IPV6 } else { READY }, files))
+}
+
+/// Listeners that accept connections to any address.
+fn listeners(address: SocketAddr, count: usize) -> anyhow::Result<Vec<OwnedFd>> {
+    let listeners = proxy::listen(address, count).with_context(|| format!("cannot listen on {address}"))?;
+    listeners.iter().try_for_each(|listener| SockRef::from(listener).set_ip_transparent_v4(true))?;
+    Ok(listeners.into_iter().map(Into::into).collect())
 }
 
 /// Runs a program with this input.
@@ -170,11 +191,12 @@ fn hide(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Points the program's DNS resolution at the proxy. Only processes in its mount namespace see these files.
-fn use_own_dns(namespace: &str, domain: &str) -> io::Result<()> {
+/// Lets the program's DNS queries pass the proxy, and returns its servers. Only processes in its mount namespace see these files.
+fn use_own_dns(namespace: &str, domain: &str) -> io::Result<Vec<Ipv4Addr>> {
     let resolv = Path::new("/etc/resolv.conf");
-    if let Ok(host) = fs::read_to_string(resolv) {
-        replace(resolv, &resolv_conf(&host, namespace, domain))?;
+    let host = fs::read_to_string(resolv).ok();
+    if let Some(host) = &host {
+        replace(resolv, &resolv_conf(host, namespace, domain))?;
     }
     let switch = Path::new("/etc/nsswitch.conf");
     if let Some(own) = fs::read_to_string(switch).ok().and_then(|host| nsswitch_conf(&host)) {
@@ -182,7 +204,17 @@ fn use_own_dns(namespace: &str, domain: &str) -> io::Result<()> {
     }
     // nscd would respond with the host's view of DNS.
     let cache = Path::new("/run/nscd/socket");
-    if cache.exists() { Ok(mount_bind("/dev/null", cache)?) } else { Ok(()) }
+    if cache.exists() {
+        mount_bind("/dev/null", cache)?;
+    }
+    Ok(name_servers(&host.unwrap_or_default()))
+}
+
+fn use_own_hostname(own: Ipv4Addr) -> io::Result<()> {
+    let path = Path::new("/etc/hosts");
+    let hosts = fs::read_to_string(path).unwrap_or_default();
+    let changed = addresses::hosts_file(&hosts, &gethostname()?.to_string_lossy(), own);
+    changed.map_or(Ok(()), |hosts| replace(path, &hosts))
 }
 
 /// Bind-mounts other content over a file.
@@ -194,14 +226,28 @@ fn replace(path: &Path, content: &str) -> io::Result<()> {
     Ok(mount_bind(file.path(), path)?)
 }
 
-/// The host's resolv.conf with the proxy as the DNS server, and names of the mesh first.
+/// The servers of a resolv.conf, or its default. The namespace may lack a route to one with an IPv6 address, which gets an alias.
+fn name_servers(resolv_conf: &str) -> Vec<Ipv4Addr> {
+    let named =
+        resolv_conf.lines().filter_map(|line| line.trim().strip_prefix("nameserver")?.split_whitespace().next());
+    let mut servers = Vec::new();
+    for server in named.map(|server| server.parse().unwrap_or(NAME_SERVER)) {
+        if !servers.contains(&server) {
+            servers.push(server);
+        }
+    }
+    if servers.is_empty() { vec![Ipv4Addr::LOCALHOST] } else { servers }
+}
+
+/// The host's resolv.conf, with names of the mesh first.
 fn resolv_conf(host: &str, namespace: &str, domain: &str) -> String {
     let words =
         |key: &str| host.lines().rev().find_map(|line| line.trim().strip_prefix(key)).unwrap_or_default().trim();
     let domains = if words("search").is_empty() { words("domain") } else { words("search") };
     let search = format!("search {namespace}.svc.{domain} svc.{domain} {domain} {domains}");
     let options = host.lines().filter(|line| line.trim().starts_with("options"));
-    let lines: Vec<_> = ["nameserver 127.0.0.1", search.trim()].into_iter().chain(options).collect();
+    let servers = name_servers(host).into_iter().map(|server| format!("nameserver {server}"));
+    let lines: Vec<_> = servers.chain([search.trim()].into_iter().chain(options).map(str::to_owned)).collect();
     lines.join("\n") + "\n"
 }
 
@@ -218,19 +264,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_proxy_is_the_nameserver_and_search_domains_are_kept() {
-        let host = "# by hand\nnameserver 10.0.0.1\nsearch corp.example\noptions ndots:2\n";
-        let own = "nameserver 127.0.0.1\nsearch shop.svc.cluster.local svc.cluster.local cluster.local corp.example\noptions ndots:2\n";
+    fn servers_and_search_domains_are_kept() {
+        let host = "# by hand\nnameserver 10.0.0.1\nnameserver fe80::1%eth0\nsearch corp.example\noptions ndots:2\n";
+        let own = "nameserver 10.0.0.1\nnameserver 169.254.99.53\nsearch shop.svc.cluster.local svc.cluster.local cluster.local corp.example\noptions ndots:2\n";
         assert_eq!(resolv_conf(host, "shop", "cluster.local"), own);
         assert!(resolv_conf("", "shop", "cluster.local").ends_with("svc.cluster.local cluster.local\n"));
         let switch = "passwd: files\nhosts: files resolve [!UNAVAIL=return] dns\n";
         assert_eq!(nsswitch_conf(switch).as_deref(), Some("passwd: files\nhosts: files dns\n"));
         assert_eq!(nsswitch_conf("hosts: files dns\n"), None);
-    }
-
-    #[test]
-    fn the_rules_redirect_to_the_port_of_the_proxy() {
-        assert!(RULES.contains(&format!("redirect to :{PORT}\n")));
-        assert!(RULES.contains(&format!("ip saddr {CALLER} return\n")));
     }
 }

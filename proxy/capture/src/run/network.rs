@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    net::{SocketAddr, TcpListener, UdpSocket},
+    net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket},
     os::fd::{AsRawFd, OwnedFd},
     path::PathBuf,
     process::Stdio,
@@ -12,8 +12,10 @@ use std::{
 };
 
 use anyhow::{Context, anyhow};
-use proxy::{AppRoute, Capture, SocketRequest};
+use proxy::{AppRoute, AppRouteV6, Capture, Egress, SocketRequest};
 use rustix::net::{AddressFamily, Shutdown, SocketFlags, SocketType, shutdown, socketpair};
+use tasks::TaskGroup;
+use tempfile::TempDir;
 use tokio::{
     io::AsyncReadExt,
     process::{Child, Command},
@@ -23,7 +25,14 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use types::{ClusterDomain, Namespace};
 
-use super::{namespace_holder, processes};
+use super::{
+    addresses::{self, CALLER, CALLER_V6, OWN_V6},
+    datagrams, handshakes,
+    namespace_holder::{IPV6_SOCKETS, READY, READY_WITH_IPV6},
+    packets::PacketWriter,
+    processes,
+    rules::INBOUND_MARK,
+};
 use crate::fd_passing::{FILES_MAX, receive, send};
 
 /// Timeout for creating a network namespace.
@@ -32,6 +41,10 @@ const READY_DEADLINE: Duration = Duration::from_secs(10);
 const CLOSE_DEADLINE: Duration = Duration::from_secs(15);
 /// Requests for sockets that wait.
 const REQUESTS_MAX: usize = 64;
+/// The files of the holder's first message, besides the listeners for IPv4.
+const OTHER_FILES_MAX: usize = 9;
+/// The name of the socket of the Workload API.
+const API_SOCKET: &str = "api.sock";
 /// An IPv6 address that is reserved for documentation.
 const OUTSIDE_V6: &str = "[2001:db8::1]:9";
 
@@ -44,13 +57,15 @@ pub struct NetworkSettings<'a> {
     pub domain: &'a ClusterDomain,
     /// How many threads accept the program's connections.
     pub workers: usize,
+    /// The program's own address is the first of these that the host has.
+    pub preferred_addresses: &'a [IpAddr],
     /// Files and directories that appear empty to the program.
     pub hidden: &'a [PathBuf],
 }
 
 /// A network namespace without an external interface. Its holder removes it when this process exits.
 #[derive(Debug)]
-pub struct Network {
+pub struct NetworkNamespace {
     holder: Child,
     /// The other end of the namespace holder's standard input.
     socket: Arc<OwnedFd>,
@@ -59,11 +74,25 @@ pub struct Network {
     identity: PathBuf,
     /// Whether it also has a user namespace, which an unprivileged user needs.
     has_user_namespace: bool,
-    capture: Arc<Capture>,
-    directory: OwnedFd,
+    addresses: Vec<Ipv4Addr>,
+    has_ipv6: bool,
+    /// Where the program sees `files.api_directory`. The holder removes it, unless it is killed.
+    api_mount_point: TempDir,
+    files: Files,
 }
 
-impl Network {
+/// What the namespace holder has opened.
+#[derive(Debug)]
+struct Files {
+    directory: OwnedFd,
+    api_directory: OwnedFd,
+    log: OwnedFd,
+    packets: Arc<PacketWriter>,
+    datagrams: Vec<UdpSocket>,
+    capture: Arc<Capture>,
+}
+
+impl NetworkNamespace {
     /// Creates a network namespace and a mount namespace for a program.
     ///
     /// # Errors
@@ -78,7 +107,7 @@ impl Network {
     }
 
     async fn start(settings: &NetworkSettings<'_>, has_user_namespace: bool) -> anyhow::Result<Self> {
-        let NetworkSettings { namespace, domain, workers, hidden } = *settings;
+        let NetworkSettings { namespace, domain, workers, preferred_addresses, hidden } = *settings;
         let (socket, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         let mut command = Command::new("unshare");
         if has_user_namespace {
@@ -86,13 +115,22 @@ impl Network {
         }
         let binary = std::env::current_exe().context("cannot find the path of this binary")?;
         command.args(["--net", "--mount", "--"]).arg(binary).args(["internal", "namespace-holder"]);
-        // The last files of the message are those for DNS and the directory.
         command.args(["--cluster-domain", domain.as_str()]);
-        command.args(["--namespace", namespace.as_str(), "--listeners", &workers.clamp(1, FILES_MAX - 4).to_string()]);
+        command.args([
+            "--namespace",
+            namespace.as_str(),
+            "--listeners",
+            &workers.clamp(1, FILES_MAX - OTHER_FILES_MAX).to_string(),
+        ]);
         for path in hidden {
             command.arg("--hide").arg(path);
         }
-        if reaches_ipv6() {
+        let addresses = addresses::of_host(preferred_addresses);
+        command.args(addresses.iter().map(|address| format!("--address={address}")));
+        let api_mount_point = tempfile::Builder::new().prefix("meshstore-run-").tempdir()?;
+        command.arg("--api-directory").arg(api_mount_point.path());
+        let has_ipv6_route = reaches_ipv6();
+        if has_ipv6_route {
             command.arg("--ipv6");
         }
         // In a process group of its own, Ctrl-C does not reach it.
@@ -111,7 +149,7 @@ impl Network {
         })?;
         let first = timeout(READY_DEADLINE, first).await.context("timed out waiting for the network namespace")?;
         let (text, files) = first.context("the namespace holder does not respond")??;
-        if text != "ready" {
+        if text != READY && text != READY_WITH_IPV6 {
             return Err(if text.is_empty() { unshare_error(&mut holder).await } else { anyhow!(text) });
         }
         if let Some(errors) = holder.stderr.take() {
@@ -120,41 +158,73 @@ impl Network {
             thread::spawn(move || io::copy(&mut errors, &mut io::stderr()));
         }
         let id = holder.id().context("the namespace holder has exited")?;
-        let (capture, directory) = split_files(files, requests).context("the namespace holder sent too few sockets")?;
-        let identity = processes::network_of(&id.to_string())?;
+        let files = Files::new(files, has_ipv6_route, requests).context("the namespace holder sent too few sockets")?;
+        let identity = processes::netns_of(&id.to_string())?;
         Ok(Self {
             holder,
             socket,
             forwarding_stopped,
             identity,
             has_user_namespace,
-            capture: Arc::new(capture),
-            directory,
+            addresses,
+            has_ipv6: text == READY_WITH_IPV6,
+            api_mount_point,
+            files,
         })
     }
 
     /// The sockets for the proxy.
     pub fn capture(&self) -> Arc<Capture> {
-        self.capture.clone()
+        self.files.capture.clone()
     }
 
-    /// The route from the proxy to the program in such a namespace.
-    pub fn route(publishes_loopback: bool) -> AppRoute {
+    /// The route from the proxy to the program.
+    pub fn route(&self, publishes_loopback: bool) -> AppRoute {
         AppRoute {
-            source: namespace_holder::CALLER,
-            destination: namespace_holder::SOURCE,
-            mark: None,
+            source: CALLER,
+            destination: self.addresses[0],
+            other_destinations: self.addresses[1..].to_vec(),
+            ipv6: self.has_ipv6.then_some(AppRouteV6 { source: CALLER_V6, destination: OWN_V6 }),
+            mark: Some(INBOUND_MARK),
             publishes_loopback,
             explicit_ports: Vec::new(),
         }
     }
 
-    /// The port in the namespace where the proxy gets the program's connections.
-    pub const PORT: u16 = namespace_holder::PORT;
+    /// The port by which the control plane knows the listener of the program's connections. It is Istio's.
+    pub const PORT: u16 = 15_001;
+
+    /// The path of the socket of the Workload API, for the proxy.
+    pub fn workload_api(&self) -> PathBuf {
+        PathBuf::from(format!("/proc/self/fd/{}/{API_SOCKET}", self.files.api_directory.as_raw_fd()))
+    }
+
+    /// The same for the program, as `SPIFFE_ENDPOINT_SOCKET` has it.
+    pub fn workload_api_endpoint(&self) -> String {
+        format!("unix://{}/{API_SOCKET}", self.api_mount_point.path().display())
+    }
+
+    /// Starts the tasks that handle the program's handshakes and datagrams.
+    pub(super) fn serve_packets(&self, egress: &Egress, tasks: &TaskGroup) -> io::Result<()> {
+        let Files { log, packets, datagrams, .. } = &self.files;
+        let stop = tasks.stop_token();
+        let handshakes = handshakes::serve(log.try_clone()?, packets.clone(), egress.clone());
+        tasks.spawn_fallible("handshakes", until(stop.clone(), handshakes));
+        for socket in datagrams {
+            let relay = datagrams::serve(socket.try_clone()?, packets.clone(), egress.clone());
+            tasks.spawn_fallible("datagrams", until(stop.clone(), relay));
+        }
+        Ok(())
+    }
+
+    /// The identity of the namespace, by which its processes are found.
+    pub(super) fn identity(&self) -> PathBuf {
+        self.identity.clone()
+    }
 
     /// A tmpfs directory that only this process can reach. It is removed when the process exits.
     pub fn directory(&self) -> PathBuf {
-        PathBuf::from(format!("/proc/self/fd/{}/proxy", self.directory.as_raw_fd()))
+        PathBuf::from(format!("/proc/self/fd/{}/proxy", self.files.directory.as_raw_fd()))
     }
 
     /// The start of a command that runs in the namespace, without its program.
@@ -180,9 +250,13 @@ impl Network {
     }
 }
 
+async fn until(stop: CancellationToken, task: impl Future<Output = io::Result<()>>) -> io::Result<()> {
+    stop.run_until_cancelled(task).await.unwrap_or(Ok(()))
+}
+
 /// Waits until the proxy gets no more sockets from the namespace, and returns why. Then terminates all processes there,
 /// which are unreachable.
-pub(super) async fn lost(network: Option<&mut Network>) -> anyhow::Error {
+pub(super) async fn lost(network: Option<&mut NetworkNamespace>) -> anyhow::Error {
     let Some(network) = network else { return std::future::pending().await };
     let reason = tokio::select! {
         biased;
@@ -201,28 +275,41 @@ fn forward_sockets(holder: &OwnedFd, ready: FirstSocketsSender, mut requests: mp
     if ready.send(receive(holder)).is_err() {
         return;
     }
-    let mut sockets = Vec::new();
+    let mut by_family = [Vec::new(), Vec::new()];
     while let Some(request) = requests.blocking_recv() {
+        let sockets = &mut by_family[usize::from(request.is_ipv6)];
         if sockets.is_empty() {
-            match send(holder, "sockets", &[]).and_then(|()| receive(holder)) {
-                Ok((_, more)) => sockets = more,
+            match send(holder, if request.is_ipv6 { IPV6_SOCKETS } else { "sockets" }, &[])
+                .and_then(|()| receive(holder))
+            {
+                Ok((_, more)) => *sockets = more,
                 Err(error) => return tracing::debug!(%error, "the program's network namespace no longer exists"),
             }
         }
         let Some(socket) = sockets.pop() else { return };
         // The connection may not be needed any more.
-        let _unused = request.send(socket);
+        let _unused = request.response.send(socket);
     }
 }
 
-/// Splits the files of the namespace holder's first message.
-fn split_files(mut files: Vec<OwnedFd>, sockets: mpsc::Sender<SocketRequest>) -> Option<(Capture, OwnedFd)> {
-    let directory = files.pop()?;
-    let tcp = files.pop()?;
-    let udp = files.pop()?;
-    let connections: Vec<TcpListener> = files.into_iter().map(Into::into).collect();
-    let capture = Capture { connections, dns: (UdpSocket::from(udp), TcpListener::from(tcp)), sockets: Some(sockets) };
-    Some((capture, directory))
+impl Files {
+    /// Takes the files of the namespace holder's first message.
+    fn new(files: Vec<OwnedFd>, has_ipv6_route: bool, sockets: mpsc::Sender<SocketRequest>) -> Option<Self> {
+        let mut files = files.into_iter();
+        let directory = files.next()?;
+        let api_directory = files.next()?;
+        let log = files.next()?;
+        let dns_tcp = files.next()?.into();
+        let mut packets = PacketWriter { ipv4: files.next()?.into(), ipv6: None };
+        let mut datagrams = vec![files.next()?.into()];
+        if has_ipv6_route {
+            packets.ipv6 = Some(files.next()?.into());
+            datagrams.push(files.next()?.into());
+        }
+        let capture =
+            Capture { connections: files.map(Into::into).collect(), dns_udp: None, dns_tcp, sockets: Some(sockets) };
+        Some(Self { directory, api_directory, log, packets: Arc::new(packets), datagrams, capture: Arc::new(capture) })
+    }
 }
 
 /// Why `unshare` has failed.

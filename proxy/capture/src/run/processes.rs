@@ -1,33 +1,38 @@
 //! The processes in a program's network namespace.
 
 use std::{
-    fs,
+    fs, io,
     path::{Path, PathBuf},
+    process::ExitStatus,
     thread,
     time::{Duration, Instant},
 };
 
-use rustix::process::{Pid, Signal, getpid, kill_process};
-use tokio::process::Child;
+use rustix::process::{Pid, Signal, getpid, getsid, kill_process};
+use tokio::{process::Child, time::sleep};
+
+use super::signals::is_from_terminal;
 
 /// How long processes may take to exit after SIGTERM. Then they are killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 /// How long killed processes may take to disappear.
 const KILL_DEADLINE: Duration = Duration::from_secs(2);
 const INTERVAL: Duration = Duration::from_millis(20);
+/// How often a daemon is checked, which is no child of this process.
+const DAEMON_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The identity of a process's network namespace. `process`: its PID, or `self`.
-pub(super) fn network_of(process: &str) -> std::io::Result<PathBuf> {
+pub(super) fn netns_of(process: &str) -> io::Result<PathBuf> {
     fs::read_link(format!("/proc/{process}/ns/net"))
 }
 
 /// Terminates all processes in a network namespace except this one: by SIGTERM, then by SIGKILL.
-pub(super) fn terminate_all(network: &Path) {
+pub(super) fn terminate_all(netns: &Path) {
     for (signal, deadline) in [(Signal::TERM, STOP_DEADLINE), (Signal::KILL, KILL_DEADLINE)] {
         let end = Instant::now() + deadline;
         let mut signalled = Vec::new();
         loop {
-            let left = members(network);
+            let left = members(netns);
             if left.is_empty() {
                 return;
             }
@@ -44,20 +49,79 @@ pub(super) fn terminate_all(network: &Path) {
     }
 }
 
-fn members(network: &Path) -> Vec<Pid> {
+fn members(netns: &Path) -> Vec<Pid> {
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let others = names.filter_map(|name| Some((Pid::from_raw(name.parse().ok()?)?, name)));
     others
-        .filter(|(process, name)| *process != getpid() && network_of(name).is_ok_and(|other| other == network))
+        .filter(|(process, name)| *process != getpid() && netns_of(name).is_ok_and(|other| other == netns))
         .map(|(process, _)| process)
         .collect()
 }
 
-/// Sends a signal to a child, unless it has exited.
-pub(super) fn signal(child: &Child, signal: Signal) {
-    if let Some(process) = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw) {
-        // An error means that it has just exited.
-        let _exited = kill_process(process, signal);
+/// The program: the process that was started, and after that has exited, the daemon that it has left behind.
+pub(super) struct ProgramProcess {
+    child: Child,
+    /// The network namespace, while a daemon there would count as the program.
+    netns: Option<PathBuf>,
+    daemons: Vec<Pid>,
+}
+
+impl ProgramProcess {
+    /// `netns`: where to look for a daemon.
+    pub(super) fn new(child: Child, netns: Option<PathBuf>) -> Self {
+        Self { child, netns, daemons: Vec::new() }
     }
+
+    /// Waits until the program has exited. A daemon's status is unknown, so it is that of its parent. Cancel-safe.
+    pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
+        let status = self.child.wait().await?;
+        let Some(netns) = self.netns.as_ref().filter(|_| status.success()) else { return Ok(status) };
+        loop {
+            // A parent may exit before its child has begun a session.
+            sleep(DAEMON_INTERVAL).await;
+            self.daemons.retain(|daemon| is_in(*daemon, netns));
+            if self.daemons.is_empty() {
+                self.daemons = daemons(netns);
+            }
+            if self.daemons.is_empty() {
+                return Ok(status);
+            }
+        }
+    }
+
+    /// Sends a signal, unless the program has exited, or has got it from the terminal.
+    pub(super) fn signal(&self, signal: Signal) {
+        let child = self.child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+        let daemons = self.netns.iter().filter(|_| child.is_none()).flat_map(|netns| daemons(netns));
+        for process in child.filter(|_| !is_from_terminal(signal)).into_iter().chain(daemons) {
+            // An error means that it has just exited.
+            let _exited = kill_process(process, signal);
+        }
+    }
+
+    /// Sends SIGTERM. What a program in the foreground then leaves behind is no daemon.
+    pub(super) fn terminate(&mut self) {
+        self.signal(Signal::TERM);
+        if self.child.id().is_some() {
+            self.netns = None;
+        }
+    }
+}
+
+fn is_in(process: Pid, netns: &Path) -> bool {
+    netns_of(&process.as_raw_nonzero().to_string()).is_ok_and(|other| other == netns)
+}
+
+/// The processes of a namespace that have left our session, without their children.
+fn daemons(netns: &Path) -> Vec<Pid> {
+    let mut detached = members(netns);
+    detached.retain(|process| getsid(Some(*process)) != getsid(None));
+    let is_top = |process: &Pid| parent_of(*process).is_none_or(|parent| !detached.contains(&parent));
+    detached.iter().copied().filter(is_top).collect()
+}
+
+fn parent_of(process: Pid) -> Option<Pid> {
+    let status = fs::read_to_string(format!("/proc/{}/status", process.as_raw_nonzero())).ok()?;
+    Pid::from_raw(status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()?)
 }

@@ -9,7 +9,7 @@ use rustix::{
 };
 use tokio::process::{Child, Command};
 
-use super::network::Network;
+use super::network::NetworkNamespace;
 use crate::open_files;
 
 /// Executes the program in the current network namespace.
@@ -32,7 +32,7 @@ pub struct Args {
 /// Starts the program.
 pub(super) fn start(
     command: &[OsString],
-    network: Option<&Network>,
+    network: Option<&NetworkNamespace>,
     variables: &[(&str, String)],
 ) -> anyhow::Result<Child> {
     let binary = std::env::current_exe().context("cannot find the path of this binary")?;
@@ -55,6 +55,8 @@ pub(super) fn start(
         starter.arg("--open-files").arg(files.to_string());
     }
     starter.arg("--").args(command).envs(variables.iter().map(|(name, value)| (name, value)));
+    // systemd hears from this process when the program is registered.
+    starter.env_remove("NOTIFY_SOCKET");
     starter.spawn().with_context(|| format!("cannot run {}", starter.as_std().get_program().display()))
 }
 

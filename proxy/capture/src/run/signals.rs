@@ -1,6 +1,6 @@
 //! The signals that reach `meshstore run`, and which of them are the program's.
 
-use std::io;
+use std::{future::poll_fn, io, task::Poll};
 
 use rustix::{
     process::{Signal, getpgrp},
@@ -8,56 +8,50 @@ use rustix::{
 };
 use tokio::signal::unix::{Signal as Source, SignalKind, signal};
 
+/// The signals that a supervisor or an operator sends. Those of faults, of job control and of this process's own limits are not
+/// the program's.
+const PASSED_ON: [Signal; 12] = [
+    Signal::TERM,
+    Signal::INT,
+    Signal::QUIT,
+    Signal::HUP,
+    Signal::USR1,
+    Signal::USR2,
+    Signal::WINCH,
+    Signal::ALARM,
+    Signal::CONT,
+    Signal::POWER,
+    Signal::URG,
+    Signal::VTALARM,
+];
+
 /// The signals that the program gets, too.
-pub(super) struct Signals {
-    terminate: Source,
-    interrupt: Source,
-    quit: Source,
-    hangup: Source,
-    user: [Source; 2],
-}
+pub(super) struct Signals(Vec<(Signal, Source)>);
 
 impl Signals {
     pub(super) fn open() -> io::Result<Self> {
-        Ok(Self {
-            terminate: signal(SignalKind::terminate())?,
-            interrupt: signal(SignalKind::interrupt())?,
-            quit: signal(SignalKind::quit())?,
-            hangup: signal(SignalKind::hangup())?,
-            user: [signal(SignalKind::user_defined1())?, signal(SignalKind::user_defined2())?],
-        })
-    }
-
-    /// The next signal for the program. A signal from the terminal, such as Ctrl-C, has reached it already.
-    pub(super) async fn next(&mut self) -> Signal {
-        loop {
-            let [first, second] = &mut self.user;
-            let signal = tokio::select! {
-                _ = self.terminate.recv() => Signal::TERM,
-                _ = self.interrupt.recv() => Signal::INT,
-                _ = self.quit.recv() => Signal::QUIT,
-                _ = self.hangup.recv() => Signal::HUP,
-                _ = first.recv() => Signal::USR1,
-                _ = second.recv() => Signal::USR2,
-            };
-            let is_from_terminal = matches!(signal, Signal::INT | Signal::QUIT) && is_at_terminal();
-            if !is_from_terminal {
-                return signal;
-            }
-        }
+        let open = |number: Signal| Ok((number, signal(SignalKind::from_raw(number.as_raw()))?));
+        PASSED_ON.into_iter().map(open).collect::<io::Result<_>>().map(Self)
     }
 
     /// Waits for a termination signal, while there is no program.
     pub(super) async fn terminated(&mut self) {
-        tokio::select! {
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
-            _ = self.hangup.recv() => {}
-        }
+        while !matches!(self.next().await, Signal::TERM | Signal::INT | Signal::HUP) {}
+    }
+
+    /// The next signal for the program.
+    pub(super) async fn next(&mut self) -> Signal {
+        poll_fn(|cx| {
+            let arrived =
+                self.0.iter_mut().find_map(|(signal, source)| source.poll_recv(cx).is_ready().then_some(*signal));
+            arrived.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
     }
 }
 
-/// Whether this process and the program are in the foreground of a terminal.
-fn is_at_terminal() -> bool {
-    tcgetpgrp(io::stdin()).is_ok_and(|foreground| foreground == getpgrp())
+/// Whether a signal may come from the terminal, such as Ctrl-C, which sends it to all processes in its foreground.
+pub(super) fn is_from_terminal(signal: Signal) -> bool {
+    matches!(signal, Signal::INT | Signal::QUIT | Signal::WINCH)
+        && tcgetpgrp(io::stdin()).is_ok_and(|foreground| foreground == getpgrp())
 }

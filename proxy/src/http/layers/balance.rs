@@ -27,9 +27,11 @@ impl Handle for Balance {
         let per_priority = exchange.retry.as_ref().and_then(|policy| policy.attempts_per_priority);
         let priorities_tried = per_priority.map_or(0, |attempts| exchange.stats.attempts / attempts) as usize;
         let preference = Preference { hash: exchange.hash, tried: &exchange.tried, priorities_tried };
-        let endpoint = match exchange.pinned.as_ref().and_then(|pinned| pinned.endpoint_in(&cluster)) {
-            Some(pinned_endpoint) => pinned_endpoint,
-            None => cluster.balancer.choose(preference).await.ok_or(Failure::NoHealthy)?.clone(),
+        let pinned = exchange.requester.pinned.as_ref().and_then(|pinned| pinned.endpoint_in(&cluster));
+        let endpoint = match (&exchange.instance, pinned) {
+            (Some(instance), _) => cluster.instance(instance).ok_or(Failure::NoHealthy)?.clone(),
+            (None, Some(pinned)) => pinned,
+            (None, None) => cluster.balancer.choose(preference).await.ok_or(Failure::NoHealthy)?.clone(),
         };
         let Some(mut request) = exchange.request.take() else { return Err(Failure::Reset) };
         let permit = exchange.permit.take();
@@ -51,9 +53,7 @@ impl Handle for Balance {
         if let Some(spans) = &mut exchange.stats.spans {
             spans.begin(request.headers_mut(), endpoint.address);
         }
-        match send(&cluster, &endpoint, exchange.worker, request, permit, exchange.client, exchange.pinned.as_ref())
-            .await
-        {
+        match send(&cluster, &endpoint, exchange.worker, request, permit, &exchange.requester).await {
             Ok(mut sent) => {
                 exchange.stats.labels = Some(sent.labels);
                 exchange.stats.upstream = Some(sent.address);

@@ -36,6 +36,7 @@ fn cluster(config: ClusterConfig, localities: &[Locality], old: Option<&Arc<Clus
         healthy: true,
         transport_labels: BTreeMap::new(),
         workload: Workload::default(),
+        app_port: None,
     });
     cluster_builder().cluster(&Arc::new(config), &Arc::new(endpoints.collect()), old)
 }

@@ -63,13 +63,15 @@ async fn a_program_does_not_reach_the_loopback_of_its_host() {
         "attempts.sh",
         "for host in 127.0.0.1 127.0.0.2 localhost 0.0.0.0 [::ffff:127.0.0.1] [::ffff:0.0.0.0] [::1] [::]; do
             for way in '' --proxytunnel; do
-                curl --silent --globoff --proxy 127.0.0.1:15001 $way --output /dev/null --write-out '%{http_code}\\n' http://$host:8001/
+                curl --silent --globoff --proxy 127.0.0.1:4 $way --output /dev/null --write-out '%{http_code}\\n' http://$host:8001/
             done
+            curl --silent --globoff --header \"Host: $host:8001\" --write-out '%{http_code}\\n' http://127.0.0.1:4/
         done
-        curl --silent --header 'Host: localhost:8001' http://127.0.0.1:15001/",
+        echo done",
     );
+    // Port 4 is that of the proxy's listener.
     let printed = host.run("meshstore run --service shop -- sh attempts.sh").await.unwrap();
-    assert!(!printed.contains("200") && printed.contains("closed to this workload"), "{printed}");
+    assert!(!printed.contains("200") && printed.matches("000").count() == 24, "{printed}");
     host.apply(ENTRY).await;
     host.expect("meshstore run --service shop -- curl --silent http://local.test:8001/", "127.0.0.1").await;
     // An editor may name a host whose DNS records it controls. RFC 6761 puts this one on loopback.

@@ -6,9 +6,9 @@ use super::{AS_SERVICE, expect_unpublished, get, host_and_outside, start_sidecar
 async fn a_program_under_run_sees_no_local_caller_and_keeps_its_loopback_ports() {
     let Some([mut host, outside]) = host_and_outside().await else { return };
     host.serve("open", "--port 8001 -- python3 peer.py 0.0.0.0 8001").await;
-    outside.expect(&get("http://10.0.0.1:8001/"), "169.254.99.2").await;
+    outside.expect(&get("http://10.0.0.1:8001/"), "10.0.0.2").await;
     host.serve("published", "--port 8002 --publish-loopback -- python3 peer.py 127.0.0.1 8002").await;
-    outside.expect(&get("http://10.0.0.1:8002/"), "169.254.99.2").await;
+    outside.expect(&get("http://10.0.0.1:8002/"), "10.0.0.2").await;
 
     host.start(
         "private",

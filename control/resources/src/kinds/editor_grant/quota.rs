@@ -19,17 +19,20 @@ use crate::{
 const CLUSTERS_MAX: usize = 5_000;
 /// At most 64 MiB: a point of a ring takes 16 bytes.
 const HASH_ENTRIES_MAX: usize = 4 << 20;
-const REGEX_BYTES_MAX: usize = 32 << 20;
+const BYTES_MAX: usize = 32 << 20;
+/// About what an endpoint takes in xDS.
+const ENDPOINT_BYTES: usize = 256;
 
 /// What the resources of one namespace cost a proxy that follows them all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     clusters: usize,
     hash_entries: usize,
-    regex_bytes: usize,
+    /// Of routes, with their compiled regular expressions, and of listed endpoints. Each port of a host has its own copy.
+    bytes: usize,
 }
 
-/// What the DestinationRules for one host add up to.
+/// What the destination rules for one host add up to.
 #[derive(Default)]
 struct MergedRules {
     subsets: usize,
@@ -38,29 +41,40 @@ struct MergedRules {
 }
 
 impl Usage {
-    /// The usage of `namespace`. `mesh` has the resources of all namespaces, since a rule may name any host.
+    /// The usage of `namespace`. `mesh` has the resources of all namespaces, since a rule may name any host. Counting ends soon
+    /// after twice the quota, which bounds its own cost.
     pub fn of(namespace: &str, mesh: &[&Resource], domain: &ClusterDomain) -> Self {
-        let hosts: Vec<_> = mesh.iter().flat_map(|resource| ports_by_host(resource, domain)).collect();
-        let mut usage = Self::default();
+        let own = || mesh.iter().filter(|resource| resource.id.namespace == namespace);
+        let clusters = own().flat_map(|resource| ports_by_host(resource, domain)).map(|(_, ports)| ports.max(1)).sum();
+        let mut usage = Self { clusters, ..Self::default() };
+        let hosts = Hosts::new(mesh, domain);
         let mut rules = BTreeMap::<String, MergedRules>::new();
-        for resource in mesh.iter().filter(|resource| resource.id.namespace == namespace) {
-            usage.clusters += ports_by_host(resource, domain).iter().map(|(_, ports)| ports).sum::<usize>();
+        for resource in own() {
+            if usage.clusters > 2 * CLUSTERS_MAX || usage.bytes > 2 * BYTES_MAX {
+                return usage;
+            }
             match &resource.spec {
                 Spec::DestinationRule(rule) => {
                     let merged = rules.entry(domain.full_name(&rule.host, namespace)).or_default();
                     merged.subsets += rule.subsets.len();
                     merged.hash_entries = merged.hash_entries.max(largest_table(rule));
                 }
+                Spec::ServiceEntry(entry) => {
+                    usage.bytes += entry.endpoints.len() * entry.hosts.len() * entry.ports.len() * ENDPOINT_BYTES;
+                }
                 Spec::VirtualService(_) | Spec::HttpRoute(_) | Spec::GrpcRoute(_) => {
-                    usage.regex_bytes += regex_bytes(&serde_json::from_str(&resource.to_json()).unwrap_or_default());
+                    let json = resource.to_json();
+                    let route: Value = serde_json::from_str(&json).unwrap_or_default();
+                    let copies = routed_hosts(&route, namespace, domain).map(|host| hosts.ports(&host)).sum::<usize>();
+                    let mut bytes = json.len();
+                    add_regex_bytes(&route, &mut bytes);
+                    usage.bytes = usage.bytes.saturating_add(bytes.saturating_mul(copies.max(1)));
                 }
                 _ => {}
             }
         }
         for (pattern, MergedRules { subsets, hash_entries }) in rules {
-            let covered = hosts.iter().filter(|(host, _)| covers(&pattern, host));
-            // The host may be created later.
-            let ports = covered.map(|(_, ports)| ports).sum::<usize>().max(1);
+            let ports = hosts.ports(&pattern);
             usage.clusters = usage.clusters.saturating_add(ports.saturating_mul(subsets));
             let tables = ports.saturating_mul(subsets + 1);
             usage.hash_entries = usage.hash_entries.saturating_add(tables.saturating_mul(hash_entries));
@@ -68,16 +82,50 @@ impl Usage {
         usage
     }
 
-    /// What is beyond the quota, and more than it was `before`. So an editor can always reduce what an administrator has written.
+    /// What is beyond the quota, and more than it was `before`. So an editor can reduce what an administrator has written,
+    /// unless that is too much to be counted.
     pub fn excess(self, before: Self) -> Option<String> {
         let all = [
             (self.clusters, before.clusters, CLUSTERS_MAX, "xDS clusters, one for each port and subset of a host"),
             (self.hash_entries, before.hash_entries, HASH_ENTRIES_MAX, "entries of consistent hashing tables"),
-            (self.regex_bytes, before.regex_bytes, REGEX_BYTES_MAX, "bytes of compiled regular expressions"),
+            (self.bytes, before.bytes, BYTES_MAX, "bytes of routes, regular expressions and endpoints, over all ports"),
         ];
-        let (used, _, max, unit) = all.into_iter().find(|(used, before, max, _)| used > max && used > before)?;
+        let (used, _, max, unit) =
+            all.into_iter().find(|(used, before, max, _)| used > max && (used > before || *used > 2 * max))?;
         Some(format!("{used} {unit}; the quota for editors is {max}"))
     }
+}
+
+/// The number of ports of each host of the mesh.
+struct Hosts(BTreeMap<String, usize>);
+
+impl Hosts {
+    fn new(mesh: &[&Resource], domain: &ClusterDomain) -> Self {
+        let mut hosts = BTreeMap::new();
+        for (host, ports) in mesh.iter().flat_map(|resource| ports_by_host(resource, domain)) {
+            *hosts.entry(host).or_default() += ports;
+        }
+        Self(hosts)
+    }
+
+    /// The ports of all hosts that a pattern covers. At least 1, since a host may be created later.
+    fn ports(&self, pattern: &str) -> usize {
+        let ports = if pattern.starts_with('*') {
+            self.0.iter().filter(|(host, _)| covers(pattern, host)).map(|(_, ports)| ports).sum()
+        } else {
+            self.0.get(pattern).copied().unwrap_or_default()
+        };
+        ports.max(1)
+    }
+}
+
+/// The hosts of a virtual service, or the parents and host names of a route of the Gateway API.
+fn routed_hosts<'a>(route: &'a Value, namespace: &'a str, domain: &'a ClusterDomain) -> impl Iterator<Item = String> {
+    let list = |field: &str| route["spec"][field].as_array().into_iter().flatten();
+    let hosts = list("hosts").chain(list("hostnames")).filter_map(Value::as_str).map(move |host| (host, namespace));
+    let parent =
+        move |parent: &'a Value| Some((parent["name"].as_str()?, parent["namespace"].as_str().unwrap_or(namespace)));
+    hosts.chain(list("parentRefs").filter_map(parent)).map(|(host, namespace)| domain.full_name(host, namespace))
 }
 
 /// The hosts that a resource declares, each with the number of its ports.
@@ -100,25 +148,25 @@ fn largest_table(rule: &DestinationRule) -> usize {
     tables.map(ConsistentHash::entries_max).max().unwrap_or_default() as usize
 }
 
-/// The size of all regular expressions in a route. Istio's are in `regex` and in the `match` of a rewrite. Those of the Gateway API
-/// are beside a `type`.
-fn regex_bytes(value: &Value) -> usize {
+/// Adds the size of all regular expressions in a route. Istio's are in `regex` and in the `match` of a rewrite. Those of the Gateway
+/// API are beside a `type`.
+fn add_regex_bytes(value: &Value, bytes: &mut usize) {
     match value {
-        Value::Array(items) => items.iter().map(regex_bytes).sum(),
+        _ if *bytes > 2 * BYTES_MAX => {}
+        Value::Array(items) => items.iter().for_each(|item| add_regex_bytes(item, bytes)),
         Value::Object(fields) => {
             let is_typed = fields.get("type").is_some_and(|kind| kind == "RegularExpression");
-            let is_regex = |name: &str| match name {
-                "regex" | "match" => true,
-                "value" | "service" | "method" => is_typed,
-                _ => false,
-            };
-            let size = |(name, value): (&String, &Value)| match value {
-                Value::String(expression) if is_regex(name) => types::regex_bytes(expression),
-                other => regex_bytes(other),
-            };
-            fields.iter().map(size).sum()
+            for (name, value) in fields {
+                match (name.as_str(), value, is_typed) {
+                    ("regex" | "match", Value::String(regex), _)
+                    | ("value" | "service" | "method", Value::String(regex), true) => {
+                        *bytes += types::regex_bytes(regex);
+                    }
+                    _ => add_regex_bytes(value, bytes),
+                }
+            }
         }
-        _ => 0,
+        _ => {}
     }
 }
 
@@ -180,6 +228,7 @@ mod tests {
             (vec![service(1), hashing("maglev: {}"), subsets("r0", 100)], "hashing"),
             (vec![service(100), hashing("maglev: {}")], "hashing"),
             (vec![matches(40, ".{500}")], "regular expressions"),
+            (vec![service(100), matches(1, ".{500}")], "regular expressions"),
         ] {
             let excess = excess(&resources);
             assert!(excess.as_ref().is_some_and(|excess| excess.contains(unit)), "{unit}: {excess:?}");

@@ -1,7 +1,7 @@
-//! What a proxy hands to the process that replaces it: its listening sockets, and the lock of its state directory.
+//! Hot restart: what a proxy passes to the process that replaces it: its listening sockets, and the lock of its state directory.
 //!
 //! - Both processes use the same sockets. So no connection is refused, and none is lost in a queue.
-//! - The workload stays registered: the successor continues the registration.
+//! - The workload stays registered: the child process continues the registration.
 
 use std::{collections::BTreeMap, io, os::fd::OwnedFd, sync::Arc};
 
@@ -11,21 +11,21 @@ use tokio_util::sync::CancellationToken;
 /// Open files by their purpose. Releases must agree on these names.
 pub type NamedFiles = BTreeMap<String, Vec<OwnedFd>>;
 
-/// The files that a proxy would hand over. Clones share them. By default it keeps none, and cannot be replaced.
+/// The files that a proxy would pass on. Clones share them. By default it keeps none, and cannot be replaced.
 #[derive(Clone, Debug, Default)]
-pub struct Handover {
+pub struct HotRestart {
     files: Option<Arc<Mutex<NamedFiles>>>,
-    /// The proxy's caller cancels it when a successor serves. The proxy then finishes its connections and exits.
+    /// The proxy's caller cancels it when a child process serves. The proxy then drains and exits.
     pub replaced: CancellationToken,
 }
 
-impl Handover {
-    /// For a proxy that can be replaced. `inherited`: the files of its predecessor, if it has one.
+impl HotRestart {
+    /// For a proxy that can be replaced. `inherited`: the files of its parent process, if it has one.
     pub fn new(inherited: NamedFiles) -> Self {
         Self { files: Some(Arc::new(Mutex::new(inherited))), replaced: CancellationToken::new() }
     }
 
-    /// The predecessor's files of this name, or else those that `open` returns.
+    /// The parent process's files of this name, or else those that `open` returns.
     ///
     /// # Errors
     /// That of `open`, or the process has too many files.
@@ -49,7 +49,7 @@ impl Handover {
         self.open_all(name, || Ok(vec![open()?]))?.pop().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    /// Copies of all files, for a successor.
+    /// Copies of all files, for a child process.
     ///
     /// # Errors
     /// The process has too many files.
@@ -78,11 +78,11 @@ mod tests {
 
     #[test]
     fn a_successor_accepts_what_waited_for_its_predecessor() {
-        let first = Handover::new(NamedFiles::new());
+        let first = HotRestart::new(NamedFiles::new());
         let bind = || TcpListener::bind("127.0.0.1:0");
         let address = first.open("port", bind).expect("a port").local_addr().expect("bound");
         let client = TcpStream::connect(address).expect("queued");
-        let second = Handover::new(first.files().expect("copied"));
+        let second = HotRestart::new(first.files().expect("copied"));
         drop(first);
         let (_, peer) = second.open("port", bind).expect("inherited").accept().expect("accepted");
         assert_eq!(peer, client.local_addr().expect("bound"));

@@ -1,0 +1,57 @@
+//! The addresses of a program's network namespace. They are those of the host, so that the program can listen where it would
+//! without the mesh, and tell others an address that they can reach.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use nix::ifaddrs::getifaddrs;
+
+/// The address of a program whose host has none.
+const FALLBACK: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 1);
+/// A caller without an IPv4 address, such as a probe. It belongs to no interface, so the program does not take it for its own.
+pub(super) const CALLER: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 2);
+/// The same two for IPv6.
+pub(super) const OWN_V6: Ipv6Addr = Ipv6Addr::new(0xfd6d, 0x6573, 0x6873, 0, 0, 0, 0, 1);
+pub(super) const CALLER_V6: Ipv6Addr = Ipv6Addr::new(0xfd6d, 0x6573, 0x6873, 0, 0, 0, 0, 2);
+/// A connection to the program may have to try each address.
+const ADDRESSES_MAX: usize = 16;
+
+/// The IPv4 addresses of the host, other than loopback. There is at least one. The first is the first of `preferred` that the host
+/// has.
+pub(super) fn of_host(preferred: &[IpAddr]) -> Vec<Ipv4Addr> {
+    let interfaces = getifaddrs().into_iter().flatten();
+    let all = interfaces.filter_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()));
+    let mut addresses: Vec<_> = all.filter(|address| !address.is_loopback()).collect();
+    let rank = |address: &Ipv4Addr| preferred.iter().position(|one| one == address).unwrap_or(usize::MAX);
+    addresses.sort_by_key(|address| (rank(address), *address));
+    addresses.dedup();
+    addresses.truncate(ADDRESSES_MAX);
+    if addresses.is_empty() { vec![FALLBACK] } else { addresses }
+}
+
+/// An `/etc/hosts` in which the host's name has the address `own`. `None` unless the name is an alias of loopback, such as Debian's
+/// 127.0.1.1. Many servers listen on the address of that name by default, and announce it.
+pub(super) fn hosts_file(hosts: &str, hostname: &str, own: Ipv4Addr) -> Option<String> {
+    let mut lines: Vec<_> = hosts.split_inclusive('\n').map(str::to_owned).collect();
+    let alias = lines.iter().enumerate().find_map(|(at, line)| {
+        let mut words = line.split('#').next()?.split_whitespace();
+        let address: Ipv4Addr = words.next()?.parse().ok()?;
+        words.any(|name| name == hostname).then_some((at, address))
+    });
+    let (at, address) = alias.filter(|(_, address)| address.is_loopback() && *address != Ipv4Addr::LOCALHOST)?;
+    lines[at] = lines[at].replacen(&address.to_string(), &own.to_string(), 1);
+    Some(lines.concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_alias_of_loopback_is_replaced() {
+        let hosts = "127.0.0.1 localhost here # vm\n127.0.1.1 vm.example vm\n10.0.0.1 real\n";
+        let own = Ipv4Addr::new(10, 0, 0, 7);
+        assert_eq!(hosts_file(hosts, "vm", own), Some(hosts.replace("127.0.1.1", "10.0.0.7")));
+        assert_eq!(hosts_file(hosts, "here", own), None);
+        assert_eq!(hosts_file(hosts, "real", own), None);
+    }
+}

@@ -1,0 +1,49 @@
+//! Writes IP packets into a program's network namespace, with any source address.
+
+use std::net::{IpAddr, SocketAddr};
+
+use etherparse::{IpHeaders, PacketBuilder, PacketBuilderStep, TcpHeader};
+use socket2::Socket;
+
+const HOP_LIMIT: u8 = 64;
+
+/// The raw sockets of a namespace.
+#[derive(Debug)]
+pub(super) struct PacketWriter {
+    pub(super) ipv4: Socket,
+    pub(super) ipv6: Option<Socket>,
+}
+
+impl PacketWriter {
+    /// `header` has the ports.
+    pub(super) fn tcp(&self, source: IpAddr, destination: IpAddr, header: TcpHeader, payload: &[u8]) {
+        let mut packet = Vec::new();
+        if ip(source, destination).is_some_and(|ip| ip.tcp_header(header).write(&mut packet, payload).is_ok()) {
+            self.send(&packet, destination);
+        }
+    }
+
+    pub(super) fn udp(&self, source: SocketAddr, destination: SocketAddr, payload: &[u8]) {
+        let mut packet = Vec::new();
+        let udp = ip(source.ip(), destination.ip()).map(|ip| ip.udp(source.port(), destination.port()));
+        if udp.is_some_and(|udp| udp.write(&mut packet, payload).is_ok()) {
+            self.send(&packet, destination.ip());
+        }
+    }
+
+    /// A packet may be lost, as on any network.
+    fn send(&self, packet: &[u8], destination: IpAddr) {
+        let socket = if destination.is_ipv4() { Some(&self.ipv4) } else { self.ipv6.as_ref() };
+        if let Some(Err(error)) = socket.map(|socket| socket.send_to(packet, &SocketAddr::new(destination, 0).into())) {
+            tracing::debug!(%destination, %error, "cannot pass a packet to the program");
+        }
+    }
+}
+
+fn ip(source: IpAddr, destination: IpAddr) -> Option<PacketBuilderStep<IpHeaders>> {
+    match (source, destination) {
+        (IpAddr::V4(from), IpAddr::V4(to)) => Some(PacketBuilder::ipv4(from.octets(), to.octets(), HOP_LIMIT)),
+        (IpAddr::V6(from), IpAddr::V6(to)) => Some(PacketBuilder::ipv6(from.octets(), to.octets(), HOP_LIMIT)),
+        _ => None,
+    }
+}

@@ -1,0 +1,75 @@
+//! The interfaces, routes and nftables rules of a program's network namespace.
+//!
+//! The default route leads to loopback, so every packet comes back at `prerouting`. There TPROXY gives it to a socket of the proxy,
+//! with its addresses unchanged. Nothing needs connection tracking, whose entries would expire under a quiet connection.
+
+use std::net::Ipv4Addr;
+
+use super::addresses::{CALLER_V6, OWN_V6};
+
+/// The port of the proxy's TCP and UDP sockets, and that of its TCP socket for DNS. IANA has assigned neither, so that the program
+/// can have all ports that programs use.
+pub(super) const PROXY_PORT: u16 = 4;
+pub(super) const DNS_LISTENER_PORT: u16 = 6;
+/// The mark of the proxy's connections to the program.
+pub(super) const INBOUND_MARK: u32 = 1;
+/// The mark of the packets that the proxy writes.
+pub(super) const INJECTED_MARK: u32 = 2;
+/// The NFLOG group that gets the first packet of each connection.
+pub(super) const LOG_GROUP: u16 = 1;
+
+/// Commands of `ip`. `addresses` is not empty.
+pub(super) fn ipv4_commands(addresses: &[Ipv4Addr], has_interface: bool) -> String {
+    let device = if has_interface { "eth0" } else { "lo" };
+    let mut commands = vec!["link set lo up".to_owned()];
+    commands.extend(addresses.iter().map(|address| format!("address add {address}/32 dev {device}")));
+    commands.extend(addresses.first().map(|own| format!("route add default dev lo src {own}")));
+    commands.join("\n") + "\n"
+}
+
+/// Programs that look for their address skip loopback. The interface carries no packets.
+pub(super) const INTERFACE_COMMANDS: &str =
+    "link add eth0 type veth peer name eth0-peer\nlink set eth0 up\nlink set eth0-peer up\n";
+
+/// Commands of `ip -6`. Without `has_route`, the program learns at once that it cannot reach other hosts.
+pub(super) fn ipv6_commands(has_route: bool) -> String {
+    let route = if has_route { "default".to_owned() } else { CALLER_V6.to_string() };
+    format!("address add {OWN_V6}/128 dev lo nodad\nroute add local {route} dev lo\n")
+}
+
+/// The table. `name_servers`: those of the program's resolv.conf, at least one.
+///
+/// The first packet of a connection goes to the proxy by NFLOG, which writes it back once it has reached the server. In a burst,
+/// connections are accepted without that, since the log's buffer would overflow.
+pub(super) fn table(addresses: &[Ipv4Addr], name_servers: &[Ipv4Addr], has_ipv6_route: bool) -> String {
+    let list = |addresses: &[Ipv4Addr]| addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let own = list(addresses);
+    let name_servers = list(name_servers);
+    let ipv6 = if has_ipv6_route {
+        format!("meta l4proto {{ tcp, udp }} tproxy ip6 to [::1]:{PROXY_PORT} accept")
+    } else {
+        String::new()
+    };
+    format!(
+        "table inet meshstore {{
+           chain prerouting {{
+             type filter hook prerouting priority mangle
+             meta mark {INBOUND_MARK} accept
+             meta l4proto tcp tcp flags & (syn | ack) != syn accept
+             meta l4proto != {{ tcp, udp }} accept
+             meta l4proto udp meta mark {INJECTED_MARK} accept
+             ip daddr {{ 127.0.0.0/8, {own} }} socket transparent 0 accept
+             ip daddr {{ {name_servers} }} tcp dport 53 tproxy ip to 127.0.0.1:{DNS_LISTENER_PORT} accept
+             udp dport 53 tproxy ip to 127.0.0.1:{PROXY_PORT} accept
+             ip daddr {{ 127.0.0.0/8, 224.0.0.0/4, 255.255.255.255 }} accept
+             ip6 daddr {{ ::1, {OWN_V6}, fe80::/10, ff00::/8 }} accept
+             meta l4proto tcp meta mark != {INJECTED_MARK} limit rate 2000/second burst 128 packets \
+               log group {LOG_GROUP} queue-threshold 1 drop
+             meta l4proto {{ tcp, udp }} tproxy ip to 127.0.0.1:{PROXY_PORT} accept
+             {ipv6}
+             drop
+           }}
+         }}
+        "
+    )
+}

@@ -1,0 +1,82 @@
+//! What the types of the `http` crate lose of a head, and a message that is passed on keeps: the case of header names, the reason
+//! phrase, and characters of the query that a `Uri` cannot have. Old servers and clients depend on all three.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use http::{Extensions, HeaderName, StatusCode};
+
+/// A head as it has arrived. It is an extension of its message.
+#[derive(Clone, Debug)]
+pub struct OriginalHead(pub(crate) Bytes);
+
+/// The spelling of the head that is being written.
+#[derive(Default)]
+pub(crate) struct Spelling {
+    head: Bytes,
+    /// The header names in `head` that are not in lower case.
+    names: Vec<Range<usize>>,
+}
+
+impl Spelling {
+    /// Takes the spelling of the message with these extensions.
+    pub(crate) fn load(&mut self, extensions: &Extensions) {
+        let Some(OriginalHead(head)) = extensions.get() else { return };
+        for end in memchr::memchr_iter(b'\n', head) {
+            let line = &head[end + 1..];
+            let length = line.iter().take_while(|byte| **byte != b':' && byte.is_ascii_graphic()).count();
+            if line[..length].iter().any(u8::is_ascii_uppercase) {
+                self.names.push(end + 1..end + 1 + length);
+            }
+        }
+        self.head = head.clone();
+    }
+
+    /// Releases the original, which shares the read buffer of another connection.
+    pub(crate) fn clear(&mut self) {
+        self.head = Bytes::new();
+        self.names.clear();
+    }
+
+    pub(crate) fn name<'a>(&'a self, name: &'a HeaderName) -> &'a [u8] {
+        let name = name.as_str().as_bytes();
+        let mut spelled = self.names.iter().map(|range| &self.head[range.clone()]);
+        spelled.find(|spelled| spelled.eq_ignore_ascii_case(name)).unwrap_or(name)
+    }
+
+    /// The original query, unless the proxy has changed it.
+    pub(crate) fn query<'a>(&'a self, query: &'a str) -> &'a [u8] {
+        let query = query.as_bytes();
+        if !query.contains(&b'%') {
+            return query;
+        }
+        let target = self.first_line().nth(1).unwrap_or_default();
+        let original = memchr::memchr(b'?', target).map(|at| &target[at + 1..]);
+        original.filter(|original| escape(original) == query).unwrap_or(query)
+    }
+
+    /// The original reason phrase, unless the proxy has changed the status.
+    pub(crate) fn reason(&self, status: StatusCode) -> &[u8] {
+        let mut words = self.first_line().skip(1);
+        let original = (words.next() == Some(status.as_str().as_bytes())).then(|| words.next()).flatten();
+        original.unwrap_or_else(|| status.canonical_reason().unwrap_or_default().as_bytes())
+    }
+
+    /// The three parts of the start line.
+    fn first_line(&self) -> impl Iterator<Item = &[u8]> {
+        let end = memchr::memchr2(b'\r', b'\n', &self.head).unwrap_or_default();
+        self.head[..end].splitn(3, |byte| *byte == b' ')
+    }
+}
+
+/// Escapes the characters that servers accept in a request target, and a `Uri` does not.
+pub(crate) fn escape(target: &[u8]) -> Vec<u8> {
+    let escaped = target.iter().flat_map(|byte| match byte {
+        b'"' => &b"%22"[..],
+        b'<' => b"%3C",
+        b'>' => b"%3E",
+        b'`' => b"%60",
+        other => std::slice::from_ref(other),
+    });
+    escaped.copied().collect()
+}

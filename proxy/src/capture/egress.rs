@@ -1,0 +1,121 @@
+//! Decides about the packets of a program in its own network namespace: handshakes, datagrams and DNS queries.
+
+use std::{net::SocketAddr, sync::Arc, time::Instant};
+
+use xds::{ConnectionInfo, EndpointConfig, PeerLabels, TcpConfig, Transport};
+
+use super::{
+    CaptureState, CapturedRoutes,
+    dns::{self, DnsTransport},
+};
+use crate::{
+    downstream::Downstream,
+    tcp::{self, Failure},
+    upstream::ConnectFailure,
+    worker::ProxyShared,
+};
+
+/// What the program learns of a connection that it opens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Handshake {
+    /// The proxy accepts it.
+    Accept,
+    /// It is refused.
+    Refuse,
+    /// The server has not responded. The program tries again, until its own timeout.
+    Ignore,
+}
+
+/// The proxy's decisions about the traffic that leaves a program's network namespace. Clones share them.
+#[derive(Clone)]
+pub struct Egress {
+    pub(crate) shared: Arc<ProxyShared>,
+    pub(crate) state: Arc<CaptureState>,
+}
+
+impl Egress {
+    /// Connects to the server before the program's `connect` returns, so that it fails where it would without the mesh. A port that
+    /// may carry HTTP always accepts, since each request has its own route.
+    pub async fn handshake(&self, client: SocketAddr, server: SocketAddr) -> Handshake {
+        let Self { shared, state } = self;
+        // The program does not listen there yet. On the host, its own sidecar does.
+        if state.own_ports.contains(&server) {
+            return Handshake::Refuse;
+        }
+        let Some(listener) = state.listener.load_full() else { return Handshake::Accept };
+        let info = connection_info(client, server);
+        let routes = CapturedRoutes { shared, state, routes: &listener.routes, client: &info };
+        let destination = routes.named(&state.destination(shared, server), None).await;
+        if !routes.is_opaque(&destination).await {
+            return Handshake::Accept;
+        }
+        routes.await_endpoint(&destination).await;
+        let cluster = routes.cluster(&destination).await;
+        // A workload is an endpoint only while its port is open.
+        let has_workloads = cluster.as_ref().is_ok_and(|cluster| match destination.instance_in(&cluster.config.name) {
+            Some(instance) => cluster.instance(instance).is_some_and(|one| one.connector.settings.is_proxy),
+            None => cluster.endpoints.iter().any(EndpointConfig::is_proxy),
+        });
+        if has_workloads {
+            return Handshake::Accept;
+        }
+        let attempt = routes.connect_to(cluster, &destination).await;
+        let handshake = match attempt.failure() {
+            None => {
+                state.preconnected.lock().insert((client, server), (Instant::now(), attempt));
+                return Handshake::Accept;
+            }
+            Some(Failure::Connect(ConnectFailure::Timeout)) => Handshake::Ignore,
+            Some(_) => Handshake::Refuse,
+        };
+        let downstream = Downstream {
+            info,
+            client_cert: None,
+            labels: shared.telemetry.peer_labels(PeerLabels::client(None)),
+            announced: Arc::default(),
+            destination: Some(destination),
+        };
+        tcp::report_refusal(shared, &TcpConfig::from_http(&listener), &downstream, &attempt);
+        handshake
+    }
+
+    /// Where the program's datagrams to `server` go: where a plain TCP connection would. `None` if the egress policy forbids that,
+    /// or if the connection would use TLS or another proxy. `current` stays while it is allowed.
+    pub async fn datagram_target(
+        &self,
+        client: SocketAddr,
+        server: SocketAddr,
+        current: Option<SocketAddr>,
+    ) -> Option<SocketAddr> {
+        let Self { shared, state } = self;
+        let listener = state.listener.load_full()?;
+        let info = connection_info(client, server);
+        let routes = CapturedRoutes { shared, state, routes: &listener.routes, client: &info };
+        let destination = routes.named(&state.destination(shared, server), None).await;
+        let cluster = routes.cluster(&destination).await.ok()?;
+        let current = cluster.balancer.endpoints().find(|endpoint| Some(endpoint.address) == current);
+        let endpoint = match (current, destination.instance_in(&cluster.config.name)) {
+            (Some(current), _) => current,
+            (None, Some(instance)) => cluster.instance(instance)?,
+            (None, None) => cluster.choose_for(client.ip(), &[]).await?,
+        };
+        let is_plain = endpoint.connector.settings.transport == Transport::Plain && cluster.config.tcp.tunnel.is_none();
+        is_plain.then_some(endpoint.address)
+    }
+
+    /// The response to a DNS query that the program has sent to `server` by UDP. `None` if there is none in time.
+    pub async fn resolve(&self, query: &[u8], server: SocketAddr) -> Option<Vec<u8>> {
+        dns::respond(self, query, Some(server), DnsTransport::Udp).await
+    }
+}
+
+fn connection_info(client: SocketAddr, server: SocketAddr) -> ConnectionInfo {
+    ConnectionInfo {
+        peer_address: client,
+        local_address: server,
+        peer_identity: None,
+        certificate: None,
+        tls: false,
+        server_name: None,
+    }
+}

@@ -1,0 +1,143 @@
+//! The names of the mesh, as a captured program knows them.
+//!
+//! - A host has one virtual address. A headless Service has those of its instances.
+//! - `INSTANCE.SERVICE` is one instance of a Service. The program's own name has its real address, on which it can listen.
+//! - A name below a wildcard has a virtual address only if the mesh has endpoints for it.
+
+use std::{collections::BTreeSet, net::Ipv4Addr};
+
+use types::{ClusterDomain, Namespace, names::service_of_host};
+
+use super::addresses::AddressAllocator;
+use crate::{
+    downstream::{Destination, Instance},
+    settings::Config,
+    snapshot::{Directory, HostPort},
+};
+
+/// Separates an instance from its host in the table of addresses. No DNS name has it.
+const SEPARATOR: char = '/';
+
+/// What a DNS name means in the mesh.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct MeshName {
+    /// The full name of the host.
+    pub(super) host: String,
+    pub(super) instance: Option<String>,
+    /// Only the mesh has records of a Service. A host of a `ServiceEntry` may have more in the real DNS.
+    pub(super) is_service: bool,
+}
+
+impl MeshName {
+    pub(super) fn full_name(&self) -> String {
+        self.instance.as_ref().map_or_else(|| self.host.clone(), |instance| format!("{instance}.{}", self.host))
+    }
+
+    pub(super) fn destination(&self, port: u16) -> Destination {
+        match &self.instance {
+            Some(instance) => Destination::of_instance(Instance::Named(instance.as_str().into()), &self.host, port),
+            None => Destination::of_host(&self.host, port),
+        }
+    }
+
+    fn key(&self) -> String {
+        self.instance.as_ref().map_or_else(|| self.host.clone(), |name| format!("{name}{SEPARATOR}{}", self.host))
+    }
+}
+
+/// The names and virtual addresses of one program.
+pub(super) struct MeshNames {
+    /// The program's namespace, whose Services have names without a dot.
+    pub(super) namespace: Namespace,
+    pub(super) domain: ClusterDomain,
+    own_name: String,
+    own_address: Option<Ipv4Addr>,
+    addresses: AddressAllocator,
+}
+
+impl MeshNames {
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            namespace: config.namespace.clone(),
+            domain: config.cluster_domain.clone(),
+            own_name: config.name.clone(),
+            own_address: config.app_route.as_ref().map(|route| route.destination),
+            addresses: AddressAllocator::new(config.limits.captured_hosts_max),
+        }
+    }
+
+    /// What a name means, which may be short.
+    pub(super) fn find(&self, directory: &Directory, name: &str) -> Option<MeshName> {
+        let instance = || {
+            let (instance, service) = name.split_once('.')?;
+            let name = MeshName { instance: Some(instance.to_owned()), ..self.host(directory, service)? };
+            let exists = || instance_names(directory.ports(&name.host)).contains(instance);
+            (name.is_service && (self.is_own(directory, &name) || exists())).then_some(name)
+        };
+        let below_wildcard = || {
+            let has_endpoints = directory.wildcard_ports(name).iter().any(|port| !port.cluster.endpoints.is_empty());
+            has_endpoints.then(|| self.of_host(name))
+        };
+        self.host(directory, name).or_else(instance).or_else(below_wildcard)
+    }
+
+    fn host(&self, directory: &Directory, name: &str) -> Option<MeshName> {
+        let Self { namespace, domain, .. } = self;
+        let full_names = [
+            name.to_owned(),
+            format!("{name}.{namespace}.svc.{domain}"),
+            format!("{name}.svc.{domain}"),
+            format!("{name}.{domain}"),
+        ];
+        let host = full_names.into_iter().find(|host| !directory.ports(host).is_empty())?;
+        Some(self.of_host(&host))
+    }
+
+    fn of_host(&self, host: &str) -> MeshName {
+        let is_service = host.strip_suffix(self.domain.as_str()).is_some_and(|rest| rest.ends_with(".svc."));
+        MeshName { host: host.to_owned(), instance: None, is_service }
+    }
+
+    /// A program may need its own name before it is ready, and so before it is an endpoint.
+    fn is_own(&self, directory: &Directory, name: &MeshName) -> bool {
+        name.instance.as_ref() == Some(&self.own_name) && directory.own_hosts().any(|host| host == name.host)
+    }
+
+    /// The names that stand behind a name on these of its ports: the instances of a headless Service, or else the name itself.
+    pub(super) fn targets(name: &MeshName, ports: &[HostPort]) -> Vec<MeshName> {
+        if name.instance.is_some() || !ports.iter().any(|port| port.cluster.config.is_headless) {
+            return vec![name.clone()];
+        }
+        let named = |instance| MeshName { instance: Some(instance), ..name.clone() };
+        instance_names(ports).into_iter().map(named).collect()
+    }
+
+    pub(super) fn address(&self, directory: &Directory, name: &MeshName) -> Ipv4Addr {
+        self.own_address.filter(|_| self.is_own(directory, name)).unwrap_or_else(|| self.addresses.of(&name.key()))
+    }
+
+    /// The name with this virtual address. The program may have it from a proxy before this one.
+    pub(super) fn at(&self, directory: &Directory, address: Ipv4Addr) -> Option<MeshName> {
+        let known = directory.hosts().flat_map(|host| {
+            let instances = instance_names(directory.ports(host)).into_iter();
+            instances.map(move |instance| format!("{instance}{SEPARATOR}{host}")).chain([host.to_owned()])
+        });
+        let key = self.addresses.host(address, known)?;
+        Some(match key.split_once(SEPARATOR) {
+            Some((instance, host)) => MeshName { instance: Some(instance.to_owned()), ..self.of_host(host) },
+            None => self.of_host(&key),
+        })
+    }
+
+    /// Whether the program has looked up a Service of this namespace, or is in it.
+    pub(super) fn knows_namespace(&self, namespace: &str) -> bool {
+        namespace == self.namespace.as_str()
+            || self.addresses.any(|key| service_of_host(key).is_some_and(|(_, known)| known == namespace))
+    }
+}
+
+fn instance_names(ports: &[HostPort]) -> BTreeSet<String> {
+    let endpoints = ports.iter().flat_map(|port| port.cluster.endpoints.iter());
+    let instances = endpoints.filter(|endpoint| !endpoint.is_remote_gateway());
+    instances.map(|endpoint| endpoint.instance_name().into_owned()).collect()
+}

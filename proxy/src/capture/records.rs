@@ -1,0 +1,79 @@
+//! The DNS records of the mesh's names. Source: Kubernetes' DNS-based service discovery specification.
+
+use hickory_resolver::proto::{
+    op::Query,
+    rr::{
+        Name, RData, Record, RecordType,
+        rdata::{PTR, SRV},
+    },
+};
+
+use super::names::{MeshName, MeshNames};
+use crate::snapshot::Directory;
+
+/// Instances come and go. Source: the default of the `kubernetes` plugin of `CoreDNS`.
+const TTL_SECONDS: u32 = 5;
+
+/// What the mesh knows about a query.
+pub(super) enum MeshRecords {
+    /// These are all records, which may be none.
+    Complete(Vec<Record>),
+    /// The name exists, but the real DNS has its records of this type.
+    NameOnly,
+    Unknown,
+}
+
+/// The name of a query in lower case, without the final dot.
+pub(super) fn name_of(query: &Query) -> String {
+    query.name().to_ascii().trim_end_matches('.').to_ascii_lowercase()
+}
+
+/// Splits `_PORT._tcp.HOST`.
+pub(super) fn port_and_host(name: &str) -> Option<(&str, &str)> {
+    name.strip_prefix('_')?.split_once("._tcp.")
+}
+
+pub(super) fn find(names: &MeshNames, directory: &Directory, query: &Query) -> MeshRecords {
+    let text = name_of(query);
+    let data = match (query.query_type(), names.find(directory, &text)) {
+        (RecordType::PTR, None) => pointer(names, directory, query.name()).map(|data| vec![data]),
+        (RecordType::SRV, found) if found.as_ref().is_none_or(|name| !name.is_service) => {
+            let (port, name) = port_and_host(&text).map(|(port, host)| (port, names.find(directory, host))).unzip();
+            let records = name.flatten().map(|name| services(directory, &name, port));
+            records.filter(|records| !records.is_empty())
+        }
+        (_, None) => None,
+        (RecordType::SRV, Some(name)) => Some(services(directory, &name, None)),
+        (RecordType::A, Some(name)) => {
+            let targets = MeshNames::targets(&name, directory.ports(&name.host));
+            Some(targets.iter().map(|target| RData::A(names.address(directory, target).into())).collect())
+        }
+        // A real IPv6 address, or an alias, would lead past the virtual address.
+        (RecordType::AAAA | RecordType::CNAME, Some(_)) => Some(Vec::new()),
+        (_, Some(name)) if name.is_service => Some(Vec::new()),
+        (_, Some(_)) => return MeshRecords::NameOnly,
+    };
+    let record = |data| Record::from_rdata(query.name().clone(), TTL_SECONDS, data);
+    data.map_or(MeshRecords::Unknown, |data: Vec<_>| MeshRecords::Complete(data.into_iter().map(record).collect()))
+}
+
+/// The SRV records of a Service's port with this name, or of all its ports.
+fn services(directory: &Directory, name: &MeshName, port_name: Option<&str>) -> Vec<RData> {
+    let ports = directory.ports(&name.host).iter().filter(|_| name.is_service);
+    let ports = ports.filter(|port| port_name.is_none_or(|wanted| port.cluster.config.port_name == wanted));
+    let records = ports.flat_map(|port| {
+        let targets = MeshNames::targets(name, std::slice::from_ref(port)).into_iter();
+        targets.filter_map(|target| Some(RData::SRV(SRV::new(0, 1, port.number, dns_name(&target)?))))
+    });
+    records.collect()
+}
+
+/// The name of a virtual address.
+fn pointer(names: &MeshNames, directory: &Directory, name: &Name) -> Option<RData> {
+    let std::net::IpAddr::V4(address) = name.parse_arpa_name().ok()?.addr() else { return None };
+    Some(RData::PTR(PTR(dns_name(&names.at(directory, address)?)?)))
+}
+
+fn dns_name(name: &MeshName) -> Option<Name> {
+    Name::from_ascii(format!("{}.", name.full_name())).ok()
+}

@@ -1,0 +1,51 @@
+//! The header `grpc-timeout`, by which a client passes its deadline on. Source: gRPC's `PROTOCOL-HTTP2.md`.
+
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+static GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+const DIGITS_MAX: usize = 8;
+/// A shorter delay in the proxy is not worth a new header.
+const DELAY_MIN: Duration = Duration::from_millis(10);
+
+/// The time that the client allows. `None` without a valid header.
+pub(super) fn read(headers: &HeaderMap) -> Option<Duration> {
+    let (unit, digits) = headers.get(&GRPC_TIMEOUT)?.as_bytes().split_last()?;
+    let number: u64 = str::from_utf8(digits).ok().filter(|_| digits.len() <= DIGITS_MAX)?.parse().ok()?;
+    Some(match unit {
+        b'H' => Duration::from_hours(number),
+        b'M' => Duration::from_mins(number),
+        b'S' => Duration::from_secs(number),
+        b'm' => Duration::from_millis(number),
+        b'u' => Duration::from_micros(number),
+        b'n' => Duration::from_nanos(number),
+        _ => return None,
+    })
+}
+
+/// Subtracts the time that a call has spent in the proxy.
+pub(super) fn subtract(headers: &mut HeaderMap, spent: Duration) {
+    let Some(allowed) = (spent >= DELAY_MIN).then(|| read(headers)).flatten() else { return };
+    let left = format!("{}m", allowed.saturating_sub(spent).as_millis());
+    // A deadline that is more than a day away stays.
+    if let Some(left) = HeaderValue::try_from(left).ok().filter(|left| left.len() <= DIGITS_MAX + 1) {
+        headers.insert(&GRPC_TIMEOUT, left);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_server_gets_the_time_that_is_left() {
+        for (sent, passed_on) in
+            [("30S", "25000m"), ("300m", "0m"), ("99999999H", "99999999H"), ("123456789S", "123456789S"), ("S", "S")]
+        {
+            let mut headers = HeaderMap::from_iter([(GRPC_TIMEOUT.clone(), HeaderValue::from_static(sent))]);
+            subtract(&mut headers, Duration::from_secs(5));
+            assert_eq!(headers[&GRPC_TIMEOUT], passed_on);
+        }
+    }
+}

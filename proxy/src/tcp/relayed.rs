@@ -1,0 +1,96 @@
+//! One side of a relayed connection.
+
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use net::{ByteStream, Io};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::{Sleep, sleep},
+};
+use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
+
+/// A peer may send its last bytes and then reset the connection. The error of a write waits this long for them to be read. No
+/// longer, since their reader may be blocked in a write itself.
+const LAST_BYTES_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A stream whose peer sees an orderly end only if the other side had one. Whatever else closes it, also the death of this
+/// process, is a reset.
+pub(super) struct Relayed<'a, S> {
+    pub(super) stream: S,
+    write_error: Option<(io::Error, Pin<Box<Sleep>>)>,
+    has_ended: bool,
+    backlogs: Option<&'a TaskTracker>,
+    backlog: Option<TaskTrackerToken>,
+}
+
+impl<'a, S: ByteStream> Relayed<'a, S> {
+    /// `backlogs` counts the stream from when its peer is slower than the other side, until all is written.
+    pub(super) fn new(stream: S, backlogs: Option<&'a TaskTracker>) -> Self {
+        stream.reset_on_close(true);
+        Self { stream, write_error: None, has_ended: false, backlogs, backlog: None }
+    }
+
+    fn write<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        write: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if let Some((error, timeout)) = &mut self.write_error {
+            return timeout.as_mut().poll(cx).map(|()| Err(error.kind().into()));
+        }
+        match write(Pin::new(&mut self.stream), cx) {
+            Poll::Ready(Err(error)) if !self.has_ended => {
+                self.write_error = Some((error, Box::pin(sleep(LAST_BYTES_TIMEOUT))));
+                cx.waker().wake_by_ref();
+                Poll::Pending
+            }
+            Poll::Pending if self.backlog.is_none() => {
+                self.backlog = self.backlogs.map(TaskTracker::token);
+                Poll::Pending
+            }
+            written => written,
+        }
+    }
+}
+
+impl<S: ByteStream> AsyncRead for Relayed<'_, S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        match ready!(Pin::new(&mut self.stream).poll_read(cx, buffer)) {
+            Ok(()) if buffer.filled().len() > before => return Poll::Ready(Ok(())),
+            Ok(()) => {}
+            // Outside the mesh, many TLS peers close without `close_notify`.
+            Err(error)
+                if error.kind() == io::ErrorKind::UnexpectedEof
+                    && !self.stream.connection().is_some_and(Io::has_mesh_peer) => {}
+            Err(error) => return Poll::Ready(Err(error)),
+        }
+        self.has_ended = true;
+        Poll::Ready(self.write_error.take().map_or(Ok(()), |(error, _)| Err(error)))
+    }
+}
+
+impl<S: ByteStream> AsyncWrite for Relayed<'_, S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.write(cx, |stream, cx| stream.poll_write(cx, bytes))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let flushed = ready!(self.write(cx, AsyncWrite::poll_flush));
+        self.backlog = None;
+        Poll::Ready(flushed)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // It fails if the peer has gone, which reading shows as well.
+        let _gone = ready!(Pin::new(&mut self.stream).poll_shutdown(cx));
+        self.stream.reset_on_close(false);
+        self.backlog = None;
+        Poll::Ready(Ok(()))
+    }
+}

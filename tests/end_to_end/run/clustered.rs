@@ -1,0 +1,131 @@
+//! Clustered software on three hosts, with its traffic under STRICT mutual TLS, through the loss of its leader.
+
+use harness::{Requirement, eventually, skip};
+
+use super::host::{Host, User};
+
+/// Three hosts that may run `accounts` and `shop`. The first has the server.
+async fn three_hosts(accounts: &str) -> Option<[Host; 3]> {
+    let mut hosts = Host::several(User::Anonymous)?;
+    hosts[0].start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
+    hosts[0].expect("meshstore mesh get services >/dev/null && echo up", "up").await;
+    for index in 1..3 {
+        let invite =
+            format!("meshstore host invite vm{index} --service-accounts {accounts},shop --server 10.0.0.1:15012");
+        let invitation = hosts[0].run(&invite).await.unwrap();
+        hosts[index].join(&invitation).await;
+    }
+    Some(hosts)
+}
+
+fn headless(name: &str, ports: &[u16]) -> String {
+    let ports: Vec<_> = ports.iter().map(|port| format!("{{name: tcp-{port}, port: {port}}}")).collect();
+    let spec = format!("{{clusterIP: None, selector: {{app: {name}}}, ports: [{}]}}", ports.join(", "));
+    format!("{{apiVersion: v1, kind: Service, metadata: {{name: {name}}}, spec: {spec}}}")
+}
+
+fn as_shop(command: &str) -> String {
+    format!("meshstore run --service shop -- {command}")
+}
+
+/// Its members find each other by their instance names.
+#[tokio::test(flavor = "multi_thread")]
+async fn etcd_elects_another_leader() {
+    let Some(mut hosts) = three_hosts("kv").await else { return };
+    hosts[0].apply(&headless("kv", &[3379, 3380])).await;
+    let url = |index: usize, port: u16| format!("http://kv-{index}.kv.default.svc.cluster.local:{port}");
+    let members: Vec<_> = (0..3).map(|index| format!("kv-{index}={}", url(index, 3380))).collect();
+    for (index, host) in hosts.iter_mut().enumerate() {
+        host.install(&harness::tools().join("etcd"));
+        let command = format!(
+            "meshstore run --service kv --name kv-{index} --protocol tcp --port 3379 --port 3380 --health tcp:3380 -- ./etcd \
+             --name kv-{index} --listen-peer-urls http://0.0.0.0:3380 --listen-client-urls http://0.0.0.0:3379 \
+             --initial-advertise-peer-urls {} --advertise-client-urls {} --initial-cluster {}",
+            url(index, 3380),
+            url(index, 3379),
+            members.join(","),
+        );
+        host.start("etcd", &command);
+    }
+    let etcdctl = |index, command: &str| as_shop(&format!("etcdctl --endpoints {} {command}", url(index, 3379)));
+    hosts[0].expect(&etcdctl(1, "put before 1"), "OK").await;
+    let find_leader = || async {
+        for index in 0..3 {
+            if hosts[0].run(&etcdctl(index, "endpoint status")).await.ok()?.contains(" true, false,") {
+                return Some(index);
+            }
+        }
+        None
+    };
+    let leader = eventually("a leader", find_leader).await;
+    hosts[leader].terminate("etcd").await;
+    hosts[0].expect(&etcdctl((leader + 1) % 3, "put after 2"), "OK").await;
+    hosts[0].expect(&etcdctl((leader + 2) % 3, "get before --print-value-only"), "1").await;
+}
+
+/// The primary learns the addresses of its replicas from their connections, and Sentinel tells them to clients.
+#[tokio::test(flavor = "multi_thread")]
+async fn redis_sentinel_promotes_a_replica() {
+    let Some(mut hosts) = three_hosts("redis,sentinel").await else { return };
+    for host in &hosts {
+        // The server and its tools are one program, which goes by its name.
+        if let Err(error) = host.run("ln -s $(command -v redis-check-rdb) redis-server && redis-cli --version").await {
+            return skip(Requirement::REDIS, &error);
+        }
+    }
+    hosts[0].apply(&headless("redis", &[6379])).await;
+    hosts[0].apply(&headless("sentinel", &[26379])).await;
+    let redis = "meshstore run --service redis --protocol tcp --port 6379 -- ./redis-server --protected-mode no \
+                 --repl-diskless-sync-delay 0";
+    hosts[1].start("redis", redis);
+    hosts[2].start("redis", &format!("{redis} --replicaof 10.0.0.2 6379"));
+    hosts[0].expect(&as_shop("redis-cli -h 10.0.0.2 set key value"), "OK").await;
+    hosts[0].expect(&as_shop("redis-cli -h 10.0.0.3 get key"), "value").await;
+    let settings =
+        "protected-mode no\nsentinel monitor main 10.0.0.2 6379 1\nsentinel down-after-milliseconds main 2000\n";
+    hosts[0].write("settings", settings);
+    hosts[0].run("cp settings sentinel.conf").await.unwrap();
+    hosts[0].serve("sentinel", "--protocol tcp --port 26379 -- ./redis-server sentinel.conf --sentinel").await;
+    let sentinel = |command: &str| as_shop(&format!("redis-cli -h sentinel -p 26379 sentinel {command}"));
+    hosts[0].expect(&format!("{} | grep -A1 -x master-link-status | tail -n 1", sentinel("replicas main")), "ok").await;
+    hosts[0].run("redis-cli -h 10.0.0.2 ping | grep PONG").await.expect_err("plain text is refused");
+
+    hosts[1].terminate("redis").await;
+    hosts[0].expect(&sentinel("get-master-addr-by-name main"), "10.0.0.3\n6379").await;
+    hosts[0].expect(&as_shop("redis-cli -h 10.0.0.3 set key other"), "OK").await;
+}
+
+/// The primary admits its replica by address, and a client with two hosts finds the one that takes writes.
+#[tokio::test(flavor = "multi_thread")]
+async fn postgresql_fails_over_to_its_streaming_replica() {
+    let Some(mut hosts) = three_hosts("db").await else { return };
+    let programs = "$(dirname $(ls /usr/lib/postgresql/*/bin/initdb /usr/bin/initdb 2>/dev/null | tail -n 1))";
+    if let Err(error) = hosts[1].run(&format!("{programs}/initdb --no-sync -U postgres db && psql --version")).await {
+        return skip(Requirement::POSTGRESQL, &error);
+    }
+    hosts[0].apply(&headless("db", &[5432])).await;
+    let rules = "host replication all 10.0.0.3/32 trust\\nhost all all 10.0.0.1/32 trust\\n";
+    hosts[1].run(&format!("printf '{rules}' > db/pg_hba.conf")).await.unwrap();
+    let postgres = |index| {
+        format!(
+            "meshstore run --service db --name db-{index} --protocol tcp --port 5432 -- {programs}/postgres -D db -k '' -h '*'"
+        )
+    };
+    let sql = |hosts: &str, query: &str| {
+        as_shop(&format!("psql 'host={hosts} user=postgres target_session_attrs=read-write' -qtAc '{query}'"))
+    };
+    hosts[1].start("db", &postgres(1));
+    hosts[0].expect(&sql("db-1.db", "create table t as select 7 as n; select * from t"), "7").await;
+    let copy = format!(
+        "rm -rf db && {}",
+        as_shop(&format!("{programs}/pg_basebackup -h db-1.db -U postgres -D db -R -N -c fast"))
+    );
+    hosts[2].expect(&format!("{copy} && echo copied"), "copied").await;
+    hosts[2].start("db", &postgres(2));
+    hosts[0].expect(&sql("db-1.db", "select client_addr, state from pg_stat_replication"), "10.0.0.3|streaming").await;
+
+    // Its default for SIGTERM waits for all clients.
+    hosts[1].run(&format!("{programs}/pg_ctl stop -D db -m immediate")).await.unwrap();
+    hosts[2].run(&format!("{programs}/pg_ctl promote -D db")).await.unwrap();
+    hosts[0].expect(&sql("db", "update t set n = 8 returning *"), "8").await;
+}

@@ -1,0 +1,170 @@
+"""A server and a client that print what each side has seen of a series of exchanges.
+
+    transparency.py serve               on the ports 7001 (TCP) and 7002 (HTTP), and by UDP on 7003
+    transparency.py call HOST CASE...   prints one line for each case
+"""
+
+import queue, re, socket, struct, sys, threading, time
+
+TCP, HTTP, UDP, CLOSED = 7001, 7002, 7003, 7004
+# What proxies add to a message of HTTP.
+ADDED = re.compile(rb"^(x-|date:|connection:)[^\n]*\n", re.I | re.M)
+seen_by_server = queue.Queue()
+
+
+def until_end(connection):
+    """The bytes that arrive, and how they end."""
+    data = b""
+    try:
+        while part := connection.recv(65536):
+            data += part
+        return data, "end"
+    except OSError as error:
+        return data, type(error).__name__
+
+
+def read_through(connection, end):
+    data = b""
+    while not data.endswith(end) and (byte := connection.recv(1)):
+        data += byte
+    return data
+
+
+def head(connection):
+    first, *headers = ADDED.sub(b"", read_through(connection, b"\r\n\r\n")).splitlines()
+    return first, sorted(headers)
+
+
+def reset(connection):
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    connection.close()
+
+
+def serve_tcp(connection):
+    match read_through(connection, b"\n"):
+        case b"report\n":
+            connection.sendall(repr(seen_by_server.get(timeout=30)).encode())
+        case b"address\n":
+            connection.sendall(f"{connection.getpeername()[0]} to {connection.getsockname()}".encode())
+        case b"break off\n":
+            connection.sendall(b"half")
+            connection.recv(1)
+            reset(connection)
+        case b"listen\n":
+            connection.sendall(b"!")
+            seen_by_server.put(until_end(connection))
+        case b"count\n":
+            data, end = until_end(connection)
+            time.sleep(0.3)
+            connection.sendall(f"{len(data)} bytes, {end}".encode())
+
+
+def serve_http(connection):
+    while connection.recv(1, socket.MSG_PEEK):
+        request = head(connection)
+        if b"/upgrade" in request[0]:
+            connection.sendall(b"HTTP/1.1 101 Go Ahead\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\r\n")
+            return serve_tcp(connection)
+        if b"/hints" in request[0]:
+            connection.sendall(b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\n")
+        time.sleep(0.3)
+        body = repr(request).encode() + b"\n"
+        connection.sendall(b"HTTP/1.1 200 Fine\r\nETag: 1\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
+
+
+def serve():
+    def one(handle, connection):
+        with connection:
+            handle(connection)
+
+    def accept(port, handle):
+        listener = socket.create_server(("", port))
+        while True:
+            threading.Thread(target=one, args=(handle, listener.accept()[0]), daemon=True).start()
+
+    datagrams = socket.socket(type=socket.SOCK_DGRAM)
+    datagrams.bind(("", UDP))
+    for arguments in (TCP, serve_tcp), (HTTP, serve_http):
+        threading.Thread(target=accept, args=arguments, daemon=True).start()
+    while True:
+        datagrams.sendto(*datagrams.recvfrom(65536))
+
+
+def send(host, port, data):
+    connection = socket.create_connection((host, port), 30)
+    connection.sendall(data)
+    return connection
+
+
+def break_off(connection):
+    data = connection.recv(4, socket.MSG_WAITALL)
+    connection.sendall(b"!")
+    return data, until_end(connection)
+
+
+def request(host, target, headers=b""):
+    return send(host, HTTP, b"GET %s HTTP/1.1\r\nHOST: www.example\r\n%s\r\n" % (target, headers))
+
+
+def response(connection):
+    return head(connection), read_through(connection, b"\n")
+
+
+class Cases:
+    def addresses(host):
+        return until_end(send(host, TCP, b"address\n"))
+
+    def server_resets(host):
+        return break_off(send(host, TCP, b"break off\n"))
+
+    def client_resets(host):
+        connection = send(host, TCP, b"listen\n")
+        connection.recv(1)
+        reset(connection)
+        return until_end(send(host, TCP, b"report\n"))
+
+    def client_closes(host):
+        with send(host, TCP, b"listen\n") as connection:
+            connection.recv(1)
+            connection.sendall(b"last words")
+        return until_end(send(host, TCP, b"report\n"))
+
+    def half_close(host):
+        connection = send(host, TCP, b"count\n" + bytes(1 << 20))
+        connection.shutdown(socket.SHUT_WR)
+        return until_end(connection)
+
+    def refused(host):
+        try:
+            socket.create_connection((host, CLOSED), 30)
+        except OSError as error:
+            return type(error).__name__
+
+    def spelling(host):
+        return response(request(host, b'/?q={"a":"<b>"}', b"SOAPAction: order\r\nProxy-Authorization: Basic YQ==\r\n"))
+
+    def early_hints(host):
+        connection = request(host, b"/hints")
+        return head(connection), response(connection)
+
+    def half_closed_request(host):
+        connection = request(host, b"/", b"Connection: close\r\n")
+        connection.shutdown(socket.SHUT_WR)
+        return response(connection)
+
+    def upgrade(host):
+        connection = request(host, b"/upgrade", b"Connection: Upgrade\r\nUpgrade: SPDY/3.1\r\n")
+        switched = head(connection)
+        connection.sendall(b"break off\n")
+        return switched, break_off(connection)
+
+    def datagrams(host):
+        with socket.socket(type=socket.SOCK_DGRAM) as udp:
+            udp.settimeout(30)
+            return [udp.sendto(bytes(length), (host, UDP)) and (len((got := udp.recvfrom(65536))[0]), got[1]) for length in (1, 9000)]
+
+
+if sys.argv[1] == "serve":
+    serve()
+for case in sys.argv[3:]:
+    print(f"{case}: {getattr(Cases, case)(sys.argv[2])}")
