@@ -229,6 +229,7 @@ impl Control {
                 metrics,
                 editor: editor.clone(),
                 budgets: api::WriteBudgets::new(&limits),
+                admission: api::Admission::default(),
             },
             workloads: Workloads::new(workloads::Config {
                 client,

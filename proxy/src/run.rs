@@ -219,10 +219,10 @@ async fn drain(workers: Arc<Workers>, upload_backlogs: &TaskTracker, config: &Co
         program.should_exit.cancel();
         program.exited.cancelled().await;
         workers.program_connections.close();
+        upload_backlogs.close();
         let sent = timeout(LAST_BYTES_TIMEOUT, workers.program_connections.wait());
         let (_, aborted) = tokio::join!(sent, workers.finish(LAST_BYTES_TIMEOUT));
         // Without the mesh, the kernel would go on sending to a slow server.
-        upload_backlogs.close();
         let _sent = timeout(limits.drain_timeout, upload_backlogs.wait()).await;
         aborted
     } else {

@@ -18,6 +18,8 @@ use proto::envoy::{
 use regex::bytes::Regex;
 
 use super::{
+    Malformed,
+    format::EXPANDED_BYTES_MAX,
     hosts::without_port,
     matcher::{PathMatch, part_regex},
     mirror::Mirror,
@@ -163,20 +165,39 @@ impl Forward {
 
 impl PathRewrite {
     /// The rewritten path.
-    pub fn apply<'a>(&self, path: &'a str) -> Cow<'a, str> {
-        match self {
+    ///
+    /// # Errors
+    /// The substitutions of a regular expression could make it far longer than any URL.
+    pub fn apply<'a>(&self, path: &'a str) -> Result<Cow<'a, str>, Malformed> {
+        if let Self::Regex { pattern, to } = self {
+            let references = to.matches('$').count();
+            let substitutions = pattern.find_iter(path.as_bytes()).map(|found| to.len() + references * found.len());
+            if substitutions.sum::<usize>() > EXPANDED_BYTES_MAX {
+                return Err(Malformed::TooLong);
+            }
+        }
+        Ok(match self {
             Self::Prefix { by, to } => Cow::Owned(format!("{to}{}", &path[by.matched_length(path).min(path.len())..])),
             Self::Regex { pattern, to } => match pattern.replace_all(path.as_bytes(), to.as_bytes()) {
                 Cow::Borrowed(_) => Cow::Borrowed(path),
                 Cow::Owned(bytes) => String::from_utf8(bytes).map_or(Cow::Borrowed(path), Cow::Owned),
             },
-        }
+        })
     }
 }
 
 impl Redirect {
     /// The `location` header of the redirect.
-    pub fn location(&self, scheme: &str, authority: &str, path: &str, query: Option<&str>) -> String {
+    ///
+    /// # Errors
+    /// Those of [`PathRewrite::apply`].
+    pub fn location(
+        &self,
+        scheme: &str,
+        authority: &str,
+        path: &str,
+        query: Option<&str>,
+    ) -> Result<String, Malformed> {
         let host = self.host.as_deref().unwrap_or_else(|| without_port(authority));
         let port = match self.port {
             Some(port) => format!(":{port}"),
@@ -187,12 +208,12 @@ impl Redirect {
         let rewritten = match &self.path {
             None => Cow::Borrowed(path),
             Some(RedirectPath::Whole(whole)) => Cow::Borrowed(&**whole),
-            Some(RedirectPath::Rewrite(rewrite)) => rewrite.apply(path),
+            Some(RedirectPath::Rewrite(rewrite)) => rewrite.apply(path)?,
         };
         let query = query.filter(|_| !self.strip_query && !rewritten.contains('?'));
         let query = query.map(|query| format!("?{query}")).unwrap_or_default();
         let slash = if rewritten.starts_with('/') { "" } else { "/" };
-        format!("{}://{host}{port}{slash}{rewritten}{query}", self.scheme.as_deref().unwrap_or(scheme))
+        Ok(format!("{}://{host}{port}{slash}{rewritten}{query}", self.scheme.as_deref().unwrap_or(scheme)))
     }
 }
 
@@ -385,5 +406,21 @@ fn route_timeout(wire: Option<proto::google::protobuf::Duration>) -> Result<Opti
     match wire {
         None => Ok(Some(Duration::from_secs(15))),
         Some(wire) => Ok(Some(duration("timeout", wire)?).filter(|timeout| !timeout.is_zero())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rewrite_cannot_multiply_a_path_without_bound() {
+        let path = "a".repeat(30_000);
+        for (pattern, to, fits) in
+            [(".", "b".to_owned(), true), (".", "b".repeat(8000), false), (".+", "${0}".repeat(100), false)]
+        {
+            let rewrite = PathRewrite::Regex { pattern: Regex::new(pattern).expect("valid"), to: to.into() };
+            assert_eq!(rewrite.apply(&path).is_ok(), fits, "{pattern}");
+        }
     }
 }

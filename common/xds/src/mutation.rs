@@ -3,13 +3,14 @@
 //! - A value may have variables in the format language of access logs. They see the headers after the removals, and before the
 //!   additions.
 //! - An empty value changes nothing, unless the configuration says to keep it.
+//! - If the variables copy too much, their remaining headers are removed, so that none keeps what the client has sent.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header::HOST};
 use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction};
 
 use super::{
     Record,
-    format::Format,
+    format::{EXPANDED_BYTES_MAX, Format},
     wire::{XdsError, header_option},
 };
 
@@ -44,17 +45,6 @@ pub struct Mutations {
 enum Value {
     Literal(HeaderValue),
     Variable { format: Format, keep_empty: bool },
-}
-
-impl Value {
-    fn of(&self, record: Option<&Record>) -> Option<HeaderValue> {
-        match self {
-            Self::Literal(value) => Some(value.clone()),
-            Self::Variable { format, keep_empty } => {
-                HeaderValue::try_from(format.text(record?, "")).ok().filter(|value| *keep_empty || !value.is_empty())
-            }
-        }
-    }
 }
 
 impl Mutations {
@@ -124,8 +114,21 @@ impl Mutations {
             headers.remove(name);
         }
         let record = if self.has_variables() { record(headers) } else { None };
+        let mut budget = EXPANDED_BYTES_MAX;
         for (name, value, action) in &self.add {
-            let Some(value) = value.of(record) else { continue };
+            let value = match (value, record) {
+                (Value::Literal(value), _) => Some(value.clone()),
+                (Value::Variable { .. }, None) => None,
+                (Value::Variable { format, keep_empty }, Some(record)) => {
+                    let text = format.text_within(record, "", &mut budget);
+                    if budget == 0 {
+                        headers.remove(name);
+                        continue;
+                    }
+                    HeaderValue::try_from(text).ok().filter(|value| *keep_empty || !value.is_empty())
+                }
+            };
+            let Some(value) = value else { continue };
             let present = headers.contains_key(name);
             match action {
                 HeaderAppendAction::AppendIfExistsOrAdd => {

@@ -2,6 +2,7 @@
 //!
 //! - Each change is one strict commit of the [`Editor`].
 
+mod admission;
 mod check;
 mod connected;
 mod get;
@@ -26,6 +27,7 @@ use crate::{
     status::status,
 };
 
+pub(crate) use admission::Admission;
 pub use connected::ConnectedProxies;
 pub(crate) use scope::WriteBudgets;
 
@@ -40,29 +42,15 @@ pub struct MeshApi {
     pub(crate) metrics: Metrics,
     pub(crate) editor: Editor,
     pub(crate) budgets: WriteBudgets,
+    pub(crate) admission: Admission,
 }
 
 #[tonic::async_trait]
 impl Mesh for MeshApi {
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
         let author = peer::require_role(&request, UserRole::Editor)?;
-        let ApplyRequest { sources, dry_run, default_namespace, strict } = request.into_inner();
-        let documents = read(sources, default_namespace).await?;
-        if !documents.problems.is_empty() {
-            self.metrics.validated(false);
-            let problems = blocking(move || documents.all_problems()).await.map_err(|error| status(&error))?;
-            return Ok(Response::new(ApplyResponse { problems: wire::problems(problems), ..Default::default() }));
-        }
-        let deletions = documents.deleted.iter().map(Change::delete_document);
-        let changes = documents.parsed.into_iter().map(Change::put).chain(deletions).collect();
-        let outcome = self.commit(changes, author, dry_run, strict).await?;
-        self.metrics.validated(outcome.problems.is_empty());
-        Ok(Response::new(ApplyResponse {
-            revision: outcome.revision.map_or(0, Revision::get),
-            changes: outcome.changes,
-            problems: wire::problems(outcome.problems),
-            warnings: wire::problems([outcome.warnings, documents.skipped].concat()),
-        }))
+        let call = Box::pin(self.clone().apply_as(author.clone(), request.into_inner()));
+        self.admission.run(&author, call).await.map(Response::new)
     }
 
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
@@ -72,8 +60,40 @@ impl Mesh for MeshApi {
 
     async fn delete(&self, request: Request<DeleteRequest>) -> Result<Response<DeleteResponse>, Status> {
         let author = peer::require_role(&request, UserRole::Editor)?;
-        let DeleteRequest { names, sources, default_namespace, dry_run, strict, ignore_not_found } =
-            request.into_inner();
+        let call = Box::pin(self.clone().delete_as(author.clone(), request.into_inner()));
+        self.admission.run(&author, call).await.map(Response::new)
+    }
+
+    async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
+        let user = peer::require_role(&request, UserRole::Viewer)?;
+        let call = self.clone().analyze(request.into_inner());
+        self.admission.run(&user, call).await.map(Response::new)
+    }
+}
+
+impl MeshApi {
+    async fn apply_as(self, author: SpiffeId, request: ApplyRequest) -> Result<ApplyResponse, Status> {
+        let ApplyRequest { sources, dry_run, default_namespace, strict } = request;
+        let documents = read(sources, default_namespace).await?;
+        if !documents.problems.is_empty() {
+            self.metrics.validated(false);
+            let problems = blocking(move || documents.all_problems()).await.map_err(|error| status(&error))?;
+            return Ok(ApplyResponse { problems: wire::problems(problems), ..Default::default() });
+        }
+        let deletions = documents.deleted.iter().map(Change::delete_document);
+        let changes = documents.parsed.into_iter().map(Change::put).chain(deletions).collect();
+        let outcome = self.commit(changes, author, dry_run, strict).await?;
+        self.metrics.validated(outcome.problems.is_empty());
+        Ok(ApplyResponse {
+            revision: outcome.revision.map_or(0, Revision::get),
+            changes: outcome.changes,
+            problems: wire::problems(outcome.problems),
+            warnings: wire::problems([outcome.warnings, documents.skipped].concat()),
+        })
+    }
+
+    async fn delete_as(self, author: SpiffeId, request: DeleteRequest) -> Result<DeleteResponse, Status> {
+        let DeleteRequest { names, sources, default_namespace, dry_run, strict, ignore_not_found } = request;
         let Documents { parsed, mut problems, .. } = read(sources, default_namespace.clone()).await?;
         // Its `spec` need not be readable, or a document that `get` shows of an unreadable resource could not delete it.
         let named: HashSet<_> = parsed.iter().map(|parsed| parsed.resource.id.to_string()).collect();
@@ -86,29 +106,26 @@ impl Mesh for MeshApi {
             }
         }
         if !problems.is_empty() {
-            return Ok(Response::new(DeleteResponse { problems: wire::problems(problems), ..Default::default() }));
+            return Ok(DeleteResponse { problems: wire::problems(problems), ..Default::default() });
         }
         keys.sort_by_cached_key(|key| (key.id(), key.clone()));
         keys.dedup();
         let changes = keys.into_iter().map(|key| Change::delete(key).optional(ignore_not_found)).collect();
         let outcome = self.commit(changes, author, dry_run, strict).await?;
-        Ok(Response::new(DeleteResponse {
+        Ok(DeleteResponse {
             revision: outcome.revision.map_or(0, Revision::get),
             changes: outcome.changes,
             problems: wire::problems(outcome.problems),
             warnings: wire::problems(outcome.warnings),
-        }))
+        })
     }
 
-    async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
-        peer::require_role(&request, UserRole::Viewer)?;
+    async fn analyze(self, request: CheckRequest) -> Result<CheckResponse, Status> {
         let compiled = self.editor.newest().await.map_err(|error| status(&error))?;
-        let checked = blocking(move || check::check(&compiled, &request.into_inner())).await;
-        checked.map_err(|error| status(&error))?.map(Response::new)
+        let checked = blocking(move || check::check(&compiled, &request)).await;
+        checked.map_err(|error| status(&error))?
     }
-}
 
-impl MeshApi {
     async fn commit(
         &self,
         changes: Vec<Change>,

@@ -84,7 +84,7 @@ impl MeshApi {
         let grants: Vec<_> = grants.map(|(stored, grant)| (stored.id().namespace.as_str(), grant)).collect();
         let scope = EditorScope::new(grants.iter().copied(), &compiled.snapshot.domain);
         let problems: Vec<_> = changes.iter().flat_map(|change| change.outside(&scope)).collect();
-        if !problems.is_empty() {
+        if !problems.is_empty() || !changes.iter().any(has_cost) {
             return Ok(problems);
         }
         let namespaces: Vec<_> = grants.iter().map(|(namespace, _)| (*namespace).to_owned()).collect();
@@ -94,10 +94,15 @@ impl MeshApi {
     }
 }
 
+/// Other changes always pass, so that an editor beyond its quota can still write a policy.
+fn has_cost(change: &Change) -> bool {
+    change.resource().is_some_and(Usage::counts)
+}
+
 /// One problem for each of the editor's namespaces that the changes would take beyond its quota. A rule in one may name a host of
 /// another.
 fn beyond_quota(snapshot: &Snapshot, namespaces: &[String], changes: &[Change]) -> Vec<Problem> {
-    let Some(last) = changes.iter().rfind(|change| change.resource().is_some()) else { return Vec::new() };
+    let Some(last) = changes.iter().rfind(|change| has_cost(change)) else { return Vec::new() };
     let before: Vec<_> = snapshot.iter().map(|stored| &stored.resource).collect();
     let replaced: BTreeSet<_> = changes.iter().filter_map(Change::id).collect();
     let kept = before.iter().copied().filter(|resource| !replaced.contains(&resource.id));

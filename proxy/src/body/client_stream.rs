@@ -84,6 +84,11 @@ impl SharedSocket {
         ClientBody::H1(ClientStream { shared: self.clone(), request: state.request })
     }
 
+    /// Whether the whole request has been read.
+    pub(crate) fn is_request_read(&self) -> bool {
+        self.0.lock().decoder.is_done()
+    }
+
     /// Waits until the client has closed the connection. While the request or the next one still arrives, only a failed read or write detects that.
     ///
     /// # Errors

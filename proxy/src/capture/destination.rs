@@ -1,10 +1,6 @@
 //! The route of a captured connection.
 
-use std::{
-    net::{Ipv4Addr, SocketAddr},
-    sync::Arc,
-    time::Duration,
-};
+use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use http::{Method, Request, header::HOST};
 use tokio::time::{sleep, timeout};
@@ -26,6 +22,14 @@ const HTTP_PORT: u16 = 80;
 /// How often a host without endpoints is checked.
 const ENDPOINT_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The name of its server that a connection begins with.
+#[derive(Clone, Copy)]
+pub(crate) enum Claim<'a> {
+    /// A reverse proxy may have it from an outsider.
+    Host(&'a str),
+    ServerName(&'a str),
+}
+
 /// The routes of one connection of a captured program.
 #[derive(Clone, Copy)]
 pub(crate) struct CapturedRoutes<'a> {
@@ -36,12 +40,11 @@ pub(crate) struct CapturedRoutes<'a> {
 }
 
 impl CapturedRoutes<'_> {
-    /// Gives an address outside the mesh a name that the mesh has routes for, if DNS gives that name this address. `claimed`: the
-    /// client's `Host` or SNI. Without one, the name is that which the program has looked up last.
-    pub(crate) async fn named(self, destination: &Destination, claimed: Option<&str>) -> Destination {
+    /// Gives an address outside the mesh the first of its [possible names](possible_names) that the mesh has routes for.
+    pub(crate) async fn named(self, destination: &Destination, claim: Option<Claim<'_>>) -> Destination {
         let Some(address) = destination.address else { return destination.clone() };
         let resolved = self.state.resolved.get(&address.ip()).unwrap_or_default();
-        let candidates = claimed.map_or_else(|| resolved.iter().map(|name| &**name).collect(), |name| vec![name]);
+        let candidates = possible_names(&resolved, claim);
         if candidates.is_empty() || self.is_known(&destination.authority).await {
             return destination.clone();
         }
@@ -49,7 +52,8 @@ impl CapturedRoutes<'_> {
             let named = Destination::of_named_address(name, address);
             if self.is_known(&named.authority).await
                 && !self.is_service(name)
-                && (resolved.iter().any(|known| **known == *name) || self.resolves_to(name, address).await)
+                // The program may have the address from `/etc/hosts`, or from before this proxy started.
+                && (resolved.iter().any(|known| **known == *name) || Box::pin(self.state.resolver.resolves_to(name, address.ip())).await)
             {
                 return named;
             }
@@ -60,15 +64,6 @@ impl CapturedRoutes<'_> {
     /// A Service has only its virtual address, whatever the real DNS says about its short name.
     fn is_service(self, name: &str) -> bool {
         self.state.names.find(self.shared.snapshot.load().directory(), name).is_some_and(|name| name.is_service)
-    }
-
-    /// The program may have the address from `/etc/hosts`, or from before this proxy started.
-    async fn resolves_to(self, name: &str, address: SocketAddr) -> bool {
-        let resolves = Box::pin(self.state.resolver.resolves_to(name, address.ip())).await;
-        if resolves {
-            self.state.record_resolved(name, address.ip());
-        }
-        resolves
     }
 
     /// Whether the mesh has routes of its own for requests or connections to this host and port.
@@ -148,6 +143,16 @@ impl CapturedRoutes<'_> {
     }
 }
 
+/// The claimed name, else those that the program has looked up for the address. These also prevail over a `Host` that is none of them.
+fn possible_names<'a>(looked_up: &'a [Arc<str>], claim: Option<Claim<'a>>) -> Vec<&'a str> {
+    let looked_up: Vec<_> = looked_up.iter().map(|name| &**name).collect();
+    match claim {
+        Some(Claim::ServerName(name)) => vec![name],
+        Some(Claim::Host(name)) if looked_up.is_empty() || looked_up.contains(&name) => vec![name],
+        Some(Claim::Host(_)) | None => looked_up,
+    }
+}
+
 /// The cluster itself, or if it has no endpoints of its own, one for the original destination.
 ///
 /// # Errors
@@ -167,4 +172,19 @@ pub(crate) async fn original_cluster(
     };
     // The program's own listener is on loopback, which it cannot reach this way.
     shared.requested_hosts.cluster(&cluster.config, family, &authority, (Ipv4Addr::UNSPECIFIED, 0).into()).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_header_only_chooses_among_the_programs_own_lookups() {
+        let looked_up = ["a.bank.test".into(), "www.test".into()];
+        assert_eq!(possible_names(&looked_up, Some(Claim::Host("www.test"))), ["www.test"]);
+        assert_eq!(possible_names(&looked_up, Some(Claim::Host("admin.bank.test"))), ["a.bank.test", "www.test"]);
+        assert_eq!(possible_names(&[], Some(Claim::Host("admin.bank.test"))), ["admin.bank.test"]);
+        // The egress policy has to allow the name that the server selects its site by.
+        assert_eq!(possible_names(&looked_up, Some(Claim::ServerName("other.test"))), ["other.test"]);
+    }
 }

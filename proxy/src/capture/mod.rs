@@ -44,7 +44,7 @@ use crate::{
 
 pub use self::egress::{Egress, Handshake};
 pub(crate) use self::{
-    destination::{CapturedRoutes, original_cluster},
+    destination::{CapturedRoutes, Claim, original_cluster},
     dns::serve_dns,
 };
 

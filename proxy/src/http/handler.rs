@@ -120,6 +120,13 @@ fn receive(
     report: &mut Report,
 ) -> Result<NormalizedRequest, Failure> {
     let (mut head, body) = request.into_parts();
+    // HTTP/1.0 needs no `Host`. The address that a captured program has connected to names the service.
+    if let Some(to) = connection.downstream.destination.as_ref().filter(|_| head.version == Version::HTTP_10)
+        && head.uri.authority().is_none()
+        && let Ok(host) = HeaderValue::try_from(&*to.authority)
+    {
+        head.headers.entry(header::HOST).or_insert(host);
+    }
     let rules = connection.config.request_rules(connection.shared.limits.uri_bytes_max);
     normalize(&mut head, rules).map_err(Failure::Malformed)?;
     let metadata = peer_metadata::take(&mut head.headers);
@@ -383,6 +390,7 @@ fn accept_upgrade(
 
 fn redirect(to: &Redirect, request: &RequestView<'_>) -> Outcome {
     let location = to.location(request.scheme, request.authority, request.path, request.query);
+    let location = location.map_err(Failure::Malformed)?;
     let mut response = plain(to.status, bytes::Bytes::new());
     let location = HeaderValue::try_from(location).map_err(|_| Failure::Malformed(Malformed::Target))?;
     response.headers_mut().insert(header::LOCATION, location);

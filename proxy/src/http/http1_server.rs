@@ -23,6 +23,7 @@ use http1::{
     ResponseContext, first_line, take_request,
 };
 use net::ByteStream;
+use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::WaitForCancellationFuture;
 
 use super::{
@@ -37,6 +38,10 @@ use crate::{body::SharedSocket, upstream::InterimResponses};
 
 /// How long an idle connection that drains waits for a last request.
 const DRAIN_GRACE: Duration = Duration::from_secs(1);
+/// A FIN that follows a request within this time belongs to it: the client has half-closed, or needs no response. A later one cancels it.
+const PROMPT_FIN_WINDOW: Duration = Duration::from_millis(250);
+/// How long such a request waits for its response to begin. It may have been cancelled after all.
+const PROMPT_FIN_GRACE: Duration = Duration::from_secs(5);
 
 /// Serves requests until the connection closes.
 pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) -> io::Result<()> {
@@ -56,7 +61,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
         searched: 0,
         outgoing: Outgoing::default(),
         ended: false,
-        may_half_close: false,
+        fin: ClientFin::Cancels,
         interim: Arc::default(),
         timer: DeadlineTimer::after(connection.idle_timeout()),
         connection,
@@ -105,6 +110,18 @@ enum AfterResponse {
     Tunnel(Box<Tunnel>),
 }
 
+/// What the client's FIN means for its current request. A half-close and a close look the same.
+enum ClientFin {
+    /// At a gateway, as in nginx.
+    Cancels,
+    /// After its last request, a client may half-close and wait for the response (RFC 9112, section 9.6).
+    HalfCloses,
+    /// It depends on the time since the request was read completely.
+    Undecided { request_read: Option<Instant> },
+    /// It has arrived within [`PROMPT_FIN_WINDOW`].
+    WasPrompt(Pin<Box<Sleep>>),
+}
+
 struct Server {
     connection: Arc<HttpConnection>,
     shared: Arc<SharedSocket>,
@@ -114,9 +131,7 @@ struct Server {
     outgoing: Outgoing,
     /// Whether the whole response was added to `outgoing`.
     ended: bool,
-    /// After its last request, a client may close its half of the connection and still wait for the response (RFC 9112, section
-    /// 9.6). As nginx does, a gateway takes that for a client that has gone.
-    may_half_close: bool,
+    fin: ClientFin,
     interim: Arc<InterimResponses>,
     timer: DeadlineTimer,
 }
@@ -183,7 +198,11 @@ impl Server {
         let RequestHead { parts, length, keep_alive, expects_continue } = head;
         let to = ResponseContext { method: parts.method.clone(), version: parts.version };
         let body = self.shared.begin(length, expects_continue);
-        self.may_half_close = !keep_alive && !self.connection.config.edge;
+        self.fin = match (self.connection.config.edge, keep_alive) {
+            (true, _) => ClientFin::Cancels,
+            (false, false) => ClientFin::HalfCloses,
+            (false, true) => ClientFin::Undecided { request_read: None },
+        };
         self.timer.set(self.connection.idle_timeout());
         let response = {
             let request = Request::from_parts(parts, body);
@@ -209,11 +228,23 @@ impl Server {
         self.respond(response, &to, keep_alive, access).await
     }
 
-    /// Waits until the client no longer wants the response. One that has closed its half has the idle timeout.
+    /// Waits until the client no longer wants the response.
     fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        match ready!(self.shared.poll_disconnected(cx)) {
-            Ok(()) if self.may_half_close => self.timer.poll(cx),
-            _ => Poll::Ready(()),
+        if let ClientFin::Undecided { request_read: read @ None } = &mut self.fin {
+            *read = self.shared.is_request_read().then(Instant::now);
+        }
+        if ready!(self.shared.poll_disconnected(cx)).is_err() {
+            return Poll::Ready(());
+        }
+        if let ClientFin::Undecided { request_read } = self.fin
+            && request_read.is_none_or(|read| read.elapsed() < PROMPT_FIN_WINDOW)
+        {
+            self.fin = ClientFin::WasPrompt(Box::pin(sleep(PROMPT_FIN_GRACE)));
+        }
+        match &mut self.fin {
+            ClientFin::HalfCloses => self.timer.poll(cx),
+            ClientFin::WasPrompt(grace) => grace.as_mut().poll(cx),
+            ClientFin::Cancels | ClientFin::Undecided { .. } => Poll::Ready(()),
         }
     }
 
@@ -253,6 +284,10 @@ impl Server {
         access: &mut RequestAuthorization,
     ) -> io::Result<AfterResponse> {
         let (head, mut body) = response.into_parts();
+        if matches!(self.fin, ClientFin::WasPrompt(_)) {
+            // If the client has closed its socket, it resets the connection when the response arrives.
+            self.fin = ClientFin::HalfCloses;
+        }
         // The endpoint may continue reading the request while it responds.
         let readable = body.is_streaming() || self.shared.finish_request();
         let keep_alive = keep_alive && readable && !self.connection.drains();

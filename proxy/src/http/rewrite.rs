@@ -52,7 +52,7 @@ impl Rewrite<'_> {
 
     fn path(&self, request: &mut Request<RequestBody>) -> Result<(), Failure> {
         let Some(rewrite) = &self.forward.path else { return Ok(()) };
-        let path = rewrite.apply(request.uri().path());
+        let path = rewrite.apply(request.uri().path()).map_err(Failure::Malformed)?;
         let slash = if path.starts_with('/') { "" } else { "/" };
         let target = match request.uri().query() {
             Some(query) => format!("{slash}{path}?{query}"),

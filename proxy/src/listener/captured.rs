@@ -14,7 +14,11 @@ use tokio::{
 use xds::{TransportProtocol, without_port};
 
 use super::detect::{LINE_TIMEOUT, START_BYTES_MAX, peek_until, read_start, transport_protocol};
-use crate::{capture::CapturedRoutes, downstream::Destination, tcp::Attempt};
+use crate::{
+    capture::{CapturedRoutes, Claim},
+    downstream::Destination,
+    tcp::Attempt,
+};
 
 /// The detected protocol of a captured connection.
 pub(super) enum DetectedProtocol {
@@ -45,7 +49,8 @@ pub(super) async fn detect(
         None => (false, None),
     };
     let destination = match claimed {
-        Some(name) => routes.named(called, Some(&name)).await,
+        Some(name) if is_http => routes.named(called, Some(Claim::Host(&name))).await,
+        Some(name) => routes.named(called, Some(Claim::ServerName(&name))).await,
         None => assumed.clone(),
     };
     if is_http && !routes.is_opaque(&destination).await {

@@ -49,12 +49,16 @@ impl<'a, S: ByteStream> Relayed<'a, S> {
                 cx.waker().wake_by_ref();
                 Poll::Pending
             }
-            Poll::Pending if self.backlog.is_none() => {
-                self.backlog = self.backlogs.map(TaskTracker::token);
-                Poll::Pending
-            }
-            written => written,
+            Poll::Pending => self.backlogged(),
+            written @ Poll::Ready(_) => written,
         }
+    }
+
+    fn backlogged<T>(&mut self) -> Poll<T> {
+        if self.backlog.is_none() {
+            self.backlog = self.backlogs.map(TaskTracker::token);
+        }
+        Poll::Pending
     }
 }
 
@@ -82,13 +86,16 @@ impl<S: ByteStream> AsyncWrite for Relayed<'_, S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = ready!(self.write(cx, AsyncWrite::poll_flush));
-        self.backlog = None;
+        // Once the proxy waits for the backlogs, a flush between two writes must not end that wait.
+        self.backlog.take_if(|backlog| !backlog.task_tracker().is_closed());
         Poll::Ready(flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // It fails if the peer has gone, which reading shows as well.
-        let _gone = ready!(Pin::new(&mut self.stream).poll_shutdown(cx));
+        // Its error means that the peer has gone, which reading shows as well.
+        if Pin::new(&mut self.stream).poll_shutdown(cx).is_pending() {
+            return self.backlogged();
+        }
         self.stream.reset_on_close(false);
         self.backlog = None;
         Poll::Ready(Ok(()))

@@ -85,6 +85,10 @@ impl RevokeArgs {
         }
         writeln!(out, "Connected proxies and members reject them within a second.")?;
         let account = account.as_deref().unwrap_or("NAMESPACE/SERVICE_ACCOUNT");
+        // Users and hosts do not join by a workload's token.
+        if account.split('/').next() == Some(types::SYSTEM_NAMESPACE) {
+            return Ok(());
+        }
         Ok(writeln!(
             out,
             "To let the workload rejoin, create a join token and start its proxy with it:\n  meshstore cluster token create {account} > token"

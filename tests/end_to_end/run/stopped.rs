@@ -116,3 +116,10 @@ async fn a_start_is_announced_or_times_out() {
     let failure = host.run(&format!("meshstore run --service shop {flags} -- true")).await.unwrap_err();
     assert!(failure.contains("--start-timeout"), "{failure}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_inherits_an_ignored_hangup() {
+    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    host.start("server", "meshstore server");
+    host.expect("nohup meshstore run --service shop -- sh -c 'kill -HUP $$; echo alive'", "alive").await;
+}

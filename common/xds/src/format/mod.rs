@@ -18,6 +18,10 @@ use super::{
     wire::{XdsError, inline, reject_unread_fields},
 };
 
+/// The most that one format, one set of header changes or one rewrite copies from a request. A short format can repeat a long header
+/// thousands of times.
+pub(crate) const EXPANDED_BYTES_MAX: usize = 256 << 10;
+
 /// A string with operators.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Format(Vec<Part>);
@@ -84,14 +88,24 @@ impl Format {
 
     /// The text for a record. `missing` stands for values that it does not have.
     pub(crate) fn text(&self, record: &Record, missing: &str) -> String {
+        let mut budget = EXPANDED_BYTES_MAX;
+        self.text_within(record, missing, &mut budget)
+    }
+
+    /// Subtracts what the operators copy from `budget`. Once that is used up, the other values are missing.
+    pub(crate) fn text_within(&self, record: &Record, missing: &str, budget: &mut usize) -> String {
         let mut text = String::new();
         for part in &self.0 {
             match part {
                 Part::Text(literal) => text.push_str(literal),
+                Part::Operator(..) if *budget == 0 => text.push_str(missing),
                 Part::Operator(operator, length) => match operator.find(record) {
                     OperatorValue::Missing => text.push_str(missing),
                     OperatorValue::Number(number) => text.push_str(&number.to_string()),
-                    OperatorValue::Text(found) => text.push_str(truncated(&found, *length)),
+                    OperatorValue::Text(found) => {
+                        *budget = budget.saturating_sub(found.len());
+                        text.push_str(truncated(&found, *length));
+                    }
                 },
             }
         }

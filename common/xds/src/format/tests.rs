@@ -90,3 +90,21 @@ fn json_keeps_the_types_of_values() {
     format.omit_empty = true;
     assert_eq!(line(&format), "{\"request\":{\"id\":\"id=r-1\"},\"status\":503}\n");
 }
+
+#[test]
+fn header_changes_share_one_budget() {
+    use proto::envoy::config::core::v3::{HeaderValue, HeaderValueOption};
+    // Each value copies two fifths of the budget.
+    let value = "%REQ(x-request-id)%".repeat(EXPANDED_BYTES_MAX * 2 / 5 / "r-1".len());
+    let add = ["a", "b", "c"].map(|key| HeaderValueOption {
+        header: Some(HeaderValue { key: key.into(), value: value.clone(), ..HeaderValue::default() }),
+        ..HeaderValueOption::default()
+    });
+    let mut headers = HeaderMap::new();
+    headers.insert("c", "sent".parse().expect("a value"));
+    let record = record();
+    crate::mutation::Mutations::compile(add.into(), Vec::new())
+        .expect("valid")
+        .apply_with(&mut headers, |_| Some(&record));
+    assert_eq!(["a", "b", "c"].map(|name| headers.contains_key(name)), [true, true, false]);
+}

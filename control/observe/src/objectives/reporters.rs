@@ -29,7 +29,7 @@ impl<'a> Reporters<'a> {
         Self { host, namespace, endpoints: observe.description.service_accounts(host), gateways: gateways.collect() }
     }
 
-    /// Whether `is_regression` holds for the confirmed reports, and also without those of any one sidecar that calls the service.
+    /// Whether `is_regression` holds for the confirmed reports, and also without those of any one [party](Self::party) that calls the service.
     /// The exception is a caller of the SLO's namespace that is the service's only one: the route affects no other.
     pub(super) fn agree(&self, reports: TrafficResponse, is_regression: impl Fn(TrafficResponse) -> bool) -> bool {
         let callers_of = |reports: &TrafficResponse| {
@@ -40,15 +40,22 @@ impl<'a> Reporters<'a> {
         let callers = callers_of(&reports);
         let is_exempt =
             |account: &String| self.gateways.contains(account) || (has_one_caller && self.is_of_own_namespace(account));
-        let without = |account: &String| {
+        let without = |party: &str| {
+            let belongs = |account: &String| self.party(account) == party && !self.gateways.contains(account);
             let mut others = reports.clone();
-            others.edges.retain(|edge| edge.inbound || caller(edge) != *account);
+            others.edges.retain(|edge| edge.inbound || !belongs(&caller(edge)));
             // Its requests then count as the service's sidecars report them.
-            others.reporting.retain(|reporting| reporting != account);
+            others.reporting.retain(|account| !belongs(account));
             others
         };
-        let mut doubted = callers.iter().filter(|account| !is_exempt(account));
-        is_regression(reports.clone()) && doubted.all(|account| is_regression(without(account)))
+        let doubted: BTreeSet<_> =
+            callers.iter().filter(|account| !is_exempt(account)).map(|account| self.party(account)).collect();
+        is_regression(reports.clone()) && doubted.into_iter().all(|party| is_regression(without(party)))
+    }
+
+    /// An account of the SLO's namespace, or the whole of another namespace, whose hosts and editors can make up accounts.
+    fn party<'b>(&self, account: &'b str) -> &'b str {
+        account.split('/').next().filter(|namespace| *namespace != self.namespace).unwrap_or(account)
     }
 
     /// Keeps the reports of the service's sidecars, of gateways, and of the callers that the service has served. If it has served
@@ -130,7 +137,9 @@ mod tests {
             ("shop/a 500, shop/a 500 bank/pay", true),
             ("edge/in 503", true),
             ("bank/a 503, bank/a 200 bank/pay", true),
-            ("shop/a 503, shop/a 200 bank/pay, shop/b 503, shop/b 200 bank/pay", true),
+            ("shop/a 503, shop/a 200 bank/pay, blog/b 503, blog/b 200 bank/pay", true),
+            ("bank/a 503, bank/a 200 bank/pay, bank/b 503, bank/b 200 bank/pay", true),
+            ("shop/a 503, shop/a 200 bank/pay, shop/b 503, shop/b 200 bank/pay", false),
             ("shop/a 503", false),
             ("bank/a 503, shop/b 200", false),
             ("shop/a 503, shop/a 200 bank/pay", false),

@@ -176,7 +176,11 @@ fn check_ports(check: &mut Check, entry: &ServiceEntry) {
         }
         check.port_name(format_args!("{field}.name"), &port.name);
         if !port.is_tcp() {
-            check.warn(format_args!("{field}.protocol"), TCP_ONLY, "");
+            check.warn(
+                format_args!("{field}.protocol"),
+                TCP_ONLY,
+                "declare it as TCP, which allows UDP to that port as well",
+            );
         } else if !port.protocol.is_empty() {
             check.protocol(format_args!("{field}.protocol"), &port.protocol);
         }

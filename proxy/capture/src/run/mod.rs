@@ -35,6 +35,9 @@ pub(crate) use self::namespace_holder::{SYSTEM_PATH, run_with_input};
 pub use self::network::{NetworkNamespace, NetworkSettings};
 use self::{processes::ProgramProcess, signals::Signals};
 
+/// Time for the proxy to deregister the workload, when a signal cuts its drain short.
+const ABORT_DELAY: Duration = Duration::from_secs(3);
+
 /// The processes that `meshstore run` starts besides the program.
 #[derive(Debug, clap::Subcommand)]
 pub enum HelperProcess {
@@ -99,6 +102,7 @@ pub async fn run(
     };
     let status = match child {
         Ok(Some(child)) => {
+            signals.open_rest();
             if !is_server {
                 program.registered.cancel();
             }
@@ -116,7 +120,11 @@ pub async fn run(
         // The program has exited, so a later failure of its proxy no longer matters.
         tokio::select! {
             _exited = &mut proxy => {}
-            () = signals.terminated() => proxy.abort(),
+            () = signals.terminated() => {
+                // It may be the signal that has ended the program: a terminal sends it to both.
+                let _exited = timeout(ABORT_DELAY, &mut proxy).await;
+                proxy.abort();
+            }
         }
     }
     tasks.shutdown().await;

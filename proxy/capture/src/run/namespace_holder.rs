@@ -45,6 +45,26 @@ pub(super) const READY_WITH_IPV6: &str = "ready with IPv6";
 /// The request for sockets of IPv6. Any other text is one for IPv4.
 pub(super) const IPV6_SOCKETS: &str = "IPv6 sockets";
 
+/// The settings below `/proc/sys/net` that operators tune for servers. A new network namespace starts with the kernel's defaults.
+const INHERITED_SYSCTLS: [&str; 8] = [
+    "core/somaxconn",
+    "ipv4/ip_local_port_range",
+    "ipv4/ip_local_reserved_ports",
+    "ipv4/ip_unprivileged_port_start",
+    "ipv4/tcp_keepalive_intvl",
+    "ipv4/tcp_keepalive_probes",
+    "ipv4/tcp_keepalive_time",
+    "ipv4/tcp_max_syn_backlog",
+];
+
+/// Their values in this process's network namespace, each as `PATH=VALUE`.
+pub(super) fn inherited_sysctls() -> impl Iterator<Item = String> {
+    INHERITED_SYSCTLS.into_iter().filter_map(|name| {
+        let path = format!("/proc/sys/net/{name}");
+        Some(format!("{path}={}", fs::read_to_string(&path).ok()?.trim()))
+    })
+}
+
 /// The arguments of the namespace holder.
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -68,6 +88,9 @@ pub struct Args {
     /// A file or directory that the program must not read
     #[arg(long)]
     hide: Vec<PathBuf>,
+    /// A setting of the host's network namespace, as PATH=VALUE
+    #[arg(long)]
+    sysctl: Vec<String>,
 }
 
 /// Configures the namespace, and holds it while the process at the other end of standard input lives.
@@ -109,6 +132,10 @@ fn transparent_socket(domain: Domain) -> io::Result<Socket> {
 
 /// Sets up the namespace. Returns the first message, with the files in the order in which `NetworkNamespace` takes them.
 fn prepare(args: &Args) -> anyhow::Result<(&'static str, Vec<OwnedFd>)> {
+    for (path, value) in args.sysctl.iter().filter_map(|sysctl| sysctl.split_once('=')) {
+        // In a container, `/proc/sys` may be read-only.
+        let _default = fs::write(path, value);
+    }
     let has_interface = run_with_input("ip", &["-batch", "-"], rules::INTERFACE_COMMANDS).is_ok();
     run_with_input("ip", &["-batch", "-"], &rules::ipv4_commands(&args.addresses, has_interface))?;
     let has_ipv6 = match run_with_input("ip", &["-6", "-batch", "-"], &rules::ipv6_commands(args.ipv6)) {

@@ -28,7 +28,7 @@ use types::{ClusterDomain, Namespace};
 use super::{
     addresses::{self, CALLER, CALLER_V6, OWN_V6},
     datagrams, handshakes,
-    namespace_holder::{IPV6_SOCKETS, READY, READY_WITH_IPV6},
+    namespace_holder::{IPV6_SOCKETS, READY, READY_WITH_IPV6, inherited_sysctls},
     packets::PacketWriter,
     processes,
     rules::INBOUND_MARK,
@@ -125,6 +125,7 @@ impl NetworkNamespace {
         for path in hidden {
             command.arg("--hide").arg(path);
         }
+        command.args(inherited_sysctls().map(|sysctl| format!("--sysctl={sysctl}")));
         let addresses = addresses::of_host(preferred_addresses);
         command.args(addresses.iter().map(|address| format!("--address={address}")));
         let api_mount_point = tempfile::Builder::new().prefix("meshstore-run-").tempdir()?;

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rustix::process::{Pid, Signal, getpid, getsid, kill_process};
+use rustix::process::{Pid, Signal, getpid, kill_process};
 use tokio::{process::Child, time::sleep};
 
 use super::signals::is_from_terminal;
@@ -116,12 +116,18 @@ fn is_in(process: Pid, netns: &Path) -> bool {
 /// The processes of a namespace that have left our session, without their children.
 fn daemons(netns: &Path) -> Vec<Pid> {
     let mut detached = members(netns);
-    detached.retain(|process| getsid(Some(*process)) != getsid(None));
+    let session = status_field(getpid(), "NSsid:");
+    detached.retain(|process| status_field(*process, "NSsid:").is_some_and(|other| Some(other) != session));
     let is_top = |process: &Pid| parent_of(*process).is_none_or(|parent| !detached.contains(&parent));
     detached.iter().copied().filter(is_top).collect()
 }
 
 fn parent_of(process: Pid) -> Option<Pid> {
+    Pid::from_raw(status_field(process, "PPid:")?.parse().ok()?)
+}
+
+/// The first value of a field of `/proc/PID/status`. It also has sessions and groups whose leader is in another PID namespace, whose ID is 0 here.
+pub(super) fn status_field(process: Pid, name: &str) -> Option<String> {
     let status = fs::read_to_string(format!("/proc/{}/status", process.as_raw_nonzero())).ok()?;
-    Pid::from_raw(status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()?)
+    Some(status.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.to_owned())
 }

@@ -3,18 +3,21 @@
 use std::{future::poll_fn, io, task::Poll};
 
 use rustix::{
-    process::{Signal, getpgrp},
+    process::{Signal, getpgrp, getpid},
     termios::tcgetpgrp,
 };
 use tokio::signal::unix::{Signal as Source, SignalKind, signal};
 
+use super::processes::status_field;
+
 /// The signals that a supervisor or an operator sends. Those of faults, of job control and of this process's own limits are not
 /// the program's.
-const PASSED_ON: [Signal; 12] = [
+const PASSED_ON: [Signal; 13] = [
     Signal::TERM,
     Signal::INT,
     Signal::QUIT,
     Signal::HUP,
+    Signal::ABORT,
     Signal::USR1,
     Signal::USR2,
     Signal::WINCH,
@@ -29,14 +32,23 @@ const PASSED_ON: [Signal; 12] = [
 pub(super) struct Signals(Vec<(Signal, Source)>);
 
 impl Signals {
+    /// An ignored SIGHUP, as under `nohup`, stays so until [`Self::open_rest`], so that the program inherits that.
     pub(super) fn open() -> io::Result<Self> {
-        let open = |number: Signal| Ok((number, signal(SignalKind::from_raw(number.as_raw()))?));
-        PASSED_ON.into_iter().map(open).collect::<io::Result<_>>().map(Self)
+        let ignored = status_field(getpid(), "SigIgn:").and_then(|mask| u64::from_str_radix(&mask, 16).ok());
+        let ignores_hangup = ignored.is_some_and(|mask| mask & (1 << (Signal::HUP.as_raw() - 1)) != 0);
+        let handled = PASSED_ON.into_iter().filter(|signal| *signal != Signal::HUP || !ignores_hangup);
+        handled.map(open).collect::<io::Result<_>>().map(Self)
+    }
+
+    /// Handles all signals, once the program runs. It may have a handler for one that it has inherited as ignored.
+    pub(super) fn open_rest(&mut self) {
+        let is_open = self.0.iter().any(|(signal, _)| *signal == Signal::HUP);
+        self.0.extend((!is_open).then(|| open(Signal::HUP).ok()).flatten());
     }
 
     /// Waits for a termination signal, while there is no program.
     pub(super) async fn terminated(&mut self) {
-        while !matches!(self.next().await, Signal::TERM | Signal::INT | Signal::HUP) {}
+        while !matches!(self.next().await, Signal::TERM | Signal::INT | Signal::HUP | Signal::ABORT) {}
     }
 
     /// The next signal for the program.
@@ -48,6 +60,10 @@ impl Signals {
         })
         .await
     }
+}
+
+fn open(number: Signal) -> io::Result<(Signal, Source)> {
+    Ok((number, signal(SignalKind::from_raw(number.as_raw()))?))
 }
 
 /// Whether a signal may come from the terminal, such as Ctrl-C, which sends it to all processes in its foreground.

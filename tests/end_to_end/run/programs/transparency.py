@@ -148,9 +148,12 @@ class Cases:
         return head(connection), response(connection)
 
     def half_closed_request(host):
-        connection = request(host, b"/", b"Connection: close\r\n")
-        connection.shutdown(socket.SHUT_WR)
-        return response(connection)
+        def with_header(header):
+            connection = request(host, b"/", header)
+            connection.shutdown(socket.SHUT_WR)
+            return response(connection)
+
+        return with_header(b"Connection: close\r\n"), with_header(b"")
 
     def upgrade(host):
         connection = request(host, b"/upgrade", b"Connection: Upgrade\r\nUpgrade: SPDY/3.1\r\n")

@@ -24,7 +24,7 @@ message! {
         envoy_debug_headers: Option<Disabled>,
         /// Has no effect: peer metadata headers never leave the mesh.
         metadata_exchange_headers: Option<MetadataExchange>,
-        /// Has no effect: proxies write header names in lower case.
+        /// Has no effect: the built-in proxy always preserves the case of header names, and Envoy never does.
         preserve_http1_header_case: bool,
         /// Whether a route that rewrites the host puts the original one into `x-forwarded-host`. Default: off.
         x_forwarded_host: Option<Enabled>,
@@ -135,7 +135,7 @@ impl ProxyHeaders {
             check.header_text(format_args!("{field}.server.value"), &server.value);
         }
         if self.preserve_http1_header_case {
-            let message = "this has no effect here: proxies write header names in lower case, as HTTP/2 does";
+            let message = "this has no effect: the built-in proxy always preserves header case, and Envoy never does";
             check.warn(format_args!("{field}.preserveHttp1HeaderCase"), message, "");
         }
     }

@@ -41,6 +41,15 @@ struct MergedRules {
 }
 
 impl Usage {
+    /// Whether the resource is of a kind that adds to the usage.
+    pub fn counts(resource: &Resource) -> bool {
+        use Spec::{DestinationRule, GrpcRoute, HttpRoute, Service, ServiceEntry, VirtualService};
+        matches!(
+            resource.spec,
+            Service(_) | ServiceEntry(_) | DestinationRule(_) | VirtualService(_) | HttpRoute(_) | GrpcRoute(_)
+        )
+    }
+
     /// The usage of `namespace`. `mesh` has the resources of all namespaces, since a rule may name any host. Counting ends soon
     /// after twice the quota, which bounds its own cost.
     pub fn of(namespace: &str, mesh: &[&Resource], domain: &ClusterDomain) -> Self {
@@ -48,6 +57,11 @@ impl Usage {
         let clusters = own().flat_map(|resource| ports_by_host(resource, domain)).map(|(_, ports)| ports.max(1)).sum();
         let mut usage = Self { clusters, ..Self::default() };
         let hosts = Hosts::new(mesh, domain);
+        let delegates: Delegates<'_> = mesh
+            .iter()
+            .filter(|resource| matches!(&resource.spec, Spec::VirtualService(service) if service.is_delegate()))
+            .map(|resource| ((resource.id.namespace.as_str(), resource.id.name.as_str()), *resource))
+            .collect();
         let mut rules = BTreeMap::<String, MergedRules>::new();
         for resource in own() {
             if usage.clusters > 2 * CLUSTERS_MAX || usage.bytes > 2 * BYTES_MAX {
@@ -63,11 +77,9 @@ impl Usage {
                     usage.bytes += entry.endpoints.len() * entry.hosts.len() * entry.ports.len() * ENDPOINT_BYTES;
                 }
                 Spec::VirtualService(_) | Spec::HttpRoute(_) | Spec::GrpcRoute(_) => {
-                    let json = resource.to_json();
-                    let route: Value = serde_json::from_str(&json).unwrap_or_default();
+                    let route = json_of(resource);
                     let copies = routed_hosts(&route, namespace, domain).map(|host| hosts.ports(&host)).sum::<usize>();
-                    let mut bytes = json.len();
-                    add_regex_bytes(&route, &mut bytes);
+                    let bytes = route_bytes(&route, namespace, &delegates);
                     usage.bytes = usage.bytes.saturating_add(bytes.saturating_mul(copies.max(1)));
                 }
                 _ => {}
@@ -117,6 +129,73 @@ impl Hosts {
         };
         ports.max(1)
     }
+}
+
+/// By namespace and name.
+type Delegates<'a> = BTreeMap<(&'a str, &'a str), &'a Resource>;
+
+fn json_of(resource: &Resource) -> Value {
+    serde_json::from_str(&resource.to_json()).unwrap_or_default()
+}
+
+/// The size of an entry of a route, with its compiled regular expressions.
+struct EntrySize {
+    /// At least 1. Each becomes an xDS route with its own copy of the action.
+    matches: usize,
+    match_bytes: usize,
+    action_bytes: usize,
+}
+
+impl EntrySize {
+    fn of(entry: &Value) -> Self {
+        let mut size = Self { matches: 1, match_bytes: 0, action_bytes: 0 };
+        for (name, value) in entry.as_object().into_iter().flatten() {
+            let is_match = name == "match" || name == "matches";
+            let bytes = if is_match { &mut size.match_bytes } else { &mut size.action_bytes };
+            *bytes += value.to_string().len();
+            add_regex_bytes(value, bytes);
+            if is_match {
+                size.matches = value.as_array().map_or(1, |matches| matches.len().max(1));
+            }
+        }
+        size
+    }
+
+    /// An entry of a delegate, below each match of this one and with its settings.
+    fn with_delegated(&self, inner: &Self) -> Self {
+        Self {
+            matches: self.matches * inner.matches,
+            match_bytes: self.match_bytes * inner.matches + inner.match_bytes * self.matches,
+            action_bytes: self.action_bytes + inner.action_bytes,
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        self.action_bytes.saturating_mul(self.matches).saturating_add(self.match_bytes)
+    }
+}
+
+fn entries(route: &Value) -> impl Iterator<Item = &Value> {
+    ["http", "tls", "tcp", "rules"].into_iter().filter_map(|list| route["spec"][list].as_array()).flatten()
+}
+
+/// The bytes of the xDS routes for one port, with those of delegates.
+fn route_bytes(route: &Value, namespace: &str, delegates: &Delegates<'_>) -> usize {
+    let mut bytes = 0_usize;
+    for entry in entries(route) {
+        let size = EntrySize::of(entry);
+        let named = |field: &str| entry["delegate"][field].as_str().filter(|text| !text.is_empty());
+        let delegate = named("name").and_then(|name| delegates.get(&(named("namespace").unwrap_or(namespace), name)));
+        let delegate = delegate.map(|delegate| json_of(delegate)).unwrap_or_default();
+        let copies = entries(&delegate).map(|inner| size.with_delegated(&EntrySize::of(inner)).bytes());
+        for more in copies.chain([size.bytes()]) {
+            bytes = bytes.saturating_add(more);
+            if bytes > 2 * BYTES_MAX {
+                return bytes;
+            }
+        }
+    }
+    bytes
 }
 
 /// The hosts of a virtual service, or the parents and host names of a route of the Gateway API.
@@ -214,8 +293,15 @@ mod tests {
         )
     }
 
+    fn large_body(matches: usize) -> (&'static str, String) {
+        let response = format!("{{status: 200, body: {{string: {}}}}}", "a".repeat(100_000));
+        let matches = list(matches, |port| format!("{{port: {port}}}"));
+        ("VirtualService", format!("{{hosts: [r0], http: [{{match: [{matches}], directResponse: {response}}}]}}"))
+    }
+
     #[test]
     fn an_ordinary_service_is_within_the_quota() {
+        assert_eq!(excess(&[large_body(10)]), None);
         assert_eq!(excess(&[service(3), subsets("r0", 5), hashing("maglev: {}"), matches(100, "/a/[0-9]+/")]), None);
     }
 
@@ -229,10 +315,23 @@ mod tests {
             (vec![service(100), hashing("maglev: {}")], "hashing"),
             (vec![matches(40, ".{500}")], "regular expressions"),
             (vec![service(100), matches(1, ".{500}")], "regular expressions"),
+            (vec![large_body(1000)], "bytes of routes"),
         ] {
             let excess = excess(&resources);
             assert!(excess.as_ref().is_some_and(|excess| excess.contains(unit)), "{unit}: {excess:?}");
         }
+    }
+
+    #[test]
+    fn a_delegate_counts_for_each_entry_that_delegates_to_it() {
+        let (kind, with_hosts) = matches(1, ".{500}");
+        let delegate = (kind, with_hosts.replace("hosts: [r0], ", ""));
+        let root = |entries| {
+            let entry = |number| format!("{{match: [{{port: {number}}}], delegate: {{name: r0}}}}");
+            (kind, format!("{{hosts: [web], http: [{}]}}", list(entries, entry)))
+        };
+        assert_eq!(excess(&[delegate.clone(), root(1)]), None);
+        assert!(excess(&[delegate, root(100)]).is_some());
     }
 
     #[test]

@@ -288,8 +288,14 @@ fn headers(check: &mut Check, field: &str, headers: Option<&Headers>) {
     operations(check, &format!("{field}.response"), response.as_ref(), false);
 }
 
+/// Source: Envoy's limit for `request_headers_to_add`.
+const ADDED_HEADERS_MAX: usize = 1000;
+
 fn operations(check: &mut Check, field: &str, operations: Option<&HeaderOperations>, is_request: bool) {
     let Some(HeaderOperations { set, add, remove }) = operations else { return };
+    if set.len() + add.len() > ADDED_HEADERS_MAX {
+        check.issue(field, format!("set and add may have at most {ADDED_HEADERS_MAX} headers together"), "");
+    }
     for (name, value) in set {
         let field = format!("{field}.set.{name}");
         if is_request && is_authority(name) {

@@ -1,0 +1,91 @@
+//! Admits the calls that parse and validate configuration. A few bytes of YAML can take a second of CPU time, also in a dry run.
+
+use std::{collections::HashMap, sync::Arc};
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tonic::Status;
+use types::{SpiffeId, UserRole};
+
+/// Calls of all editors and viewers that run at a time.
+const RUNNING_MAX: usize = 2;
+/// Calls of one user: one runs, and the others wait.
+const USER_CALLS_MAX: usize = 32;
+
+/// The queues of editors and viewers. Administrators do not wait behind them. Clones share them.
+#[derive(Clone, Debug)]
+pub(crate) struct Admission {
+    /// Each call holds a reference to the semaphore of its user.
+    users: Arc<Mutex<HashMap<SpiffeId, Arc<Semaphore>>>>,
+    running: Arc<Semaphore>,
+}
+
+impl Default for Admission {
+    fn default() -> Self {
+        Self { users: Arc::default(), running: Arc::new(Semaphore::new(RUNNING_MAX)) }
+    }
+}
+
+impl Admission {
+    /// Runs a call of `user` when it is its turn. Once begun, it runs to its end, since its blocking work cannot be cancelled.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        user: &SpiffeId,
+        call: impl Future<Output = Result<T, Status>> + Send + 'static,
+    ) -> Result<T, Status> {
+        let Some((UserRole::Editor | UserRole::Viewer, _)) = user.user() else { return call.await };
+        let turn = self.queue_of(user)?.acquire_owned().await;
+        let slot = Arc::clone(&self.running).acquire_owned().await;
+        let admitted = tokio::spawn(async move {
+            let _permits = (turn, slot);
+            call.await
+        });
+        admitted.await.map_err(|error| Status::internal(error.to_string()))?
+    }
+
+    fn queue_of(&self, user: &SpiffeId) -> Result<Arc<Semaphore>, Status> {
+        let mut users = self.users.lock();
+        users.retain(|_, queue| Arc::strong_count(queue) > 1);
+        let queue = users.entry(user.clone()).or_insert_with(|| Arc::new(Semaphore::new(1)));
+        if Arc::strong_count(queue) > USER_CALLS_MAX {
+            let text = format!("{user} has {USER_CALLS_MAX} calls in progress: try again when they have ended");
+            return Err(Status::resource_exhausted(text));
+        }
+        Ok(Arc::clone(queue))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use futures_util::poll;
+    use tonic::Code;
+
+    use super::*;
+
+    fn user(account: &str) -> SpiffeId {
+        SpiffeId::parse(&format!("spiffe://cluster.local/ns/meshstore-system/sa/{account}")).expect("valid")
+    }
+
+    #[tokio::test]
+    async fn one_user_delays_only_its_own_calls() {
+        let admission = Admission::default();
+        let editor = user("editor-a");
+        let mut cancelled = Box::pin(admission.run(&editor, pending::<Result<(), _>>()));
+        assert!(poll!(&mut cancelled).is_pending());
+        drop(cancelled);
+
+        let mut waiting = Vec::new();
+        for _ in 1..USER_CALLS_MAX {
+            waiting.push(Box::pin(admission.run(&editor, ready(Ok(())))));
+            assert!(poll!(waiting.last_mut().expect("a call")).is_pending());
+        }
+        let beyond = admission.run(&editor, ready(Ok(()))).await;
+        assert_eq!(beyond.map_err(|status| status.code()), Err(Code::ResourceExhausted));
+        for other in ["editor-b", "admin"] {
+            admission.run(&user(other), ready(Ok(()))).await.expect(other);
+        }
+        assert!(poll!(&mut waiting[0]).is_pending(), "the cancelled call still has the turn");
+    }
+}
