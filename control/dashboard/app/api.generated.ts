@@ -291,6 +291,6 @@ exports: Array<string>,
  */
 ledgerSize: number,
 /**
- * Everything that needs attention.
+ * Its problems, as messages.
  */
 problems: Array<string>, };
