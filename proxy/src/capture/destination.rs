@@ -143,13 +143,14 @@ impl CapturedRoutes<'_> {
     }
 }
 
-/// The claimed name, else those that the program has looked up for the address. These also prevail over a `Host` that is none of them.
+/// The claimed name, else those that the program has looked up for the address. The latest prevails over a `Host` that is none of them.
 fn possible_names<'a>(looked_up: &'a [Arc<str>], claim: Option<Claim<'a>>) -> Vec<&'a str> {
     let looked_up: Vec<_> = looked_up.iter().map(|name| &**name).collect();
     match claim {
         Some(Claim::ServerName(name)) => vec![name],
         Some(Claim::Host(name)) if looked_up.is_empty() || looked_up.contains(&name) => vec![name],
-        Some(Claim::Host(_)) | None => looked_up,
+        Some(Claim::Host(_)) => looked_up.into_iter().take(1).collect(),
+        None => looked_up,
     }
 }
 
@@ -182,7 +183,7 @@ mod tests {
     fn a_host_header_only_chooses_among_the_programs_own_lookups() {
         let looked_up = ["a.bank.test".into(), "www.test".into()];
         assert_eq!(possible_names(&looked_up, Some(Claim::Host("www.test"))), ["www.test"]);
-        assert_eq!(possible_names(&looked_up, Some(Claim::Host("admin.bank.test"))), ["a.bank.test", "www.test"]);
+        assert_eq!(possible_names(&looked_up, Some(Claim::Host("admin.bank.test"))), ["a.bank.test"]);
         assert_eq!(possible_names(&[], Some(Claim::Host("admin.bank.test"))), ["admin.bank.test"]);
         // The egress policy has to allow the name that the server selects its site by.
         assert_eq!(possible_names(&looked_up, Some(Claim::ServerName("other.test"))), ["other.test"]);
