@@ -190,7 +190,7 @@ impl Redirect {
     /// The `location` header of the redirect.
     ///
     /// # Errors
-    /// Those of [`PathRewrite::apply`].
+    /// The rewritten path could be far longer than any URL.
     pub fn location(
         &self,
         scheme: &str,

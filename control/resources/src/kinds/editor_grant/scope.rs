@@ -293,7 +293,6 @@ fn administrators_only(kind: Kind) -> Option<&'static str> {
         | Kind::ServiceEntry
         | Kind::VirtualService
         | Kind::DestinationRule
-        | Kind::HealthCheck
         | Kind::KubernetesGateway
         | Kind::ListenerSet
         | Kind::HttpRoute
@@ -317,6 +316,7 @@ fn administrators_only(kind: Kind) -> Option<&'static str> {
         Kind::WorkloadGroup | Kind::RegistrationEntry | Kind::HostGrant | Kind::EditorGrant => {
             Some("it grants identities, labels or roles")
         }
+        Kind::HealthCheck => Some("it makes the proxies of all namespaces open connections and send its bytes"),
         Kind::GatewayClass | Kind::Namespace | Kind::TelemetryBackend => Some("it applies to the whole mesh"),
         Kind::ClusterPeer | Kind::ServiceExport | Kind::ServiceImport | Kind::PeerState => {
             Some("it decides what other clusters may call")

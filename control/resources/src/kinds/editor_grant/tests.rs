@@ -11,7 +11,7 @@ fn rejected_fields(kind: &str, spec: &str) -> Vec<String> {
         "HTTPRoute" | "TCPRoute" | "ListenerSet" => "gateway.networking.k8s.io/v1",
         "AuthorizationPolicy" => "security.istio.io/v1",
         "Telemetry" => "telemetry.istio.io/v1",
-        "Objective" | "EditorGrant" | "TelemetryBackend" => "meshstore.io/v1",
+        "Objective" | "EditorGrant" | "HealthCheck" | "TelemetryBackend" => "meshstore.io/v1",
         _ => "networking.istio.io/v1",
     };
     let text = format!("{{apiVersion: {group}, kind: {kind}, metadata: {{name: a}}, spec: {spec}}}");
@@ -58,6 +58,7 @@ fn an_editor_takes_nothing_of_another_namespace() {
         ("istio-system/AuthorizationPolicy", "{}", "metadata.namespace"),
         ("EditorGrant", "{}", "kind"),
         ("TelemetryBackend", "{}", "kind"),
+        ("HealthCheck", "{host: web, tcp: {}}", "kind"),
         ("Gateway", "{selector: {istio: ingressgateway}}", "kind"),
         ("WorkloadEntry", "{address: 10.0.0.1}", "kind"),
         ("Service", "{clusterIP: 10.0.0.1}", "spec.clusterIP"),
