@@ -81,6 +81,8 @@ types::limits! {
         pub account_telemetry_bytes_max: u64 = 256 << 20,
         /// Concurrent taps on this member's proxies.
         pub taps_max: usize = 100,
+        /// Concurrent taps that one viewer or editor opens through this member. Each also counts against `taps-max` of every member.
+        pub user_taps_max: usize = 5,
         /// Requests per second that each tap receives.
         pub tap_rate_max: u32 = 10_000,
         /// Maximum backoff between retries to an unavailable telemetry backend.

@@ -3,6 +3,7 @@
 //! - A report is a claim. The proxy's own end of each edge is taken from its certificate, and the counts are bounded.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     sync::Arc,
     time::{Duration, SystemTime},
@@ -56,13 +57,28 @@ impl ReportingProxy {
 
 impl ObserveState {
     /// Counts the traffic of a proxy against the limits of `origin`. `own`: its workload, with the account of its certificate.
-    pub(crate) fn add_edges(&self, origin: &SpiffeId, own: &TrafficPeer, edges: Vec<ReportedEdge>) {
-        count_edges(&mut self.history.lock(), origin, own, edges);
+    pub(crate) fn add_edges(&self, origin: &SpiffeId, own: &TrafficPeer, mut edges: Vec<ReportedEdge>) {
+        let mut served = BTreeMap::new();
+        edges.retain(|edge| {
+            let may_serve = || self.description.may_serve(&edge.service, &own.service_account);
+            !edge.inbound || *served.entry(edge.service.clone()).or_insert_with(may_serve)
+        });
+        let settings = Arc::clone(&self.settings.borrow());
+        let with_rollback = settings.objectives.values().filter(|objective| objective.rollback.is_some());
+        let with_rollback = with_rollback.map(|objective| objective.host.as_str()).collect();
+        count_edges(&mut self.history.lock(), origin, own, edges, &with_rollback);
     }
 }
 
-/// Adds the plausible ones of a proxy's edges to the history.
-pub(crate) fn count_edges(history: &mut History, origin: &SpiffeId, own: &TrafficPeer, edges: Vec<ReportedEdge>) {
+/// Adds the plausible ones of a proxy's edges to the history. `with_rollback`: the services whose SLO can trigger a rollback.
+pub(crate) fn count_edges(
+    history: &mut History,
+    origin: &SpiffeId,
+    own: &TrafficPeer,
+    edges: Vec<ReportedEdge>,
+    with_rollback: &BTreeSet<&str>,
+) {
+    let host = origin.host().map(|_| origin);
     let now = unix_time();
     for edge in plausible(own, edges) {
         let Some(mut traffic) = edge.traffic else { continue };
@@ -72,7 +88,8 @@ pub(crate) fn count_edges(history: &mut History, origin: &SpiffeId, own: &Traffi
         let peer = truncated(edge.peer.unwrap_or_default());
         let (source, mut destination) = if edge.inbound { (peer, own.clone()) } else { (own.clone(), peer) };
         destination.service = shorten(&edge.service);
-        let key = EdgeKey { source, destination, mutual_tls: edge.mutual_tls, inbound: edge.inbound };
+        let reporter_host = host.filter(|_| !edge.inbound && with_rollback.contains(&*destination.service)).cloned();
+        let key = EdgeKey { source, destination, mutual_tls: edge.mutual_tls, inbound: edge.inbound, reporter_host };
         history.add(origin, key, &traffic, &edge.responses, now);
     }
 }
@@ -139,9 +156,10 @@ pub(crate) fn shorten(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::mesh::Traffic;
+    use proto::mesh::{ObserveRequest, Traffic, TrafficResponse};
 
     use super::*;
+    use crate::{aggregate::range, history::Capacity};
 
     #[test]
     fn impossible_counts_and_foreign_services_are_dropped() {
@@ -154,6 +172,30 @@ mod tests {
             [edge("web.shop.svc.cluster.local", true, 5), edge("pay.bank.svc.cluster.local", false, COUNTS_MAX - 9)];
         let dropped = [edge("pay.bank.svc.cluster.local", true, 1), edge("a", false, u64::MAX), edge("a", false, 9)];
         assert_eq!(plausible(&own, [&kept[..], &dropped].concat()).collect::<Vec<_>>(), kept);
+    }
+
+    #[test]
+    fn hosts_have_their_own_edges_only_where_a_rollback_depends_on_them() {
+        let mut history = History::new(Capacity { edges: 10, account_edges: 10, bytes: 1 << 20 });
+        let traffic = Some(Traffic { succeeded: 1, ..Traffic::default() });
+        let edges = ["pay", "web"].map(|service| ReportedEdge {
+            service: service.into(),
+            traffic: traffic.clone(),
+            ..ReportedEdge::default()
+        });
+        for host in ["a", "b"] {
+            let origin = SpiffeId::parse(&format!("spiffe://mesh/ns/meshstore-hosts/sa/{host}")).expect("valid");
+            count_edges(&mut history, &origin, &TrafficPeer::default(), edges.to_vec(), &["pay"].into());
+        }
+        let counts = |response: TrafficResponse| {
+            let mut counts: Vec<_> = response.edges.iter().flat_map(|edge| &edge.traffic).map(requests).collect();
+            counts.sort_unstable();
+            counts
+        };
+        let now = unix_time();
+        let last_minute = history.extract(range(&ObserveRequest::default(), now), now, |_| true);
+        assert_eq!(counts(last_minute.sum()), [1, 1, 2]);
+        assert_eq!(counts(history.totals(|_| true)), [2, 2]);
     }
 
     #[test]

@@ -2327,6 +2327,10 @@ pub struct Edge {
     /// The member that counted; only with `totals`.
     #[prost(string, tag = "8")]
     pub member: ::prost::alloc::string::String,
+    /// The SPIFFE ID of the joined host whose proxies reported it. Only for calls to a service whose SLO has a rollback, and only
+    /// between members.
+    #[prost(string, tag = "9")]
+    pub reporter_host: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Step {

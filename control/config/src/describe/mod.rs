@@ -173,6 +173,15 @@ impl MeshDescription {
         workloads.map(|(_, workload)| format!("{}/{}", host.namespace(), workload.service_account)).collect()
     }
 
+    /// Whether a workload of this service account can have served the host: no unless an endpoint may have that account.
+    /// A host without endpoints may just have lost its last one, whose report follows.
+    pub fn may_serve(&self, host: &str, service_account: &str) -> bool {
+        let Some(compiled) = self.compiled() else { return true };
+        let endpoints = compiled.catalog.first(host).map(|host| host.endpoints()).unwrap_or_default();
+        let may_be_own = |account: &str| account.is_empty() || account == service_account;
+        endpoints.is_empty() || endpoints.iter().any(|(_, workload)| may_be_own(&workload.service_account))
+    }
+
     /// The routes to the service with this host name.
     pub fn splits(&self, host: &str) -> Vec<SplitDescription> {
         self.compiled().map(|compiled| routes::to(&compiled, host)).unwrap_or_default()

@@ -45,6 +45,8 @@ pub(crate) struct EdgeKey {
     pub(crate) mutual_tls: bool,
     /// The called side reported the edge.
     pub(crate) inbound: bool,
+    /// The joined host of the reporter, where its reports can trigger a rollback. Elsewhere the hosts of a workload share an edge.
+    pub(crate) reporter_host: Option<SpiffeId>,
 }
 
 impl EdgeKey {
@@ -54,6 +56,7 @@ impl EdgeKey {
             destination: Some(self.destination.clone()),
             mutual_tls: self.mutual_tls,
             inbound: self.inbound,
+            reporter_host: self.reporter_host.as_ref().map(ToString::to_string).unwrap_or_default(),
             ..Edge::default()
         }
     }
@@ -234,11 +237,16 @@ impl History {
 
     /// The cumulative counters of each edge.
     pub(crate) fn totals(&self, is_wanted: impl Fn(&EdgeKey) -> bool) -> TrafficResponse {
-        let edges = self.edges.values().filter(|tracked| is_wanted(&tracked.key));
-        let edges = edges.map(|tracked| Edge {
-            traffic: Some(tracked.totals.traffic.clone()),
-            responses: tracked.totals.responses(),
-            ..tracked.key.edge()
+        // Metrics have no label for the host, so its edges would be duplicate series.
+        let mut sums = HashMap::<EdgeKey, Totals>::new();
+        for TrackedEdge { key, totals, .. } in self.edges.values().filter(|tracked| is_wanted(&tracked.key)) {
+            let sum = sums.entry(EdgeKey { reporter_host: None, ..EdgeKey::clone(key) }).or_default();
+            sum.add(&totals.traffic, &totals.responses());
+        }
+        let edges = sums.into_iter().map(|(key, totals)| Edge {
+            responses: totals.responses(),
+            traffic: Some(totals.traffic),
+            ..key.edge()
         });
         TrafficResponse { edges: edges.collect(), uncounted: self.uncounted, ..TrafficResponse::default() }
     }
@@ -327,7 +335,7 @@ mod tests {
     fn key(account: &str, app: &str) -> EdgeKey {
         let source = TrafficPeer { service_account: account.to_owned(), ..TrafficPeer::default() };
         let destination = TrafficPeer { app: app.to_owned(), ..TrafficPeer::default() };
-        EdgeKey { source, destination, mutual_tls: true, inbound: false }
+        EdgeKey { source, destination, mutual_tls: true, inbound: false, reporter_host: None }
     }
 
     fn add(history: &mut History, app: &str, succeeded: u64, now: u64) {

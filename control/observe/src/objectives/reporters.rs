@@ -18,6 +18,17 @@ pub(super) struct Reporters<'a> {
     gateways: BTreeSet<String>,
 }
 
+/// The callers that one compromised credential can control.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Scope {
+    /// An account of the SLO's namespace.
+    Account(String),
+    /// Another namespace, whose editors can make up accounts.
+    Namespace(String),
+    /// A joined host, which runs all accounts of its grant.
+    Host(String),
+}
+
 impl<'a> Reporters<'a> {
     pub(super) async fn of(observe: &ObserveState, host: &'a str, namespace: &'a str) -> Self {
         let proxies = observe.proxies().await.proxies.into_iter();
@@ -29,33 +40,37 @@ impl<'a> Reporters<'a> {
         Self { host, namespace, endpoints: observe.description.service_accounts(host), gateways: gateways.collect() }
     }
 
-    /// Whether `is_regression` holds for the confirmed reports, and also without those of any one [party](Self::party) that calls the service.
+    /// Whether `is_regression` holds for the confirmed reports, and also without the calls that any one [`Scope`] reports.
     /// The exception is a caller of the SLO's namespace that is the service's only one: the route affects no other.
     pub(super) fn agree(&self, reports: TrafficResponse, is_regression: impl Fn(TrafficResponse) -> bool) -> bool {
-        let callers_of = |reports: &TrafficResponse| {
-            reports.edges.iter().filter(|edge| self.is_callee(edge)).map(caller).collect::<BTreeSet<_>>()
-        };
-        let has_one_caller = callers_of(&reports).len() == 1;
+        let callers: BTreeSet<_> = reports.edges.iter().filter(|edge| self.is_callee(edge)).map(caller).collect();
         let reports = self.confirmed(reports);
-        let callers = callers_of(&reports);
-        let is_exempt =
-            |account: &String| self.gateways.contains(account) || (has_one_caller && self.is_of_own_namespace(account));
-        let without = |party: &str| {
-            let belongs = |account: &String| self.party(account) == party && !self.gateways.contains(account);
+        let is_untrusted = |edge: &&Edge| {
+            let account = caller(edge);
+            let is_only_caller = callers.len() == 1 && self.is_of_own_namespace(&account);
+            !edge.inbound && !self.gateways.contains(&account) && !is_only_caller
+        };
+        let without = |scope: Scope| {
+            let is_in_scope = |edge: &&Edge| is_untrusted(edge) && self.scopes(edge).any(|own| own == scope);
+            let accounts: BTreeSet<_> = reports.edges.iter().filter(is_in_scope).map(caller).collect();
             let mut others = reports.clone();
-            others.edges.retain(|edge| edge.inbound || !belongs(&caller(edge)));
-            // Its requests then count as the service's sidecars report them.
-            others.reporting.retain(|account| !belongs(account));
+            others.edges.retain(|edge| !is_in_scope(&edge));
+            // Their requests then count as the service's sidecars report them.
+            others.reporting.retain(|account| !accounts.contains(account));
             others
         };
-        let doubted: BTreeSet<_> =
-            callers.iter().filter(|account| !is_exempt(account)).map(|account| self.party(account)).collect();
-        is_regression(reports.clone()) && doubted.into_iter().all(|party| is_regression(without(party)))
+        let scopes: BTreeSet<_> =
+            reports.edges.iter().filter(is_untrusted).flat_map(|edge| self.scopes(edge)).collect();
+        is_regression(reports.clone()) && scopes.into_iter().all(|scope| is_regression(without(scope)))
     }
 
-    /// An account of the SLO's namespace, or the whole of another namespace, whose hosts and editors can make up accounts.
-    fn party<'b>(&self, account: &'b str) -> &'b str {
-        account.split('/').next().filter(|namespace| *namespace != self.namespace).unwrap_or(account)
+    /// The scopes that the reporter of an outbound edge is in.
+    fn scopes(&self, edge: &Edge) -> impl Iterator<Item = Scope> {
+        let namespace = edge.source.as_ref().map(|source| source.namespace.clone()).unwrap_or_default();
+        let by_identity =
+            if namespace == self.namespace { Scope::Account(caller(edge)) } else { Scope::Namespace(namespace) };
+        let by_host = (!edge.reporter_host.is_empty()).then(|| Scope::Host(edge.reporter_host.clone()));
+        [by_identity].into_iter().chain(by_host)
     }
 
     /// Keeps the reports of the service's sidecars, of gateways, and of the callers that the service has served. If it has served
@@ -106,7 +121,7 @@ mod tests {
 
     const HOST: &str = "pay.bank.svc.cluster.local";
 
-    /// `CALLER OUTCOME` is a caller's report, and `CALLER OUTCOME SIDECAR` that of a callee.
+    /// `CALLER[@HOST] OUTCOME` is a caller's report, and `CALLER OUTCOME SIDECAR` that of a callee.
     fn edge(text: &str) -> Edge {
         let peer = |account: &str| {
             let (namespace, account) = account.split_once('/').expect("an account");
@@ -115,8 +130,10 @@ mod tests {
         let words: Vec<_> = text.split(' ').collect();
         let mut traffic = Traffic::default();
         *traffic.class_mut(words[1].parse().expect("a status"), None) = 10;
+        let (caller, host) = words[0].split_once('@').unwrap_or((words[0], ""));
         Edge {
-            source: Some(peer(words[0])),
+            source: Some(peer(caller)),
+            reporter_host: host.into(),
             destination: Some(TrafficPeer { service: HOST.into(), ..peer(words.get(2).unwrap_or(&"bank/pay")) }),
             inbound: words.len() == 3,
             mutual_tls: true,
@@ -140,6 +157,10 @@ mod tests {
             ("shop/a 503, shop/a 200 bank/pay, blog/b 503, blog/b 200 bank/pay", true),
             ("bank/a 503, bank/a 200 bank/pay, bank/b 503, bank/b 200 bank/pay", true),
             ("shop/a 503, shop/a 200 bank/pay, shop/b 503, shop/b 200 bank/pay", false),
+            ("bank/a@h1 503, bank/a 200 bank/pay, bank/b@h2 503, bank/b 200 bank/pay", true),
+            ("bank/a@h1 503, bank/a@h2 503, bank/a 200 bank/pay, bank/b@h1 503, bank/b 200 bank/pay", true),
+            ("bank/a@h1 503, bank/a@h2 200, bank/a 200 bank/pay, bank/b@h1 503, bank/b 200 bank/pay", false),
+            ("shop/a@h1 503, shop/a 200 bank/pay, blog/b@h1 503, blog/b 200 bank/pay", false),
             ("shop/a 503", false),
             ("bank/a 503, shop/b 200", false),
             ("shop/a 503, shop/a 200 bank/pay", false),

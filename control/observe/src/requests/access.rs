@@ -27,6 +27,7 @@ pub(crate) async fn tap_as(
     session: Option<String>,
 ) -> Result<BoxStream<'static, Result<LoggedRequests, Status>>, Status> {
     let service = request.filter.as_ref().map(|filter| filter.service.clone()).unwrap_or_default();
+    let limited = user.clone().filter(|user| matches!(user.user(), Some((UserRole::Viewer | UserRole::Editor, _))));
     let access = TapAccess { shared: Arc::clone(shared), service, user, session };
     access.check().await?;
     let denied = stream::once(async move {
@@ -36,7 +37,7 @@ pub(crate) async fn tap_as(
         }
     });
     // Either stream ends the tap: `None` marks the end of the requests, and gRPC and the dashboard stop at an error.
-    let requests = tap(shared, request)?.map(Some).chain(stream::iter([None]));
+    let requests = tap(shared, request, limited)?.map(Some).chain(stream::iter([None]));
     let both = stream::select(requests, denied.map(Some));
     Ok(both.scan((), |(), item| std::future::ready(item)).boxed())
 }

@@ -17,7 +17,7 @@ use tokio::{
     time::{Duration, sleep, sleep_until},
 };
 use tonic::Status;
-use types::RateLimiter;
+use types::{RateLimiter, SpiffeId};
 
 use super::{pairs::Pairs, reasons::explained, taps::OpenTap};
 use crate::ObserveState;
@@ -28,17 +28,18 @@ const QUEUE_MESSAGES: usize = 64;
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Requests of the whole cluster as they complete, or those of this member's proxies alone. Each is there once,
-/// although two proxies log it. Dropping the result closes the tap.
+/// although two proxies log it. Dropping the result closes the tap. `user`: the viewer or editor whose limit it counts against.
 pub(super) fn tap(
     shared: &Arc<ObserveState>,
     request: TapRequest,
+    user: Option<SpiffeId>,
 ) -> Result<BoxStream<'static, Result<LoggedRequests, Status>>, Status> {
     let rate = shared.requests.taps.rate(request.rate_max);
     let filter = request.filter.unwrap_or_default();
     // Two proxies log most requests.
     let logged = if request.this_member { rate } else { rate.saturating_mul(2) };
     let (sender, receiver) = mpsc::channel(QUEUE_MESSAGES);
-    let own = shared.requests.taps.open(filter.clone(), logged, sender.clone())?;
+    let own = shared.requests.taps.open(user, filter.clone(), logged, sender.clone())?;
     let mut tasks = JoinSet::new();
     let receiver = if request.this_member {
         receiver

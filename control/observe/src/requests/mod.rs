@@ -52,7 +52,7 @@ impl Requests {
         Self {
             log_streams,
             envoy_streams,
-            taps: Arc::new(Taps::new(limits.taps_max, limits.tap_rate_max)),
+            taps: Arc::new(Taps::new(limits.taps_max, limits.user_taps_max, limits.tap_rate_max)),
             envoys: EnvoyAccounts::default(),
             rates: Mutex::new(rates),
         }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use proto::mesh::{LoggedRequest, LoggedRequests, TapConfig, TapFilter};
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
-use types::RateLimiter;
+use types::{RateLimiter, SpiffeId};
 
 /// Requests per second, if a reader sets no limit.
 const RATE_DEFAULT: u32 = 100;
@@ -17,6 +17,7 @@ const RATE_DEFAULT: u32 = 100;
 /// All readers, and the tap configuration that proxies get for them.
 pub(crate) struct Taps {
     readers_max: usize,
+    user_readers_max: usize,
     rate_max: u32,
     readers: Mutex<Readers>,
     tap_config: watch::Sender<TapConfig>,
@@ -30,6 +31,8 @@ struct Readers {
 
 struct Reader {
     number: u64,
+    /// The viewer or editor that has opened it.
+    user: Option<SpiffeId>,
     filter: TapFilter,
     rate: u32,
     limiter: RateLimiter<()>,
@@ -39,8 +42,14 @@ struct Reader {
 }
 
 impl Taps {
-    pub(crate) fn new(readers_max: usize, rate_max: u32) -> Self {
-        Self { readers_max, rate_max, readers: Mutex::default(), tap_config: watch::Sender::default() }
+    pub(crate) fn new(readers_max: usize, user_readers_max: usize, rate_max: u32) -> Self {
+        Self {
+            readers_max,
+            user_readers_max,
+            rate_max,
+            readers: Mutex::default(),
+            tap_config: watch::Sender::default(),
+        }
     }
 
     /// The requests per second that a reader gets; a `requested` rate of 0 means the default.
@@ -53,9 +62,11 @@ impl Taps {
         self.tap_config.subscribe()
     }
 
-    /// Sends matching requests of this member's proxies to `sender`, until the result is dropped.
+    /// Sends matching requests of this member's proxies to `sender`, until the result is dropped. `user`: the viewer or editor
+    /// whose limit it counts against.
     pub(super) fn open(
         self: &Arc<Self>,
+        user: Option<SpiffeId>,
         filter: TapFilter,
         rate: u32,
         sender: mpsc::Sender<LoggedRequests>,
@@ -66,10 +77,15 @@ impl Taps {
                 format!("{} taps are already open on this member: --limit taps-max allows no more", self.readers_max);
             return Err(Status::resource_exhausted(text));
         }
+        if user.is_some() && readers.open.iter().filter(|reader| reader.user == user).count() >= self.user_readers_max {
+            let text =
+                format!("you have {} taps open already: --limit user-taps-max allows no more", self.user_readers_max);
+            return Err(Status::resource_exhausted(text));
+        }
         readers.last_number += 1;
         let number = readers.last_number;
         let limiter = RateLimiter::new(rate.into(), Duration::from_secs(1), 1);
-        readers.open.push(Reader { number, filter, rate, limiter, sender, dropped: 0 });
+        readers.open.push(Reader { number, user, filter, rate, limiter, sender, dropped: 0 });
         self.tap_config.send_replace(tap_config(&readers.open));
         Ok(OpenTap { taps: Arc::clone(self), number })
     }
@@ -143,16 +159,16 @@ mod tests {
 
     #[test]
     fn proxies_get_the_filters_of_the_open_taps() {
-        let taps = Arc::new(Taps::new(2, 1000));
+        let taps = Arc::new(Taps::new(2, 1, 1000));
         let (sender, _receiver) = mpsc::channel(1);
         let failed = TapFilter { failed: true, ..TapFilter::default() };
         let filters = |taps: &Taps| taps.tap_configs().borrow().filters.clone();
         assert_eq!(filters(&taps), []);
-        let first = taps.open(failed.clone(), 7, sender.clone()).expect("the first");
+        let first = taps.open(None, failed.clone(), 7, sender.clone()).expect("the first");
         assert_eq!((filters(&taps), taps.tap_configs().borrow().rate_max), (vec![failed.clone()], 7));
-        let all = taps.open(TapFilter::default(), 5, sender.clone()).expect("the second");
+        let all = taps.open(None, TapFilter::default(), 5, sender.clone()).expect("the second");
         assert_eq!(filters(&taps), [TapFilter::default()]);
-        assert!(taps.open(failed.clone(), 1, sender).is_err(), "there are two");
+        assert!(taps.open(None, failed.clone(), 1, sender).is_err(), "there are two");
         drop(all);
         assert_eq!(filters(&taps), [failed]);
         drop(first);
@@ -160,10 +176,23 @@ mod tests {
     }
 
     #[test]
+    fn one_user_does_not_take_all_taps() {
+        let taps = Arc::new(Taps::new(10, 1, 1000));
+        let open = |name: &str| {
+            let user = SpiffeId::parse(&format!("spiffe://mesh/ns/meshstore-system/sa/editor-{name}")).expect("valid");
+            taps.open(Some(user), TapFilter::default(), 1, mpsc::channel(1).0)
+        };
+        let first = open("ed").expect("the first");
+        assert!(open("ed").is_err() && open("eva").is_ok());
+        drop(first);
+        assert!(open("ed").is_ok());
+    }
+
+    #[test]
     fn a_reader_gets_the_count_of_dropped_requests() {
-        let taps = Arc::new(Taps::new(1, 1000));
+        let taps = Arc::new(Taps::new(1, 1, 1000));
         let (sender, mut receiver) = mpsc::channel(1);
-        let _open = taps.open(TapFilter::default(), 10, sender).expect("open");
+        let _open = taps.open(None, TapFilter::default(), 10, sender).expect("open");
         let mut next = || receiver.try_recv().map(|message| (message.requests.len(), message.dropped)).ok();
         taps.publish(&requests(4));
         taps.publish(&requests(2)); // The reader is slow.
