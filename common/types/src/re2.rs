@@ -3,9 +3,16 @@
 //! - The control plane and the proxy use the same functions. So both accept and reject the same expressions.
 //! - An expression means what it means in RE2, or it is rejected: `\d`, `\w`, `\s` and `\b` know ASCII only, and what
 //!   only the `regex` crate understands is an error.
-//! - Matching takes linear time, and the compiled size is limited.
+//! - One search takes linear time, and the compiled size is limited.
+
+use std::borrow::Cow;
 
 use regex::bytes::{Regex, RegexBuilder};
+use regex_automata::{
+    dfa::{StartKind, dense},
+    nfa::thompson,
+    util::syntax,
+};
 use regex_syntax::ast::{
     AssertionKind, Ast, ClassPerl, ClassPerlKind, ClassSet, ClassSetItem, ClassUnicodeKind, Flag, Flags, FlagsItemKind,
     GroupKind, HexLiteralKind, Literal, LiteralKind, RepetitionKind, RepetitionRange, Span, parse::Parser,
@@ -17,6 +24,10 @@ const TEXT_BYTES_MAX: usize = 2_048;
 const PROGRAM_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of repetitions of one part, with those of the groups around it. Source: RE2's `kMaxRepeat`.
 const REPEATS_MAX: u32 = 1_000;
+/// A replacement can name the groups up to this one. Later ones do not capture, since each takes memory in every NFA state.
+const GROUPS_MAX: u32 = 9;
+/// The lazy DFA of a substitution, bytes.
+const SUBSTITUTION_DFA_BYTES: usize = 32 << 10;
 /// The scripts in `\p{…}` that are supported beside the general categories.
 const SCRIPTS: &[&str] =
     &["Arabic", "Cyrillic", "Devanagari", "Greek", "Han", "Hangul", "Hebrew", "Hiragana", "Katakana", "Latin", "Thai"];
@@ -32,23 +43,76 @@ fn error(text: impl Into<String>) -> RegexError {
 
 /// Compiles an expression that must match the whole text.
 pub fn whole_regex(expression: &str) -> Result<Regex, RegexError> {
-    build(&format!("^(?:{})$", translate(expression)?))
+    build(&mut RegexBuilder::new(&translate(expression)?.anchored()))
 }
 
-/// Compiles an expression that matches any part of a text.
-pub fn part_regex(expression: &str) -> Result<Regex, RegexError> {
-    build(&translate(expression)?)
+/// An upper bound of the memory of [`whole_regex`] with all states of its DFA, bytes. 0 if the expression is invalid.
+///
+/// `None` if the DFA is too large, as that of `[ab]*a[ab]{20}`. Such an expression takes about a hundred times longer per byte.
+pub fn regex_bytes(expression: &str) -> Option<usize> {
+    let Ok(translation) = translate(expression) else { return Some(0) };
+    let fits = |bytes: &usize| {
+        let limits = dense::Config::new().dfa_size_limit(Some(2 * bytes)).determinize_size_limit(Some(bytes / 4));
+        dense::Builder::new()
+            .configure(limits.start_kind(StartKind::Anchored))
+            .syntax(syntax::Config::new().utf8(false))
+            .thompson(thompson::Config::new().utf8(false).nfa_size_limit(Some(*bytes)))
+            .build(&translation.anchored())
+            .is_ok()
+    };
+    [PROGRAM_BYTES_MAX / 64, PROGRAM_BYTES_MAX / 8, PROGRAM_BYTES_MAX].into_iter().find(fits)
 }
 
-/// An upper bound of the compiled size of an expression, bytes. 0 if it is invalid.
-pub fn regex_bytes(expression: &str) -> usize {
-    let Ok(translated) = translate(expression) else { return 0 };
-    let fits = |limit: &usize| RegexBuilder::new(&translated).size_limit(*limit).build().is_ok();
-    [PROGRAM_BYTES_MAX / 64, PROGRAM_BYTES_MAX / 8].into_iter().find(fits).unwrap_or(PROGRAM_BYTES_MAX)
+/// Replaces every match of an expression in a text.
+#[derive(Clone, Debug)]
+pub struct Substitution {
+    pattern: Regex,
+    /// The most steps that a search takes for one byte.
+    steps_per_byte: usize,
+    replacement: String,
 }
 
-/// Converts RE2's replacement text, in which `\1` is the first group, for [`Regex::replace_all`].
-pub fn replacement(regex: &Regex, text: &str) -> Result<String, RegexError> {
+/// Which part of a [`Substitution`] is invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SubstitutionError {
+    /// The regular expression.
+    #[error("{0}")]
+    Pattern(RegexError),
+    /// The text that replaces its matches.
+    #[error("{0}")]
+    Replacement(RegexError),
+}
+
+impl Substitution {
+    /// An upper bound of what searches keep in memory beside the compiled expression, bytes for each thread.
+    pub const CACHE_BYTES: usize = 256 << 10;
+
+    /// Compiles an expression, and RE2's replacement text, in which `\1` is the first group.
+    pub fn new(expression: &str, replacement: &str) -> Result<Self, SubstitutionError> {
+        let translation = translate(expression).map_err(SubstitutionError::Pattern)?;
+        let pattern = build(RegexBuilder::new(&translation.text).dfa_size_limit(SUBSTITUTION_DFA_BYTES))
+            .map_err(SubstitutionError::Pattern)?;
+        let replacement = convert_replacement(&pattern, replacement).map_err(SubstitutionError::Replacement)?;
+        Ok(Self { pattern, steps_per_byte: translation.size, replacement })
+    }
+
+    /// The text with all matches replaced. `None` if that could take more than `steps_max` steps, or add more than `bytes_max` bytes.
+    pub fn apply<'a>(&self, text: &'a [u8], steps_max: usize, bytes_max: usize) -> Option<Cow<'a, [u8]>> {
+        // Each search may read the whole rest, so all of them take quadratic time: `.*[^a]|a` in `aaa…`.
+        let search = |start: usize| (text.len() - start).saturating_mul(self.steps_per_byte);
+        let references = self.replacement.matches('$').count();
+        let mut steps_left = steps_max.checked_sub(search(0))?;
+        let mut bytes_left = bytes_max;
+        for found in self.pattern.find_iter(text) {
+            steps_left = steps_left.checked_sub(search(found.end()))?;
+            bytes_left = bytes_left.checked_sub(self.replacement.len() + references * found.len())?;
+        }
+        Some(self.pattern.replace_all(text, self.replacement.as_bytes()))
+    }
+}
+
+/// Converts RE2's replacement text for [`Regex::replace_all`].
+fn convert_replacement(regex: &Regex, text: &str) -> Result<String, RegexError> {
     let mut converted = String::with_capacity(text.len());
     let mut chars = text.chars();
     while let Some(char) = chars.next() {
@@ -68,8 +132,8 @@ pub fn replacement(regex: &Regex, text: &str) -> Result<String, RegexError> {
     Ok(converted)
 }
 
-fn build(expression: &str) -> Result<Regex, RegexError> {
-    RegexBuilder::new(expression).size_limit(PROGRAM_BYTES_MAX).build().map_err(|failure| match failure {
+fn build(builder: &mut RegexBuilder) -> Result<Regex, RegexError> {
+    builder.size_limit(PROGRAM_BYTES_MAX).build().map_err(|failure| match failure {
         regex::Error::CompiledTooBig(_) => error("it is too large: use fewer or smaller repetitions"),
         other => error(last_line(&other.to_string())),
     })
@@ -81,15 +145,15 @@ fn last_line(message: &str) -> String {
 }
 
 /// Checks an expression and writes it in the `regex` crate's form.
-fn translate(expression: &str) -> Result<String, RegexError> {
+fn translate(expression: &str) -> Result<Translation<'_>, RegexError> {
     if expression.is_empty() || expression.len() > TEXT_BYTES_MAX {
         return Err(error(format!("it must have 1 to {TEXT_BYTES_MAX} bytes")));
     }
     let ast = Parser::new().parse(expression).map_err(|failure| error(last_line(&failure.to_string())))?;
-    let mut translation = Translation { expression, text: String::with_capacity(expression.len()), copied: 0 };
+    let mut translation = Translation { expression, text: String::with_capacity(expression.len()), copied: 0, size: 0 };
     translation.node(&ast, 1)?;
     translation.text.push_str(&expression[translation.copied..]);
-    Ok(translation.text)
+    Ok(translation)
 }
 
 /// Copies an expression and replaces some parts, in the order of the text.
@@ -98,9 +162,15 @@ struct Translation<'a> {
     text: String,
     /// The number of bytes of `expression` that are in `text`.
     copied: usize,
+    /// The number of nodes of the syntax tree, each as often as it is repeated. The NFA grows with it.
+    size: usize,
 }
 
 impl Translation<'_> {
+    fn anchored(&self) -> String {
+        format!("^(?:{})$", self.text)
+    }
+
     fn replace(&mut self, span: &Span, by: &str) {
         self.text.push_str(&self.expression[self.copied..span.start.offset]);
         self.text.push_str(by);
@@ -109,6 +179,7 @@ impl Translation<'_> {
 
     /// `repeats` is how often the groups around the node repeat it.
     fn node(&mut self, ast: &Ast, repeats: u32) -> Result<(), RegexError> {
+        self.size += repeats as usize;
         match ast {
             Ast::Empty(_) | Ast::Dot(_) => Ok(()),
             Ast::Flags(set) => flags(&set.flags),
@@ -152,6 +223,9 @@ impl Translation<'_> {
             Ast::Group(group) => {
                 if let GroupKind::NonCapturing(set) = &group.kind {
                     flags(set)?;
+                }
+                if group.capture_index().is_some_and(|index| index > GROUPS_MAX) {
+                    self.replace(&Span::new(group.span.start, group.ast.span().start), "(?:");
                 }
                 self.node(&group.ast, repeats)
             }
@@ -287,7 +361,6 @@ mod tests {
 
     #[test]
     fn replacements_name_groups_with_a_backslash() {
-        let regex = part_regex("/(v[0-9])/(.*)").expect("valid");
         for (text, expected) in [
             (r"/\2/\1", Some("/a/v1")),
             (r"/$1\\", Some(r"/$1\")),
@@ -296,18 +369,46 @@ mod tests {
             (r"\x", None),
             (r"a\", None),
         ] {
-            let replaced =
-                replacement(&regex, text).ok().map(|by| regex.replace_all(b"/v1/a", by.as_bytes()).into_owned());
+            let substitution = Substitution::new("/(v[0-9])/(.*)", text).ok();
+            let replaced = substitution.and_then(|substitution| substitution.apply(b"/v1/a", 1000, 1000));
             assert_eq!(replaced.as_deref(), expected.map(str::as_bytes), "{text}");
         }
     }
 
-    proptest! {
-            #[test]
-            fn any_text_is_an_expression_or_not(text in r"([a-z/.*+?|(){}\[\]^$\\-]|\\[dwsbpxu]){0,24}") {
-    let whole = whole_regex(&text);
-    let part = part_regex(&text);
-                prop_assert_eq!(whole.is_ok(), part.is_ok());
-            }
+    #[test]
+    fn a_substitution_is_bounded_in_time_and_size() {
+        let path = "a".repeat(30_000);
+        for (pattern, replacement, is_replaced) in [
+            ("^a(.*)", r"b\1".to_owned(), true),
+            ("a$", "b".repeat(8000), true),
+            (".*[^a]|a", "b".to_owned(), false),
+            ("(.*){500}", "b".to_owned(), false),
+            (".+", r"\0".repeat(100), false),
+        ] {
+            let substitution = Substitution::new(pattern, &replacement).expect("valid");
+            assert_eq!(substitution.apply(path.as_bytes(), 1 << 20, 1 << 18).is_some(), is_replaced, "{pattern}");
         }
+    }
+
+    #[test]
+    fn only_the_groups_that_a_replacement_can_name_capture() {
+        let regex = whole_regex(&format!("{}(?P<last>b|(c))()", "(a)".repeat(9))).expect("valid");
+        assert_eq!(regex.captures_len(), 10);
+        assert!(regex.is_match(b"aaaaaaaaac"));
+    }
+
+    #[test]
+    fn the_size_of_an_expression_includes_its_dfa() {
+        assert_eq!(regex_bytes(r"/api/v[0-9]+/users/[^/]+/orders(/.*)?"), Some(16 << 10));
+        assert_eq!(regex_bytes(r"(?i).*\b(android|iphone|ipad)\b.*").map(|bytes| bytes <= 128 << 10), Some(true));
+        assert_eq!(regex_bytes("/files/[^/]{1,255}"), Some(1 << 20));
+        assert_eq!(regex_bytes("[ab]*a[ab]{20}c"), None);
+    }
+
+    proptest! {
+        #[test]
+        fn any_text_is_an_expression_or_not(text in r"([a-z/.*+?|(){}\[\]^$\\-]|\\[dwsbpxu]){0,24}") {
+            prop_assert_eq!(whole_regex(&text).is_ok(), Substitution::new(&text, "").is_ok());
+        }
+    }
 }

@@ -15,13 +15,13 @@ use proto::envoy::{
     },
     r#type::matcher::v3::RegexMatchAndSubstitute,
 };
-use regex::bytes::Regex;
+use types::Substitution;
 
 use super::{
     Malformed,
     format::EXPANDED_BYTES_MAX,
     hosts::without_port,
-    matcher::{PathMatch, part_regex},
+    matcher::{MATCH_STEPS_MAX, PathMatch},
     mirror::Mirror,
     mutation::{Mutations, take_mutations},
     retry::RetryPolicy,
@@ -93,12 +93,7 @@ pub enum PathRewrite {
         to: Box<str>,
     },
     /// Replaces each match.
-    Regex {
-        /// What is replaced.
-        pattern: Regex,
-        /// The replacement.
-        to: Box<str>,
-    },
+    Regex(Substitution),
 }
 
 /// A redirect action.
@@ -167,18 +162,14 @@ impl PathRewrite {
     /// The rewritten path.
     ///
     /// # Errors
-    /// The substitutions of a regular expression could make it far longer than any URL.
+    /// The substitutions of a regular expression could take too long, or make it far longer than any URL.
     pub fn apply<'a>(&self, path: &'a str) -> Result<Cow<'a, str>, Malformed> {
-        if let Self::Regex { pattern, to } = self {
-            let references = to.matches('$').count();
-            let substitutions = pattern.find_iter(path.as_bytes()).map(|found| to.len() + references * found.len());
-            if substitutions.sum::<usize>() > EXPANDED_BYTES_MAX {
-                return Err(Malformed::TooLong);
-            }
-        }
         Ok(match self {
             Self::Prefix { by, to } => Cow::Owned(format!("{to}{}", &path[by.matched_length(path).min(path.len())..])),
-            Self::Regex { pattern, to } => match pattern.replace_all(path.as_bytes(), to.as_bytes()) {
+            Self::Regex(substitution) => match substitution
+                .apply(path.as_bytes(), MATCH_STEPS_MAX, EXPANDED_BYTES_MAX)
+                .ok_or(Malformed::TooLong)?
+            {
                 Cow::Borrowed(_) => Cow::Borrowed(path),
                 Cow::Owned(bytes) => String::from_utf8(bytes).map_or(Cow::Borrowed(path), Cow::Owned),
             },
@@ -333,9 +324,9 @@ fn path_rewrite(
 }
 
 fn regex_rewrite(wire: RegexMatchAndSubstitute) -> Result<PathRewrite, XdsError> {
-    let pattern = part_regex(&wire.pattern.ok_or(XdsError::Missing("pattern"))?)?;
-    let to = types::replacement(&pattern, &wire.substitution).map_err(|error| XdsError::bad("substitution", error))?;
-    Ok(PathRewrite::Regex { pattern, to: to.into() })
+    let pattern = wire.pattern.ok_or(XdsError::Missing("pattern"))?;
+    let substitution = Substitution::new(&pattern.regex, &wire.substitution);
+    substitution.map(PathRewrite::Regex).map_err(|error| XdsError::bad("regex_rewrite", error))
 }
 
 /// Reads a redirect.
@@ -406,21 +397,5 @@ fn route_timeout(wire: Option<proto::google::protobuf::Duration>) -> Result<Opti
     match wire {
         None => Ok(Some(Duration::from_secs(15))),
         Some(wire) => Ok(Some(duration("timeout", wire)?).filter(|timeout| !timeout.is_zero())),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_rewrite_cannot_multiply_a_path_without_bound() {
-        let path = "a".repeat(30_000);
-        for (pattern, to, fits) in
-            [(".", "b".to_owned(), true), (".", "b".repeat(8000), false), (".+", "${0}".repeat(100), false)]
-        {
-            let rewrite = PathRewrite::Regex { pattern: Regex::new(pattern).expect("valid"), to: to.into() };
-            assert_eq!(rewrite.apply(&path).is_ok(), fits, "{pattern}");
-        }
     }
 }

@@ -10,7 +10,7 @@ use proto::envoy::r#type::matcher::v3::{
 use serde_json::Value;
 
 use super::{
-    matcher::{Claims, StringMatcher},
+    matcher::{Claims, StringMatcher, VALUE_STEPS},
     wire::{XdsError, reject_unread_fields},
 };
 
@@ -52,6 +52,15 @@ impl ClaimMatch {
         let invert = mem::take(&mut matcher.invert);
         reject_unread_fields(&matcher)?;
         Ok(Self { path, value, invert })
+    }
+
+    /// The most steps that [`Self::matches`] takes.
+    pub(crate) fn steps(&self, claims: Option<&Claims>) -> usize {
+        let of_value = |value: &Value| VALUE_STEPS + value.as_str().map_or(0, str::len);
+        match claims.and_then(|Claims(claims)| find(claims, &self.path)) {
+            Some(Value::Array(values)) => values.iter().map(of_value).sum(),
+            claim => claim.map_or(0, of_value),
+        }
     }
 
     /// Without a JWT, no claim matches.

@@ -31,6 +31,12 @@ use super::{
 /// The header with the scheme that the client used.
 pub static X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
+/// The most steps of finding one request's route, and of rewriting its path: a few milliseconds. A step reads about one byte.
+/// Without a bound, the routes of one namespace could stall a gateway that others share.
+pub(crate) const MATCH_STEPS_MAX: usize = 2 << 20;
+/// The steps of visiting a header's value, or a claim.
+pub(crate) const VALUE_STEPS: usize = 8;
+
 /// The parts of a normalized request that matchers look at.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestView<'a> {
@@ -106,6 +112,14 @@ impl StringMatcher {
         Ok(Self { pattern, ignore_case })
     }
 
+    /// The most steps that a text of this length takes.
+    fn steps(&self, bytes: usize) -> usize {
+        match &self.pattern {
+            Pattern::Exact(text) | Pattern::Prefix(text) | Pattern::Suffix(text) => bytes.min(text.len()),
+            Pattern::Contains(_) | Pattern::Regex(_) => bytes,
+        }
+    }
+
     pub(crate) fn matches(&self, text: &[u8]) -> bool {
         let same = |a: &[u8], b: &[u8]| if self.ignore_case { a.eq_ignore_ascii_case(b) } else { a == b };
         match &self.pattern {
@@ -125,11 +139,6 @@ impl StringMatcher {
 /// Compiles a regular expression that must match the whole text.
 pub(crate) fn whole_regex(matcher: &RegexMatcher) -> Result<Regex, XdsError> {
     types::whole_regex(&matcher.regex).map_err(|error| XdsError::bad("regex", error))
-}
-
-/// Compiles a regular expression that may match any part, for substitution.
-pub(crate) fn part_regex(matcher: &RegexMatcher) -> Result<Regex, XdsError> {
-    types::part_regex(&matcher.regex).map_err(|error| XdsError::bad("regex", error))
 }
 
 /// Matches a header, or a part of the request line that Envoy treats as a header.
@@ -191,6 +200,19 @@ impl HeaderMatch {
             Source::Authority => self.test(std::iter::once(request.authority.as_bytes())),
             Source::Path => self.test_path(request),
             Source::Header(name) => self.test(request.headers.get_all(name).iter().map(HeaderValue::as_bytes)),
+        }
+    }
+
+    /// The most steps that [`Self::matches`] takes.
+    pub(crate) fn steps(&self, request: &RequestView<'_>) -> usize {
+        let of_value =
+            |bytes| VALUE_STEPS + if let ValueMatcher::String(text) = &self.test { text.steps(bytes) } else { 0 };
+        match &self.of {
+            Source::Method => of_value(request.method.as_str().len()),
+            Source::Scheme => of_value(request.scheme.len()),
+            Source::Authority => of_value(request.authority.len()),
+            Source::Path => request.path.len() + request.query.map_or(0, str::len),
+            Source::Header(name) => request.headers.get_all(name).iter().map(|value| of_value(value.len())).sum(),
         }
     }
 
@@ -340,6 +362,11 @@ impl PathMatch {
             Self::Regex(regex) => regex.is_match(path.as_bytes()),
             Self::Connect => true,
         }
+    }
+
+    /// The steps that [`Self::matches`] takes at most. Comparisons are negligible.
+    pub(crate) fn steps(&self, path: &str) -> usize {
+        if let Self::Regex(_) = self { path.len() } else { 0 }
     }
 
     /// The length of the part of a matching path that a prefix rewrite replaces.

@@ -4,12 +4,13 @@
 //! - A virtual host with a setting that the proxy does not support is rejected alone. Its last accepted version keeps
 //!   serving. If there is none, its requests get status 503. All other virtual hosts change.
 //! - The first route that matches wins, as in Envoy.
+//! - Matching is bounded: a request that would take too long with its host's routes gets status 400.
 
 use std::{
     collections::{BTreeSet, HashMap},
     hash::{BuildHasher, RandomState},
     mem,
-    sync::Arc,
+    sync::{Arc, LazyLock},
 };
 
 use bytes::Bytes;
@@ -28,7 +29,7 @@ use super::{
     claims::ClaimMatch,
     hosts::{HostIndex, without_port},
     http_filters::RouteFilters,
-    matcher::{Fraction, HeaderMatch, PathMatch, QueryMatch, RequestView},
+    matcher::{Fraction, HeaderMatch, MATCH_STEPS_MAX, PathMatch, QueryMatch, RequestView},
     mesh_domains::MeshDomains,
     mutation::{Mutations, take_mutations},
     wire::{Within, XdsError, flag, metadata_strings, number, reject_unread_fields},
@@ -36,6 +37,13 @@ use super::{
 
 /// Largest body of a direct response, bytes, if the table has no limit: Envoy's default.
 const DIRECT_BODY_BYTES_MAX: u32 = 4_096;
+
+/// The route of a request that exceeds [`MATCH_STEPS_MAX`].
+static TOO_EXPENSIVE: LazyLock<Arc<Route>> = LazyLock::new(|| {
+    let body =
+        "the URL or a header is too long for the number of regular expressions and query matches in this host's routes";
+    Route::direct_response(StatusCode::BAD_REQUEST, body)
+});
 
 /// One route configuration.
 #[derive(Debug)]
@@ -159,13 +167,24 @@ impl RouteTable {
         // The routes of `*` select ranges of addresses, wildcards and unknown hosts by the authority.
         let is_any = self.hosts.any().is_some_and(|any| Arc::ptr_eq(host, &self.virtual_hosts[any]));
         let request = &RequestView { authority: if is_any { destination } else { request.authority }, ..*request };
-        let redirect = host.https_redirect.as_ref().filter(|_| request.scheme != "https");
+        if let Some(redirect) = host.https_redirect.as_ref().filter(|_| request.scheme != "https") {
+            return Some(redirect);
+        }
         // As in Envoy, a request has one random value for all routes. So growing fractions divide the requests among them.
         let mut random_value = None;
-        let mut is_match = |matcher: &RouteMatch| {
-            matcher.matches(request) && matcher.fraction.is_none_or(|fraction| fraction.includes(&mut random_value))
-        };
-        redirect.or_else(|| host.routes.iter().find(|(matcher, _)| is_match(matcher)).map(|(_, route)| route))
+        let mut steps = 0;
+        for (matcher, route) in &host.routes {
+            if matcher.matches(request, &mut steps)
+                && matcher.fraction.is_none_or(|fraction| fraction.includes(&mut random_value))
+            {
+                return Some(route);
+            }
+            // A later route must not get a request that this one might have matched.
+            if steps > MATCH_STEPS_MAX {
+                return Some(&TOO_EXPENSIVE);
+            }
+        }
+        None
     }
 
     /// Whether it has routes for requests with this authority, and not for tunnels only.
@@ -230,15 +249,8 @@ impl VirtualHost {
         };
         let body =
             "the proxy does not support a setting of this host's routes: its log and `meshstore mesh status` say which";
-        let unavailable_response = Action::DirectResponse(DirectResponse {
-            status: StatusCode::SERVICE_UNAVAILABLE,
-            body: Bytes::from_static(body.as_bytes()),
-        });
-        Self {
-            name: name.into(),
-            https_redirect: None,
-            routes: vec![(everything, Arc::new(Route::of(unavailable_response)))],
-        }
+        let route = Route::direct_response(StatusCode::SERVICE_UNAVAILABLE, body);
+        Self { name: name.into(), https_redirect: None, routes: vec![(everything, route)] }
     }
 }
 
@@ -284,6 +296,10 @@ impl Route {
     /// Redirects to the same URL under https. As in Envoy, it inherits nothing.
     fn https_redirect() -> Self {
         Self::of(Action::Redirect(action::to_https()))
+    }
+
+    fn direct_response(status: StatusCode, body: &'static str) -> Arc<Self> {
+        Arc::new(Self::of(Action::DirectResponse(DirectResponse { status, body: Bytes::from_static(body.as_bytes()) })))
     }
 
     /// A route without a name that changes no header.
@@ -355,13 +371,19 @@ impl RouteMatch {
         Ok(matcher)
     }
 
-    fn matches(&self, request: &RequestView<'_>) -> bool {
+    /// Adds its work to `steps`. False also if that exceeds [`MATCH_STEPS_MAX`].
+    fn matches(&self, request: &RequestView<'_>, steps: &mut usize) -> bool {
+        let mut affords = |more: usize| {
+            *steps += more;
+            *steps <= MATCH_STEPS_MAX
+        };
         (request.method == http::Method::CONNECT) == matches!(self.path, PathMatch::Connect)
+            && affords(self.path.steps(request.path))
             && self.path.matches(request.path, self.ignore_case)
             && (!self.grpc_only || is_grpc(request.headers))
-            && self.headers.iter().all(|header| header.matches(request))
-            && self.query.iter().all(|query| query.matches(request.query))
-            && self.claims.iter().all(|claim| claim.matches(request.claims))
+            && self.headers.iter().all(|header| affords(header.steps(request)) && header.matches(request))
+            && self.query.iter().all(|query| affords(request.query.map_or(0, str::len)) && query.matches(request.query))
+            && self.claims.iter().all(|claim| affords(claim.steps(request.claims)) && claim.matches(request.claims))
     }
 }
 
@@ -440,6 +462,39 @@ mod tests {
             let name = |table: &RouteTable| table.route(&request).map(|route| route.name.to_string());
             assert_eq!(name(&exact).as_deref(), with_port, "{authority}");
             assert_eq!(name(&ignoring).as_deref(), without_port, "{authority}");
+        }
+    }
+
+    #[test]
+    fn matching_one_request_is_bounded() {
+        use proto::envoy::{
+            config::route::v3::{
+                HeaderMatcher, QueryParameterMatcher, header_matcher::HeaderMatchSpecifier, route_match::PathSpecifier,
+            },
+            r#type::matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
+        };
+        let regex = RegexMatcher { regex: "/a*b".to_owned(), ..Default::default() };
+        let text = StringMatcher { match_pattern: Some(MatchPattern::SafeRegex(regex.clone())), ignore_case: false };
+        let header_match_specifier = Some(HeaderMatchSpecifier::StringMatch(text));
+        let header = HeaderMatcher { name: "x".to_owned(), header_match_specifier, ..Default::default() };
+        let parameter = QueryParameterMatcher { name: "x".to_owned(), ..Default::default() };
+        let any = WireMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() };
+        for expensive in [
+            WireMatch { path_specifier: Some(PathSpecifier::SafeRegex(regex)), ..Default::default() },
+            WireMatch { headers: vec![header], ..any.clone() },
+            WireMatch { query_parameters: vec![parameter], ..any },
+        ] {
+            let mut wire = table(&["*"]);
+            let routes = &mut wire.virtual_hosts[0].routes;
+            routes.splice(..0, vec![WireRoute { r#match: Some(expensive), ..routes[0].clone() }; 100]);
+            let table = RouteTable::compile(wire, None).expect("valid");
+            for (length, is_rejected) in [(8_000, false), (50_000, true)] {
+                let long = format!("/{}", "a".repeat(length));
+                let headers = [("x".parse().expect("a name"), long.parse().expect("a value"))].into_iter().collect();
+                let request =
+                    RequestView { path: &long, query: Some(&long), ..view(&http::Method::GET, "a", &headers) };
+                assert_eq!(Arc::ptr_eq(table.route(&request).expect("a route"), &TOO_EXPENSIVE), is_rejected);
+            }
         }
     }
 

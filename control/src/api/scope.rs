@@ -109,7 +109,7 @@ fn beyond_quota(snapshot: &Snapshot, namespaces: &[String], changes: &[Change]) 
     let after: Vec<_> = kept.chain(changes.iter().filter_map(Change::resource)).collect();
     let problem = |namespace: &String| {
         let usage = |mesh| Usage::of(namespace, mesh, &snapshot.domain);
-        let excess = usage(&after).excess(usage(&before))?;
+        let excess = usage(&after).excess(&usage(&before))?;
         let message = format!("the namespace {namespace} would have {excess}");
         Some(last.problem("spec", message, "use fewer, or ask an administrator"))
     };

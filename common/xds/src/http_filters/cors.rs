@@ -23,6 +23,9 @@ use crate::{
     wire::{XdsError, enabled, flag, optional_header_value, reject_unread_fields, unpack},
 };
 
+/// No valid origin is longer: a scheme, a DNS name and a port. A longer header is not matched against any pattern.
+const ORIGIN_BYTES_MAX: usize = 320;
+
 /// The filter for routes without a policy.
 #[derive(Debug)]
 pub(super) struct NoPolicy;
@@ -109,7 +112,8 @@ impl HttpFilter for Policy {
 impl Policy {
     /// As in Envoy, a matcher that accepts the text `*` allows every origin.
     fn allows(&self, origin: &HeaderValue) -> bool {
-        self.origins.iter().any(|allowed| allowed.matches(origin.as_bytes()) || allowed.matches(b"*"))
+        let is_valid = origin.len() <= ORIGIN_BYTES_MAX;
+        self.origins.iter().any(|allowed| (is_valid && allowed.matches(origin.as_bytes())) || allowed.matches(b"*"))
     }
 
     /// The headers that only a preflight response has.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt::Display, net::IpAddr};
 
-use types::{Namespace, is_dns_name};
+use types::{Namespace, Substitution, SubstitutionError, is_dns_name};
 
 use super::{
     Kind, authorization_policy,
@@ -197,13 +197,12 @@ impl Check {
 
     /// A regular expression and the text that replaces what it matches.
     pub(crate) fn regex_rewrite(&mut self, field: &str, regex: &str, replacement: &str) {
-        match types::part_regex(regex) {
-            Err(_) => self.regex(format_args!("{field}.match"), regex),
-            Ok(compiled) => {
-                if let Err(error) = types::replacement(&compiled, replacement) {
-                    self.issue(format_args!("{field}.rewrite"), format!("{replacement:?} is not valid: {error}"), "");
-                }
+        match Substitution::new(regex, replacement) {
+            Err(SubstitutionError::Pattern(_)) => self.regex(format_args!("{field}.match"), regex),
+            Err(SubstitutionError::Replacement(error)) => {
+                self.issue(format_args!("{field}.rewrite"), format!("{replacement:?} is not valid: {error}"), "");
             }
+            Ok(_) => {}
         }
     }
 

@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use types::ClusterDomain;
+use types::{ClusterDomain, Substitution};
 
 use crate::{
     host::covers,
     kinds::{
         Resource, Spec,
         destination_rule::{ConsistentHash, DestinationRule},
+        virtual_service::ignoring_case,
     },
 };
 
@@ -20,16 +21,20 @@ const CLUSTERS_MAX: usize = 5_000;
 /// At most 64 MiB: a point of a ring takes 16 bytes.
 const HASH_ENTRIES_MAX: usize = 4 << 20;
 const BYTES_MAX: usize = 32 << 20;
+/// The largest compiled regular expression, and the cache of its lazy DFA.
+const COMPLEX_REGEX_BYTES: usize = 3 << 20;
 /// About what an endpoint takes in xDS.
 const ENDPOINT_BYTES: usize = 256;
 
 /// What the resources of one namespace cost a proxy that follows them all.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     clusters: usize,
     hash_entries: usize,
     /// Of routes, with their compiled regular expressions, and of listed endpoints. Each port of a host has its own copy.
     bytes: usize,
+    /// Those without a small DFA. Each byte that they match takes long, and proxies do not account for that.
+    complex_regexes: Vec<String>,
 }
 
 /// What the destination rules for one host add up to.
@@ -80,6 +85,11 @@ impl Usage {
                     let route = json_of(resource);
                     let copies = routed_hosts(&route, namespace, domain).map(|host| hosts.ports(&host)).sum::<usize>();
                     let bytes = route_bytes(&route, namespace, &delegates);
+                    if (COMPLEX_REGEX_BYTES..=2 * BYTES_MAX).contains(&bytes) {
+                        visit_regexes(&route["spec"], &mut |regex, _| {
+                            usage.complex_regexes.extend(types::regex_bytes(regex).is_none().then(|| regex.to_owned()));
+                        });
+                    }
                     usage.bytes = usage.bytes.saturating_add(bytes.saturating_mul(copies.max(1)));
                 }
                 _ => {}
@@ -96,7 +106,13 @@ impl Usage {
 
     /// What is beyond the quota, and more than it was `before`. So an editor can reduce what an administrator has written,
     /// unless that is too much to be counted.
-    pub fn excess(self, before: Self) -> Option<String> {
+    pub fn excess(&self, before: &Self) -> Option<String> {
+        let count = |usage: &Self, regex: &String| usage.complex_regexes.iter().filter(|other| *other == regex).count();
+        if let Some(regex) = self.complex_regexes.iter().find(|regex| count(self, regex) > count(before, regex)) {
+            return Some(format!(
+                "the regular expression {regex:?}, whose DFA has too many states for an editor's route"
+            ));
+        }
         let all = [
             (self.clusters, before.clusters, CLUSTERS_MAX, "xDS clusters, one for each port and subset of a host"),
             (self.hash_entries, before.hash_entries, HASH_ENTRIES_MAX, "entries of consistent hashing tables"),
@@ -227,25 +243,38 @@ fn largest_table(rule: &DestinationRule) -> usize {
     tables.map(ConsistentHash::entries_max).max().unwrap_or_default() as usize
 }
 
-/// Adds the size of all regular expressions in a route. Istio's are in `regex` and in the `match` of a rewrite. Those of the Gateway
-/// API are beside a `type`.
+/// Adds the size of all regular expressions in a part of a route.
 fn add_regex_bytes(value: &Value, bytes: &mut usize) {
-    match value {
-        _ if *bytes > 2 * BYTES_MAX => {}
-        Value::Array(items) => items.iter().for_each(|item| add_regex_bytes(item, bytes)),
-        Value::Object(fields) => {
-            let is_typed = fields.get("type").is_some_and(|kind| kind == "RegularExpression");
-            for (name, value) in fields {
-                match (name.as_str(), value, is_typed) {
-                    ("regex" | "match", Value::String(regex), _)
-                    | ("value" | "service" | "method", Value::String(regex), true) => {
-                        *bytes += types::regex_bytes(regex);
-                    }
-                    _ => add_regex_bytes(value, bytes),
-                }
-            }
+    visit_regexes(value, &mut |regex, cache_bytes| {
+        if *bytes <= 2 * BYTES_MAX {
+            *bytes += types::regex_bytes(regex).unwrap_or(COMPLEX_REGEX_BYTES) + cache_bytes;
         }
-        _ => {}
+    });
+}
+
+/// Calls `visit` with each regular expression that a route compiles to, and the memory that its searches need in addition.
+fn visit_regexes(value: &Value, visit: &mut impl FnMut(&str, usize)) {
+    let Value::Object(fields) = value else {
+        return value.as_array().into_iter().flatten().for_each(|item| visit_regexes(item, visit));
+    };
+    let is_typed = fields.get("type").is_some_and(|kind| kind == "RegularExpression");
+    let ignores_case = fields.get("ignoreUriCase").is_some_and(|ignores| ignores == true);
+    for (name, value) in fields {
+        match (name.as_str(), value) {
+            ("uri", uri) if ignores_case => {
+                uri["regex"].as_str().into_iter().for_each(|regex| visit(&ignoring_case(regex), 0));
+            }
+            ("regex", Value::String(regex)) => visit(regex, 0),
+            ("match", Value::String(regex)) => visit(regex, Substitution::CACHE_BYTES),
+            // The rest is of the Gateway API.
+            ("value" | "service" | "method", Value::String(regex)) if is_typed => visit(regex, 0),
+            ("replaceFullPath", _) => visit("^/.*", 0),
+            ("allowOrigins", Value::Array(origins)) if origins.iter().all(Value::is_string) => {
+                let wildcards = origins.iter().filter_map(Value::as_str).filter(|origin| origin.contains('*'));
+                wildcards.for_each(|origin| visit(&origin.replace('.', r"\.").replace('*', "[^/:]+"), 0));
+            }
+            _ => visit_regexes(value, visit),
+        }
     }
 }
 
@@ -264,7 +293,7 @@ mod tests {
         let documents = Documents::read(&[SourceText { name: "a.yaml".into(), text }], "shop");
         assert_eq!(documents.parsed.len(), resources.len(), "{:?}", documents.problems);
         let mesh: Vec<_> = documents.parsed.iter().map(|parsed| &parsed.resource).collect();
-        Usage::of("shop", &mesh, &ClusterDomain::default()).excess(Usage::default())
+        Usage::of("shop", &mesh, &ClusterDomain::default()).excess(&Usage::default())
     }
 
     fn list(count: usize, item: impl Fn(usize) -> String) -> String {
@@ -313,9 +342,10 @@ mod tests {
             (vec![service(1), hashing("ringHash: {minimumRingSize: 8000000}")], "hashing"),
             (vec![service(1), hashing("maglev: {}"), subsets("r0", 100)], "hashing"),
             (vec![service(100), hashing("maglev: {}")], "hashing"),
-            (vec![matches(40, ".{500}")], "regular expressions"),
-            (vec![service(100), matches(1, ".{500}")], "regular expressions"),
+            (vec![matches(40, ".{200}")], "regular expressions"),
+            (vec![service(100), matches(1, ".{200}")], "regular expressions"),
             (vec![large_body(1000)], "bytes of routes"),
+            (vec![matches(1, "[ab]*a[ab]{20}c")], "too many states"),
         ] {
             let excess = excess(&resources);
             assert!(excess.as_ref().is_some_and(|excess| excess.contains(unit)), "{unit}: {excess:?}");
@@ -324,7 +354,7 @@ mod tests {
 
     #[test]
     fn a_delegate_counts_for_each_entry_that_delegates_to_it() {
-        let (kind, with_hosts) = matches(1, ".{500}");
+        let (kind, with_hosts) = matches(1, ".{200}");
         let delegate = (kind, with_hosts.replace("hosts: [r0], ", ""));
         let root = |entries| {
             let entry = |number| format!("{{match: [{{port: {number}}}], delegate: {{name: r0}}}}");
@@ -337,7 +367,7 @@ mod tests {
     #[test]
     fn an_editor_may_reduce_what_is_beyond_the_quota() {
         let clusters = |clusters| Usage { clusters, ..Usage::default() };
-        assert_eq!(clusters(CLUSTERS_MAX + 1).excess(clusters(CLUSTERS_MAX + 1)), None);
-        assert!(clusters(CLUSTERS_MAX + 2).excess(clusters(CLUSTERS_MAX + 1)).is_some());
+        assert_eq!(clusters(CLUSTERS_MAX + 1).excess(&clusters(CLUSTERS_MAX + 1)), None);
+        assert!(clusters(CLUSTERS_MAX + 2).excess(&clusters(CLUSTERS_MAX + 1)).is_some());
     }
 }

@@ -6,6 +6,9 @@ use crate::{
     kinds::check::Check,
 };
 
+/// Each mirror multiplies the requests that a proxy sends. Source: the Gateway API's limit on the filters of a rule.
+const MIRRORS_MAX: usize = 16;
+
 message! {
     /// One destination for mirrored requests.
     HttpMirror {
@@ -27,6 +30,9 @@ pub(super) fn validate(check: &mut Check, field: &str, entry: &HttpRoute) {
         check.issue(field, "mirror and mirrors exclude each other", "move mirror into mirrors");
     } else if !entry.mirrors.is_empty() && (deprecated.is_some() || entry.mirror_percentage.is_some()) {
         check.warn(field, "mirrorPercentage has no effect on mirrors", "give each of them a percentage");
+    }
+    if entry.mirrors.len() > MIRRORS_MAX {
+        check.issue(format_args!("{field}.mirrors"), format!("at most {MIRRORS_MAX} mirrors are allowed"), "");
     }
     for (index, mirror) in entry.mirrors.iter().enumerate() {
         let field = format!("{field}.mirrors[{index}]");
