@@ -9,16 +9,17 @@
 use std::collections::BTreeMap;
 
 use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, Snapshot, TLS_MODE_LABEL, grant_of};
-use resources::kinds::{gateway_api::GATEWAY_LABEL, host_grant::HostGrant, workload_entry::is_self_assignable_label};
+use resources::kinds::{
+    gateway_api::GATEWAY_LABEL,
+    host_grant::HostGrant,
+    workload_entry::{GATEWAY_TLS_MODE, is_self_assignable_label},
+};
 use tonic::Status;
 
 use crate::{
     certificates::{IssuedCertificate, SharedLedger},
     stream_limiter::OpenStream,
 };
-
-/// With this value of [`TLS_MODE_LABEL`], callers use mutual TLS only if a destination rule says so.
-pub(crate) const GATEWAY_TLS_MODE: &str = "disabled";
 
 /// Istio's Helm chart gives a gateway the first of these labels, and the Gateway API the second.
 const GATEWAY_LABELS: [&str; 2] = ["istio", GATEWAY_LABEL];

@@ -31,6 +31,7 @@ use proto::mesh::{
     RegistrationEntriesRequest, RegistrationEntriesResponse, Server, ServersRequest, ServersResponse, Workload,
     register_request, workloads_server,
 };
+use resources::kinds::workload_entry::GATEWAY_TLS_MODE;
 use resources::{Author, Id, Kind, Record, Resource, Spec, kinds::workload_entry::WorkloadEntry};
 use tls::PeerInfo;
 use tokio::{
@@ -44,7 +45,7 @@ use types::{LeaseId, RateLimiter, Revision, SpiffeId, is_dns_name};
 
 use crate::{
     Limits,
-    bindings::{GATEWAY_TLS_MODE, certificate_of, check_claims},
+    bindings::{certificate_of, check_claims},
     certificates::{IssuedCertificate, SharedLedger},
     directory::{Directory, NO_LEADER, ServerEntry},
     editor::{Change, Editor, Mode, Outcome},

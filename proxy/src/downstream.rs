@@ -15,6 +15,8 @@ pub(crate) struct Downstream {
     pub(crate) info: ConnectionInfo,
     /// The `x-forwarded-client-cert` header, which passes the client's identity to endpoints.
     pub(crate) client_cert: Option<HeaderValue>,
+    /// Whether the client is a gateway of the mesh.
+    pub(crate) is_gateway: bool,
     pub(crate) labels: PeerLabelsId,
     /// The workload that the client's sidecar announced last, and its labels.
     pub(crate) announced: Arc<Mutex<Option<(HeaderValue, PeerLabelsId)>>>,

@@ -25,6 +25,10 @@ pub const DISCOVERY_METADATA: &str = "meshstore.discovery";
 pub const TLS_MODE_KEY: &str = "tlsMode";
 /// In the transport socket match of an endpoint: the other cluster whose gateway it is.
 pub const PEER_KEY: &str = "peer";
+/// The field of an endpoint's [`DISCOVERY_METADATA`] with the SNI that selects one instance behind an east-west gateway.
+pub const SERVER_NAME_KEY: &str = "server_name";
+/// The field of an inbound listener's [`DISCOVERY_METADATA`] with the SPIFFE IDs of the mesh's gateways, separated by commas.
+pub const GATEWAYS_KEY: &str = "gateways";
 /// The prefix of the dynamic metadata by which shadow rules select requests for external authorization.
 pub const EXT_AUTHZ_PREFIX: &str = "istio_ext_authz_";
 /// The label by which a workload requests a Service with the name of its service account.

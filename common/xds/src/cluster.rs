@@ -26,7 +26,7 @@ use proto::{
     },
     google::protobuf::{UInt32Value, Value, value::Kind},
 };
-use types::names::{ClusterName, DISCOVERY_METADATA, INBOUND_SOURCE, PEER_KEY, TLS_MODE_KEY};
+use types::names::{ClusterName, DISCOVERY_METADATA, INBOUND_SOURCE, PEER_KEY, SERVER_NAME_KEY, TLS_MODE_KEY};
 
 use self::{
     limits::{outlier, thresholds},
@@ -150,6 +150,30 @@ pub struct EndpointConfig<A = SocketAddr> {
     pub workload: Workload,
     /// The port of the workload itself, if its sidecar listens on another.
     pub app_port: Option<u16>,
+    /// The SNI that selects it behind an east-west gateway, whose address it shares with other instances.
+    pub server_name: Option<String>,
+}
+
+/// What tells the endpoints of a cluster apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct EndpointId {
+    /// Where the proxy connects.
+    pub address: SocketAddr,
+    /// The hash of its [server name](EndpointConfig::server_name).
+    pub instance: Option<u64>,
+}
+
+impl EndpointId {
+    /// Its key for consistent hashing. That of an instance is the same through every gateway.
+    pub fn hash_key(self) -> String {
+        self.instance.map_or_else(|| self.address.to_string(), |instance| instance.to_string())
+    }
+}
+
+impl From<SocketAddr> for EndpointId {
+    fn from(address: SocketAddr) -> Self {
+        Self { address, instance: None }
+    }
 }
 
 /// The group of an endpoint in its load assignment.
@@ -398,6 +422,7 @@ fn endpoint_config<A>(
     };
     let health = HealthStatus::try_from(wire.health_status).map_err(|error| XdsError::bad("health_status", error))?;
     let metadata = wire.metadata.as_ref();
+    let mut discovery = metadata_strings(metadata, DISCOVERY_METADATA);
     Ok(EndpointConfig {
         address: read_address(endpoint.address)?,
         weight: number(wire.load_balancing_weight).unwrap_or(1).max(1),
@@ -405,11 +430,17 @@ fn endpoint_config<A>(
         healthy: matches!(health, HealthStatus::Unknown | HealthStatus::Healthy | HealthStatus::Degraded),
         transport_labels: metadata_strings(metadata, "envoy.transport_socket_match"),
         workload: Workload::parse(metadata_strings(metadata, "istio").remove("workload").as_deref()),
-        app_port: metadata_strings(metadata, DISCOVERY_METADATA).get("app_port").and_then(|port| port.parse().ok()),
+        app_port: discovery.get("app_port").and_then(|port| port.parse().ok()),
+        server_name: discovery.remove(SERVER_NAME_KEY),
     })
 }
 
 impl EndpointConfig {
+    /// What tells it from the other endpoints of its cluster.
+    pub fn id(&self) -> EndpointId {
+        EndpointId { address: self.address, instance: self.server_name.as_ref().map(|name| xxhash(0, name.as_bytes())) }
+    }
+
     /// Whether a sidecar of the mesh accepts mutual TLS there.
     pub fn is_proxy(&self) -> bool {
         self.transport_labels.contains_key(TLS_MODE_KEY)
@@ -441,6 +472,7 @@ impl<A> EndpointConfig<A> {
             transport_labels: self.transport_labels.clone(),
             workload: self.workload.clone(),
             app_port: self.app_port,
+            server_name: self.server_name.clone(),
         }
     }
 }

@@ -54,9 +54,9 @@ pub use action::{Action, DirectResponse, Forward, Redirect, Target};
 pub use check::{CheckError, UnknownName, check_expression, check_log_format};
 pub use client_certificate::ClientCertificate;
 pub use cluster::{
-    Algorithm, Balancing, CheckMethod, ClusterConfig, Discovery, Dns, DnsType, EndpointConfig, Family, HashTable,
-    HealthCheckConfig, HostPort, HttpCheck, Keepalive, Locality, OutlierDetection, Protocol, Refresh, RetryBudget,
-    Service, TcpTimeouts, Thresholds, Workload, endpoints, hash_of_ip, xxhash,
+    Algorithm, Balancing, CheckMethod, ClusterConfig, Discovery, Dns, DnsType, EndpointConfig, EndpointId, Family,
+    HashTable, HealthCheckConfig, HostPort, HttpCheck, Keepalive, Locality, OutlierDetection, Protocol, Refresh,
+    RetryBudget, Service, TcpTimeouts, Thresholds, Workload, endpoints, hash_of_ip, xxhash,
 };
 pub use connection::{ConnectionInfo, Direction};
 pub use edge_tls::{ClientValidation, EdgeTls, SecretFiles, SecretSource};

@@ -1,6 +1,6 @@
 //! Listeners: where the proxy accepts connections, and what happens to each connection.
 
-use std::{cmp::Reverse, collections::HashSet, mem, net::SocketAddr, sync::Arc, time::Duration};
+use std::{cmp::Reverse, collections::BTreeSet, collections::HashSet, mem, net::SocketAddr, sync::Arc, time::Duration};
 
 use prost::Name;
 use proto::{
@@ -27,15 +27,20 @@ use proto::{
     },
     google::protobuf::Any,
 };
+use types::names::{DISCOVERY_METADATA, GATEWAYS_KEY};
 
 use super::{
-    Direction, EscapedSlashes, LogConfig, MetricOverrides, PathRules, RequestRules, Tracing, access_log,
+    ConnectionInfo, Direction, EscapedSlashes, LogConfig, MetricOverrides, PathRules, RequestRules, Tracing,
+    access_log,
     http_filters::HttpFilters,
     network_filters::{self, NetworkFilter},
     proxy_headers::ProxyHeaders,
     route::RouteTable,
     tls_context::{self, DownstreamTls},
-    wire::{Within, XdsError, enabled, flag, number, optional_duration, reject_unread_fields, socket_address, unpack},
+    wire::{
+        Within, XdsError, enabled, flag, metadata_strings, number, optional_duration, reject_unread_fields,
+        socket_address, unpack,
+    },
 };
 
 /// One listener.
@@ -54,6 +59,8 @@ pub struct ListenerConfig {
     pub continue_on_timeout: bool,
     /// Connections begin with a header of the PROXY protocol.
     pub proxy_protocol: bool,
+    /// The SPIFFE IDs of the mesh's gateways.
+    gateways: BTreeSet<String>,
     chains: Vec<Arc<FilterChain>>,
     default_chain: Option<Arc<FilterChain>>,
 }
@@ -188,6 +195,7 @@ impl ListenerConfig {
         for filter in mem::take(&mut wire.listener_filters) {
             proxy_protocol |= is_proxy_protocol(&filter.name, filter.config_type)?;
         }
+        let gateways = metadata_strings(wire.metadata.as_ref(), DISCOVERY_METADATA).remove(GATEWAYS_KEY);
         let metrics = MetricOverrides::compile(wire.metadata.take().as_ref()).within(|| "metadata".to_owned())?;
         let chain = |wire: WireChain| {
             let name = wire.name.clone();
@@ -200,6 +208,7 @@ impl ListenerConfig {
             address: socket_address(wire.address.take())?,
             direction,
             proxy_protocol,
+            gateways: gateways.iter().flat_map(|all| all.split(',')).map(str::to_owned).collect(),
             continue_on_timeout: mem::take(&mut wire.continue_on_listener_filters_timeout),
             protocol_detection_timeout: optional_duration(
                 "listener_filters_timeout",
@@ -217,6 +226,11 @@ impl ListenerConfig {
             return Err(XdsError::Missing("filter_chains"));
         }
         Ok(listener)
+    }
+
+    /// Whether the client is a gateway of the mesh.
+    pub fn is_gateway(&self, client: &ConnectionInfo) -> bool {
+        client.peer_identity.as_ref().is_some_and(|identity| self.gateways.contains(&identity.to_string()))
     }
 
     /// The chain for a connection: the one with the most specific server name, and of several the one for its protocol.

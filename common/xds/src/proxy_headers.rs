@@ -90,14 +90,14 @@ impl ClientCertHeader {
         fields
     }
 
-    /// Changes the header of a request. `entry`: that of its connection.
-    pub fn apply(&self, headers: &mut HeaderMap, entry: Option<&HeaderValue>) {
+    /// Changes the header of a request. `entry`: that of its connection. The entries of a gateway of the mesh are kept.
+    pub fn apply(&self, headers: &mut HeaderMap, entry: Option<&HeaderValue>, is_from_gateway: bool) {
         use ForwardClientCertDetails::{AlwaysForwardOnly, AppendForward, ForwardOnly, Sanitize, SanitizeSet};
         let value = match (self.mode, entry) {
             (AlwaysForwardOnly, _) | (ForwardOnly, Some(_)) => return,
             (Sanitize, _) | (_, None) => None,
-            (SanitizeSet, Some(entry)) => Some(entry.clone()),
-            (AppendForward, Some(entry)) => {
+            (SanitizeSet, Some(entry)) if !is_from_gateway => Some(entry.clone()),
+            (SanitizeSet | AppendForward, Some(entry)) => {
                 let all = headers.get_all(&X_FORWARDED_CLIENT_CERT).iter().chain([entry]);
                 HeaderValue::try_from(all.map(HeaderValue::as_bytes).collect::<Vec<_>>().join(&b',')).ok()
             }
@@ -132,7 +132,7 @@ mod tests {
             for (entry, expected) in [(Some(HeaderValue::from_static("own")), with_certificate), (None, without)] {
                 let mut headers = HeaderMap::new();
                 headers.insert(&X_FORWARDED_CLIENT_CERT, HeaderValue::from_static("sent"));
-                header.apply(&mut headers, entry.as_ref());
+                header.apply(&mut headers, entry.as_ref(), false);
                 let found = headers.get(&X_FORWARDED_CLIENT_CERT).map(|value| value.to_str().unwrap());
                 assert_eq!(found, expected, "{mode:?} {entry:?}");
             }

@@ -2,16 +2,18 @@
 
 use client::{ClientError, Get};
 use config::{Peer, Snapshot};
-use proto::federation::{ExportedPort, ExportedService, ExportedSubset};
+use proto::federation::{ExportedInstance, ExportedPort, ExportedService, ExportedSubset};
 use resources::{
     Id, KEY_PREFIX, Kind, Resource, Spec, Typed,
-    kinds::service_import::{ImportedPort, ImportedSubset, ServiceImport},
+    kinds::service_import::{ImportedInstance, ImportedPort, ImportedSubset, ServiceImport},
 };
 
 use crate::editor::{Change, Editor};
 
-/// The most bytes of one import. It is enough for some hundred subsets.
-const BYTES_MAX: usize = 64 << 10;
+/// The most bytes of one import.
+const BYTES_MAX: usize = 512 << 10;
+/// Names and labels count as one more item for each this many bytes.
+const ITEM_BYTES: usize = 512;
 
 /// A stored service of a peer.
 #[derive(Clone, Debug)]
@@ -23,7 +25,7 @@ pub struct Import {
     pub host: String,
     /// The peer's digest of its content.
     pub digest: String,
-    /// The number of its ports, subsets and service accounts. Each takes memory on every member.
+    /// The number of its ports, subsets, service accounts and ports of instances. Each takes memory on every member.
     pub items: usize,
 }
 
@@ -34,12 +36,15 @@ impl Import {
         let (service, _) = ServiceImport::service_and_peer(id).filter(|(_, from)| *from == peer)?;
         let import = ServiceImport::of(&resource.spec)?;
         let ports = import.ports.iter().map(|port| 1 + port.subsets.len());
+        let instances = import.instances.iter().map(|instance| instance.ports.len().max(1));
         Some(Self {
             id: id.clone(),
             service: format!("{}/{service}", id.namespace),
             host: ServiceImport::host_name(id)?,
             digest: import.digest.clone(),
-            items: import.service_accounts.len() + ports.sum::<usize>(),
+            items: import.service_accounts.len()
+                + ports.chain(instances).sum::<usize>()
+                + resource.to_json().len() / ITEM_BYTES,
         })
     }
 
@@ -56,6 +61,10 @@ pub(super) fn in_snapshot(snapshot: &Snapshot, peer: &str) -> Vec<Import> {
 fn port(ExportedPort { number, name, protocol, subsets }: ExportedPort) -> ImportedPort {
     let subset = |ExportedSubset { name, server_name, endpoints }| ImportedSubset { name, server_name, endpoints };
     ImportedPort { number, name, protocol, subsets: subsets.into_iter().map(subset).collect() }
+}
+
+fn instance(ExportedInstance { id, labels, locality, weight, ports }: ExportedInstance) -> ImportedInstance {
+    ImportedInstance { id, labels, locality, weight, ports }
 }
 
 /// The services of `peer` in the store, which may be ahead of this member's configuration.
@@ -84,8 +93,10 @@ pub fn put_import(peer: &Peer, service: ExportedService) -> Result<(Import, Chan
 
 /// The valid `ServiceImport` of a service of the peer with this name.
 pub(crate) fn service_import(peer: &str, service: ExportedService) -> Result<Resource, ImportError> {
-    let ExportedService { namespace, name, digest, service_accounts, ports } = service;
-    let import = ServiceImport { digest, service_accounts, ports: ports.into_iter().map(port).collect() };
+    let ExportedService { namespace, name, digest, service_accounts, ports, instances } = service;
+    let ports = ports.into_iter().map(port).collect();
+    let instances = instances.into_iter().map(instance).collect();
+    let import = ServiceImport { digest, service_accounts, ports, instances };
     let import = Resource::new(ServiceImport::id(&namespace, &name, peer), Spec::ServiceImport(import));
     let json = import.to_json();
     if json.len() > BYTES_MAX {

@@ -144,6 +144,31 @@ pub struct ExportedService {
     pub service_accounts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "5")]
     pub ports: ::prost::alloc::vec::Vec<ExportedPort>,
+    /// The healthy workloads. Of a very large service, a sample.
+    #[prost(message, repeated, tag = "6")]
+    pub instances: ::prost::alloc::vec::Vec<ExportedInstance>,
+}
+/// A workload behind the gateways. With NAME as the server name of all workloads of a port, the gateways route ID.only.NAME to this
+/// one alone, and ID.any.NAME to another one once it is gone.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExportedInstance {
+    /// A DNS label that does not reveal the address. It changes with the labels.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// REGION/ZONE/SUBZONE.
+    #[prost(string, tag = "3")]
+    pub locality: ::prost::alloc::string::String,
+    /// 0 means 1.
+    #[prost(uint32, tag = "4")]
+    pub weight: u32,
+    /// The numbers of the service's ports that it serves.
+    #[prost(uint32, repeated, tag = "5")]
+    pub ports: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExportedPort {

@@ -71,6 +71,7 @@ impl Egress {
         let downstream = Downstream {
             info,
             client_cert: None,
+            is_gateway: false,
             labels: shared.telemetry.peer_labels(PeerLabels::client(None)),
             announced: Arc::default(),
             destination: Some(destination),

@@ -65,7 +65,7 @@ pub fn configuration(resources: &[Resource], edits: &[u8]) {
     let snapshot = builder.build(start + Duration::from_mins(1)).snapshot;
     for cluster in snapshot.clusters.values() {
         cluster.balancer.pick(start, Preference::default());
-        let tried: Vec<_> = cluster.balancer.endpoints().map(|endpoint| endpoint.address).collect();
+        let tried: Vec<_> = cluster.balancer.endpoints().map(|endpoint| endpoint.id()).collect();
         cluster.balancer.pick(start, Preference { hash: Some(u64::MAX), tried: &tried, priorities_tried: 1 });
     }
     for any in resources.iter().filter_map(|resource| resource.resource.as_ref()) {

@@ -8,7 +8,7 @@ use std::{
 
 use http::{Request, Response, StatusCode, request::Parts};
 use http1::OriginalHead;
-use xds::{ResponseFlags, RetryPolicy};
+use xds::{EndpointId, ResponseFlags, RetryPolicy};
 
 use super::{reply::Failure, response_body::ResponseBody};
 use crate::{
@@ -42,7 +42,7 @@ pub(crate) struct Exchange {
     pub(crate) permit: Option<Permit>,
     /// Of the request's key, for consistent hashing.
     pub(crate) hash: Option<u64>,
-    pub(crate) tried: Vec<SocketAddr>,
+    pub(crate) tried: Vec<EndpointId>,
     pub(crate) stats: AttemptStats,
 }
 
@@ -51,6 +51,8 @@ pub(crate) struct Exchange {
 pub(crate) struct AttemptStats {
     pub(crate) flags: ResponseFlags,
     pub(crate) attempts: u32,
+    /// That of the last attempt.
+    pub(crate) endpoint: Option<EndpointId>,
     pub(crate) upstream: Option<SocketAddr>,
     pub(crate) labels: Option<PeerLabelsId>,
     /// From the start of the last attempt to its response's head.
@@ -123,18 +125,19 @@ impl Exchange {
     /// Tells outlier detection that the last attempt got no response. A request that was not sent, or a slow or broken
     /// upload, does not count against the endpoint: otherwise any client could eject endpoints.
     pub(crate) fn record_no_response(&self, failure: Failure) -> Failure {
-        if let (Ok(cluster), Some(address), None) = (&self.cluster, self.stats.upstream, &self.request)
+        if let (Ok(cluster), Some(endpoint), None) = (&self.cluster, self.stats.endpoint, &self.request)
             && !self.body_stats.as_ref().is_some_and(|body_stats| body_stats.awaits_client())
         {
-            cluster.record_no_response(address);
+            cluster.record_no_response(endpoint);
         }
         failure
     }
 
     /// Records the start of an attempt and returns its time, for [`AttemptStats::upstream_time`].
-    pub(crate) fn begin_attempt(&mut self, endpoint: SocketAddr) -> Instant {
+    pub(crate) fn begin_attempt(&mut self, endpoint: EndpointId) -> Instant {
         self.stats.attempts += 1;
-        self.stats.upstream = Some(endpoint);
+        self.stats.endpoint = Some(endpoint);
+        self.stats.upstream = Some(endpoint.address);
         Instant::now()
     }
 }

@@ -127,7 +127,7 @@ pub(crate) fn set_forwarded(headers: &mut HeaderMap, config: &HttpConfig, downst
         headers
             .insert(&X_FORWARDED_PROTO, HeaderValue::from_static(if downstream.info.tls { "https" } else { "http" }));
     }
-    config.headers.client_cert.apply(headers, downstream.client_cert.as_ref());
+    config.headers.client_cert.apply(headers, downstream.client_cert.as_ref(), downstream.is_gateway);
     // A client outside the mesh cannot choose the ID by which its request is found in logs.
     if config.headers.request_id && (config.edge || !headers.contains_key(&X_REQUEST_ID)) {
         headers.insert(&X_REQUEST_ID, request_id());

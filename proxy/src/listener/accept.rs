@@ -272,6 +272,7 @@ impl AcceptLoop {
         };
         Downstream {
             client_cert: None,
+            is_gateway: false,
             labels: self.shared.telemetry.peer_labels(PeerLabels::client(identity)),
             announced: Arc::default(),
             destination: None,

@@ -223,6 +223,8 @@ impl ActiveConnection<'_> {
     /// Runs a chain's network filters. An external authorization service that has admitted the connection is not called again.
     async fn admit(&mut self, chain: &FilterChain) -> Result<(), CloseReason> {
         let AcceptLoop { shared, worker, rejections, .. } = self.listener;
+        // It stays one: a gateway deregisters before it drains.
+        self.downstream.is_gateway |= self.generation.config.is_gateway(&self.downstream.info);
         let connection = &self.downstream.info;
         let earlier = std::mem::take(&mut self.authorizers);
         let mut filter_state = FilterState::default();

@@ -174,6 +174,7 @@ fn endpoint(address: SocketAddr) -> EndpointConfig {
         transport_labels: std::collections::BTreeMap::new(),
         workload: Workload::default(),
         app_port: None,
+        server_name: None,
     }
 }
 

@@ -14,7 +14,7 @@ use futures_util::{FutureExt, future::OptionFuture};
 use http1::BufferedSocket;
 use net::{ByteStream, Io};
 use tokio::{io::AsyncWriteExt, net::TcpStream};
-use xds::{ConnectionInfo, Discovery, ResponseFlags, TcpConfig, TcpTimeouts};
+use xds::{ConnectionInfo, Discovery, EndpointId, ResponseFlags, TcpConfig, TcpTimeouts};
 
 use self::{relayed::Relayed, report::Report};
 use crate::{
@@ -85,7 +85,7 @@ impl Upstream {
         cluster: &Cluster,
         instance: Option<&Instance>,
         client: &ConnectionInfo,
-        tried: &mut Vec<SocketAddr>,
+        tried: &mut Vec<EndpointId>,
     ) -> Result<Self, Failure> {
         let limit = cluster.config.thresholds.connections;
         let permit = cluster.breakers.acquire(Resource::Connections, limit).ok_or(Failure::Overflow)?;
@@ -99,7 +99,7 @@ impl Upstream {
             };
             let endpoint = endpoint.ok_or(Failure::NoHealthy)?;
             let busy = endpoint.busy();
-            tried.push(endpoint.address);
+            tried.push(endpoint.id());
             let connected = match cluster.open_stream(endpoint, Some(client.into())).await {
                 Err(_) if tried.len() < attempts_max => continue,
                 connected => connected?,
@@ -127,7 +127,7 @@ impl Attempt {
             Ok(cluster) => Upstream::open(&cluster, instance, client, &mut tried).await,
             Err(failure) => Err(failure),
         };
-        Self { cluster: found, endpoint: tried.pop(), outcome }
+        Self { cluster: found, endpoint: tried.pop().map(|id| id.address), outcome }
     }
 
     /// Why there is no connection.

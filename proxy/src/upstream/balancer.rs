@@ -11,7 +11,6 @@ mod priorities;
 mod schedule;
 
 use std::{
-    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -21,7 +20,7 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use tokio::sync::Notify;
-use xds::{Balancing, Locality};
+use xds::{Balancing, EndpointId, Locality};
 
 use self::picker::Picker;
 use super::{
@@ -65,7 +64,7 @@ pub(crate) struct Preference<'a> {
     /// The hash of its key. Without one, consistent hashing chooses at random.
     pub(crate) hash: Option<u64>,
     /// The endpoints of earlier attempts. They are chosen only for lack of others.
-    pub(crate) tried: &'a [SocketAddr],
+    pub(crate) tried: &'a [EndpointId],
     /// The number of priorities that earlier attempts have used up. After the last one comes the first again.
     pub(crate) priorities_tried: usize,
 }

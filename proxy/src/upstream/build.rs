@@ -12,7 +12,7 @@ use net::http2::WindowBudget;
 use tls::Credentials;
 use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
-use xds::{ClusterConfig, Discovery, DnsType, EndpointConfig, PeerLabels, Transport, Workload, hash_of_ip};
+use xds::{ClusterConfig, Discovery, DnsType, EndpointConfig, EndpointId, PeerLabels, Transport, Workload, hash_of_ip};
 
 use super::{
     Balancer, Breakers, ClientAddresses, ConnectFailure, Endpoint,
@@ -72,9 +72,9 @@ impl Cluster {
         }
     }
 
-    /// Records that the endpoint at `address` did not respond to a request.
-    pub(crate) fn record_no_response(&self, address: SocketAddr) {
-        if let Some(endpoint) = self.balancer.endpoints().find(|endpoint| endpoint.address == address) {
+    /// Records that an endpoint did not respond to a request.
+    pub(crate) fn record_no_response(&self, id: EndpointId) {
+        if let Some(endpoint) = self.balancer.endpoints().find(|endpoint| endpoint.id() == id) {
             self.record_result(endpoint, RequestResult::NoResponse);
         }
     }
@@ -85,11 +85,11 @@ impl Cluster {
             Instance::Named(name) => self.endpoints.iter().find(|endpoint| endpoint.instance_name() == **name)?.address,
             Instance::At(address) => *address,
         };
-        self.balancer.endpoints().find(|endpoint| endpoint.address == address)
+        self.balancer.endpoints().find(|endpoint| endpoint.id() == address.into())
     }
 
     /// Chooses the endpoint of a connection that is not HTTP, for the client at `source`. Those in `tried` come last.
-    pub(crate) async fn choose_for(&self, source: IpAddr, tried: &[SocketAddr]) -> Option<&Arc<Endpoint>> {
+    pub(crate) async fn choose_for(&self, source: IpAddr, tried: &[EndpointId]) -> Option<&Arc<Endpoint>> {
         let hash = self.config.tcp.hashes_source.then(|| hash_of_ip(source));
         self.balancer.choose(Preference { hash, tried, ..Preference::default() }).await
     }
@@ -206,14 +206,14 @@ impl ClusterBuilder {
         old: Option<&Cluster>,
         changes: &Arc<HealthChanges>,
     ) -> Vec<Slot> {
-        let known: HashMap<SocketAddr, &Slot> =
-            old.iter().flat_map(|old| &old.balancer.slots).map(|slot| (slot.endpoint.address, slot)).collect();
+        let known: HashMap<EndpointId, &Slot> =
+            old.iter().flat_map(|old| &old.balancer.slots).map(|slot| (slot.endpoint.id(), slot)).collect();
         let logical = old.and_then(|old| old.logical(config));
         let mut connectors = HashMap::new();
         let mut slots = Vec::with_capacity(endpoints.len());
         let now = Instant::now();
         for wire in endpoints {
-            let before = known.get(&wire.address).copied();
+            let before = known.get(&wire.id()).copied();
             let settings = self.connection_settings(config, wire);
             let same = |endpoint: &&Arc<Endpoint>| {
                 endpoint.connector.settings == settings
@@ -249,20 +249,23 @@ impl ClusterBuilder {
 
     fn endpoint(&self, config: &ClusterConfig, wire: &EndpointConfig, connector: Arc<Connector>) -> Arc<Endpoint> {
         let (service, workload): (_, Workload) = (config.service.clone(), wire.workload.clone());
-        Arc::new(Endpoint::new(wire.address, connector, service, workload, self.telemetry.clone(), self.epoch))
+        Arc::new(Endpoint::new(wire.id(), connector, service, workload, self.telemetry.clone(), self.epoch))
     }
 
     fn connection_settings(&self, config: &ClusterConfig, endpoint: &EndpointConfig) -> ConnectionSettings {
-        let transport = config.transport_of(&endpoint.transport_labels);
+        let mut transport = config.transport_of(&endpoint.transport_labels).clone();
+        if let (Transport::Tls(context), Some(name)) = (&mut transport, &endpoint.server_name) {
+            context.sni = Some(name.clone());
+        }
         ConnectionSettings {
             is_proxy: endpoint.is_proxy() && matches!(transport, Transport::Tls(_)),
-            transport: transport.clone(),
             protocol: config.http.protocol,
             connect_timeout: config.connect_timeout,
             keepalive: config.keepalive,
             idle_timeout: config.http.idle_timeout.unwrap_or(self.limits.upstream_idle_timeout),
             idle_max: self.limits.upstream_idle_max,
-            proxy_protocol: config.proxy_protocol.filter(|_| *transport == config.transport),
+            proxy_protocol: config.proxy_protocol.filter(|_| transport == config.transport),
+            transport,
             requests_per_connection: config.http.requests_per_connection,
             lifetime: config.http.lifetime,
             h2_pings: config.http.http2.pings,

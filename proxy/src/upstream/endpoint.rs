@@ -13,7 +13,7 @@ use std::{
 use net::http2::{WindowBudget, Windows};
 use tls::Credentials;
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
-use xds::{Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload};
+use xds::{EndpointId, Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload};
 
 use super::{ClientAddresses, connect::CertificateExpiry, outlier::Health, pool::Pool, web_tls::TlsOriginationError};
 use crate::{
@@ -76,6 +76,8 @@ impl Connector {
 /// One endpoint of a cluster.
 pub(crate) struct Endpoint {
     pub(crate) address: SocketAddr,
+    /// See [`EndpointId::instance`].
+    instance: Option<u64>,
     pub(crate) connector: Arc<Connector>,
     pub(crate) service: Service,
     pub(crate) workload: Workload,
@@ -95,7 +97,7 @@ impl fmt::Debug for Endpoint {
 
 impl Endpoint {
     pub(crate) fn new(
-        address: SocketAddr,
+        EndpointId { address, instance }: EndpointId,
         connector: Arc<Connector>,
         service: Service,
         workload: Workload,
@@ -105,6 +107,7 @@ impl Endpoint {
         let pools = (0..telemetry.workers()).map(|_| Pool::default()).collect();
         Self {
             address,
+            instance,
             connector,
             service,
             workload,
@@ -115,10 +118,14 @@ impl Endpoint {
         }
     }
 
+    pub(crate) fn id(&self) -> EndpointId {
+        EndpointId { address: self.address, instance: self.instance }
+    }
+
     /// The same endpoint at a new address. Its open connections stay in use.
     pub(crate) fn moved(&self, address: SocketAddr, epoch: Instant) -> Self {
         let new = Self::new(
-            address,
+            address.into(),
             self.connector.clone(),
             self.service.clone(),
             self.workload.clone(),

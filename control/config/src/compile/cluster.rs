@@ -134,7 +134,7 @@ fn set_dns_records(cluster: &mut Cluster, destination: &Destination<'_>) {
 pub(super) fn by_server_name(destination: &Destination<'_>) -> Cluster {
     let Destination { host, port, policy, snapshot, .. } = destination;
     let name = names::server_name(port, destination.subset_name(), &host.name);
-    let mut assignment = endpoint::assignment(destination);
+    let mut assignment = endpoint::local_assignment(destination);
     assignment.cluster_name.clone_from(&name);
     for locality in &mut assignment.endpoints {
         locality.lb_endpoints.retain(endpoint::accepts_mtls);

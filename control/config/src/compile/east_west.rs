@@ -2,22 +2,32 @@
 //!
 //! - A gateway routes by the SNI `[SUBSET.]PORT.SERVICE.NAMESPACE.PEER.peer`, and cannot authenticate the client. So it
 //!   forwards only to proxies that terminate mutual TLS, and never to another cluster.
+//! - `INSTANCE.only.` or `INSTANCE.any.` in place of the subset names one workload: see [`Fallback`].
 //! - An exported port has filter chains for each peer. They trust that peer's roots, and accept only its trust domain. All other
 //!   chains trust our own roots alone.
 
-use std::{collections::BTreeSet, iter::once, net::SocketAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    iter::once,
+    net::SocketAddr,
+};
 
+use prost::Message;
 use proto::{
     envoy::config::{
         cluster::v3::Cluster,
         endpoint::v3::{ClusterLoadAssignment, LocalityLbEndpoints},
         listener::v3::{FilterChain, Listener},
     },
-    federation::{ExportedPort, ExportedService, ExportedSubset, Gateway},
+    federation::{ExportedInstance, ExportedPort, ExportedService, ExportedSubset, Gateway},
 };
 use resources::{
     Protocol, ROOT_NAMESPACE,
-    kinds::{service_export::ServiceExport, workload_entry::WorkloadEntry},
+    kinds::{
+        service_export::ServiceExport,
+        service_import::INSTANCES_MAX,
+        workload_entry::{WorkloadEntry, is_internal_label},
+    },
     selects,
 };
 
@@ -32,9 +42,31 @@ use crate::{
 
 /// Short, because the callers of a gateway retry when it closes their connection to an unresponsive workload.
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
-/// The server name, and the missing cluster, of a gateway without exports. Envoy rejects a listener without filter
+/// A cluster that does not exist. It is also the server name of a gateway without exports: Envoy rejects a listener without filter
 /// chains.
 const PLACEHOLDER_NAME: &str = "nothing.invalid";
+/// The encoded instances of one service. A peer's limit for the whole service leaves space for them as JSON.
+const INSTANCES_BYTES_MAX: usize = 128 << 10;
+
+/// What a gateway does if the instance that a caller names is gone. A caller learns of that late if the clusters are disconnected.
+#[derive(Clone, Copy)]
+pub(super) enum Fallback {
+    /// It chooses another instance.
+    AnyInstance,
+    /// It closes the connection: another instance might not be in the caller's subset.
+    None,
+}
+
+impl Fallback {
+    /// The SNI of an instance. `all`: that of all workloads of its port.
+    pub(super) fn server_name(self, instance: &str, all: &str) -> String {
+        let label = match self {
+            Self::AnyInstance => "any",
+            Self::None => "only",
+        };
+        format!("{instance}.{label}.{all}")
+    }
+}
 
 /// The workloads of a subset behind one port of an exported service.
 struct Target<'a> {
@@ -54,10 +86,14 @@ impl Target<'_> {
     }
 
     fn cluster(&self) -> Cluster {
-        let name = format!("exported|{}|{}|{}", self.port.number, self.subset, self.host.name);
-        let workloads = self.workloads.iter();
-        let endpoints =
-            workloads.map(|(workload, port)| endpoint::plain(socket(&*workload.address, *port), workload.weight));
+        self.cluster_of(&self.subset, &self.workloads)
+    }
+
+    fn cluster_of(&self, subset: &str, workloads: &[(&WorkloadEntry, u16)]) -> Cluster {
+        let name = format!("exported|{}|{subset}|{}", self.port.number, self.host.name);
+        let endpoints = workloads
+            .iter()
+            .map(|(workload, port)| endpoint::plain(socket(&*workload.address, *port), workload.weight));
         let endpoints = vec![LocalityLbEndpoints { lb_endpoints: endpoints.collect(), ..Default::default() }];
         Cluster {
             load_assignment: Some(ClusterLoadAssignment {
@@ -84,12 +120,17 @@ fn exported_hosts(compiled: &Compiled) -> impl Iterator<Item = (&Host, &ServiceE
     })
 }
 
-fn targets<'a>(compiled: &Compiled, host: &'a Host, port: &'a Port) -> Vec<Target<'a>> {
+/// The workloads whose proxies terminate mutual TLS for a port, each with the port of its proxy.
+fn with_mtls<'a>(compiled: &Compiled, host: &'a Host, port: &Port) -> Vec<(&'a WorkloadEntry, u16)> {
     let policies = compiled.peer_authentications.of(host.namespace());
     let serving = host.endpoints().into_iter().filter_map(|(_, workload)| Some((workload, port.at(workload)?)));
-    let with_mtls: Vec<_> = serving
+    serving
         .filter(|(workload, number)| workload.has_ip() && endpoint::terminates_mtls(&policies, port, workload, *number))
-        .collect();
+        .collect()
+}
+
+fn targets<'a>(compiled: &Compiled, host: &'a Host, port: &'a Port) -> Vec<Target<'a>> {
+    let with_mtls = with_mtls(compiled, host, port);
     let rules = compiled.destination_rules.of(&host.name, host.namespace(), host.namespace());
     let merged = MergedRules(&rules);
     let subsets = merged.subsets().into_iter().map(|subset| {
@@ -97,6 +138,42 @@ fn targets<'a>(compiled: &Compiled, host: &'a Host, port: &'a Port) -> Vec<Targe
         Target { host, port, subset: subset.name.clone(), workloads: workloads.copied().collect() }
     });
     once(Target { host, port, subset: String::new(), workloads: with_mtls.clone() }).chain(subsets).collect()
+}
+
+/// Equal on all members, and for as long as the workload keeps its address and labels.
+fn instance_id(workload: &WorkloadEntry) -> String {
+    let WorkloadEntry { address, ports, labels, .. } = workload;
+    let ports = ports.iter().map(|(name, port)| format!("{name}:{port}"));
+    let labels = labels.iter().map(|(name, value)| format!("{name}={value}"));
+    let fields = once(address.clone()).chain(ports).chain(labels);
+    format!("i{:016x}", fields.fold(0, |hash, field| xds::xxhash(hash, field.as_bytes())))
+}
+
+/// The instances of a host. Those with the lowest IDs are a random sample, if there are too many.
+fn instances(compiled: &Compiled, host: &Host) -> Vec<ExportedInstance> {
+    let mut instances = BTreeMap::new();
+    for port in &host.ports {
+        for (workload, _) in with_mtls(compiled, host, port) {
+            let instance = instances.entry(instance_id(workload)).or_insert_with_key(|id| ExportedInstance {
+                id: id.clone(),
+                labels: workload.labels.clone().into_iter().filter(|(name, _)| !is_internal_label(name)).collect(),
+                locality: locality(workload),
+                weight: workload.weight,
+                ports: Vec::new(),
+            });
+            instance.ports.push(port.number.into());
+        }
+    }
+    let mut size = 0;
+    let fits = |instance: &ExportedInstance| {
+        size += instance.encoded_len();
+        size <= INSTANCES_BYTES_MAX
+    };
+    instances.into_values().take(INSTANCES_MAX).take_while(fits).collect()
+}
+
+fn locality(workload: &WorkloadEntry) -> String {
+    workload.locality().0.join("/").trim_end_matches('/').to_owned()
 }
 
 /// The services that are exported to `peer`. They include no workload addresses.
@@ -121,6 +198,7 @@ pub fn exports(compiled: &Compiled, peer: &Peer) -> Vec<ExportedService> {
             digest: String::new(),
             service_accounts: accounts.into_iter().filter(|account| !account.is_empty()).cloned().collect(),
             ports: host.ports.iter().map(port).collect(),
+            instances: instances(compiled, host),
         }
     };
     exported_hosts(compiled).filter(|(_, export)| export.is_for(peer.name())).map(|(host, _)| service(host)).collect()
@@ -146,8 +224,7 @@ pub fn gateways(snapshot: &Snapshot) -> Vec<Gateway> {
         let port = u16::try_from(*workload.ports.get(GATEWAY_PORT_NAME)?).ok()?;
         let address =
             host.parse().map_or_else(|_| format!("{host}:{port}"), |ip| SocketAddr::new(ip, port).to_string());
-        let locality = workload.locality().0.join("/").trim_end_matches('/').to_owned();
-        Some(Gateway { address, locality, unreachable: false })
+        Some(Gateway { address, locality: locality(workload), unreachable: false })
     };
     workloads.filter(|workload| workload.service_account == GATEWAY_ACCOUNT).filter_map(gateway).collect()
 }
@@ -157,23 +234,39 @@ pub(super) fn gateway(compiled: &Compiled, proxy: &Proxy) -> Option<(Listener, V
     let is_gateway = proxy.namespace == GATEWAY_NAMESPACE && proxy.service_account == GATEWAY_ACCOUNT;
     let inbound = proxy.inbound.iter().find(|inbound| is_gateway && inbound.name == GATEWAY_PORT_NAME)?;
     let stats = listener::stat_prefix("gateway", inbound.bind, inbound.port, Protocol::Tcp);
-    let chain = |name, cluster: &str| {
-        listener::chain(vec![name], None, vec![listener::tcp(&stats, vec![(cluster.to_owned(), 1)])])
-    };
+    let chain =
+        |names, cluster: &str| listener::chain(names, None, vec![listener::tcp(&stats, vec![(cluster.to_owned(), 1)])]);
     let peers = Peer::all(&compiled.snapshot);
     let mut chains = Vec::new();
     let mut clusters = Vec::new();
     for (host, export) in exported_hosts(compiled) {
         for target in host.ports.iter().flat_map(|port| targets(compiled, host, port)) {
-            let cluster = target.cluster();
-            // With a chain for each peer, a new peer changes none, and Envoy keeps the connections of the others.
+            // With chains for each peer, a new peer changes none, and Envoy keeps the connections of the others.
             let callers = peers.iter().filter(|peer| export.is_for(peer.name()));
-            chains.extend(callers.map(|peer| chain(target.server_name(peer), &cluster.name)));
+            let names: Vec<_> = callers.map(|peer| target.server_name(peer)).collect();
+            let cluster = target.cluster();
+            chains.extend(names.iter().map(|name| chain(vec![name.clone()], &cluster.name)));
+            if target.subset.is_empty() {
+                for all in &names {
+                    // Open connections to an instance that has deregistered match these, and so last while it drains.
+                    chains.push(chain(vec![Fallback::AnyInstance.server_name("*", all)], &cluster.name));
+                    chains.push(chain(vec![Fallback::None.server_name("*", all)], PLACEHOLDER_NAME));
+                }
+                let by_id: BTreeMap<_, _> =
+                    target.workloads.iter().map(|entry| (instance_id(entry.0), *entry)).collect();
+                for (id, workload) in by_id {
+                    let single = target.cluster_of(&format!("{id}.instance"), &[workload]);
+                    let both =
+                        |all| [Fallback::AnyInstance, Fallback::None].map(|fallback| fallback.server_name(&id, all));
+                    chains.extend(names.iter().map(|all| chain(both(all).into(), &single.name)));
+                    clusters.push(single);
+                }
+            }
             clusters.push(cluster);
         }
     }
     if chains.is_empty() {
-        chains.push(chain(PLACEHOLDER_NAME.to_owned(), PLACEHOLDER_NAME));
+        chains.push(chain(vec![PLACEHOLDER_NAME.to_owned()], PLACEHOLDER_NAME));
     }
     Some((listener::by_server_name(inbound.bind, inbound.port, chains), clusters))
 }

@@ -43,6 +43,13 @@ const PERCENT_WEIGHT: u64 = 100;
 
 /// The endpoints of a destination, in the priorities and with the weights that they have for its caller.
 pub(super) fn assignment(destination: &Destination<'_>) -> ClusterLoadAssignment {
+    let mut assignment = local_assignment(destination);
+    add_endpoints(&mut assignment.endpoints, destination);
+    assignment
+}
+
+/// The same without the endpoints in other clusters.
+pub(super) fn local_assignment(destination: &Destination<'_>) -> ClusterLoadAssignment {
     let Destination { policy, caller, snapshot, .. } = destination;
     let setting = policy.locality(&snapshot.settings);
     let mut priorities = BTreeMap::<Distance, BTreeMap<Locality<'_>, Vec<LbEndpoint>>>::new();
@@ -65,7 +72,6 @@ pub(super) fn assignment(destination: &Destination<'_>) -> ClusterLoadAssignment
             })
         }));
     }
-    add_endpoints(&mut endpoints, destination);
     ClusterLoadAssignment { cluster_name: destination.name(), endpoints, ..Default::default() }
 }
 

@@ -325,14 +325,18 @@ impl Compiled {
         let (clusters, mut listeners, mut secrets) = match proxy.role {
             Role::Sidecar => {
                 let mut listeners = outbound::listeners(&self.mesh, proxy);
-                listeners.extend(inbound::listeners(
+                let mut inbound_listeners = inbound::listeners(
                     &self.peer_authentications,
                     &self.catalog,
                     proxy,
                     &self.trust_domain,
                     &authorization,
                     &self.snapshot,
-                ));
+                );
+                if !proxy.is_envoy {
+                    proxy_headers::trust_gateways(&mut inbound_listeners, &self.mesh, &self.trust_domain);
+                }
+                listeners.extend(inbound_listeners);
                 let mut clusters = inbound::clusters(&self.catalog, proxy, sidecar);
                 let routes_requests = proxy.http_proxy_port.is_some() || sidecar.is_some_and(Sidecar::has_http_egress);
                 clusters.extend(routes_requests.then(|| cluster::passthrough(&self.snapshot.settings)));

@@ -1,8 +1,10 @@
 //! The settings of a connection manager for the headers that proxies add by themselves.
 //!
-//! - By default, `x-forwarded-client-cert` has one entry: the caller that the last proxy has verified.
-//! - A mesh that configures the header at its gateways wants services to see it. So its sidecars append, as Istio's do.
+//! - By default, a sidecar appends to the `x-forwarded-client-cert` of the mesh's gateways, and replaces that of any other caller.
+//!   Istio's appends to every caller's, so any workload can forge the earlier entries. Envoy cannot tell callers apart, and replaces all.
+//! - If a mesh configures the header at its gateways, all sidecars append, as Istio's do.
 
+use proto::envoy::config::listener::v3::Listener;
 use proto::envoy::extensions::filters::network::http_connection_manager::v3::{
     HttpConnectionManager,
     http_connection_manager::{
@@ -10,8 +12,16 @@ use proto::envoy::extensions::filters::network::http_connection_manager::v3::{
     },
 };
 use resources::kinds::config_map::{ForwardClientCert, MeshConfig};
+use types::{
+    TrustDomain,
+    names::{DISCOVERY_METADATA, GATEWAYS_KEY},
+};
 
-use super::{listener::Side, wire::boolean};
+use super::{
+    listener::Side,
+    wire::{boolean, fields, text},
+};
+use crate::mesh::Mesh;
 
 /// A connection manager that has only these settings.
 pub(super) fn manager(side: Side, settings: &MeshConfig) -> HttpConnectionManager {
@@ -34,6 +44,18 @@ pub(super) fn manager(side: Side, settings: &MeshConfig) -> HttpConnectionManage
         forward_client_cert_details: mode.into(),
         set_current_client_cert_details: adds_entry.then(|| client_cert_details(side, settings)),
         ..Default::default()
+    }
+}
+
+/// Names the gateways to whose `x-forwarded-client-cert` inbound listeners append, unless the mesh has chosen a mode for sidecars.
+pub(super) fn trust_gateways(listeners: &mut [Listener], mesh: &Mesh, trust_domain: &TrustDomain) {
+    if listeners.is_empty() || mode(mesh.snapshot.settings.proxy_headers().forwarded_client_cert).is_some() {
+        return;
+    }
+    let gateways = mesh.gateway_accounts.identities(trust_domain).join(",");
+    for listener in listeners.iter_mut().filter(|_| !gateways.is_empty()) {
+        let metadata = &mut listener.metadata.get_or_insert_default().filter_metadata;
+        metadata.insert(DISCOVERY_METADATA.to_owned(), fields([(GATEWAYS_KEY, text(&gateways))]));
     }
 }
 

@@ -1,5 +1,7 @@
-//! The endpoints of a destination in other clusters: the east-west gateways of peers.
+//! The endpoints of a destination in other clusters: the instances behind the east-west gateways of peers.
 //!
+//! - The endpoint of an instance has the address of a gateway, and a server name of its own. Envoy keeps one endpoint for each
+//!   address, so its endpoints are the gateways themselves.
 //! - They follow all local endpoints in priority: first the reachable ones, and among those the nearest.
 //! - Only this cluster's own `ServiceExport` merges a service with those of peers. A peer cannot cause that.
 //! - The caller's TLS terminates at the peer's workload, which must prove an identity of that peer and of the service's
@@ -19,25 +21,48 @@ use resources::{
     Id, Kind, Protocol, Resolution,
     kinds::{
         destination_rule::Locality,
+        peer_state::PeerGateway,
         service_export::ServiceExport,
-        service_import::{ImportedSubset, ServiceImport},
+        service_import::{ImportedInstance, ImportedSubset, ServiceImport},
         workload_entry::WorkloadEntry,
     },
+    selects,
 };
-use types::names::{PEER_KEY, TLS_MODE_KEY};
+use types::names::{DISCOVERY_METADATA, PEER_KEY, SERVER_NAME_KEY, TLS_MODE_KEY};
 
 use super::{
     cluster::Destination,
+    east_west::Fallback,
     endpoint::{self, SOCKET_MATCH, TLS_MODE},
     tls::{self, SanPolicy},
     wire::{fields, ip_socket, metadata, number, text},
 };
 use crate::mesh::{Host, Peer, Snapshot};
 
-/// A peer's share of the traffic grows with its workloads, up to this many.
+/// A peer's share of the traffic grows with its workloads and their weights, each up to this much.
 const WEIGHT_MAX: u32 = 1000;
 /// Divides a peer's share among its gateways.
 const WEIGHT_SCALE: u32 = 32;
+/// A caller reaches an instance through this many gateways, so that a retry avoids a failed one. Each has its own connections.
+const GATEWAYS_PER_INSTANCE: usize = 2;
+
+/// What one peer has for a destination.
+struct Remote<'a> {
+    peer: Peer,
+    import: &'a ServiceImport,
+    /// With `by_instance`, that of all workloads.
+    subset: &'a ImportedSubset,
+    /// Whether the caller chooses the instance. Otherwise a gateway does, within the peer's subset of the same name.
+    by_instance: bool,
+}
+
+/// An endpoint behind a gateway.
+struct RemoteEndpoint<'a> {
+    gateway: &'a PeerGateway,
+    /// `None` if the gateway chooses.
+    instance: Option<&'a ImportedInstance>,
+    weight: u32,
+}
 
 /// The imported services that serve `host`.
 pub(crate) fn imports<'a>(snapshot: &'a Snapshot, host: &'a Host) -> Vec<(Peer, &'a ServiceImport)> {
@@ -59,17 +84,21 @@ pub(crate) fn imports<'a>(snapshot: &'a Snapshot, host: &'a Host) -> Vec<(Peer, 
     Peer::all(snapshot).into_iter().filter_map(merged).collect()
 }
 
-/// Those that have the port and the subset of `destination`.
-fn serving<'a>(destination: &Destination<'a>) -> Vec<(Peer, &'a ServiceImport, &'a ImportedSubset)> {
-    let port = destination.port.number;
-    let subset = destination.subset_name();
-    let all = imports(destination.snapshot, destination.host).into_iter();
-    all.filter_map(|(peer, import)| Some((peer, import, import.subset(port, subset)?))).collect()
+/// The peers that have the port of `destination`.
+fn serving<'a>(destination: &Destination<'a>) -> Vec<Remote<'a>> {
+    let remote = |(peer, import): (Peer, &'a ServiceImport)| {
+        // A peer of an earlier release exports no instances.
+        let by_instance = !destination.caller.is_envoy && (!import.instances.is_empty() || !import.has_endpoints());
+        let subset =
+            import.subset(destination.port.number, if by_instance { "" } else { destination.subset_name() })?;
+        Some(Remote { peer, import, subset, by_instance })
+    };
+    imports(destination.snapshot, destination.host).into_iter().filter_map(remote).collect()
 }
 
 /// The TLS settings for each peer. They override the `tls` of a destination rule.
 pub(super) fn transports(destination: &Destination<'_>, protocol: Protocol) -> Vec<TransportSocketMatch> {
-    let transport = |(peer, import, subset): (Peer, &ServiceImport, &ImportedSubset)| {
+    let transport = |Remote { peer, import, subset, .. }| {
         let accounts = format!("spiffe://{}/ns/{}/sa/", peer.trust_domain(), destination.host.namespace());
         let identities: Vec<_> = import.service_accounts.iter().map(|account| format!("{accounts}{account}")).collect();
         let accept = if identities.is_empty() { SanPolicy::Prefix(accounts) } else { SanPolicy::OneOf(identities) };
@@ -85,26 +114,38 @@ pub(super) fn transports(destination: &Destination<'_>, protocol: Protocol) -> V
     serving(destination).into_iter().map(transport).collect()
 }
 
-/// Adds the gateways of the peers that have healthy workloads, after the `local` endpoints.
+/// Adds the healthy workloads of peers, after the `local` endpoints.
 pub(super) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &Destination<'_>) {
     let serving = serving(destination);
     if serving.is_empty() {
         return;
     }
     let setting = destination.policy.locality(&destination.snapshot.settings);
-    // A proxy knows an endpoint by its address. A peer must not displace a local workload by advertising its address.
+    // Envoy knows an endpoint by its address. A peer must not displace a local workload by advertising its address.
     let workloads = destination.host.endpoints().into_iter().map(|(_, workload)| workload);
     let mut taken: BTreeSet<_> = workloads
-        .filter_map(|one| Some(SocketAddr::new(one.address.parse().ok()?, destination.port.at(one)?)))
+        .filter_map(|one| Some((SocketAddr::new(one.address.parse().ok()?, destination.port.at(one)?), None)))
         .collect();
     let mut priorities = BTreeMap::<_, BTreeMap<Locality<'_>, Vec<LbEndpoint>>>::new();
-    for (peer, _, subset) in serving.iter().filter(|(_, _, subset)| subset.endpoints > 0) {
-        for gateway in peer.gateways() {
-            let Some(address) = gateway.address.parse().ok().filter(|address| taken.insert(*address)) else { continue };
-            let as_workload = WorkloadEntry { locality: gateway.locality.clone(), ..WorkloadEntry::default() };
-            let distance = setting.as_ref().map(|setting| setting.distance(&destination.caller.labels, &as_workload));
+    for remote in &serving {
+        for endpoint in remote.endpoints(destination) {
+            let RemoteEndpoint { gateway, instance, .. } = endpoint;
+            let fallback = if destination.subset.is_some() { Fallback::None } else { Fallback::AnyInstance };
+            let server_name = instance.map(|instance| fallback.server_name(&instance.id, &remote.subset.server_name));
+            let Ok(address) = gateway.address.parse() else { continue };
+            if !taken.insert((address, server_name.clone())) {
+                continue;
+            }
+            let locality =
+                instance.map(|instance| &instance.locality).filter(|own| !own.is_empty()).unwrap_or(&gateway.locality);
+            let distance = setting.as_ref().map(|setting| {
+                let labels = instance.map(|instance| instance.labels.clone()).unwrap_or_default();
+                let workload = WorkloadEntry { locality: locality.clone(), labels, ..WorkloadEntry::default() };
+                setting.distance(&destination.caller.labels, &workload)
+            });
             let localities = priorities.entry((gateway.unreachable, distance)).or_default();
-            localities.entry(Locality::parse(&gateway.locality)).or_default().push(endpoint_of(peer, address, subset));
+            let compiled = endpoint_of(&remote.peer, address, server_name.as_deref(), endpoint.weight);
+            localities.entry(Locality::parse(locality)).or_default().push(compiled);
         }
     }
     let first = local.last().map_or(0, |last| last.priority + 1);
@@ -113,21 +154,63 @@ pub(super) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
     }
 }
 
-fn endpoint_of(peer: &Peer, address: SocketAddr, subset: &ImportedSubset) -> LbEndpoint {
-    let gateways = u32::try_from(peer.gateways().len()).unwrap_or(u32::MAX);
+impl Remote<'_> {
+    fn endpoints(&self, destination: &Destination<'_>) -> Vec<RemoteEndpoint<'_>> {
+        let gateways = self.peer.gateways();
+        let share = |weight: u32, among: usize| {
+            weight.min(WEIGHT_MAX) * WEIGHT_SCALE / u32::try_from(among).unwrap_or(u32::MAX)
+        };
+        if !self.by_instance {
+            let whole = |gateway| RemoteEndpoint {
+                gateway,
+                instance: None,
+                weight: share(self.subset.endpoints, gateways.len()),
+            };
+            return gateways.iter().filter(|_| self.subset.endpoints > 0).map(whole).collect();
+        }
+        let serves = |instance: &&ImportedInstance| {
+            instance.ports.contains(&destination.port.number.into())
+                && destination.subset.is_none_or(|subset| selects(&subset.labels, &instance.labels))
+        };
+        let mut endpoints = Vec::new();
+        for instance in self.import.instances.iter().filter(serves) {
+            // Rendezvous hashing: instances spread over the gateways, and keep theirs when others come or go.
+            let mut nearest: Vec<_> = gateways.iter().collect();
+            let seed = xds::xxhash(0, instance.id.as_bytes());
+            nearest.sort_by_cached_key(|gateway| {
+                (
+                    gateway.unreachable,
+                    gateway.locality != instance.locality,
+                    xds::xxhash(seed, gateway.address.as_bytes()),
+                )
+            });
+            nearest.truncate(GATEWAYS_PER_INSTANCE);
+            let among = nearest.len();
+            let through = |gateway| RemoteEndpoint {
+                gateway,
+                instance: Some(instance),
+                weight: share(instance.weight.max(1), among),
+            };
+            endpoints.extend(nearest.into_iter().map(through));
+        }
+        endpoints
+    }
+}
+
+fn endpoint_of(peer: &Peer, gateway: SocketAddr, server_name: Option<&str>, weight: u32) -> LbEndpoint {
     // When a peer is removed, its TLS settings are removed before its endpoints. With `tlsMode`, nothing leaves in
     // plaintext meanwhile.
-    let labels = fields([(PEER_KEY, text(peer.name())), (TLS_MODE_KEY, text(TLS_MODE))]);
-    let weight = subset.endpoints.min(WEIGHT_MAX) * WEIGHT_SCALE / gateways;
-    let plain = endpoint::plain(ip_socket(address.ip(), address.port()), weight);
-    LbEndpoint { metadata: Some(metadata([(SOCKET_MATCH, labels)])), ..plain }
+    let transport = (SOCKET_MATCH, fields([(PEER_KEY, text(peer.name())), (TLS_MODE_KEY, text(TLS_MODE))]));
+    let instance = server_name.map(|name| (DISCOVERY_METADATA, fields([(SERVER_NAME_KEY, text(name))])));
+    let plain = endpoint::plain(ip_socket(gateway.ip(), gateway.port()), weight);
+    LbEndpoint { metadata: Some(metadata([transport].into_iter().chain(instance))), ..plain }
 }
 
 fn group(priority: u32, locality: Locality<'_>, lb_endpoints: Vec<LbEndpoint>) -> LocalityLbEndpoints {
     let [region, zone, sub_zone] = locality.0.map(str::to_owned);
     let weights = lb_endpoints.iter().filter_map(|endpoint| endpoint.load_balancing_weight);
     LocalityLbEndpoints {
-        load_balancing_weight: number(weights.map(|weight| weight.value).sum()),
+        load_balancing_weight: number(weights.map(|weight| weight.value).fold(0, u32::saturating_add)),
         locality: Some(WireLocality { region, zone, sub_zone }),
         lb_endpoints,
         priority,

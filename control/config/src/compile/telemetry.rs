@@ -57,7 +57,7 @@ use types::TrustDomain;
 use super::{
     inbound::services,
     names,
-    wire::{any, boolean, edit, fields, list, metadata, structure, text},
+    wire::{any, boolean, edit, fields, list, structure, text},
 };
 use crate::{
     mesh::{
@@ -140,7 +140,8 @@ impl ListenerTelemetry {
 
     fn add(&self, listener: &mut Listener, service: &str) {
         if let Some(metrics) = &self.metrics {
-            listener.metadata = Some(metadata([(METADATA, fields([("metrics", metrics.clone())]))]));
+            let metadata = &mut listener.metadata.get_or_insert_default().filter_metadata;
+            metadata.insert(METADATA.to_owned(), fields([("metrics", metrics.clone())]));
         }
         if self.tracing.is_none() && self.logs.is_empty() {
             return;

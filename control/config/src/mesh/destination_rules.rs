@@ -88,6 +88,7 @@ impl DestinationRules {
             namespace: proxy.namespace.clone(),
             labels: matched_on.chain(Locality::of_labels(&proxy.labels).labels()).collect(),
             is_gateway: proxy.role == Role::Gateway,
+            is_envoy: proxy.is_envoy,
             gets_keys: proxy.role == Role::Gateway && self.with_certificates.keys().next().is_some(),
         }
     }

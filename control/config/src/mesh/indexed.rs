@@ -7,6 +7,7 @@ use resources::kinds::service_export::merged_host;
 use super::{
     Catalog, Changes, Read, Snapshot, attachments,
     destination_rules::{Caller, DestinationRules},
+    gateway_accounts::GatewayAccounts,
     host_names::HostNames,
     virtual_services::VirtualServices,
 };
@@ -21,6 +22,7 @@ pub struct Mesh {
     pub(crate) destination_rules: Arc<DestinationRules>,
     pub(crate) virtual_services: Arc<VirtualServices>,
     pub(crate) host_names: Arc<HostNames>,
+    pub(crate) gateway_accounts: Arc<GatewayAccounts>,
     /// When each part has changed.
     pub(crate) changes: Arc<Changes>,
 }
@@ -34,6 +36,7 @@ impl Mesh {
             destination_rules: Arc::default(),
             virtual_services: Arc::default(),
             host_names: Arc::default(),
+            gateway_accounts: Arc::default(),
             changes: earlier.map(|earlier| earlier.changes.clone()).unwrap_or_default(),
         };
         // The indexes hold resources with their effective `exportTo`. If visibility has changed, unchanged resources
@@ -66,6 +69,7 @@ impl Mesh {
         Arc::make_mut(&mut mesh.catalog).update(&mesh.snapshot, &changed);
         mesh.catalog.record_changes(&before.catalog, history);
         Arc::make_mut(&mut mesh.host_names).update(&changed, history);
+        Arc::make_mut(&mut mesh.gateway_accounts).update(&changed, history);
         Arc::make_mut(&mut mesh.destination_rules).update(&changed, history);
         Arc::make_mut(&mut mesh.virtual_services).update(&changed, history);
         mesh

@@ -7,6 +7,7 @@ mod attachments;
 mod catalog;
 pub(crate) mod destination_rules;
 mod endpoints;
+mod gateway_accounts;
 pub(crate) mod gateway_api;
 mod host_names;
 mod hosts;

@@ -35,6 +35,8 @@ pub(crate) enum Read {
     ClientCertificates,
     /// The routes, listener sets and policies that name a resource as their parent.
     Attached(Id),
+    /// The service accounts that have gateways.
+    GatewayAccounts,
     /// All hosts.
     Hosts,
     /// A host by its full name, with its destination rules and virtual services.

@@ -3,6 +3,8 @@
 //! - Its content comes from the peer. It has no address and no trust domain, and its only host is below `PEER.mesh`. So a peer
 //!   cannot attract requests for anything else.
 
+use std::collections::BTreeMap;
+
 use types::{ServiceAccount, is_dns_name};
 
 use super::{
@@ -14,6 +16,10 @@ use crate::document::field::message;
 
 /// Each port costs every caller a cluster.
 const PORTS_MAX: usize = 64;
+/// Each instance costs every caller endpoints.
+pub const INSTANCES_MAX: usize = 500;
+/// `REGION/ZONE/SUBZONE`, each as long as the value of a label.
+const LOCALITY_BYTES_MAX: usize = 3 * 64;
 
 message! {
     /// A service that a federated cluster exports to this one.
@@ -27,6 +33,24 @@ message! {
         service_accounts: Vec<String>,
         /// Its ports, at most 64.
         ports: Vec<ImportedPort>,
+        /// Its healthy workloads, at most 500.
+        instances: Vec<ImportedInstance>,
+    }
+}
+
+message! {
+    /// A workload behind the east-west gateways of a peer.
+    ImportedInstance {
+        /// The first label of the SNI by which the gateways route to it.
+        id: String,
+        /// The labels that the subsets of this cluster's `DestinationRule` select by.
+        labels: BTreeMap<String, String>,
+        /// Where it runs, as `REGION/ZONE/SUBZONE`. Default: that of the gateway.
+        locality: String,
+        /// Its load balancing weight. Default: 1.
+        weight: u32,
+        /// The ports of the service that it serves.
+        ports: Vec<u32>,
     }
 }
 
@@ -45,7 +69,7 @@ message! {
 }
 
 message! {
-    /// A subset from the peer's `DestinationRule`.
+    /// A subset from the peer's `DestinationRule`. Envoy uses it, since it cannot address single instances.
     ImportedSubset {
         /// The name of the subset; empty for all workloads.
         name: String,
@@ -72,6 +96,19 @@ impl ConfigKind for ServiceImport {
         }
         if self.ports.len() > PORTS_MAX {
             return check.issue("spec.ports", format!("at most {PORTS_MAX} ports are allowed"), "");
+        }
+        if self.instances.len() > INSTANCES_MAX {
+            return check.issue("spec.instances", format!("at most {INSTANCES_MAX} instances are allowed"), "");
+        }
+        for (index, instance) in self.instances.iter().enumerate() {
+            let field = format!("spec.instances[{index}]");
+            if !is_label(&instance.id) || self.instances[..index].iter().any(|earlier| earlier.id == instance.id) {
+                check.issue(&field, "the ID of an instance is a unique DNS label", "");
+            }
+            if instance.locality.len() > LOCALITY_BYTES_MAX {
+                check.issue(&field, format!("a locality has at most {LOCALITY_BYTES_MAX} bytes"), "");
+            }
+            check.labels(format_args!("{field}.labels"), &instance.labels);
         }
         for (index, port) in self.ports.iter().enumerate() {
             let field = format!("spec.ports[{index}]");

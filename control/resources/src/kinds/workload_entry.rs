@@ -40,6 +40,8 @@ pub(super) const NETWORK_LABEL: &str = "topology.istio.io/network";
 
 /// A workload with this label has a proxy that supports mutual TLS.
 pub const TLS_MODE_LABEL: &str = "security.istio.io/tlsMode";
+/// The value of [`TLS_MODE_LABEL`] for a gateway. Callers use mutual TLS only if a destination rule says so.
+pub const GATEWAY_TLS_MODE: &str = "disabled";
 /// The label by which a workload names its group.
 pub const GROUP_LABEL: &str = "meshstore.io/workload-group";
 /// See [`app_ports`].
@@ -51,6 +53,11 @@ pub fn is_self_assignable_label(key: &str) -> bool {
     ["version", ISTIO_LOCALITY_LABEL, TLS_MODE_LABEL, GROUP_LABEL, CREATE_SERVICE_LABEL].contains(&key)
         || LOCALITY_LABELS.contains(&key)
         || key.starts_with(APP_PORT_PREFIX)
+}
+
+/// Whether a label is only how a proxy passes its own settings to the control plane.
+pub fn is_internal_label(key: &str) -> bool {
+    [TLS_MODE_LABEL, CREATE_SERVICE_LABEL].contains(&key) || key.starts_with(APP_PORT_PREFIX)
 }
 
 /// Checks a selector that decides which workloads get traffic or Secrets.

@@ -37,9 +37,9 @@ impl Handle for Balance {
         let permit = exchange.permit.take();
         let permit = permit.unwrap_or_else(|| cluster.breakers.acquire_unchecked(Resource::Requests));
         if avoid {
-            exchange.tried.push(endpoint.address);
+            exchange.tried.push(endpoint.id());
         }
-        let begun = exchange.begin_attempt(endpoint.address);
+        let begun = exchange.begin_attempt(endpoint.id());
         if exchange.count_attempts {
             request.headers_mut().insert(ATTEMPT_COUNT, HeaderValue::from(exchange.stats.attempts));
         }

@@ -1,14 +1,11 @@
 //! Chooses among endpoints of the same priority and locality.
 
-use std::{
-    net::SocketAddr,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-use xds::{Algorithm, HashTable};
+use xds::{Algorithm, EndpointId, HashTable};
 
 use super::{Slot, hashing::Table, schedule::schedule};
 use crate::upstream::Endpoint;
@@ -37,7 +34,7 @@ enum Method {
 /// An endpoint, with the weight that it has at the moment.
 pub(super) struct Member {
     pub(super) slot: usize,
-    pub(super) address: SocketAddr,
+    pub(super) id: EndpointId,
     pub(super) weight: u64,
 }
 
@@ -59,7 +56,7 @@ impl Group {
         let shares = localities.iter().flat_map(|(weight, members)| {
             let share = f64::from(*weight) / all;
             let sum = members.iter().map(|member| member.weight as f64).sum::<f64>();
-            members.iter().map(move |member| (member.address.to_string(), member.weight as f64 * share / sum))
+            members.iter().map(move |member| (member.id.hash_key(), member.weight as f64 * share / sum))
         });
         let table = Table::new(table, &shares.collect::<Vec<_>>());
         Self::new(localities.iter().flat_map(|(_, members)| members), Method::Hash(table))

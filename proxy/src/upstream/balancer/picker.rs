@@ -85,7 +85,7 @@ impl Picker {
         let Preference { hash, tried, priorities_tried } = preference;
         let first = hash.map_or_else(|| self.loads.sample(), |hash| self.loads.at(hash));
         let priority = self.priorities.iter().cycle().nth(first + priorities_tried)?;
-        let is_new = |endpoint: &Endpoint| !tried.contains(&endpoint.address);
+        let is_new = |endpoint: &Endpoint| !tried.contains(&endpoint.id());
         let is_preferred = |endpoint: &Endpoint| is_new(endpoint) && !endpoint.health.is_unreachable(now);
         // A service that spans clusters fails over at once, not only when the entries of its dead workloads expire.
         let is_remote = |slot: &Slot| slot.endpoint.connector.settings.transport.federated_roots().is_some();
@@ -151,6 +151,6 @@ impl Priority {
 impl Candidate<'_> {
     fn member(&self, settings: &Balancing) -> Member {
         let factor = settings.slow_start.map_or(1, |slow| slow.percent(self.age.unwrap_or(slow.window)));
-        Member { slot: self.index, address: self.slot.endpoint.address, weight: u64::from(self.slot.weight) * factor }
+        Member { slot: self.index, id: self.slot.endpoint.id(), weight: u64::from(self.slot.weight) * factor }
     }
 }

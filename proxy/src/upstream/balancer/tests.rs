@@ -1,6 +1,6 @@
 //! The shares of endpoints. Each test supplies the current time.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use proto::{
     envoy::config::cluster::v3::{
@@ -37,6 +37,7 @@ fn cluster(config: ClusterConfig, localities: &[Locality], old: Option<&Arc<Clus
         transport_labels: BTreeMap::new(),
         workload: Workload::default(),
         app_port: None,
+        server_name: None,
     });
     cluster_builder().cluster(&Arc::new(config), &Arc::new(endpoints.collect()), old)
 }
@@ -60,7 +61,7 @@ fn requests_spill_over_during_an_ejection_and_return_after_it() {
     let cluster = cluster(config(Wire::default()), &[near, near, far], None);
     let now = Instant::now();
     assert_percents(&cluster, now, &[50, 50, 0]);
-    cluster.record_no_response(address(0));
+    cluster.record_no_response(address(0).into());
     assert_percents(&cluster, now, &[0, 70, 30]);
     assert_percents(&cluster, now + Duration::from_hours(1), &[50, 50, 0]);
 }
@@ -71,7 +72,7 @@ fn a_request_of_an_earlier_version_ejects_from_the_current_one() {
     let new = cluster(config(Wire::default()), &[Locality::default(); 3], Some(&old));
     let now = Instant::now();
     assert_percents(&new, now, &[33, 33, 33]);
-    old.record_no_response(address(0));
+    old.record_no_response(address(0).into());
     assert_percents(&new, now, &[0, 50, 50]);
 }
 
@@ -83,7 +84,7 @@ fn a_locality_has_its_share_as_far_as_it_is_healthy() {
     let cluster = cluster(config, &[large, small, small], None);
     let now = Instant::now();
     assert_percents(&cluster, now, &[80, 10, 10]);
-    cluster.record_no_response(address(1));
+    cluster.record_no_response(address(1).into());
     assert_percents(&cluster, now, &[85, 0, 15]);
 }
 
@@ -110,9 +111,25 @@ fn a_retry_gets_another_endpoint_while_there_is_one() {
         let mut tried = Vec::new();
         for attempt in 0..=20 {
             let preference = Preference { tried: &tried, ..by_key };
-            let chosen = cluster.balancer.pick(Instant::now(), preference).unwrap().address;
+            let chosen = cluster.balancer.pick(Instant::now(), preference).unwrap().id();
             assert_eq!(tried.contains(&chosen), attempt == 20, "{policy:?}");
             tried.push(chosen);
         }
     }
+}
+
+#[test]
+fn instances_behind_one_gateway_are_ejected_one_by_one() {
+    let gateway = cluster(config(Wire::default()), &[Locality::default()], None).endpoints[0].clone();
+    let instance = |name: &str| EndpointConfig { server_name: Some(name.to_owned()), ..gateway.clone() };
+    let build = |names: &[&str], old| {
+        let endpoints = Arc::new(names.iter().copied().map(instance).collect());
+        cluster_builder().cluster(&Arc::new(config(Wire::default())), &endpoints, old)
+    };
+    let old = build(&["bad", "good"], None);
+    old.record_no_response(instance("bad").id());
+    let new = build(&["bad", "good", "new"], Some(&old));
+    let pick = |_| new.balancer.pick(Instant::now(), Preference::default()).unwrap().id();
+    let chosen: std::collections::HashSet<_> = (0..100).map(pick).collect();
+    assert_eq!(chosen, [instance("good").id(), instance("new").id()].into());
 }

@@ -1,0 +1,56 @@
+//! The service accounts of the mesh's gateways. Sidecars trust what these write into `x-forwarded-client-cert`.
+//!
+//! - A workload can register as a gateway only if an administrator has made its account one.
+
+use std::collections::BTreeMap;
+
+use resources::{
+    Stored,
+    kinds::workload_entry::{GATEWAY_TLS_MODE, TLS_MODE_LABEL, WorkloadEntry},
+};
+use types::TrustDomain;
+
+use super::{Changes, Read, record_read, snapshot::ChangedResource};
+
+/// The number of registered gateways, by namespace and service account.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct GatewayAccounts(BTreeMap<(String, String), usize>);
+
+impl GatewayAccounts {
+    /// Records a change only if an account gets its first gateway, or loses its last one.
+    pub(super) fn update(&mut self, changed: &[ChangedResource], history: &mut Changes) {
+        let mut has_changed = false;
+        for account in changed.iter().filter_map(|change| account(change.after.as_ref()?)) {
+            let count = self.0.entry(account).or_default();
+            has_changed |= *count == 0;
+            *count += 1;
+        }
+        for account in changed.iter().filter_map(|change| account(change.before.as_ref()?)) {
+            if let Some(count) = self.0.get_mut(&account) {
+                *count -= 1;
+                has_changed |= *count == 0;
+            }
+        }
+        if has_changed {
+            self.0.retain(|_, count| *count > 0);
+            history.change(Read::GatewayAccounts);
+        }
+    }
+
+    /// Their SPIFFE IDs, in order.
+    pub(crate) fn identities(&self, trust_domain: &TrustDomain) -> Vec<String> {
+        record_read(|| Read::GatewayAccounts);
+        self.0
+            .keys()
+            .map(|(namespace, account)| format!("spiffe://{trust_domain}/ns/{namespace}/sa/{account}"))
+            .collect()
+    }
+}
+
+/// `None` unless the resource is the entry of a registered gateway.
+fn account(stored: &Stored) -> Option<(String, String)> {
+    let workload = stored.spec::<WorkloadEntry>()?;
+    let is_gateway = workload.ports.is_empty() && workload.label(TLS_MODE_LABEL) == GATEWAY_TLS_MODE;
+    (is_gateway && !workload.service_account.is_empty())
+        .then(|| (stored.id().namespace.clone(), workload.service_account.clone()))
+}
