@@ -46,11 +46,6 @@ impl Leadership {
         &self.key
     }
 
-    /// The create revision of the key. It increases with each leader, and can serve as a fencing token.
-    pub fn created(&self) -> Revision {
-        self.created
-    }
-
     /// Publishes another value to all observers.
     ///
     /// # Errors

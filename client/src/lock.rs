@@ -3,7 +3,7 @@
 //! A holder can lose its lock without noticing in time, for example when it is disconnected. To be safe, write in
 //! transactions with the condition [`Lock::is_held`].
 
-use crate::{Client, ClientError, Compare, Comparison, Delete, Header, Session};
+use crate::{Client, ClientError, Compare, Comparison, Delete, Session};
 use bytes::Bytes;
 use types::Revision;
 
@@ -13,7 +13,6 @@ pub struct Lock {
     client: Client,
     key: Bytes,
     created: Revision,
-    header: Header,
     revision: Revision,
 }
 
@@ -25,13 +24,7 @@ impl Session {
     pub async fn lock(&self, name: impl AsRef<[u8]>) -> Result<Lock, ClientError> {
         let prefix = [name.as_ref(), b"/"].concat();
         let entry = self.queue(&prefix, Bytes::new()).await?;
-        Ok(Lock {
-            client: self.client().clone(),
-            key: entry.key,
-            created: entry.created,
-            header: entry.position.header,
-            revision: entry.position.revision,
-        })
+        Ok(Lock { client: self.client().clone(), key: entry.key, created: entry.created, revision: entry.revision })
     }
 }
 
@@ -39,16 +32,6 @@ impl Lock {
     /// The holder's key, which exists as long as the lock is held.
     pub fn key(&self) -> &Bytes {
         &self.key
-    }
-
-    /// The create revision of the key. It increases with each holder, and can serve as a fencing token.
-    pub fn created(&self) -> Revision {
-        self.created
-    }
-
-    /// The member that confirmed the lock.
-    pub fn header(&self) -> Header {
-        self.header
     }
 
     /// The store's revision when the lock was confirmed.

@@ -5,8 +5,8 @@
 //! own, so that a deleted key wakes up a single session.
 
 use crate::{
-    Client, ClientError, Compare, Event, Get, Header, LeaseKeepAlive, LeaseLost, Op, OpResponse, Put, SortBy,
-    SortOrder, Txn, WatchOptions,
+    Client, ClientError, Compare, Event, Get, LeaseKeepAlive, LeaseLost, Op, OpResponse, Put, SortBy, SortOrder, Txn,
+    WatchOptions,
 };
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -61,12 +61,11 @@ impl Session {
     pub(crate) async fn queue(&self, prefix: &[u8], value: Bytes) -> Result<QueueEntry, ClientError> {
         let mut key = prefix.to_vec();
         key.extend_from_slice(format!("{:x}", self.lease().get()).as_bytes());
-        let mut entry = self.enter(prefix, key.into(), value).await?;
-        if entry.is_first {
-            return Ok(entry.entry);
+        let Enqueued { is_first, mut entry } = self.enter(prefix, key.into(), value).await?;
+        if !is_first {
+            entry.revision = self.wait_for_predecessors(prefix, &entry).await?;
         }
-        entry.entry.position = self.wait_for_predecessors(prefix, &entry.entry).await?;
-        Ok(entry.entry)
+        Ok(entry)
     }
 
     /// Enters the queue, or finds the existing entry.
@@ -92,12 +91,11 @@ impl Session {
         let front = found.next().flatten();
         let created = own.map_or(response.revision, |own| own.create_revision);
         let is_first = front.is_none_or(|front| front.create_revision == created);
-        let position = Position { header: response.header, revision: response.revision };
-        Ok(Enqueued { is_first, entry: QueueEntry { key, created, position } })
+        Ok(Enqueued { is_first, entry: QueueEntry { key, created, revision: response.revision } })
     }
 
     /// Waits until `entry` is first. Fails if its key is gone by then.
-    async fn wait_for_predecessors(&self, prefix: &[u8], entry: &QueueEntry) -> Result<Position, ClientError> {
+    async fn wait_for_predecessors(&self, prefix: &[u8], entry: &QueueEntry) -> Result<Revision, ClientError> {
         loop {
             let before = Get {
                 limit: Some(1),
@@ -113,12 +111,10 @@ impl Session {
         }
     }
 
-    async fn check_entry_exists(&self, entry: &QueueEntry) -> Result<Position, ClientError> {
+    async fn check_entry_exists(&self, entry: &QueueEntry) -> Result<Revision, ClientError> {
         let own = self.client.get(Get::key(entry.key.clone())).await?;
         match own.kvs.first() {
-            Some(kv) if kv.create_revision == entry.created => {
-                Ok(Position { header: own.header, revision: own.revision })
-            }
+            Some(kv) if kv.create_revision == entry.created => Ok(own.revision),
             _ => Err(ClientError::Refused { code: tonic::Code::Unknown, text: "mutex: session is expired".to_owned() }),
         }
     }
@@ -148,19 +144,13 @@ impl Client {
     }
 }
 
-/// The responding member and the store's revision.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Position {
-    pub(crate) header: Header,
-    pub(crate) revision: Revision,
-}
-
 /// A place in a queue.
 #[derive(Clone, Debug)]
 pub(crate) struct QueueEntry {
     pub(crate) key: Bytes,
     pub(crate) created: Revision,
-    pub(crate) position: Position,
+    /// The store's revision when the place was last confirmed.
+    pub(crate) revision: Revision,
 }
 
 struct Enqueued {

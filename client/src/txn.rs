@@ -2,12 +2,11 @@
 
 use crate::{
     Client, ClientError, Delete, DeleteResponse, Get, GetResponse, Header, Put, PutResponse,
-    kv::range_to_wire,
     transport::{Retry, rpc},
 };
 use bytes::Bytes;
 use proto::etcdserverpb::{self as pb, kv_client::KvClient};
-use types::{KeyRange, LeaseId, Revision};
+use types::{LeaseId, Revision};
 
 /// A transaction: if all comparisons are true, it executes `then`, else `otherwise`. Source: etcd v3 `TxnRequest`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -123,24 +122,17 @@ pub enum CompareTarget {
     Lease(Option<LeaseId>),
 }
 
-/// A comparison, which must be true for all keys of its range.
+/// A comparison of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Comparison {
-    range: KeyRange,
+    key: Bytes,
     target: CompareTarget,
     result: pb::compare::CompareResult,
 }
 
 impl Comparison {
-    /// Compares all keys of `range` instead of one.
-    #[must_use]
-    pub fn over(self, range: KeyRange) -> Self {
-        Self { range, ..self }
-    }
-
     fn into_wire(self) -> pb::Compare {
         use pb::compare::{CompareTarget as Target, TargetUnion};
-        let (key, range_end) = range_to_wire(&self.range);
         let (target, union) = match self.target {
             CompareTarget::Version(version) => (Target::Version, TargetUnion::Version(version)),
             CompareTarget::CreateRevision(revision) => (Target::Create, TargetUnion::CreateRevision(revision)),
@@ -148,7 +140,13 @@ impl Comparison {
             CompareTarget::Value(value) => (Target::Value, TargetUnion::Value(value)),
             CompareTarget::Lease(lease) => (Target::Lease, TargetUnion::Lease(lease.map_or(0, LeaseId::get))),
         };
-        pb::Compare { result: self.result.into(), target: target.into(), key, range_end, target_union: Some(union) }
+        pb::Compare {
+            result: self.result.into(),
+            target: target.into(),
+            key: self.key,
+            range_end: Bytes::new(),
+            target_union: Some(union),
+        }
     }
 }
 
@@ -212,7 +210,7 @@ impl<V> Compare<V> {
     }
 
     fn comparison(self, result: pb::compare::CompareResult, operand: V) -> Comparison {
-        Comparison { range: KeyRange::One(self.key), target: (self.target)(operand), result }
+        Comparison { key: self.key, target: (self.target)(operand), result }
     }
 }
 
