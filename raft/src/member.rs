@@ -338,12 +338,10 @@ impl<M: StateMachine> Raft<M> {
         let others = others.filter(|member| *member != self.0.member.0);
         others
             .map(|member| {
-                let matched = metrics.replication.as_ref().and_then(|matched| matched.get(&member).copied());
                 let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(&member).copied().flatten());
                 let contact = ping_results.get(&member);
                 Progress {
                     member: MemberId(member),
-                    matched: matched.map(|matched| matched.map_or(0, |matched| matched.index)),
                     last_contact: heard.map(|heard| heard.elapsed()),
                     round_trip: contact.map(|contact| contact.round_trip),
                     applied_index: contact.map(|contact| contact.applied_index),

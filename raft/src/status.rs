@@ -42,8 +42,6 @@ pub struct Leadership {
 pub struct Progress {
     /// The other member.
     pub member: MemberId,
-    /// On the leader: the last entry that the member is known to have on stable storage.
-    pub matched: Option<u64>,
     /// On the leader: age of the last request that the member has responded to.
     pub last_contact: Option<Duration>,
     /// Round trip of the last ping, about every ten seconds, if the member responded.

@@ -14,8 +14,6 @@ pub struct Summary {
     pub buckets: u64,
     /// Keys with a value.
     pub values: u64,
-    /// Total size of these keys and values.
-    pub bytes: u64,
 }
 
 /// Reads every key and value, and counts them.
@@ -28,13 +26,10 @@ pub fn check(source: impl Source) -> Result<Summary, Error> {
     let mut pages = BTreeSet::new();
     let mut open = vec![database.root().entries()?];
     while let Some(entries) = open.last_mut() {
-        match entries.next()?.map(|entry| (entry.key.len(), entry.content)) {
+        match entries.next()?.map(|entry| entry.content) {
             None => drop(open.pop()),
-            Some((key, Content::Value(value))) => {
-                summary.values += 1;
-                summary.bytes += (key + value.len()) as u64;
-            }
-            Some((_, Content::Bucket(bucket))) => {
+            Some(Content::Value(_)) => summary.values += 1,
+            Some(Content::Bucket(bucket)) => {
                 summary.buckets += 1;
                 check_unique(&bucket, &mut pages)?;
                 let entries = bucket.entries()?;

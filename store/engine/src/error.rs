@@ -53,15 +53,6 @@ pub enum EngineError {
 }
 
 impl EngineError {
-    /// Whether the disk is full.
-    pub fn is_full(&self) -> bool {
-        match self {
-            Self::Full(_) => true,
-            Self::Io { source, .. } => source.kind() == io::ErrorKind::StorageFull,
-            _ => false,
-        }
-    }
-
     /// Whether data on the disk is corrupt. The member must then be rebuilt from the others.
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Damaged(_))
