@@ -150,13 +150,8 @@ impl workloads_server::Workloads for Workloads {
             next_message: Instant::now(),
             registered: None,
         };
-        let responses = stream::unfold(Some(registration), |registration| async {
-            let mut registration = registration?;
-            match registration.response().await {
-                Ok(Some(response)) => Some((Ok(response), Some(registration))),
-                Ok(None) => None,
-                Err(status) => Some((Err(status), None)),
-            }
+        let responses = stream::try_unfold(registration, |mut registration| async move {
+            Ok(registration.response().await?.map(|response| (response, registration)))
         });
         Ok(Response::new(Box::pin(responses)))
     }

@@ -65,13 +65,8 @@ pub(super) fn responses<F: XdsVariant>(
         unsupported: VecDeque::new(),
         unsupported_count: 0,
     };
-    stream::unfold(Some(connection), |connection| async {
-        let mut connection = connection?;
-        match connection.response().await {
-            Ok(Some(response)) => Some((Ok(response), Some(connection))),
-            Ok(None) => None,
-            Err(status) => Some((Err(status), None)),
-        }
+    stream::try_unfold(connection, |mut connection| async move {
+        Ok(connection.response().await?.map(|response| (response, connection)))
     })
 }
 
