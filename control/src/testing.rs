@@ -23,7 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, service::Routes};
 use types::KeyRange;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct StoreState {
     values_read: usize,
     revision: i64,
@@ -42,14 +42,7 @@ pub(crate) struct Store {
 
 impl Store {
     pub(crate) fn new() -> Self {
-        let state = StoreState {
-            revision: 1,
-            keys: BTreeMap::new(),
-            history: Vec::new(),
-            leases: Vec::new(),
-            leases_granted: 0,
-            values_read: 0,
-        };
+        let state = StoreState { revision: 1, ..StoreState::default() };
         Self { state: Arc::new(Mutex::new(state)), changed: watch::channel(1).0 }
     }
 
@@ -155,15 +148,12 @@ impl StoreState {
 
     fn holds(&self, compare: &pb::Compare) -> bool {
         let Some(TargetUnion::ModRevision(operand)) = compare.target_union else { panic!("{compare:?}") };
-        let mut found: Vec<_> = self.range(&compare.key, &compare.range_end).iter().map(|kv| kv.mod_revision).collect();
-        if found.is_empty() {
-            found.push(0);
-        }
-        found.into_iter().all(|revision| match compare.result() {
+        let revision = self.keys.get(&compare.key).map_or(0, |kv| kv.mod_revision);
+        match compare.result() {
             CompareResult::Equal => revision == operand,
             CompareResult::Less => revision < operand,
             other => panic!("{other:?}"),
-        })
+        }
     }
 }
 
