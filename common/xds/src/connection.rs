@@ -29,3 +29,10 @@ pub struct ConnectionInfo {
     /// The SNI of the TLS handshake.
     pub server_name: Option<Arc<str>>,
 }
+
+impl ConnectionInfo {
+    /// A connection without TLS.
+    pub fn plaintext(peer_address: SocketAddr, local_address: SocketAddr) -> Self {
+        Self { peer_address, local_address, peer_identity: None, certificate: None, tls: false, server_name: None }
+    }
+}

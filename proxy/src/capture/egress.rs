@@ -43,7 +43,7 @@ impl Egress {
             return Handshake::Refuse;
         }
         let Some(listener) = state.listener.load_full() else { return Handshake::Accept };
-        let info = connection_info(client, server);
+        let info = ConnectionInfo::plaintext(client, server);
         let routes = CapturedRoutes { shared, state, routes: &listener.routes, client: &info };
         let destination = routes.named(&state.destination(shared, server), None).await;
         if !routes.is_opaque(&destination).await {
@@ -89,7 +89,7 @@ impl Egress {
     ) -> Option<SocketAddr> {
         let Self { shared, state } = self;
         let listener = state.listener.load_full()?;
-        let info = connection_info(client, server);
+        let info = ConnectionInfo::plaintext(client, server);
         let routes = CapturedRoutes { shared, state, routes: &listener.routes, client: &info };
         let destination = routes.named(&state.destination(shared, server), None).await;
         let cluster = routes.cluster(&destination).await.ok()?;
@@ -106,16 +106,5 @@ impl Egress {
     /// The response to a DNS query that the program has sent to `server` by UDP. `None` if there is none in time.
     pub async fn resolve(&self, query: &[u8], server: SocketAddr) -> Option<Vec<u8>> {
         dns::respond(self, query, Some(server), DnsTransport::Udp).await
-    }
-}
-
-fn connection_info(client: SocketAddr, server: SocketAddr) -> ConnectionInfo {
-    ConnectionInfo {
-        peer_address: client,
-        local_address: server,
-        peer_identity: None,
-        certificate: None,
-        tls: false,
-        server_name: None,
     }
 }

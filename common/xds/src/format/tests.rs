@@ -9,14 +9,7 @@ use crate::{ConnectionInfo, Direction, HttpRecord, ResponseFlags};
 fn record() -> Record {
     let mut headers = HeaderMap::new();
     headers.insert("x-request-id", "r-1".parse().expect("a value"));
-    let connection = ConnectionInfo {
-        peer_address: "10.0.0.1:4000".parse().expect("an address"),
-        local_address: "10.0.0.2:80".parse().expect("an address"),
-        peer_identity: None,
-        certificate: None,
-        tls: false,
-        server_name: None,
-    };
+    let connection = ConnectionInfo::plaintext(([10, 0, 0, 1], 4000).into(), ([10, 0, 0, 2], 80).into());
     let http = HttpRecord {
         method: "GET".to_owned(),
         path: "/a?user=jason&x".to_owned(),

@@ -225,14 +225,7 @@ mod tests {
     fn statuses<'a>(filters: impl Iterator<Item = &'a dyn HttpFilter>) -> Vec<u16> {
         let (mut head, ()) = http::Request::new(()).into_parts();
         let address = ([127, 0, 0, 1], 1).into();
-        let connection = ConnectionInfo {
-            peer_address: address,
-            local_address: address,
-            peer_identity: None,
-            certificate: None,
-            tls: false,
-            server_name: None,
-        };
+        let connection = ConnectionInfo::plaintext(address, address);
         let mut request = FilterRequest { head: &mut head, connection: &connection, client: |_| None };
         let status = |filter: &dyn HttpFilter| match filter.request(&mut request) {
             Decision::LocalReply(reply) => reply.status.as_u16(),

@@ -55,14 +55,7 @@ fn token(key: &str, claims: &Value) -> String {
 fn pass(filter: &dyn HttpFilter, request: http::request::Builder) -> Result<Parts, (u16, bytes::Bytes)> {
     let (mut head, ()) = request.body(()).expect("a request").into_parts();
     let address = ([127, 0, 0, 1], 1).into();
-    let connection = ConnectionInfo {
-        peer_address: address,
-        local_address: address,
-        peer_identity: None,
-        certificate: None,
-        tls: false,
-        server_name: None,
-    };
+    let connection = ConnectionInfo::plaintext(address, address);
     let mut request = FilterRequest { head: &mut head, connection: &connection, client: |_| None };
     match filter.request(&mut request) {
         Decision::Continue => Ok(head),
