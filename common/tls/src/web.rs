@@ -15,7 +15,11 @@ mod trusted;
 
 use std::{path::Path, sync::Arc};
 
-use rustls::{RootCertStore, pki_types::CertificateDer, sign::CertifiedKey};
+use rustls::{
+    RootCertStore,
+    pki_types::{CertificateDer, ServerName},
+    sign::CertifiedKey,
+};
 use x509_parser::time::ASN1Time;
 
 pub use self::{
@@ -36,6 +40,11 @@ fn root_store(certificates: Vec<CertificateDer<'static>>, origin: &str) -> Resul
         roots.add(root).map_err(|error| CredentialsError::Root(format!("{origin}: {error}")))?;
     }
     Ok(roots)
+}
+
+fn server_names(names: &[String]) -> Result<Vec<ServerName<'static>>, CredentialsError> {
+    let invalid = |name: &String| CredentialsError::Policy(format!("{name:?} is neither a host name nor an address"));
+    names.iter().map(|name| ServerName::try_from(name.clone()).map_err(|_| invalid(name))).collect()
 }
 
 fn certified(cert: &Path, key: &Path) -> Result<Arc<CertifiedKey>, CredentialsError> {

@@ -17,7 +17,7 @@ use rustls::{
     version::{TLS12, TLS13},
 };
 
-use super::{certified, root_store, trusted::CaFileVerifier};
+use super::{certified, root_store, server_names, trusted::CaFileVerifier};
 use crate::{CredentialsError, config, pem, provider};
 
 /// How a client outside the mesh checks a server's certificate.
@@ -56,12 +56,8 @@ pub fn client_config_for(
     identity: Option<(&Path, &Path)>,
     alpn: &[&[u8]],
 ) -> Result<Arc<ClientConfig>, CredentialsError> {
-    let name = |name: &String| {
-        let parsed = ServerName::try_from(name.clone());
-        parsed.map_err(|_| CredentialsError::Policy(format!("{name:?} is neither a host name nor an address")))
-    };
     let (uris, hosts): (Vec<_>, Vec<_>) = names.iter().cloned().partition(|name| name.contains("://"));
-    let hosts = hosts.iter().map(name).collect::<Result<_, _>>()?;
+    let hosts = server_names(&hosts)?;
     let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13, &TLS12])
         .expect("the provider has suites of both");

@@ -25,7 +25,7 @@ use tracing::{info, warn};
 
 use super::{
     certificates::{CertificateFiles, Certificates},
-    roots,
+    roots, server_names,
 };
 use crate::{CredentialsError, Policy, config, peer, pem, provider};
 
@@ -195,11 +195,7 @@ struct ClientCaVerifier {
 
 impl ClientCaVerifier {
     fn new(loaded: Arc<ReloadingFiles>) -> Result<Self, CredentialsError> {
-        let host = |name: &String| {
-            let host = ServerName::try_from(name.clone());
-            host.map_err(|_| CredentialsError::Policy(format!("{name:?} is neither a host name nor an address")))
-        };
-        let hosts = loaded.files.client_hosts.iter().map(host).collect::<Result<_, _>>()?;
+        let hosts = server_names(&loaded.files.client_hosts)?;
         Ok(Self { loaded, hosts })
     }
 

@@ -70,6 +70,13 @@ impl Ca {
 
 type Handshake = Result<(ServerConnection, ClientConnection), Error>;
 
+/// Whether `server`, whose CA is in the file `root`, accepts a client with this certificate.
+fn accepts(server: &Arc<rustls::ServerConfig>, root: &Path, client: Option<&ServerFiles>) -> bool {
+    let identity = client.map(|files| (&*files.certificates[0].cert, &*files.certificates[0].key));
+    let client = client_config(&ServerVerification::File(root.to_owned()), identity, &[]).unwrap();
+    handshake(server.clone(), client).is_ok()
+}
+
 #[test]
 fn a_server_is_checked_by_a_uri_and_its_ca() {
     let ca = Ca::new();
@@ -152,12 +159,9 @@ fn a_client_ca_requires_certificates_that_it_issued() {
     let server = server_config(files, &Policy::default(), &[]).unwrap();
     let ours = ca.write(dir.path(), "ours", "a");
     let theirs = Ca::new().write(dir.path(), "theirs", "b");
-    let connect = |identity| {
-        handshake(server.clone(), client_config(&ServerVerification::File(root.clone()), identity, &[]).unwrap())
-    };
-    assert!(connect(Some((&ours.certificates[0].cert, &ours.certificates[0].key))).is_ok());
-    assert!(connect(Some((&theirs.certificates[0].cert, &theirs.certificates[0].key))).is_err());
-    assert!(connect(None).is_err());
+    assert!(accepts(&server, &root, Some(&ours)));
+    assert!(!accepts(&server, &root, Some(&theirs)));
+    assert!(!accepts(&server, &root, None));
 }
 
 #[test]
@@ -172,16 +176,7 @@ fn a_client_with_a_revoked_certificate_is_rejected() {
     let server = server_config(files, &Policy::default(), &[]).unwrap();
     for (serial, accepted) in [(7, false), (8, true)] {
         let client = ca.write_numbered(dir.path(), "client", "a", serial);
-        let outcome = handshake(
-            server.clone(),
-            client_config(
-                &ServerVerification::File(root.clone()),
-                Some((&client.certificates[0].cert, &client.certificates[0].key)),
-                &[],
-            )
-            .unwrap(),
-        );
-        assert_eq!(outcome.is_ok(), accepted, "{serial}");
+        assert_eq!(accepts(&server, &root, Some(&client)), accepted, "{serial}");
     }
 }
 
@@ -196,16 +191,7 @@ fn a_client_must_have_one_of_the_listed_sans() {
     let server = server_config(files, &Policy::default(), &[]).unwrap();
     for (name, accepted) in [("a.example", true), ("b.example", false), ("10.0.0.1", true)] {
         let client = ca.write(dir.path(), "client", name);
-        let outcome = handshake(
-            server.clone(),
-            client_config(
-                &ServerVerification::File(root.clone()),
-                Some((&client.certificates[0].cert, &client.certificates[0].key)),
-                &[],
-            )
-            .unwrap(),
-        );
-        assert_eq!(outcome.is_ok(), accepted, "{name}");
+        assert_eq!(accepts(&server, &root, Some(&client)), accepted, "{name}");
     }
 }
 
@@ -220,10 +206,7 @@ fn a_client_must_have_one_of_the_common_names_listed() {
     let server = server_config(files, &Policy::default(), &[]).unwrap();
     for (name, accepted) in [("a.example", true), ("b.example", true), ("c.example", false), ("a.example.c", false)] {
         let client = ca.write(dir.path(), "client", name);
-        let identity = Some((client.certificates[0].cert.as_path(), client.certificates[0].key.as_path()));
-        let outcome =
-            handshake(server.clone(), client_config(&ServerVerification::File(root.clone()), identity, &[]).unwrap());
-        assert_eq!(outcome.is_ok(), accepted, "{name}");
+        assert_eq!(accepts(&server, &root, Some(&client)), accepted, "{name}");
     }
 }
 
