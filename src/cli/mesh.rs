@@ -517,11 +517,6 @@ fn named_resources(words: &[String], namespace: &str) -> Result<Vec<ResourceName
     }
 }
 
-/// A path for messages.
-fn display_path(path: &Path) -> String {
-    path.display().to_string()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

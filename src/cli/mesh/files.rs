@@ -3,7 +3,6 @@
 //! - Of a directory, it reads the `*.yaml`, `*.yml` and `*.json` files, sorted by name.
 //! - With `-R` it reads subdirectories, too, but neither hidden ones nor links to directories.
 
-use super::display_path;
 use crate::cli::failure::{Exit, Failure};
 use client::mesh::Source;
 use std::{
@@ -49,7 +48,7 @@ fn documents_in(path: &Path, recursive: bool) -> Result<Vec<PathBuf>, Failure> {
     files.sort();
     if files.is_empty() {
         let failure =
-            Failure::new(Exit::InvalidInput, format!("-f: {}: no *.yaml, *.yml or *.json file", display_path(path)));
+            Failure::new(Exit::InvalidInput, format!("-f: {}: no *.yaml, *.yml or *.json file", path.display()));
         return Err(failure.hint("subdirectories are read with -R"));
     }
     Ok(files)
@@ -61,11 +60,11 @@ fn is_document(path: &Path) -> bool {
 
 fn read(path: &Path) -> Result<Source, Failure> {
     let text = fs::read_to_string(path).map_err(|error| unreadable(path, &error))?;
-    Ok(Source { name: display_path(path), text })
+    Ok(Source { name: path.display().to_string(), text })
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> Failure {
-    Failure::new(Exit::Io, format!("-f: cannot read {}: {error}", display_path(path)))
+    Failure::new(Exit::Io, format!("-f: cannot read {}: {error}", path.display()))
 }
 
 #[cfg(test)]
@@ -105,7 +104,7 @@ mod tests {
         let missing = directory.path().join("missing.yaml");
         for path in [[missing], [directory.path().to_owned()]] {
             let failure = collect(&path, true).unwrap_err();
-            assert!(failure.text.contains(&display_path(&path[0])), "{failure}");
+            assert!(failure.text.contains(&path[0].display().to_string()), "{failure}");
         }
     }
 }
