@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt, net::IpAddr};
 
 use serde::{
-    Deserialize, Deserializer, Serialize, Serializer,
+    Deserialize, Deserializer, Serialize,
     de::{self, Visitor},
 };
 use types::is_dns_name;
@@ -210,21 +210,13 @@ const HEADLESS: &str = "None";
 pub const EXPORT_TO: &str = "networking.istio.io/exportTo";
 
 /// A port of a workload, by its number or name.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
 pub enum TargetPort {
     /// A port number.
     Number(u32),
     /// The name of a port of the workload.
     Name(String),
-}
-
-impl Serialize for TargetPort {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Self::Number(number) => serializer.serialize_u32(*number),
-            Self::Name(name) => serializer.serialize_str(name),
-        }
-    }
 }
 
 impl<'de> Deserialize<'de> for TargetPort {
