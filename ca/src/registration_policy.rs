@@ -1,13 +1,14 @@
 //! Which proxies may hand out which identities to workloads of their hosts. The mesh's configuration knows it.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use types::SpiffeId;
 
 type EntryLookup = dyn Fn(&SpiffeId, &SpiffeId, &[String]) -> Option<String> + Send + Sync;
 
 /// Decides by which registration entry a proxy may hand out an identity. By default there is none.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("RegistrationPolicy")]
 pub struct RegistrationPolicy {
     allowing: Arc<EntryLookup>,
     is_ready: Arc<dyn Fn() -> bool + Send + Sync>,
@@ -38,11 +39,5 @@ impl RegistrationPolicy {
 impl Default for RegistrationPolicy {
     fn default() -> Self {
         Self::new(|_, _, _| None)
-    }
-}
-
-impl fmt::Debug for RegistrationPolicy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("RegistrationPolicy")
     }
 }

@@ -17,7 +17,7 @@ mod members;
 mod successor;
 mod tree_head;
 
-use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use aws_lc_rs::{
     encoding::AsDer,
@@ -109,6 +109,8 @@ pub enum SignError {
 }
 
 /// Signs the certificates that the ledger has recorded.
+#[derive(derive_more::Debug)]
+#[debug("CaSigner {{ .. }}")]
 pub struct CaSigner {
     shared: SharedSecret,
     /// The issuing keys that were used, by identifier. The others are in the ledger, encrypted.
@@ -203,12 +205,6 @@ impl CaSigner {
         let tbs = list.tbs();
         let signature = sign_checked(&*self.key(&ca.issuer_key)?, &tbs).ok_or(SignError::Fault)?;
         Ok(tls::revocation_list_pem(&profile::certificate(&tbs, &signature)))
-    }
-}
-
-impl fmt::Debug for CaSigner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CaSigner").finish_non_exhaustive()
     }
 }
 

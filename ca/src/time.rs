@@ -1,9 +1,6 @@
 //! Time in whole seconds, and its formats in certificates.
 
-use std::{
-    fmt,
-    time::{Duration, SystemTime},
-};
+use std::time::{Duration, SystemTime};
 
 use chrono::DateTime;
 
@@ -13,7 +10,7 @@ const LAST: u64 = 253_402_300_799;
 const GENERALIZED_FROM: u64 = 2_524_608_000;
 
 /// A time in whole seconds since 1970-01-01 UTC, before the year 10000.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 pub struct Time(u64);
 
 impl Time {
@@ -69,12 +66,6 @@ impl Time {
     pub(crate) fn x509_text(self) -> String {
         let date = DateTime::from_timestamp(self.to_wire(), 0).expect("a time is before the year 10000");
         date.format(if self.is_generalized() { "%Y%m%d%H%M%SZ" } else { "%y%m%d%H%M%SZ" }).to_string()
-    }
-}
-
-impl fmt::Display for Time {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

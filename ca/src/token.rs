@@ -1,7 +1,5 @@
 //! Join tokens: secrets with which a workload gets its first certificate. Each works once.
 
-use std::fmt;
-
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
@@ -19,7 +17,8 @@ const RANDOM_BYTES: usize = 32;
 const TEXT_BYTES_MAX: usize = 256;
 
 /// A join token's text; cleared when dropped, and never printed by `Debug`.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("JoinToken([redacted])")]
 pub struct JoinToken(Zeroizing<String>);
 
 impl JoinToken {
@@ -51,12 +50,6 @@ impl JoinToken {
     /// The hash by which the ledger finds it. So no comparison takes a time that depends on the secret.
     pub fn hash(&self) -> [u8; 32] {
         Sha256::digest(self.0.as_bytes()).into()
-    }
-}
-
-impl fmt::Debug for JoinToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("JoinToken([redacted])")
     }
 }
 

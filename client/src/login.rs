@@ -6,7 +6,7 @@
 
 use arc_swap::ArcSwap;
 use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 use tokio::sync::Mutex;
 use tonic::{
     Response, Status,
@@ -23,7 +23,8 @@ const TOKEN_ERRORS: [&str; 3] =
     ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old", "etcdserver: user name is empty"];
 
 /// A password. It is never printed, and is wiped from memory when dropped.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("Password(…)")]
 pub struct Password(Zeroizing<String>);
 
 impl Password {
@@ -40,12 +41,6 @@ impl Password {
     /// The password as text, for requests only.
     pub(crate) fn reveal(&self) -> String {
         self.0.to_string()
-    }
-}
-
-impl fmt::Debug for Password {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Password(…)")
     }
 }
 

@@ -23,7 +23,6 @@ use proto::{
     mvccpb,
 };
 use std::{
-    fmt,
     pin::Pin,
     sync::{
         Arc,
@@ -135,6 +134,8 @@ pub struct WatchBatch {
 ///
 /// It ends after an error. That is [`ClientError::Compacted`] if the next revision is compacted, or an error that any
 /// endpoint would return, such as [`ClientError::Denied`].
+#[derive(derive_more::Debug)]
+#[debug("Watch {{ since: {since:?}, .. }}")]
 pub struct Watch {
     since: Revision,
     progress: Progress,
@@ -154,7 +155,8 @@ impl Watch {
 }
 
 /// Requests progress notifications for a watch.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("Progress {{ .. }}")]
 pub struct Progress {
     requests: Arc<ArcSwapOption<mpsc::Sender<pb::WatchRequest>>>,
     requested: Arc<AtomicBool>,
@@ -183,23 +185,11 @@ impl Progress {
     }
 }
 
-impl fmt::Debug for Progress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Progress").finish_non_exhaustive()
-    }
-}
-
 impl Stream for Watch {
     type Item = Result<WatchBatch, ClientError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.batches.poll_next_unpin(context)
-    }
-}
-
-impl fmt::Debug for Watch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Watch").field("since", &self.since).finish_non_exhaustive()
     }
 }
 

@@ -1,6 +1,6 @@
 //! The values that the store keeps for resources. Those of confidential kinds are encrypted.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use client::KeyValue;
 use resources::{CipherError, Key, Record, Resource, Status, Version};
@@ -9,7 +9,8 @@ use resources::{CipherError, Key, Record, Resource, Status, Version};
 type Transform = dyn Fn(&str, &[u8]) -> Result<Vec<u8>, CipherError> + Send + Sync;
 
 /// Encrypts resources that clients of the store may not read, such as private keys. The default refuses to store them.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Cipher")]
 pub struct Cipher {
     encrypt: Arc<Transform>,
     decrypt: Arc<Transform>,
@@ -65,11 +66,5 @@ impl Default for Cipher {
     fn default() -> Self {
         let refuse = |_: &str, _: &[u8]| Err(CipherError("this control plane has no key for secrets".to_owned()));
         Self::new(refuse, refuse)
-    }
-}
-
-impl fmt::Debug for Cipher {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Cipher")
     }
 }

@@ -5,14 +5,14 @@ use client::Password;
 use rustix::termios::{self, LocalModes, OptionalActions, Termios};
 use std::{
     convert::Infallible,
-    fmt,
     io::{self, BufRead, IsTerminal, Write},
     str::FromStr,
 };
 use tokio::sync::oneshot;
 
 /// An argument with a password or a token, which is never printed.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("Secret(…)")]
 pub(crate) struct Secret(pub(crate) String);
 
 impl FromStr for Secret {
@@ -20,12 +20,6 @@ impl FromStr for Secret {
 
     fn from_str(text: &str) -> Result<Self, Infallible> {
         Ok(Self(text.to_owned()))
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(…)")
     }
 }
 

@@ -1,7 +1,5 @@
 //! The ledger's rows, and their keys.
 
-use std::fmt;
-
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use types::SpiffeId;
@@ -22,7 +20,7 @@ pub(super) type RequestId = [u8; 32];
 const NO_TOKEN: [u8; 16] = [0; 16];
 
 /// The number of a ledger entry, from 0; also the index of its leaf in the Merkle tree.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 pub struct EntryNumber(u64);
 
 impl EntryNumber {
@@ -41,12 +39,6 @@ impl EntryNumber {
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         bytes.try_into().map(|bytes| Self(u64::from_be_bytes(bytes))).map_err(|_| DecodeError("entry number"))
-    }
-}
-
-impl fmt::Display for EntryNumber {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

@@ -2,8 +2,6 @@
 //!
 //! - A token is named by its [`TokenId`], never by its secret.
 
-use std::fmt;
-
 use engine::Batch;
 use types::SpiffeId;
 
@@ -19,7 +17,8 @@ const PAGE: usize = 1000;
 const ROWS_MAX: usize = 10_000;
 
 /// The ID of a join token: the first half of the hash of its secret. It is not secret.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{}", const_hex::encode(_0))]
 pub struct TokenId([u8; 16]);
 
 impl TokenId {
@@ -40,12 +39,6 @@ impl TokenId {
     /// Reads what `Display` writes.
     pub fn parse(text: &str) -> Option<Self> {
         crate::profile::unhex(text).map(Self)
-    }
-}
-
-impl fmt::Display for TokenId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&const_hex::encode(self.0))
     }
 }
 

@@ -3,8 +3,6 @@
 //!
 //! - The key is derived from a secret that all members share. A ciphertext says from which one.
 
-use std::fmt;
-
 use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
     hkdf::{HKDF_SHA256, Salt},
@@ -22,6 +20,8 @@ const ID_BYTES: usize = 20;
 const NONCE_BYTES: usize = 12;
 
 /// The secret that all members share. Zeroed when dropped, and never printed.
+#[derive(derive_more::Debug)]
+#[debug("SharedSecret([redacted])")]
 pub(crate) struct SharedSecret(Zeroizing<[u8; SharedSecret::BYTES]>);
 
 impl SharedSecret {
@@ -45,12 +45,6 @@ impl SharedSecret {
     fn key(&self) -> Option<LessSafeKey> {
         let derived = Salt::new(HKDF_SHA256, &[]).extract(self.as_bytes());
         derived.expand(&[ENCRYPTION], &AES_256_GCM).ok().map(|key| LessSafeKey::new(UnboundKey::from(key)))
-    }
-}
-
-impl fmt::Debug for SharedSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SharedSecret([redacted])")
     }
 }
 

@@ -9,7 +9,6 @@
 //! - The root key signs only the issuing certificate, which is valid as long as the root. The key can be moved offline, or deleted.
 
 use std::{
-    fmt,
     fs::{self, DirBuilder, File, OpenOptions},
     io::{self, Read, Write},
     os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
@@ -59,7 +58,8 @@ const FILE_BYTES_MAX: usize = 16 << 10;
 /// The issuing key, the CA's certificates and the members' secret, as a new member receives them. The root key is not
 /// included. Send it only over an authenticated and encrypted connection. The secrets are zeroed when this is dropped,
 /// and never printed.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("CaKeys([redacted])")]
 pub struct CaKeys {
     /// The root's certificate, DER.
     pub root: Bytes,
@@ -69,12 +69,6 @@ pub struct CaKeys {
     pub issuing_key: Zeroizing<Vec<u8>>,
     /// The secret that all members share.
     pub shared_secret: Zeroizing<Vec<u8>>,
-}
-
-impl fmt::Debug for CaKeys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("CaKeys([redacted])")
-    }
 }
 
 /// A directory with the encrypted keys of a CA.

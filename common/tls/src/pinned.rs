@@ -3,7 +3,7 @@
 //! - The server's chain must contain the certificate with that hash, which must have issued the server's certificate.
 //! - The server must have the expected service account.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use rustls::{
@@ -21,7 +21,9 @@ use types::{Namespace, ServiceAccount};
 use crate::{PeerError, config, peer, provider};
 
 /// The SHA-256 hash of a CA's certificate in DER. Printed in lower-case hexadecimal.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, derive_more::Display, derive_more::Debug)]
+#[display("{}", const_hex::encode(_0))]
+#[debug("{self}")]
 pub struct CaCertHash([u8; 32]);
 
 impl CaCertHash {
@@ -33,18 +35,6 @@ impl CaCertHash {
     /// Reads 64 hexadecimal digits.
     pub fn parse(text: &str) -> Option<Self> {
         const_hex::decode_to_array(text).ok().map(Self)
-    }
-}
-
-impl fmt::Display for CaCertHash {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&const_hex::encode(self.0))
-    }
-}
-
-impl fmt::Debug for CaCertHash {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 

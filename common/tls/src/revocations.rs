@@ -5,7 +5,6 @@
 
 use std::{
     collections::HashMap,
-    fmt,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -18,7 +17,8 @@ use x509_parser::{prelude::FromDer, revocation_list::CertificateRevocationList};
 use crate::{CredentialsError, peer};
 
 /// The serial numbers of revoked certificates. Clones share them.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("Revocations({})", _0.len())]
 pub struct Revocations(Arc<HashMap<[u8; 16], AtomicBool>>);
 
 impl Revocations {
@@ -75,11 +75,5 @@ impl Revocations {
             tracing::warn!(peer = %id, "rejected a connection: the peer's certificate is revoked");
         }
         true
-    }
-}
-
-impl fmt::Debug for Revocations {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Revocations").field(&self.0.len()).finish()
     }
 }

@@ -1,7 +1,7 @@
 //! The names on which the control plane and the data plane must agree. They are Istio's, because its tools and dashboards
 //! expect them.
 
-use std::{fmt, net::Ipv4Addr};
+use std::net::Ipv4Addr;
 
 /// The address from which a sidecar connects to its workload on loopback. Programs that trust 127.0.0.1 do not trust it.
 pub const INBOUND_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);
@@ -39,9 +39,10 @@ pub fn service_of_host(host: &str) -> Option<(&str, &str)> {
 }
 
 /// The name of an xDS cluster of a service.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum ClusterName<'a> {
     /// `outbound|9080|v1|reviews.default.svc.cluster.local`
+    #[display("outbound|{port}|{subset}|{host}")]
     Outbound {
         /// The port of the service.
         port: u16,
@@ -51,6 +52,7 @@ pub enum ClusterName<'a> {
         host: &'a str,
     },
     /// `inbound|9080||`, with the port of the workload.
+    #[display("inbound|{_0}||")]
     Inbound(u16),
 }
 
@@ -70,15 +72,6 @@ impl<'a> ClusterName<'a> {
     /// The host of an outbound cluster.
     pub fn host(self) -> Option<&'a str> {
         if let Self::Outbound { host, .. } = self { Some(host) } else { None }
-    }
-}
-
-impl fmt::Display for ClusterName<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Outbound { port, subset, host } => write!(f, "outbound|{port}|{subset}|{host}"),
-            Self::Inbound(port) => write!(f, "inbound|{port}||"),
-        }
     }
 }
 

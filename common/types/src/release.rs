@@ -6,7 +6,8 @@
 use std::{fmt, str::FromStr};
 
 /// A release of this program, `MAJOR.MINOR`. Later releases are greater.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{major}.{minor}")]
 pub struct Release {
     major: u16,
     minor: u16,
@@ -37,12 +38,6 @@ impl Release {
     pub fn from_number(number: u32) -> Self {
         let [major, minor] = [number >> 16, number & 0xffff].map(|half| u16::try_from(half).unwrap_or(u16::MAX));
         if number == 0 { Self::FIRST } else { Self { major, minor } }
-    }
-}
-
-impl fmt::Display for Release {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.major, self.minor)
     }
 }
 

@@ -1,11 +1,11 @@
 //! Revisions of the store, and lease IDs.
 
-use std::{fmt, num::NonZeroI64};
+use std::num::NonZeroI64;
 
 /// A revision of the store. The empty store has revision 1; each transaction that changes something adds 1.
 ///
 /// Only the store's apply assigns revisions. In messages they are `int64`, where 0 and below mean "none" or "latest".
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 pub struct Revision(NonZeroI64);
 
 impl Revision {
@@ -35,14 +35,10 @@ impl Revision {
     }
 }
 
-impl fmt::Display for Revision {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
 /// The ID of a lease. It is never 0, which in messages means "no lease".
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+// As `etcdctl` prints it: lower-case hexadecimal.
+#[display("{:016x}", _0.get())]
 pub struct LeaseId(NonZeroI64);
 
 impl LeaseId {
@@ -54,13 +50,6 @@ impl LeaseId {
     /// The number.
     pub fn get(self) -> i64 {
         self.0.get()
-    }
-}
-
-/// As `etcdctl` prints it: lower-case hexadecimal.
-impl fmt::Display for LeaseId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0.get())
     }
 }
 

@@ -86,15 +86,19 @@ pub enum Author {
 }
 
 /// The kind of author that manages a resource. Other authors do not overwrite it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Owner {
     /// Administrators, and what acts for them.
+    #[display("user")]
     User,
     /// The proxies that register workloads.
+    #[display("registration")]
     Registration,
     /// The links to other clusters.
+    #[display("federation")]
     Federation,
     /// The controller with this name.
+    #[display("controller/{_0}")]
     Controller(String),
 }
 
@@ -107,17 +111,6 @@ impl Author {
             Self::Peer(_) => Owner::Federation,
             Self::Controller(name) => Owner::Controller(name.clone()),
             Self::Unknown(author) => Owner::Controller(author.to_string()),
-        }
-    }
-}
-
-impl fmt::Display for Owner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::User => f.write_str("user"),
-            Self::Registration => f.write_str("registration"),
-            Self::Federation => f.write_str("federation"),
-            Self::Controller(name) => write!(f, "controller/{name}"),
         }
     }
 }

@@ -5,7 +5,7 @@ mod server_address;
 
 use std::{
     collections::BTreeMap,
-    fmt, fs, io,
+    fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener as StdListener, UdpSocket as StdUdpSocket},
     os::fd::OwnedFd,
     path::{Path, PathBuf},
@@ -68,7 +68,8 @@ pub struct TcpOutbound {
 }
 
 /// A single-use secret that proves the identity of the workload when it joins. It is never printed.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("JoinToken([redacted])")]
 pub struct JoinToken {
     secret: String,
     file: Option<PathBuf>,
@@ -97,14 +98,9 @@ impl JoinToken {
     }
 }
 
-impl fmt::Debug for JoinToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("JoinToken([redacted])")
-    }
-}
-
 /// Creates join tokens for the workload. The codes `Unauthenticated` and `PermissionDenied` mean that it never will again.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("TokenSource")]
 pub struct TokenSource(Arc<dyn Fn() -> BoxFuture<'static, Result<JoinToken, tonic::Status>> + Send + Sync>);
 
 impl TokenSource {
@@ -118,12 +114,6 @@ impl TokenSource {
 
     pub(crate) async fn create(&self) -> Result<JoinToken, tonic::Status> {
         (self.0)().await
-    }
-}
-
-impl fmt::Debug for TokenSource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("TokenSource")
     }
 }
 

@@ -4,12 +4,13 @@
 //! - The path is that of the process's executable file. A user can make any program of its own do something else, so a path
 //!   counts only together with the user.
 
-use std::{fmt, fs, io, path::Path, sync::Arc};
+use std::{fs, io, path::Path, sync::Arc};
 
 use tokio::net::UnixStream;
 
 /// A program that connected.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{}", selectors.join(", "))]
 pub(super) struct Caller {
     /// The effective user.
     pub(super) uid: u32,
@@ -56,12 +57,6 @@ fn name(file: &Path, id: u32) -> Option<String> {
     let mut lines = file.lines().map(|line| line.split(':').collect::<Vec<_>>());
     let found = lines.find(|fields| fields.get(2).and_then(|field| field.parse().ok()) == Some(id))?;
     Some(found[0].to_owned())
-}
-
-impl fmt::Display for Caller {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.selectors.join(", "))
-    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! `cluster add` and `cluster replace`: invite new members.
 
 use std::{
-    fmt,
     io::{self, Write},
     time::Duration,
 };
@@ -93,16 +92,11 @@ impl InvitationFlags {
 }
 
 /// The command that an invited member joins with.
+#[derive(derive_more::Display)]
+#[display("meshstore cluster join {endpoint} --name {name} --token {token} --ca-cert-hash {ca_cert_hash}")]
 pub(crate) struct JoinCommand<'a> {
     pub(crate) endpoint: &'a str,
     pub(crate) name: &'a str,
     pub(crate) token: &'a str,
     pub(crate) ca_cert_hash: &'a str,
-}
-
-impl fmt::Display for JoinCommand<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { endpoint, name, token, ca_cert_hash } = self;
-        write!(f, "meshstore cluster join {endpoint} --name {name} --token {token} --ca-cert-hash {ca_cert_hash}")
-    }
 }

@@ -1,7 +1,6 @@
 //! Encoded xDS resources. Each is encoded once and shared by all proxies that get it.
 
 use std::{
-    fmt,
     hash::{DefaultHasher, Hash, Hasher},
     ops::Deref,
     sync::{Arc, Weak},
@@ -20,7 +19,10 @@ const CHANGES_MAX: usize = 16;
 const CHANGED_NAMES_MAX: usize = 1000;
 
 /// The version of a resource: a hash of its content, and the revision that created the content.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, derive_more::Display)]
+// `REVISION-FINGERPRINT`. The revision is that of the store when this member first compiled the content. Members of
+// different releases may compile different content at the same revision, so only the fingerprint is compared.
+#[display("{since}-{fingerprint:016x}")]
 pub struct Version {
     since: Revision,
     fingerprint: u64,
@@ -41,14 +43,6 @@ impl Version {
     pub fn matches(self, text: &str) -> bool {
         let fingerprint = text.split_once('-').and_then(|(_, fingerprint)| u64::from_str_radix(fingerprint, 16).ok());
         fingerprint == Some(self.fingerprint)
-    }
-}
-
-/// `REVISION-FINGERPRINT`. The revision is that of the store when this member first compiled the content. Members of
-/// different releases may compile different content at the same revision, so only the fingerprint is compared.
-impl fmt::Display for Version {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{:016x}", self.since, self.fingerprint)
     }
 }
 

@@ -24,7 +24,8 @@ use crate::{
 use effects::{DescribedService, services_at};
 
 /// Describes the services of the mesh. Clones share the configuration.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("MeshDescription")]
 pub struct MeshDescription {
     newest: Arc<dyn Fn() -> Option<Arc<Compiled>> + Send + Sync>,
     /// The cached services of the last revision that was queried.
@@ -123,12 +124,6 @@ pub struct FoundResource {
     pub name: String,
     /// Namespace and name of the first service whose requests it changes.
     pub service: Option<(String, String)>,
-}
-
-impl std::fmt::Debug for MeshDescription {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("MeshDescription")
-    }
 }
 
 impl Default for MeshDescription {

@@ -3,7 +3,7 @@
 //! - A name of `data` that Istio reads is read, too. Other names have no effect here.
 //! - Private keys are encrypted in the store, and the mesh API does not show them.
 
-use std::{collections::BTreeMap, fmt};
+use std::collections::BTreeMap;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use rustls::{
@@ -44,15 +44,10 @@ choice! {
 }
 
 /// Text that is never printed.
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize, derive_more::Debug)]
 #[serde(transparent)]
+#[debug("[confidential]")]
 pub struct Confidential(String);
-
-impl fmt::Debug for Confidential {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("[confidential]")
-    }
-}
 
 impl Confidential {
     pub(crate) fn text(&self) -> &str {

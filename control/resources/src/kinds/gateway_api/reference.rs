@@ -1,7 +1,5 @@
 //! References to other resources, and the `ReferenceGrant` that lets them cross namespaces.
 
-use std::fmt;
-
 use super::{ConditionError, check_required, items, names};
 use crate::{
     document::field::message,
@@ -49,7 +47,8 @@ reference! {
 }
 
 /// A reference with its defaults filled in.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{kind} {namespace}/{name}")]
 pub struct Target<'a> {
     pub group: &'a str,
     pub kind: &'a str,
@@ -73,12 +72,6 @@ impl Target<'_> {
                 format!("{} of group {:?} cannot be used here, only {}", self.kind, self.group, kinds.join(", ")),
             )
         })
-    }
-}
-
-impl fmt::Display for Target<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}/{}", self.kind, self.namespace, self.name)
     }
 }
 
