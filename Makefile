@@ -66,8 +66,8 @@ test: setup $(dashboard) ## Installs what is missing, builds, runs all tests, en
 
 test-long: export MESHSTORE_TEST_LONG := 1
 test-long: export MESHSTORE_SIM_SEEDS ?= 1000
-test-long: setup $(dashboard) ## The long forms of tests: 1,000 simulated clusters, all planted bugs, long runs under faults
-	$(call within,$(TEST_LONG_TIME_LIMIT)) cargo test $(CARGO_FLAGS) --test chaos --test end_to_end --test seeds --test planted
+test-long: setup $(dashboard) ## The long forms of tests: 1,000 simulated clusters, all injected bugs, long runs under faults
+	$(call within,$(TEST_LONG_TIME_LIMIT)) cargo test $(CARGO_FLAGS) --test chaos --test end_to_end --test seeds --test injected_bugs
 
 bench: export ETCD := $(or $(ETCD),$(TOOLS)/etcd)
 bench: setup $(dashboard) ## Runs the benchmarks beside etcd and Envoy; one alone by BENCH=store BENCH_ARGS='--cluster put:64'

@@ -66,7 +66,7 @@ fn top_level_modules_form_no_cycle() {
 }
 
 #[test]
-fn a_planted_cycle_is_found() {
+fn an_injected_cycle_is_found() {
     let files = [
         (
             "lib.rs",

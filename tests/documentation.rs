@@ -1,4 +1,4 @@
-//! Links and paths in ARCHITECTURE.md, README.md and `docs/` lead to something that exists, and the book lists all
+//! Links and paths in ARCHITECTURE.md, README.md and `docs/` point to something that exists, and the book lists all
 //! its pages.
 
 use std::{
@@ -12,7 +12,7 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const ELSEWHERE: [&str; 2] = ["DATA_DIR/", "state/"];
 
 #[test]
-fn every_link_leads_to_a_file_and_a_heading() {
+fn every_link_points_to_a_file_and_a_heading() {
     for (file, text) in documents("docs")
         .into_iter()
         .chain(["ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "README.md", "SECURITY.md"].map(document))
@@ -81,7 +81,7 @@ fn document(name: &str) -> (PathBuf, String) {
     (path, text)
 }
 
-/// The anchor that GitHub gives a heading; of any other line, nothing that a link has.
+/// The anchor that GitHub gives a heading; for any other line, one that matches no link.
 fn anchor(line: &str) -> String {
     let Some(heading) = line.strip_prefix('#') else { return String::new() };
     let heading = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");

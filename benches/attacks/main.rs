@@ -1,4 +1,4 @@
-//! Question: what does an attack cost the server's other callers, and its memory?
+//! Measures what an attack costs the server in memory, and its other clients in latency.
 //!
 //! Load: one member with a mesh. A well-behaved client writes a key, then opens a new connection as the administrator
 //! and requests the last certificate, in a closed loop: first alone, then during each attack. All share the machine's
@@ -29,7 +29,7 @@ use self::{
 const APPLY_BYTES: usize = 32 << 20;
 const PUT_BYTES: usize = 1 << 20;
 
-/// Measures what attacks cost others.
+/// Measures what attacks cost other clients.
 #[derive(Debug, Parser)]
 struct Args {
     /// The attacks; all by default.

@@ -1,4 +1,4 @@
-//! A workload that uses its certificate to harm others.
+//! A malicious workload with a valid certificate.
 
 use std::{fs, time::Duration};
 

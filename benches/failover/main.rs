@@ -1,8 +1,8 @@
-//! Question: how long does a cluster refuse writes after its leader is killed, compared with etcd in the same run?
+//! Measures how long a cluster is unavailable for writes after its leader is killed, compared with etcd.
 //!
 //! Load: three members on loopback, connected by mTLS, with default timers. The leader gets SIGKILL. After that, a put
 //! is sent to each other member every five milliseconds. The first acknowledgement ends the measurement. Then the
-//! killed member starts again, and the cluster rests for up to a second, so that kills happen anywhere between two
+//! killed member starts again, and the cluster idles for up to a second, so that kills happen anywhere between two
 //! heartbeats. The two programs take turns after each kill.
 //! Unit: milliseconds from the kill to the acknowledgement.
 //!
@@ -40,7 +40,7 @@ const PUT_INTERVAL: Duration = Duration::from_millis(5);
 /// A cluster that accepts no write for this long counts as failed.
 const FAILED: Duration = Duration::from_secs(30);
 /// Longest pause before a kill.
-const REST_MAX: Duration = Duration::from_secs(1);
+const IDLE_MAX: Duration = Duration::from_secs(1);
 
 /// Measures how long a cluster refuses writes after its leader is killed.
 #[derive(Debug, Parser)]
@@ -85,7 +85,7 @@ async fn main() -> anyhow::Result<()> {
 /// Kills the leader. Returns how long no write was acknowledged.
 async fn fail_over(cluster: &mut Cluster) -> anyhow::Result<Duration> {
     let leader = cluster.ready().await?;
-    sleep(rand::rng().random_range(Duration::ZERO..REST_MAX)).await;
+    sleep(rand::rng().random_range(Duration::ZERO..IDLE_MAX)).await;
     let mut others = Vec::new();
     for at in (0..MEMBERS).filter(|at| *at != leader) {
         others.push(Client::connect(&cluster.endpoint(at)).await?);

@@ -1,4 +1,4 @@
-//! Question: does one changed weight cost the same in a small mesh and in a large one?
+//! Measures whether a change of one route weight costs the same in a small mesh and in a large one.
 //!
 //! Load: one member with 100, 1,000 and 10,000 services, each with a `DestinationRule` and a `VirtualService`, applied
 //! as one file. One of our sidecars calls ten of them, and the weights of one of these change repeatedly. Then 1,000

@@ -1,5 +1,5 @@
-//! Question: how long does it take from the commit of a route until traffic follows it, with our proxy and with Envoy? And from
-//! the revocation of a workload until our proxy has closed its connection?
+//! Measures the time from the commit of a route until traffic follows it, with our proxy and with Envoy, and from
+//! the revocation of a workload until our proxy has closed its connection.
 //!
 //! Load: one member, one of our sidecars, and an unmodified Envoy on delta xDS with the same configuration. A route is
 //! changed repeatedly. A client at each proxy sends requests over one connection until it gets the new response.

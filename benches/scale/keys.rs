@@ -8,20 +8,20 @@ use super::server::{Program, Server};
 const VALUE_BYTES: usize = 256;
 const RESTARTS: usize = 5;
 /// Time for the server's background work.
-const REST: Duration = Duration::from_secs(10);
+const SETTLE_TIME: Duration = Duration::from_secs(10);
 
 pub(crate) async fn measure(program: &Program, keys: usize) -> anyhow::Result<()> {
     let mut server = Server::start(program).await?;
     let empty = server.resident_mib()?;
     server.client().await?.load("key/", keys, VALUE_BYTES, 0).await?;
-    tokio::time::sleep(REST).await;
+    tokio::time::sleep(SETTLE_TIME).await;
     let (loaded, disk) = (server.resident_mib()?, server.disk_mib());
     let mut restarts = Vec::new();
     for _ in 0..RESTARTS {
         restarts.push(server.restart().await?);
     }
     restarts.sort();
-    tokio::time::sleep(REST).await;
+    tokio::time::sleep(SETTLE_TIME).await;
     println!(
         "{:10} {keys} keys: memory {empty} MiB empty, {loaded} MiB loaded, {} MiB restarted; disk {disk} MiB; restart {:.2} s",
         program.name(),

@@ -1,5 +1,5 @@
-//! Question: what do a million keys, a range of a gigabyte, a hundred thousand leases and a compaction cost, in memory,
-//! disk space and latency of other requests, compared with etcd in the same run?
+//! Measures what a million keys, a range of a gigabyte, a hundred thousand leases and a compaction cost, in memory,
+//! disk space and latency of other requests, compared with etcd in the same run.
 //!
 //! Load: see the module of each scenario. Servers run one after another, on a disk, with fsync on.
 //! Unit: MiB of resident memory as in proc(5), which for etcd includes mapped pages of its file; milliseconds; seconds.

@@ -10,9 +10,9 @@ use super::{
 
 const VALUE_BYTES: usize = 1 << 10;
 const ROUNDS: usize = 10;
-const WATCHED: Duration = Duration::from_mins(1);
+const MEASURED: Duration = Duration::from_mins(1);
 /// Duration of the small requests before that, for comparison.
-const ALONE: Duration = Duration::from_secs(10);
+const BASELINE: Duration = Duration::from_secs(10);
 
 pub(crate) async fn measure(program: &Program, overwrites: usize) -> anyhow::Result<()> {
     let server = Server::start(program).await?;
@@ -22,13 +22,13 @@ pub(crate) async fn measure(program: &Program, overwrites: usize) -> anyhow::Res
     for _ in 0..=ROUNDS {
         client.load("key/", keys, VALUE_BYTES, 0).await?;
     }
-    let alone = SmallRequests::alone(server.client().await?, ALONE).await?;
+    let alone = SmallRequests::alone(server.client().await?, BASELINE).await?;
     let before = server.disk_mib();
     let small_requests = SmallRequests::start(server.client().await?);
     let begun = Instant::now();
     client.compact(client.put("last", 0).await?).await?;
     let mut back = None;
-    while begun.elapsed() < WATCHED {
+    while begun.elapsed() < MEASURED {
         if back.is_none() && server.disk_mib() <= 2 * live_mib {
             back = Some(begun.elapsed());
         }

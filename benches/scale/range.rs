@@ -69,7 +69,7 @@ pub(crate) async fn measure(program: &Program, mib: usize) -> anyhow::Result<()>
         server.reset_peak()?;
         let begun = Instant::now();
         let bytes = method.read(&client).await?;
-        ensure!(bytes >= keys * VALUE_BYTES, "{} of {} bytes came", bytes, keys * VALUE_BYTES);
+        ensure!(bytes >= keys * VALUE_BYTES, "{} of {} bytes arrived", bytes, keys * VALUE_BYTES);
         println!(
             "{:10} {:24} {mib} MiB in {:5.1} s: memory {before} MiB before, {} MiB more at its peak",
             program.name(),

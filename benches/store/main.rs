@@ -1,4 +1,4 @@
-//! Question: how fast are writes, reads and watches, and what do they cost, compared with etcd in the same run?
+//! Measures the throughput, latency and CPU cost of writes, reads and watches, compared with etcd in the same run.
 //!
 //! Load: closed loops of CLIENTS tasks on at most eight connections over loopback. There are 10,000 keys with values of
 //! 256 bytes, and both servers use fsync. `range` reads 1,000 keys, `txn` is a compare-and-swap, `lease` renews a lease

@@ -170,7 +170,7 @@ async fn closed_loop(
             latencies.push(started.elapsed());
         }
     }
-    ensure!(!latencies.is_empty(), "not one {operation:?} came back in time");
+    ensure!(!latencies.is_empty(), "not one {operation:?} completed in time");
     Ok(latencies)
 }
 

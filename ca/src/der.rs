@@ -159,12 +159,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_are_no_key_and_no_panic(bytes: Vec<u8>) {
+        fn arbitrary_bytes_are_rejected_without_a_panic(bytes: Vec<u8>) {
             let _either = public_key_bits(&bytes);
         }
 
         #[test]
-        fn what_is_written_is_read(content in prop::collection::vec(any::<u8>(), 0..70_000), tail: Vec<u8>) {
+        fn encoding_round_trips(content in prop::collection::vec(any::<u8>(), 0..70_000), tail: Vec<u8>) {
             let bytes = [octet_string(&content), tail.clone()].concat();
             if u16::try_from(content.len()).is_ok() {
                 prop_assert_eq!(read(&bytes, OCTET_STRING), Some((&content[..], &tail[..])));

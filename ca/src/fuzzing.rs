@@ -1,6 +1,6 @@
-//! What the fuzz targets in `tests/fuzz/` call, and the tests too.
+//! Entry points for the fuzz targets in `tests/fuzz/`, also used by unit tests.
 //!
-//! - Whatever the bytes are, nothing panics unless what reads them is wrong.
+//! - No input may cause a panic: a panic is a bug in the decoder.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ const STEP: u64 = 1_800;
 /// The bit of a command that belongs to the batch of the one before it.
 const SAME_BATCH: u8 = 0x80;
 
-/// Reads `bytes` as a command of the log, which is written as it was read.
+/// Decodes `bytes` as a ledger command, and checks that it round-trips.
 ///
 /// # Panics
 /// If it is not.
@@ -35,7 +35,7 @@ pub fn command(bytes: &[u8]) {
     }
 }
 
-/// Reads `bytes` as the certificate request of an unauthenticated client, as it is and as what its PEM holds.
+/// Reads `bytes` as the certificate request of an unauthenticated client, both as PEM and as DER.
 pub fn request(bytes: &[u8]) {
     // An error is a valid result too.
     let _key = std::str::from_utf8(bytes).map(csr::public_key);
@@ -44,9 +44,9 @@ pub fn request(bytes: &[u8]) {
     let _key = csr::public_key(&pem);
 }
 
-/// Applies the commands that `bytes` are to a ledger, in the batches that they say; and to another ledger each alone, which
-/// in the end holds the same. What is issued has the identity that was requested and its own log entry, is well formed, and a
-/// token is single-use.
+/// Decodes `bytes` as batches of commands. Applies them to one ledger in batches and to another one by one: both must end in
+/// the same state. Each certificate has the requested identity and its own log entry, and is well formed. Tokens are
+/// single-use.
 ///
 /// # Panics
 /// If not.
@@ -315,8 +315,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_made_used_and_used_up() {
-        // Account 0's token 1 for 4 steps; by it a certificate of key 9, twice, and one of key 8.
+    fn a_token_is_created_and_consumed() {
+        // Creates token 1 of account 0 for 4 steps, then uses it twice for key 9 and once for key 8.
         let (token, issue_command) = ([1, 0, 1, 0, 4, 2], |key, serial| [2, 0, 6, 0, 3, serial, serial, key, 96]);
         let bytes = [&token[..], &issue_command(9, 1), &issue_command(9, 2), &issue_command(8, 3)].concat();
         let commands: Vec<_> = commands(&bytes).into_iter().map(|(_, command)| command).collect();
@@ -342,12 +342,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn commands_do_the_same_however_they_are_batched(bytes in vec(any::<u8>(), 0..400)) {
+        fn batching_does_not_change_the_result(bytes in vec(any::<u8>(), 0..400)) {
             ledger(&bytes);
         }
 
         #[test]
-        fn a_damaged_command_is_one_or_an_error(bytes in vec(any::<u8>(), 1..60), at: Index, byte: u8) {
+        fn a_corrupt_command_decodes_or_is_an_error(bytes in vec(any::<u8>(), 1..60), at: Index, byte: u8) {
             for (_, whole) in commands(&bytes) {
                 let mut damaged = whole.encode().to_vec();
                 let at = at.index(damaged.len());

@@ -210,8 +210,8 @@ impl Issuer {
         self.read(LedgerView::host_certificates).await
     }
 
-    /// The identity whose limits a caller uses: the host that its certificate descends from, else its own. A host can make
-    /// up service accounts.
+    /// The identity whose limits a caller uses: the host that its certificate descends from, else its own. A host can use
+    /// arbitrary service accounts.
     pub(crate) async fn origin(&self, id: &SpiffeId, serial: Option<[u8; 16]>) -> Result<SpiffeId, IssueError> {
         let Some(serial) = serial else { return Ok(id.clone()) };
         Ok(self.record(&serial).await?.as_ref().and_then(IssuedRecord::host).unwrap_or(id).clone())

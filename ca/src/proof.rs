@@ -27,7 +27,7 @@ const ISSUE: &[u8] = &[1, 2];
 /// `SignatureAndHashAlgorithm` of RFC 5246, section 7.4.1.4.1: SHA-256 and ECDSA.
 const ECDSA_SHA256: &[u8] = &[4, 3];
 
-/// Why a proof does not hold.
+/// Why a proof is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProofError {
     /// A certificate is not X.509 in DER.
@@ -42,7 +42,7 @@ pub enum ProofError {
     /// The entry is that of another certificate.
     #[error("the ledger's entry is not that of this certificate")]
     OtherCertificate,
-    /// The path does not lead from the entry to the root hash.
+    /// The audit path does not yield the root hash.
     #[error("the tree does not contain the entry")]
     NotIncluded,
     /// The earlier tree is not a prefix of the later one.

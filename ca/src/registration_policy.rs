@@ -1,4 +1,4 @@
-//! Which proxies may hand out which identities to workloads of their hosts. The mesh's configuration knows it.
+//! Which proxies may obtain which identities for workloads on their hosts, according to the mesh configuration.
 
 use std::{fmt, sync::Arc};
 
@@ -6,7 +6,7 @@ use types::SpiffeId;
 
 type EntryLookup = dyn Fn(&SpiffeId, &SpiffeId, &[String]) -> Option<String> + Send + Sync;
 
-/// Decides by which registration entry a proxy may hand out an identity. By default there is none.
+/// Finds the registration entry that lets a proxy obtain an identity. By default there is none.
 #[derive(Clone)]
 pub struct RegistrationPolicy {
     allowing: Arc<EntryLookup>,
@@ -20,7 +20,7 @@ impl RegistrationPolicy {
         Self { allowing: Arc::new(allowing), is_ready: Arc::new(|| true) }
     }
 
-    /// Until `is_ready` holds, callers are told to try again.
+    /// Until `is_ready` holds, callers get a retryable error.
     #[must_use]
     pub fn with_readiness(self, is_ready: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         Self { is_ready: Arc::new(is_ready), ..self }

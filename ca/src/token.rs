@@ -48,7 +48,7 @@ impl JoinToken {
         TokenId::of(&self.hash())
     }
 
-    /// The hash by which the ledger finds it. So no comparison takes a time that depends on the secret.
+    /// The hash by which the ledger finds it. This avoids a timing side channel on the secret.
     pub fn hash(&self) -> [u8; 32] {
         Sha256::digest(self.0.as_bytes()).into()
     }

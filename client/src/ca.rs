@@ -98,7 +98,7 @@ impl Client {
         Ok(rpc!(self, Retry::Always, IstioCertificateServiceClient::create_certificate(request))?.cert_chain)
     }
 
-    /// Revokes certificates. `reason`: why; the log records it.
+    /// Revokes certificates. The ledger records `reason`.
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is the administrator.

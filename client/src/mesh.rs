@@ -43,7 +43,7 @@ impl Client {
         rpc!(self, Retry::IfUnsent, MeshClient::delete(request))
     }
 
-    /// Says whether the policies allow a request, and which rule decides.
+    /// Reports whether the policies allow a request, and which rule decides.
     ///
     /// # Errors
     /// [`ClientError::Refused`] if the service does not exist, or the request is malformed.

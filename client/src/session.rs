@@ -155,7 +155,7 @@ pub(crate) struct Position {
     pub(crate) revision: Revision,
 }
 
-/// A place in a queue.
+/// An entry in a lock or election queue.
 #[derive(Clone, Debug)]
 pub(crate) struct QueueEntry {
     pub(crate) key: Bytes,

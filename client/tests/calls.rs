@@ -131,7 +131,7 @@ async fn a_write_is_not_retried_after_a_lost_connection() {
     let error = write.await.unwrap().unwrap_err();
     assert!(matches!(error, ClientError::Uncertain { .. }), "{error:?}");
     assert_eq!(fake.state().revision, 2, "written once");
-    assert_eq!(client.get(Get::key("a")).await.unwrap().count, 1, "reads go on elsewhere");
+    assert_eq!(client.get(Get::key("a")).await.unwrap().count, 1, "reads continue on another endpoint");
 }
 
 #[tokio::test]

@@ -32,7 +32,7 @@ async fn read_until(watch: &mut Watch, last: i64) -> Vec<(i64, Vec<String>)> {
         for event in batch.events {
             let revision = event.revision().get();
             let key = String::from_utf8(event.key().to_vec()).unwrap();
-            assert!(revision > before, "revision {revision} was spread over two batches, or came again");
+            assert!(revision > before, "revision {revision} was spread over two batches, or repeated");
             match seen.last_mut() {
                 Some((last, keys)) if *last == revision => keys.push(key),
                 _ => seen.push((revision, vec![key])),
@@ -166,7 +166,7 @@ async fn a_dropped_watch_is_canceled_on_the_server() {
     let clients = [Client::in_process(fake.routes()), Client::connect(&Config::new([node.endpoint()])).unwrap()];
     for client in clients {
         let watch = watch_from(&client, None).await;
-        wait_until("the watch lives", || fake.live_watches.load(Ordering::SeqCst) == 1).await;
+        wait_until("the watch is open", || fake.live_watches.load(Ordering::SeqCst) == 1).await;
         drop(watch);
         wait_until("the watch is gone", || fake.live_watches.load(Ordering::SeqCst) == 0).await;
     }

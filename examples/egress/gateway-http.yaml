@@ -1,4 +1,4 @@
-# Requests leave the mesh through one gateway, so that a firewall needs to let only its host out.
+# Requests leave the mesh through one gateway, so that a firewall has to allow egress only from its host.
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata:

@@ -1,4 +1,4 @@
-# Databases that programs call by their IP addresses. Each connection goes to the address that the program asked for.
+# Databases that programs call by their IP addresses. Each connection goes to the address that the program requested.
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata:

@@ -19,10 +19,10 @@ impl TapFilter {
     /// Whether all given fields of the filter match.
     pub fn matches(&self, request: &LoggedRequest) -> bool {
         let Self { service, workload, method, path_prefix, failed } = self;
-        let is_of = |party: &Option<TrafficPeer>| {
-            party.as_ref().is_some_and(|party| party.workload == *workload || party.app == *workload)
+        let is_of = |peer: &Option<TrafficPeer>| {
+            peer.as_ref().is_some_and(|peer| peer.workload == *workload || peer.app == *workload)
         };
-        let called = request.destination.as_ref().map(|party| party.service.as_str());
+        let called = request.destination.as_ref().map(|peer| peer.service.as_str());
         (service.is_empty() || called == Some(service))
             && (workload.is_empty() || is_of(&request.source) || is_of(&request.destination))
             && (method.is_empty() || request.method.eq_ignore_ascii_case(method))
@@ -46,12 +46,12 @@ mod tests {
 
     #[test]
     fn all_given_fields_have_to_match() {
-        let party = |workload: &str, service: &str| {
+        let peer = |workload: &str, service: &str| {
             Some(TrafficPeer { workload: workload.into(), service: service.into(), ..TrafficPeer::default() })
         };
         let request = LoggedRequest {
-            source: party("shop-v1", ""),
-            destination: party("orders-v2", "orders.default.svc.cluster.local"),
+            source: peer("shop-v1", ""),
+            destination: peer("orders-v2", "orders.default.svc.cluster.local"),
             method: "GET".into(),
             path: "/orders/7".into(),
             response_code: 200,

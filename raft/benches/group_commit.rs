@@ -1,5 +1,5 @@
-//! How many proposals a second does one member commit with a real disk, how long does each take, and how long does a
-//! restart on the resulting log take?
+//! Measures the commit throughput and latency of one member with a real disk, and the time of a restart on the
+//! resulting log.
 //!
 //! Load: N clients, each of which proposes 256 random bytes and waits for the response. The state machine stores every
 //! command. Units: proposals a second, milliseconds. Run `cargo bench -p meshstore-raft --profile dev [-- SECONDS]`.

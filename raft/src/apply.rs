@@ -54,13 +54,13 @@ enum Request {
 }
 
 enum Query {
-    /// Asks what is applied.
+    /// Queries the applied state.
     Position(oneshot::Sender<Record>),
-    /// Starts a snapshot: asks what it holds, and for the future that makes it durable.
+    /// Starts a snapshot: returns its metadata, and the future that makes it durable.
     Sync(oneshot::Sender<(SnapshotMeta, Syncing)>),
-    /// Ends a snapshot: it is durable now, or the member stops.
+    /// Completes a snapshot: it is durable now, or the member stops.
     Synced(SnapshotMeta, Result<(), MachineError>, oneshot::Sender<()>),
-    /// Asks what the last snapshot holds.
+    /// Queries the last snapshot's metadata.
     Snapshot(oneshot::Sender<Option<SnapshotMeta>>),
     /// Requests a checkpoint of the applied state.
     Checkpoint(oneshot::Sender<Arc<SharedCheckpoint>>),
@@ -70,12 +70,12 @@ enum Query {
     Install(Box<SnapshotMeta>, ReceivedCheckpoint, oneshot::Sender<()>),
 }
 
-/// Ends when everything that was applied is on stable storage.
+/// Resolves when everything that was applied is on stable storage.
 type Syncing = BoxFuture<'static, Result<(), MachineError>>;
 
 /// A checkpoint, shared by all transfers that send it.
 pub(crate) struct SharedCheckpoint {
-    /// What the checkpoint holds.
+    /// The checkpoint's metadata.
     pub(crate) record: Record,
     pub(crate) data: Arc<dyn Checkpoint>,
     /// The log no longer keeps the entries that follow the checkpoint.
@@ -89,7 +89,7 @@ impl SharedCheckpoint {
     }
 }
 
-/// openraft's view of the state machine. Sends every request to the apply thread, which ends when the last clone is
+/// openraft's view of the state machine. Sends every request to the apply thread, which exits when the last clone is
 /// dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct ApplyHandle(mpsc::Sender<Request>);

@@ -27,7 +27,7 @@ pub struct Config {
     pub release: Release,
     /// What to do on an empty log. Default: form a cluster of this member alone.
     pub formation: Formation,
-    /// Make this member the only one of its cluster, because the quorum is lost for good. Default no.
+    /// Make this member the only one of its cluster, because the quorum is permanently lost. Default no.
     pub force_new_cluster: bool,
     /// Start even on a disk that another member has refused, to save its data. Default no.
     pub salvage: bool,

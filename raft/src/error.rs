@@ -99,10 +99,10 @@ pub enum RaftError {
     /// The state machine failed.
     #[error(transparent)]
     StateMachine(#[from] MachineError),
-    /// A thread or task of the member ended unexpectedly.
+    /// A thread or task of the member exited unexpectedly.
     #[error("raft stopped: {reason}")]
     Stopped {
-        /// What ended, and why.
+        /// Which one exited, and why.
         reason: String,
     },
 }
@@ -113,7 +113,7 @@ impl From<engine::EngineError> for RaftError {
     }
 }
 
-/// The state machine failed, so this member cannot go on.
+/// The state machine failed, so this member cannot continue.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("state machine failed: {0}")]
 pub struct MachineError(#[source] Arc<dyn Error + Send + Sync>);

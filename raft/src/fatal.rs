@@ -29,7 +29,7 @@ impl Fatal {
         });
     }
 
-    /// Runs a task without which the member cannot go on. Its panic stops the member.
+    /// Runs a task without which the member cannot continue. Its panic stops the member.
     pub(crate) async fn guard(self, name: &'static str, task: impl Future<Output = ()>) {
         if AssertUnwindSafe(task).catch_unwind().await.is_err() {
             self.report(RaftError::Stopped { reason: format!("task {name} panicked") });

@@ -15,7 +15,7 @@
 //! - A failed write or sync of the log stops the member ([`Raft::fatal`]). It is never retried.
 //! - A damaged record is an error that names it. It is never skipped, and the log is never cut there.
 //! - Every queue is bounded. A command that is refused because a queue is full was not appended.
-//! - A voter that lost its data is detected by the other members, and takes no further part.
+//! - A voter that lost its data is detected by the other members, and is excluded from the cluster.
 
 mod apply;
 mod codec;

@@ -366,7 +366,7 @@ fn at_most(bytes_max: usize, mut entries: Vec<Entry>) -> Vec<Entry> {
 fn contiguous(entries: Vec<Entry>) -> Result<Vec<Entry>, RaftError> {
     match entries.windows(2).find(|pair| pair[0].log_id.index + 1 != pair[1].log_id.index) {
         None => Ok(entries),
-        Some(pair) => Err(disk::hole(pair[0].log_id.index + 1)),
+        Some(pair) => Err(disk::missing_entry(pair[0].log_id.index + 1)),
     }
 }
 

@@ -77,9 +77,9 @@ struct Running {
 }
 
 impl<M: StateMachine> Inner<M> {
-    /// Whether `leader`, the last leader that this member heard of, is still one. This member itself leads if a quorum
+    /// Whether `leader`, the last leader known to this member, is still one. This member itself leads if a quorum
     /// has acknowledged it recently; another member leads if it has sent something recently. openraft keeps a leader's
-    /// name until it hears of the next one.
+    /// name until it learns the next one.
     fn is_active(&self, leader: u64, metrics: &RaftMetrics<Types>) -> bool {
         // An election begins after one to two timeouts.
         let window = self.election_timeout * 2;
@@ -261,7 +261,7 @@ impl<M: StateMachine> Raft<M> {
     /// # Errors
     /// If there is no leader, or the leader cannot confirm in time that it still leads.
     pub async fn read_barrier(&self) -> Result<(), ReadError> {
-        let is_alone = self.0.member_state.is_sole_leader() || Bug::ReadWithoutQuorum.is_planted();
+        let is_alone = self.0.member_state.is_sole_leader() || Bug::ReadWithoutQuorum.is_injected();
         if is_alone && !self.0.fatal.happened() {
             return Ok(());
         }
@@ -279,7 +279,7 @@ impl<M: StateMachine> Raft<M> {
             TrySendError::Closed(_) => ReadError::Stopped,
         })?;
         let index = index.await.map_err(|_| ReadError::Stopped)??;
-        if Bug::ReadBeforeApplied.is_planted() {
+        if Bug::ReadBeforeApplied.is_injected() {
             return Ok(());
         }
         let mut applied = self.0.applied.clone();
@@ -339,12 +339,12 @@ impl<M: StateMachine> Raft<M> {
         others
             .map(|member| {
                 let matched = metrics.replication.as_ref().and_then(|matched| matched.get(&member).copied());
-                let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(&member).copied().flatten());
+                let last_ack = metrics.heartbeat.as_ref().and_then(|acks| acks.get(&member).copied().flatten());
                 let contact = ping_results.get(&member);
                 Progress {
                     member: MemberId(member),
                     matched: matched.map(|matched| matched.map_or(0, |matched| matched.index)),
-                    last_contact: heard.map(|heard| heard.elapsed()),
+                    last_contact: last_ack.map(|last_ack| last_ack.elapsed()),
                     round_trip: contact.map(|contact| contact.round_trip),
                     applied_index: contact.map(|contact| contact.applied_index),
                     release: self.0.known_peers.releases.of(MemberId(member)),
@@ -375,8 +375,8 @@ impl<M: StateMachine> Raft<M> {
         self.0.changes.change(Change::Promote(member)).await
     }
 
-    /// Removes a member for good. The leader transfers leadership before it is removed. A removed member stops when it
-    /// is notified.
+    /// Removes a member permanently. The leader transfers leadership before it is removed. A removed member stops when
+    /// it is notified.
     ///
     /// # Errors
     /// See [`ChangeError`]. After [`ChangeError::Unknown`] the change may have been made.
@@ -437,7 +437,7 @@ impl<M: StateMachine> Raft<M> {
     }
 
     /// Shuts the member down: refuses queued commands, finishes those in flight, transfers leadership if possible,
-    /// ends threads and tasks, and releases the state machine and the log's engine. A second call waits for the first.
+    /// stops threads and tasks, and releases the state machine and the log's engine. A second call waits for the first.
     ///
     /// # Errors
     /// The error that had stopped this member before.

@@ -37,7 +37,7 @@ pub(crate) struct MemberState {
     /// Number of voter changes in progress. Meanwhile `is_sole_leader` does not count.
     changes: AtomicU64,
     /// The last time when a leader sent something, and the leader's term.
-    heard: Mutex<Option<(u64, Instant)>>,
+    leader_contact: Mutex<Option<(u64, Instant)>>,
 }
 
 /// Marks a change of voters in progress until it is dropped.
@@ -55,7 +55,7 @@ impl MemberState {
         let is_sole_leader = AtomicBool::new(false);
         let changes = AtomicU64::new(0);
         let (is_learner, is_stalled) = (AtomicBool::new(false), AtomicBool::new(false));
-        Self { member, term, is_sole_leader, is_learner, is_stalled, changes, heard: Mutex::default() }
+        Self { member, term, is_sole_leader, is_learner, is_stalled, changes, leader_contact: Mutex::default() }
     }
 
     pub(crate) fn member(&self) -> MemberId {
@@ -85,15 +85,15 @@ impl MemberState {
 
     /// Records that the leader of `term` has just sent something.
     pub(crate) fn record_leader_contact(&self, term: u64) {
-        let mut heard = self.heard.lock();
-        if heard.is_none_or(|(latest, _)| latest <= term) {
-            *heard = Some((term, Instant::now()));
+        let mut leader_contact = self.leader_contact.lock();
+        if leader_contact.is_none_or(|(latest, _)| latest <= term) {
+            *leader_contact = Some((term, Instant::now()));
         }
     }
 
     /// Whether the leader of `term` has sent something within `window`.
     pub(crate) fn has_leader_contact(&self, term: u64, window: Duration) -> bool {
-        self.heard.lock().is_some_and(|(of, at)| of == term && at.elapsed() < window)
+        self.leader_contact.lock().is_some_and(|(of, at)| of == term && at.elapsed() < window)
     }
 
     /// Begins a change of voters. Until the guard is dropped, this member does not rely on being the only voter.
@@ -109,7 +109,7 @@ impl MemberState {
     }
 }
 
-/// Publishes changes of leadership until openraft ends, and reports why it ended.
+/// Publishes changes of leadership until openraft exits, and reports why.
 pub(crate) fn watch_leadership(
     openraft: &Openraft,
     member_state: Arc<MemberState>,

@@ -125,7 +125,7 @@ impl MembershipChanges {
         };
         self.wait_until_applied().await?;
         self.finish_voter_change().await?;
-        // A new leader has not heard from all members yet.
+        // A new leader has not had contact with all members yet.
         let contact_deadline = Instant::now() + self.config.election_timeout * 2;
         while let Err(error) = self.check(&change) {
             if error != ChangeError::WouldLoseQuorum || Instant::now() >= contact_deadline {
@@ -164,7 +164,7 @@ impl MembershipChanges {
         }
     }
 
-    /// Refuses changes that are invalid or would do harm.
+    /// Refuses changes that are invalid or unsafe.
     fn check(&self, change: &Change) -> Result<(), ChangeError> {
         if !self.leadership.borrow().acting {
             return Err(ChangeError::NoLeader);
@@ -283,8 +283,9 @@ impl ClusterView<'_> {
 
     /// Whether it is this member, or a member that has responded recently.
     fn is_active(&self, member: u64) -> bool {
-        let heard = self.metrics.heartbeat.as_ref().and_then(|heard| heard.get(&member).copied().flatten());
-        member == self.metrics.id || heard.is_some_and(|heard| heard.elapsed() < self.config.election_timeout * 2)
+        let last_ack = self.metrics.heartbeat.as_ref().and_then(|acks| acks.get(&member).copied().flatten());
+        member == self.metrics.id
+            || last_ack.is_some_and(|last_ack| last_ack.elapsed() < self.config.election_timeout * 2)
     }
 
     fn matched(&self, member: u64) -> u64 {

@@ -8,7 +8,7 @@
 //!   and at most [`Config::entries_in_flight_max`] entries are in flight: the busier the members, the larger the
 //!   entries.
 //! - An entry is sent to the leader of one term. It is sent again only if it is certain that it was not appended, so no
-//!   command is applied twice. A change of leaders costs callers time, nothing else.
+//!   command is applied twice. A leader change only adds latency for callers.
 //! - Each caller has a deadline. A command whose caller has given up is not packed and not sent. An entry carries the
 //!   earliest deadline of its callers, and the leader does not append it after that.
 //! - No caller waits longer than [`Config::request_timeout`]. It then gets [`ProposeError::NoLeader`], or
@@ -270,7 +270,7 @@ impl<A: Send + 'static> Batcher<A> {
         if let (Some((sequence, ForwardOutcome::Refused)), Some(term)) = (outcome, self.leader_link.term()) {
             self.on_rejected(sequence, term);
         }
-        if Bug::ForwardedTwice.is_planted() && outcome.is_none() {
+        if Bug::ForwardedTwice.is_injected() && outcome.is_none() {
             for sequence in self.in_flight.keys().copied().collect::<Vec<_>>() {
                 if let EntryState::Sent(term) = self.pending.entry_state(sequence) {
                     self.on_rejected(sequence, term);
@@ -398,7 +398,7 @@ async fn next_entry<A>(
     let mut bytes = 0;
     let now = Instant::now();
     while let Some(Queued { command, caller, .. }) = next.take() {
-        // The caller has given up, and nothing was promised to it.
+        // The caller has given up, and nothing was acknowledged to it.
         if caller.has_expired(now) {
             caller.reply(Err(ProposeError::Expired));
         } else {

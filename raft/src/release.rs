@@ -3,8 +3,8 @@
 //! Owns: this member's release, and the releases that other members have reported.
 //!
 //! - A member whose release is older than the cluster's version stops, because it could misread data. It stops
-//!   whichever member says so, since the version never falls.
-//! - A member whose release is too new for the cluster's version stops only if the leader says so. Other members may
+//!   whichever member reports that version, since it never decreases.
+//! - A member whose release is too new for the cluster's version stops only if the leader reports it. Other members may
 //!   not know the current version yet.
 
 use std::collections::BTreeMap;

@@ -119,7 +119,7 @@ impl Inner {
     fn own_vote(sender: u64, vote: Option<&pb::Vote>) -> Result<(), Status> {
         match vote {
             Some(vote) if vote.member == sender => Ok(()),
-            _ => Err(invalid(InvalidMessage::Contradiction("vote"))),
+            _ => Err(invalid(InvalidMessage::Inconsistent("vote"))),
         }
     }
 
@@ -129,7 +129,7 @@ impl Inner {
         Self::own_vote(sender, request.vote.as_ref())?;
         let request = wire::vote_request_from_wire(&request).map_err(invalid)?;
         if request.vote.committed {
-            return Err(invalid(InvalidMessage::Contradiction("vote")));
+            return Err(invalid(InvalidMessage::Inconsistent("vote")));
         }
         let response = if is_binding { self.raft.vote(request).await } else { self.raft.pre_vote(request).await };
         response.map(|response| wire::vote_response_to_wire(&response)).map_err(stopped)
@@ -169,7 +169,7 @@ impl Inner {
         let fits = proposal.commands.len() <= self.config.entry_commands_max
             && proposal.commands.iter().all(|command| command.len() <= self.config.command_bytes_max)
             && proposal.bytes() <= self.config.entry_bytes_max + self.config.command_bytes_max;
-        if is_its_own && fits { Ok(()) } else { Err(invalid(InvalidMessage::Contradiction("proposal"))) }
+        if is_its_own && fits { Ok(()) } else { Err(invalid(InvalidMessage::Inconsistent("proposal"))) }
     }
 
     /// Appends the proposals of a stream, and reports those that were not appended and never will be.

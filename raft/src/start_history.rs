@@ -1,6 +1,6 @@
 //! Detects a member that runs on a copied or older disk.
 //!
-//! Owns: what a member says about its starts, what other members remember of it, and the comparison of both.
+//! Owns: what a member reports about its starts, what other members remember of it, and the comparison of both.
 //!
 //! - Each start of a member gets a random number, the session, which is stored before the member sends anything. If a
 //!   copy of its disk is started, that start has another session, and members that remember the first one notice.
@@ -27,7 +27,7 @@ pub(crate) struct Disk {
     pub(crate) starts: u64,
 }
 
-/// What a member says about its starts.
+/// The start history that a member reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StartHistory {
     pub(crate) disk: Disk,
@@ -59,9 +59,9 @@ pub(crate) struct AcknowledgedEntry {
 pub(crate) enum Mismatch {
     /// It was on another disk before.
     Disk,
-    /// It has been started more often than it says.
+    /// It has been started more often than it reports.
     Starts { now: u64, before: u64 },
-    /// It says that a start had another session than the one that is remembered.
+    /// It reports that a start had another session than the one that is remembered.
     Session { starts: u64 },
     /// It lacks a committed entry that it had.
     Log { log_end: LogId, held: LogId },

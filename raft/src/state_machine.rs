@@ -63,7 +63,7 @@ pub trait StateMachine: Send + 'static {
     /// `id` is the checkpoint's [`Checkpoint::id`] as another member sent it. Do not trust it as part of a path.
     ///
     /// # Errors
-    /// A disk error. The checkpoint is not received, and the member goes on.
+    /// A disk error. The checkpoint is not received, and the member continues.
     fn receive_checkpoint(&mut self, id: &str) -> Result<Box<dyn CheckpointReceiver>, MachineError> {
         Err(MachineError::new(format!("this state machine does not accept checkpoints, and refuses {id:?}")))
     }

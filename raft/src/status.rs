@@ -50,6 +50,6 @@ pub struct Progress {
     pub round_trip: Option<Duration>,
     /// The last entry that the member had applied at that ping.
     pub applied_index: Option<u64>,
-    /// The release that the member reported, if it was heard from since this member started.
+    /// The release that the member reported, if there was contact since this member started.
     pub release: Option<Release>,
 }

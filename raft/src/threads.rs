@@ -1,7 +1,7 @@
 //! The member's own threads: the log's writer and the apply thread.
 //!
 //! - In a simulation they are tasks of the member's runtime instead, so that everything runs on one thread.
-//! - They end when their queue is closed or when this is dropped, which waits for them. RocksDB's files are closed by
+//! - They exit when their queue is closed or when this is dropped, which waits for them. RocksDB's files are closed by
 //!   the last thread that holds them. If the process exited during that, RocksDB's own static destructors would run
 //!   first, and it would abort.
 
@@ -29,7 +29,7 @@ pub(crate) struct WorkLoop {
 }
 
 impl WorkLoop {
-    /// The next request. `None` when the queue is closed or the thread must end.
+    /// The next request. `None` when the queue is closed or the thread must exit.
     pub(crate) async fn next<T>(&self, queue: &mut mpsc::Receiver<T>) -> Option<T> {
         self.end.run_until_cancelled(queue.recv()).await.flatten()
     }

@@ -15,7 +15,7 @@ impl Clock {
     }
 
     pub(crate) fn now(&self) -> Duration {
-        if Bug::LeaseByWallClock.is_planted() {
+        if Bug::LeaseByWallClock.is_injected() {
             return unix_time();
         }
         self.0.elapsed()

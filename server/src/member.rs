@@ -167,7 +167,7 @@ impl Member {
     /// A task that keeps no state between its rounds is restarted. Without any other, the member stops.
     fn start_background_tasks(&self, identity: Identity, sweeper: &Sweeper) {
         let announcing = announce_member::run(Arc::clone(&self.core), identity);
-        // It is the only one whose work comes to an end.
+        // It is the only task that completes.
         self.background.spawn("announce-member", announcing.then(|()| pending()));
         self.background.spawn("lease-expiry", expiry::run(Arc::clone(&self.core)));
         self.spawn_restarting("lease-cleanup", key_cleanup::run);
@@ -380,7 +380,7 @@ impl Member {
         Arc::new(LedgerLog(Arc::clone(&self.core)))
     }
 
-    /// Waits until the member cannot go on, for instance because its disk failed, and returns the reason. Shut the
+    /// Waits until the member cannot continue, for instance because its disk failed, and returns the reason. Shut the
     /// member down then.
     pub async fn fatal(&self) -> ServerError {
         tokio::select! {
@@ -449,7 +449,7 @@ impl Member {
     }
 }
 
-/// Deletes compacted history. If this fails, the store goes on and grows, so the task is only restarted.
+/// Deletes compacted history. If this fails, the store continues and grows, so the task is only restarted.
 async fn sweep(sweeper: Sweeper) {
     if let Err(error) = sweeper.run().await {
         error!(%error, "cannot delete compacted history");

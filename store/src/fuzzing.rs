@@ -268,7 +268,7 @@ mod tests {
         }
 
         #[test]
-        fn the_store_agrees_with_a_map_whatever_the_bytes(steps in vec(step(), 1..12), damage in damage()) {
+        fn the_store_agrees_with_a_map_for_arbitrary_bytes(steps in vec(step(), 1..12), damage in damage()) {
             commands(&damaged(encode(steps), damage));
         }
     }

@@ -91,7 +91,7 @@ impl Lessor {
         for Lease { id, ttl, remaining } in leases {
             let persisted = if remaining.is_some() { PersistedTtl::Less } else { PersistedTtl::Full };
             let left = remaining.unwrap_or(ttl).saturating_add(extension);
-            let left = if Bug::LeaseShortened.is_planted() { left / 3 } else { left };
+            let left = if Bug::LeaseShortened.is_injected() { left / 3 } else { left };
             deadlines.set(id, self.timed(now, left, ttl, persisted));
         }
         self.leading = Some(deadlines);
@@ -155,7 +155,7 @@ impl Lessor {
         let Some(deadlines) = &mut self.leading else { return Vec::new() };
         let due: Vec<LeaseId> =
             deadlines.queue.iter().take_while(|(at, _)| *at <= now).take(max).map(|&(_, id)| id).collect();
-        if Bug::LeaseNotRevoked.is_planted() {
+        if Bug::LeaseNotRevoked.is_injected() {
             for id in due {
                 deadlines.remove(id);
             }
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_leader_times_and_a_new_one_starts_again() {
+    fn only_the_leader_tracks_deadlines_and_a_new_one_resets_them() {
         let mut lessor = Lessor::new(4 * SECOND);
         lessor.granted(lease(1), TTL, Duration::ZERO);
         assert_eq!(lessor.renew(lease(1), SECOND), Renewal::NotLeading);

@@ -44,7 +44,7 @@ mod watch;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 #[cfg(any(test, feature = "fuzzing"))]
-#[cfg_attr(not(test), expect(dead_code, reason = "what fuzzes the store needs no more than its fixture and its model"))]
+#[cfg_attr(not(test), expect(dead_code, reason = "the fuzz targets need only the fixture and the model"))]
 mod tests;
 
 pub use alarm::{Alarm, AlarmChange, AlarmKind};

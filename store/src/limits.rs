@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ttls_are_raised_to_the_least() {
+    fn ttls_are_raised_to_the_minimum() {
         let limits = Limits::default();
         for (requested, granted) in
             [(i64::MIN, 2), (-5, 2), (0, 2), (1, 2), (2, 2), (60, 60), (9_000_000_001, 9_000_000_001)]

@@ -18,7 +18,7 @@ pub struct KeyValue {
     pub key: Bytes,
     /// The value.
     pub value: Bytes,
-    /// The revision that created the key. Deleting a key and writing it again creates it anew.
+    /// The revision that created the key. Deleting a key and writing it again recreates it.
     pub create_revision: Revision,
     /// The revision that wrote this version.
     pub mod_revision: Revision,

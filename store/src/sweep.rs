@@ -154,7 +154,7 @@ impl Sweeper {
             if let Some(superseded) = written.superseded {
                 delete(batch, written.key, superseded);
             }
-            if (written.deleted || Bug::CompactedTooMuch.is_planted()) && target.discards(position.revision) {
+            if (written.deleted || Bug::CompactedTooMuch.is_injected()) && target.discards(position.revision) {
                 delete(batch, written.key, position);
             }
             cursor.next();

@@ -45,7 +45,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_number_is_read_as_it_was_written(value: u64, rest: Vec<u8>) {
+        fn a_varint_round_trips(value: u64, rest: Vec<u8>) {
             let mut out = Vec::new();
             put(&mut out, value);
             prop_assert_eq!(out.len(), length(value));
@@ -56,7 +56,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes: Vec<u8>) {
+        fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
             take(&mut &bytes[..]);
         }
     }

@@ -46,7 +46,7 @@ async fn a_full_disk_refuses_writes_and_loses_nothing() {
     for at in run.members() {
         run.client_of(at).get(Get::prefix("k")).await.unwrap();
     }
-    // Adding a member with a larger disk is one way out.
+    // Adding a member with a larger disk is one way to recover.
     let client = run.client();
     let added = client.member_add(vec![format!("https://{}", free_port())], true).await.unwrap();
     client.member_remove(added.member.id).await.unwrap();

@@ -19,7 +19,7 @@ const DOWN_MAX: Duration = Duration::from_millis(150);
 /// A member that is killed during a sync is killed at one of its first syncs after a start.
 const SYNCS_MAX: u32 = 60;
 /// After this many cycles all members run, and writes must succeed.
-const REST_EVERY: u64 = 5;
+const RECOVER_EVERY: u64 = 5;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kills_lose_nothing() {
@@ -44,7 +44,7 @@ async fn kills_lose_nothing() {
             }
             run.spawn(at);
         }
-        if cycle % REST_EVERY == 0 {
+        if cycle % RECOVER_EVERY == 0 {
             run.wait_for_writes("between kills").await;
         }
         run.assert_no_member_exited();

@@ -65,7 +65,7 @@ async fn add(run: &mut Run, volumes: &[Volume], name: &str) -> usize {
         let listed = client.member_list().await.ok()?;
         let known = listed.members.into_iter().find(|member| member.peer_urls == [url.clone()]);
         if known.is_none() {
-            // The next look at the member list shows whether it worked.
+            // The next read of the member list shows whether it worked.
             let _ = client.member_add(vec![url.clone()], true).await;
         }
         known.map(|member| member.id)

@@ -92,7 +92,7 @@ impl Network {
         self.to(member, others, &change);
     }
 
-    /// Ends all faults. Connections stay open.
+    /// Heals all faults. Connections stay open.
     pub(crate) fn heal(&self) {
         for link in self.links.lock().unwrap().values() {
             link.send_modify(|link| *link = Link { breaks: link.breaks, ..Link::default() });

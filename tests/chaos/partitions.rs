@@ -15,7 +15,7 @@ use crate::{
 
 /// Longest duration of a fault after the others have acknowledged writes.
 const FAULT_MAX: Duration = Duration::from_millis(500);
-/// Duration of a fault that must not cost the leader its role. Several elections would fit into it.
+/// Duration of a fault that must not cause a leader change. Several elections would fit into it.
 const FAULT_DURATION: Duration = Duration::from_secs(3);
 /// Elections that are accepted during all of these faults.
 const TERMS_MAX: u64 = 2;

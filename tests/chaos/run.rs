@@ -282,7 +282,7 @@ impl Run {
         eventually("a leader", leading).await
     }
 
-    /// Ends all network faults.
+    /// Heals all network faults.
     pub(crate) fn heal(&self) {
         self.net.heal();
         if let Some(namespaces) = &self.namespaces {
@@ -295,7 +295,7 @@ impl Run {
         self.load.progress(20, when).await;
     }
 
-    /// Ends all faults and the load, and checks the history. All members must serve again and have equal hashes.
+    /// Heals all faults, stops the load, and checks the history. All members must serve again and have equal hashes.
     pub(crate) async fn finish(mut self) {
         self.heal();
         for at in self.members() {

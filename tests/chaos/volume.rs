@@ -77,7 +77,7 @@ impl Volume {
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        // Unmounting fails if it was never mounted. It is lazy because processes that are ending may still have files
+        // Unmounting fails if it was never mounted. It is lazy because processes that are exiting may still have files
         // open.
         let _ = run("umount", &["--lazy", text(&self.path())]);
         if let Kind::Ext4 { device } = &self.kind {

@@ -36,7 +36,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 const SILENT_MAX: Duration = Duration::from_secs(2);
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// The watchers of one run. They end on drop.
+/// The watchers of one run. They stop on drop.
 pub(crate) struct Watchers {
     recorder: Arc<Recorder>,
     tasks: JoinSet<()>,
@@ -100,7 +100,7 @@ async fn watch_with_our_client(client: Client, recorder: Arc<Recorder>, reached:
     loop {
         tokio::select! {
             batch = watch.next() => {
-                let batch = batch.expect("the watch goes on").unwrap();
+                let batch = batch.expect("the watch continues").unwrap();
                 let revision = batch.revision.get();
                 let notification = if batch.events.is_empty() {
                     Notification::Progress { revision }

@@ -30,7 +30,7 @@ const RISE_MAX_BYTES: u64 = 256 << 20;
 /// A message of the mesh API can be this long.
 const APPLY_BYTES: usize = 32 << 20;
 
-/// Before, 80 such requests took 2.5 GB.
+/// Regression test: 80 such requests took 2.5 GB.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_body_is_read_before_authentication() {
     let mesh = Mesh::start(&[]).await;
@@ -57,7 +57,7 @@ async fn no_request_body_is_read_before_authentication() {
     mesh.mesh(&["status"]).await.expect("the administrator is served");
 }
 
-/// Before, 250 such requests held 1 GB.
+/// Regression test: 250 such requests held 1 GB.
 #[tokio::test(flavor = "multi_thread")]
 async fn unfinished_requests_of_clients_are_bounded() {
     let server = Server::start().await;
@@ -77,7 +77,7 @@ async fn unfinished_requests_of_clients_are_bounded() {
     KvClient::new(channel).put(put).await.expect("others are served");
 }
 
-/// Before, idle connections without a certificate kept the administrator out.
+/// Regression test: idle unauthenticated connections locked the administrator out.
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_unauthenticated_clients_do_not_lock_out_the_administrator() {
     let mesh = Mesh::start_with(&[], &["--limit", "unauthenticated-connections-max=50,connections-max=50"]).await;

@@ -29,7 +29,7 @@ use crate::envoy::{headers::start_proxy, program};
 const PARALLEL: usize = 16;
 /// The labels of the sidecars' workloads, beside `client=ours` or `client=envoy`.
 const LABELS: &str = "--labels=app=client,version=v1";
-/// Our proxies load hosts on demand however few files run, and must still do what Envoy does with the whole mesh.
+/// Our proxies use on-demand xDS however few files run, and must still behave like Envoy with the whole mesh.
 const ON_DEMAND: &str = "--limit=preloaded-hosts-max=0";
 
 /// The two proxies of one kind: a sidecar for requests from its workload, and a gateway.

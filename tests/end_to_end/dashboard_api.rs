@@ -1,4 +1,4 @@
-//! The JSON API of the dashboard: signing in, and what it says about real traffic.
+//! The JSON API of the dashboard: signing in, and what it reports about real traffic.
 
 use std::net::SocketAddr;
 

@@ -76,7 +76,7 @@ async fn random_requests_get_the_same_responses_from_etcd() {
         }
     }
     for (difference, count) in known_differences {
-        eprintln!("excused {count} times: {}", difference.heading());
+        eprintln!("known difference, {count} times: {}", difference.heading());
     }
 }
 

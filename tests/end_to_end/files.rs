@@ -1,4 +1,4 @@
-//! Files as people have them: exports, directories under version control, and checks in CI.
+//! Configuration files in common workflows: exports, directories under version control, and checks in CI.
 
 use std::{fs, process::Command};
 

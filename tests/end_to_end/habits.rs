@@ -1,4 +1,4 @@
-//! What a user of kubectl or istioctl types by habit destroys nothing, and gets a hint.
+//! Commands typed in the style of kubectl or istioctl delete no data, and print a hint.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Work that one member does at a time, against a real store.
+//! Leader election for singleton tasks, against a real store.
 
 use std::{future::pending, time::Duration};
 

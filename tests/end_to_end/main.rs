@@ -7,7 +7,7 @@
     clippy::unwrap_used,
     clippy::panic,
     clippy::print_stderr,
-    reason = "a test fails by panicking, and prints what a person needs then; all of this is tests"
+    reason = "a test fails by panicking, and prints diagnostics; all of this is tests"
 )]
 
 mod any_order;

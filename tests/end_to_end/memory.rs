@@ -105,7 +105,7 @@ async fn reading_the_whole_store_takes_little_memory() {
             "pages" => in_pages(kv.clone()).await,
             _ => saved(channel.clone()).await,
         };
-        assert!(keys >= KEYS, "{way}: {keys} of {KEYS} keys came");
+        assert!(keys >= KEYS, "{way}: {keys} of {KEYS} keys arrived");
         let rise = memory(&server, "VmHWM:").saturating_sub(before);
         println!("{way}: {} MiB above {} MiB", rise >> 20, before >> 20);
         assert!(rise <= RISE_MAX_BYTES, "{way}: memory rose by {} MiB", rise >> 20);

@@ -1,4 +1,4 @@
-//! `mesh status` and `mesh graph`: what a person sees of a running mesh.
+//! `mesh status` and `mesh graph`: their output for a running mesh.
 
 use std::{net::TcpListener, path::Path};
 

@@ -6,10 +6,10 @@ mod clustered;
 pub(crate) mod host;
 mod killed;
 mod languages;
-mod nothing_drops;
 mod protocols;
 mod stopped;
 mod transparency;
+mod zero_downtime;
 
 use harness::eventually;
 use host::{Host, USERS};
@@ -22,7 +22,7 @@ fn guide() -> [String; 3] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_unchanged_programs_talk_by_mutual_tls() {
+async fn two_unmodified_programs_communicate_over_mutual_tls() {
     for user in USERS {
         let Some(mut host) = Host::new(user) else { return };
         let [server, reviews, shop] = guide();

@@ -1,4 +1,4 @@
-//! A server notices a task that has panicked, and so does the harness. Only debug builds can plant the panic.
+//! A server notices a task that has panicked, and so does the harness. Only debug builds can inject the panic.
 
 #![cfg(debug_assertions)]
 
@@ -56,7 +56,7 @@ async fn a_critical_task_that_panics_stops_the_server() {
         let dir = tempfile::tempdir().unwrap();
         let mut server = server_with_panic(task, dir.path()).await.0.expecting_panic();
         assert_eq!(server.wait().code(), Some(1), "{task}");
-        assert!(server.log().contains(&format!("Error: task {task} panicked: planted panic")), "{task}");
+        assert!(server.log().contains(&format!("Error: task {task} panicked: injected panic")), "{task}");
     }
 }
 

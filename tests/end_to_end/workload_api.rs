@@ -1,4 +1,4 @@
-//! Programs with their own TLS take their certificates from a proxy's Unix socket: a SPIFFE client that others wrote,
+//! Programs with their own TLS fetch their certificates from a proxy's Unix socket: a third-party SPIFFE client,
 //! and an unmodified Envoy.
 
 use std::{env, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
@@ -67,7 +67,7 @@ async fn a_spiffe_client_gets_its_certificate_and_the_next_one() {
 }
 
 #[tokio::test]
-async fn envoy_takes_its_certificate_and_the_next_one_by_sds() {
+async fn envoy_fetches_its_certificate_and_the_next_one_by_sds() {
     let mut mesh = Mesh::start_with(&["web"], &SHORT_LIVED).await;
     let socket = start_proxy(&mut mesh, "web").await;
     for api in ["GRPC", "DELTA_GRPC"] {

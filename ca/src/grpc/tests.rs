@@ -87,7 +87,7 @@ impl TestServer {
     }
 }
 
-/// Proxies of reviews may hand out the identity of a database to workloads of one user.
+/// Proxies of reviews may obtain the identity of a database for workloads of one user.
 fn policy() -> RegistrationPolicy {
     RegistrationPolicy::new(|proxy, requested, selectors| {
         let allowed = (proxy, requested) == (&id("default", "reviews"), &id("default", "db"));
@@ -135,11 +135,11 @@ async fn a_workload_joins_by_token_and_renews_by_certificate() {
     server
         .create_certificate(certificate_request(csr(), None), Some(renewed))
         .await
-        .expect("what was renewed renews again");
+        .expect("a renewed certificate can be renewed");
 }
 
 #[tokio::test]
-async fn a_caller_without_proof_is_rejected() {
+async fn an_unauthenticated_caller_is_rejected() {
     let server = TestServer::start().await;
     let token = server.token().await;
     server.create_certificate(certificate_request(csr(), Some(&token)), None).await.unwrap();
@@ -242,7 +242,7 @@ async fn a_token_for_another_account_is_not_used_up() {
 }
 
 #[tokio::test]
-async fn an_administrator_makes_another_and_each_renews_for_a_year() {
+async fn an_administrator_creates_another_and_each_renews_for_a_year() {
     let server = TestServer::start().await;
     let key = KeyPair::generate().unwrap();
     let request = |name: &str| CreateCredentialRequest {
@@ -257,7 +257,7 @@ async fn an_administrator_makes_another_and_each_renews_for_a_year() {
     assert!(alice.validity().not_after > SystemTime::now() + year);
 
     let mut client = CertificateAuthorityClient::new(server.channel(Some(alice.clone())));
-    client.create_join_token(for_reviews()).await.expect("she administers too");
+    client.create_join_token(for_reviews()).await.expect("the new user is an administrator too");
     assert_eq!(client.create_credential(request("a/b")).await.unwrap_err().code(), Code::InvalidArgument);
     let request = IstioCertificateRequest { csr: csr(), ..IstioCertificateRequest::default() };
     let renewed = server.create_certificate(Request::new(request), Some(alice)).await.expect("she renews");

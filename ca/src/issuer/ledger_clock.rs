@@ -1,6 +1,6 @@
 //! Advances the ledger's time while no certificates are issued.
 //!
-//! The ledger's time advances with its entries, by a bounded step each. After a quiet week, or a stop of the cluster, it
+//! The ledger's time advances with its entries, by a bounded step each. After an idle week, or a stop of the cluster, it
 //! would be too far behind to issue a certificate. The leader therefore adds tick entries that close the gap.
 
 use std::{sync::Arc, time::Duration};

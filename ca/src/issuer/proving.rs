@@ -23,7 +23,7 @@ pub(crate) struct Inclusion {
     pub(crate) entry_number: EntryNumber,
     /// Its bytes, whose hash is the leaf.
     pub(crate) entry: Bytes,
-    /// The hashes that lead from it to the root.
+    /// The audit path from it to the root.
     pub(crate) path: Vec<[u8; 32]>,
 }
 

@@ -40,7 +40,7 @@ const REPORT_INTERVAL: Duration = Duration::from_hours(1);
 /// an error the rotation waits, because an unreachable member may have lagging proxies.
 pub type LaggingProxies = Arc<dyn Fn(u64) -> BoxFuture<'static, Result<Vec<String>, LaggingUnknown>> + Send + Sync>;
 
-/// Why [`LaggingProxies`] cannot tell which proxies lag.
+/// Why [`LaggingProxies`] cannot determine which proxies lag.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LaggingUnknown {
     /// A member has not reported its proxies.

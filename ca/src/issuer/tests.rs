@@ -30,7 +30,7 @@ async fn a_token_is_turned_into_a_certificate_once() {
     assert_eq!(first.record.spiffe_id, id("default", "reviews"));
     assert_eq!(first.record.not_after.since(first.record.not_before), Duration::from_mins(24 * 60 + 3));
     let again = setup.issuer.join(&token, LOCALHOST, csr, None).await.unwrap();
-    assert_eq!(first, again, "a lost reply costs nothing");
+    assert_eq!(first, again, "a retry after a lost response is idempotent");
     let other = setup.issuer.join(&token, LOCALHOST, crate::testing::csr(), None).await;
     assert!(matches!(other, Err(IssueError::Refused(Rejection::TokenUsed))), "{other:?}");
 }
@@ -62,7 +62,7 @@ async fn unauthenticated_requests_never_reach_the_log() {
 }
 
 #[tokio::test]
-async fn of_a_request_only_the_key_is_used() {
+async fn only_the_public_key_of_a_csr_is_used() {
     let setup = TestCa::new();
     let mut params = rcgen::CertificateParams::new(vec!["admin.example".to_owned()]).unwrap();
     let admin = SpiffeId::admin(trust_domain()).to_string();
@@ -112,7 +112,7 @@ async fn each_identity_is_rate_limited_separately() {
     assert_eq!(limit(renew("greedy", None).await), "certificates-per-minute");
     assert_eq!(setup.log.rows(), before, "a rejection is not recorded");
     for _ in 0..3 {
-        renew("brief", Some(Duration::from_mins(1))).await.expect("brief certificates leave the ledger early");
+        renew("brief", Some(Duration::from_mins(1))).await.expect("short-lived certificates are pruned early");
     }
 
     let unknown_token = JoinToken::random().unwrap();
@@ -179,7 +179,7 @@ async fn the_ledger_catches_up_with_the_clock() {
     assert_eq!(ledger.time().unwrap(), now);
 }
 
-/// Runs openssl; gives what it printed.
+/// Runs openssl and returns its output.
 fn openssl(arguments: &[&str]) -> String {
     let output = Command::new("openssl").args(arguments).output().expect("openssl is installed");
     let text = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
@@ -223,7 +223,7 @@ async fn openssl_accepts_what_we_issue() {
 }
 
 #[tokio::test]
-async fn what_is_issued_is_a_credential_for_tls() {
+async fn an_issued_credential_works_for_tls() {
     let setup = TestCa::new();
     let admin = SpiffeId::admin(trust_domain());
     let credential = setup.issuer.issue_own(admin.clone(), vec![], vec![], Duration::from_hours(1)).await.unwrap();
@@ -237,7 +237,7 @@ fn labels(pairs: &[(&str, &str)]) -> Labels {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
-/// A certificate by a token that binds these labels.
+/// A certificate issued for a token that binds these labels.
 async fn joined(setup: &TestCa, name: &str, bound: &[(&str, &str)]) -> Certificate {
     let (namespace, account) = account(name);
     let (token, ..) = setup.issuer.create_token(namespace, account, labels(bound), None).await.unwrap();
@@ -254,7 +254,7 @@ async fn a_renewal_keeps_the_labels_that_the_token_binds() {
 }
 
 #[tokio::test]
-async fn the_accounts_that_a_host_makes_up_share_its_limits() {
+async fn the_service_accounts_of_a_host_share_its_limits() {
     let setup = TestCa::with(Limits { certificates_per_minute: 3, ..Limits::default() });
     let host = id("meshstore-hosts", "vm");
     let own = setup.issuer.issue_own(host.clone(), vec![], vec![], Duration::from_hours(1)).await.unwrap();
@@ -325,7 +325,7 @@ async fn certificates_are_valid_while_one_ca_replaces_another() {
     late.persist_active(&setup.keys, &trusted).unwrap();
     late.persist_active(&setup.keys, &trusted).expect("again");
     assert_eq!(setup.keys.export().unwrap().root, after.roots[0]);
-    assert!(!setup.dir.path().join("ca/issuing.key.sealed").exists(), "the earlier key has left the disk");
+    assert!(!setup.dir.path().join("ca/issuing.key.sealed").exists(), "the earlier key is deleted from disk");
 
     // A member that joins now gets the second key, and finds the first one in the ledger.
     let keys = KeyStore::new(setup.dir.path().join("joined"), setup.dir.path().join("joined.kek"));

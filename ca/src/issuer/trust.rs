@@ -17,14 +17,14 @@ pub struct TrustSnapshot {
 }
 
 impl TrustSnapshot {
-    /// Whether both hold the same, whatever their versions.
+    /// Whether both have the same content, ignoring their versions.
     pub fn has_same_content(&self, other: &Self) -> bool {
         (&self.roots, &self.revocations) == (&other.roots, &other.revocations)
     }
 }
 
 impl Issuer {
-    /// The present roots and revocation lists. Blocks: do not call it on an async worker.
+    /// The current roots and revocation lists. Blocks: do not call it on an async worker.
     pub fn trust(&self) -> Result<TrustSnapshot, IssueError> {
         // Read first, so that the rest is at least as new.
         let version = self.ledger.tree_head()?.size;

@@ -12,7 +12,7 @@ use super::{IssueError, Issuer, ServerIdentityError, TrustSnapshot};
 /// The delays after the ledger could not be read.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
-/// Applies the present state to `credentials`, so that a port rejects revoked certificates from its start. A task of `tasks`
+/// Applies the current state to `credentials`, so that a port rejects revoked certificates from its start. A task of `tasks`
 /// applies later states. The receiver has each state as `encode` returns it.
 ///
 /// # Errors

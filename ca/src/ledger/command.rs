@@ -137,7 +137,7 @@ pub struct AdvanceRotation {
     pub reason: String,
 }
 
-/// What a CA does next.
+/// A step of a CA rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RotationStep {
     /// It issues the certificates. The one that did so until now drains.
@@ -230,7 +230,7 @@ pub enum Caller {
     Admin,
     /// An administrator, authenticated by mTLS, who requests a certificate for a workload or for another administrator.
     Administrator(SpiffeId),
-    /// A workload on the host of a proxy, which may hand out this identity.
+    /// A workload on the host of a proxy, which may obtain this identity for it.
     AttestedWorkload(AttestedWorkload),
 }
 

@@ -80,7 +80,7 @@ impl Ledger {
         let allowed = match &issue.caller {
             Caller::Admin => return Ok(()),
             Caller::Certificate(_, serial) if self.is_revoked(serial)? => Err(Rejection::CertificateRevoked),
-            // Without its serial number, the ledger cannot tell whether the certificate is revoked.
+            // Without its serial number, the ledger cannot determine whether the certificate is revoked.
             Caller::Svid(_) if self.has_revoked()? => Err(Rejection::CertificateRevoked),
             Caller::Svid(id) | Caller::Certificate(id, _) if *id == issue.spiffe_id => Ok(()),
             Caller::Administrator(by) if may_issue_for(by, &issue.spiffe_id) => Ok(()),

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_is_read_as_it_was_written() {
+    fn a_tree_round_trips() {
         let mut tree = Tree::default();
         for entry in 0..100_u8 {
             tree.append(&[entry]);

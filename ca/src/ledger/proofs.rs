@@ -73,7 +73,7 @@ fn middle(range: &Range<u64>) -> u64 {
     range.start + (1 << (range.end - range.start - 1).ilog2())
 }
 
-/// The ranges whose hashes lead from an entry to the hash over `range`.
+/// The ranges whose hashes form the audit path of an entry within `range`.
 fn inclusion_path(entry: u64, range: Range<u64>) -> Vec<Range<u64>> {
     if range.end - range.start == 1 {
         return Vec::new();

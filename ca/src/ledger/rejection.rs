@@ -73,13 +73,13 @@ pub enum Rejection {
     /// The CA is not at this step: another member has taken it, or the CA was removed.
     #[error("the CA has already completed this rotation step, or was removed")]
     StepAlreadyDone,
-    /// The caller's certificate was revoked. It proves nothing any more.
+    /// The caller's certificate was revoked. It no longer authenticates.
     #[error(
         "the certificate was revoked: make a join token with 'meshstore cluster token create NAMESPACE/SERVICE_ACCOUNT', and \
          give it to the proxy"
     )]
     CertificateRevoked,
-    /// The certificate was handed to a workload, by an administrator or by a proxy's Workload API.
+    /// The certificate was issued on behalf of a workload, by an administrator or by a proxy's Workload API.
     #[error(
         "this certificate does not renew itself: get the next one as this one was obtained, by 'meshstore identity issue' \
          or from the Workload API"

@@ -1,11 +1,11 @@
 //! Revocations: certificates that are not accepted although they have not expired.
 //!
-//! - An entry revokes all certificates that match it and are valid then. Later ones are valid: a revoked workload comes back by
-//!   a new join token.
+//! - An entry revokes all certificates that match it and are valid then. Later ones are valid: a workload rejoins with a new
+//!   token.
 //! - The descendants of a matching certificate match, too, also if that has expired: see [`lineage`].
-//! - The unused join tokens of a revoked identity are deleted, so that only a later one brings it back.
+//! - The unused join tokens of a revoked identity are deleted, so that it needs a new one to rejoin.
 //! - A revoked key never gets a certificate again.
-//! - A revoked certificate proves nothing to the ledger: it cannot be renewed.
+//! - A revoked certificate does not authenticate its holder: it cannot be renewed.
 //! - The row of a revoked certificate is deleted with the certificate's record, and the revocation with the last of them. That
 //!   of a key stays.
 //! - Certificates are found by the proposer, which names where it has searched. Apply checks what it found, and searches the
@@ -41,7 +41,7 @@ pub struct Revoke {
     pub time: Time,
     /// What is revoked.
     pub target: RevocationTarget,
-    /// Why, in the administrator's words.
+    /// The reason that the administrator gave.
     pub reason: String,
     /// The SPIFFE ID of the administrator who requested it.
     pub administrator: String,
@@ -119,12 +119,12 @@ impl Revoke {
     }
 }
 
-/// What the ledger remembers of a revocation, as long as one of its certificates has not expired.
+/// The ledger's record of a revocation, as long as one of its certificates has not expired.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Revocation {
     /// When it was recorded.
     pub time: Time,
-    /// Why, in the administrator's words.
+    /// The reason that the administrator gave.
     pub reason: String,
     /// The administrator's SPIFFE ID.
     pub administrator: String,

@@ -18,7 +18,7 @@ use crate::time::Time;
 /// Rows that are read at once.
 const PAGE: usize = 1000;
 
-/// The secrets that may still be in circulation.
+/// The secrets that are still outstanding.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OpenSecrets {
     /// The identities with unused join tokens, and how many each has.

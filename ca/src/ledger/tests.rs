@@ -122,7 +122,7 @@ fn a_program_gets_another_identity_than_its_proxy() {
 }
 
 #[test]
-fn what_is_not_allowed_is_rejected_and_changes_nothing() {
+fn a_forbidden_request_is_rejected_and_changes_nothing() {
     let reviews = || Caller::Svid(id("default", "reviews"));
     let base = || issue_request(reviews(), 1, START);
     let token = |spiffe_id, expires| {
@@ -190,7 +190,7 @@ fn what_is_not_allowed_is_rejected_and_changes_nothing() {
 }
 
 #[test]
-fn a_deleted_token_works_no_more() {
+fn a_deleted_token_is_rejected() {
     let (log, view) = with_token();
     let unused = |view: &LedgerView| view.unused_tokens(None, time(START)).unwrap().0;
     assert_eq!(unused(&view).len(), 1);
@@ -240,8 +240,8 @@ fn administrators_and_members_may_have_system_identities_and_names() {
 fn no_leaf_outlives_the_issuing_certificate() {
     let (log, view) = ledger_with_ca();
     let end = START + 30 * 86_400;
-    let greedy = Issue { ttl_seconds: 60 * 86_400, ..issue_request(Caller::Admin, 1, START) };
-    assert_eq!(log.apply_one(LedgerCommand::Issue(greedy)), issued(1));
+    let too_long = Issue { ttl_seconds: 60 * 86_400, ..issue_request(Caller::Admin, 1, START) };
+    assert_eq!(log.apply_one(LedgerCommand::Issue(too_long)), issued(1));
     assert_eq!(view.issued(EntryNumber::new(1)).unwrap().unwrap().not_after, time(end));
     wait_until(&log, end - 59);
     assert_eq!(log.apply_one(by_svid(2, end - 59)), Err(Rejection::IssuerExpires(time(end))));
@@ -271,7 +271,7 @@ fn expired_rows_are_pruned_a_few_at_a_time() {
     assert_eq!(latest(&view, 100).len(), 40);
     assert_eq!(log.rows().len(), full - 2, "the token is gone");
     wait_until(&log, START + 24 * 3600 + 1);
-    assert_eq!(latest(&view, 100), [], "expired, and within the grace");
+    assert_eq!(latest(&view, 100), [], "expired, and within the grace period");
     assert_eq!(log.rows().len(), full - 2);
     wait_until(&log, START + 25 * 3600 + 1);
     assert_eq!(log.rows().len(), full - 2 - 8 * 5);
@@ -284,7 +284,7 @@ fn expired_rows_are_pruned_a_few_at_a_time() {
 }
 
 #[test]
-fn the_latest_come_first() {
+fn certificates_are_listed_newest_first() {
     let (log, view) = ledger_with_ca();
     assert_eq!(latest(&view, 3), []);
     for number in 0..5 {
@@ -527,7 +527,7 @@ fn any_command() -> impl Strategy<Value = LedgerCommand> {
 
 proptest! {
     #[test]
-    fn the_same_commands_give_the_same_rows_wherever_batches_are_cut(
+    fn the_same_commands_give_the_same_rows_in_any_batching(
         commands in vec(any_command(), 0..60),
         cuts in vec(1..8_usize, 60),
     ) {
@@ -546,7 +546,7 @@ let mut outcomes = Vec::new();
     }
 
     #[test]
-    fn a_command_is_read_as_it_was_written(command in any_command()) {
+    fn commands_round_trip(command in any_command()) {
         prop_assert_eq!(LedgerCommand::decode(&command.encode()), Ok(command));
     }
 

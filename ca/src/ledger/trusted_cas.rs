@@ -55,7 +55,7 @@ pub struct TrustedCa {
     pub issuer_key: [u8; 20],
     /// When the issuing certificate expires.
     pub issuer_not_after: Time,
-    /// What it does now.
+    /// Its rotation phase.
     pub phase: CaPhase,
     /// When that began.
     pub since: Time,

@@ -38,7 +38,7 @@ fn the_bytes_of_a_leaf_never_change() {
 }
 
 #[test]
-fn a_leaf_says_what_it_should() {
+fn a_leaf_has_the_expected_fields() {
     let bytes = leaf();
     let ([], leaf) = TbsCertificate::from_der(&bytes).unwrap() else { panic!("bytes are left over") };
     assert_eq!(leaf.raw_serial(), [0x5a; 16]);

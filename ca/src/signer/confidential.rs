@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 
 use super::{CaError, CaSigner, random};
 
-/// Separate the uses of a secret.
+/// Domain separation labels for the keys derived from the secret.
 const ENCRYPTION: &[u8] = b"meshstore confidential values 2";
 const IDENTIFIER: &[u8] = b"meshstore members' secret's name 1";
 

@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 
 use super::CaError;
 
-/// Separates this use of the issuing key from others.
+/// The domain separation label of this key derivation.
 const PURPOSE: &[u8] = b"meshstore JWT-SVIDs 1";
 /// Nearly every 256-bit number is a valid private key of the curve. Two invalid ones in a row mean a broken library.
 const ATTEMPTS: u8 = 8;

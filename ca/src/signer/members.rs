@@ -5,7 +5,7 @@
 //! - It has its own root and its own trust domain. So a workload's certificate is never accepted as a member's, nor a
 //!   member's as a workload's.
 //! - Each member signs its own certificate with the issuing key, which it received when it joined. It needs a certificate
-//!   before the log has arrived, and while there is no quorum. The price: a copy of one member's disk can impersonate
+//!   before the log has arrived, and while there is no quorum. The trade-off: a copy of one member's disk can impersonate
 //!   every member.
 
 use std::time::Duration;
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ca_is_of_one_cluster() {
+    fn a_ca_belongs_to_one_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let here = key_store(dir.path(), "here");
         MemberCa::create(&here, &cluster("one.members"), Time::now()).unwrap();

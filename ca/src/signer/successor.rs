@@ -30,15 +30,15 @@ impl CaSigner {
         let certificate = |tier| ca_certificate(tier, &active.trust_domain, now, &root_key, &issuing_key);
         let root = certificate(Tier::Root)?;
         let issuing = certificate(Tier::Issuing)?;
-        let facts = IssuerInfo::of(&issuing).ok_or(CaError::Crypto("read a certificate of our own"))?;
+        let info = IssuerInfo::of(&issuing).ok_or(CaError::Crypto("read a certificate of our own"))?;
         let own = self.key(&active.issuer_key).map_err(|_| CaError::Crypto("read the issuing key"))?;
         Ok(PublishCa {
             time: now,
             root: root.into(),
             issuing: issuing.into(),
-            issuer_key: facts.key,
-            issuer_not_after: facts.not_after,
-            sealed_key: self.encrypt(&name(&facts.key), pkcs8.as_ref())?.into(),
+            issuer_key: info.key,
+            issuer_not_after: info.not_after,
+            sealed_key: self.encrypt(&name(&info.key), pkcs8.as_ref())?.into(),
             sealed_active_key: self.encrypt(&name(&active.issuer_key), &pkcs8_of(&own)?)?.into(),
             requested,
             reason,
@@ -53,7 +53,7 @@ impl CaSigner {
         now: Time,
     ) -> Result<Option<PublishCa>, CaError> {
         let own = keys.ca_init()?;
-        let begin = |issuing: &[u8]| IssuerInfo::of(issuing).map(|facts| facts.not_before);
+        let begin = |issuing: &[u8]| IssuerInfo::of(issuing).map(|info| info.not_before);
         if own.trust_domain != active.trust_domain
             || own.issuer_key == active.issuer_key
             || begin(&own.issuing) < begin(&active.issuing)

@@ -15,7 +15,7 @@ fn set_mode(path: &Path, mode: u32) {
 }
 
 #[test]
-fn keys_are_made_once() {
+fn keys_are_generated_once() {
     let (_dir, keys) = empty_key_store();
     assert!(!keys.exists());
     let first = keys.create(&trust_domain(), Time::now()).unwrap();
@@ -27,7 +27,7 @@ fn keys_are_made_once() {
 }
 
 #[test]
-fn what_an_interrupted_bootstrap_left_is_replaced() {
+fn leftovers_of_an_interrupted_bootstrap_are_replaced() {
     let (dir, keys) = empty_key_store();
     let leftover = dir.path().join("ca.new");
     fs::create_dir(&leftover).unwrap();
@@ -37,7 +37,7 @@ fn what_an_interrupted_bootstrap_left_is_replaced() {
 }
 
 #[test]
-fn files_are_for_the_owner_alone() {
+fn files_are_accessible_only_to_the_owner() {
     let setup = TestCa::new();
     let modes = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     let dir = setup.dir.path().join("ca");
@@ -51,7 +51,7 @@ fn files_are_for_the_owner_alone() {
 }
 
 #[test]
-fn files_that_others_may_touch_are_rejected() {
+fn files_that_other_users_can_access_are_rejected() {
     for (name, mode) in [("ca", 0o755), ("ca", 0o710), ("kek", 0o644), ("kek", 0o620), ("ca/issuing.key.sealed", 0o604)]
     {
         let setup = TestCa::new();
@@ -101,7 +101,7 @@ fn an_entry_without_a_certificate_is_not_signed() {
 }
 
 #[tokio::test]
-async fn what_another_key_is_to_sign_is_not_signed() {
+async fn an_entry_for_another_issuing_key_is_not_signed() {
     let setup = TestCa::new();
     let other = TestCa::new();
     let admin = types::SpiffeId::admin(trust_domain());

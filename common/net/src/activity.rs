@@ -1,4 +1,4 @@
-//! Whether a connection is idle, and since when. A request costs one reading of the clock, and no lock.
+//! Whether a connection is idle, and since when. A request costs one clock read, and no lock.
 
 use std::{
     sync::{

@@ -20,7 +20,7 @@ const CANDIDATES_MAX: usize = 128;
 /// A client's active connections are safe from eviction while it has at most this many times the connections of another
 /// client.
 const FAIR_SHARE_FACTOR: usize = 2;
-/// After this time without a request, a connection is idle for sure.
+/// The time without a request after which a connection counts as idle.
 const IDLE_THRESHOLD: Duration = Duration::from_secs(1);
 /// Time between two log lines about a full table.
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
@@ -219,7 +219,7 @@ mod tests {
             Some((slot, active))
         };
         let (mut slots, mut requests): (Vec<_>, Vec<_>) = std::iter::from_fn(|| request(ONE)).unzip();
-        assert_eq!(slots.len(), 8, "the client's own requests go on");
+        assert_eq!(slots.len(), 8, "the client's own requests continue");
         let (mut others, more): (Vec<_>, Vec<_>) = std::iter::from_fn(|| request(OTHER)).unzip();
         requests.extend(more);
         let count = |slots: &mut [_]| open(slots).into_iter().filter(|is_open| *is_open).count();

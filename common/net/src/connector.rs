@@ -96,7 +96,7 @@ pub fn call_error(status: &Status) -> String {
     }
 }
 
-/// Says what an unknown CA usually means; other errors say enough.
+/// Adds a hint to an unknown CA error; other errors need none.
 fn explain(error: &io::Error) -> String {
     match handshake_error(error) {
         Some(text) if text == UNKNOWN_CA => {

@@ -1,4 +1,4 @@
-//! Follows the messages of a gRPC body as their bytes arrive, and bounds the memory that each takes when it is decoded.
+//! Scans the messages of a gRPC body as their bytes arrive, and bounds the memory that each takes when it is decoded.
 //!
 //! - Two bytes on the wire can be an empty item of a repeated field, which takes hundreds of bytes in memory. So a limit of the
 //!   message's size bounds nothing.

@@ -236,7 +236,7 @@ group.supervisor.update(name, |status| status.down -= 1);
 /// have this.
 #[cfg(debug_assertions)]
 async fn with_injected_panic<T>(name: &str, task: impl Future<Output = T>) -> T {
-    assert!(std::env::var_os("MESHSTORE_PANIC_IN_TASK").is_none_or(|injected| injected != name), "planted panic");
+    assert!(std::env::var_os("MESHSTORE_PANIC_IN_TASK").is_none_or(|injected| injected != name), "injected panic");
     task.await
 }
 

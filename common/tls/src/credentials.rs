@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Our certificate, if we have one yet, and the roots that we trust. Clones share them: a replacement through one clone
-/// counts for all, and for every configuration made from them, from the next handshake on.
+/// applies to all, and to every configuration made from them, from the next handshake on.
 #[derive(Clone)]
 pub struct Credentials(Arc<CredentialsInner>);
 
@@ -72,7 +72,7 @@ impl State {
 
 impl Credentials {
     /// `bundles`: the roots that we trust; one [`TrustBundle`] is our own trust domain alone. `svid`: our certificate;
-    /// without one we can check peers, and prove nothing to them.
+    /// without one we can verify peers, but not authenticate to them.
     ///
     /// # Errors
     /// [`CredentialsError::TrustDomain`] if `svid` is not of our own trust domain.
@@ -187,7 +187,7 @@ impl Credentials {
         peer
     }
 
-    /// Records that our certificate `own` is revoked: a server of the mesh has said so.
+    /// Records that our certificate `own` is revoked: a server of the mesh has reported it.
     pub fn mark_revoked(&self, own: &Svid) {
         let known = self.0.state.load().revocations.clone();
         if let Some(own_serial) = peer::serial(own.chain()).filter(|serial| !known.contains(serial)) {

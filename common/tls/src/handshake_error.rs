@@ -84,7 +84,7 @@ mod tests {
     use crate::PeerError;
 
     #[test]
-    fn no_type_of_a_library_is_printed() {
+    fn messages_contain_no_library_type_names() {
         let other = CertificateError::Other(OtherError(Arc::new(PeerError::Missing)));
         let cases = [
             (Error::InvalidMessage(InvalidMessage::InvalidContentType), PLAIN_TEXT_SERVER),

@@ -80,7 +80,7 @@ impl PeerInfo {
         Self { addr, spiffe_id, serial, common_name: None, not_after: not_after(chain) }
     }
 
-    /// A peer whose `chain` a verifier outside the mesh has accepted. A SPIFFE ID in it proves nothing.
+    /// A peer whose `chain` a verifier outside the mesh has accepted. A SPIFFE ID in it is not trusted.
     pub fn outside_mesh(addr: SocketAddr, chain: &[CertificateDer<'_>]) -> Self {
         let common_name = common_name(chain).map(Into::into);
         Self { common_name, not_after: not_after(chain), ..Self::without_certificate(addr) }

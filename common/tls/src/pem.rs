@@ -163,7 +163,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(der in prop::collection::vec(any::<u8>(), 1..2000)) {
+        fn encoding_round_trips(der in prop::collection::vec(any::<u8>(), 1..2000)) {
             let text = certificate_pem(&der) + &certificate_pem(&der);
             let read = certificates(text.as_bytes(), "test").unwrap();
             prop_assert_eq!(read, vec![CertificateDer::from(der); 2]);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_read_as_it_is_written() {
+    fn a_private_key_round_trips() {
         let key = private_key(rcgen::KeyPair::generate().unwrap().serialize_pem().as_bytes(), "test").unwrap();
         let text = private_key_pem(key.secret_der());
         assert_eq!(private_key(text.as_bytes(), "test").unwrap(), key);

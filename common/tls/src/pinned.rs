@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_is_read_as_it_is_written() {
+    fn a_hash_round_trips() {
         let hash = CaCertHash::of(b"certificate");
         assert_eq!(CaCertHash::parse(&hash.to_string()), Some(hash));
         let text = hash.to_string();

@@ -46,8 +46,8 @@ impl Policy {
     pub fn check(&self) -> Result<(), CredentialsError> {
         let provider = self.provider()?;
         let versions = self.versions()?;
-        let speaks = |suite: &SupportedCipherSuite| versions.contains(&suite.version());
-        if provider.cipher_suites.iter().any(speaks) {
+        let is_usable = |suite: &SupportedCipherSuite| versions.contains(&suite.version());
+        if provider.cipher_suites.iter().any(is_usable) {
             return Ok(());
         }
         Err(CredentialsError::Policy("none of the cipher suites belongs to an allowed TLS version".to_owned()))

@@ -104,21 +104,21 @@ mod tests {
             Credentials::new(test_ca.bundle(), Some(issued.svid())).unwrap()
         };
         let stolen = client(1);
-        let honest = client(2);
+        let unrevoked = client(2);
         let connect = |client| {
             let server = server_config(&server, ClientAuth::Required, ExpectedPeer::OwnTrustDomain, H2);
             handshake(server, client_config(client, ExpectedPeer::OwnTrustDomain, H2)).map(drop)
         };
-        assert_eq!((connect(&stolen), connect(&honest)), (Ok(()), Ok(())));
+        assert_eq!((connect(&stolen), connect(&unrevoked)), (Ok(()), Ok(())));
         let watch = |client: &Credentials| server.watch_revocation(client.svid().unwrap().chain()).unwrap();
         let connection = watch(&stolen);
-        let other = watch(&honest);
+        let other = watch(&unrevoked);
 
         server.replace_revocations(&Revocations::default().with([1; 16]));
         assert!(connection.is_revoked());
         assert!(watch(&stolen).is_revoked() && !other.is_revoked());
         assert_eq!(connect(&stolen), Err(Error::InvalidCertificate(CertificateError::Revoked)));
-        assert_eq!(connect(&honest), Ok(()));
+        assert_eq!(connect(&unrevoked), Ok(()));
     }
 
     #[test]
@@ -136,13 +136,13 @@ mod tests {
             |test_ca: &TestCa, serial| server.watch_revocation_of(test_ca.bundle().trust_domain(), [serial; 16]);
         let own = watch(&ours, 1);
         let stolen = watch(&theirs, 1);
-        let honest = watch(&theirs, 2);
+        let unrevoked = watch(&theirs, 2);
 
         server.replace_federated(&[revoking(&theirs, 1), revoking(&TestCa::new("east"), 1)]);
-        assert!(stolen.is_revoked() && !own.is_revoked() && !honest.is_revoked());
+        assert!(stolen.is_revoked() && !own.is_revoked() && !unrevoked.is_revoked());
         assert_eq!(server.bundle().roots(), ours.bundle().roots());
         server.replace_federated(&[]);
-        assert!(honest.is_revoked() && !own.is_revoked());
+        assert!(unrevoked.is_revoked() && !own.is_revoked());
         assert!(TrustBundle::federated(theirs.bundle().trust_domain(), ours.pem().as_bytes(), b"").is_err());
     }
 }

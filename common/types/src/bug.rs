@@ -1,9 +1,9 @@
-//! Planted bugs prove that the simulation (`tests/sim`) finds such bugs.
+//! Injected bugs, which verify that the simulation (`tests/sim`) detects such bugs.
 //!
-//! - Release builds have none: there `is_planted` is `false` at compile time, and the compiler leaves the bug out.
-//! - In debug builds a bug is active only on threads that called [`Bug::plant`]. Only the simulation does.
+//! - Release builds have none: there `is_injected` is `false` at compile time, and the compiler leaves the bug out.
+//! - In debug builds a bug is active only on threads that called [`Bug::inject`]. Only the simulation does.
 
-/// A plausible bug, planted at one place in the code.
+/// A plausible bug, injected at one place in the code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Bug {
     /// An entry is acknowledged before it is on stable storage.
@@ -61,27 +61,27 @@ impl Bug {
         Self::AuthorizedBeforeApply,
     ];
 
-    /// Whether the bug is planted in this thread.
+    /// Whether the bug is injected in this thread.
     #[cfg(not(debug_assertions))]
-    pub const fn is_planted(self) -> bool {
+    pub const fn is_injected(self) -> bool {
         false
     }
 
-    /// Whether the bug is planted in this thread.
+    /// Whether the bug is injected in this thread.
     #[cfg(debug_assertions)]
-    pub fn is_planted(self) -> bool {
-        planted::HERE.get() == Some(self)
+    pub fn is_injected(self) -> bool {
+        injected::HERE.get() == Some(self)
     }
 
-    /// Plants the bug in this thread.
+    /// Injects the bug in this thread.
     #[cfg(debug_assertions)]
-    pub fn plant(self) {
-        planted::HERE.set(Some(self));
+    pub fn inject(self) {
+        injected::HERE.set(Some(self));
     }
 }
 
 #[cfg(debug_assertions)]
-mod planted {
+mod injected {
     use std::cell::Cell;
 
     thread_local! {

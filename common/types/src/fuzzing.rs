@@ -1,6 +1,6 @@
-//! What the fuzz targets in `tests/fuzz/` call, and the tests too.
+//! Entry points for the fuzz targets in `tests/fuzz/`, also used by unit tests.
 //!
-//! - Whatever the bytes are, nothing panics unless a range means something else than `key` and `range_end` say.
+//! - No input may cause a panic: a panic means that a range disagrees with its `key` and `range_end`.
 
 use bytes::Bytes;
 
@@ -55,7 +55,7 @@ mod tests {
 
     use super::*;
 
-    /// Few different bytes, the ends of the order among them.
+    /// A small alphabet that includes the lowest and the highest byte.
     fn bytes() -> impl Strategy<Value = Vec<u8>> {
         vec(prop_oneof![Just(0_u8), Just(1), Just(254), Just(255)], 0..4)
     }
@@ -64,7 +64,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(5_000))]
 
         #[test]
-        fn ranges_mean_what_the_wire_says(parts in [bytes(), bytes(), bytes(), bytes(), bytes()]) {
+        fn ranges_match_the_naive_model(parts in [bytes(), bytes(), bytes(), bytes(), bytes()]) {
             let [key, range_end, other, other_end, probe] = &parts;
             key_ranges(Naive { key, range_end }, Naive { key: other, range_end: other_end }, probe);
         }

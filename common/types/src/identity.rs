@@ -390,7 +390,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_id_is_written_as_it_was_read(uri in "(spiffe://)?[a-z]{0,2}(/ns/)?[a-zA-Z0-9./_-]{0,20}(/sa/)?[a-z0-9./_-]{0,20}") {
+        fn an_id_round_trips(uri in "(spiffe://)?[a-z]{0,2}(/ns/)?[a-zA-Z0-9./_-]{0,20}(/sa/)?[a-z0-9./_-]{0,20}") {
             if let Ok(id) = SpiffeId::parse(&uri) {
                 prop_assert_eq!(id.to_string(), uri);
             }

@@ -87,7 +87,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn range_end_means_what_etcd_says() {
+    fn range_end_has_etcd_semantics() {
         let key = |text: &'static str| Bytes::from_static(text.as_bytes());
         let cases = [
             ("a", "", KeyRange::One(key("a"))),

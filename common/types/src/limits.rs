@@ -34,7 +34,7 @@ pub struct Limit {
 
 /// A struct that [`limits!`](crate::limits!) declared.
 pub trait Limits {
-    /// All limits with their present values.
+    /// All limits with their current values.
     fn list(&self) -> Vec<Limit>;
 
     /// Changes the limit `name`; `None` if there is none.

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cluster_names_are_read_as_they_are_written() {
+    fn cluster_names_round_trip() {
         let outbound = ClusterName::Outbound { port: 9080, subset: "v1", host: "reviews.example" };
         for (text, name) in [("outbound|9080|v1|reviews.example", outbound), ("inbound|80||", ClusterName::Inbound(80))]
         {

@@ -1,8 +1,8 @@
-//! Shows text from outside.
+//! Escapes untrusted text for display.
 
 use std::borrow::Cow;
 
-/// `text` on one line: line breaks, terminal sequences and invisible characters are escaped. So text from outside can
+/// `text` on one line: line breaks, terminal sequences and invisible characters are escaped. So untrusted text can
 /// neither forge a line of a log or table, nor control a terminal.
 pub fn printable(text: &str) -> Cow<'_, str> {
     if text.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) {

@@ -31,17 +31,17 @@ impl Page {
         if self.is_open_metrics { self.text + "# EOF\n" } else { self.text }
     }
 
-    /// A number that only grows.
+    /// A counter.
     pub fn counter<'a>(&'a mut self, name: &'a str, help: &str) -> Family<'a> {
         self.family(name, "counter", help)
     }
 
-    /// A number as it is now.
+    /// A gauge.
     pub fn gauge<'a>(&'a mut self, name: &'a str, help: &str) -> Family<'a> {
         self.family(name, "gauge", help)
     }
 
-    /// The distribution of a number.
+    /// A histogram.
     pub fn histogram<'a>(&'a mut self, name: &'a str, help: &str) -> Family<'a> {
         self.family(name, "histogram", help)
     }

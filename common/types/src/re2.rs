@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn what_re2_does_not_know_is_rejected() {
+    fn syntax_that_re2_lacks_is_rejected() {
         let long = "a".repeat(3_000);
         for expression in [
             "",
@@ -304,7 +304,7 @@ mod tests {
 
     proptest! {
             #[test]
-            fn any_text_is_an_expression_or_not(text in r"([a-z/.*+?|(){}\[\]^$\\-]|\\[dwsbpxu]){0,24}") {
+            fn arbitrary_text_never_panics(text in r"([a-z/.*+?|(){}\[\]^$\\-]|\\[dwsbpxu]){0,24}") {
     let whole = whole_regex(&text);
     let part = part_regex(&text);
                 prop_assert_eq!(whole.is_ok(), part.is_ok());

@@ -73,13 +73,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_release_is_the_one_that_the_package_says() {
+    fn this_release_matches_the_package_version() {
         assert!(env!("CARGO_PKG_VERSION").starts_with(&format!("{}.", Release::THIS)), "{}", Release::THIS);
         assert!(Release::ALL.is_sorted() && Release::ALL.last() == Some(&Release::THIS));
     }
 
     #[test]
-    fn a_release_runs_beside_the_one_before_it() {
+    fn a_release_is_compatible_with_the_previous_one() {
         assert_eq!(Release::THIS.before(), Release::FIRST);
         assert_eq!(Release::FIRST.before(), Release::FIRST);
     }

@@ -93,7 +93,7 @@ impl LogConfig {
     }
 }
 
-/// `None` if the log has nothing that the members do not know anyway.
+/// `None` if the log only duplicates the proxy's own telemetry reports.
 fn target(config: &Any) -> Result<Option<LogTarget>, XdsError> {
     let common = if config.type_url == FileAccessLog::type_url() {
         return file(unpack(config)?).map(Some);

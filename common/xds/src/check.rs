@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn formats_name_what_every_proxy_has() {
+    fn formats_use_only_operators_that_every_proxy_supports() {
         for (text, wrong) in [
             ("", ""),
             ("100 %% of %REQ(X-ENVOY-ORIGINAL-PATH?:PATH)% %REQ(USER-AGENT):20%\n", ""),
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn expressions_use_what_every_proxy_has() {
+    fn expressions_use_only_attributes_that_every_proxy_supports() {
         for (text, wrong) in [
             ("response.code >= 400", ""),
             ("has(request.headers.debug) && !request.path.startsWith('/health')", ""),

@@ -20,7 +20,7 @@ pub(crate) const CLAIMS: &str = "payload";
 /// A condition on one claim.
 #[derive(Debug)]
 pub(crate) struct ClaimMatch {
-    /// The names that lead to it.
+    /// The path of the claim.
     path: Vec<String>,
     value: ValueMatcher,
     invert: bool,

@@ -142,7 +142,7 @@ pub struct EndpointConfig<A = SocketAddr> {
     pub weight: u32,
     /// Its group in the load assignment.
     pub locality: Locality,
-    /// What the control plane says.
+    /// Its health status from EDS.
     pub healthy: bool,
     /// The labels that choose the transport.
     pub transport_labels: BTreeMap<String, String>,

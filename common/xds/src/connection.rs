@@ -13,7 +13,7 @@ pub enum Direction {
     Outbound,
 }
 
-/// What is known of a client's connection before it carries anything.
+/// The properties of a downstream connection that are known before any request.
 #[derive(Clone, Debug)]
 pub struct ConnectionInfo {
     /// The client's address, or the one that the PROXY protocol names.

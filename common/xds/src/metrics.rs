@@ -134,7 +134,7 @@ impl MetricOverrides {
         self.expressions.iter().map(|expression| expression.text(record).unwrap_or(UNKNOWN.to_owned())).collect()
     }
 
-    /// What stands for values of which there are too many.
+    /// The placeholder values for labels above the cardinality limit.
     pub fn unknown_values(&self) -> Vec<String> {
         vec![UNKNOWN.to_owned(); self.expressions.len()]
     }
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_prometheus_could_not_read_is_rejected() {
+    fn invalid_prometheus_labels_are_rejected() {
         let tagged = |tag, value| vec![fields(&[("metric", text("REQUEST_COUNT")), ("tags", fields(&[(tag, value)]))])];
         for (metrics, expected) in [
             (vec![fields(&[("metric", text("LATENCY"))])], "LATENCY"),

@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn each_action_does_what_envoy_says() {
+    fn each_action_behaves_as_in_envoy() {
         use HeaderAppendAction as A;
         for (action, present, absent) in [
             (A::AppendIfExistsOrAdd, vec!["old", "new"], vec!["new"]),

@@ -50,11 +50,11 @@ pub enum Admission {
     Admitted,
     /// It is closed.
     Denied,
-    /// Another service decides.
+    /// An external authorization service decides.
     ExtAuthz(Arc<ConnectionAuthorizer>),
 }
 
-/// What filters found out about a connection.
+/// The filter state of a connection.
 #[derive(Debug, Default)]
 pub struct FilterState {
     /// For later filters.
@@ -116,7 +116,7 @@ impl NetworkFilter for Authorization {
     }
 }
 
-/// Lets another service decide about connections.
+/// The `ext_authz` network filter.
 #[derive(Debug)]
 struct ExternalAuthorization {
     /// The connections about which the service decides. `None` means all.

@@ -90,7 +90,7 @@ pub(crate) struct MetadataMatcher {
     rule: StringMatcher,
 }
 
-/// What the rules are about.
+/// The input that rules are evaluated against.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RbacInput<'a> {
     pub(crate) connection: &'a ConnectionInfo,
@@ -98,7 +98,7 @@ pub(crate) struct RbacInput<'a> {
     pub(crate) request: Option<(RequestView<'a>, IpAddr)>,
 }
 
-/// What rules say about a request or connection that they admit.
+/// The rules that matched an allowed request or connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Admitted {
     /// The `ALLOW` rule that matched.

@@ -148,7 +148,7 @@ impl Peers {
         }
     }
 
-    /// What the handshake demands. [`Self::accept`] decides the rest.
+    /// The check during the handshake. [`Self::accept`] decides the rest.
     pub fn expect(&self) -> tls::ExpectedPeer {
         match self {
             Self::Any | Self::Prefix(_) => tls::ExpectedPeer::OwnTrustDomain,

@@ -29,7 +29,7 @@ const CURVES: [(&str, NamedGroup); 4] = [
     ("X25519MLKEM768", NamedGroup::X25519MLKEM768),
 ];
 
-/// What a handshake may agree on. There is always something.
+/// The parameters that a handshake may negotiate. Never empty.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TlsParameters {
     tls12: bool,

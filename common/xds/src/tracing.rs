@@ -79,7 +79,7 @@ impl Tracing {
             tags: mem::take(&mut wire.custom_tags).into_iter().map(tag).collect::<Result<_, _>>()?,
             target: Arc::new(target(config)?),
         };
-        // Spans have all that is known anyway.
+        // Spans always have all known attributes.
         wire.verbose = false;
         reject_unread_fields(&wire)?;
         Ok(Some(tracing))

@@ -6,7 +6,7 @@ metadata:
   name: deny-all
 spec: {}
 ---
-# Visitors have no certificate. Which paths they reach is up to the gateway's routes.
+# External clients have no certificate. Which paths they reach is up to the gateway's routes.
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
 metadata:

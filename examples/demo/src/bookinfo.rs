@@ -133,12 +133,12 @@ impl Bookinfo {
         admin_client(self.admin.as_ref())?.apply(name, text).await
     }
 
-    /// Why the policies deny a request or allow it, as `mesh check` says. `words`: its arguments.
+    /// Why the policies deny a request or allow it, as `mesh check` prints it. `words`: its arguments.
     pub(crate) async fn reason(&self, words: &[&str]) -> anyhow::Result<String> {
         let words = [&["mesh", "check", "-o", "json"], words].concat();
         // It fails if the request is denied.
         let output = command_lines::administration(&self.dir, &self.topology, &words).output().await?;
-        let verdicts: Value = serde_json::from_slice(&output.stdout).context("mesh check said nothing")?;
+        let verdicts: Value = serde_json::from_slice(&output.stdout).context("mesh check printed nothing")?;
         Ok(verdicts[0]["rules"][0].as_str().unwrap_or_default().to_owned())
     }
 

@@ -15,7 +15,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 /// One visitor in this many is signed in as jason, whom some of the example routes treat in another way.
 const JASON: usize = 3;
 
-/// Opens the page repeatedly. Whether that succeeds is for the dashboard to say.
+/// Opens the page repeatedly. Failures are ignored: the dashboard shows them.
 pub(super) async fn visit(page: SocketAddr) -> anyhow::Result<()> {
     let client = Client::new();
     let host = page.to_string();

@@ -87,5 +87,5 @@ fn print_suggestions(clusters: [(&str, &Bookinfo); 2], terminal: Terminal) {
         terminal.line(&format!("  dashboard  {}", dashboard_url(cluster)));
         terminal.line(&format!("  link       meshstore federation status {flags}"));
     }
-    terminal.line("\n  The page says which cluster has served its reviews. Press Ctrl-C to stop.");
+    terminal.line("\n  The page shows which cluster has served its reviews. Press Ctrl-C to stop.");
 }

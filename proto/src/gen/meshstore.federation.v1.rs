@@ -1231,7 +1231,7 @@ pub mod peering_client {
                 .insert(GrpcMethod::new("meshstore.federation.v1.Peering", "Follow"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Says which roots and revocations of the caller's cluster are in force here.
+        /// Returns which roots and revocations of the caller's cluster are in force here.
         pub async fn confirm_trust(
             &mut self,
             request: impl tonic::IntoRequest<super::ConfirmTrustRequest>,
@@ -1284,7 +1284,7 @@ pub mod peering_server {
             &self,
             request: tonic::Request<super::FollowRequest>,
         ) -> std::result::Result<tonic::Response<Self::FollowStream>, tonic::Status>;
-        /// Says which roots and revocations of the caller's cluster are in force here.
+        /// Returns which roots and revocations of the caller's cluster are in force here.
         async fn confirm_trust(
             &self,
             request: tonic::Request<super::ConfirmTrustRequest>,

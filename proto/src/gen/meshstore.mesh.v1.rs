@@ -127,7 +127,7 @@ pub struct ApplyResponse {
     /// If there are any, nothing was stored.
     #[prost(message, repeated, tag = "3")]
     pub problems: ::prost::alloc::vec::Vec<Problem>,
-    /// What is stored, but has no effect, or another one than it seems.
+    /// Settings that are stored, but have no effect or an unexpected one.
     #[prost(message, repeated, tag = "4")]
     pub warnings: ::prost::alloc::vec::Vec<Problem>,
 }
@@ -381,7 +381,7 @@ pub struct ProbesResponse {
     #[prost(message, optional, tag = "1")]
     pub probe: ::core::option::Option<Probe>,
 }
-/// How a proxy finds out whether its workload is ready. The server has filled in all defaults.
+/// The readiness probe of a workload. The server has filled in all defaults.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Probe {
     #[prost(uint32, tag = "1")]
@@ -485,7 +485,7 @@ pub struct DrainHostResponse {
 pub struct RemoveHostRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Why. The ledger records it, with the administrator's name.
+    /// The reason. The ledger records it, with the administrator's name.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
 }
@@ -648,7 +648,7 @@ pub mod mesh_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Mesh", "Delete"));
             self.inner.unary(req, path, codec).await
         }
-        /// Says whether the policies allow a request, and which rule decides. Sends nothing to the service.
+        /// Reports whether the policies allow a request, and which rule decides. Sends nothing to the service.
         pub async fn check(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckRequest>,
@@ -700,7 +700,7 @@ pub mod mesh_server {
             &self,
             request: tonic::Request<super::DeleteRequest>,
         ) -> std::result::Result<tonic::Response<super::DeleteResponse>, tonic::Status>;
-        /// Says whether the policies allow a request, and which rule decides. Sends nothing to the service.
+        /// Reports whether the policies allow a request, and which rule decides. Sends nothing to the service.
         async fn check(
             &self,
             request: tonic::Request<super::CheckRequest>,
@@ -1127,7 +1127,7 @@ pub mod workloads_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Workloads", "Servers"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Returns the identities that the caller may hand out to programs of its host, and again after each change.
+        /// Returns the identities that the caller may obtain for programs on its host, and again after each change.
         pub async fn registration_entries(
             &mut self,
             request: impl tonic::IntoRequest<super::RegistrationEntriesRequest>,
@@ -1251,7 +1251,7 @@ pub mod workloads_server {
             >
             + std::marker::Send
             + 'static;
-        /// Returns the identities that the caller may hand out to programs of its host, and again after each change.
+        /// Returns the identities that the caller may obtain for programs on its host, and again after each change.
         async fn registration_entries(
             &self,
             request: tonic::Request<super::RegistrationEntriesRequest>,

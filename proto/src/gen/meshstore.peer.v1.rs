@@ -123,7 +123,7 @@ pub struct VoteRequest {
     pub vote: ::core::option::Option<Vote>,
     #[prost(message, optional, tag = "3")]
     pub last_log_id: ::core::option::Option<LogId>,
-    /// The leader itself asked for this election, to transfer its leadership.
+    /// The leader itself requested this election, to transfer its leadership.
     #[prost(bool, tag = "4")]
     pub leadership_transfer: bool,
 }

@@ -170,7 +170,7 @@ fn scan(engine: &Engine, purged: Option<LogId>, bytes_max: usize) -> Result<Scan
         let LogId { leader_id, index } = entry.log_id;
         let expected = last.next_index();
         if index != expected {
-            return Err(hole(expected));
+            return Err(missing_entry(expected));
         }
         if last.is_some_and(|last| last.leader_id > leader_id) {
             return Err(corrupt(&entry_name(index), "its term is older than that of the entry before it"));
@@ -239,7 +239,7 @@ fn meta<T>(
 }
 
 /// The error for an entry that is missing in the log.
-pub(super) fn hole(index: u64) -> RaftError {
+pub(super) fn missing_entry(index: u64) -> RaftError {
     corrupt(&entry_name(index), "it is missing")
 }
 

@@ -1,4 +1,4 @@
-//! `--force-new-cluster`: makes this member the only one of its cluster, after the quorum is lost for good.
+//! `--force-new-cluster`: makes this member the only one of its cluster, after the quorum is permanently lost.
 //!
 //! - It is one atomic write. After a crash the membership is either the old one or this member alone.
 //! - No entry is removed from the log: an entry that is not known to be committed may have been acknowledged all the
@@ -190,7 +190,7 @@ mod tests {
         force_new_cluster(engine, config, record, &mut recovered)?;
         let again = recover(engine, config, record.applied.as_ref())?;
         let ends = |recovered: &Recovered| (recovered.purged, recovered.last, recovered.vote);
-        assert_eq!(ends(&recovered), ends(&again), "what is known is what is on the disk");
+        assert_eq!(ends(&recovered), ends(&again), "memory and disk agree");
         let entries = disk::read(engine, super::super::cache::Span { start: 0, end: u64::MAX }, usize::MAX)?;
         Ok((entries, latest(&again, record).membership().clone(), recovered.vote.unwrap()))
     }

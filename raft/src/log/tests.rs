@@ -201,7 +201,7 @@ fn impossibly_large_numbers_in_the_log_are_damage() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_write_stops_the_log_for_good() {
+async fn a_failed_write_stops_the_log_permanently() {
     let engine = Engine::in_memory(SPACES);
     let recovered = recover(&engine, &config(), None).unwrap();
     let fatal = Fatal::new();

@@ -90,7 +90,7 @@ impl Writer {
             self.add_committed(&mut group.batch);
             let started = Instant::now();
             *self.shared.writing_since.lock() = Some(started);
-            if Bug::AckBeforeSync.is_planted() {
+            if Bug::AckBeforeSync.is_injected() {
                 self.complete(group.end, std::mem::take(&mut group.completions));
             }
             self.shared.engine.ready().await;
@@ -169,7 +169,7 @@ impl Group {
             }
             Operation::Change { change, done } => {
                 match change {
-                    Change::Vote(_) if Bug::VoteNotPersisted.is_planted() => {}
+                    Change::Vote(_) if Bug::VoteNotPersisted.is_injected() => {}
                     Change::Vote(vote) => disk::put_vote(&mut self.batch, &vote),
                     Change::Truncate { from } => {
                         disk::truncate(&mut self.batch, from);

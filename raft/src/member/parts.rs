@@ -103,7 +103,7 @@ async fn recover<M: StateMachine>(
 /// Stops openraft when the member has failed, so that it does not acknowledge anything that it cannot store or apply.
 pub(super) async fn stop_on_fatal(openraft: Openraft, fatal: Fatal, stop: CancellationToken) {
     if stop.run_until_cancelled(fatal.wait()).await.is_some() {
-        // This fails only if openraft's task panicked, which ends it as well.
+        // This fails only if openraft's task panicked, which stops it as well.
         drop(openraft.shutdown().await);
         stop.cancel();
     }

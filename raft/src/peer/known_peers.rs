@@ -1,6 +1,6 @@
 //! What this member knows of the others: their disks, their starts, their releases.
 //!
-//! Owns: for each member that this one ever heard of, its disk and last start, on stable storage; and the last
+//! Owns: for each member that this one has ever known, its disk and last start, on stable storage; and the last
 //!       committed entry that it is known to have, saved regularly.
 //! In:   the headers of calls from other members, and what other members know.
 //! Out:  the headers of this member's calls; rejections.
@@ -15,7 +15,7 @@
 //! - A member that learns that its disk is older refuses to start on it again.
 //! - If a copy is started beside the running member, it looks like the member's next start. Therefore a new start is
 //!   accepted only if the previous one no longer responds at the member's address. Otherwise the copy is refused, and
-//!   the member goes on.
+//!   the member continues.
 //! - A member whose release is older than the cluster's version is refused, and stops when it is notified.
 
 use std::{collections::BTreeMap, sync::Arc};

@@ -23,7 +23,7 @@ pub(crate) enum InvalidMessage {
     #[error("it has no {0}")]
     Missing(&'static str),
     #[error("its {0} is inconsistent with the rest")]
-    Contradiction(&'static str),
+    Inconsistent(&'static str),
     #[error("its {0} is impossibly large")]
     Impossible(&'static str),
     #[error("its {0} is damaged: {1}")]
@@ -153,14 +153,14 @@ pub(crate) fn append_from_wire(request: pb::AppendRequest) -> Result<AppendEntri
             None => entry.log_id.index == 0,
         };
         if !follows {
-            return Err(InvalidMessage::Contradiction("entry"));
+            return Err(InvalidMessage::Inconsistent("entry"));
         }
         last = Some(entry.log_id);
         entries.push(entry);
     }
     let leader_commit = request.committed.map(log_id_from_wire).transpose()?;
     if !vote.committed || last.max(leader_commit).is_some_and(|last| last.leader_id.term > vote.leader_id.term) {
-        return Err(InvalidMessage::Contradiction("vote"));
+        return Err(InvalidMessage::Inconsistent("vote"));
     }
     Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
 }

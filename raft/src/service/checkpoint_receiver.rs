@@ -76,14 +76,14 @@ impl CheckpointOffer {
             offer.parts.into_iter().map(|part| CheckpointPart { name: part.name, bytes: part.bytes }).collect();
         let names = parts.iter().map(|part| &part.name).chain([&offer.id]);
         if parts.len() > PARTS_MAX || names.into_iter().any(|name| name.is_empty() || name.len() > NAME_BYTES_MAX) {
-            return Err(Rejection::Invalid(wire::InvalidMessage::Contradiction("parts")));
+            return Err(Rejection::Invalid(wire::InvalidMessage::Inconsistent("parts")));
         }
         let fits = record.applied.is_some_and(|applied| {
             let changed_at = record.member_set.membership.log_id();
             *changed_at <= Some(applied) && applied.leader_id.term <= vote.leader_id.term
         });
         if !fits || !vote.committed {
-            return Err(Rejection::Invalid(wire::InvalidMessage::Contradiction("record")));
+            return Err(Rejection::Invalid(wire::InvalidMessage::Inconsistent("record")));
         }
         Ok(Self { vote, record, id: offer.id, parts })
     }
@@ -115,7 +115,7 @@ pub(super) async fn receive_chunks(
             Some(Step::Chunk(chunk)) => received = write_chunk(parts, received, chunk).await?,
             Some(Step::End(pb::SnapshotEnd {})) => return finish(parts.to_vec(), received).await,
             Some(Step::Offer(_)) | None => {
-                return Err(Rejection::Invalid(wire::InvalidMessage::Contradiction("step")).status());
+                return Err(Rejection::Invalid(wire::InvalidMessage::Inconsistent("step")).status());
             }
         }
     }
@@ -126,7 +126,7 @@ async fn write_chunk(
     received: ReceivedCheckpoint,
     chunk: pb::SnapshotChunk,
 ) -> Result<ReceivedCheckpoint, Status> {
-    let invalid = |what| Rejection::Invalid(wire::InvalidMessage::Contradiction(what)).status();
+    let invalid = |what| Rejection::Invalid(wire::InvalidMessage::Inconsistent(what)).status();
     let part = parts.get(chunk.part as usize).ok_or_else(|| invalid("part"))?.clone();
     let ends_at = chunk.offset.checked_add(chunk.data.len() as u64);
     if chunk.data.is_empty() || chunk.data.len() > Config::CHECKPOINT_CHUNK_BYTES_MAX || ends_at > Some(part.bytes) {

@@ -58,7 +58,7 @@ async fn a_new_member_gets_a_checkpoint_if_the_log_is_purged() {
     fill(&cluster, 110..115).await;
     cluster.start(4).await;
     cluster.wait_for_agreement(&[1, 2, 3, 4], 115).await;
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -71,7 +71,7 @@ async fn a_new_member_gets_a_checkpoint_after_purge_applied() {
     let journal = cluster.wait_for_agreement(&[1, 2], 10).await;
     assert_eq!(journal, (0..10).map(long).collect::<Vec<_>>());
     assert!(cluster.disks[&2].partial_checkpoints.written.load(Ordering::Relaxed) > 0, "it caught up from the log");
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -80,7 +80,7 @@ async fn purge_applied_works_right_after_the_start() {
         let cluster = Cluster::with_members(1).await;
         cluster.raft(1).purge_applied().await.unwrap();
         assert!(cluster.raft(1).openraft().metrics().borrow_watched().purged.is_some());
-        cluster.end().await;
+        cluster.shutdown().await;
     }
 }
 
@@ -99,7 +99,7 @@ async fn a_member_that_was_down_for_long_gets_a_checkpoint() {
     assert!(cluster.disks[&down].partial_checkpoints.written.load(Ordering::Relaxed) > 0, "it caught up from the log");
     with_timeout("response", cluster.raft(down).propose(long(120))).await.unwrap();
     cluster.wait_for_agreement(&[1, 2, 3], 121).await;
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -115,7 +115,7 @@ async fn an_interrupted_checkpoint_transfer_continues_where_it_stopped() {
     cluster.wait_for_agreement(&[1, 2, 3, 4], 220).await;
     let written = cluster.disks[&4].partial_checkpoints.written.load(Ordering::Relaxed);
     assert!((100_000..200_000).contains(&written), "{written} bytes were sent");
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -132,6 +132,6 @@ async fn a_member_that_restarts_during_a_checkpoint_transfer_gets_the_rest() {
     let before = written.load(Ordering::Relaxed);
     cluster.start(4).await;
     cluster.wait_for_agreement(&[1, 2, 3, 4], 200).await;
-    assert!(written.load(Ordering::Relaxed) < before + 105_000, "it began anew");
-    cluster.end().await;
+    assert!(written.load(Ordering::Relaxed) < before + 105_000, "it started over");
+    cluster.shutdown().await;
 }

@@ -92,7 +92,7 @@ impl Cluster {
         stopped
     }
 
-    pub(super) async fn end(mut self) {
+    pub(super) async fn shutdown(mut self) {
         self.net.heal();
         while let Some(member) = self.members.keys().next().copied() {
             drop(self.stop(member).await);
@@ -109,7 +109,7 @@ impl Cluster {
 
     /// Waits until all of `among` know the same leader, and that one acts as the leader.
     pub(super) async fn leader_among(&self, among: &[u64]) -> u64 {
-        self.until("a leader that all know", || {
+        self.until("a leader that all members agree on", || {
             let known: Vec<Leadership> =
                 among.iter().map(|member| *self.members[member].raft.leadership().borrow()).collect();
             let leader = known[0].leader?.0;

@@ -29,7 +29,7 @@ async fn all_members_accept_proposals_and_apply_the_same_entries() {
         assert_eq!(echoed, command);
         assert_eq!(journal[usize::try_from(position).unwrap()], command);
     }
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -43,7 +43,7 @@ async fn a_read_on_any_member_follows_every_write_acknowledged_before_it() {
         with_timeout("read", cluster.raft(reader).read_barrier()).await.unwrap();
         assert!(cluster.journal(reader).contains(&command(position)), "member {reader} read before it had {position}");
     }
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -65,7 +65,7 @@ async fn callers_do_not_notice_that_the_leader_shuts_down() {
     cluster.start(leader).await;
     let journal = cluster.wait_for_agreement(&[1, 2, 3], 200).await;
     assert_eq!(journal, (0..200).map(command).collect::<Vec<_>>());
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -93,7 +93,7 @@ async fn an_isolated_leader_acknowledges_nothing_and_loses_nothing() {
     cluster.leader().await;
     with_timeout("read", cluster.raft(old).read_barrier()).await.unwrap();
     assert!(cluster.journal(old).contains(&command(2)));
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 /// A response to a request that was sent before the read must not count, however late it arrives.
@@ -113,8 +113,8 @@ async fn responses_to_earlier_requests_do_not_confirm_the_leader() {
         let raft = cluster.raft(leader);
         async move { raft.propose(command(1)).await }
     });
-    let have_it = || others.iter().all(|other| cluster.raft(*other).status().log_index > last);
-    cluster.until("the entry on both", || have_it().then_some(())).await;
+    let is_replicated = || others.iter().all(|other| cluster.raft(*other).status().log_index > last);
+    cluster.until("the entry on both", || is_replicated().then_some(())).await;
     for other in &others {
         cluster.net.cut(leader, *other);
     }
@@ -131,7 +131,7 @@ async fn responses_to_earlier_requests_do_not_confirm_the_leader() {
     cluster.net.reconnect(others[1], leader);
     let read = with_timeout("rejection", read).await.unwrap();
     assert!(matches!(read, Err(ReadError::NoLeader | ReadError::NoQuorum)), "{read:?}");
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -158,7 +158,7 @@ async fn leader_and_requesting_follower_are_a_quorum_of_three_but_not_of_five() 
             assert!(matches!(read, Err(ReadError::NoLeader | ReadError::NoQuorum)), "{read:?}");
         }
         cluster.net.heal();
-        cluster.end().await;
+        cluster.shutdown().await;
     }
 }
 
@@ -168,16 +168,16 @@ async fn a_follower_that_voted_for_another_does_not_confirm_the_leader() {
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     cluster.raft(leader).propose(command(0)).await.unwrap();
     let term = cluster.raft(leader).term();
-    let sure = async |of: u64, voter, term| {
+    let is_confirmed = async |of: u64, voter, term| {
         read_index_with_vote(cluster.raft(of).openraft(), MemberId(of), (voter, term)).await.is_some()
     };
-    assert!(sure(leader, follower, term).await);
-    assert!(!sure(leader, follower, 0).await, "it has not voted");
-    assert!(!sure(leader, follower, term - 1).await, "it has not heard of this leader yet");
-    assert!(!sure(leader, follower, term + 1).await, "it has voted for a later leader");
-    assert!(!sure(leader, 4, term).await, "it is no voter");
-    assert!(!sure(follower, leader, term).await, "it does not lead");
-    cluster.end().await;
+    assert!(is_confirmed(leader, follower, term).await);
+    assert!(!is_confirmed(leader, follower, 0).await, "it has not voted");
+    assert!(!is_confirmed(leader, follower, term - 1).await, "it does not know this leader yet");
+    assert!(!is_confirmed(leader, follower, term + 1).await, "it has voted for a later leader");
+    assert!(!is_confirmed(leader, 4, term).await, "it is no voter");
+    assert!(!is_confirmed(follower, leader, term).await, "it does not lead");
+    cluster.shutdown().await;
 }
 
 /// On one thread, so that both commands are packed into one entry.
@@ -197,7 +197,7 @@ async fn expired_commands_are_not_sent_to_a_new_leader() {
     assert_eq!((late, no_deadline.map(|(_, echoed)| echoed)), (Err(ProposeError::Expired), Ok(command(2))));
     cluster.net.heal();
     assert_eq!(cluster.wait_for_agreement(&[1, 2, 3], 2).await, [command(0), command(2)]);
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -220,7 +220,7 @@ async fn a_leader_does_not_append_after_the_deadline() {
     with_timeout("response", follower.propose(command(2))).await.unwrap();
     assert_eq!(follower.status().term, term, "the leader is the one that it was sent to");
     assert_eq!(cluster.wait_for_agreement(&[1, 2, 3], 2).await, [command(0), command(2)]);
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -229,14 +229,14 @@ async fn without_a_quorum_status_names_no_leader() {
     let named = || [1, 2, 3].map(|member| cluster.raft(member).status().leader);
     // The leader may change until all members name the same one.
     let one = || named()[0].filter(|first| named() == [Some(*first); 3]);
-    cluster.until("leader that all name", one).await;
+    cluster.until("agreed leader", one).await;
     for member in 1..=3 {
         cluster.net.isolate(member, 1..=3);
     }
     cluster.until("loss of the leader", || (named() == [None; 3]).then_some(())).await;
     cluster.net.heal();
-    cluster.until("leader that all name", one).await;
-    cluster.end().await;
+    cluster.until("agreed leader", one).await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -277,7 +277,7 @@ async fn no_command_is_applied_twice_however_the_leaders_change() {
     assert_eq!(applied.len(), journal.len(), "something was applied twice");
     assert!(acknowledged.iter().all(|command| applied.contains(command)), "something acknowledged is missing");
     assert_eq!(acknowledged.len(), 600, "a change of leaders was noticed");
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -295,7 +295,7 @@ async fn a_member_that_receives_no_messages_does_not_force_an_election() {
     assert_eq!((cluster.leader_among(&others).await, cluster.raft(leader).term()), (leader, term));
     cluster.net.heal();
     cluster.wait_for_agreement(&[1, 2, 3], 20).await;
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 /// The leader retries a few times each heartbeat, not in a tight loop.
@@ -313,7 +313,7 @@ async fn an_unreachable_member_is_not_dialed_in_a_loop() {
     }
     let refused = cluster.net.refused() - before;
     assert!(refused < heartbeats * 20, "{refused} connections were tried in {heartbeats} heartbeats");
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -327,7 +327,7 @@ async fn five_members_tolerate_two_failures() {
         with_timeout("response", cluster.raft(left[number % 3]).propose(command(number))).await.unwrap();
     }
     cluster.wait_for_agreement(&left, 10).await;
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -348,7 +348,7 @@ async fn without_a_quorum_requests_fail_until_it_is_back() {
     cluster.start(2).await;
     cluster.leader_among(&[2, 3]).await;
     with_timeout("response", cluster.raft(3).propose(command(1))).await.unwrap();
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -359,5 +359,5 @@ async fn leadership_is_transferred_to_the_requested_member() {
         with_timeout("transfer", cluster.raft(target).transfer_leadership(MemberId(to))).await.unwrap();
         assert_eq!(cluster.leader().await, to);
     }
-    cluster.end().await;
+    cluster.shutdown().await;
 }

@@ -1,4 +1,4 @@
-//! `--force-new-cluster`: a member goes on alone after the quorum is lost for good.
+//! `--force-new-cluster`: a member continues alone after the quorum is permanently lost.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +41,7 @@ async fn add_voter(cluster: &mut Cluster, by: u64, member: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_remaining_member_keeps_all_data_and_the_others_stay_out() {
+async fn the_remaining_member_keeps_all_data_and_rejects_the_others() {
     let mut cluster = Cluster::with_members(3).await;
     for number in 0..30 {
         cluster.raft(1).propose(command(number)).await.unwrap();
@@ -82,7 +82,7 @@ async fn the_remaining_member_keeps_all_data_and_the_others_stay_out() {
     cluster.start(left).await;
     with_timeout("response", cluster.raft(4).propose(command(31))).await.unwrap();
     assert_eq!(cluster.raft(left).members().len(), 2);
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -119,7 +119,7 @@ async fn uncommitted_entries_are_kept_and_an_unfinished_change_ends() {
     cluster.stop(leader).await.unwrap();
     cluster.start(leader).await;
     assert_eq!(cluster.journal(leader), [0, 1, 2].map(command));
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -132,7 +132,7 @@ async fn a_remaining_learner_becomes_the_only_voter() {
     stop_all(&mut cluster).await;
     force(&mut cluster, 2).await;
     cluster.raft(2).propose(command(1)).await.unwrap();
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -39,7 +39,7 @@ async fn a_cluster_grows_from_one_member_to_three() {
     // The cluster no longer needs the first member.
     cluster.stop(1).await.unwrap();
     with_timeout("response", cluster.raft(2).propose(command(4))).await.unwrap();
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -58,7 +58,7 @@ async fn an_unreachable_learner_is_not_promoted() {
     assert_eq!(raft.add_learner(MemberId(4), node(4)).await, Err(ChangeError::Exists(MemberId(4))));
     raft.remove(MemberId(4)).await.unwrap();
     assert_eq!(raft.add_learner(MemberId(4), node(4)).await, Err(ChangeError::Removed(MemberId(4))));
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -70,7 +70,7 @@ async fn a_members_name_and_urls_can_change() {
     let endless = crate::Node { name: "n".repeat(5_000), ..node(2) };
     assert!(matches!(cluster.raft(3).update(MemberId(2), endless).await, Err(ChangeError::Invalid(_))));
     cluster.raft(1).propose(command(0)).await.unwrap();
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -90,11 +90,11 @@ async fn no_two_members_have_one_name() {
     raft.remove(MemberId(4)).await.unwrap();
     raft.update(MemberId(5), node(4)).await.unwrap();
     assert_eq!(raft.members().last().map(|member| member.node.clone()), Some(node(4)));
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_member_stops_for_good() {
+async fn a_removed_member_stops_permanently() {
     let mut cluster = Cluster::with_members(3).await;
     let follower = cluster.follower().await;
     let left: Vec<u64> = (1..=3).filter(|member| *member != follower).collect();
@@ -111,7 +111,7 @@ async fn a_removed_member_stops_for_good() {
         Err(error) => error,
     };
     assert!(matches!(fatal, RaftError::Removed), "{fatal}");
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -123,7 +123,7 @@ async fn the_leader_transfers_leadership_before_it_is_removed() {
     let left: Vec<u64> = (1..=3).filter(|member| *member != leader).collect();
     assert!(left.contains(&cluster.leader_among(&left).await));
     cluster.raft(left[0]).propose(command(0)).await.unwrap();
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,7 +147,7 @@ async fn a_voter_that_is_needed_for_a_quorum_is_not_removed() {
     assert_eq!(with_timeout("rejection", refused).await, Err(ChangeError::WouldLoseQuorum));
     raft.remove(MemberId(followers[0])).await.unwrap();
     raft.propose(command(0)).await.unwrap();
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 /// Appends the first half of a change of voters, and leaves it unfinished.
@@ -173,7 +173,7 @@ async fn an_unfinished_change_of_voters_is_completed() {
     begin_voter_change(&cluster, leader, [&before, &after]).await;
     one_set_of_voters(&cluster, &after, &after).await;
     cluster.raft(4).propose(command(0)).await.unwrap();
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 /// A leader completes an unfinished change after a quarter of an election timeout. It must crash before that.
@@ -216,7 +216,7 @@ async fn the_next_leader_completes_an_addition_after_a_crash() {
     let (before, after) = (BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2, 3, 4]));
     cluster.wait_for_agreement(&[1, 2, 3, 4], 0).await;
     crash_during_voter_change(&mut cluster, &before, |_| after.clone()).await;
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -229,7 +229,7 @@ async fn the_next_leader_completes_a_removal_after_a_crash() {
         BTreeSet::from([1, 2, 3, 4].map(|member| if member == removed { leader } else { member }))
     };
     crash_during_voter_change(&mut cluster, &before, after).await;
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -252,7 +252,7 @@ async fn a_voter_that_lost_its_disk_is_refused() {
                 cluster.stop(wiped).await.unwrap_err();
                 fatal
             }
-            // It heard of it during its start.
+            // It was notified during startup.
             Err(error) => error,
         };
         assert!(matches!(fatal, RaftError::LostData { .. }), "{fatal}");
@@ -264,5 +264,5 @@ async fn a_voter_that_lost_its_disk_is_refused() {
         cluster.start(wiped).await;
         with_timeout("read", cluster.raft(wiped).read_barrier()).await.unwrap();
     }
-    cluster.end().await;
+    cluster.shutdown().await;
 }

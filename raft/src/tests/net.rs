@@ -36,7 +36,7 @@ struct Rules {
     delay: Duration,
     /// Connections that carry snapshots break after this many bytes.
     checkpoint_bytes_max: Option<u64>,
-    /// How many times each member stopped. Its connections end with it.
+    /// How many times each member stopped. Its connections close with it.
     generation: BTreeMap<u64, u64>,
 }
 
@@ -108,7 +108,7 @@ impl Net {
         tokio::spawn(async move { drop(serving.await) })
     }
 
-    /// Ends all connections of the member, as if its process had exited.
+    /// Closes all connections of the member, as if its process had exited.
     pub(super) fn close(&self, member: u64) {
         self.0.listeners.lock().remove(&member);
         self.0.rules.send_modify(|rules| *rules.generation.entry(member).or_default() += 1);
@@ -120,7 +120,7 @@ impl Net {
     }
 
     async fn connect(self, from: u64, to: u64, class: ConnectionClass) -> io::Result<TokioIo<DuplexStream>> {
-        // Read before the listener, so that a member that stops from now on ends this connection.
+        // Read before the listener, so that a member that stops from now on closes this connection.
         let generation = self.0.rules.borrow().generation((from, to));
         let refused = || {
             self.0.refused.fetch_add(1, Ordering::Relaxed);

@@ -43,7 +43,7 @@ async fn members_know_which_release_each_other_runs() {
         let known = cluster.raft(member).progress().into_iter().map(|other| (other.member.0, other.release));
         assert!(known.eq(others.map(|(other, release)| (other, Some(release)))), "member {member}");
     }
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -54,7 +54,7 @@ async fn follower_reads_work_whichever_release_leads() {
         for _ in 0..3 {
             with_timeout("index", follower.read_barrier()).await.unwrap();
         }
-        cluster.end().await;
+        cluster.shutdown().await;
     }
 }
 
@@ -82,7 +82,7 @@ async fn a_member_older_than_the_clusters_version_is_refused() {
     cluster.start(4).await;
     let error = fatal(&cluster.raft(4)).await;
     assert!(matches!(error, RaftError::TooOld { release: FIRST, version: THIS }), "{error}");
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -99,7 +99,7 @@ async fn a_member_too_new_for_the_clusters_version_stops() {
     };
     assert!(matches!(error, RaftError::TooNew { version: FIRST, .. }), "{error}");
     assert!(error.to_string().contains(&format!("upgrade all members to {THIS} first")), "{error}");
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 fn in_a_later_format(mut record: Vec<u8>) -> Bytes {
@@ -172,5 +172,5 @@ async fn an_entry_in_a_newer_format_stops_the_follower() {
     PeerClient::new(channel).beat(request).await.unwrap_err();
     let error = fatal(&cluster.raft(follower)).await;
     assert!(matches!(&error, RaftError::NewerFormat { what, .. } if what == "the leader's entry"), "{error}");
-    cluster.end().await;
+    cluster.shutdown().await;
 }

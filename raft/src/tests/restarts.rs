@@ -59,7 +59,7 @@ async fn appended_entries_are_applied_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_that_panics_stops_the_member() {
+async fn a_state_machine_that_panics_stops_the_member() {
     struct Panics;
     impl crate::StateMachine for Panics {
         type Response = ();
@@ -128,7 +128,7 @@ fn run_and_kill(dir: &Path, round: usize) -> Vec<String> {
         }
     }
     child.wait().unwrap();
-    assert!(acknowledged.len() >= 500, "the member ended by itself after {}", acknowledged.len());
+    assert!(acknowledged.len() >= 500, "the member exited by itself after {}", acknowledged.len());
     acknowledged
 }
 

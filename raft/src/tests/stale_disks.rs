@@ -35,8 +35,8 @@ async fn start_and_wait_until_known(cluster: &mut Cluster, member: u64) {
         known.iter().find(|(id, _)| *id == member).map(|(_, known)| known.disk.starts)
     };
     let all: Vec<u64> = cluster.members.keys().copied().collect();
-    let met = || all.iter().all(|id| starts(cluster.raft(*id)) == starts(cluster.raft(member)));
-    cluster.until("all members to know the start", || met().then_some(())).await;
+    let is_known = || all.iter().all(|id| starts(cluster.raft(*id)) == starts(cluster.raft(member)));
+    cluster.until("all members to know the start", || is_known().then_some(())).await;
 }
 
 async fn restart(cluster: &mut Cluster, member: u64) {
@@ -49,7 +49,7 @@ fn others(member: u64) -> [u64; 2] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_on_an_older_copy_of_its_disk_is_refused_for_good() {
+async fn a_member_on_an_older_copy_of_its_disk_is_refused_permanently() {
     let mut cluster = Cluster::with_members(3).await;
     let member = cluster.follower().await;
     let [left, _] = others(member);
@@ -74,7 +74,7 @@ async fn a_member_on_an_older_copy_of_its_disk_is_refused_for_good() {
         start_and_wait_until_known(&mut cluster, member).await;
         with_timeout("read", cluster.raft(member).read_barrier()).await.unwrap();
     }
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 /// By then the copy was started as many times as the member itself.
@@ -97,7 +97,7 @@ async fn a_copy_that_was_started_several_times_in_isolation_is_refused() {
     cluster.net.heal();
     let reason = refused(&mut cluster, member, copy).await;
     assert!(reason.contains("had another start"), "{reason}");
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,10 +122,10 @@ async fn a_copy_made_while_the_member_ran_is_refused() {
     cluster.disks.insert(member, right);
     cluster.start(member).await;
     cluster.wait_for_agreement(&[1, 2, 3], 21).await;
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
-/// The leader that received the acknowledgements is gone. Another member has heard of them, and has restarted since.
+/// The leader that received the acknowledgements is gone. Another member has learned of them, and has restarted since.
 #[tokio::test(flavor = "multi_thread")]
 async fn other_members_remember_the_entries_that_a_member_had() {
     let mut cluster = Cluster::with_members(3).await;
@@ -149,7 +149,7 @@ async fn other_members_remember_the_entries_that_a_member_had() {
     assert!(reason.contains("its log ended at"), "{reason}");
     cluster.start(leader).await;
     cluster.wait_for_agreement(&[leader, other], 20).await;
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -177,7 +177,7 @@ async fn an_older_copy_loses_no_acknowledged_write() {
     cluster.start(one).await;
     cluster.leader().await;
     assert_eq!(cluster.wait_for_agreement(&[one, down], 1).await, [command(1)]);
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -190,7 +190,7 @@ async fn a_member_that_lost_acknowledged_entries_stops() {
     assert!(matches!(&fatal, RaftError::LostData { reason } if reason.contains("lost entries")), "{fatal}");
     drop(cluster.stop(member).await);
     cluster.raft(leader).propose(command(0)).await.unwrap();
-    cluster.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -216,5 +216,5 @@ async fn a_copy_started_beside_the_running_member_is_refused() {
     // The other members still accept the original member, also after a restart.
     let member = cluster.follower().await;
     restart(&mut cluster, member).await;
-    cluster.end().await;
+    cluster.shutdown().await;
 }

@@ -1,4 +1,4 @@
-//! What a member needs to authenticate users: tokens, passwords, certificates.
+//! Authentication of users: tokens, passwords, certificates.
 
 use std::sync::Arc;
 

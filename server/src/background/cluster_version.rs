@@ -1,8 +1,8 @@
 //! Raises the cluster's version once all members run a later release.
 //!
-//! - The version rises only while all members, learners too, are connected to the leader and have said which release
-//!   they run.
-//! - It never decreases: data that was written under it may stay for good. A member that is older takes no part (see
+//! - The version rises only while all members, learners too, are connected to the leader and have reported their
+//!   release.
+//! - It never decreases: data that was written under it may stay permanently. An older member is refused (see
 //!   [`raft::RaftError::TooOld`]).
 
 use std::{sync::Arc, time::Duration};

@@ -1,4 +1,4 @@
-//! What a member does by itself, without a request: one task a file.
+//! The background tasks of a member, one per file.
 //!
 //! - Most tasks run on every member and act only while their member leads.
 //! - Each task is supervised, and dropped when the member stops.

@@ -79,7 +79,7 @@ pub struct Config {
     pub advertise_peer_urls: Vec<String>,
     /// What to do if the data directory is empty. Default: form a cluster with a single member.
     pub initial_cluster: InitialCluster,
-    /// Continue as the only member after the cluster has lost its quorum for good. Default no.
+    /// Continue as the only member after the cluster has lost its quorum permanently. Default no.
     pub force_new_cluster: bool,
     /// Certificates for members that an operator provides. Default none: the cluster's own CA issues them, if it
     /// has one.

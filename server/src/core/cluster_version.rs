@@ -17,7 +17,7 @@ use crate::{
 pub(crate) struct MemberRelease {
     pub(crate) id: MemberId,
     pub(crate) name: String,
-    /// What the member reported last; `None` if this member has not heard from it since it started.
+    /// What the member reported last; `None` if this member has had no contact with it since it started.
     pub(crate) release: Option<Release>,
     /// It is this member, or it responded to the last heartbeat.
     pub(crate) is_connected: bool,

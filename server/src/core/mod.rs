@@ -1,4 +1,4 @@
-//! What all services of a member share: proposing commands, confirming reads, authentication, response headers.
+//! Shared by all services of a member: proposing commands, confirming reads, authentication, response headers.
 
 pub(crate) mod authenticate;
 pub(crate) mod batch_wakeups;

@@ -31,7 +31,7 @@ impl Core {
         store::validate(command, limits).map_err(|rejection| refused(&rejection))?;
         self.check_mesh_keys(command, caller)?;
         self.check_space(command, caller).await?;
-        let actor = if Bug::AuthorizedBeforeApply.is_planted() {
+        let actor = if Bug::AuthorizedBeforeApply.is_injected() {
             self.authorize_early(command, caller)?
         } else {
             caller.actor()
@@ -53,7 +53,7 @@ impl Core {
         }
     }
 
-    /// A planted bug: checks permissions of puts and deletes before the log instead of when they are applied.
+    /// An injected bug: checks permissions of puts and deletes before the log instead of when they are applied.
     fn authorize_early(&self, command: &Command, caller: &Caller) -> Result<Actor, Status> {
         let actor = caller.actor();
         let keys = match command {

@@ -112,7 +112,7 @@ impl InMemory {
         let encoded = command.encode_as(&Actor::Anonymous);
         self.limits.size(&encoded).map_err(|rejection| refused(&rejection))?;
         let decoded = Entry::decode(&encoded).expect("what was encoded is decoded");
-        assert_eq!(decoded.command, *command, "a command survives the log");
+        assert_eq!(decoded.command, *command, "a command round-trips");
         let mut batch = Batch::new();
         let response = self.store.apply(&mut batch, decoded).expect("memory does not fail");
         self.engine.write(batch, Durability::Buffered).expect("memory does not fail");

@@ -73,7 +73,7 @@ fn restored(path: &Path) {
         let Ok(loaded) = load_snapshot(&source, &engine, bump, |_| {}) else { continue };
         let (_store, view) = Store::open(engine.clone(), Limits::default()).expect("what was loaded opens");
         assert_eq!(view.revision(), loaded.revision);
-        view.range(&Range::new(KeyRange::all())).expect("the present is read");
+        view.range(&Range::new(KeyRange::all())).expect("the latest revision is readable");
         let history = runtime.block_on(view.complete_history(None));
         history.hash_keys().expect("history is read");
         let pinned = engine.snapshot();

@@ -1,7 +1,7 @@
 //! Authenticates and authorizes every gRPC call.
 //!
 //! - Every service for clients is behind this check, because only [`AccessControl`] makes the list of services.
-//! - While authentication is disabled, the check costs one look at that flag.
+//! - While authentication is disabled, the check costs one read of that flag.
 
 use std::{
     convert::Infallible,

@@ -1,4 +1,4 @@
-//! What every gRPC call passes before its service: counters, deadline, access control, and the check for a leader.
+//! The middleware in front of every gRPC service: counters, deadline, access control, and the check for a leader.
 
 pub(crate) mod access_control;
 pub(crate) mod require_leader;

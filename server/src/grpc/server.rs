@@ -1,4 +1,4 @@
-//! Where gRPC calls come in.
+//! The entry point of gRPC calls.
 //!
 //! - Every call is counted, and ends at the deadline that its client set.
 
@@ -32,7 +32,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct GrpcService {
     routes: Routes,
-    /// Looked at before `routes`, since most calls are for it.
+    /// Checked before `routes`, since most calls are for it.
     kv: Option<Authorized<KvFastPath>>,
     calls: Arc<Calls>,
     counters: Arc<Counters>,
@@ -180,7 +180,7 @@ impl ResponseBody {
                 ready!(poll_timer(&mut self.timer, cx));
                 None
             }
-            // A busy stream always has a frame, so the deadline must be looked at here, too.
+            // A busy stream always has a frame, so the deadline must be checked here, too.
             Poll::Ready(Some(Ok(frame))) if frame.is_data() && self.has_begun => {
                 Some(frame).filter(|_| !self.timer.as_ref().is_some_and(Timer::has_passed))
             }

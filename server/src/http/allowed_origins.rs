@@ -82,7 +82,7 @@ fn host_and_port<B>(request: &Request<B>) -> &str {
     request.uri().authority().map(http::uri::Authority::as_str).or(header).unwrap_or_default()
 }
 
-/// Whether the page came from the server that it asks now.
+/// Whether the page came from the server that it calls now.
 fn is_own_origin<B>(origin: &HeaderValue, request: &Request<B>, secure: bool) -> bool {
     let scheme = if secure { "https" } else { "http" };
     origin.as_bytes().eq_ignore_ascii_case(format!("{scheme}://{}", host_and_port(request)).as_bytes())

@@ -48,7 +48,7 @@ pub enum HttpEndpoints {
     HealthAndMetrics,
 }
 
-/// More paths, for people with a browser.
+/// Additional paths that serve a web UI.
 pub trait WebSite: fmt::Debug + Send + Sync {
     /// Whether the site has this path.
     fn has(&self, path: &str) -> bool;

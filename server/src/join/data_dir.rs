@@ -232,7 +232,7 @@ mod tests {
         let file = data.join(NONCE_FILE);
         assert_eq!(fs::metadata(&file).expect("kept").permissions().mode() & 0o777, 0o600);
         fs::write(&file, &nonce[1..]).expect("cut short");
-        assert_ne!(join_nonce(&data).expect("begun anew"), nonce);
+        assert_ne!(join_nonce(&data).expect("a new attempt"), nonce);
         create_joined_member(&data, "b", &[], &response).expect("prepared");
         assert!(!file.exists());
         assert!(matches!(join_nonce(&data).expect_err("it is taken"), JoinError::Taken { .. }));

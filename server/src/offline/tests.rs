@@ -45,13 +45,13 @@ prop_compose! {
 
 proptest! {
     #[test]
-    fn a_write_survives_the_snapshot_format(key_write in key_write()) {
+    fn a_write_round_trips_through_a_snapshot(key_write in key_write()) {
         let (key, value) = entry(key_write.clone());
         prop_assert_eq!(read_entry(&key, &value), Ok(Entry::Write(key_write)));
     }
 
     #[test]
-    fn a_lease_survives_the_snapshot_format(id in any::<i64>().prop_filter_map("0 is none", LeaseId::new), ttl in 0..9_000_000_000_u64, left in 1..20_u64) {
+    fn a_lease_round_trips_through_a_snapshot(id in any::<i64>().prop_filter_map("0 is none", LeaseId::new), ttl in 0..9_000_000_000_u64, left in 1..20_u64) {
         let (ttl, left) = (Duration::from_secs(ttl), Duration::from_secs(left));
         let lease = Lease { id, ttl, remaining: Some(left).filter(|left| *left < ttl) };
         let (key, value) = lease_entry(lease);
@@ -66,7 +66,7 @@ proptest! {
 }
 
 #[test]
-fn an_alarm_survives_the_snapshot_format() {
+fn an_alarm_round_trips_through_a_snapshot() {
     for kind in [AlarmKind::NoSpace, AlarmKind::Corrupt] {
         let alarm = Alarm { kind, member: u64::MAX };
         assert_eq!(read_alarm(&alarm_key(alarm)), Some(alarm));

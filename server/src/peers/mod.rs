@@ -3,7 +3,7 @@
 //! Owns: the certificates of members, connections to them, and the check that a client of the peer port is one.
 //!
 //! - The peer port accepts only mTLS. A client without a member's certificate fails in the handshake.
-//! - A member can speak only for itself: its certificate names it, and its messages must match.
+//! - A member cannot impersonate another: its certificate names it, and its messages must match.
 
 pub(crate) mod certificates;
 pub(crate) mod connections;

@@ -51,7 +51,7 @@ struct LockWaiter {
 }
 
 impl LockWaiter {
-    /// Returns when the lock is held. Gives up the place in the queue if the client disconnects before.
+    /// Returns when the lock is held. Leaves the queue if the client disconnects before.
     async fn hold(self) -> Result<ResponseHeader, Status> {
         let (held, outcome) = oneshot::channel();
         let core = self.session.core();
@@ -95,7 +95,7 @@ impl LockWaiter {
         Ok(if is_first { QueuePosition::First(outcome.header) } else { QueuePosition::Behind { created } })
     }
 
-    /// Waits for the earlier clients, then checks that its own key still exists. etcd forgot this check once
+    /// Waits for the earlier clients, then checks that its own key still exists. etcd once lacked this check
     /// (etcd-io/etcd#11456, found by Jepsen).
     async fn wait(&self, created: i64) -> Result<ResponseHeader, Status> {
         let waited = async {
@@ -121,7 +121,7 @@ impl LockWaiter {
     }
 }
 
-/// A client's place in the queue.
+/// A client's position in the queue.
 enum QueuePosition {
     First(ResponseHeader),
     Behind {

@@ -3,7 +3,7 @@
 //! Source: RFC 2782; etcd `client/pkg/srv`, which defines the names of the services.
 //!
 //! - All members must get the same list. A member is named by its address until it announces its own name.
-//! - Only a member with an empty data directory looks there.
+//! - Only a member with an empty data directory queries DNS.
 
 use hickory_resolver::{
     ResolverBuilder, TokioResolver,

@@ -1,4 +1,4 @@
-//! From a configuration and a data directory to everything that a member needs to run.
+//! Member startup: opens everything that a member needs, from its configuration and data directory.
 
 pub(crate) mod dns_discovery;
 pub(crate) mod formation;

@@ -39,7 +39,7 @@ impl Proposal {
         Self::with_prefix(STORE, &[], &command.encode_as(actor), command.since())
     }
 
-    /// The same, but applied only in `term`. A leader's decisions by its own clock are void once another member leads.
+    /// The same, but applied only in `term`. A leader's time-based decisions are discarded after a leader change.
     pub(crate) fn store_in_term(command: &store::Command, actor: &Actor, term: u64) -> Self {
         Self::with_prefix(STORE_IN_TERM, &term.to_be_bytes(), &command.encode_as(actor), command.since())
     }

@@ -208,7 +208,7 @@ impl raft::StateMachine for StateMachine {
         let mut batch = Batch::new();
         let mut results = Vec::with_capacity(entries.len());
         for entry in entries {
-            if Bug::AppliedTwice.is_planted() && entry.index % 7 == 0 {
+            if Bug::AppliedTwice.is_injected() && entry.index % 7 == 0 {
                 for command in &entry.commands {
                     self.run(&mut batch, (entry.index, entry.term), command)?;
                 }
@@ -217,7 +217,7 @@ impl raft::StateMachine for StateMachine {
             results.push(entry.commands.iter().map(run).collect::<Result<Vec<_>, _>>()?);
         }
         let started = Instant::now();
-        if Bug::AppliedIndexNotAtomic.is_planted() {
+        if Bug::AppliedIndexNotAtomic.is_injected() {
             self.state.write(std::mem::take(&mut batch), Durability::Buffered).map_err(MachineError::new)?;
         }
         batch.put(RAFT, RECORD, record);
@@ -241,7 +241,7 @@ impl raft::StateMachine for StateMachine {
     fn sync(&self) -> impl Future<Output = Result<(), MachineError>> + Send + 'static {
         let (state, execution_mode) = (self.state.clone(), self.state.execution_mode());
         async move {
-            if Bug::StateNotSynced.is_planted() {
+            if Bug::StateNotSynced.is_injected() {
                 return Ok(());
             }
             execution_mode

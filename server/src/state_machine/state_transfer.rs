@@ -1,5 +1,5 @@
 //! Raft's `InstallSnapshot`: sends the state to a member that is too far behind the log, and receives it there. The snapshot is a
-//! RocksDB checkpoint, and has that name here to tell it from the snapshot files of `meshstore snapshot`.
+//! RocksDB checkpoint, and has that name here to distinguish it from the snapshot files of `meshstore snapshot`.
 //!
 //! - Store, ledger and raft's record are in one database, so the copy is consistent.
 

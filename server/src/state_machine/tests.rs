@@ -17,7 +17,7 @@ use crate::{
     storage::data_dir::open_state,
 };
 
-/// A state machine and its surroundings.
+/// A state machine and its dependencies.
 struct Fixture {
     dir: TempDir,
     machine: StateMachine,

@@ -1,4 +1,4 @@
-//! The member's disk: where things are in the data directory, how much space is left, and what to do about corruption.
+//! The member's disk: the layout of the data directory, free space, and the handling of corruption.
 
 pub(crate) mod ca_keys;
 pub(crate) mod corruption;

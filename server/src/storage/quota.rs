@@ -2,9 +2,9 @@
 //!
 //! - Writes are admitted by a cheap estimate. Only when the estimate reaches the limit is the space measured.
 //! - There are two limits: the quota, which counts live data, and the disk, which other programs fill, too. Beyond a
-//!   limit nothing may grow, but deletes and reads go on.
+//!   limit nothing may grow, but deletes and reads continue.
 //! - Space is reclaimed automatically: the database is rewritten without its compacted history when that is worth it,
-//!   and at once when space runs out. Reads and writes go on meanwhile.
+//!   and at once when space runs out. Reads and writes continue meanwhile.
 
 use std::{
     path::PathBuf,

@@ -141,8 +141,8 @@ mod tests {
             let seconds = [3600.0, 60.0, 1.0, 1e-3, 1e-6, 1e-9][unit];
             let text = format!("{amount}{}", ["H", "M", "S", "m", "u", "n"][unit]);
             let read = timeout(text.as_bytes()).map(|timeout| timeout.as_secs_f64());
-            let meant = f64::from(amount) * seconds;
-            prop_assert!(read.is_some_and(|read| (read - meant).abs() <= meant * 1e-9), "{text}");
+            let expected = f64::from(amount) * seconds;
+            prop_assert!(read.is_some_and(|read| (read - expected).abs() <= expected * 1e-9), "{text}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! How requests and responses look in gRPC: converted messages, errors as statuses, deadlines, versions.
+//! The gRPC wire format of requests and responses: converted messages, errors as statuses, deadlines, versions.
 
 pub(crate) mod convert;
 pub(crate) mod deadline;

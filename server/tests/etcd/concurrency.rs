@@ -236,7 +236,7 @@ async fn an_observer_gets_every_leader_and_proclamation() {
 
 async fn next_of(observed: &mut tonic::Streaming<proto::v3electionpb::LeaderResponse>) -> String {
     let leader =
-        timeout(TIMEOUT, observed.message()).await.expect("notified in time").expect("no error").expect("goes on");
+        timeout(TIMEOUT, observed.message()).await.expect("notified in time").expect("no error").expect("continues");
     let kv = leader.kv.expect("a key");
     assert!(leader.header.expect("a header").revision >= kv.mod_revision);
     String::from_utf8_lossy(&kv.value).into_owned()

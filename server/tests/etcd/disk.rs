@@ -1,4 +1,4 @@
-//! Full and damaged disks. The member never loses acknowledged data, and says what is wrong.
+//! Full and damaged disks. The member never loses acknowledged data, and reports what is wrong.
 
 use std::{
     fs::{self, File},
@@ -113,14 +113,14 @@ async fn a_full_disk_refuses_writes_but_not_reads_and_deletes() {
     assert!(written > 20, "{written}");
     assert_eq!(alarms(&member, AlarmAction::Get).await, [AlarmType::Nospace]);
     for number in 0..written {
-        assert_eq!(get(&member, &format!("k{number}")).await.expect("reads go on"), Some(value(number)));
+        assert_eq!(get(&member, &format!("k{number}")).await.expect("reads continue"), Some(value(number)));
     }
 
     let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
-    let deleted = kv(&member).delete_range(all).await.expect("deletes go on").into_inner();
+    let deleted = kv(&member).delete_range(all).await.expect("deletes continue").into_inner();
     assert_eq!(deleted.deleted, i64::try_from(written).expect("few"));
     let revision = deleted.header.expect("one").revision;
-    kv(&member).compact(pb::CompactionRequest { revision, physical: true }).await.expect("compaction goes on");
+    kv(&member).compact(pb::CompactionRequest { revision, physical: true }).await.expect("compaction continues");
     fs::remove_file(filler_file).expect("removed");
     with_timeout("there is space again", async {
         loop {
@@ -160,7 +160,7 @@ async fn a_member_stops_on_a_completely_full_disk_without_losing_data() {
         }
     })
     .await;
-    let fatal = with_timeout("the member says why it stops", member.fatal()).await;
+    let fatal = with_timeout("the member reports why it stops", member.fatal()).await;
     let text = format!("{fatal} {fatal:?}");
     assert!(text.contains("No space left on device"), "{failure}: {text}");
     let _stopped_before = member.shutdown().await.is_err();
@@ -227,7 +227,7 @@ async fn a_member_with_a_damaged_disk_does_not_start_and_gives_advice() {
     let error = start(dir.path().join("data")).await.expect_err("it is damaged");
     expect_advice(&error, &file);
     flip(&file, 200);
-    start(dir.path().join("data")).await.expect("it is whole again").shutdown().await.expect("it stops");
+    start(dir.path().join("data")).await.expect("it is intact again").shutdown().await.expect("it stops");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -256,7 +256,7 @@ async fn a_read_of_damaged_data_stops_the_member() {
         let bytes = bytes_of(&table);
         (0..bytes / 4096).for_each(|page| flip(&table, page * 4096 + 100));
     }
-    with_timeout("a read meets the damage", async {
+    with_timeout("a read hits the corruption", async {
         for number in (0..200).cycle() {
             if get(&member, &format!("n{number:03}")).await.is_err() {
                 break;
@@ -265,7 +265,7 @@ async fn a_read_of_damaged_data_stops_the_member() {
         }
     })
     .await;
-    let fatal = with_timeout("the member says why it stops", member.fatal()).await;
+    let fatal = with_timeout("the member reports why it stops", member.fatal()).await;
     assert!(matches!(fatal, ServerError::Damaged(_)), "{fatal}");
     assert!(fatal.to_string().contains(".sst") && fatal.to_string().contains("meshstore cluster replace"), "{fatal}");
     let _stopped_before = member.shutdown().await.is_err();

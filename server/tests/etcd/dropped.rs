@@ -7,7 +7,7 @@ use proto::etcdserverpb::{self as pb, kv_client::KvClient};
 
 /// The data directory for the child process.
 const DATA: &str = "MESHSTORE_TEST_DROPPED";
-/// The end of the process races with the member's threads.
+/// The exit of the process races with the member's threads.
 const TRIES: usize = 12;
 
 #[test]

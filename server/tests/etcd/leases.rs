@@ -13,7 +13,7 @@ use tonic::service::Routes;
 
 const LEASES: i64 = 5000;
 const TTL: Duration = Duration::from_secs(5);
-/// Most time for each wait. How punctually leases expire is measured in `benches/scale`.
+/// Most time for each wait. The accuracy of lease expiry is measured in `benches/scale`.
 const DEADLINE: Duration = Duration::from_mins(2);
 
 async fn start() -> (TempDir, Member) {
@@ -49,7 +49,7 @@ async fn thousands_of_leases_expire_together_and_none_early() {
     requests.send(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await.expect("open");
     let watch = WatchClient::new(member.routes()).watch(ReceiverStream::new(stream)).await;
     let mut deleted = watch.expect("watched").into_inner();
-    assert!(deleted.next().await.expect("goes on").expect("no error").created);
+    assert!(deleted.next().await.expect("continues").expect("no error").created);
 
     let mut grants = JoinSet::new();
     let before = Instant::now();
@@ -59,7 +59,7 @@ async fn thousands_of_leases_expire_together_and_none_early() {
     grants.join_all().await;
     let mut seen = 0;
     while seen < LEASES {
-        let events = timeout(DEADLINE, deleted.next()).await.expect("in time").expect("goes on").expect("no error");
+        let events = timeout(DEADLINE, deleted.next()).await.expect("in time").expect("continues").expect("no error");
         assert!(before.elapsed() >= TTL, "a lease expired early");
         seen += i64::try_from(events.events.len()).expect("few");
     }
@@ -141,9 +141,9 @@ async fn a_large_lease_is_revoked_in_one_revision_while_others_write() {
     requests.send(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await.expect("open");
     let watch = WatchClient::new(member.routes()).max_decoding_message_size(usize::MAX);
     let mut history = watch.clone().watch(ReceiverStream::new(stream)).await.expect("watched").into_inner();
-    assert!(history.next().await.expect("goes on").expect("no error").created);
+    assert!(history.next().await.expect("continues").expect("no error").created);
     let deleted =
-        timeout(Duration::from_mins(1), history.next()).await.expect("in time").expect("goes on").expect("no error");
+        timeout(Duration::from_mins(1), history.next()).await.expect("in time").expect("continues").expect("no error");
     assert_eq!(deleted.events.len(), usize::try_from(KEYS).expect("positive"));
     assert!(deleted.events.iter().all(|event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision == revoked)));
     member.shutdown().await.expect("stopped");

@@ -54,7 +54,7 @@ async fn a_long_response_is_one_message_in_several_frames() {
     server.put("k", "new").await;
     let request = pb::RangeRequest { revision, ..all() };
     let (mut bytes, most, trailers) = drained(call(&server, &request).await).await;
-    assert!(most < bytes.len() / 2, "{most} of {} bytes came at once", bytes.len());
+    assert!(most < bytes.len() / 2, "{most} of {} bytes arrived at once", bytes.len());
     assert_eq!(trailers["grpc-status"], "0");
     assert_eq!((bytes.get_u8(), bytes.get_u32() as usize), (0, bytes.len()));
     let mut response = pb::RangeResponse::decode(bytes).expect("a message");
@@ -82,7 +82,7 @@ async fn a_long_response_can_be_sorted() {
     for limit in [0, 60] {
         let request = pb::RangeRequest { limit, ..newest.clone() };
         let (mut bytes, most, _) = drained(call(&server, &request).await).await;
-        assert!(most <= 2 * bytes_max, "{most} of {} bytes came at once", bytes.len());
+        assert!(most <= 2 * bytes_max, "{most} of {} bytes arrived at once", bytes.len());
         bytes.advance(PREFIX_BYTES);
         let response = pb::RangeResponse::decode(bytes).expect("a message");
         let keys: Vec<_> = response.kvs.iter().map(|kv| &kv.key[..]).collect();

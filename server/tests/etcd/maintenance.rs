@@ -58,9 +58,9 @@ impl Server {
     async fn delete_all_and_compact(&self) {
         let all = pb::DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
         let revision =
-            self.kv().delete_range(all).await.expect("deletes go on").into_inner().header.expect("one").revision;
+            self.kv().delete_range(all).await.expect("deletes continue").into_inner().header.expect("one").revision;
         let compaction = pb::CompactionRequest { revision, physical: true };
-        self.kv().compact(compaction).await.expect("compaction goes on");
+        self.kv().compact(compaction).await.expect("compaction continues");
     }
 }
 

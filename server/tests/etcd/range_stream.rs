@@ -113,7 +113,7 @@ async fn all_pages_have_one_revision_even_if_it_is_compacted() {
     stream.message().await.expect("a page").expect("a page");
     server.kv().compact(pb::CompactionRequest { revision: revision + 2, physical: false }).await.expect("compacted");
     let mut last = None;
-    while let Some(page) = stream.message().await.expect("it goes on") {
+    while let Some(page) = stream.message().await.expect("it continues") {
         last = page.range_response;
     }
     assert_eq!(last.map(|last| last.count), Some(KEYS.into()));

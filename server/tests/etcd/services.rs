@@ -174,7 +174,7 @@ async fn watch(
 }
 
 async fn next(stream: &mut Streaming<pb::WatchResponse>) -> pb::WatchResponse {
-    stream.next().await.expect("the stream goes on").expect("no error")
+    stream.next().await.expect("the stream continues").expect("no error")
 }
 
 #[tokio::test]

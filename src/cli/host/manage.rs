@@ -48,7 +48,7 @@ pub(crate) struct DrainArgs {
 
 /// Removes a host: revokes its certificate and those of its programs, and deletes its grants
 ///
-/// The same services on other hosts are not affected. To come back, the host needs a new invitation.
+/// The same services on other hosts are not affected. To rejoin, the host needs a new invitation.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore host remove vm-1
@@ -56,7 +56,7 @@ pub(crate) struct DrainArgs {
 pub(crate) struct RemoveArgs {
     /// Name of the host
     host: String,
-    /// Why. The ledger records it, with your name
+    /// The reason. The ledger records it, with your name
     #[arg(long, value_name = "TEXT", default_value = "host was removed")]
     reason: String,
     /// Output format

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_meta_page_is_read_as_it_was_written_and_no_bit_of_it_may_change() {
+    fn a_meta_page_round_trips_and_any_bit_flip_is_detected() {
         let meta = Meta { page_bytes: 4096, root: 7, freelist: 8, pages: 9, transaction: 3 };
         let bytes = meta.encode();
         assert_eq!(Meta::decode(&bytes), Some(meta));

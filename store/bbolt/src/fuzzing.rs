@@ -49,7 +49,7 @@ pub fn file(bytes: &[u8]) {
 }
 
 /// Reads a valid file after changing it as `bytes` says. Each change is four bytes: a page, a position in it, and the
-/// new value. The checksums of the meta pages are corrected, so that the reader goes on.
+/// new value. The checksums of the meta pages are corrected, so that the reader continues.
 pub fn damaged(bytes: &[u8]) {
     let mut damaged = SAMPLE.clone();
     let pages = damaged.len() / PAGE_BYTES;

@@ -1,4 +1,4 @@
-//! Written files can be read, and damaged files do no harm.
+//! Written files can be read, and corrupt files cause no panic.
 
 use std::{collections::BTreeMap, io::Cursor};
 
@@ -56,7 +56,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn a_file_is_read_as_it_was_written(buckets in any_buckets()) {
+    fn a_file_round_trips(buckets in any_buckets()) {
         let file = write(&buckets);
         prop_assert_eq!(&read(&file).expect("whole"), &buckets);
         let summary = check(&file[..]).expect("whole");
@@ -107,7 +107,7 @@ fn the_newer_meta_page_counts_and_one_is_enough() {
     for meta in [0, 1] {
         let mut damaged = file.clone();
         damaged[meta * format::PAGE_BYTES + 60] ^= 1;
-        assert_eq!(read(&damaged).expect("the other one is whole"), expected);
+        assert_eq!(read(&damaged).expect("the other one is intact"), expected);
         damaged[(1 - meta) * format::PAGE_BYTES + 60] ^= 1;
         assert!(matches!(read(&damaged), Err(Error::NotADatabase)));
     }

@@ -333,7 +333,7 @@ impl Writer {
         Ok(Some(rows))
     }
 
-    /// Hands the oldest segment to the remover.
+    /// Passes the oldest segment to the remover.
     fn remove_oldest(&mut self) -> Result<(), EngineError> {
         let Some(oldest) = self.segments.pop_front() else { return Ok(()) };
         self.remover.remove(oldest.segment)

@@ -10,7 +10,7 @@
 //! - Corrupt data is an error that names the file, at opening or at reading. Only an incomplete last write, which was
 //!   never acknowledged, is truncated.
 //! - A [`Checkpoint`] is the content at one point in time. A received checkpoint replaces the engine of its
-//!   [`EngineDir`] atomically. Readers of the old engine can go on.
+//!   [`EngineDir`] atomically. Readers of the old engine can continue.
 //! - There are three engines: RocksDB, a journal for logs, and an in-memory engine. A property test checks that they
 //!   behave alike. A simulated in-memory engine also has disk latency and loses unsynced data in a crash.
 

@@ -22,7 +22,7 @@ use crate::{Batch, Durability, EngineError, Options, Space, batch::Write, error:
 
 /// Threads for flushes and compactions.
 const BACKGROUND_JOBS: i32 = 2;
-/// Bloom filter bits for each key. About 1 % of lookups of absent keys then read a block in vain.
+/// Bloom filter bits for each key. About 1 % of lookups of absent keys then read a block needlessly (false positives).
 const FILTER_BITS_PER_KEY: f64 = 10.0;
 /// Size of data blocks: small enough for single reads, large enough to compress.
 const BLOCK_BYTES: usize = 16 << 10;

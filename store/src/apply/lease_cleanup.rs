@@ -1,4 +1,4 @@
-//! Ends leases with many keys, and deletes the keys in batches.
+//! Revokes leases with many keys, and deletes the keys in batches.
 //!
 //! Owns: the command that revokes such a lease, and the commands that delete its keys afterwards.
 //!
@@ -28,7 +28,7 @@ pub(crate) const KEYS_PER_CLEANUP: usize = 512;
 pub(crate) const KEYS_PER_CLEANUP: usize = 2;
 
 impl Store {
-    /// Ends a lease at its own revision. [`Store::clean_up_leases`] deletes its keys later.
+    /// Revokes a lease at its own revision. [`Store::clean_up_leases`] deletes its keys later.
     pub(super) fn schedule_cleanup(&mut self, batch: &mut Batch, lease: LeaseId) {
         let revision = self.revision.next();
         let cleanup = LeaseCleanup { revision, lease, sub_revision: 0, from: Bytes::new() };

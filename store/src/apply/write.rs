@@ -2,7 +2,7 @@
 //!
 //! Owns: the revision that is being written.
 //!
-//! - The revision counts only after [`RevisionWriter::finish`]. A revision without writes is not used up.
+//! - The revision takes effect only after [`RevisionWriter::finish`]. A revision without writes is not used up.
 //! - All checks come first: a write can only fail if the disk fails.
 
 use std::ops::ControlFlow;
@@ -212,7 +212,7 @@ impl<'a> RevisionWriter<'a> {
         self.event(Change::Delete { key: key.clone(), revision: self.main }, Some(current))
     }
 
-    /// Makes the revision count, if it has writes.
+    /// Commits the revision, if it has writes.
     pub(super) fn finish(self) {
         if !self.events.is_empty() {
             self.store.revision = self.main;

@@ -171,7 +171,7 @@ fn revision(value: i64) -> types::Revision {
 }
 
 #[test]
-fn users_and_roles_outlive_a_restart() {
+fn users_and_roles_survive_a_restart() {
     let mut fixture = with_auth();
     fixture.auth(AuthCommand::UserAdd { name: name("certified"), password: None }).expect("new");
     fixture.auth(user_add("gone")).expect("new");
@@ -244,7 +244,7 @@ fn keys_need_the_permission_that_their_request_uses() {
 }
 
 #[test]
-fn roles_add_up() {
+fn permissions_of_several_roles_are_combined() {
     let mut fixture = with_auth();
     for command in [
         AuthCommand::RoleAdd { name: name("more") },
@@ -366,12 +366,12 @@ fn revoking_or_renewing_a_lease_requires_write_permission_on_all_its_keys() {
     ]);
     let touch = |fixture: &Fixture, id| fixture.view().check_lease_write(&fixture.actor("user"), lease(id)).is_ok();
     assert!(touch(&fixture, 1) && !touch(&fixture, 2) && touch(&fixture, 9));
-    let see = |fixture: &Fixture, id| {
+    let may_read = |fixture: &Fixture, id| {
         let auth = fixture.view().auth();
         let access = auth.access(&fixture.actor("user")).expect("a user");
         fixture.view().check_lease_read(&access, lease(id)).is_ok()
     };
-    assert!(!see(&fixture, 1) && see(&fixture, 2));
+    assert!(!may_read(&fixture, 1) && may_read(&fixture, 2));
     denied(&fixture.run_by("user", revoke(&[2])));
     denied(&fixture.run_by("user", revoke(&[1, 2])));
     assert_eq!(fixture.run(revoke(&[1])), Err(AuthRejection::UserEmpty.into()));

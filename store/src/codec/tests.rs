@@ -147,12 +147,12 @@ fn entry() -> impl Strategy<Value = Entry> {
 
 proptest! {
     #[test]
-    fn an_entry_is_read_as_it_was_written(entry in entry()) {
+    fn an_entry_round_trips(entry in entry()) {
         prop_assert_eq!(Entry::decode(&entry.encode()), Ok(entry));
     }
 
     #[test]
-    fn no_bytes_make_it_panic(mut bytes: Vec<u8>, known in option::of(super::FORMAT..=super::FORMAT_WITH_ACTOR)) {
+    fn arbitrary_bytes_never_panic(mut bytes: Vec<u8>, known in option::of(super::FORMAT..=super::FORMAT_WITH_ACTOR)) {
         if let (Some(format), Some(known)) = (bytes.first_mut(), known) {
             *format = known;
         }
@@ -160,7 +160,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_entry_is_refused_or_another_one(entry in entry(), at: prop::sample::Index, byte: u8) {
+    fn a_corrupt_entry_is_refused_or_decodes_to_another(entry in entry(), at: prop::sample::Index, byte: u8) {
         let mut bytes = entry.encode().to_vec();
         let at = at.index(bytes.len());
         bytes[at] = byte;
@@ -171,7 +171,7 @@ proptest! {
     }
 
     #[test]
-    fn an_entry_that_is_cut_short_is_refused(entry in entry(), at: prop::sample::Index) {
+    fn a_truncated_entry_is_refused(entry in entry(), at: prop::sample::Index) {
         let bytes = entry.encode();
         prop_assert!(Entry::decode(&bytes.slice(..at.index(bytes.len()))).is_err());
     }

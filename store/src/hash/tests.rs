@@ -102,7 +102,7 @@ fn a_long_value_hashes_as_a_short_one_does() {
 }
 
 #[test]
-fn more_changes_than_a_batch_holds_are_all_in_it() {
+fn the_hash_covers_more_changes_than_one_batch() {
     let mut fixture = Fixture::in_memory();
     let puts = WRITES_PER_BATCH + 7;
     fixture.apply((0..puts).map(|i| put(&format!("{:04}", (i * 7919) % 5000), "v")).collect());
@@ -150,5 +150,5 @@ async fn a_hash_waits_for_a_revoked_lease_without_blocking_its_thread() {
     tokio::task::yield_now().await;
     assert!(!hash.is_finished(), "the keys of the lease are not deleted yet");
     fixture.clean_up_leases();
-    assert_eq!(hash.await.expect("it went on"), fixture.hash_keys(None).expect("readable"));
+    assert_eq!(hash.await.expect("it completed"), fixture.hash_keys(None).expect("readable"));
 }

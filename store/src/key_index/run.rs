@@ -7,7 +7,7 @@
 
 use std::{cmp::Ordering, sync::Arc};
 
-/// Capacity that a full run adds. A run with more than twice as much unused capacity gives it back.
+/// Capacity that a full run adds. A run with more than twice as much unused capacity releases it.
 pub(super) const SPARE_KEYS: usize = 32;
 
 /// Sorted keys with their values.

@@ -132,7 +132,7 @@ mod tests {
         }
 
         #[test]
-        fn a_version_is_read_as_it_was_written(key in key(), revision in revision()) {
+        fn a_version_key_round_trips(key in key(), revision in revision()) {
             let row = version_key(&key, revision);
             let (prefix, read) = split_version(&row).expect("well formed");
             prop_assert_eq!(read, revision);
@@ -155,7 +155,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes: Vec<u8>) {
+        fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
             if let Ok((prefix, _)) = split_version(&bytes) {
                 let _ = unescape(prefix);
             }

@@ -208,7 +208,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_version_is_read_as_it_was_written(
+        fn a_version_key_round_trips(
             sub_revision: u32, created in revision(), version in 1..=i64::MAX, lease: i64, value: Vec<u8>,
         ) {
             let meta = Meta { sub_revision, created, version, lease: LeaseId::new(lease) };
@@ -220,7 +220,7 @@ mod tests {
         }
 
         #[test]
-        fn a_step_is_read_as_it_was_written(
+        fn a_history_row_round_trips(
             at in position(), key: Vec<u8>, deleted: bool, superseded in proptest::option::of(position()),
         ) {
             let written = HistoryRow { key: &key, deleted, superseded };
@@ -231,7 +231,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes: Vec<u8>) {
+        fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
             let _ = (Row::decode(&bytes).is_ok(), HistoryRow::decode(&bytes).is_ok(), decode_history_key(&bytes).is_ok());
         }
     }

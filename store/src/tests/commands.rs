@@ -56,7 +56,7 @@ fn a_transaction_may_write_each_key_once() {
 }
 
 #[test]
-fn shapes_are_checked_before_the_log() {
+fn requests_are_validated_before_they_are_proposed() {
     let limits = Limits { txn_ops_max: 3, ..Limits::default() };
     let puts = |count: usize| (0..count).map(|index| put_in(&index.to_string())).collect::<Vec<_>>();
     let compare = Compare { keys: one(""), result: CompareResult::Equal, target: CompareTarget::Version(0) };

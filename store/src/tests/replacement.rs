@@ -173,10 +173,10 @@ async fn waiters_on_the_old_state_move_to_the_new_one() {
     tokio::task::yield_now().await;
     other.clean_up_leases();
     fixture.replace_state(&other);
-    assert_eq!(hash.await.expect("it went on"), other.hash_keys(None).expect("readable"));
+    assert_eq!(hash.await.expect("it completed"), other.hash_keys(None).expect("readable"));
     fixture.run(delete(one("a"))).expect("applied");
     fixture.run(compact(fixture.view().revision().get())).expect("not compacted yet");
-    tokio::time::timeout(Duration::from_secs(30), view.swept()).await.expect("the sweeper went on");
+    tokio::time::timeout(Duration::from_secs(30), view.swept()).await.expect("the sweeper continued");
     sweeping.abort();
     assert!(fixture.rows(layout::KEYS).len() <= 1);
 }

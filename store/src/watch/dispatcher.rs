@@ -21,7 +21,7 @@ use types::Revision;
 use super::{WatchHub, WatchUpdate};
 use crate::{QueueLimits, StoreError};
 
-/// The writer's end of the queue. Dropping it ends the thread and all streams.
+/// The writer's end of the queue. Dropping it stops the thread and ends all streams.
 #[derive(Debug)]
 pub(crate) struct DispatchQueue {
     hub: WatchHub,

@@ -18,7 +18,7 @@ use crate::{
     state::StoreState,
 };
 
-/// A chunk ends at the first revision after so many rows or bytes. Then the stream checks its queue again.
+/// A chunk ends at the first revision after this many rows or bytes. Then the stream checks its queue again.
 const ROWS_MAX: usize = 512;
 const BYTES_MAX: usize = 1 << 20;
 

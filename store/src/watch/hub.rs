@@ -356,10 +356,10 @@ impl Inbox {
     fn push(&self, revision: &Arc<RevisionEvents>, limits: QueueLimits) {
         let mut queued = self.state.lock();
         let full = queued.revisions.len() >= limits.revisions || (queued.bytes >= limits.bytes && queued.bytes > 0);
-        if queued.missed.is_none() && full && !Bug::EventLost.is_planted() {
+        if queued.missed.is_none() && full && !Bug::EventLost.is_injected() {
             queued.missed = Some(revision.revision);
         }
-        if queued.missed.is_none() && !(full && Bug::EventLost.is_planted()) {
+        if queued.missed.is_none() && !(full && Bug::EventLost.is_injected()) {
             queued.bytes += revision.bytes;
             queued.revisions.push_back(Arc::clone(revision));
         }

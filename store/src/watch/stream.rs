@@ -332,7 +332,7 @@ impl WatchStream {
     fn cancel_if_compacted(&mut self, id: WatchId) {
         let Some(oldest) = Revision::new(self.hub.compacted()) else { return };
         if let Some(watcher) = self.watchers.get_mut(&id).filter(|watcher| watcher.next < oldest) {
-            if Bug::CompactedEventsSkipped.is_planted() {
+            if Bug::CompactedEventsSkipped.is_injected() {
                 watcher.next = oldest;
                 return;
             }

@@ -18,11 +18,11 @@ pub(super) type Received = (i64, Vec<String>);
 
 /// The next message. Fails instead of hanging if there is none.
 pub(super) async fn next(stream: &mut WatchStream) -> Delivery {
-    soon(stream.next()).await.expect("the engine works").expect("the store is there")
+    with_timeout(stream.next()).await.expect("the engine works").expect("the store is open")
 }
 
-pub(super) async fn soon<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(30), future).await.expect("it happens soon")
+pub(super) async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(30), future).await.expect("no timeout")
 }
 
 pub(super) fn request(id: i64, keys: KeyRange, start: WatchStart) -> WatchRequest {
@@ -86,5 +86,5 @@ fn received_from(events: &Events) -> Vec<Received> {
 /// Waits until everything published is dispatched.
 pub(super) async fn dispatched(fixture: &Fixture) {
     let hub = fixture.view().watches();
-    soon(hub.dispatched(hub.published())).await;
+    with_timeout(hub.dispatched(hub.published())).await;
 }

@@ -13,7 +13,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
-/// A server that takes nothing for this long takes no more.
+/// A server that reads nothing for this long has stopped reading.
 const WAIT_MAX: Duration = Duration::from_millis(200);
 const CHUNK_BYTES: usize = 64 << 10;
 

@@ -1,4 +1,4 @@
-//! What a workload can cost others with its own certificate.
+//! Resource exhaustion attacks by a workload with a valid certificate.
 
 use std::{cell::Cell, fs};
 
@@ -70,7 +70,7 @@ async fn register(mesh: &Mesh, account: &str, workloads: usize, labels: usize) -
     (workloads, None)
 }
 
-/// Before, a quota of 200 MB was full after 5 seconds, and no client could write.
+/// Regression test: a quota of 200 MB was full after 5 seconds, and no client could write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workload_cannot_fill_the_store() {
     let mesh = Mesh::start_with(&["noisy", "quiet"], &["--limit", "account-registration-bytes-max=1MiB"]).await;
@@ -83,7 +83,7 @@ async fn a_workload_cannot_fill_the_store() {
     assert!(rejection.is_none(), "another account: {rejection:?}");
 }
 
-/// Before, 1.2 GB of names were kept.
+/// Regression test: 1.2 GB of names were kept.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workload_cannot_fill_the_memory_of_a_member() {
     const NAMES: usize = 3000;
@@ -112,7 +112,7 @@ async fn a_workload_cannot_fill_the_memory_of_a_member() {
     assert!(rise < RISE_MAX_BYTES, "memory rose by {} MiB", rise >> 20);
 }
 
-/// Before, these 4 MB took a gigabyte.
+/// Regression test: these 4 MB took a gigabyte.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_of_empty_items_is_not_decoded() {
     let mesh = Mesh::start(&["noisy"]).await;
@@ -126,7 +126,7 @@ async fn a_message_of_empty_items_is_not_decoded() {
     api.export(spans(100)).await.expect("within the limit");
 }
 
-/// Before, 320 MiB were logged in 4 seconds.
+/// Regression test: 320 MiB were logged in 4 seconds.
 #[tokio::test(flavor = "multi_thread")]
 async fn denied_requests_do_not_fill_the_log() {
     const SELECTOR_BYTES: usize = 4000;
@@ -144,7 +144,7 @@ async fn denied_requests_do_not_fill_the_log() {
     assert!(log.len() < 1 << 20, "{} bytes", log.len());
 }
 
-/// Before, NOSPACE also blocked the policy that would have stopped its cause.
+/// Regression test: NOSPACE also blocked the policy that would have stopped its cause.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_store_accepts_policies_and_revocations() {
     let mesh = Mesh::start_with(&["noisy"], &["--quota-backend-bytes", "1000000"]).await;

@@ -126,7 +126,7 @@ async fn handle_connection(
         auto::Builder::new(TokioExecutor::new()).serve_connection_with_upgrades(TokioIo::new(stream), service).await;
 }
 
-/// Accepts CONNECT. Whatever the target, the tunnel leads to the backend itself.
+/// Accepts CONNECT. Whatever the target, the tunnel connects to the backend itself.
 fn tunnel(name: &'static str, request: Request<Incoming>, record: Record) -> Response<BoxBody<Bytes, Infallible>> {
     let target = Some(("tunnel", request.uri().to_string()));
     tokio::spawn(async move {

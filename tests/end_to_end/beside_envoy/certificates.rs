@@ -1,4 +1,4 @@
-//! The certificates of the cases, made anew in each run. The CA `ca` issues all but `untrusted`, and has revoked
+//! The certificates of the cases, generated in each run. The CA `ca` issues all but `untrusted`, and has revoked
 //! `revoked`.
 //!
 //! The certificate `NAME` is for `NAME.test` and `NAME.tls.localhost`, and `bob` and `secure` also for `spiffe://partner.test/NAME`.

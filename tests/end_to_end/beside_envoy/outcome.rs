@@ -112,7 +112,7 @@ impl Outcome {
                 *value = value.replace(&port.to_string(), "PORT");
             }
         }
-        // The text of a proxy's own response is for people: each proxy has its own.
+        // The body of a local reply is human-readable, and differs between the proxies.
         let response = response.map(|response| {
             let is_own = !response.headers.contains_key("backend") && response.status >= 400;
             if is_own {

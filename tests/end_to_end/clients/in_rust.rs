@@ -141,9 +141,9 @@ async fn leases() {
     let lease = client.lease_grant(60, Some(LeaseGrantOptions::new().with_id(0x5eed))).await.unwrap();
     assert_eq!((lease.id(), lease.ttl()), (0x5eed, 60));
     client.put("l", "1", Some(PutOptions::new().with_lease(lease.id()))).await.unwrap();
-    let (mut keeper, mut kept) = client.lease_keep_alive(lease.id()).await.unwrap();
-    keeper.keep_alive().await.unwrap();
-    assert_eq!(kept.message().await.unwrap().unwrap().ttl(), 60);
+    let (mut sender, mut renewals) = client.lease_keep_alive(lease.id()).await.unwrap();
+    sender.keep_alive().await.unwrap();
+    assert_eq!(renewals.message().await.unwrap().unwrap().ttl(), 60);
     let requested =
         client.lease_time_to_live(lease.id(), Some(LeaseTimeToLiveOptions::new().with_keys())).await.unwrap();
     assert_eq!((requested.granted_ttl(), requested.keys()), (60, &[b"l".to_vec()][..]));
@@ -178,17 +178,17 @@ async fn locks_and_elections() {
     let next = waiting.await.unwrap().unwrap();
     client.unlock(next.key()).await.unwrap();
 
-    let elected = client.campaign("office", "first", lease).await.unwrap();
+    let elected = client.campaign("election", "first", lease).await.unwrap();
     let leader = elected.leader().unwrap().clone();
-    assert_eq!((leader.name(), leader.lease()), (&b"office"[..], lease));
-    let mut observed = client.observe("office").await.unwrap();
+    assert_eq!((leader.name(), leader.lease()), (&b"election"[..], lease));
+    let mut observed = client.observe("election").await.unwrap();
     assert_eq!(observed.message().await.unwrap().unwrap().kv().unwrap().value(), b"first");
     let proclaimed = ProclaimOptions::new().with_leader(leader.clone());
     client.proclaim("second", Some(proclaimed)).await.unwrap();
     assert_eq!(observed.message().await.unwrap().unwrap().kv().unwrap().value(), b"second");
-    assert_eq!(client.leader("office").await.unwrap().kv().unwrap().key(), leader.key());
+    assert_eq!(client.leader("election").await.unwrap().kv().unwrap().key(), leader.key());
     client.resign(Some(ResignOptions::new().with_leader(leader))).await.unwrap();
-    assert_eq!(error_text(client.leader("office").await), "election: no leader");
+    assert_eq!(error_text(client.leader("election").await), "election: no leader");
 }
 
 #[tokio::test]

@@ -37,7 +37,7 @@ async fn the_alarm_names_the_member_whose_data_differs() {
         cluster.stop(at).await;
         cluster.member_mut(at).add_flag("--corrupt-check-time=200ms");
         if at == 2 {
-            rewrite(&cluster.member(2).data, b"as it was written", b"as it was made up");
+            rewrite(&cluster.member(2).data, b"as it was written", b"as it was altered");
         }
         cluster.start(at).await;
         if at != 2 {

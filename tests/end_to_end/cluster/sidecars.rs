@@ -173,7 +173,7 @@ async fn no_request_fails_when_a_member_dies_or_a_sidecar_stops() {
     assert_eq!(mesh.entries().await, 2);
     assert_eq!(load.failures(), [] as [String; 0], "a member died");
 
-    // A change reaches proxies whose first member is gone, and a stopped sidecar costs nothing.
+    // A change reaches proxies whose first member is gone, and a stopped sidecar causes no failures.
     second.sidecar.terminate();
     mesh.has_entries(1).await;
     let second = Mutex::new(second);

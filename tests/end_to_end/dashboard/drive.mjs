@@ -1,4 +1,4 @@
-// Uses the dashboard of a running demo as a person would, in Chromium. Prints each step; the first failure ends it.
+// Uses the dashboard of a running demo as a person would, in Chromium. Prints each step; it exits at the first failure.
 //
 //   node drive.mjs --dashboard URL --stop PID -- COMMAND…
 //
@@ -113,7 +113,7 @@ async function showsAFailure(page) {
     .getByRole("complementary", { name: "Details" })
     .getByText(/Down|Failing/)
     .waitFor(TIMEOUT);
-  step("a click says why");
+  step("a click shows the reason");
 }
 
 async function fitsAPhone(page) {

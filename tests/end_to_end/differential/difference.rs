@@ -59,7 +59,7 @@ impl Difference {
             Self::NestedPuts => "Puts in nested transactions need space too",
             Self::CurrentHash => "`HashKV` always hashes the current data",
             Self::UniformLoginError => "A failed login reveals nothing about the user",
-            Self::PublicStatus => "Everybody can read whether authentication is enabled",
+            Self::PublicStatus => "Any client can read whether authentication is enabled",
             Self::MissingPermission => "Missing permissions are reported before other errors",
         }
     }

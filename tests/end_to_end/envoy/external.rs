@@ -164,7 +164,7 @@ const VARYING: [&str; 8] = [
     // Envoy adds them to its own calls.
     "x-envoy-internal",
     "x-envoy-expected-rq-timeout-ms",
-    // Ours takes it off, since only proxies read it.
+    // Ours strips it, since only proxies read it.
     "x-envoy-peer-metadata",
     "x-envoy-peer-metadata-id",
     "x-b3-sampled",

@@ -52,10 +52,10 @@ async fn apply(mesh: &Mesh, mut lines: Vec<String>, marker: &str) -> usize {
         let path = mesh.path("generated.yaml");
         fs::write(&path, lines.join("\n---\n")).unwrap();
         let Err(problems) = mesh.mesh(&["apply", "-f", &path]).await else { return lines.len() };
-        let places =
+        let error_lines =
             problems.lines().filter_map(|line| line.split("generated.yaml:").nth(1)?.split(':').next()?.parse().ok());
         // Every other line is a separator.
-        let wrong: BTreeSet<usize> = places.map(|line: usize| (line - 1) / 2).collect();
+        let wrong: BTreeSet<usize> = error_lines.map(|line: usize| (line - 1) / 2).collect();
         assert!(!wrong.is_empty(), "no line is named: {problems}");
         let mut at = 0..;
         lines.retain(|_| !wrong.contains(&at.next().unwrap()));

@@ -93,10 +93,10 @@ async fn only_the_revoked_workload_is_rejected() {
         start_proxy(&mut mesh, "sidecar", name, program.as_deref(), &flags).await;
     }
     let servers = servers.map(|(name, _, inbound)| (name, inbound));
-    let (stolen, honest) = (Workload::join(&mesh, "shop").await, Workload::join(&mesh, "orders").await);
+    let (stolen, unrevoked) = (Workload::join(&mesh, "shop").await, Workload::join(&mesh, "orders").await);
     let mut connections = Vec::new();
     for (name, inbound) in servers {
-        for workload in [&stolen, &honest] {
+        for workload in [&stolen, &unrevoked] {
             let connected = || workload.connect(inbound);
             connections.push(eventually(&format!("a connection to {name}"), connected).await);
         }
@@ -105,10 +105,10 @@ async fn only_the_revoked_workload_is_rejected() {
         <[Connection; 4]>::try_from(connections).ok().unwrap();
 
     let load = {
-        let honest = honest.clone();
+        let unrevoked = unrevoked.clone();
         Load::start_with(&servers, move |to| {
-            let honest = honest.clone();
-            async move { honest.connect(to).await.map(|_| 200) }
+            let unrevoked = unrevoked.clone();
+            async move { unrevoked.connect(to).await.map(|_| 200) }
         })
     };
     let printed = mesh.command("identity", &["revoke", "default/shop", "--reason", "stolen"]).await.unwrap();
@@ -138,7 +138,7 @@ async fn only_the_revoked_workload_is_rejected() {
         &failures[..failures.len().min(5)]
     );
 
-    // The revocation persists after a restart, and a new token brings the workload back.
+    // The revocation persists after a restart, and a new token lets the workload rejoin.
     mesh.restart_server().await;
     let listed = mesh.command("identity", &["list", "default/shop"]).await.unwrap();
     assert!(listed.contains("revoked by admin: stolen"), "{listed}");

@@ -1,4 +1,4 @@
-//! Tokens of users: our proxy and Envoy accept the same ones, and policies decide the same by their claims.
+//! JWT authentication: our proxy and Envoy accept the same ones, and policies decide the same by their claims.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -82,7 +82,7 @@ fn tokens() -> BTreeMap<&'static str, String> {
     });
     BTreeMap::from([
         ("alice", sign("secret", &alice)),
-        ("forged", sign("thief", &alice)),
+        ("forged", sign("attacker", &alice)),
         ("bot", sign("secret", &json!({"iss": "partner", "sub": "bot", "groups": ["users", "admins"]}))),
         ("expired", sign("secret", &json!({"iss": "partner", "sub": "bot", "exp": 1_000_000_000}))),
         ("unknown issuer", sign("secret", &json!({"iss": "unknown", "sub": "bot"}))),
@@ -221,7 +221,7 @@ async fn keys_are_fetched_once_and_outlive_their_issuer() {
          spec: {{jwtRules: [{{issuer: '{issuer}'}}]}}\n"
     );
     mesh.apply_text("authentication.yaml", &policy).await;
-    let [good, forged] = ["secret", "thief"].map(|key| sign(key, &json!({"iss": issuer, "sub": "alice"})));
+    let [good, forged] = ["secret", "attacker"].map(|key| sign(key, &json!({"iss": issuer, "sub": "alice"})));
     // The forged one first: its 401 proves that the policy has arrived, without which the good one gets 200 too.
     let expected = [Some(401), Some(200)];
     let verdicts = async |inbound| {

@@ -1,4 +1,4 @@
-//! What a peer reaches, and what it does not.
+//! Exports and authorization policies limit what a peer cluster can reach.
 
 use std::{path::Path, sync::Arc};
 
@@ -43,7 +43,7 @@ async fn exports_and_policies(uses_envoy: bool) {
     (east.uses_envoy, west.uses_envoy) = (uses_envoy, uses_envoy);
     east.federate(&west).await;
     tokio::join!(east.export_reviews("--to nobody"), west.start_shop());
-    // A peer that knows the workload's address, and the server name, gets no further than one that calls the gateway.
+    // A peer that knows the workload's address and the SNI gets no more access than one that calls the gateway.
     west.admin("identity issue default/batch --out batch").await;
     let direct = |name: &str| {
         let client = "curl -skf -m 5 --cert batch/tls.crt --key batch/tls.key";
@@ -77,7 +77,7 @@ async fn exports_and_policies(uses_envoy: bool) {
     west.expect_response("reviews", "503").await;
 }
 
-/// A peer that may call the service still cannot do so in the name of another cluster.
+/// A peer that may call the service still cannot impersonate another cluster.
 async fn forged_identities(east: &Site) {
     let (hostile, peer) = Hostile::new();
     east.apply(&peer).await;

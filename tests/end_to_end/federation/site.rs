@@ -51,9 +51,9 @@ impl DerefMut for Site {
 impl Site {
     /// The clusters east, west and north, with so many members each. `None` if the machine does not allow it.
     pub(super) async fn several<const COUNT: usize>(members: [usize; COUNT]) -> Option<[Self; COUNT]> {
-        let mut places = ["east", "west", "north"].into_iter().zip(members).zip(1..);
+        let mut specs = ["east", "west", "north"].into_iter().zip(members).zip(1..);
         let mut sites = Host::several::<COUNT>(User::Root)?.map(|host| {
-            let ((name, members), last) = places.next().unwrap();
+            let ((name, members), last) = specs.next().unwrap();
             Self { host, name, address: format!("10.0.0.{last}"), members, uses_envoy: false, server_flags: "" }
         });
         join_all(sites.iter_mut().map(Self::bootstrap)).await;

@@ -63,12 +63,12 @@ async fn etcd_elects_another_leader() {
     hosts[0].expect(&etcdctl((leader + 2) % 3, "get before --print-value-only"), "1").await;
 }
 
-/// The primary learns the addresses of its replicas from their connections, and Sentinel tells them to clients.
+/// The primary learns the addresses of its replicas from their connections, and Sentinel reports them to clients.
 #[tokio::test(flavor = "multi_thread")]
 async fn redis_sentinel_promotes_a_replica() {
     let Some(mut hosts) = three_hosts("redis,sentinel").await else { return };
     for host in &hosts {
-        // The server and its tools are one program, which goes by its name.
+        // The server and its tools are one program, which selects its mode by its name.
         if let Err(error) = host.run("ln -s $(command -v redis-check-rdb) redis-server && redis-cli --version").await {
             return skip(Requirement::REDIS, &error);
         }

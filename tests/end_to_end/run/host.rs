@@ -95,7 +95,7 @@ impl Host {
     }
 
     /// Repeats a command until it prints this text.
-    #[expect(clippy::print_stdout, reason = "a failed test shows what came instead")]
+    #[expect(clippy::print_stdout, reason = "a failed test prints the actual output")]
     pub(crate) async fn expect(&self, command: &str, expected: &str) {
         let prints = || async {
             let output = self.run(command).await;
@@ -162,7 +162,7 @@ impl Host {
         children_of(self.process(name).id())
     }
 
-    /// Waits until only the server runs on the host, and no other network is left there.
+    /// Waits until only the server runs on the host, and no other network namespace is left there.
     pub(crate) async fn assert_alone(&mut self) {
         let server = self.process("server").id();
         let dir = self.dir.path().to_owned();

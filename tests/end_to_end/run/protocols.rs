@@ -1,9 +1,9 @@
-//! Other protocols than HTTP, and addresses outside of the mesh.
+//! Non-HTTP protocols, and egress traffic.
 
 use super::host::{Host, User};
 use harness::eventually;
 
-/// A server that speaks first, as a mail server does.
+/// A server-first protocol, such as SMTP.
 const GREETER: &str = "import socket
 listener = socket.create_server(('0.0.0.0', 7000))
 while True:
@@ -16,7 +16,7 @@ while True:
     client.close()
 ";
 
-/// Sends nothing before it was greeted.
+/// Sends nothing before the server's greeting.
 const CALLER: &str = "import socket, sys
 client = socket.create_connection((sys.argv[1], int(sys.argv[2])))
 greeting = client.recv(6)
@@ -25,7 +25,7 @@ print(greeting + client.recv(100))
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_may_speak_first() {
+async fn server_first_protocols_work() {
     let Some(mut host) = Host::new(User::Anonymous) else { return };
     host.write("greeter.py", GREETER);
     host.write("caller.py", CALLER);
@@ -46,7 +46,7 @@ async fn a_server_may_speak_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_network_of_its_own_a_program_gets_variables() {
+async fn without_a_network_namespace_a_program_gets_proxy_variables() {
     let Some(mut host) = Host::new(User::Anonymous) else { return };
     host.start("server", "meshstore server");
     host.start(
@@ -85,7 +85,7 @@ const ONLY_REQUESTS: &str = "{apiVersion: security.istio.io/v1, kind: Authorizat
  spec: {rules: [{to: [{operation: {methods: [GET, POST]}}]}]}}";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn late_long_and_large_requests_are_requests() {
+async fn late_long_and_large_requests_are_detected_as_http() {
     let Some(mut host) = Host::new(User::Root) else { return };
     host.start("server", "meshstore server --mtls permissive");
     host.serve("web", "--port 8080 -- python3 web.py").await;
@@ -101,7 +101,7 @@ async fn late_long_and_large_requests_are_requests() {
     assert_eq!(host.run(upload).await.unwrap(), (100 << 20).to_string());
 }
 
-/// The mesh knows one name of a server outside, and forbids all else.
+/// The mesh has one external host in its registry, and blocks all other egress.
 const ONE_NAME: &str = "{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {name: known},
  spec: {hosts: [known.test], ports: [{number: 443, name: tls, protocol: TLS}], resolution: STATIC, endpoints: [{address: 10.0.0.1}]}}
 ---

@@ -55,7 +55,7 @@ async fn a_token_admits_a_program_where_there_are_no_credentials() {
     assert!(rejection.contains("there are no administrator's credentials here"), "{rejection}");
 }
 
-/// Becomes a daemon, and notes the signals that it gets. It writes its last words to a connection that is still open.
+/// Becomes a daemon, and records its signals. It writes a final message to a connection that is still open.
 const DAEMON: &str = "import os, signal, socket, sys
 if os.fork():
     sys.exit()

@@ -93,7 +93,7 @@ async fn a_program_has_the_address_of_its_host_and_all_ports() {
     }
 }
 
-/// Sends datagrams, and says when the first gets a response and when none does any more.
+/// Sends datagrams, and prints when the first gets a response and when none does any more.
 const DATAGRAMS: &str = "import socket, time
 udp = socket.socket(type=socket.SOCK_DGRAM)
 udp.connect(('10.0.0.1', 7003))

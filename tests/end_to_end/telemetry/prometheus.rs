@@ -1,4 +1,4 @@
-//! A real Prometheus takes the metrics of the mesh by remote write.
+//! A real Prometheus receives the metrics of the mesh by remote write.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use super::{backend, two_services};
 use crate::envoy::get;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn prometheus_takes_the_metrics_of_the_mesh() {
+async fn prometheus_receives_the_metrics_of_the_mesh() {
     let (mesh, details) = two_services().await;
     let address = free_port();
     std::fs::write(mesh.path("prometheus.yml"), "{}").unwrap();

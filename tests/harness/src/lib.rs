@@ -7,7 +7,7 @@
     clippy::unwrap_used,
     clippy::panic,
     clippy::print_stderr,
-    reason = "a harness fails a test by panicking, and prints what a person needs then"
+    reason = "a harness fails a test by panicking, and prints diagnostics"
 )]
 
 pub mod certificates;

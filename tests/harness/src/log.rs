@@ -86,7 +86,7 @@ pub(crate) fn assert_no_panic_below(dir: &Path) {
     }
 }
 
-/// The first panic: its place, its message, and the lines after it.
+/// The first panic: its location, its message, and the lines after it.
 fn find_panic(text: &str) -> Option<&str> {
     let found = text.find(PANIC)?;
     let start = text[..found].rfind('\n').map_or(0, |newline| newline + 1);

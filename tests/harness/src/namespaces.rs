@@ -123,7 +123,7 @@ impl Namespaces {
         run("tc", &[&["-n", &self.hub()], &args[..]].concat()).unwrap();
     }
 
-    /// Ends all faults.
+    /// Heals all faults.
     pub fn heal(&self) {
         for at in 0..self.hosts.len() {
             self.change(&["-n", &self.hub(), "link", "set", &port(at), "up"]);

@@ -41,7 +41,7 @@ impl Process {
         Self { child, log, demo: demo.map(PathBuf::from) }
     }
 
-    /// Lets it log panics, for a test that plants one.
+    /// Lets it log panics, for a test that injects one.
     #[must_use]
     pub fn expecting_panic(mut self) -> Self {
         self.log.expect_panic();

@@ -2,7 +2,7 @@
 //!
 //! - Rust's test runner gives each test a thread with the test's name, and has no time limit. Here the time of a test
 //!   starts when its thread first uses the harness, and stops when that thread exits.
-//! - A thread cannot be killed. So a test that takes too long fails by name, and ends the test program and its
+//! - A thread cannot be killed. So a test that takes too long fails by name, and kills the test program and its
 //!   processes.
 
 use std::{
@@ -29,7 +29,7 @@ thread_local! {
     static ALIVE: OnceCell<Sender<()>> = const { OnceCell::new() };
 }
 
-/// Starts the time of the calling test, unless it runs already. Does nothing in benchmarks and on other threads than a test's.
+/// Starts the timer of the calling test, unless it runs already. Does nothing in benchmarks and outside test threads.
 pub(crate) fn arm() {
     let thread = thread::current();
     let Some(test) = thread.name().filter(|name| name.contains("::")) else { return };

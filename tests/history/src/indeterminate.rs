@@ -159,8 +159,8 @@ fn unrequested(operations: &[Operation], found: &BTreeMap<usize, i64>, revision:
     };
     let rule = match &operation.outcome {
         Outcome::Failed(_) => Rule::Refused,
-        Outcome::Succeeded(_) => Rule::Once,
-        Outcome::Unknown(_) if found.contains_key(&operation.id) => Rule::Once,
+        Outcome::Succeeded(_) => Rule::AtMostOnce,
+        Outcome::Unknown(_) if found.contains_key(&operation.id) => Rule::AtMostOnce,
         Outcome::Unknown(_) => Rule::Requested,
     };
     Violation::new(

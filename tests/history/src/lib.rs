@@ -38,9 +38,9 @@ pub enum Rule {
     /// Watchers of all keys see the same changes, and every revision up to the last one.
     Complete,
     /// An acknowledged write is in the log at its revision, as requested.
-    Kept,
+    Durable,
     /// No two operations made the same change.
-    Once,
+    AtMostOnce,
     /// A refused operation changes nothing.
     Refused,
     /// Every change was requested by a client, and not before the request.
@@ -48,9 +48,9 @@ pub enum Rule {
     /// A response matches the state at its revision. This includes serializable reads.
     Consistent,
     /// A response is at least as new as everything that any client knew when the call started.
-    Fresh,
+    RealTime,
     /// The linearizable responses to one client never go back in revisions, whichever member responds.
-    Forward,
+    Monotonic,
     /// There is an order of all operations that explains every response and respects real time.
     Linearizable,
     /// A watch delivers events in the order of their revisions.
@@ -104,7 +104,7 @@ pub struct Report {
     /// Operations with an unknown outcome.
     pub unknown: usize,
     /// Operations with an unknown outcome that were applied.
-    pub happened: usize,
+    pub unknown_applied: usize,
     /// Events that watchers received.
     pub events: usize,
     /// The store's last revision.
@@ -113,11 +113,11 @@ pub struct Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { operations, acknowledged, unknown, happened, events, revision } = self;
+        let Self { operations, acknowledged, unknown, unknown_applied, events, revision } = self;
         write!(
             f,
-            "{operations} operations, {acknowledged} writes acknowledged, {happened} of {unknown} indeterminate operations applied, \
-             {events} events watched, revision {revision}"
+            "{operations} operations, {acknowledged} writes acknowledged, {unknown_applied} of {unknown} indeterminate \
+             operations applied, {events} events watched, revision {revision}"
         )
     }
 }
@@ -130,12 +130,12 @@ impl fmt::Display for Report {
 /// # Errors
 /// All violations found. If the watches do not show every revision, only that is reported.
 pub fn check(history: &History) -> Result<Report, Vec<Violation>> {
-    let log = Log::gathered(&history.watches).map_err(|violation| vec![violation])?;
-    let mut violations = real_time::forward(&history.operations);
+    let log = Log::from_watches(&history.watches).map_err(|violation| vec![violation])?;
+    let mut violations = real_time::check_monotonic(&history.operations);
     violations.extend(watch_guarantees::check(&log, &history.watches));
     violations.extend(responses::check(&log, &history.operations));
     let known_revisions = real_time::known_revisions(history);
-    violations.extend(real_time::fresh(history, &known_revisions));
+    violations.extend(real_time::check_real_time(history, &known_revisions));
     let assignment = indeterminate::assign(&log, &history.operations, &known_revisions);
     violations.extend(assignment.violations.iter().cloned());
     if violations.is_empty() {
@@ -149,7 +149,7 @@ pub fn check(history: &History) -> Result<Report, Vec<Violation>> {
         operations: history.operations.len(),
         acknowledged: history.operations.iter().filter(|operation| operation.changed().is_some()).count(),
         unknown: history.operations.iter().filter(unknown).count(),
-        happened: assignment.revisions.len(),
+        unknown_applied: assignment.revisions.len(),
         events: history.watches.iter().map(Watch::events).map(Iterator::count).sum(),
         revision: log.last(),
     })

@@ -74,7 +74,7 @@ impl<'a> Step<'a> {
         Self { request, revision, result: None }.between(0, u64::MAX)
     }
 
-    /// Sets the time of call and return. An indeterminate call returns at the end of time.
+    /// Sets the time of call and return. An indeterminate call returns at infinity.
     fn between(self, called: u64, returned: u64) -> Timed<'a> {
         let time = |order| i64::try_from(order).unwrap_or(i64::MAX);
         Timed { client_id: None, call_time: time(called), return_time: time(returned), op: self, metadata: None }

@@ -21,7 +21,7 @@ impl Log {
     ///
     /// # Errors
     /// [`Rule::Complete`] if a revision is missing; [`Rule::Created`] if changes do not follow from those before.
-    pub fn gathered(watches: &[Watch]) -> Result<Self, Violation> {
+    pub fn from_watches(watches: &[Watch]) -> Result<Self, Violation> {
         let mut log = Self { revisions: Vec::new() };
         for watch in watches.iter().filter(|watch| watch.spec.keys == Keys::All && watch.spec.filter.is_none()) {
             let events: Vec<_> = watch.events().collect();

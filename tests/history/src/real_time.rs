@@ -30,18 +30,18 @@ pub(crate) fn known_revisions(history: &History) -> KnownRevisions {
 }
 
 /// Linearizable responses and writes must not be older than what any client knew.
-pub(crate) fn fresh(history: &History, known_revisions: &KnownRevisions) -> Vec<Violation> {
-    let stale = |operation: &Operation| stale(Rule::Fresh, operation, known_revisions.of(operation));
+pub(crate) fn check_real_time(history: &History, known_revisions: &KnownRevisions) -> Vec<Violation> {
+    let stale = |operation: &Operation| stale(Rule::RealTime, operation, known_revisions.of(operation));
     history.operations.iter().filter_map(stale).collect()
 }
 
 /// Checks the responses to each client alone. This works even if the log is incomplete.
-pub(crate) fn forward(operations: &[Operation]) -> Vec<Violation> {
+pub(crate) fn check_monotonic(operations: &[Operation]) -> Vec<Violation> {
     let mut clients = BTreeMap::<u32, Vec<&Operation>>::new();
     for operation in operations {
         clients.entry(operation.client).or_default().push(operation);
     }
-    let stale = |(id, known): (usize, i64)| stale(Rule::Forward, &operations[id], known);
+    let stale = |(id, known): (usize, i64)| stale(Rule::Monotonic, &operations[id], known);
     let of_client = |own: Vec<&Operation>| {
         let linearizable = own.into_iter().filter(|operation| !operation.request.is_serializable());
         known_revisions_before(linearizable, std::iter::empty()).into_iter().filter_map(stale).collect::<Vec<_>>()

@@ -48,18 +48,18 @@ fn written(log: &Log, before: &State, revision: i64, writes: &[(&Operation, &Res
     let mut violations = Vec::new();
     if let [(one, _), (other, _), ..] = writes {
         let what = format!("revision {revision} was acknowledged to {} and to {}", one.describe(), other.describe());
-        violations.push(Violation::new(Rule::Once, what));
+        violations.push(Violation::new(Rule::AtMostOnce, what));
     }
     for (operation, response) in writes {
         if revision > log.last() || before.revision + 1 != revision {
             let what = format!("{}, but the last revision is {}", operation.describe(), log.last());
-            violations.push(Violation::new(Rule::Kept, what));
+            violations.push(Violation::new(Rule::Durable, what));
             continue;
         }
         let (expected, events) = before.clone().run(&operation.request);
         if !same(&events, log.at(revision)) {
             let what = format!("{}, but revision {revision} is {:?}", operation.describe(), log.at(revision));
-            violations.push(Violation::new(Rule::Kept, what));
+            violations.push(Violation::new(Rule::Durable, what));
         } else if expected.result != response.result {
             violations.push(wrong(operation, &expected.result));
         }

@@ -94,36 +94,36 @@ fn drop_revision(history: &mut History, revision: i64) {
 #[test]
 fn a_correct_history_breaks_no_rule() {
     let report = check(&sample()).unwrap();
-    assert_eq!((report.unknown, report.happened, report.revision), (2, 1, 8), "{report}");
+    assert_eq!((report.unknown, report.unknown_applied, report.revision), (2, 1, 8), "{report}");
     assert_eq!(report.operations, sample().operations.len());
 }
 
-type Plant = fn(&mut History);
+type Mutation = fn(&mut History);
 
 /// Changes that make the history incorrect, with the rule that each one breaks.
-const PLANTED: &[(Rule, &str, Plant)] = &[
+const MUTATIONS: &[(Rule, &str, Mutation)] = &[
     (Rule::Complete, "a revision that no watcher received", |history| drop_revision(history, 5)),
     (Rule::Complete, "watchers that receive different changes", |history| {
         let Change::Put(kv) = &mut events_mut(&mut history.watches[1], 0)[0].change else { panic!() };
         kv.value = "other".into();
     }),
-    (Rule::Kept, "a lost acknowledged write at the end", |history| {
+    (Rule::Durable, "a lost acknowledged write at the end", |history| {
         drop_revision(history, 8);
         drop_revision(history, 7);
     }),
-    (Rule::Kept, "an acknowledged write that was stored with another value", |history| {
+    (Rule::Durable, "an acknowledged write that was stored with another value", |history| {
         writer(history, "second").request = Request::put("b", "written over");
     }),
-    (Rule::Once, "two writes acknowledged with the same revision", |history| {
+    (Rule::AtMostOnce, "two writes acknowledged with the same revision", |history| {
         let mut twin = writer(history, "second").clone();
         twin.id = history.operations.len();
         history.operations.push(twin);
     }),
-    (Rule::Once, "a write acknowledged with the revision of another one", |history| {
+    (Rule::AtMostOnce, "a write acknowledged with the revision of another one", |history| {
         let first = writer(history, "first").outcome.clone();
         writer(history, "second").outcome = first;
     }),
-    (Rule::Once, "an indeterminate write that is applied twice", |history| {
+    (Rule::AtMostOnce, "an indeterminate write that is applied twice", |history| {
         let sixth = writer(history, "sixth");
         sixth.request = Request::put("a9", "never");
         sixth.outcome = Outcome::Unknown("lost".into());
@@ -164,13 +164,13 @@ const PLANTED: &[(Rule, &str, Plant)] = &[
         let OpResult::Txn { succeeded, .. } = result_mut(writer(history, "never")) else { panic!() };
         *succeeded = true;
     }),
-    (Rule::Fresh, "a read that is older than an acknowledged write", stale_read),
-    (Rule::Forward, "the same, of one client", stale_read),
-    (Rule::Fresh, "a write acknowledged with a revision from before its call", |history| {
+    (Rule::RealTime, "a read that is older than an acknowledged write", stale_read),
+    (Rule::Monotonic, "the same, of one client", stale_read),
+    (Rule::RealTime, "a write acknowledged with a revision from before its call", |history| {
         let last = writer(history, "last").returned;
         writer(history, "second").called = last.unwrap();
     }),
-    (Rule::Fresh, "a read that is older than an event of a watcher", |history| {
+    (Rule::RealTime, "a read that is older than an event of a watcher", |history| {
         let last = history.watches[0].notifications.last().unwrap().0;
         let read = reader(history);
         read.client = 77;
@@ -245,9 +245,9 @@ const PLANTED: &[(Rule, &str, Plant)] = &[
 
 #[test]
 fn each_rule_finds_its_violation() {
-    for (rule, name, plant) in PLANTED {
+    for (rule, name, mutate) in MUTATIONS {
         let mut history = sample();
-        plant(&mut history);
+        mutate(&mut history);
         let found = check(&history).expect_err(name);
         assert!(found.iter().any(|violation| violation.rule == *rule), "{name}: {found:?}");
     }
@@ -311,7 +311,7 @@ fn request(rng: &mut Xoshiro256PlusPlus, step: usize) -> Request {
 /// In [`check`] the search runs only if no other rule is broken. It must also work alone.
 #[test]
 fn the_search_finds_violations_by_itself() {
-    let cases: [(&str, Plant); 4] = [
+    let cases: [(&str, Mutation); 4] = [
         ("a read that is older than an acknowledged write", stale_read),
         ("an acknowledged write without effect", |history| {
             writer(history, "second").request = Request::put("b", "another");
@@ -326,14 +326,14 @@ fn the_search_finds_violations_by_itself() {
         }),
     ];
     let searched = |history: &History| {
-        let log = Log::gathered(&history.watches).unwrap();
+        let log = Log::from_watches(&history.watches).unwrap();
         let found = indeterminate::assign(&log, &history.operations, &real_time::known_revisions(history));
         linearizability::check(&log, &history.operations, &found)
     };
     assert_eq!(searched(&sample()), None);
-    for (name, plant) in cases {
+    for (name, mutate) in cases {
         let mut history = sample();
-        plant(&mut history);
+        mutate(&mut history);
         assert_eq!(searched(&history).expect(name).rule, Rule::Linearizable, "{name}");
     }
 }

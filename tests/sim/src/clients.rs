@@ -147,7 +147,7 @@ async fn hold_lease(context: &RunContext, client: &Client, client_id: u32, keys:
     }
 }
 
-/// Reports a violation if a lease is gone before its time.
+/// Reports a violation if a lease expired before its TTL.
 fn check_lease_was_due(context: &RunContext, keys: &[String], expires_at: Duration, error: &ClientError) {
     let now = context.now();
     if error.code() == Some(Code::NotFound) && now < expires_at {

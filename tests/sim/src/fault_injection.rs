@@ -149,7 +149,7 @@ impl FaultInjector {
         });
     }
 
-    /// Ends all faults.
+    /// Heals all faults.
     pub(crate) fn repair_all(mut self, sim: &mut Sim<'_>, machines: &[Machine]) {
         sim.set_fail_rate(0.0);
         self.repair_what_is_due(sim, machines, Duration::MAX);
@@ -157,7 +157,7 @@ impl FaultInjector {
         self.start_after_shutdown(sim, machines);
     }
 
-    /// A shutdown may take longer than the planned pause: starts such members when they have ended.
+    /// A shutdown may take longer than the planned pause: starts such members when they have exited.
     fn start_after_shutdown(&self, sim: &mut Sim<'_>, machines: &[Machine]) {
         for machine in machines.iter().filter(|machine| !self.down.contains_key(machine.name())) {
             if !sim.is_host_running(machine.name()) {

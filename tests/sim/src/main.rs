@@ -2,7 +2,7 @@
 //!
 //! Owns: the simulation of a cluster and its clients on one thread, with simulated networks, disks and clocks; and the
 //!       checks of what the clients saw.
-//! In:   a seed as the only argument; in debug builds the name of a bug to plant after it.
+//! In:   a seed as the only argument; in debug builds the name of a bug to inject after it.
 //! Out:  one line about the run, or the violations and the command that repeats the run.
 //!
 //! - Members run the production code of server, store and raft, over their own gRPC. Clients use the crate `client`.
@@ -13,7 +13,7 @@
 //!   recover within a minute.
 //! - The recorded history must be linearizable; watches must be complete and in order; leases must expire in time;
 //!   permissions must hold; and in the end all members must have the same data.
-//! - Debug builds contain deliberate bugs (`types::Bug`), which are off unless planted. `tests/planted.rs` checks that
+//! - Debug builds contain deliberate bugs (`types::Bug`), which are off unless injected. `tests/injected_bugs.rs` checks that
 //!   the simulation finds each of them.
 
 mod calls;
@@ -78,14 +78,14 @@ fn preparation(arguments: &[String]) -> Option<fn()> {
     arguments.is_empty().then_some(|| ())
 }
 
-/// What is done on the run's thread before it begins: plants the bug. `None` if the arguments are invalid.
+/// What is done on the run's thread before it begins: injects the bug. `None` if the arguments are invalid.
 #[cfg(debug_assertions)]
 fn preparation(arguments: &[String]) -> Option<Box<dyn FnOnce() + Send>> {
     match arguments {
         [] => Some(Box::new(|| ())),
         [name] => {
             let bug = types::Bug::ALL.into_iter().find(|bug| format!("{bug:?}") == *name)?;
-            Some(Box::new(move || bug.plant()))
+            Some(Box::new(move || bug.inject()))
         }
         _ => None,
     }

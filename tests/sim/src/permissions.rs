@@ -147,7 +147,7 @@ impl PermissionTracker {
     pub(crate) fn check(&self, history: &History) -> Vec<String> {
         let of_users = history.operations.iter().filter(|operation| USERS.contains(&operation.client));
         of_users
-            .filter(|operation| happened(operation, history))
+            .filter(|operation| took_effect(operation, history))
             .filter_map(|operation| self.violation(operation))
             .collect()
     }
@@ -191,7 +191,7 @@ impl PermissionTracker {
 }
 
 /// Whether an operation took effect. Without a response, it did if a watch showed its value.
-fn happened(operation: &Operation, history: &History) -> bool {
+fn took_effect(operation: &Operation, history: &History) -> bool {
     match &operation.outcome {
         Outcome::Succeeded(_) => true,
         Outcome::Failed(_) => false,

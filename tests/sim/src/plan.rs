@@ -1,7 +1,7 @@
 //! The plan of a run, derived from its seed.
 //!
-//! - Each kind of fault is in half of the runs. So every pair of faults meets in a quarter of them, and some runs have
-//!   few faults.
+//! - Each kind of fault is in half of the runs. So every pair of faults occurs together in a quarter of them, and some
+//!   runs have few faults.
 
 use std::{collections::BTreeSet, time::Duration};
 

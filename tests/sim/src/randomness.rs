@@ -87,7 +87,7 @@ unsafe extern "C" fn clock_gettime(clock: c_int, time: *mut Timespec) -> c_int {
         6 => real(ClockId::MonotonicCoarse),
         _ => return -1,
     };
-    // SAFETY: the caller provides a place for the time.
+    // SAFETY: the caller provides a valid `timespec` pointer.
     unsafe { time.write(reported) };
     0
 }

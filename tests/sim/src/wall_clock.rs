@@ -3,7 +3,7 @@
 //! Owns: for each member the initial offset of its clock, its drift, and by how much it was set since.
 //!
 //! - No two members agree on the time of day, and no lease may depend on it.
-//! - A clock belongs to the machine, and runs on while the member is down.
+//! - A clock belongs to the machine, and keeps running while the member is down.
 //! - The runtime that a caller runs in determines which member it belongs to. Outside of members the clock shows the
 //!   true time.
 //! - Clocks may be set during a run, so they cannot measure durations.
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_runs_on_when_its_member_restarts() {
+    fn a_clock_keeps_running_when_its_member_restarts() {
         begin();
         let clock = WallClock { drift_ppm: 0, set_by: Arc::default() };
         clock.set_by(7);

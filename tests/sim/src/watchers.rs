@@ -17,7 +17,7 @@ use crate::{
 
 /// How often a watcher checks whether it is done.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A watch without any message for this long, not even progress, has lost its member.
+/// A watch without any message for this long, not even progress, has lost its connection.
 const SILENCE_MAX: Duration = Duration::from_secs(8);
 
 /// Watches all keys, from the first change to the last.

@@ -102,7 +102,7 @@ fn a_host_is_revoked_with_its_programs_and_no_others() {
 }
 
 #[test]
-fn a_certificate_that_was_handed_out_does_not_renew_itself() {
+fn a_delegated_certificate_does_not_renew_itself() {
     let ca = Fixture::new();
     let admin = || Caller::Administrator(id("meshstore-system", "admin"));
     let issued = ca.issue(admin(), id("default", "web"), 1).unwrap();

@@ -45,7 +45,7 @@ fn with_two() -> (TestLog, LedgerView) {
 }
 
 #[test]
-fn a_revoked_identity_comes_back_by_a_later_token_only() {
+fn a_revoked_identity_rejoins_only_with_a_new_token() {
     let (log, view) = with_two();
     let token = |hash| match create_token() {
         LedgerCommand::CreateToken(token) => {
@@ -111,7 +111,7 @@ fn the_servers_stay_reachable() {
 }
 
 #[test]
-fn what_the_proposer_has_not_seen_is_found() {
+fn apply_finds_certificates_that_the_proposer_missed() {
     let (log, _) = with_two();
     let target = RevocationTarget::Identity(id("default", "reviews"));
     let found = vec![EntryNumber::new(2)];

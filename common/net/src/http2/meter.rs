@@ -3,7 +3,7 @@
 //! - A connection reads a bounded number of frames in one poll. Then the other tasks of its worker run.
 //! - Small frames that wait for a slow reader are coalesced. This replaces `h2`'s limit on them, which closes the connection.
 //! - A client's control frames take tokens from a bucket. Time refills it, and so does useful work: a request that starts,
-//!   and data that the client has to acknowledge. A stream that is reset before it starts earns nothing.
+//!   and data that the client has to acknowledge. A stream that is reset before it starts adds no tokens.
 
 use std::{
     io::{self, IoSlice},

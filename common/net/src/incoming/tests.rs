@@ -32,7 +32,7 @@ fn is_evicted(connection: &mut Connection) -> bool {
     connection.evicted.as_mut().unwrap().try_recv() == Err(tokio::sync::oneshot::error::TryRecvError::Closed)
 }
 
-/// Reads to the end; gives the error's kind where the peer reset the connection.
+/// Reads to EOF; returns the error kind if the peer reset the connection.
 async fn end_of(mut socket: TcpStream) -> Result<usize, io::ErrorKind> {
     socket.read_to_end(&mut Vec::new()).await.map_err(|error| error.kind())
 }
@@ -70,7 +70,7 @@ async fn invalid_and_silent_clients_are_closed_and_delay_no_others() {
     theirs.unwrap();
 
     tokio::select! {
-        _ = incoming.next() => panic!("neither may come through"),
+        _ = incoming.next() => panic!("neither may be accepted"),
         (silent, garbage) = async { tokio::join!(end_of(silent), end_of(garbage)) } => {
             assert_eq!(silent, Ok(0));
             assert!(garbage != Ok(0), "an alert, or a reset for what was not read: {garbage:?}");
@@ -117,7 +117,7 @@ async fn unauthenticated_clients_do_not_lock_out_authenticated_ones() {
 }
 
 #[tokio::test]
-async fn a_dropped_listener_is_closed_and_its_connections_live() {
+async fn a_dropped_listener_is_closed_and_its_connections_stay_open() {
     let (mut incoming, addr) = listen(Security::Plain, Limits::default()).await;
     let mut theirs = TcpStream::connect(addr).await.unwrap();
     let mut ours = incoming.next().await.unwrap().unwrap();
@@ -149,7 +149,7 @@ async fn the_connector_reaches_both_kinds_of_listener() {
 }
 
 #[tokio::test]
-async fn the_connector_says_what_failed() {
+async fn the_connector_reports_what_failed() {
     let test_ca = TestCa::new("cluster.local");
     let (incoming, addr) = listen(Security::Plain, Limits::default()).await;
     drop(incoming);

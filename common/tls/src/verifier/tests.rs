@@ -70,9 +70,9 @@ fn a_certificate_of_the_wrong_form_is_rejected_in_both_directions() {
         assert!(format!("{as_server:?}").contains(expected), "{case}: {as_server:?}");
         assert!(format!("{as_client:?}").contains(expected), "{case}: {as_client:?}");
     }
-    let fine = test_ca.issue("theirs", |_| ());
-    handshake(unchecked_server(&fine), any_client(&ours)).unwrap();
-    handshake(strict, unchecked_client(&fine, &ours)).unwrap();
+    let valid = test_ca.issue("theirs", |_| ());
+    handshake(unchecked_server(&valid), any_client(&ours)).unwrap();
+    handshake(strict, unchecked_client(&valid, &ours)).unwrap();
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn only_the_expected_server_is_accepted() {
 }
 
 #[test]
-fn a_client_without_a_certificate_is_treated_as_the_server_says() {
+fn client_auth_decides_about_a_client_without_a_certificate() {
     let test_ca = TestCa::new("cluster.local");
     let ours = test_ca.credentials("server");
     let anonymous = any_client(&Credentials::new(test_ca.bundle(), None).unwrap());
@@ -127,7 +127,7 @@ fn a_server_without_a_certificate_yet_rejects() {
 }
 
 #[test]
-fn what_is_replaced_counts_from_the_next_handshake() {
+fn new_credentials_apply_from_the_next_handshake() {
     let old = TestCa::new("cluster.local");
     let new = TestCa::new("cluster.local");
     let server = old.credentials("server");

@@ -3,7 +3,7 @@
 //! - Clients must trust the certificate's file, or skip the check.
 //! - The certificate is kept, so that clients can continue trusting its file. It is replaced in its last month, or when
 //!   the server has a host name that it does not cover.
-//! - The key is written before the certificate: a certificate without its key is made anew.
+//! - The key is written before the certificate: a certificate without its key is regenerated.
 
 use std::{
     fs::{self, Permissions},

@@ -305,7 +305,7 @@ fn sni_chooses_the_certificate() {
 }
 
 #[test]
-fn what_cannot_be_used_at_start_is_rejected() {
+fn unusable_files_are_rejected_at_startup() {
     let ca = Ca::new();
     let dir = tempfile::tempdir().unwrap();
     let files = ca.write(dir.path(), "server", "a.example");

@@ -27,11 +27,11 @@ pub struct HealthCheckConfig {
     pub jitter: Duration,
     /// A check fails after this time.
     pub timeout: Duration,
-    /// Passed checks in a row that make an endpoint healthy.
+    /// Consecutive passed checks that make an endpoint healthy.
     pub healthy_threshold: u32,
-    /// Failed checks in a row that make an endpoint unhealthy.
+    /// Consecutive failed checks that make an endpoint unhealthy.
     pub unhealthy_threshold: u32,
-    /// The wrong statuses that count towards the threshold. One other is enough to be unhealthy.
+    /// Unexpected statuses that count towards the threshold. Any other marks the endpoint unhealthy at once.
     retriable: Vec<Range<i64>>,
 }
 
@@ -95,7 +95,7 @@ impl HealthCheckConfig {
         Ok(Some(check))
     }
 
-    /// Whether a wrong status has to repeat before the endpoint is unhealthy.
+    /// Whether an unexpected status has to repeat before the endpoint is unhealthy.
     pub fn is_retriable(&self, status: StatusCode) -> bool {
         contain(&self.retriable, status)
     }

@@ -33,7 +33,7 @@ pub struct Thresholds {
 pub struct RetryBudget {
     /// The share, from 0 to 100.
     pub percent: f64,
-    /// So many are always allowed.
+    /// This many are always allowed.
     pub min_concurrency: u32,
     /// The requests that began within this time count. `None`: those in flight.
     pub interval: Option<Duration>,
@@ -42,7 +42,7 @@ pub struct RetryBudget {
 /// Outlier detection: when a failing endpoint is ejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutlierDetection {
-    /// Server errors in a row that eject an endpoint.
+    /// Consecutive 5xx responses that eject an endpoint.
     pub consecutive_5xx: Option<u32>,
     /// Consecutive responses with status 502, 503 or 504 that eject an endpoint.
     pub consecutive_gateway: Option<u32>,

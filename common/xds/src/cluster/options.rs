@@ -44,9 +44,9 @@ pub struct HttpOptions {
     pub http2: Http2Options,
     /// `None`: the proxy's default.
     pub idle_timeout: Option<Duration>,
-    /// An older connection gets no more requests.
+    /// Maximum connection age: an older one gets no new requests.
     pub lifetime: Option<Duration>,
-    /// After so many, a connection gets no more.
+    /// Maximum number of requests per connection.
     pub requests_per_connection: Option<u32>,
     /// For TLS to the host that a request names: whether that name is sent as SNI.
     pub auto_sni: bool,

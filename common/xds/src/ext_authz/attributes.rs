@@ -85,7 +85,7 @@ pub(super) fn of_connection(connection: &ConnectionInfo, own: &str) -> Attribute
     let identity = connection.peer_identity.as_deref();
     AttributeContext {
         source: Some(peer(connection.peer_address, identity)),
-        // The proxy presents its own identity only to those that prove theirs.
+        // The proxy presents its own identity only to authenticated peers.
         destination: Some(peer(connection.local_address, identity.map(|_| own))),
         ..AttributeContext::default()
     }

@@ -16,7 +16,7 @@ use crate::{
     wire::{Within, XdsError, reject_unread_fields},
 };
 
-/// A service that decides about connections.
+/// An external authorization service for connections.
 #[derive(Debug)]
 pub struct ConnectionAuthorizer {
     /// The service's cluster.

@@ -35,7 +35,7 @@ pub struct AuthzCluster {
     pub timeout: Option<Duration>,
 }
 
-/// What a service has replied.
+/// The response of an authorization service.
 #[derive(Clone, Debug, Default)]
 pub struct AuthzResponse {
     /// The response's status.

@@ -33,7 +33,7 @@ enum Part {
     Operator(Operator, Option<usize>),
 }
 
-/// What an operator finds in a record.
+/// The value of a command operator for a record.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum OperatorValue {
     Missing,

@@ -33,7 +33,7 @@ pub(super) enum Name {
     Scheme,
 }
 
-/// The name of an operator and what it finds.
+/// The name of an operator, and the function that gets its value.
 type Field = (&'static str, fn(&Record) -> OperatorValue);
 /// The operators without arguments.
 const FIELDS: &[Field] = &[

@@ -47,7 +47,7 @@ fn operators_are_replaced_as_in_envoy() {
 }
 
 #[test]
-fn what_is_not_supported_is_rejected_by_name() {
+fn unsupported_operators_are_rejected_by_name() {
     for (format, expected) in [
         ("%FILTER_STATE(a)%", "%FILTER_STATE%"),
         ("%DURATION(a)%", "%DURATION(a)%"),

@@ -2,7 +2,7 @@
 //! Envoy's `envoy.filters.http.cors`.
 //!
 //! - The filter rejects no request. Without its headers, it is the browser that keeps a response from the page.
-//! - The policy belongs to a route. The listener's filter only gives it its place among the others.
+//! - The policy belongs to a route. The listener's filter only sets its position in the filter chain.
 
 use std::{mem, sync::Arc};
 

@@ -86,7 +86,7 @@ pub enum Decision {
     LocalReply(LocalReply),
     /// The request waits, flagged `DI`; then the next decision applies.
     Delay(Duration, Box<Decision>),
-    /// Another service decides.
+    /// An external authorization service decides.
     ExtAuthz(ExtAuthzCheck),
     /// The route is chosen again, since the filter has changed the request. Then the next filter sees it.
     ClearRouteCache,

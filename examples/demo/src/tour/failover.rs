@@ -15,7 +15,7 @@ use crate::{
 /// Visits that show which cluster serves.
 const SAMPLE: usize = 30;
 
-/// While the own reviews are healthy, no request leaves the cluster.
+/// While the local reviews are healthy, no request leaves the cluster.
 pub(super) async fn local_first(visitors: &Visitors) -> Row {
     let visits = visitors.visit(SAMPLE, None).await;
     row("both clusters serve reviews", "only the east's", &visits, remote(&visits) == 0)
@@ -29,7 +29,7 @@ pub(super) async fn killed(east: &mut Bookinfo, visitors: &Visitors) -> anyhow::
         visited.more().await.map(drop)
     })
     .await?;
-    Ok(row("the east's reviews killed under traffic", "the west takes over", &visits, remote(&visits) > 0))
+    Ok(row("the east's reviews killed under traffic", "traffic fails over to the west", &visits, remote(&visits) > 0))
 }
 
 pub(super) async fn back(east: &mut Bookinfo, visitors: &Visitors) -> anyhow::Result<Row> {
@@ -38,7 +38,7 @@ pub(super) async fn back(east: &mut Bookinfo, visitors: &Visitors) -> anyhow::Re
         eventually("the east's reviews", async || Ok(remote(&visitors.visit(SAMPLE, None).await) == 0)).await
     })
     .await?;
-    Ok(row("the east's reviews started again", "the requests come back", &visits, remote(&visits) < visits.total()))
+    Ok(row("the east's reviews started again", "traffic fails back", &visits, remote(&visits) < visits.total()))
 }
 
 /// The visits that saw reviews of the other cluster.

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_prometheus_writes() {
+    fn parses_the_prometheus_text_format() {
         let text = "# HELP requests_total All.\n\
              requests_total{a=\"1\",b=\"x,y} \\\"z\\\\\"} 7\n\
              requests_total 2.5 1700000000\n\

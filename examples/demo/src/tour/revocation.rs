@@ -46,7 +46,7 @@ pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, visitors: &Visitors) 
 
 /// Returns the time from the command to the end of the attacker's connection.
 async fn revoke(bookinfo: &mut Bookinfo) -> anyhow::Result<Duration> {
-    let directory = bookinfo.dir.state().join("thief");
+    let directory = bookinfo.dir.state().join("attacker");
     let account = format!("{NAMESPACE}/bookinfo-{}", COMPROMISED.name());
     let out = directory.display().to_string();
     bookinfo.command(&["identity", "issue", &account, "--out", &out]).await?;

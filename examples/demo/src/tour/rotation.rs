@@ -9,7 +9,7 @@ use super::{
 };
 use crate::bookinfo::Bookinfo;
 
-/// All workloads get certificates of another CA, and then the earlier root is trusted no more. No visit may fail
+/// All workloads get certificates of another CA, and then the old root is no longer trusted. No visit may fail
 /// meanwhile.
 pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, visitors: &Visitors) -> anyhow::Result<Row> {
     let (visits, (printed, took)) = during(visitors, async |mut visited| {

@@ -19,7 +19,7 @@ use crate::{
 const V1: &str = "reviews-v1";
 const V2: &str = "reviews-v2";
 const V3: &str = "reviews-v3";
-/// Visits in steps where all must see the same.
+/// Visits in steps where all must get the same version.
 const SAME_VISITS: usize = 300;
 /// Visits in the step with a weighted split.
 const SPLIT_VISITS: usize = 2_000;

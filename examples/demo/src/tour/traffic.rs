@@ -1,4 +1,4 @@
-//! Visitors that continue while something happens to the mesh.
+//! Background traffic during a disruption of the mesh.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -9,17 +9,17 @@ use super::visitors::{Visitors, Visits};
 
 /// Concurrent visitors.
 const VISITORS: usize = 4;
-/// Visits that show whether a change does harm.
-const ENOUGH: usize = 200;
+/// Number of visits that show whether a change causes failures.
+const SAMPLE_VISITS: usize = 200;
 
 /// The number of visits so far.
 pub(super) struct Visited(watch::Receiver<usize>);
 
 impl Visited {
-    /// Waits for [`ENOUGH`] more visits. Returns how many there were.
+    /// Waits for [`SAMPLE_VISITS`] more visits. Returns how many there were.
     pub(super) async fn more(&mut self) -> anyhow::Result<usize> {
         let before = *self.0.borrow_and_update();
-        let after = *self.0.wait_for(|visits| *visits >= before + ENOUGH).await?;
+        let after = *self.0.wait_for(|visits| *visits >= before + SAMPLE_VISITS).await?;
         Ok(after - before)
     }
 }

@@ -15,7 +15,7 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use crate::http::{Call, Client, HttpError, HttpResponse};
 
 /// Concurrent visits.
-const AT_ONCE: usize = 8;
+const CONCURRENCY: usize = 8;
 /// Timeout of a visit.
 const DEADLINE: Duration = Duration::from_secs(30);
 /// Different failures kept for the report.
@@ -147,7 +147,7 @@ impl Visitors {
     /// Opens the page `count` times, several times concurrently.
     pub(super) async fn visit(&self, count: usize, session: Option<&Session>) -> Visits {
         let mut visits = Visits::default();
-        let mut outcomes = stream::iter(0..count).map(|_| self.once(session)).buffer_unordered(AT_ONCE);
+        let mut outcomes = stream::iter(0..count).map(|_| self.once(session)).buffer_unordered(CONCURRENCY);
         while let Some((time, outcome)) = outcomes.next().await {
             visits.add(time, outcome);
         }

@@ -45,7 +45,7 @@ impl TestMember {
     }
 
     /// Stops the member after all writes are on disk.
-    async fn end(self) {
+    async fn shutdown(self) {
         drop(self.store);
         self.writer.await.unwrap();
     }
@@ -86,11 +86,11 @@ fn data_lost(refused: Result<u64, Rejection>) -> String {
 async fn one_and_a_copy() -> (TestMember, TestMember, Engine) {
     let one = TestMember::start(1, &disk());
     let right = disk();
-    TestMember::start(2, &right).end().await;
+    TestMember::start(2, &right).shutdown().await;
     let older = copy(&right, log::SPACES);
     let two = TestMember::start(2, &right);
     two.call(&one).await.unwrap();
-    two.end().await;
+    two.shutdown().await;
     (one, TestMember::start(2, &older), older)
 }
 
@@ -105,14 +105,14 @@ async fn a_caller_on_an_older_copy_is_refused() {
 }
 
 #[tokio::test]
-async fn a_called_member_on_an_older_copy_stops_for_good() {
+async fn a_called_member_on_an_older_copy_stops_permanently() {
     let (one, copied, older) = one_and_a_copy().await;
     assert_eq!(one.call(&copied).await, Err(Rejection::Stopped));
     let reason = copied.reason();
     assert!(reason.starts_with("member 1 reports that this member had another start 2"), "{reason}");
     let third = TestMember::start(3, &disk());
     assert_eq!(third.call(&copied).await, Err(Rejection::Stopped), "for any caller");
-    copied.end().await;
+    copied.shutdown().await;
     match TestMember::try_start(2, &older) {
         Err(RaftError::LostData { reason: kept }) => assert_eq!(kept, reason),
         other => panic!("{:?}", other.err()),
@@ -164,7 +164,7 @@ async fn a_member_that_lost_entries_is_refused_until_its_next_start() {
     one.known_peers.report_lost_entries(2, &log_id(1, 5));
     assert_eq!(data_lost(two.call(&one).await), "member 2 lost entries that it had acknowledged");
     let header = one.header(&two);
-    two.end().await;
+    two.shutdown().await;
 
     let two = TestMember::start(2, &right);
     two.check_caller(header.clone()).await.unwrap();
@@ -184,20 +184,20 @@ async fn held_entries_are_remembered_across_starts_and_shared() {
     two.call(&third).await.unwrap();
     one.known_peers.record_acknowledged(2, held(5).unwrap());
     one.known_peers.save_changes().await;
-    one.end().await;
-    two.end().await;
+    one.shutdown().await;
+    two.shutdown().await;
 
     let (one, two) = (TestMember::start(1, &mine), TestMember::start(2, &right));
     assert_eq!(one.known(2).unwrap().held, held(5), "it is on the disk");
     assert!(data_lost(two.call(&one).await).contains("its log ended at entry 0"));
     let found = Some(pb::LogId { term: 1, index: 5 });
     one.check_caller(pb::Header { sender_log_end_at_start: found, ..two.header(&one) }).await.unwrap();
-    one.end().await;
+    one.shutdown().await;
     let one = TestMember::start(1, &mine);
     assert_eq!(
         one.known(2),
         Some(LastSeen { held: held(5), ..two.known_peers.own().last_seen() }),
-        "so it is with a start"
+        "the same holds for a start"
     );
 
     // For a member that knows member 2, and one that does not.

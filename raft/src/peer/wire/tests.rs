@@ -12,7 +12,7 @@ fn request(previous: Option<LogId>, entries: Vec<Entry>) -> AppendEntriesRequest
 }
 
 #[test]
-fn consecutive_entries_survive_the_wire() {
+fn consecutive_entries_round_trip() {
     let cases = [
         request(None, vec![blank(0, 0), blank(2, 1)]),
         request(Some(log_id(2, 7)), vec![blank(2, 8), blank(5, 9)]),
@@ -27,9 +27,9 @@ fn consecutive_entries_survive_the_wire() {
 #[test]
 fn entries_that_are_not_consecutive_are_refused() {
     let cases = [
-        ("a hole", request(Some(log_id(2, 7)), vec![blank(2, 9)])),
-        ("a hole at the start", request(None, vec![blank(0, 1)])),
-        ("a hole inside", request(None, vec![blank(0, 0), blank(2, 2)])),
+        ("a gap", request(Some(log_id(2, 7)), vec![blank(2, 9)])),
+        ("a gap at the start", request(None, vec![blank(0, 1)])),
+        ("a gap inside", request(None, vec![blank(0, 0), blank(2, 2)])),
         ("an older term", request(Some(log_id(3, 7)), vec![blank(2, 8)])),
         ("a term beyond the leader's", request(Some(log_id(2, 7)), vec![blank(6, 8)])),
         ("no leader", AppendEntriesRequest { vote: Vote::new(5, 1), ..request(None, Vec::new()) }),
@@ -39,10 +39,7 @@ fn entries_that_are_not_consecutive_are_refused() {
         ),
     ];
     for (case, bad) in cases {
-        assert!(
-            matches!(append_from_wire(append_to_wire(None, &bad)), Err(InvalidMessage::Contradiction(_))),
-            "{case}"
-        );
+        assert!(matches!(append_from_wire(append_to_wire(None, &bad)), Err(InvalidMessage::Inconsistent(_))), "{case}");
     }
     let damaged = pb::AppendRequest {
         entries: vec![Bytes::from_static(&[1, 2])],
@@ -78,7 +75,7 @@ fn impossibly_large_numbers_are_refused() {
 }
 
 #[test]
-fn rejected_changes_survive_the_wire() {
+fn rejected_changes_round_trip() {
     let member = MemberId(7);
     let rejections = [
         ChangeError::Unknown,
@@ -107,7 +104,7 @@ fn deadlines_are_relative_to_the_opening_of_the_stream() {
         let deadline_us = deadline_to_wire(opened, opened + Duration::from_micros(us));
         assert_eq!(deadline_from_wire(seen, deadline_us), Some(seen + Duration::from_micros(us)));
     }
-    assert_eq!(deadline_to_wire(seen, opened), 1, "it was over before");
+    assert_eq!(deadline_to_wire(seen, opened), 1, "the deadline had passed before");
     assert_eq!(deadline_from_wire(seen, 0), None, "an earlier release sends none");
     assert!(deadline_from_wire(seen, u64::MAX).is_none_or(|deadline| deadline > seen));
 }

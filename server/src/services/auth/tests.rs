@@ -249,7 +249,7 @@ async fn a_jwt_is_refused_after_a_change_of_users() {
     server.put(&user, "b1", 0).await.expect("permitted");
     for name in ["one", "two"] {
         let add = pb::AuthRoleAddRequest { name: name.into() };
-        server.auth().role_add(root.with(add)).await.expect("an administrator goes on");
+        server.auth().role_add(root.with(add)).await.expect("an administrator stays authenticated");
     }
     assert_refused(server.put(&user, "b1", 0).await, OLD_REVISION);
     assert_refused(server.get(&user, "b1").await, OLD_REVISION);
@@ -266,7 +266,7 @@ async fn common_names_are_users_if_configured() {
     server.enable().await;
     server.put(&named, "b1", 0).await.expect("permitted");
     assert_refused(server.put(&named, "a", 0).await, DENIED);
-    assert_refused(server.put(&TestCredential::Certificate("stranger"), "b1", 0).await, DENIED);
+    assert_refused(server.put(&TestCredential::Certificate("unknown"), "b1", 0).await, DENIED);
     assert_refused(server.put(&TestCredential::Nothing, "b1", 0).await, USER_EMPTY);
     // A token takes precedence over a certificate, and a gateway's certificate does not authenticate its users.
     let mut both =

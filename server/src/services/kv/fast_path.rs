@@ -1,4 +1,4 @@
-//! A shorter way for the most frequent calls: `Range`, `Put` and `Txn`.
+//! A fast path for the most frequent calls: `Range`, `Put` and `Txn`.
 //!
 //! - These calls have one message in each direction. Skipping tonic's streaming codec saves allocations.
 //! - [`KvService`] handles them as it does all others.

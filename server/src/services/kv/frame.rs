@@ -1,4 +1,4 @@
-//! How gRPC puts a message into the body of a response.
+//! gRPC message framing of response bodies.
 //!
 //! Source: gRPC over HTTP/2, `PROTOCOL-HTTP2.md`.
 

@@ -103,7 +103,7 @@ impl Session {
                 request = requests.next(), if !half_closed => match request {
                     Some(Ok(request)) => self.handle(request).await,
                     Some(Err(malformed)) => return Err(malformed),
-                    // The client has sent its last request. The watches go on, as in etcd.
+                    // The client has sent its last request. The watches continue, as in etcd.
                     None => { half_closed = true; Ok(()) }
                 },
                 delivery = self.stream.next() => match delivery {

@@ -94,7 +94,7 @@ fn rows(journal: &Journal) -> Rows {
             rows.push((space, key.to_vec(), value.to_vec()));
             cursor.next();
         }
-        cursor.status().expect("what was opened is whole");
+        cursor.status().expect("an opened journal is intact");
     }
     rows
 }

@@ -141,7 +141,7 @@ fn a_write_torn_at_any_sector_is_discarded_and_the_journal_continues() {
         }
         let dir = tempfile::tempdir().expect("a temporary directory");
         fs::write(dir.path().join(file.file_name().expect("a name")), &torn).expect("written");
-        let journal = Journal::open(dir.path(), &[LOG, META]).expect("a torn end is cut");
+        let journal = Journal::open(dir.path(), &[LOG, META]).expect("a torn tail is truncated");
         assert_eq!(keys(&journal, LOG), (0..9).collect::<Vec<_>>(), "{missing:b}");
         put(&journal, LOG, 9, b"again");
         drop(journal);
@@ -160,7 +160,7 @@ fn a_file_that_ends_within_the_last_frame_was_being_written() {
             .open(&file)
             .and_then(|file| file.set_len((last.end - 40 - cut) as u64))
             .expect("cut");
-        let journal = Journal::open(dir.path(), &[LOG, META]).expect("a torn end is cut");
+        let journal = Journal::open(dir.path(), &[LOG, META]).expect("a torn tail is truncated");
         assert_eq!(keys(&journal, LOG), (0..9).collect::<Vec<_>>(), "{cut}");
     }
 }

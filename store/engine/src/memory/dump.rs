@@ -42,7 +42,7 @@ impl Memory {
                 keys.insert(key, take(&mut rest).ok_or_else(cut)?);
             }
             loaded.insert(space, Arc::new(keys));
-            if Bug::SnapshotTruncated.is_planted() && space.name().ends_with("history") {
+            if Bug::SnapshotTruncated.is_injected() && space.name().ends_with("history") {
                 loaded.insert(space, Arc::default());
             }
         }

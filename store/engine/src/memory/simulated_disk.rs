@@ -136,7 +136,7 @@ mod tests {
             engine.crash(kept);
             assert_eq!(keys(&engine), expected.iter().map(|key| key.as_bytes().to_vec()).collect::<Vec<_>>());
             engine.crash(9);
-            assert_eq!(keys(&engine).len(), expected.len(), "what was lost does not come back");
+            assert_eq!(keys(&engine).len(), expected.len(), "lost writes do not reappear");
         }
     }
 

@@ -120,7 +120,7 @@ fn only_the_installed_checkpoint_is_present_after_a_restart() {
     put(&installed, 2, 2);
     assert_eq!(to.names(), ["db-1", "db-2", "incoming", "lock"]);
     drop((before, installed));
-    assert_eq!(to.names(), ["db-2", "incoming", "lock"], "the old one goes with its last reader");
+    assert_eq!(to.names(), ["db-2", "incoming", "lock"], "the old one is deleted with its last reader");
     let to = to.reopen();
     let engine = to.dir.engine();
     assert_eq!([1, 2, 7].map(|key| value(&engine, key).is_some()), [true, true, false]);
@@ -209,7 +209,7 @@ fn an_incomplete_checkpoint_is_not_installed_and_a_corrupt_part_is_requested_aga
     assert_eq!(incoming.held(table), 0);
     assert!(to.dir.install_checkpoint(&incoming).is_err());
     assert!(copy(&checkpoint, &mut incoming, usize::MAX));
-    incoming.finish(checkpoint.parts()).expect("it is whole now");
+    incoming.finish(checkpoint.parts()).expect("it is complete now");
     to.dir.install_checkpoint(&incoming).expect("installed");
 }
 
@@ -241,7 +241,7 @@ fn path_traversal_and_chunks_at_invalid_offsets_are_rejected() {
             assert_eq!(incoming.held(&part), 0);
         }
         let part = Part { name: "p".to_owned(), bytes: 4 };
-        assert!(incoming.write(&part, 1, b"x").is_err(), "a hole");
+        assert!(incoming.write(&part, 1, b"x").is_err(), "a gap");
         assert!(incoming.write(&part, 0, b"12345").is_err(), "too long");
         assert!(incoming.write(&part, u64::MAX, b"1").is_err(), "nowhere");
         incoming.write(&part, 0, b"12").expect("its start");

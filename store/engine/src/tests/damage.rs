@@ -123,7 +123,7 @@ fn a_torn_tail_of_the_log_is_truncated_and_earlier_corruption_is_not() {
         let log = files(&dir, "", ".log").pop().expect("a log");
         let file = fs::OpenOptions::new().write(true).open(&log).expect("there");
         file.set_len(whole - cut).expect("cut");
-        let keys = open(&dir).and_then(|engine| read_all(&engine)).expect("a torn tail is cut");
+        let keys = open(&dir).and_then(|engine| read_all(&engine)).expect("a torn tail is truncated");
         assert!((KEYS - 3..KEYS).contains(&keys), "{cut} bytes cut: {keys} keys");
     }
     for part in 0..8 {

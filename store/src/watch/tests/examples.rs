@@ -143,17 +143,17 @@ async fn a_later_watcher_reads_events_that_were_never_dispatched() {
         fixture.run(put("a", &value.to_string())).expect("a put");
     }
     dispatched(&fixture).await;
-    for came in [4, 6] {
+    for last_seen in [4, 6] {
         let mut stream = Reader::new(&fixture);
         stream.watch(request(0, KeyRange::all(), WatchStart::Next)).expect("a free id");
         stream.watch(request(1, KeyRange::all(), at(3))).expect("a free id");
-        fixture.run(put("a", &(came + 1).to_string())).expect("a put");
-        assert_eq!(events(&mut stream, 0).await, received_at(came + 1, &[&format!("put a={}", came + 1)]));
-        for value in 3..=came + 1 {
+        fixture.run(put("a", &(last_seen + 1).to_string())).expect("a put");
+        assert_eq!(events(&mut stream, 0).await, received_at(last_seen + 1, &[&format!("put a={}", last_seen + 1)]));
+        for value in 3..=last_seen + 1 {
             assert_eq!(events(&mut stream, 1).await, received_at(value, &[&format!("put a={value}")]));
         }
         drop(stream);
-        fixture.run(put("a", &(came + 2).to_string())).expect("a put");
+        fixture.run(put("a", &(last_seen + 2).to_string())).expect("a put");
     }
 }
 
@@ -193,7 +193,7 @@ async fn a_cancelled_watcher_receives_nothing_more_and_a_closed_store_ends_the_s
     assert!(!stream.cancel(WatchId(1)));
     assert_eq!(events(&mut stream, 0).await, received_at(3, &["put a=2"]));
     drop(fixture);
-    assert!(soon(stream.next()).await.expect("the engine works").is_none());
+    assert!(with_timeout(stream.next()).await.expect("the engine works").is_none());
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-# `tcp` and `tls` entries at sidecars. Each request goes through a tunnel, and shows where that leads.
+# `tcp` and `tls` entries at sidecars. Each request goes through a tunnel, and shows its destination.
 requests:
 - GET inner/no-entry connect:db.tcp.test:5000 => 200 v1
 - GET inner/by-port connect:db.tcp.test:5001 => 200 v2

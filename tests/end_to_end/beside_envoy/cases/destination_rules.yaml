@@ -1,4 +1,4 @@
-# The version of HTTP that the backend sees shows which rule counts.
+# The version of HTTP that the backend sees shows which rule applies.
 requests:
 - GET as-client.test/ x-do:connection@v1 => 200 version:HTTP/1.1
 - GET as-client.test/ http:2 x-do:connection@v1 => 200 version:HTTP/2.0

@@ -1,4 +1,4 @@
-# Each sidecar reaches the outside through the gateway of its kind, which is the endpoint of a Service.
+# Each sidecar sends egress traffic through the gateway of its kind, which is the endpoint of a Service.
 ready:
 - GET egress.test/plain => 200
 - GET egress.test/mutual => 200
@@ -11,7 +11,7 @@ requests:
 - GET egress.test/restricted => 503 upstreams:none
 - gateway:7200 GET other.test/ => 404
 - gateway:7201 GET https://egress.test/ => closed
-# AUTO_PASSTHROUGH leads only to endpoints that check their callers themselves.
+# AUTO_PASSTHROUGH routes only to endpoints that authenticate their callers themselves.
 - gateway:7202 GET https://inner.test/ sni:outbound_.443_._.inner.test => 200 secure cert:secure
 - gateway:7202 GET https://inner.test/ sni:outbound_.443_.v1_.inner.test => 200 secure
 - gateway:7202 GET https://inner.test/ sni:outbound_.443_.v2_.inner.test => closed

@@ -1,4 +1,4 @@
-# The checks tell the backends how to respond. To gRPC's health service, only v2 says that it serves.
+# The checks' headers select the backends' responses. In gRPC health checks, only v2 reports SERVING.
 ready:
 - 30x GET check-status.test/ready => 200 v2|v3
 - GET check-near.test/ready => 200 v2

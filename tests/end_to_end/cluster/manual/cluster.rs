@@ -92,14 +92,14 @@ impl Exports {
 
 /// Waits until the cluster has `count` healthy voters.
 async fn voters(site: &Site, count: usize) {
-    let well = || async {
+    let all_healthy = || async {
         let report = site.run(1, REPORT).await.ok()?;
         let whole = report.contains(&format!("{count} of {count} voter"));
         // The first line is the summary.
         let healthy = report.lines().skip(1).filter(|member| member.contains("healthy")).count();
         (whole && healthy == count).then_some(())
     };
-    eventually(&format!("{count} voters"), well).await;
+    eventually(&format!("{count} voters"), all_healthy).await;
 }
 
 async fn put(site: &Site, key: &str, value: &str) {
@@ -172,7 +172,7 @@ async fn replace_member(manual: &mut Commands, hosts: &mut Hosts<'_>) {
 async fn detect_corruption(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     let site = hosts.site;
     stop(hosts.server(3)).await;
-    rewrite(&site.dir(3).join("default.meshstore"), b"as it was written", b"as it was made up");
+    rewrite(&site.dir(3).join("default.meshstore"), b"as it was written", b"as it was altered");
     hosts.serve(3, JOINED).await;
     site.retry_until(1, &manual.next(REPORT), "alarm CORRUPT at c").await;
     assert!(site.run(1, "meshstore put kept 'something else'").await.unwrap_err().contains("corrupt cluster"));

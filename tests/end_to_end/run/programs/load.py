@@ -1,4 +1,4 @@
-"""Posts to HOST:PORT, on keep-alive and on new connections, until the file `stop` exists. Retries nothing; a failure ends it."""
+"""Posts to HOST:PORT, on keep-alive and on new connections, until the file `stop` exists. Exits at the first failure."""
 import http.client
 import itertools
 import os

@@ -1,4 +1,4 @@
-//! A captured service is open only through its sidecar.
+//! A captured service is reachable only through its sidecar.
 
 use super::{AS_SERVICE, get, host_and_outside, start_sidecar};
 use crate::run::host::Host;

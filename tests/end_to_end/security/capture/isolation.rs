@@ -81,7 +81,7 @@ async fn a_program_does_not_reach_the_loopback_of_its_host() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_user_does_not_borrow_the_identity_of_an_outbound_port() {
+async fn another_user_cannot_use_the_identity_of_an_outbound_port() {
     let Some([mut host, _outside]) = host_and_outside().await else { return };
     host.serve("web", "--port 8080 -- python3 web.py").await;
     start_sidecar(
@@ -98,5 +98,5 @@ async fn another_user_does_not_borrow_the_identity_of_an_outbound_port() {
     }
     assert!(host.log("shop").contains("--outbound-user"), "{}", host.log("shop"));
     let as_the_proxy = get("--proxy 127.0.0.1:15001 http://127.0.0.1:15002/");
-    assert_eq!(host.run(&as_the_proxy).await.unwrap(), "closed\n", "a named user could pass for root");
+    assert_eq!(host.run(&as_the_proxy).await.unwrap(), "closed\n", "a named user could impersonate root");
 }

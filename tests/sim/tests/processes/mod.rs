@@ -16,7 +16,7 @@ pub(crate) struct RunResult {
     pub(crate) stdout: String,
 }
 
-/// Runs a seed, with or without a planted bug. With a log filter, the logs go to standard error.
+/// Runs a seed, with or without an injected bug. With a log filter, the logs go to standard error.
 pub(crate) fn run(seed: u64, bug: Option<&str>, log: Option<&str>) -> RunResult {
     let mut command = Command::new(env!("CARGO_BIN_EXE_meshstore-sim"));
     command.arg(seed.to_string()).args(bug).env_remove("RUST_LOG");

@@ -1,6 +1,6 @@
 //! The product page as HTML, without scripts, images or anything from another host.
 //!
-//! - All text from outside goes through [`Escaped`], which escapes it.
+//! - All untrusted text goes through [`Escaped`], which escapes it.
 
 use std::fmt::{self, Display, Formatter};
 

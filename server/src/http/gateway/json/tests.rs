@@ -139,7 +139,7 @@ proptest! {
     }
 }
 
-/// The objects of a stream, until what is none.
+/// The objects of a stream, up to the first invalid one.
 fn cut(parts: &[&[u8]]) -> (Vec<Bytes>, Option<Malformed>) {
     let mut objects = ObjectSplitter::new(1024);
     let mut found = Vec::new();

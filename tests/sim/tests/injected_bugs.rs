@@ -1,4 +1,4 @@
-//! Checks that the simulation finds each planted bug within a number of seeds, and that the same seed passes without
+//! Checks that the simulation finds each injected bug within a number of seeds, and that the same seed passes without
 //! the bug.
 //!
 //! - `MESHSTORE_TEST_LONG=1` tries all bugs. Otherwise one for each of four crates is tried, which a few seeds find.
@@ -19,7 +19,7 @@ const QUICK: [Bug; 4] = [Bug::VoteNotPersisted, Bug::StateNotSynced, Bug::EventL
 const SEEDS_MAX: u64 = 300;
 
 #[test]
-fn every_planted_bug_is_found() {
+fn every_injected_bug_is_found() {
     let is_long = env::var("MESHSTORE_TEST_LONG").is_ok_and(|value| !matches!(value.as_str(), "" | "0"));
     let bugs = if is_long { &Bug::ALL[..] } else { &QUICK };
     let found = in_parallel(bugs, |bug| {
