@@ -6,7 +6,7 @@ use tracing::debug;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Disables transparent huge pages, also for child processes. mimalloc asks for them and touches them at once: a proxy
+/// Disables transparent huge pages, also for child processes. mimalloc requests them and touches them at once: a proxy
 /// would use four times the memory.
 pub(crate) fn disable_huge_pages() {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {

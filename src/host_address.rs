@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-/// Reserved for documentation, so only a default route leads there. Nothing is sent.
+/// Reserved for documentation, so only a default route matches it. Nothing is sent.
 const OUTSIDE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 
 /// This host's address on its default route, or without one, on its first route. `None` if it has no network.

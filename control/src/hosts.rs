@@ -1,7 +1,7 @@
 //! The hosts that have joined the mesh: lists, drains and removes them.
 //!
 //! In:   `HostGrant` resources, and the CA's ledger.
-//! Out:  changed grants and revocations. [`eviction`] ends the registrations that they concern.
+//! Out:  changed grants and revocations. [`eviction`] removes the registrations that they concern.
 
 mod eviction;
 

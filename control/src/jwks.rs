@@ -25,7 +25,7 @@ use tracing::{info, warn};
 use crate::Limits;
 use fetch::Fetcher;
 
-/// The prefix of all fetched keys in the store. It begins as that of the configuration, so that one watch has both.
+/// The prefix of all fetched keys in the store. It shares its start with the configuration's, so one watch covers both.
 const KEY_PREFIX: &str = "/mesh/config-issuer-keys/";
 
 /// How often new URLs are looked for.

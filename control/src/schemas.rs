@@ -4,7 +4,7 @@
 //!
 //! - Each member publishes the kinds, fields and enum values that it knows. The schema stays while the member is down,
 //!   since it will read the store again. It is ignored once the member is removed from the cluster.
-//! - A member that still meets a resource that is too new for it, after a downgrade or a restore, fails closed.
+//! - A member that still reads a resource that is too new for it, after a downgrade or a restore, fails closed.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use client::{Client, ClientError, Get, Op};
 use config::Compiled;
 use resources::{Parsed, Problem, SCHEMA, SchemaGap};
 
-/// It begins as the prefix of the configuration, so that one watch has both. The ID of the member follows.
+/// It shares its start with the configuration's, so one watch covers both. The ID of the member follows.
 const KEY_PREFIX: &str = "/mesh/config-schemas/";
 
 /// The ID of the member in the key of a schema.

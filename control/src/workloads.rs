@@ -6,7 +6,7 @@
 //!
 //! - A proxy can register only workloads of its own service account, with labels that an administrator has bound: see
 //!   [`crate::bindings`].
-//! - An entry names the certificate and the host that registered it, so that a revocation or a drain can end it.
+//! - An entry names the certificate and the host that registered it, so that a revocation or a drain can evict it.
 //! - A workload's name is unique within its service account: see [`owner`]. So accounts cannot take names from each other.
 //! - An unchanged or rejected registration writes nothing. The size and rate of an account's writes are limited.
 //! - Its address means one host for all callers: see [`address`].

@@ -87,7 +87,7 @@ impl Destination {
         if routed_host.map(namespace) == Some(namespace(self.host())) { cluster } else { routed }
     }
 
-    /// The instance that the program has called, unless a route has led to another cluster.
+    /// The instance that the program has called, unless a route has chosen another cluster.
     pub(crate) fn instance_in(&self, cluster: &str) -> Option<&Instance> {
         self.instance.as_ref().filter(|(own, _)| **own == *cluster).map(|(_, instance)| instance)
     }

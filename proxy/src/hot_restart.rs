@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 /// Open files by their purpose. Releases must agree on these names.
 pub type NamedFiles = BTreeMap<String, Vec<OwnedFd>>;
 
-/// The files that a proxy would pass on. Clones share them. By default it keeps none, and cannot be replaced.
+/// The files that a proxy would hand over. Clones share them. By default it keeps none, and cannot be replaced.
 #[derive(Clone, Debug, Default)]
 pub struct HotRestart {
     files: Option<Arc<Mutex<NamedFiles>>>,

@@ -14,7 +14,7 @@
 //! - Each long-running task and thread has a name, and a supervisor. One that fails is restarted or makes the proxy
 //!   exit.
 //!
-//! A module imports only what comes after it on a request's way: `listener` accepts a connection, `http` or `tcp` routes it by
+//! A module imports only what comes after it on the request path: `listener` accepts a connection, `http` or `tcp` routes it by
 //! the `snapshot` that all `worker`s share, `upstream` sends it to an endpoint, and `telemetry` counts it.
 //!
 //! Above that path is what drives it: `run`, the `ads` client that builds each snapshot with the crate `xds`, `admin` and

@@ -7,8 +7,8 @@
 //! - The workload is registered while it serves: its inbound listeners are open, it is healthy, and its group's probe passes.
 //! - The registration belongs to the workload. It moves to another member without a gap.
 //! - A workload that stops serving is deregistered at once. Its entry does not have to expire.
-//! - A gateway registers too, so that a Service can select it. If the server rejects that, the gateway serves all the
-//!   same.
+//! - A gateway registers too, so that a Service can select it. If the server rejects that, the gateway serves traffic
+//!   anyway.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -89,19 +89,19 @@ impl Registration {
 
     async fn register(mut self, ready: &watch::Receiver<bool>, stop: CancellationToken) -> Result<i64, Status> {
         let mut may_be_registered = false;
-        let mut left_revision = 0;
+        let mut deregistered_at = 0;
         let mut backoff = BACKOFF;
         let mut was_registered = false;
         let mut name_taken = None::<Instant>;
         loop {
             if !may_be_registered && stop.run_until_cancelled(self.until_serving(ready, true)).await.is_none() {
-                return Ok(left_revision);
+                return Ok(deregistered_at);
             }
             let connection = self.connections.next().await;
             // A request without a response may have arrived.
             may_be_registered = true;
             match self.keep_alive(&connection, ready, &mut was_registered, &stop).await {
-                Ok(StreamOutcome::Deregistered(revision)) => (may_be_registered, left_revision) = (false, revision),
+                Ok(StreamOutcome::Deregistered(revision)) => (may_be_registered, deregistered_at) = (false, revision),
                 Ok(StreamOutcome::Moved) => backoff.reset(),
                 Err(_) if connection.lost.is_cancelled() => {}
                 Err(status)

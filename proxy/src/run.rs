@@ -39,7 +39,7 @@ use crate::{
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// A proxy without inbound ports stops after this time, in which its last report is sent.
 const LAST_REPORT_DELAY: Duration = Duration::from_millis(100);
-/// Time for what a program has sent before it exited, and the proxy has not passed on yet.
+/// Time for what a program has sent before it exited, and the proxy has not forwarded yet.
 const LAST_BYTES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a proxy until `stop` or until it is replaced, then drains connections for the time that [`Limits`](crate::Limits) allow.

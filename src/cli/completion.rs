@@ -50,7 +50,7 @@ fn with_kinds(argument: Arg) -> Arg {
 }
 
 /// What the generator for fish leaves out: the values of positional arguments, and the flags of commands such as
-/// `store lease grant`. `path`: the subcommands that lead to `command`.
+/// `store lease grant`. `path`: the subcommands above `command`.
 fn missing_in_fish(command: &Command, path: &[&str]) -> String {
     let mut lines = String::new();
     let seen: Vec<_> = path.iter().map(|name| format!("__fish_seen_subcommand_from {name}")).collect();

@@ -18,7 +18,7 @@ test("percentages never round up to all or down to nothing", () => {
   for (const [value, text] of cases) assert.equal(plain(percent(value)), text);
 });
 
-test("numbers have the unit and precision that people read", () => {
+test("numbers have a human-readable unit and precision", () => {
   assert.deepEqual([0, 0.01, 4.26, 340.2, 9_960].map(rate), ["0/s", "<0.1/s", "4.3/s", "340/s", "10k/s"]);
   assert.deepEqual(
     [null, 0.42, 84.4, 1234, 61_000].map((one) => plain(milliseconds(one))),

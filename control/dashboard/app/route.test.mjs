@@ -13,7 +13,7 @@ function open(hash) {
   page.dispatchEvent(new Event("hashchange"));
 }
 
-test("a link that signs in leads to the map", () => {
+test("a sign-in link opens the map", () => {
   assert.deepEqual(route.value, { page: "map" });
   open("#/services");
   assert.deepEqual(route.value, { page: "services" });
@@ -21,7 +21,7 @@ test("a link that signs in leads to the map", () => {
   assert.deepEqual(route.value, { page: "map" });
 });
 
-test("a service's link leads to its page, whatever its name", () => {
+test("a service's link opens its page, whatever its name", () => {
   const service = { namespace: "default", name: "a/b c" };
   assert.deepEqual(parse(serviceLink(service.namespace, service.name)), {
     page: "service",

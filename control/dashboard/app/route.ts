@@ -21,7 +21,7 @@ export const failuresLink = (namespace: string, name: string) => `${serviceLink(
 
 export function parse(hash: string): Route {
   const [page, namespace, name, part] = hash.replace(/^#\/?/, "").split("/").map(decode);
-  // A link that signs in, "#token=…", leads to the map.
+  // A sign-in link, "#token=…", opens the map.
   if (!page || page.startsWith("token=")) return { page: "map" };
   if (page === "services" || page === "mesh") return { page };
   if (page === "service" && namespace && name) return { page, namespace, name, showsFailures: part === "failures" };

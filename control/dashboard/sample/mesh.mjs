@@ -44,7 +44,7 @@ export function bookinfo() {
 }
 
 const regions = ["eu", "us", "asia", "test", "core"];
-// In both lists, the first call the next ones.
+// In both lists, earlier entries call later ones.
 const teams = [
   ["storefront", "mobile", "partners"],
   ["accounts", "cart", "catalog", "checkout", "delivery"],

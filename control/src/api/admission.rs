@@ -86,6 +86,6 @@ mod tests {
         for other in ["editor-b", "admin"] {
             admission.run(&user(other), ready(Ok(()))).await.expect(other);
         }
-        assert!(poll!(&mut waiting[0]).is_pending(), "the cancelled call still has the turn");
+        assert!(poll!(&mut waiting[0]).is_pending(), "the cancelled call still holds the permit");
     }
 }

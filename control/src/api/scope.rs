@@ -56,7 +56,7 @@ impl WriteBudgets {
     }
 }
 
-/// Is paid when it is dropped, since a commit that fails or is cancelled may have written.
+/// Debits the budget when dropped, since a commit that fails or is cancelled may have written.
 struct Charge<'a> {
     budgets: &'a WriteBudgets,
     author: &'a SpiffeId,

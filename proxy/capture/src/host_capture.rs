@@ -52,7 +52,7 @@ pub struct Rules {
 
 impl Rules {
     /// Prepares a proxy for the connections to `ports`, and for those of `user`. They are rejected from now on, and not redirected
-    /// yet. `route` leads to the service.
+    /// yet. `route` is the route to the service.
     ///
     /// # Errors
     /// The user is unknown, a port is taken, or the system would not accept the rules.

@@ -194,7 +194,7 @@ impl Outgoing {
         Ok(())
     }
 
-    /// Whether the next part of the body can be added. The first part may leave together with the head.
+    /// Whether the next part of the body can be added. The first part may be written together with the head.
     pub fn takes_body(&self) -> bool {
         self.data.is_empty() && self.tail.is_empty() && (self.head.is_empty() || !self.begun)
     }
@@ -272,7 +272,7 @@ mod tests {
 
     const LIMITS: HeadLimits = HeadLimits { bytes: 1_000, headers: 10, target_bytes: 100 };
 
-    fn passed_on(request: &str, change: impl FnOnce(&mut request::Parts)) -> BytesMut {
+    fn forwarded(request: &str, change: impl FnOnce(&mut request::Parts)) -> BytesMut {
         let mut head = take_request(&mut request.into(), &mut 0, LIMITS).expect("well formed").expect("complete");
         change(&mut head.parts);
         let mut outgoing = Outgoing::default();
@@ -281,20 +281,20 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_passed_on_as_it_was_written() {
+    fn a_request_is_forwarded_as_it_was_written() {
         for request in [
             "POST /a?b={\"c\":\"<%22>\"} HTTP/1.1\r\nHOST: h\r\nSOAPAction: a\r\nlower: b\r\nContent-Length: 3\r\n\r\n",
             "GET /? HTTP/1.1\r\nhost: h\r\n\r\n",
             "OPTIONS * HTTP/1.1\r\nHost: h\r\n\r\n",
         ] {
-            assert_eq!(passed_on(request, |_| ()), request);
+            assert_eq!(forwarded(request, |_| ()), request);
         }
     }
 
     #[test]
     fn a_changed_query_replaces_the_original() {
         let change = |head: &mut request::Parts| head.uri = http::Uri::from_static("/a?c=%22");
-        assert_eq!(passed_on("GET /a?b=\" HTTP/1.1\r\n\r\n", change), "GET /a?c=%22 HTTP/1.1\r\n\r\n");
+        assert_eq!(forwarded("GET /a?b=\" HTTP/1.1\r\n\r\n", change), "GET /a?c=%22 HTTP/1.1\r\n\r\n");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What the types of the `http` crate lose of a head, and a message that is passed on keeps: the case of header names, the reason
+//! What the types of the `http` crate lose of a head, and a forwarded message keeps: the case of header names, the reason
 //! phrase, and characters of the query that a `Uri` cannot have. Old servers and clients depend on all three.
 
 use std::ops::Range;

@@ -54,7 +54,7 @@ impl SharedSocketState {
             let io = &mut self.socket.as_mut().ok_or(io::ErrorKind::NotConnected)?.io;
             let written = ready!(Pin::new(&mut *io).poll_write(cx, &self.interim))?;
             self.interim.advance(written);
-            // What TLS may have kept back leaves with the next write, at the latest.
+            // What TLS may have buffered is flushed with the next write, at the latest.
             let _flushed = Pin::new(io).poll_flush(cx)?;
         }
         Poll::Ready(Ok(()))

@@ -65,13 +65,13 @@ pub(crate) enum BodyError {
 }
 
 impl BodyError {
-    /// The code with which an HTTP/2 stream that carried the body is reset. That of the previous hop is passed on.
+    /// The code with which an HTTP/2 stream that carried the body is reset. That of the previous hop is propagated.
     pub(crate) fn reset_reason(&self) -> h2::Reason {
-        let passed_on = match self {
+        let forwarded = match self {
             Self::Peer(error) if error.is_reset() => error.reason(),
             _ => None,
         };
-        passed_on.filter(|reason| *reason != h2::Reason::NO_ERROR).unwrap_or(h2::Reason::INTERNAL_ERROR)
+        forwarded.filter(|reason| *reason != h2::Reason::NO_ERROR).unwrap_or(h2::Reason::INTERNAL_ERROR)
     }
 }
 
@@ -231,12 +231,12 @@ impl Upload {
         self.base64 = Some(Box::default());
     }
 
-    /// Passes the body on to a mirror while it is sent.
+    /// Copies the body to a mirror while it is sent.
     pub(crate) fn mirror_to(&mut self, tee: Tee) {
         if self.is_end_stream() { tee.finish() } else { self.mirrors.push(tee) }
     }
 
-    /// Passes a frame on to the mirrors. `None` is the end of the body.
+    /// Copies a frame to the mirrors. `None` is the end of the body.
     fn mirror_frame(&mut self, frame: Option<&Frame<Bytes>>) {
         self.mirrors.retain(|tee| frame.is_none_or(|frame| tee.pass(frame)));
         if !self.mirrors.is_empty() && (frame.is_none_or(Frame::is_trailers) || self.is_end_stream()) {

@@ -34,7 +34,7 @@ enum MirroredFrame {
     End,
 }
 
-/// Passes the frames of a body on to one mirrored request. Dropping it before [`Tee::finish`] aborts that request.
+/// Copies the frames of a body to one mirrored request. Dropping it before [`Tee::finish`] aborts that request.
 pub(crate) struct Tee {
     /// Bounded by the permits of `bytes`.
     parts: mpsc::UnboundedSender<MirroredFrame>,

@@ -25,7 +25,7 @@ const ENDPOINT_INTERVAL: Duration = Duration::from_millis(20);
 /// The name of its server that a connection begins with.
 #[derive(Clone, Copy)]
 pub(crate) enum Claim<'a> {
-    /// A reverse proxy may have it from an outsider.
+    /// A reverse proxy may have it from an untrusted client.
     Host(&'a str),
     ServerName(&'a str),
 }

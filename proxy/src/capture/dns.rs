@@ -1,7 +1,7 @@
 //! The DNS proxy of a captured program: the system's DNS, and the names of the mesh.
 //!
 //! - It has the addresses of the mesh's names, for all queries by UDP, and for those by TCP to the system's servers.
-//! - All other queries are forwarded unchanged to the server that the program has asked, and so are their responses. The program's
+//! - All other queries are forwarded unchanged to the server that the program queried, and so are their responses. The program's
 //!   own resolver fails over to the next server.
 //! - A server other than the system's has to be allowed by the egress policy.
 
@@ -34,9 +34,9 @@ use super::{
 const TASKS_MAX: usize = 256;
 /// How long a DNS server is awaited. Source: resolv.conf's default.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Where the program cannot fail over itself, the next server is asked after this time.
+/// Where the program cannot fail over itself, the next server is tried after this time.
 const FAILOVER_DELAY: Duration = Duration::from_millis(500);
-/// The search path leads every short name through the cluster domain first, which a server seldom has. It must not wait long there.
+/// The search path tries every short name in the cluster domain first, which a server seldom has. It must not wait long there.
 const CLUSTER_DOMAIN_TIMEOUT: Duration = Duration::from_millis(750);
 /// A connection without a query is closed after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -135,7 +135,7 @@ pub(super) async fn respond(
     }
 }
 
-/// If the records do not fit into a datagram, the response says so, and the program asks again by TCP.
+/// If the records do not fit into a datagram, the response says so, and the program retries by TCP.
 fn own_response(query: &Message, code: ResponseCode, records: Vec<Record>, transport: DnsTransport) -> Option<Vec<u8>> {
     let mut response = query.clone().into_response();
     response.metadata.authoritative = true;
@@ -159,7 +159,7 @@ async fn forward(
     server: Option<SocketAddr>,
     transport: DnsTransport,
 ) -> io::Result<Vec<u8>> {
-    let ask = async |server: SocketAddr, delay: Duration| {
+    let send_to = async |server: SocketAddr, delay: Duration| {
         if !delay.is_zero() {
             sleep(delay).await;
         }
@@ -174,14 +174,14 @@ async fn forward(
         Some(server) if !server.ip().is_loopback() && server.ip() != NAME_SERVER => {
             let client = (Ipv4Addr::UNSPECIFIED, 0).into();
             let allowed = Box::pin(egress.datagram_target(client, server, None)).await;
-            return ask(allowed.ok_or(io::ErrorKind::PermissionDenied)?, Duration::ZERO).await;
+            return send_to(allowed.ok_or(io::ErrorKind::PermissionDenied)?, Duration::ZERO).await;
         }
         _ if system.is_empty() => return Err(io::ErrorKind::NotFound.into()),
         _ => system,
     };
-    let attempts = (0..).zip(servers).map(|(position, server)| Box::pin(ask(server, FAILOVER_DELAY * position)));
+    let attempts = (0..).zip(servers).map(|(position, server)| Box::pin(send_to(server, FAILOVER_DELAY * position)));
     let (response, _) = select_ok(attempts).await?;
-    // Only the system's servers are believed: with a server of its choice, a program could give an allowed name any address.
+    // Only the system's servers are trusted: with a server of its choice, a program could give an allowed name any address.
     if let Ok(message) = Message::from_vec(&response)
         && let Some(name) = message.queries.first().map(name_of)
     {

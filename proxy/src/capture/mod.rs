@@ -107,7 +107,7 @@ impl CaptureState {
     /// The address that the program has connected to. `None` if that is the proxy's own port on the host.
     pub(crate) fn original_address(&self, stream: &TcpStream) -> Option<SocketAddr> {
         let local = stream.local_addr().ok()?;
-        // There the kernel passes connections on by TPROXY, which keeps their address.
+        // There the kernel redirects connections by TPROXY, which keeps their address.
         if self.has_network_namespace() {
             return Some(local);
         }

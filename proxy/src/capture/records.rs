@@ -48,7 +48,7 @@ pub(super) fn find(names: &MeshNames, directory: &Directory, query: &Query) -> M
             let targets = MeshNames::targets(&name, directory.ports(&name.host));
             Some(targets.iter().map(|target| RData::A(names.address(directory, target).into())).collect())
         }
-        // A real IPv6 address, or an alias, would lead past the virtual address.
+        // A real IPv6 address, or an alias, would bypass the virtual address.
         (RecordType::AAAA | RecordType::CNAME, Some(_)) => Some(Vec::new()),
         (_, Some(name)) if name.is_service => Some(Vec::new()),
         (_, Some(_)) => return MeshRecords::NameOnly,

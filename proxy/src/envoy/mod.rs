@@ -1,6 +1,6 @@
 //! Runs an unmodified Envoy in place of our own data plane.
 //!
-//! Owns: the Envoy process, its bootstrap file, and the files that tell it where its certificate is.
+//! Owns: the Envoy process, its bootstrap file, and the SDS files that name its certificate.
 //! In:   the proxy's identity, and a connection to the mesh.
 //! Out:  the workload's registration, as with our own data plane.
 //!

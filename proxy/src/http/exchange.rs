@@ -120,7 +120,7 @@ impl Exchange {
         true
     }
 
-    /// Tells outlier detection that the last attempt got no response. A request that was not sent, or a slow or broken
+    /// Reports to outlier detection that the last attempt got no response. A request that was not sent, or a slow or broken
     /// upload, does not count against the endpoint: otherwise any client could eject endpoints.
     pub(crate) fn record_no_response(&self, failure: Failure) -> Failure {
         if let (Ok(cluster), Some(address), None) = (&self.cluster, self.stats.upstream, &self.request)

@@ -1,4 +1,4 @@
-//! The header `grpc-timeout`, by which a client passes its deadline on. Source: gRPC's `PROTOCOL-HTTP2.md`.
+//! The header `grpc-timeout`, by which a client propagates its deadline. Source: gRPC's `PROTOCOL-HTTP2.md`.
 
 use std::time::Duration;
 
@@ -40,12 +40,12 @@ mod tests {
 
     #[test]
     fn the_server_gets_the_time_that_is_left() {
-        for (sent, passed_on) in
+        for (sent, forwarded) in
             [("30S", "25000m"), ("300m", "0m"), ("99999999H", "99999999H"), ("123456789S", "123456789S"), ("S", "S")]
         {
             let mut headers = HeaderMap::from_iter([(GRPC_TIMEOUT.clone(), HeaderValue::from_static(sent))]);
             subtract(&mut headers, Duration::from_secs(5));
-            assert_eq!(headers[&GRPC_TIMEOUT], passed_on);
+            assert_eq!(headers[&GRPC_TIMEOUT], forwarded);
         }
     }
 }

@@ -169,7 +169,7 @@ async fn serve(
     }
     let routes = &connection.config.routes;
     let request = RequestView::new(&received.head, &connection.downstream.info);
-    // The address that a captured program has connected to chooses the service. Its `Host` may come from an outsider.
+    // The address that a captured program has connected to chooses the service. Its `Host` may be untrusted input.
     let authority = connection.downstream.destination.as_ref().map_or(request.authority, |to| &to.authority);
     let snapshot = match routes {
         Routes::Inline(_) => connection.shared.snapshot.load_full(),

@@ -1,6 +1,6 @@
 //! HTTP, from a client's request to an endpoint's response.
 //!
-//! Owns: the clients' HTTP connections, the filters' run, and the layers that a forwarded request passes.
+//! Owns: the clients' HTTP connections, filter execution, and the layers that a forwarded request passes.
 //! In:   connections from `listener`, requests that `http1` and `h2` read from them, the configuration snapshot.
 //! Out:  requests to `upstream`, responses to clients, one report for each request to `telemetry`.
 //!

@@ -37,7 +37,7 @@ pub(crate) enum Failure {
     Timeout,
     /// The timeout of one attempt has expired.
     TryTimeout,
-    /// The time that a gRPC client has allowed is over.
+    /// The deadline of a gRPC client is exceeded.
     DeadlineExceeded,
     /// A filter sent a local reply.
     Filter(Box<LocalReply>),
@@ -51,7 +51,7 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// Why a response has broken off. `None` if the endpoint has reset the stream itself, whose code is passed on.
+    /// Why a response was aborted. `None` if the endpoint has reset the stream itself, whose code is propagated.
     pub(super) fn of_response_body(error: &BodyError) -> Option<Self> {
         match error {
             BodyError::Peer(error) if error.is_reset() && error.is_remote() => None,

@@ -64,7 +64,7 @@ pub(super) enum CloseReason {
     #[error("the client's certificate has expired")]
     Expired,
     #[error(
-        "plain text from {0} is refused, because mTLS is STRICT: start the caller with `meshstore run`, or apply a \
+        "plaintext from {0} is refused, because mTLS is STRICT: start the caller with `meshstore run`, or apply a \
          PeerAuthentication with mode PERMISSIVE to this workload"
     )]
     PlainText(std::net::IpAddr),

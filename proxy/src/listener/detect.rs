@@ -22,7 +22,7 @@ pub(super) const LINE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Finds out what the listener's filter chains depend on. `limit`: the time for it, if the listener has no own.
 ///
 /// A client that sends nothing may wait for the server to speak first, which a TLS client never does. If the listener
-/// allows it, it counts as plain text after the limit.
+/// allows it, it counts as plaintext after the limit.
 ///
 /// # Errors
 /// The connection failed, ended, or timed out too early.
@@ -36,7 +36,7 @@ pub(super) async fn detect(
         Err(elapsed) => Err(elapsed.into()),
         Ok(Ok(TransportProtocol::Raw)) if config.needs_inspection() => {
             let version = peek_until(stream, |start| Poll::Ready(inbound_http_version(start))).await?;
-            Ok(plain_text(version))
+            Ok(plaintext(version))
         }
         Ok(protocol) if config.needs_inspection() => read_start(stream, protocol?, limit).await,
         Ok(protocol) => Ok(InspectedConnection { protocol: protocol?, ..InspectedConnection::default() }),
@@ -63,10 +63,10 @@ pub(super) async fn read_start(
         return timeout(limit, peek_until(stream, client_hello)).await?;
     }
     let version = timeout(LINE_TIMEOUT, peek_until(stream, http_version)).await.unwrap_or(Ok(None))?;
-    Ok(plain_text(version))
+    Ok(plaintext(version))
 }
 
-fn plain_text(http_version: Option<&str>) -> InspectedConnection {
+fn plaintext(http_version: Option<&str>) -> InspectedConnection {
     let application_protocols = http_version.into_iter().map(str::to_owned).collect();
     InspectedConnection { application_protocols, ..InspectedConnection::default() }
 }

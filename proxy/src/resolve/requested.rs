@@ -1,7 +1,7 @@
 //! Passthrough to external hosts, resolved by the name in the request.
 //!
 //! - Each host has a cluster of its own, with the settings of the xDS cluster that its requests were routed to.
-//! - The first request for a host waits for DNS. When the response's time to live is over, the next request looks the
+//! - The first request for a host waits for DNS. When the response's TTL has expired, the next request looks the
 //!   host up again, and the others use the known addresses meanwhile.
 //! - Neither a captured program nor another host reaches this host's loopback that way.
 //!   The addresses are checked, not the name.

@@ -3,7 +3,7 @@
 //! - The member sends the list of all members on this connection. If that stream ends, the member is down or delivers
 //!   no changes, and the proxy continues with another one.
 //! - After a connection that lasted, the next member is tried at once. Only repeated failures wait, and not for long: the
-//!   proxy is back soon after an absence of the whole cluster.
+//!   proxy reconnects soon after an outage of the whole cluster.
 
 use std::{
     net::SocketAddr,

@@ -176,7 +176,7 @@ pub(crate) async fn serve(
             timeouts.idle = timeouts.idle.or(config.idle_timeout);
             relay(shared, client, socket, timeouts, &report.counters).await;
         }
-        // A captured program takes its connection for one to the server, so an error is closest to the truth.
+        // A captured program takes its connection for one to the server, so the failure reaches it as an error.
         Err(_) => client.reset_on_close(downstream.destination.is_some()),
     }
 }
@@ -187,7 +187,7 @@ pub(crate) fn report_refusal(shared: &ProxyShared, config: &TcpConfig, downstrea
     Report::begin(shared, 0, config, downstream, name).attempted(attempt);
 }
 
-/// Copies bytes both ways until both sides have closed, or one of the timeouts is over.
+/// Copies bytes both ways until both sides have closed, or one of the timeouts expires.
 pub(crate) async fn relay(
     shared: &ProxyShared,
     client: impl ByteStream,
@@ -208,7 +208,7 @@ pub(crate) async fn relay(
     };
     match copied {
         Ok(()) => {
-            // After a timeout, a peer with TLS still needs `close_notify`. One that does not read goes without.
+            // After a timeout, a peer with TLS still needs `close_notify`. One that does not read gets none.
             let _closed = (client.shutdown().now_or_never(), endpoint.shutdown().now_or_never());
             client.stream.reset_on_close(false);
             endpoint.stream.reset_on_close(false);

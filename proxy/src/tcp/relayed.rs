@@ -18,7 +18,7 @@ use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 /// longer, since their reader may be blocked in a write itself.
 const LAST_BYTES_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A stream whose peer sees an orderly end only if the other side had one. Whatever else closes it, also the death of this
+/// A stream whose peer sees an orderly end only if the other side had one. Whatever else closes it, also a crash of this
 /// process, is a reset.
 pub(super) struct Relayed<'a, S> {
     pub(super) stream: S,
@@ -92,7 +92,7 @@ impl<S: ByteStream> AsyncWrite for Relayed<'_, S> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // Its error means that the peer has gone, which reading shows as well.
+        // Its error means that the peer has closed, which reading shows as well.
         if Pin::new(&mut self.stream).poll_shutdown(cx).is_pending() {
             return self.backlogged();
         }

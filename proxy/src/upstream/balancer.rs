@@ -2,7 +2,7 @@
 //!
 //! - A request uses a picker, which is built from the healthy endpoints. The first request after a change builds the
 //!   next picker. So a choice does not depend on the number of endpoints, and a cluster without traffic has no picker.
-//! - Within a priority, endpoints that could not be reached a short time ago are the last choice.
+//! - Within a priority, endpoints that could not be reached a short time ago are the last resort.
 
 mod group;
 mod hashing;
@@ -45,7 +45,7 @@ pub(super) struct Slot {
     pub(super) endpoint: Arc<Endpoint>,
     pub(super) weight: u32,
     pub(super) locality: Locality,
-    /// What the server says.
+    /// The health status from EDS.
     pub(super) healthy: bool,
     /// When its address became part of the cluster.
     pub(super) joined: Instant,
@@ -64,7 +64,7 @@ pub(super) struct HealthChanges {
 pub(crate) struct Preference<'a> {
     /// The hash of its key. Without one, consistent hashing chooses at random.
     pub(crate) hash: Option<u64>,
-    /// The endpoints of earlier attempts. They are chosen only for lack of others.
+    /// The endpoints of earlier attempts. They are chosen only as a last resort.
     pub(crate) tried: &'a [SocketAddr],
     /// The number of priorities that earlier attempts have used up. After the last one comes the first again.
     pub(crate) priorities_tried: usize,

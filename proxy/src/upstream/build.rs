@@ -130,7 +130,7 @@ impl Cluster {
         }
     }
 
-    /// The endpoints that get no requests now, or only for lack of others, with the reason.
+    /// The endpoints that get no requests now, or only as a last resort, with the reason.
     pub(crate) fn unhealthy(&self, now: Instant) -> impl Iterator<Item = (SocketAddr, String)> {
         self.balancer.slots.iter().filter_map(move |slot| Some((slot.endpoint.address, slot.reason(now)?)))
     }

@@ -1,4 +1,4 @@
-//! Opens connections to endpoints, in plain text or with mutual TLS.
+//! Opens connections to endpoints, in plaintext or with mutual TLS.
 
 use std::{
     io,
@@ -21,10 +21,10 @@ use super::{
 
 /// After this time without a connection, other requests prefer other endpoints.
 const SLOW_CONNECT: Duration = Duration::from_secs(1);
-/// Without settings of the cluster, a connection to a proxy closes 40 s after its host has died. It outlasts a pause of 25 s.
+/// Without settings of the cluster, a connection to a proxy closes 40 s after its host has failed. It outlasts an outage of 25 s.
 const MESH_KEEPALIVE: Keepalive =
     Keepalive { probes: Some(6), idle: Some(Duration::from_secs(10)), interval: Some(Duration::from_secs(5)) };
-/// Other peers have not asked for keepalive, so their connections outlast half an hour. Source: ztunnel's defaults.
+/// Other peers have not configured keepalive, so their connections outlast half an hour. Source: ztunnel's defaults.
 pub(crate) const SLOW_KEEPALIVE: Keepalive =
     Keepalive { probes: Some(9), idle: Some(Duration::from_mins(3)), interval: Some(Duration::from_mins(3)) };
 

@@ -2,7 +2,7 @@
 //!
 //! - The request's body is sent while the response is awaited and read, by the task that polls the response.
 //! - An endpoint may respond and close before it has read the request. Its response is still read.
-//! - An endpoint may close an idle connection just when a request leaves. The request is returned if nothing of it was
+//! - An endpoint may close an idle connection just when a request is sent. The request is returned if nothing of it was
 //!   written, or if its method is idempotent. If the endpoint announces its timeout, the connection is retired before.
 
 use std::{
@@ -78,7 +78,7 @@ impl Client {
         self.is_complete() && self.closes_at.is_none_or(|closes_at| Instant::now() < closes_at) && self.socket.is_idle()
     }
 
-    /// Prepares for a pause between requests.
+    /// Releases buffers before the connection is idle.
     pub(crate) fn release_buffers(&mut self) {
         self.last_part = Bytes::new();
         self.socket.shrink();
@@ -194,7 +194,7 @@ impl Client {
             Some(Ok(data)) => {
                 self.last_part = data.clone();
                 self.outgoing.data(data)?;
-                // Without a pause between them, the end leaves with the last part.
+                // Without a pause between them, the end is written with the last part.
                 if self.upload.as_ref().is_some_and(|body| !body.is_end_stream()) {
                     return Ok(());
                 }

@@ -40,7 +40,7 @@ use crate::{
 
 /// A silent proxy of the mesh is pinged after this time. If it takes as long to respond, it gets no new requests.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
-/// After this time without a response, its streams fail. They outlast a pause of the network of 25 s, with TCP's backoff.
+/// After this time without a response, its streams fail. They outlast a network outage of 25 s, with TCP's backoff.
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this many requests were cancelled before their response, a connection gets no more. Servers take many
 /// cancellations for an attack, Envoy from 250 on, and would close the connection under all its streams.

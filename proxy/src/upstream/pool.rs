@@ -242,7 +242,7 @@ impl Endpoint {
                 };
                 return opened.map_err(CheckoutFailure::Connect);
             }
-            // The circuit breaker allows no further connection. An idle one that this request cannot use makes way for it, or else
+            // The circuit breaker allows no further connection. An idle one that this request cannot use is evicted for it, or else
             // one will be returned or closed.
             if pool.state.lock().idle.pop().is_none() {
                 pool.freed.notified().await;

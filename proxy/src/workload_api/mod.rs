@@ -47,10 +47,10 @@ const STREAMS_MAX: u32 = 100;
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// An idle connection is pinged after this time.
 const KEEP_ALIVE: Duration = Duration::from_mins(1);
-/// Time for the last responses after the end.
+/// Time for the last responses at shutdown.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// What the open API needs from the server.
+/// The tasks that watch the server for the Workload API.
 pub(crate) struct WorkloadApiTasks {
     entries: Entries,
     jwt_svids: Arc<JwtSvids>,

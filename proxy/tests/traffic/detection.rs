@@ -70,7 +70,7 @@ async fn a_method_in_lower_case_is_rejected_over_http2() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tap_shows_a_refused_plain_text_caller_and_how_to_allow_it() {
+async fn a_tap_shows_a_refused_plaintext_caller_and_how_to_allow_it() {
     let mut workload = ProtectedWorkload::start(Mesh::start()).await;
     workload.apply(&Policies { is_strict: true, ..Policies::default() }).await;
     let observed = &workload.mesh.state.observed;

@@ -101,7 +101,7 @@ async fn both_sides_get_the_peer_identity() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strict_rejects_plain_text_and_permissive_accepts_it() {
+async fn strict_rejects_plaintext_and_permissive_accepts_it() {
     let strict = pair(Mode::Strict, &[SERVER], false).await;
     assert!(get(local(strict.inbound), "/", &[]).await.is_err());
     strict.stop().await;
@@ -122,12 +122,12 @@ async fn an_endpoint_with_another_identity_gets_no_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stricter_policy_closes_plain_text_connections() {
+async fn a_stricter_policy_closes_plaintext_connections() {
     let pair = pair(Mode::Permissive, &[SERVER], false).await;
     assert_eq!(get(local(pair.inbound), "/", &[]).await.unwrap().status, 200);
     let strict = inbound_listener("inbound", pair.inbound, "in", Mode::Strict);
     pair.mesh.state.put_for("server", "inbound", &strict);
-    eventually("plain text is refused", async || get(local(pair.inbound), "/", &[]).await.is_err()).await;
+    eventually("plaintext is refused", async || get(local(pair.inbound), "/", &[]).await.is_err()).await;
     eventually("mTLS still works", async || get(local(pair.outbound), "/", &[]).await.unwrap().status == 200).await;
     pair.stop().await;
 }

@@ -148,7 +148,7 @@ async fn routes_rewrite_redirect_respond_and_change_headers() {
     let rewrite = Route {
         request_headers_to_add: vec![option("x-added", "1")],
         request_headers_to_remove: vec!["x-secret".to_owned()],
-        response_headers_to_add: vec![option("x-answer", "2")],
+        response_headers_to_add: vec![option("x-response", "2")],
         response_headers_to_remove: vec!["x-app".to_owned()],
         ..on_prefix("/old/", rewrite)
     };
@@ -173,7 +173,7 @@ async fn routes_rewrite_redirect_respond_and_change_headers() {
     assert!(reply.has_line("host: inner") && reply.has_line("x-added: 1") && reply.has_line("x-forwarded-proto: http"));
     assert!(!reply.body.contains("x-secret") && !reply.body.contains("x-forwarded-client-cert"));
     assert!(reply.body.contains("x-request-id: "));
-    assert_eq!(reply.headers["x-answer"], "2");
+    assert_eq!(reply.headers["x-response"], "2");
     assert!(!reply.headers.contains_key("x-app") && !reply.headers.contains_key("keep-alive"));
     assert!(reply.headers.contains_key("x-envoy-upstream-service-time"));
 
@@ -188,7 +188,7 @@ async fn routes_rewrite_redirect_respond_and_change_headers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_endpoint_with_a_closed_port_is_the_last_choice() {
+async fn an_endpoint_with_a_closed_port_is_the_last_resort() {
     let mesh = Mesh::start();
     let dir = tempdir().unwrap();
     let port = free_port();

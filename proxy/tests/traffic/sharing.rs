@@ -107,7 +107,7 @@ async fn a_connection_with_a_login_serves_only_its_client() {
         loop {
             let (mut socket, _) = listener.accept().await.unwrap();
             connections.spawn(async move {
-                let mut user = "guest";
+                let mut user = "anonymous";
                 while let Some(head) = receive(&mut socket, "\r\n\r\n").await {
                     user = if head.contains("NTLM alice") { "alice" } else { user };
                     let response = format!("HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\n{user}!");
@@ -117,13 +117,13 @@ async fn a_connection_with_a_login_serves_only_its_client() {
         }
     }));
     let anonymous = async || get(local(fixture.port), "/", &[]).await.unwrap().body;
-    eventually("the server is used", async || anonymous().await == "guest!").await;
+    eventually("the server is used", async || anonymous().await == "anonymous!").await;
     let mut alice = TcpStream::connect(local(fixture.port)).await.unwrap();
     for login in ["authorization: NTLM alice\r\n", "", ""] {
         alice.write_all(format!("GET / HTTP/1.1\r\nhost: a\r\n{login}\r\n").as_bytes()).await.unwrap();
         assert!(receive(&mut alice, "!").await.unwrap().ends_with("alice!"));
         for _ in 0..10 {
-            assert_eq!(anonymous().await, "guest!");
+            assert_eq!(anonymous().await, "anonymous!");
         }
     }
 }

@@ -75,7 +75,7 @@ async fn after_a_fatal_failure_the_proxy_deregisters_and_exits_with_an_error() {
     let mesh = Mesh::start();
     let dir = tempdir().unwrap();
     let (proxy, tasks) = start(&mesh, &dir).await;
-    tasks.spawn("vital", async { panic!("a bug") });
-    assert_eq!(proxy.failure().await.to_string(), "task vital panicked: a bug");
+    tasks.spawn("critical", async { panic!("a bug") });
+    assert_eq!(proxy.failure().await.to_string(), "task critical panicked: a bug");
     assert_eq!(mesh.state.deregistered.load(Relaxed), 1);
 }

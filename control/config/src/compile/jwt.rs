@@ -114,7 +114,7 @@ fn provider(rule: &JwtRule, snapshot: &Snapshot, is_gateway: bool) -> JwtProvide
     }
 }
 
-/// A condition on the claim to which the names `path` lead: it has to be the text, or a list with it.
+/// A condition on the nested claim at `path`: it has to be the text, or a list with it.
 pub(crate) fn claim_matcher(path: &[impl AsRef<str>], matcher: &StringMatcher) -> MetadataMatcher {
     let value = |pattern| ValueMatcher { match_pattern: Some(pattern) };
     let text = || value(MatchPattern::StringMatch(matcher.clone()));

@@ -88,7 +88,7 @@ fn each_resource_says_what_it_does_to_a_service() {
 }
 
 #[test]
-fn a_search_leads_to_the_service_that_a_resource_changes() {
+fn a_search_finds_the_service_that_a_resource_changes() {
     let found = described(BOOKINFO).find("book", 10);
     let found: Vec<_> =
         found.iter().map(|one| (&*one.kind, &*one.name, one.service.as_ref().map(|(_, name)| &**name))).collect();

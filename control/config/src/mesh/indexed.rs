@@ -76,7 +76,7 @@ impl Mesh {
         self.destination_rules.caller(proxy, &self.snapshot.settings)
     }
 
-    /// The same configuration, with another part changed that is not of the snapshot.
+    /// The same configuration, with a change recorded for a part outside the snapshot.
     pub(crate) fn changed(&self, read: Read) -> Self {
         let mut mesh = self.clone();
         let changes = Arc::make_mut(&mut mesh.changes);

@@ -87,12 +87,12 @@ function size(width: number, rows: number, direction: Direction): { width: numbe
 
 function linksBetween(graph: Graph, cards: Map<string, Card>): Link[] {
   const nodes = new Map(graph.nodes.map((node) => [node.id, node]));
-  const place = (id: string) => {
+  const locate = (id: string) => {
     const card = nodes.get(id)?.parent ?? id;
     return { card, row: cards.get(card)?.versions.findIndex((version) => version.id === id) ?? -1 };
   };
   const links = graph.edges.map((edge) => {
-    const [from, to] = [place(edge.from), place(edge.to)];
+    const [from, to] = [locate(edge.from), locate(edge.to)];
     return { id: `${edge.from} ${edge.to}`, edge, from: from.card, fromRow: from.row, to: to.card, toRow: to.row };
   });
   const isDrawn = (link: Link) => cards.has(link.from) && cards.has(link.to) && link.from !== link.to;

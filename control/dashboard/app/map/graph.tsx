@@ -31,7 +31,7 @@ export function GraphView({ graph }: { graph: Graph }) {
   return (
     // biome-ignore lint/a11y/noStaticElementInteractions lint/a11y/useKeyWithClickEvents: Escape deselects too, see MapPage
     <div class={`canvas ${direction}`} ref={box} onClick={deselect}>
-      {layout ? <Sheet drawing={drawing} layout={layout} view={view} /> : <p class="waiting">Arranging the map …</p>}
+      {layout ? <Scene drawing={drawing} layout={layout} view={view} /> : <p class="waiting">Arranging the map …</p>}
       <div class="zoom">
         <ZoomButton icon="plus" text="Zoom in" onClick={() => view.zoomBy(1.3)} />
         <ZoomButton icon="minus" text="Zoom out" onClick={() => view.zoomBy(1 / 1.3)} />
@@ -90,14 +90,14 @@ function layoutRequest({ key, direction, cards, links }: Drawing, box: HTMLEleme
   };
 }
 
-interface SheetProperties {
+interface SceneProperties {
   drawing: Drawing;
   layout: Layout;
   view: View;
 }
 
 /** All that moves together. What the layout does not know yet is left out until the next one, a moment later. */
-function Sheet({ drawing, layout, view }: SheetProperties) {
+function Scene({ drawing, layout, view }: SceneProperties) {
   const { x, y, scale, isAnimated } = view.position.value;
   const near = neighbours(drawing, selected.value);
   const links = drawing.links.filter(
@@ -105,7 +105,7 @@ function Sheet({ drawing, layout, view }: SheetProperties) {
   );
   return (
     <div
-      class={`sheet ${isAnimated ? "animated" : ""} ${scale < OVERVIEW ? "overview" : ""}`}
+      class={`scene ${isAnimated ? "animated" : ""} ${scale < OVERVIEW ? "overview" : ""}`}
       style={{ transform: `translate(${x}px, ${y}px) scale(${scale})` }}
     >
       <svg width={layout.width} height={layout.height} aria-hidden="true">

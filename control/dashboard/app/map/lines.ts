@@ -54,7 +54,7 @@ function flattened(points: Point[], sign: number, lengths: [number, number]): Po
 }
 
 function curve([start, ...rest]: Point[], transposed: (point: Point) => Point): string {
-  const at = (x: number, y: number) => spot(transposed({ x, y }));
+  const at = (x: number, y: number) => formatPoint(transposed({ x, y }));
   let last = start!;
   let path = `M${at(last.x, last.y)}`;
   for (const next of rest) {
@@ -68,7 +68,7 @@ function curve([start, ...rest]: Point[], transposed: (point: Point) => Point): 
 function arrow(tip: Point, sign: number, transposed: (point: Point) => Point): string {
   const base = tip.x - sign * ARROW;
   const corners = [{ x: base, y: tip.y - 4 }, tip, { x: base, y: tip.y + 4 }];
-  return `M${corners.map((corner) => spot(transposed(corner))).join("L")}Z`;
+  return `M${corners.map((corner) => formatPoint(transposed(corner))).join("L")}Z`;
 }
 
-const spot = ({ x, y }: Point) => `${Math.round(x * 10) / 10} ${Math.round(y * 10) / 10}`;
+const formatPoint = ({ x, y }: Point) => `${Math.round(x * 10) / 10} ${Math.round(y * 10) / 10}`;

@@ -11,7 +11,7 @@ export const minutesAgo = signal(0);
 
 /** Expands a namespace, or selects any other node. */
 export function open(node: GraphNode): void {
-  // What the member has put together from several namespaces has none.
+  // A node that is merged from several namespaces has no namespace.
   if (node.kind === "namespace" && node.namespace) expanded.value = [...expanded.value, node.namespace];
   else selected.value = node.id;
 }

@@ -75,7 +75,7 @@ interface HeadingProperties<Row> {
 function Heading<Row>({ column, at, sorting, onSort }: HeadingProperties<Row>) {
   if (!column.order) return <th class={classes(column)}>{column.title}</th>;
   const isSorted = sorting?.by === at;
-  // Large numbers first, names from A on; a second click turns it round.
+  // Large numbers first, names from A on; a second click reverses the order.
   const isDescending = isSorted ? !sorting.isDescending : !!column.isNumber;
   const direction = isSorted ? (sorting.isDescending ? "descending" : "ascending") : undefined;
   return (

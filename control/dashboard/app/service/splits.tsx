@@ -71,6 +71,6 @@ function lostPercent({ destinations }: Split): number {
   const seen = destinations.map((one) => one.observedPercent);
   if (seen.includes(null)) return 0;
   const lost = 100 - seen.reduce<number>((sum, one) => sum + one!, 0);
-  // Less comes from rounded shares.
+  // A smaller remainder is a rounding error.
   return lost >= 0.5 ? lost : 0;
 }

@@ -3,7 +3,7 @@
 //! - A change is evaluated for an hour, while the SLO is in a fast burn, by the requests since the change. The SLO's
 //!   state alone says nothing about it: the state outlasts the failures of an earlier change by up to half an hour.
 //! - A change during an outage may be the fix. It is rolled back only if it doubles the error rate.
-//! - Any workload can report calls that it has never made. So the service's own sidecars and gateways are believed, but no other
+//! - Any workload can report calls that it has never made. So the service's own sidecars and gateways are trusted, but no other
 //!   caller by itself: see [`Reporters`].
 //! - A rollback that fails is tried again at each evaluation.
 //! - Each change is rolled back at most once. A rollback does not count as a change.

@@ -190,17 +190,20 @@ mod tests {
     #[test]
     fn a_disconnected_proxy_stays_listed_unless_it_was_stopped() {
         let mut reports = Reports::new(10, 10);
-        let dies = reports.new_stream();
+        let crashed = reports.new_stream();
         let stops = reports.new_stream();
-        reports.put(&key("dies"), dies, &ProxyReport::default());
+        reports.put(&key("crashed"), crashed, &ProxyReport::default());
         reports.put(&key("stops"), stops, &ProxyReport { stopping: true, ..ProxyReport::default() });
         assert_eq!(
-            listed(&mut reports, &["dies", "stops", "envoy"]).iter().filter(|(_, disconnected)| *disconnected).count(),
+            listed(&mut reports, &["crashed", "stops", "envoy"])
+                .iter()
+                .filter(|(_, disconnected)| *disconnected)
+                .count(),
             0
         );
-        reports.end(&key("dies"), dies);
+        reports.end(&key("crashed"), crashed);
         reports.end(&key("stops"), stops);
-        assert_eq!(listed(&mut reports, &["envoy"]), [("dies".to_owned(), true), ("envoy".to_owned(), false)]);
+        assert_eq!(listed(&mut reports, &["envoy"]), [("crashed".to_owned(), true), ("envoy".to_owned(), false)]);
         assert!(reports.accounts().is_empty());
     }
 

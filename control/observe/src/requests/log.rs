@@ -68,7 +68,7 @@ impl LogStream {
 }
 
 impl ObserveState {
-    /// Passes requests on to the open taps, and to the backends that they name.
+    /// Forwards requests to the open taps, and to the backends that they name.
     pub(super) fn receive_requests(&self, origin: &SpiffeId, requests: Vec<LoggedRequest>) {
         self.requests.taps.publish(&requests);
         let logged: Vec<_> = requests.into_iter().filter(|request| !request.providers.is_empty()).collect();

@@ -1,6 +1,6 @@
 //! Single requests and spans of proxies.
 //!
-//! Owns: the readers of requests ("taps"), and the services that proxies send requests and spans to.
+//! Owns: the open taps, and the services that proxies send requests and spans to.
 //! In:   logged requests of our proxies, Envoy's access log service, and OTLP's trace service.
 //! Out:  requests to the open taps; requests and spans to the backends that they name.
 //!

@@ -63,7 +63,7 @@ impl Pairs {
     }
 }
 
-/// Whether both are about one request. An application passes its request's ID on, so the called service has to be the same.
+/// Whether both are about one request. An application propagates its request's ID, so the called service has to be the same.
 fn is_same(one: &LoggedRequest, other: &LoggedRequest) -> bool {
     let service =
         |request: &LoggedRequest| request.destination.as_ref().map(|traffic_peer| traffic_peer.service.clone());

@@ -1,4 +1,4 @@
-//! Envoy's response flags in words.
+//! Descriptions of Envoy's response flags.
 
 use proto::mesh::LoggedRequest;
 

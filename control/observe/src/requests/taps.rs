@@ -1,4 +1,4 @@
-//! The readers of requests at one member.
+//! The open taps of one member.
 
 use std::{
     sync::Arc,

@@ -30,7 +30,7 @@ pub(crate) fn decode_text<T: DeserializeOwned + Default>(
     }
 }
 
-/// The line of the field at `path`, which may lead into a string with YAML. `source` is the text of the whole file.
+/// The line of the field at `path`, which may point into a string with YAML. `source` is the text of the whole file.
 pub(crate) fn line_of(document: &Node, path: &str, source: &str) -> u32 {
     let (node, line, rest) = document.closest(path);
     let inside = node.text().filter(|_| !rest.is_empty() && starts_block(source, line));

@@ -157,7 +157,7 @@ const WRITTEN_BY_SERVERS: &[Ignored] = &[
     ("Metadata", "uid", &[]),
 ];
 
-/// Reads a document that a person wrote. Errors are added to `findings`.
+/// Reads a document that a user wrote. Errors are added to `findings`.
 pub(crate) fn decode_document<S: ConfigKind>(
     node: &Node,
     findings: &mut Vec<Finding>,

@@ -55,7 +55,7 @@ macro_rules! kinds {
                 match self { $(Self::$kind => $kind::IS_CONFIDENTIAL,)* }
             }
 
-            /// Reads a document that a person wrote.
+            /// Reads a document that a user wrote.
             pub(crate) fn decode(
                 self,
                 document: &$crate::document::Node,

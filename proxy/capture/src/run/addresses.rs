@@ -1,5 +1,5 @@
 //! The addresses of a program's network namespace. They are those of the host, so that the program can listen where it would
-//! without the mesh, and tell others an address that they can reach.
+//! without the mesh, and advertise an address that others can reach.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

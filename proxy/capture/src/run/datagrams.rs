@@ -1,6 +1,6 @@
 //! Relays the UDP datagrams of a program, as a NAT does. They are not encrypted.
 //!
-//! In:   datagrams that the kernel passes on by TPROXY.
+//! In:   datagrams that the kernel redirects by TPROXY.
 //! Out:  DNS queries to the proxy; all others to where the egress policy allows; and the responses to the program.
 //!
 //! - A flow has a socket of its own on the host, which only its server can send to.
@@ -148,7 +148,7 @@ impl Flow {
                 }
                 readable = socket.readable() => {
                     readable?;
-                    // A quiet flow holds no buffer.
+                    // An idle flow holds no buffer.
                     let mut response = Vec::with_capacity(DATAGRAM_BYTES_MAX);
                     if socket.try_recv_buf(&mut response).is_ok() {
                         self.packets.udp(self.server, self.client, &response);
@@ -168,6 +168,6 @@ impl Flow {
     async fn target(&self, current: Option<SocketAddr>) -> io::Result<SocketAddr> {
         let target = self.egress.datagram_target(self.client, self.server, current).await;
         target
-            .ok_or_else(|| io::Error::new(io::ErrorKind::PermissionDenied, "no route allows plain text to this server"))
+            .ok_or_else(|| io::Error::new(io::ErrorKind::PermissionDenied, "no route allows plaintext to this server"))
     }
 }

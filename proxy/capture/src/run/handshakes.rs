@@ -1,7 +1,7 @@
 //! Holds back the SYN of each connection of a program until the proxy has connected to the server. So `connect` succeeds, fails or
 //! hangs as it would without the mesh.
 //!
-//! In:   SYN packets, which the kernel passes on by NFLOG and then drops.
+//! In:   SYN packets, which the kernel delivers by NFLOG and then drops.
 //! Out:  the same SYN, marked so that it reaches the proxy's listener; or a reset.
 
 use std::{collections::HashSet, io, net::SocketAddr, os::fd::OwnedFd, sync::Arc};

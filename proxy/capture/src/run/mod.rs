@@ -43,7 +43,7 @@ const ABORT_DELAY: Duration = Duration::from_secs(3);
 pub enum HelperProcess {
     /// Holds the network namespace of a program
     NamespaceHolder(namespace_holder::Args),
-    /// Becomes the program
+    /// Executes the program
     Program(program::Args),
 }
 
@@ -106,7 +106,7 @@ pub async fn run(
             if !is_server {
                 program.registered.cancel();
             }
-            // A client may leave a helper behind, such as a build daemon, that nobody waits for.
+            // A client may leave a helper behind, such as a build daemon, that no process waits for.
             let process =
                 ProgramProcess::new(child, network.as_ref().filter(|_| is_server).map(NetworkNamespace::identity));
             supervise(process, &mut signals, &mut proxy, network.as_mut(), (&program, &stop)).await.map(Some)
@@ -121,7 +121,7 @@ pub async fn run(
         tokio::select! {
             _exited = &mut proxy => {}
             () = signals.terminated() => {
-                // It may be the signal that has ended the program: a terminal sends it to both.
+                // It may be the signal that has terminated the program: a terminal sends it to both.
                 let _exited = timeout(ABORT_DELAY, &mut proxy).await;
                 proxy.abort();
             }

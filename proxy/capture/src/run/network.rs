@@ -69,7 +69,7 @@ pub struct NetworkNamespace {
     holder: Child,
     /// The other end of the namespace holder's standard input.
     socket: Arc<OwnedFd>,
-    /// Is cancelled when the thread that passes sockets on has exited, also by a panic.
+    /// Is cancelled when the thread that forwards sockets has exited, also by a panic.
     forwarding_stopped: CancellationToken,
     identity: PathBuf,
     /// Whether it also has a user namespace, which an unprivileged user needs.
@@ -271,7 +271,7 @@ pub(super) async fn lost(network: Option<&mut NetworkNamespace>) -> anyhow::Erro
 
 type FirstSocketsSender = oneshot::Sender<io::Result<(String, Vec<OwnedFd>)>>;
 
-/// Passes sockets of the namespace holder on to the proxy, until one of them has exited.
+/// Forwards sockets of the namespace holder to the proxy, until one of them has exited.
 fn forward_sockets(holder: &OwnedFd, ready: FirstSocketsSender, mut requests: mpsc::Receiver<SocketRequest>) {
     if ready.send(receive(holder)).is_err() {
         return;

@@ -36,7 +36,7 @@ pub(super) fn start(
     variables: &[(&str, String)],
 ) -> anyhow::Result<Child> {
     let binary = std::env::current_exe().context("cannot find the path of this binary")?;
-    let mut starter = match network {
+    let mut helper = match network {
         Some(network) => {
             let mut enter = network.enter();
             enter.arg(binary);
@@ -44,20 +44,20 @@ pub(super) fn start(
         }
         None => Command::new(binary),
     };
-    starter.args(["internal", "program"]);
+    helper.args(["internal", "program"]);
     if network.is_some() {
-        starter.arg("--isolated");
+        helper.arg("--isolated");
     }
     if let Ok(directory) = std::env::current_dir() {
-        starter.arg("--directory").arg(directory);
+        helper.arg("--directory").arg(directory);
     }
     if let Some(files) = open_files::initial() {
-        starter.arg("--open-files").arg(files.to_string());
+        helper.arg("--open-files").arg(files.to_string());
     }
-    starter.arg("--").args(command).envs(variables.iter().map(|(name, value)| (name, value)));
-    // systemd hears from this process when the program is registered.
-    starter.env_remove("NOTIFY_SOCKET");
-    starter.spawn().with_context(|| format!("cannot run {}", starter.as_std().get_program().display()))
+    helper.arg("--").args(command).envs(variables.iter().map(|(name, value)| (name, value)));
+    // This process notifies systemd when the program is registered.
+    helper.env_remove("NOTIFY_SOCKET");
+    helper.spawn().with_context(|| format!("cannot run {}", helper.as_std().get_program().display()))
 }
 
 /// Executes the program. Returns only if that fails.

@@ -1,7 +1,7 @@
 //! The interfaces, routes and nftables rules of a program's network namespace.
 //!
-//! The default route leads to loopback, so every packet comes back at `prerouting`. There TPROXY gives it to a socket of the proxy,
-//! with its addresses unchanged. Nothing needs connection tracking, whose entries would expire under a quiet connection.
+//! The default route points to loopback, so every packet comes back at `prerouting`. There TPROXY gives it to a socket of the proxy,
+//! with its addresses unchanged. Nothing needs connection tracking, whose entries would expire under an idle connection.
 
 use std::net::Ipv4Addr;
 

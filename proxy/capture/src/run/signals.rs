@@ -12,7 +12,7 @@ use super::processes::status_field;
 
 /// The signals that a supervisor or an operator sends. Those of faults, of job control and of this process's own limits are not
 /// the program's.
-const PASSED_ON: [Signal; 13] = [
+const FORWARDED: [Signal; 13] = [
     Signal::TERM,
     Signal::INT,
     Signal::QUIT,
@@ -36,7 +36,7 @@ impl Signals {
     pub(super) fn open() -> io::Result<Self> {
         let ignored = status_field(getpid(), "SigIgn:").and_then(|mask| u64::from_str_radix(&mask, 16).ok());
         let ignores_hangup = ignored.is_some_and(|mask| mask & (1 << (Signal::HUP.as_raw() - 1)) != 0);
-        let handled = PASSED_ON.into_iter().filter(|signal| *signal != Signal::HUP || !ignores_hangup);
+        let handled = FORWARDED.into_iter().filter(|signal| *signal != Signal::HUP || !ignores_hangup);
         handled.map(open).collect::<io::Result<_>>().map(Self)
     }
 

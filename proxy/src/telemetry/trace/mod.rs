@@ -2,7 +2,7 @@
 //!
 //! - A request that arrives at its workload, or at a gateway, is a span of its own. So is each request that a proxy sends to
 //!   another workload, retries included.
-//! - Applications need not know of tracing. They only pass the headers on to the services that they call.
+//! - Applications need not know of tracing. They only propagate the headers to the services that they call.
 
 mod context;
 mod export;

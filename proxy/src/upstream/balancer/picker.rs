@@ -1,4 +1,4 @@
-//! Where requests go while the health of endpoints stays as it is: first a priority, then a locality, then an endpoint.
+//! Chooses endpoints while the health of endpoints stays as it is: first a priority, then a locality, then an endpoint.
 
 use std::{
     sync::Arc,

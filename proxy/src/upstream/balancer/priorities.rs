@@ -3,7 +3,7 @@
 //! - A priority takes all that is left while 72 % of its endpoints are healthy. With fewer, the next one gets a growing part.
 //! - If all together lack capacity, a priority with too few healthy endpoints panics: it uses its unhealthy ones, too.
 
-/// Envoy's default overprovisioning factor: healthy endpoints are assumed to bear this percentage of their usual load.
+/// Envoy's default overprovisioning factor: healthy endpoints are assumed to handle this percentage of their usual load.
 const OVERPROVISIONING: usize = 140;
 
 /// The endpoints of a priority or locality. There is at least one.

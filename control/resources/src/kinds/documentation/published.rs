@@ -28,7 +28,7 @@ fn every_published_name_is_read_or_has_a_reason() {
     assert!(unknown.is_empty(), "neither read nor in UNSUPPORTED:\n{}", unknown.join("\n"));
 }
 
-/// Whether the path leads to a field or value of the type, or through an unsupported one.
+/// Whether the path names a field or value of the type, or lies below an unsupported one.
 fn is_known(kind: Kind, of: &Type, path: &[&str]) -> bool {
     let Some((step, rest)) = path.split_first() else { return true };
     let has_reason = |name: &str| kind.unsupported().iter().any(|row| row.of == name && row.names.contains(step));

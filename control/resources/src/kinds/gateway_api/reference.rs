@@ -133,15 +133,15 @@ impl ConfigKind for ReferenceGrant {
 }
 
 impl ReferenceGrant {
-    /// Whether it lets the resource `user` refer to `target`.
-    pub fn allows(&self, user: &Id, target: &Id) -> bool {
-        let is_user = |from: &GrantFrom| {
-            Kind::of_name(&from.group, &from.kind) == Some(user.kind) && from.namespace == user.namespace
+    /// Whether it lets the resource `referrer` refer to `target`.
+    pub fn allows(&self, referrer: &Id, target: &Id) -> bool {
+        let is_referrer = |from: &GrantFrom| {
+            Kind::of_name(&from.group, &from.kind) == Some(referrer.kind) && from.namespace == referrer.namespace
         };
         let is_target = |to: &GrantTo| {
             Kind::of_name(&to.group, &to.kind) == Some(target.kind)
                 && to.name.as_ref().is_none_or(|name| *name == target.name)
         };
-        self.from.iter().any(is_user) && self.to.iter().any(is_target)
+        self.from.iter().any(is_referrer) && self.to.iter().any(is_target)
     }
 }

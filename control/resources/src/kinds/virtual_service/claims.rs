@@ -14,7 +14,7 @@ pub fn is_claim(header: &str) -> bool {
     header.starts_with('@')
 }
 
-/// The names that lead to the claim.
+/// The path of the claim.
 pub fn path(header: &str) -> Option<Vec<&str>> {
     let start = header.get(..PREFIX.len()).filter(|start| start.eq_ignore_ascii_case(PREFIX))?;
     let names = &header[start.len()..];
