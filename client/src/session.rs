@@ -144,12 +144,12 @@ impl Client {
     }
 }
 
-/// A place in a queue.
+/// An entry in a lock or election queue.
 #[derive(Clone, Debug)]
 pub(crate) struct QueueEntry {
     pub(crate) key: Bytes,
     pub(crate) created: Revision,
-    /// The store's revision when the place was last confirmed.
+    /// The store's revision when its position was last confirmed.
     pub(crate) revision: Revision,
 }
 

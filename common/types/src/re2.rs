@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn what_re2_does_not_know_is_rejected() {
+    fn syntax_that_re2_lacks_is_rejected() {
         let long = "a".repeat(3_000);
         for expression in [
             "",
@@ -407,7 +407,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_an_expression_or_not(text in r"([a-z/.*+?|(){}\[\]^$\\-]|\\[dwsbpxu]){0,24}") {
+        fn arbitrary_text_never_panics(text in r"([a-z/.*+?|(){}\[\]^$\\-]|\\[dwsbpxu]){0,24}") {
             prop_assert_eq!(whole_regex(&text).is_ok(), Substitution::new(&text, "").is_ok());
         }
     }
