@@ -64,6 +64,10 @@ missing_packages() {
   compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || has initdb || echo postgresql
   # This package has the server, too, under another name, and no system service.
   has redis-check-rdb || echo redis-tools
+  [ -x /usr/sbin/nats-server ] || echo nats-server
+  [ -x /usr/sbin/nginx ] || echo nginx
+  has podman || printf '%s\n' podman runc
+  has busybox || echo busybox-static
   has openssl || echo openssl
   has prometheus || echo prometheus
   has strace || [ ! -d /proc/self ] || echo strace
@@ -91,7 +95,7 @@ install_packages() {
   local package
   for package in "$@"; do
     case $package in
-    postgresql | prometheus) "${sudo[@]}" systemctl disable --now --quiet "$package" ;;
+    postgresql | prometheus | nats-server | nginx) "${sudo[@]}" systemctl disable --now --quiet "$package" ;;
     esac
   done
 }

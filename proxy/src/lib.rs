@@ -60,7 +60,7 @@ mod websocket;
 mod worker;
 mod workload_api;
 
-pub use capture::{Egress, Handshake};
+pub use capture::{Egress, Handshake, Unreachable};
 pub use error::ProxyError;
 pub use hot_restart::{HotRestart, NamedFiles};
 pub use identity::{IdentityError, host_credentials};

@@ -64,6 +64,9 @@ pub(crate) struct Args {
     /// Port on which the program serves, repeatable; without one, it only calls others
     #[arg(long = "port", value_name = "PORT")]
     ports: Vec<u16>,
+    /// UDP port on which the program serves, repeatable; it is open to all that reach this host, without mTLS or policies
+    #[arg(long = "udp-port", value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    udp_ports: Vec<u16>,
     /// Ports on which the sidecar may listen for other hosts, for a firewall [default: each --port, or any if that is taken]
     #[arg(long, value_name = "FIRST-LAST", value_parser = port_range)]
     proxy_ports: Option<RangeInclusive<u16>>,
@@ -306,7 +309,15 @@ impl Args {
             hidden: &hidden,
         };
         match NetworkNamespace::open(&settings).await {
-            Ok(network) => Ok(Some(network)),
+            Ok(mut network) => {
+                for port in &self.udp_ports {
+                    let failed = |error| {
+                        Failure::new(Exit::Error, format!("--udp-port {port}: cannot open it on this host: {error}"))
+                    };
+                    network.publish_udp(*port).await.map_err(failed)?;
+                }
+                Ok(Some(network))
+            }
             Err(error) if self.capture == CaptureMode::Auto && self.hide.is_empty() => {
                 let reason = types::printable(&format!("{error:#}")).to_string();
                 writeln!(

@@ -2,6 +2,7 @@
 
 mod failures;
 mod identity;
+mod instances;
 mod measurements;
 mod policy;
 mod site;

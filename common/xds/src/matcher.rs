@@ -70,7 +70,8 @@ impl<'a> RequestView<'a> {
                 _ => "http",
             },
             authority: head.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default(),
-            path: head.uri.path(),
+            // `OPTIONS *` is about the whole server (RFC 9110, section 9.3.7).
+            path: if head.uri.path() == "*" { "/" } else { head.uri.path() },
             query: head.uri.query(),
             headers: &head.headers,
             claims: head.extensions.get(),

@@ -15,7 +15,9 @@ pub(crate) fn deduplicate(all: Vec<Edge>, reporting: &BTreeSet<String>) -> Vec<E
     let reported = reported_calls(&all);
     let mut edges: Vec<_> =
         all.into_iter().filter(|edge| !edge.inbound || !is_reported(edge, reporting, &reported)).collect();
-    edges.iter_mut().for_each(|edge| edge.reporter_host.clear());
+    for edge in &mut edges {
+        edge.reporter_host.clear();
+    }
     edges.sort_by_cached_key(sort_key);
     edges.dedup_by(|later, earlier| {
         let same = sort_key(later) == sort_key(earlier);

@@ -33,7 +33,7 @@ pub fn telemetry(bytes: &[u8]) -> usize {
     edges.extend(requests.iter().map(envoy::edge));
     let mut history = History::new(Capacity { edges: 100, account_edges: 100, bytes: 1 << 20 });
     for _ in 0..2 {
-        count_edges(&mut history, &account, &own, edges.clone(), &std::collections::BTreeSet::new());
+        count_edges(&mut history, &account, &own, edges.clone(), &BTreeSet::new());
     }
     let totals = history.totals(|_| true).edges;
     let series = metrics::series(&deduplicate(totals, &BTreeSet::new()), account.trust_domain());

@@ -12,7 +12,7 @@ use httparse::{Header, ParserConfig, Status};
 
 use super::{
     framing::{BodyLength, Malformed},
-    spelling::{OriginalHead, escape},
+    spelling::{OriginalHead, escape, with_utf8_target},
 };
 
 /// Maximum number of headers of one message, whatever the settings say.
@@ -108,12 +108,17 @@ pub fn take_request(
 /// Whether the first bytes of a head cannot become a request, so that the client need not wait for a response.
 fn has_invalid_start(input: &[u8]) -> bool {
     const CHECKED_MAX: usize = 1 << 10;
-    let mut slots = [const { MaybeUninit::uninit() }; 32];
-    let mut read = httparse::Request::new(&mut []);
     if input.is_empty() || input.len() > CHECKED_MAX {
         return false;
     }
-    let parsed = ParserConfig::default().parse_request_with_uninit_headers(&mut read, input, &mut slots);
+    let escaped = with_utf8_target(input);
+    let mut slots = [const { MaybeUninit::uninit() }; 32];
+    let mut read = httparse::Request::new(&mut []);
+    let parsed = ParserConfig::default().parse_request_with_uninit_headers(
+        &mut read,
+        escaped.as_deref().unwrap_or(input),
+        &mut slots,
+    );
     parsed.is_err_and(|error| error != httparse::Error::TooManyHeaders)
 }
 
@@ -123,7 +128,9 @@ fn too_long(input: &[u8], limits: HeadLimits) -> Malformed {
     if line > limits.target_bytes { Malformed::TargetTooLong } else { Malformed::HeadTooLong }
 }
 
-fn read_request(head: &Bytes, limits: HeadLimits) -> Result<RequestHead, Malformed> {
+fn read_request(original: &Bytes, limits: HeadLimits) -> Result<RequestHead, Malformed> {
+    let escaped = with_utf8_target(original);
+    let head = escaped.as_ref().unwrap_or(original);
     let mut slots = [const { MaybeUninit::uninit() }; HEADERS_MAX];
     let mut read = httparse::Request::new(&mut []);
     let slots = &mut slots[..limits.headers.min(HEADERS_MAX)];
@@ -139,7 +146,7 @@ fn read_request(head: &Bytes, limits: HeadLimits) -> Result<RequestHead, Malform
     parts.uri = uri(&parts.method, &head.slice_ref(target.as_bytes()))?;
     parts.version = if version == 0 { Version::HTTP_10 } else { Version::HTTP_11 };
     parts.headers = headers(head, read.headers)?;
-    parts.extensions.insert(OriginalHead(head.clone()));
+    parts.extensions.insert(OriginalHead(original.clone()));
     let length = BodyLength::of_request(parts.version, &parts.headers)?;
     if parts.method == Method::CONNECT && length != BodyLength::Exact(0) {
         // What follows is for the other end of the tunnel.

@@ -71,12 +71,23 @@ impl Spelling {
 
 /// Escapes the characters that servers accept in a request target, and a `Uri` does not.
 pub(crate) fn escape(target: &[u8]) -> Vec<u8> {
-    let escaped = target.iter().flat_map(|byte| match byte {
-        b'"' => &b"%22"[..],
-        b'<' => b"%3C",
-        b'>' => b"%3E",
-        b'`' => b"%60",
-        other => std::slice::from_ref(other),
-    });
-    escaped.copied().collect()
+    let mut escaped = Vec::with_capacity(target.len());
+    for chunk in target.utf8_chunks() {
+        let valid = chunk.valid().bytes().map(|byte| (byte, !b"\"<>`".contains(&byte)));
+        for (byte, is_allowed) in valid.chain(chunk.invalid().iter().map(|byte| (*byte, false))) {
+            if is_allowed {
+                escaped.push(byte);
+            } else {
+                escaped.extend(format!("%{byte:02X}").bytes());
+            }
+        }
+    }
+    escaped
+}
+
+/// The head with an escaped target, if that is not UTF-8, as a URL in Latin-1. `httparse` would reject it.
+pub(crate) fn with_utf8_target(head: &[u8]) -> Option<Bytes> {
+    let (method, rest) = head.split_at(memchr::memchr(b' ', head)? + 1);
+    let (target, rest) = rest.split_at(memchr::memchr2(b' ', b'\n', rest).unwrap_or(rest.len()));
+    str::from_utf8(target).is_err().then(|| [method, &escape(target), rest].concat().into())
 }

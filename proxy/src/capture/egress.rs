@@ -1,6 +1,6 @@
 //! Decides about the packets of a program in its own network namespace: handshakes, datagrams and DNS queries.
 
-use std::{net::SocketAddr, sync::Arc, time::Instant};
+use std::{io, net::SocketAddr, sync::Arc, time::Instant};
 
 use xds::{ConnectionInfo, EndpointConfig, PeerLabels, TcpConfig, Transport};
 
@@ -9,7 +9,7 @@ use super::{
     dns::{self, DnsTransport},
 };
 use crate::{
-    downstream::Downstream,
+    downstream::{Downstream, Instance},
     tcp::{self, Failure},
     upstream::ConnectFailure,
     worker::ProxyShared,
@@ -22,8 +22,33 @@ pub enum Handshake {
     Accept,
     /// It is refused.
     Refuse,
+    /// The host has no route to the server, or has got an ICMP error.
+    Unreachable(Unreachable),
     /// The server has not responded. The program tries again, until its own timeout.
     Ignore,
+}
+
+/// What an ICMP error calls unreachable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unreachable {
+    /// `ENETUNREACH`.
+    Network,
+    /// `EHOSTUNREACH`.
+    Host,
+    /// `ECONNREFUSED`.
+    Port,
+}
+
+impl Unreachable {
+    /// The ICMP error that gives a program the same error as the proxy's socket has got.
+    pub fn of(error: &io::Error) -> Option<Self> {
+        match error.kind() {
+            io::ErrorKind::NetworkUnreachable => Some(Self::Network),
+            io::ErrorKind::HostUnreachable => Some(Self::Host),
+            io::ErrorKind::ConnectionRefused => Some(Self::Port),
+            _ => None,
+        }
+    }
 }
 
 /// The proxy's decisions about the traffic that leaves a program's network namespace. Clones share them.
@@ -66,6 +91,10 @@ impl Egress {
                 return Handshake::Accept;
             }
             Some(Failure::Connect(ConnectFailure::Timeout)) => Handshake::Ignore,
+            Some(Failure::Connect(ConnectFailure::Io(error))) => match Unreachable::of(error) {
+                None | Some(Unreachable::Port) => Handshake::Refuse,
+                Some(what) => Handshake::Unreachable(what),
+            },
             Some(_) => Handshake::Refuse,
         };
         let downstream = Downstream {
@@ -81,7 +110,8 @@ impl Egress {
     }
 
     /// Where the program's datagrams to `server` go: where a plain TCP connection would. `None` if the egress policy forbids that,
-    /// or if the connection would use TLS or another proxy. `current` stays while it is allowed.
+    /// or if the connection would use TLS or another proxy, unless the program has written an instance's real address. `current` stays
+    /// while it is allowed.
     pub async fn datagram_target(
         &self,
         client: SocketAddr,
@@ -94,6 +124,11 @@ impl Egress {
         let routes = CapturedRoutes { shared, state, routes: &listener.routes, client: &info };
         let destination = routes.named(&state.destination(shared, server), None).await;
         let cluster = routes.cluster(&destination).await.ok()?;
+        // Gossip uses the same port for TCP and UDP.
+        if matches!(destination.instance_in(&cluster.config.name), Some(Instance::At(address)) if address.ip() == server.ip())
+        {
+            return Some(server);
+        }
         let current = cluster.balancer.endpoints().find(|endpoint| Some(endpoint.address) == current);
         let endpoint = match (current, destination.instance_in(&cluster.config.name)) {
             (Some(current), _) => current,

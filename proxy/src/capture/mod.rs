@@ -42,7 +42,7 @@ use crate::{
     worker::ProxyShared,
 };
 
-pub use self::egress::{Egress, Handshake};
+pub use self::egress::{Egress, Handshake, Unreachable};
 pub(crate) use self::{
     destination::{CapturedRoutes, Claim, original_cluster},
     dns::serve_dns,

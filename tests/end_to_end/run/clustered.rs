@@ -129,3 +129,45 @@ async fn postgresql_fails_over_to_its_streaming_replica() {
     hosts[2].run(&format!("{programs}/pg_ctl promote -D db")).await.unwrap();
     hosts[0].expect(&sql("db", "update t set n = 8 returning *"), "8").await;
 }
+
+/// Sends a message from the last to the first of the servers that the cluster advertises, and prints their addresses.
+const NATS_CLIENT: &str = r#"import json, socket, threading, time
+def connect(host):
+    stream = socket.create_connection((host, 4222), 10).makefile('rwb', 0)
+    info = json.loads(stream.readline()[5:])
+    stream.write(b'CONNECT {"verbose": false}\r\n')
+    return stream, sorted(info.get('connect_urls', []))
+_, urls = connect('nats')
+subscriber, publisher = (connect(url.split(':')[0])[0] for url in (urls[0], urls[-1]))
+subscriber.write(b'SUB orders 1\r\n')
+def publish():
+    while publisher.write(b'PUB orders 5\r\nhello\r\n'):
+        time.sleep(0.1)
+threading.Thread(target=publish, daemon=True).start()
+next(line for line in subscriber if line == b'hello\r\n')
+print(*urls)
+"#;
+
+/// Its servers know only one seed, and learn of each other by the addresses that they advertise. So do its clients.
+#[tokio::test(flavor = "multi_thread")]
+async fn nats_routes_messages_after_the_loss_of_its_seed() {
+    let Some(mut hosts) = three_hosts("nats").await else { return };
+    if let Err(error) = hosts[0].run("/usr/sbin/nats-server --version").await {
+        return skip(Requirement::NATS, &error);
+    }
+    hosts[0].apply(&headless("nats", &[4222, 6222])).await;
+    for (index, host) in hosts.iter_mut().enumerate() {
+        let server =
+            "/usr/sbin/nats-server --cluster_name mesh --cluster nats://0.0.0.0:6222 --routes nats://nats-0.nats:6222";
+        host.start(
+            "nats",
+            &format!(
+                "meshstore run --service nats --name nats-{index} --protocol tcp --port 4222 --port 6222 -- {server}"
+            ),
+        );
+    }
+    hosts[1].write("client.py", NATS_CLIENT);
+    hosts[1].expect(&as_shop("python3 client.py"), "10.0.0.1:4222 10.0.0.2:4222 10.0.0.3:4222").await;
+    hosts[0].terminate("nats").await;
+    hosts[1].expect(&as_shop("python3 client.py"), "10.0.0.2:4222 10.0.0.3:4222").await;
+}

@@ -123,3 +123,30 @@ async fn a_program_inherits_an_ignored_hangup() {
     host.start("server", "meshstore server");
     host.expect("nohup meshstore run --service shop -- sh -c 'kill -HUP $$; echo alive'", "alive").await;
 }
+
+/// Prints each SIGTERM and real-time signal. It exits when the file `stop` exists.
+const SIGNALS: &str = "import os, signal, socket, time
+signal.signal(signal.SIGTERM, lambda *_: print('TERM', os.getpgrp() == os.getpid(), flush=True))
+signal.signal(signal.SIGRTMIN + 3, lambda *_: print('RTMIN+3', flush=True))
+signal.signal(signal.SIGABRT, lambda *_: print('ABRT', flush=True))
+listener = socket.create_server(('', 8000))
+while not os.path.exists('stop'):
+    time.sleep(0.05)
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn signals_to_the_process_group_reach_the_program_once() {
+    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    host.write("signals.py", SIGNALS);
+    host.start("server", "meshstore server");
+    let run = "meshstore run --service web --protocol tcp --port 8000 -- python3 signals.py";
+    host.start("web", &format!("setsid --wait sh -c 'echo $$ > group && exec {run}'"));
+    host.registered("web").await;
+    for name in ["RTMIN+3", "ABRT", "TERM"] {
+        host.run(&format!("bash -c 'kill -s {name} -- -$(cat group)'")).await.unwrap();
+        eventually(name, || async { host.log("web").contains(name).then_some(()) }).await;
+    }
+    host.write("stop", "");
+    assert!(host.process("web").wait().success());
+    assert_eq!(host.log("web"), "RTMIN+3\nABRT\nTERM True\n");
+}

@@ -1,10 +1,12 @@
 //! The same client and server see the same with and without the mesh.
 
+use harness::{Requirement, skip};
+
 use super::host::{Host, User};
 
 /// The cases of `programs/transparency.py` that hold for any destination.
 const CASES: &str = "addresses server_resets client_resets client_closes half_close refused spelling early_hints \
-                     half_closed_request upgrade";
+                     half_closed_request upgrade latin1 options";
 
 /// Nothing serves the last port.
 const SERVICES: &str = "{apiVersion: v1, kind: Service, metadata: {name: peer}, spec: {selector: {app: peer},
@@ -29,14 +31,23 @@ async fn both_sides_see_what_they_see_without_the_mesh() {
     second
         .expect("python3 transparency.py call 10.0.0.1 half_close", "half_close: (b'1048576 bytes, end', 'end')")
         .await;
-    let direct = second.run(&call("10.0.0.1", "datagrams")).await.unwrap();
+    let direct = second.run(&call("10.0.0.1", "datagrams closed_udp_port unreachable")).await.unwrap();
     assert!(direct.contains("ConnectionResetError") && direct.contains("ConnectionRefusedError"), "{direct}");
-    assert_eq!(second.run(&in_mesh(call("10.0.0.1", "datagrams"))).await.unwrap(), direct, "to a server outside");
+    assert_eq!(
+        second.run(&in_mesh(call("10.0.0.1", "datagrams closed_udp_port unreachable"))).await.unwrap(),
+        direct,
+        "to a server outside"
+    );
     first.terminate("alone").await;
 
     first.apply(SERVICES).await;
-    first.serve("peer", "--name one --port 7001 --port 7002 -- python3 transparency.py serve").await;
-    let (direct, _) = direct.split_once("datagrams").unwrap();
+    first.serve("peer", "--name one --port 7001 --port 7002 --udp-port 7003 -- python3 transparency.py serve").await;
+    let (direct, by_udp) = direct.split_at(direct.find("datagrams").unwrap());
+    let echoed = by_udp.lines().next().unwrap();
+    let datagrams = "python3 transparency.py call 10.0.0.1 datagrams";
+    second.expect(datagrams, echoed).await;
+    second.expect(&in_mesh(datagrams.to_owned()), echoed).await;
+    first.expect(&datagrams.replace("10.0.0.1", "127.0.0.1"), &echoed.replace("10.0.0.1", "127.0.0.1")).await;
     for host in ["peer", "one.peer", "10.0.0.1"] {
         assert_eq!(second.run(&in_mesh(call(host, ""))).await.unwrap(), direct, "to {host}");
     }
@@ -65,6 +76,93 @@ async fn the_host_header_does_not_choose_the_service() {
             host.expect(&call, expected).await;
         }
     }
+}
+
+const NGINX: &str = "daemon off; pid nginx.pid; error_log stderr; events {}
+http {
+  access_log off; client_body_temp_path temp; proxy_temp_path temp; fastcgi_temp_path temp; uwsgi_temp_path temp; scgi_temp_path temp;
+  upstream web { server web:8080; keepalive 4; }
+  server {
+    listen 8000;
+    location / { proxy_pass http://web; proxy_http_version 1.1; proxy_set_header Connection ''; proxy_set_header Host $http_host; }
+  }
+}";
+
+/// It resolves its upstream once, keeps connections to it, and forwards the `Host` of its clients.
+#[tokio::test(flavor = "multi_thread")]
+async fn nginx_is_a_reverse_proxy_through_a_rolling_update() {
+    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    if let Err(error) = host.run("/usr/sbin/nginx -v").await {
+        return skip(Requirement::NGINX, &error);
+    }
+    host.start("server", "meshstore server");
+    host.serve("payroll", "--port 8082 -- python3 -m http.server 8082").await;
+    host.serve("web", "--port 8080 -- python3 web.py").await;
+    host.write("nginx.conf", NGINX);
+    host.serve("front", "--port 8000 -- /usr/sbin/nginx -e stderr -p . -c nginx.conf").await;
+    let call = "meshstore run --service shop -- curl --silent --header 'Host: payroll:8082' http://front:8000/";
+    host.expect(call, "python, called by front").await;
+    host.start("next", "meshstore run --service web --name next --port 8080 -- python3 web.py");
+    host.registered("next").await;
+    host.terminate("web").await;
+    assert_eq!(host.run(call).await.unwrap(), "python, called by front");
+}
+
+/// The container shares the network namespace of `meshstore run`. Its root file system is one static binary.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_container_under_podman_serves_and_calls() {
+    let Some(mut host) = Host::new(User::Root) else { return };
+    let podman = "podman --root $PWD/storage --runroot $PWD/run --tmpdir $PWD/tmp --storage-driver vfs --events-backend none \
+                  --cgroup-manager cgroupfs --runtime runc run --rm --ulimit nofile=1024:1024 --ulimit nproc=1024:1024 \
+                  --network host --rootfs $PWD/root /busybox";
+    if let Err(error) = host.run(&format!("mkdir root && cp $(command -v busybox) root && {podman} true")).await {
+        return skip(Requirement::PODMAN, &error);
+    }
+    host.write("root/index.html", "from the container");
+    host.start("server", "meshstore server");
+    host.serve("web", "--port 8080 -- python3 web.py").await;
+    host.expect(
+        &format!("meshstore run --service shop -- {podman} wget -qO- http://web:8080/"),
+        "python, called by shop",
+    )
+    .await;
+    host.serve(
+        "box",
+        &format!("--port 8000 -- {podman} sh -c 'trap exit TERM; /busybox httpd -f -p 8000 -h / & wait'"),
+    )
+    .await;
+    host.expect("meshstore run --service shop -- curl --silent http://box:8000/", "from the container").await;
+    host.terminate("box").await;
+}
+
+const INGRESS: &str = "{apiVersion: networking.istio.io/v1, kind: Gateway, metadata: {name: edge}, spec: {selector: {istio: edge},
+ servers: [{port: {number: 8443, name: https, protocol: HTTPS}, hosts: ['*'],
+            tls: {mode: MUTUAL, serverCertificate: DIR/alice.crt, privateKey: DIR/alice.key, caCertificates: DIR/ca.crt}}]}}
+---
+{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: edge},
+ spec: {hosts: ['*'], gateways: [edge], http: [{route: [{destination: {host: web}}]}]}}";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_sees_the_client_certificate_from_a_gateway_but_not_from_a_workload() {
+    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    host.start("server", "meshstore server");
+    host.serve("web", "--port 8080 -- python3 web.py").await;
+    let issue = "openssl req -x509 -newkey rsa:2048 -nodes";
+    let leaf = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:alice";
+    let certificates = format!(
+        "{issue} -subj /CN=ca -keyout ca.key -out ca.crt && {issue} -subj /CN=alice {leaf} -keyout alice.key -out alice.crt"
+    );
+    host.run(&certificates).await.unwrap();
+    host.apply(&INGRESS.replace("DIR", host.run("pwd").await.unwrap().trim())).await;
+    host.run("meshstore cluster token create default/edge --labels istio=edge > edge.token").await.unwrap();
+    let flags = "--trust-bundle credentials/ca.crt --token-file edge.token --service-account edge --labels istio=edge";
+    host.start("gateway", &format!("meshstore proxy gateway {flags}"));
+    let clients = |flags: &str| {
+        format!("curl --silent --insecure --header 'x-forwarded-client-cert: DNS=forged' {flags}/clients")
+    };
+    host.expect(&clients("--cert alice.crt --key alice.key https://127.0.0.1:8443"), "alice,edge").await;
+    host.run("meshstore identity issue default/shop --out shop").await.unwrap();
+    host.expect(&clients("--cert shop/tls.crt --key shop/tls.key https://127.0.0.1:8080"), "shop").await;
 }
 
 /// Listens on the ports of a sidecar and of DNS, and on its own address, and calls itself there.

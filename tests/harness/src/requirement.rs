@@ -15,6 +15,12 @@ impl Requirement {
     pub const NAMESPACES: Self = Self("namespaces");
     /// A Redis server and its client.
     pub const REDIS: Self = Self("redis");
+    /// A NATS server.
+    pub const NATS: Self = Self("nats");
+    /// nginx.
+    pub const NGINX: Self = Self("nginx");
+    /// Podman with a static busybox, on a machine that lets it run containers.
+    pub const PODMAN: Self = Self("podman");
     /// A Postgres server and its client.
     pub const POSTGRESQL: Self = Self("postgresql");
 }

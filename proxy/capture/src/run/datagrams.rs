@@ -18,7 +18,7 @@ use nix::sys::socket::{
     ControlMessageOwned, MsgFlags, SockaddrIn, SockaddrIn6, SockaddrStorage, recvmsg, setsockopt,
     sockopt::{Ipv4OrigDstAddr, Ipv6OrigDstAddr},
 };
-use proxy::Egress;
+use proxy::{Egress, Unreachable};
 use quick_cache::unsync::Cache;
 use socket2::{Domain, Socket, Type};
 use tokio::{
@@ -29,7 +29,7 @@ use tokio::{
     time::{Instant, interval},
 };
 
-use super::{packets::PacketWriter, rules::PROXY_PORT};
+use super::{packets::PacketWriter, published::PublishedPort, rules::PROXY_PORT};
 
 /// Beyond this, a new flow evicts one that is rarely used.
 const FLOWS_MAX: usize = 1_024;
@@ -38,9 +38,9 @@ const QUERIES_MAX: usize = 1_024;
 /// Datagrams of one flow that wait to be sent. More are dropped.
 const QUEUE_MAX: usize = 256;
 /// Source: RFC 4787, section 4.3.
-const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
 const POLICY_INTERVAL: Duration = Duration::from_millis(500);
-const DATAGRAM_BYTES_MAX: usize = 65_535;
+pub(super) const DATAGRAM_BYTES_MAX: usize = 65_535;
 const DNS_PORT: u16 = 53;
 
 /// Opens the socket that gets the datagrams of one address family, in the current network namespace.
@@ -61,7 +61,12 @@ pub(super) fn open(loopback: IpAddr) -> io::Result<Socket> {
 ///
 /// # Errors
 /// The socket cannot be read.
-pub(super) async fn serve(socket: StdUdpSocket, packets: Arc<PacketWriter>, egress: Egress) -> io::Result<()> {
+pub(super) async fn serve(
+    socket: StdUdpSocket,
+    packets: Arc<PacketWriter>,
+    egress: Egress,
+    published: Arc<[Arc<PublishedPort>]>,
+) -> io::Result<()> {
     let socket = UdpSocket::from_std(socket)?;
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
     let mut queues = Cache::<_, mpsc::Sender<Vec<u8>>>::new(FLOWS_MAX);
@@ -73,6 +78,9 @@ pub(super) async fn serve(socket: StdUdpSocket, packets: Arc<PacketWriter>, egre
             ended?;
         }
         let Some((length, client, server)) = received else { continue };
+        if published.iter().any(|port| port.respond(client, server, &buffer[..length])) {
+            continue;
+        }
         let datagram = buffer[..length].to_vec();
         let flow = || Flow { client, server, packets: packets.clone(), egress: egress.clone() };
         if server.port() == DNS_PORT {
@@ -127,6 +135,14 @@ impl Flow {
     async fn run(self, datagrams: mpsc::Receiver<Vec<u8>>) {
         if let Err(error) = self.relay(datagrams).await {
             tracing::debug!(server = %self.server, %error, "datagrams not forwarded");
+            self.report(&error);
+        }
+    }
+
+    /// Gives the program the ICMP error that the flow's own socket has got.
+    fn report(&self, error: &io::Error) {
+        if let Some(what) = Unreachable::of(error) {
+            self.packets.udp_unreachable(self.client, self.server, what);
         }
     }
 
@@ -142,7 +158,8 @@ impl Flow {
             tokio::select! {
                 datagram = datagrams.recv() => {
                     let Some(datagram) = datagram else { return Ok(()) };
-                    if socket.send(&datagram).await.is_err() {
+                    if let Err(error) = socket.send(&datagram).await {
+                        self.report(&error);
                         let _lost = socket.send(&datagram).await;
                     }
                 }
@@ -150,10 +167,12 @@ impl Flow {
                     readable?;
                     // An idle flow holds no buffer.
                     let mut response = Vec::with_capacity(DATAGRAM_BYTES_MAX);
-                    if socket.try_recv_buf(&mut response).is_ok() {
-                        self.packets.udp(self.server, self.client, &response);
+                    match socket.try_recv_buf(&mut response) {
+                        Ok(_) => self.packets.udp(self.server, self.client, &response),
+                        Err(error) => self.report(&error),
                     }
                 }
+                error = pending_error(&socket) => self.report(&error),
                 _ = checks.tick() => {
                     if last_used.elapsed() > IDLE_TIMEOUT || self.target(Some(target)).await? != target {
                         return Ok(());
@@ -170,4 +189,10 @@ impl Flow {
         target
             .ok_or_else(|| io::Error::new(io::ErrorKind::PermissionDenied, "no route allows plaintext to this server"))
     }
+}
+
+/// Waits until the socket has got an ICMP error.
+async fn pending_error(socket: &UdpSocket) -> io::Error {
+    let take = || socket.take_error()?.ok_or_else(|| io::ErrorKind::WouldBlock.into());
+    socket.async_io(Interest::ERROR, take).await.unwrap_or_else(|error| error)
 }

@@ -2,7 +2,7 @@
 //! hangs as it would without the mesh.
 //!
 //! In:   SYN packets, which the kernel delivers by NFLOG and then drops.
-//! Out:  the same SYN, marked so that it reaches the proxy's listener; or a reset.
+//! Out:  the same SYN, marked so that it reaches the proxy's listener; or a reset, or an ICMP error.
 
 use std::{collections::HashSet, io, net::SocketAddr, os::fd::OwnedFd, sync::Arc};
 
@@ -137,6 +137,7 @@ impl Syn {
                 };
                 packets.tcp(server.ip(), client.ip(), reset, &[]);
             }
+            Handshake::Unreachable(what) => packets.tcp_unreachable(client.ip(), server.ip(), header, what),
             Handshake::Ignore => {}
         }
     }

@@ -19,6 +19,7 @@ mod network;
 mod packets;
 mod processes;
 mod program;
+mod published;
 mod rules;
 mod signals;
 

@@ -31,6 +31,7 @@ use super::{
     namespace_holder::{IPV6_SOCKETS, READY, READY_WITH_IPV6, inherited_sysctls},
     packets::PacketWriter,
     processes,
+    published::PublishedPort,
     rules::INBOUND_MARK,
 };
 use crate::fd_passing::{FILES_MAX, receive, send};
@@ -79,6 +80,7 @@ pub struct NetworkNamespace {
     /// Where the program sees `files.api_directory`. The holder removes it, unless it is killed.
     api_mount_point: TempDir,
     files: Files,
+    udp_ports: Vec<Arc<PublishedPort>>,
 }
 
 /// What the namespace holder has opened.
@@ -171,7 +173,17 @@ impl NetworkNamespace {
             has_ipv6: text == READY_WITH_IPV6,
             api_mount_point,
             files,
+            udp_ports: Vec::new(),
         })
+    }
+
+    /// Opens a UDP port on the host, whose datagrams go to the same port of the program.
+    ///
+    /// # Errors
+    /// The port is in use, or needs privileges.
+    pub async fn publish_udp(&mut self, port: u16) -> io::Result<()> {
+        self.udp_ports.push(Arc::new(PublishedPort::open(self.addresses[0], port).await?));
+        Ok(())
     }
 
     /// The sockets for the proxy.
@@ -212,8 +224,12 @@ impl NetworkNamespace {
         let handshakes = handshakes::serve(log.try_clone()?, packets.clone(), egress.clone());
         tasks.spawn_fallible("handshakes", until(stop.clone(), handshakes));
         for socket in datagrams {
-            let relay = datagrams::serve(socket.try_clone()?, packets.clone(), egress.clone());
+            let relay =
+                datagrams::serve(socket.try_clone()?, packets.clone(), egress.clone(), self.udp_ports.clone().into());
             tasks.spawn_fallible("datagrams", until(stop.clone(), relay));
+        }
+        for port in &self.udp_ports {
+            tasks.spawn_fallible("udp-port", until(stop.clone(), port.clone().serve(packets.clone())));
         }
         Ok(())
     }

@@ -2,7 +2,11 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use etherparse::{IpHeaders, PacketBuilder, PacketBuilderStep, TcpHeader};
+use etherparse::{
+    Icmpv4Type, Icmpv6Type, IpHeaders, PacketBuilder, PacketBuilderStep, TcpHeader, icmpv4::DestUnreachableHeader,
+    icmpv6::DestUnreachableCode,
+};
+use proxy::Unreachable;
 use socket2::Socket;
 
 const HOP_LIMIT: u8 = 64;
@@ -28,6 +32,42 @@ impl PacketWriter {
         let udp = ip(source.ip(), destination.ip()).map(|ip| ip.udp(source.port(), destination.port()));
         if udp.is_some_and(|udp| udp.write(&mut packet, payload).is_ok()) {
             self.send(&packet, destination.ip());
+        }
+    }
+
+    /// Responds to a SYN with an ICMP error.
+    pub(super) fn tcp_unreachable(&self, client: IpAddr, server: IpAddr, syn: TcpHeader, what: Unreachable) {
+        let mut quoted = Vec::new();
+        if ip(client, server).is_some_and(|ip| ip.tcp_header(syn).write(&mut quoted, &[]).is_ok()) {
+            self.unreachable(client, server, &quoted, what);
+        }
+    }
+
+    /// Responds to a datagram with an ICMP error.
+    pub(super) fn udp_unreachable(&self, client: SocketAddr, server: SocketAddr, what: Unreachable) {
+        let mut quoted = Vec::new();
+        let udp = ip(client.ip(), server.ip()).map(|ip| ip.udp(client.port(), server.port()));
+        if udp.is_some_and(|udp| udp.write(&mut quoted, &[]).is_ok()) {
+            self.unreachable(client.ip(), server.ip(), &quoted, what);
+        }
+    }
+
+    /// The kernel finds the program's socket by the `quoted` headers.
+    fn unreachable(&self, client: IpAddr, server: IpAddr, quoted: &[u8], what: Unreachable) {
+        let (v4, v6) = match what {
+            Unreachable::Network => (DestUnreachableHeader::Network, DestUnreachableCode::NoRoute),
+            Unreachable::Host => (DestUnreachableHeader::Host, DestUnreachableCode::Address),
+            Unreachable::Port => (DestUnreachableHeader::Port, DestUnreachableCode::Port),
+        };
+        let Some(ip) = ip(server, client) else { return };
+        let mut packet = Vec::new();
+        let written = if client.is_ipv4() {
+            ip.icmpv4(Icmpv4Type::DestinationUnreachable(v4)).write(&mut packet, quoted)
+        } else {
+            ip.icmpv6(Icmpv6Type::DestinationUnreachable(v6)).write(&mut packet, quoted)
+        };
+        if written.is_ok() {
+            self.send(&packet, client);
         }
     }
 

@@ -1,6 +1,6 @@
 //! Starts the program with the environment, directory, user and streams of this process.
 
-use std::{ffi::OsString, io, os::unix::process::CommandExt, path::PathBuf, process::Command as StdCommand};
+use std::{ffi::OsString, fs::File, io, os::unix::process::CommandExt, path::PathBuf, process::Command as StdCommand};
 
 use anyhow::{Context, anyhow};
 use rustix::{
@@ -47,6 +47,11 @@ pub(super) fn start(
     helper.args(["internal", "program"]);
     if network.is_some() {
         helper.arg("--isolated");
+        // Otherwise a signal to this process's group would reach the program twice, and before it has deregistered. Under a
+        // terminal it stays in the group, for job control.
+        if File::open("/dev/tty").is_err() {
+            helper.process_group(0);
+        }
     }
     if let Ok(directory) = std::env::current_dir() {
         helper.arg("--directory").arg(directory);

@@ -6,13 +6,14 @@ use rustix::{
     process::{Signal, getpgrp, getpid},
     termios::tcgetpgrp,
 };
+use rustix_libc_wrappers::process::SignalExt;
 use tokio::signal::unix::{Signal as Source, SignalKind, signal};
 
 use super::processes::status_field;
 
 /// The signals that a supervisor or an operator sends. Those of faults, of job control and of this process's own limits are not
 /// the program's.
-const FORWARDED: [Signal; 13] = [
+const FORWARDED: [Signal; 14] = [
     Signal::TERM,
     Signal::INT,
     Signal::QUIT,
@@ -26,7 +27,13 @@ const FORWARDED: [Signal; 13] = [
     Signal::POWER,
     Signal::URG,
     Signal::VTALARM,
+    Signal::PROF,
 ];
+
+/// The real-time signals that the C library leaves to programs. systemd in a container stops on `SIGRTMIN+3`.
+fn real_time() -> impl Iterator<Item = Signal> {
+    (0..).map_while(Signal::rt)
+}
 
 /// The signals that the program gets, too.
 pub(super) struct Signals(Vec<(Signal, Source)>);
@@ -37,7 +44,7 @@ impl Signals {
         let ignored = status_field(getpid(), "SigIgn:").and_then(|mask| u64::from_str_radix(&mask, 16).ok());
         let ignores_hangup = ignored.is_some_and(|mask| mask & (1 << (Signal::HUP.as_raw() - 1)) != 0);
         let handled = FORWARDED.into_iter().filter(|signal| *signal != Signal::HUP || !ignores_hangup);
-        handled.map(open).collect::<io::Result<_>>().map(Self)
+        handled.chain(real_time()).map(open).collect::<io::Result<_>>().map(Self)
     }
 
     /// Handles all signals, once the program runs. It may have a handler for one that it has inherited as ignored.

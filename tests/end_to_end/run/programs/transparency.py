@@ -143,6 +143,12 @@ class Cases:
     def spelling(host):
         return response(request(host, b'/?q={"a":"<b>"}', b"SOAPAction: order\r\nProxy-Authorization: Basic YQ==\r\n"))
 
+    def latin1(host):
+        return response(request(host, b"/?name=J\xfcrgen"))
+
+    def options(host):
+        return response(send(host, HTTP, b"OPTIONS * HTTP/1.1\r\nHost: www.example\r\n\r\n"))
+
     def early_hints(host):
         connection = request(host, b"/hints")
         return head(connection), response(connection)
@@ -160,6 +166,23 @@ class Cases:
         switched = head(connection)
         connection.sendall(b"break off\n")
         return switched, break_off(connection)
+
+    def unreachable(_):
+        """No network has a route to the first address, and no host has the second."""
+        errors = []
+        for address in "192.0.2.1", "10.0.0.99":
+            try:
+                socket.create_connection((address, TCP), 30)
+            except OSError as error:
+                errors.append(error.strerror)
+        return errors
+
+    def closed_udp_port(host):
+        with socket.socket(type=socket.SOCK_DGRAM) as udp:
+            udp.settimeout(30)
+            udp.connect((host, CLOSED))
+            udp.send(b"a")
+            return until_end(udp)
 
     def datagrams(host):
         with socket.socket(type=socket.SOCK_DGRAM) as udp:

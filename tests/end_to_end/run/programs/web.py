@@ -1,5 +1,9 @@
-"""Serves HTTP on port 8080. GET names the caller's service account, /slow after three seconds. POST counts the body."""
+"""Serves HTTP on port 8080. GET names the caller's service account, /slow after three seconds. POST counts the body.
+
+/clients lists the last name of each entry of x-forwarded-client-cert.
+"""
 import http.server
+import re
 import time
 
 
@@ -14,6 +18,8 @@ class Web(http.server.BaseHTTPRequestHandler):
         self.wfile.write(text.encode())
 
     def do_GET(self):
+        if self.path == "/clients":
+            return self.respond(",".join(re.findall(r"(\w+)(?:,|$)", self.headers["x-forwarded-client-cert"])))
         time.sleep(3 if self.path == "/slow" else 0)
         self.respond("python, called by " + self.headers.get("x-forwarded-client-cert", "anonymous").split("/")[-1])
 
