@@ -2,9 +2,11 @@
 //!
 //! - The peer sends the digests of its state, and receives a delta. That holds for any member, and after a restored
 //!   backup.
+//! - A change of one instance resends its service with all instances. So frequent changes are coalesced, or they would use up the peer's
+//!   write budget, and revocations would wait for it.
 //! - A member without a leader sends nothing, so that a peer never loses a revocation to a stale state.
 
-use std::{collections::HashMap, mem, sync::Arc};
+use std::{collections::HashMap, mem, sync::Arc, time::Duration};
 
 use config::Peer;
 use control::federation::{FederationView, FederationWatch};
@@ -16,14 +18,19 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 use tonic::Status;
-use types::SpiffeId;
+use types::{RateLimiter, SpiffeId};
 
 use crate::{Config, HEARTBEAT, digest, unavailable};
 
 /// Comparisons of the exports start at least this many times their duration apart, which bounds their CPU use.
 const COMPARISON_SPACING: u32 = 5;
-/// Services in one update. With the largest imports, it stays within the peer's limits for a message.
-const UPDATE_SERVICES_MAX: usize = 200;
+/// The encoded services in one update. It is well within the peer's limits for a message.
+const UPDATE_BYTES_MAX: usize = 256 << 10;
+/// Changed instances that are sent without delay in [`PACING_WINDOW`], bytes. It is a fifth of a peer's default budget.
+const INSTANCES_BYTES_MAX: u64 = 1 << 20;
+const PACING_WINDOW: Duration = Duration::from_mins(5);
+/// Beyond that, the changes of this time are coalesced.
+const PACING_DELAY: Duration = Duration::from_secs(10);
 
 pub(crate) struct Feed {
     config: Arc<Config>,
@@ -35,6 +42,7 @@ pub(crate) struct Feed {
     /// `None` before the first update.
     topology: Option<Topology>,
     next_comparison: Instant,
+    pacing: RateLimiter<()>,
     /// Changed services that did not fit into the last update.
     unsent: Vec<ExportedService>,
 }
@@ -60,6 +68,7 @@ impl Feed {
             known,
             topology: None,
             next_comparison: Instant::now(),
+            pacing: RateLimiter::new(INSTANCES_BYTES_MAX, PACING_WINDOW, 1),
             unsent: Vec::new(),
         }
     }
@@ -74,7 +83,7 @@ impl Feed {
                 update = self.delta(trigger).await?;
                 self.unsent = mem::take(&mut update.services);
             }
-            update.services.extend(self.unsent.drain(..self.unsent.len().min(UPDATE_SERVICES_MAX)));
+            update.services.extend(self.unsent.drain(..fitting(&self.unsent)));
             if update != Update::default() || Instant::now() >= heartbeat {
                 let ledger_size = self.config.issuer.ledger().tree_head().map_err(unavailable)?.size;
                 return Ok(Update { ledger_size, ..update });
@@ -110,6 +119,10 @@ impl Feed {
             let compared = spawn_blocking(move || compare(view.exports(&peer), known));
             (update, self.known.services) = compared.await.map_err(unavailable)?;
             self.next_comparison = started + started.elapsed() * COMPARISON_SPACING;
+            if trigger == Trigger::Configuration {
+                let delay = pace(&mut self.pacing, &update.services, started.into_std());
+                self.next_comparison = self.next_comparison.max(started + delay);
+            }
         }
         if matches!(trigger, Trigger::Start | Trigger::PeerTrust) {
             let trust = self.config.own_trust().await?;
@@ -118,6 +131,24 @@ impl Feed {
         update.topology = (self.topology.replace(topology.clone()).as_ref() != Some(&topology)).then_some(topology);
         Ok(update)
     }
+}
+
+/// How many of the first services fit into one update: at least one, if there is any.
+fn fitting(services: &[ExportedService]) -> usize {
+    let mut bytes = 0;
+    let fits = |service: &&ExportedService| {
+        let is_first = bytes == 0;
+        bytes += service.encoded_len();
+        is_first || bytes <= UPDATE_BYTES_MAX
+    };
+    services.iter().take_while(fits).count()
+}
+
+/// Charges the instances of changed services. Returns the time until the next changes may be sent.
+fn pace(budget: &mut RateLimiter<()>, changed: &[ExportedService], now: std::time::Instant) -> Duration {
+    let bytes: usize = changed.iter().flat_map(|service| &service.instances).map(Message::encoded_len).sum();
+    // They are sent in any case. A debt would slow small changes down long after the large ones.
+    if budget.take(&(), bytes as u64, now).is_ok() { Duration::ZERO } else { PACING_DELAY }
 }
 
 /// The peer that `caller` belongs to.
@@ -148,6 +179,31 @@ mod tests {
     fn service(name: &str, account: &str) -> ExportedService {
         let service_accounts = vec![account.to_owned()];
         ExportedService { namespace: "shop".to_owned(), name: name.to_owned(), service_accounts, ..Default::default() }
+    }
+
+    fn large_service() -> ExportedService {
+        let instance = proto::federation::ExportedInstance { id: "i".repeat(90), ..Default::default() };
+        ExportedService { instances: vec![instance; 500], ..service("large", "a") }
+    }
+
+    #[test]
+    fn an_update_is_bounded_by_its_bytes() {
+        assert_eq!([0, 3, 100].map(|count| fitting(&vec![large_service(); count])), [0, 3, 5]);
+    }
+
+    #[test]
+    fn a_flapping_instance_of_a_large_service_stays_within_the_budget_of_a_peer() {
+        let mut budget = RateLimiter::new(INSTANCES_BYTES_MAX, PACING_WINDOW, 1);
+        let changed = [large_service()];
+        let start = std::time::Instant::now();
+        let mut elapsed = Duration::ZERO;
+        let mut sent = 0;
+        while elapsed < Duration::from_hours(1) {
+            elapsed += pace(&mut budget, &changed, start + elapsed).max(Duration::from_millis(10));
+            sent += changed[0].encoded_len() as u64;
+        }
+        // JSON takes up to twice as much.
+        assert!(2 * sent < crate::Limits::default().peer_written_bytes_max, "{sent}");
     }
 
     #[test]

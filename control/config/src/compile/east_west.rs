@@ -46,7 +46,7 @@ const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 /// chains.
 const PLACEHOLDER_NAME: &str = "nothing.invalid";
 /// The encoded instances of one service. A peer's limit for the whole service leaves space for them as JSON.
-const INSTANCES_BYTES_MAX: usize = 128 << 10;
+const INSTANCES_BYTES_MAX: usize = 48 << 10;
 
 /// What a gateway does if the instance that a caller names is gone. A caller learns of that late if the clusters are disconnected.
 #[derive(Clone, Copy)]
@@ -149,7 +149,7 @@ fn instance_id(workload: &WorkloadEntry) -> String {
     format!("i{:016x}", fields.fold(0, |hash, field| xds::xxhash(hash, field.as_bytes())))
 }
 
-/// The instances of a host. Those with the lowest IDs are a random sample, if there are too many.
+/// The instances of a host. If there are too many, a sample that has every set of labels, so that no subset becomes empty.
 fn instances(compiled: &Compiled, host: &Host) -> Vec<ExportedInstance> {
     let mut instances = BTreeMap::new();
     for port in &host.ports {
@@ -169,7 +169,12 @@ fn instances(compiled: &Compiled, host: &Host) -> Vec<ExportedInstance> {
         size += instance.encoded_len();
         size <= INSTANCES_BYTES_MAX
     };
-    instances.into_values().take(INSTANCES_MAX).take_while(fits).collect()
+    let mut instances: Vec<_> = instances.into_values().collect();
+    let mut counts = BTreeMap::<_, usize>::new();
+    instances.sort_by_cached_key(|instance| {
+        *counts.entry(instance.labels.clone()).and_modify(|count| *count += 1).or_default()
+    });
+    instances.into_iter().take(INSTANCES_MAX).take_while(fits).collect()
 }
 
 fn locality(workload: &WorkloadEntry) -> String {
