@@ -110,7 +110,7 @@ async fn a_connection_with_a_login_serves_only_its_client() {
                 let mut user = "anonymous";
                 while let Some(head) = receive(&mut socket, "\r\n\r\n").await {
                     user = if head.contains("NTLM alice") { "alice" } else { user };
-                    let response = format!("HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\n{user}!");
+                    let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{user}!", user.len() + 1);
                     socket.write_all(response.as_bytes()).await.unwrap();
                 }
             });

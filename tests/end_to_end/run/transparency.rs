@@ -112,9 +112,7 @@ async fn nginx_is_a_reverse_proxy_through_a_rolling_update() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_container_under_podman_serves_and_calls() {
     let Some(mut host) = Host::new(User::Root) else { return };
-    let podman = "podman --root $PWD/storage --runroot $PWD/run --tmpdir $PWD/tmp --storage-driver vfs --events-backend none \
-                  --cgroup-manager cgroupfs --runtime runc run --rm --ulimit nofile=1024:1024 --ulimit nproc=1024:1024 \
-                  --network host --rootfs $PWD/root /busybox";
+    let podman = "unshare --mount sh container.sh";
     if let Err(error) = host.run(&format!("mkdir root && cp $(command -v busybox) root && {podman} true")).await {
         return skip(Requirement::PODMAN, &error);
     }
@@ -158,7 +156,7 @@ async fn a_service_sees_the_client_certificate_from_a_gateway_but_not_from_a_wor
     let flags = "--trust-bundle credentials/ca.crt --token-file edge.token --service-account edge --labels istio=edge";
     host.start("gateway", &format!("meshstore proxy gateway {flags}"));
     let clients = |flags: &str| {
-        format!("curl --silent --insecure --header 'x-forwarded-client-cert: DNS=forged' {flags}/clients")
+        format!("curl --silent --http1.1 --insecure --header 'x-forwarded-client-cert: DNS=forged' {flags}/clients")
     };
     host.expect(&clients("--cert alice.crt --key alice.key https://127.0.0.1:8443"), "alice,edge").await;
     host.run("meshstore identity issue default/shop --out shop").await.unwrap();

@@ -33,8 +33,11 @@ pub(super) const INTERFACE_COMMANDS: &str =
 
 /// Commands of `ip -6`. Without `has_route`, the program learns at once that it cannot reach other hosts.
 pub(super) fn ipv6_commands(has_route: bool) -> String {
-    let route = if has_route { "default".to_owned() } else { CALLER_V6.to_string() };
-    format!("address add {OWN_V6}/128 dev lo nodad\nroute add local {route} dev lo\n")
+    if has_route {
+        return format!("address add {OWN_V6}/128 dev lo nodad\nroute add local default dev lo\n");
+    }
+    // Only the proxy needs the address then. If an interface had it, programs such as NATS would advertise it.
+    format!("route add local {OWN_V6} dev lo\nroute add local {CALLER_V6} dev lo\n")
 }
 
 /// The table. `name_servers`: those of the program's resolv.conf, at least one.
