@@ -57,19 +57,18 @@ impl Writer {
         self.bytes(text.to_string().as_bytes())
     }
 
-    pub(crate) fn list<T>(&mut self, items: &[T], mut write: impl FnMut(&mut Self, &T)) -> &mut Self {
-        self.u32(u32::try_from(items.len()).expect("lists are short"));
-        for item in items {
-            write(self, item);
-        }
-        self
+    pub(crate) fn list<T>(
+        &mut self,
+        items: &[T],
+        write: impl for<'a> Fn(&'a mut Self, &T) -> &'a mut Self,
+    ) -> &mut Self {
+        let length = u32::try_from(items.len()).expect("lists are short");
+        items.iter().fold(self.u32(length), write)
     }
 
     pub(crate) fn labels(&mut self, labels: &BTreeMap<String, String>) -> &mut Self {
         let labels: Vec<_> = labels.iter().collect();
-        self.list(&labels, |out, (key, value)| {
-            out.text(key).text(value);
-        })
+        self.list(&labels, |out, (key, value)| out.text(key).text(value))
     }
 
     pub(crate) fn ip(&mut self, ip: &IpAddr) -> &mut Self {

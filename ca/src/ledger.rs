@@ -188,24 +188,18 @@ impl Ledger {
             return Err(Rejection::CaExists.into());
         }
         let sized = |der: &[u8]| (1..=CA_BYTES_MAX).contains(&der.len());
-        if !sized(&ca_init.root) || !sized(&ca_init.issuing) {
-            return Err(Rejection::Malformed("CA certificate").into());
-        }
+        require_valid("CA certificate", sized(&ca_init.root) && sized(&ca_init.issuing))?;
         Ok(ca_init.time)
     }
 
     fn check_token(&self, token: &CreateToken) -> Result<Time, CheckError> {
         let time = self.time_after(token.time)?;
-        if token.expires <= time {
-            return Err(Rejection::Malformed("token expiry").into());
-        }
+        require_valid("token expiry", token.expires > time)?;
         self.check_trust_domain(&token.spiffe_id)?;
         if is_system(&token.spiffe_id) {
             return Err(Rejection::IdentityNotAllowed(token.spiffe_id.clone()).into());
         }
-        if !token.labels.as_ref().is_none_or(labels::are_valid) {
-            return Err(Rejection::Malformed("labels").into());
-        }
+        require_valid("labels", token.labels.as_ref().is_none_or(labels::are_valid))?;
         let exists = self.rows.get(&key::token(&token.token_hash))?.is_some();
         if exists { Err(Rejection::TokenExists.into()) } else { Ok(time) }
     }
@@ -332,6 +326,11 @@ fn is_system(id: &SpiffeId) -> bool {
 /// The identity that all members present to proxies and administrators.
 pub(crate) fn is_server(id: &SpiffeId) -> bool {
     *id == SpiffeId::server(id.trust_domain().clone())
+}
+
+/// Rejects a command whose part `what` is not valid.
+fn require_valid(what: &'static str, is_valid: bool) -> Result<(), Rejection> {
+    if is_valid { Ok(()) } else { Err(Rejection::Malformed(what)) }
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ fn text(value: &Value) -> &str {
 
 impl ProgramRequest {
     pub(super) fn new(identity: &str, selectors: Vec<String>) -> Result<Self, Status> {
-        let identity = SpiffeId::parse(identity).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let identity = SpiffeId::parse(identity).map_err(super::invalid)?;
         if selectors.len() > SELECTORS_MAX || selectors.iter().any(|one| one.len() > SELECTOR_BYTES_MAX) {
             return Err(Status::invalid_argument("the program has too many selectors, or too long ones"));
         }

@@ -440,13 +440,7 @@ impl Issue {
         let (issuer_key, serial): (&KeyId, &Serial) = (issuer_key, serial);
         out.time(*time).byte(profile.encode()).array(issuer_key);
         caller.encode(out);
-        out.text(spiffe_id);
-        out.list(dns, |out, name| {
-            out.text(name);
-        });
-        out.list(ips, |out, ip| {
-            out.ip(ip);
-        });
+        out.text(spiffe_id).list(dns, Writer::text).list(ips, Writer::ip);
         out.bytes(spki).array(serial).u32(*ttl_seconds);
     }
 
@@ -492,9 +486,7 @@ impl Caller {
             Self::Certificate(id, serial) => out.byte(3).text(id).array(serial),
             Self::Administrator(id) => out.byte(4).text(id),
             Self::AttestedWorkload(AttestedWorkload { proxy, serial, entry, selectors }) => {
-                out.byte(5).text(proxy).array(serial).text(entry).list(selectors, |out, selector| {
-                    out.text(selector);
-                })
+                out.byte(5).text(proxy).array(serial).text(entry).list(selectors, Writer::text)
             }
             Self::TracedToken(hash) => out.byte(6).array(hash),
         };

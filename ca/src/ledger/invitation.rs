@@ -6,7 +6,9 @@
 use bytes::Bytes;
 use engine::Batch;
 
-use super::{Accepted, Admit, CheckError, Invite, Ledger, LedgerError, LedgerResponse, Rejection, record::key};
+use super::{
+    Accepted, Admit, CheckError, Invite, Ledger, LedgerError, LedgerResponse, Rejection, record::key, require_valid,
+};
 use crate::{
     codec::{DecodeError, Reader, Writer},
     time::Time,
@@ -60,12 +62,8 @@ impl Invitation {
 impl Ledger {
     pub(super) fn check_invite(&self, invite: &Invite) -> Result<Time, CheckError> {
         let time = self.time_after(invite.time)?;
-        if !(1..=NAME_BYTES_MAX).contains(&invite.name.len()) {
-            return Err(Rejection::Malformed("member name").into());
-        }
-        if invite.expires <= time {
-            return Err(Rejection::Malformed("invitation expiry").into());
-        }
+        require_valid("member name", (1..=NAME_BYTES_MAX).contains(&invite.name.len()))?;
+        require_valid("invitation expiry", invite.expires > time)?;
         let exists = self.rows.get(&key::invitation(&invite.token_hash))?.is_some();
         if exists { Err(Rejection::TokenExists.into()) } else { Ok(time) }
     }

@@ -12,6 +12,7 @@ use super::{
     Accepted, Caller, CheckError, EntryNumber, Issue, IssuedRecord, Labels, Ledger, LedgerError, LedgerResponse,
     Position, Profile, Rejection, TokenId, is_system,
     record::{RequestId, Token, key},
+    require_valid,
     trusted_cas::Signer,
 };
 use crate::{
@@ -177,14 +178,13 @@ fn build(signer: Signer, position: Position, issue: &Issue) -> IssuedRecord {
 
 /// The checks that need no state except the [`CaInit`](crate::CaInit).
 fn check_form(issue: &Issue, signer: Signer, time: Time) -> Result<(), Rejection> {
-    let malformed = |what, holds: bool| if holds { Ok(()) } else { Err(Rejection::Malformed(what)) };
-    malformed("serial", (0x01..0x80).contains(&issue.serial[0]))?;
-    malformed("ttl", (TTL_MIN..=TTL_MAX).contains(&ttl(issue)))?;
-    malformed("public key", issue.spki.len() <= SPKI_BYTES_MAX && profile::key_id(&issue.spki).is_some())?;
-    malformed("names", issue.dns.len() + issue.ips.len() <= NAMES_MAX)?;
-    malformed("DNS name", issue.dns.iter().all(|name| types::is_dns_name(name)))?;
+    require_valid("serial", (0x01..0x80).contains(&issue.serial[0]))?;
+    require_valid("ttl", (TTL_MIN..=TTL_MAX).contains(&ttl(issue)))?;
+    require_valid("public key", issue.spki.len() <= SPKI_BYTES_MAX && profile::key_id(&issue.spki).is_some())?;
+    require_valid("names", issue.dns.len() + issue.ips.len() <= NAMES_MAX)?;
+    require_valid("DNS name", issue.dns.iter().all(|name| types::is_dns_name(name)))?;
     let distinct = issue.dns.iter().collect::<BTreeSet<_>>().len() == issue.dns.len();
-    malformed("DNS names", distinct)?;
+    require_valid("DNS names", distinct)?;
     if signer.not_after < time.plus(TTL_MIN) {
         return Err(Rejection::IssuerExpires(signer.not_after));
     }
@@ -209,12 +209,6 @@ fn request_id(issue: &Issue) -> RequestId {
         Caller::TracedToken(hash) => Caller::Token(*hash).encode(&mut writer),
         caller => caller.encode(&mut writer),
     }
-    writer.text(&issue.spiffe_id).list(&issue.dns, |out, name| {
-        out.text(name);
-    });
-    writer.list(&issue.ips, |out, ip| {
-        out.ip(ip);
-    });
-    writer.bytes(&issue.spki);
+    writer.text(&issue.spiffe_id).list(&issue.dns, Writer::text).list(&issue.ips, Writer::ip).bytes(&issue.spki);
     Sha256::digest(writer.finish()).into()
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use engine::Batch;
 use types::SpiffeId;
 
-use super::{CheckError, ClaimApp, Labels, Ledger, Rejection, is_system, record::key};
+use super::{CheckError, ClaimApp, Labels, Ledger, Rejection, is_system, record::key, require_valid};
 use crate::time::Time;
 
 /// The label that names the service of a workload.
@@ -36,9 +36,7 @@ impl Ledger {
     pub(super) fn check_claim(&self, claim: &ClaimApp) -> Result<Time, CheckError> {
         let time = self.time_after(claim.time)?;
         self.check_trust_domain(&claim.spiffe_id)?;
-        if !is_app(&claim.app) {
-            return Err(Rejection::Malformed("label").into());
-        }
+        require_valid("label", is_app(&claim.app))?;
         let (namespace, account) = claim.spiffe_id.account().ok_or(Rejection::Malformed("identity"))?;
         let prefix = key::app(namespace.as_str(), &claim.app, "");
         let holders = self.rows.keys(&prefix, &key::after_prefix(&prefix), 2)?;

@@ -15,7 +15,7 @@ use types::SpiffeId;
 
 use super::{
     Caller, CheckError, EntryNumber, Issue, IssuedRecord, Ledger, LedgerError, LedgerView, RECORD_GRACE, Rejection,
-    RevocationTarget, SPACE, is_system, record::key, rows::Rows,
+    RevocationTarget, is_system, record::key, rows::Rows,
 };
 use crate::{
     codec::{DecodeError, Reader, Writer},
@@ -54,7 +54,7 @@ impl Lineage {
         // No serial number is zero.
         out.array(&self.parent.unwrap_or_default()).byte(self.is_renewable.into());
         out.list(&self.sponsors, |out, sponsor| {
-            out.text(&sponsor.spiffe_id).array(&sponsor.serial).u64(sponsor.entry_number.get());
+            out.text(&sponsor.spiffe_id).array(&sponsor.serial).u64(sponsor.entry_number.get())
         });
     }
 
@@ -227,18 +227,14 @@ impl LedgerView {
     /// The valid certificates of joined hosts, and those that descend from them. Reads the whole ledger.
     pub(crate) fn host_certificates(&self) -> Result<Vec<IssuedRecord>, LedgerError> {
         let now = self.time()?;
-        let engine = self.engine();
         let mut found = Vec::new();
-        let mut cursor = engine.cursor(SPACE)?;
-        cursor.seek(&[key::ISSUED]);
-        while let Some((_, row)) = cursor.entry().filter(|(found, _)| found[0] == key::ISSUED) {
+        self.scan(key::ISSUED, |_, row| {
             let record = IssuedRecord::decode(row)?;
             if record.host().is_some() && record.not_after > now && self.revocation(&record.serial)?.is_none() {
                 found.push(record);
             }
-            cursor.next();
-        }
-        cursor.status()?;
+            Ok(())
+        })?;
         Ok(found)
     }
 }

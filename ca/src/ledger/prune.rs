@@ -19,15 +19,11 @@ pub(crate) const RECORD_GRACE: Duration = Duration::from_hours(1);
 impl Ledger {
     pub(super) fn prune(&mut self, batch: &mut Batch) -> Result<(), LedgerError> {
         let time = self.head.time;
-        for expiry in self.expired(key::TOKEN_EXPIRY, time)? {
-            let token = [&[key::TOKEN], key::after_time(&expiry)].concat();
-            self.rows.delete(batch, token);
-            self.rows.delete(batch, expiry.to_vec());
-        }
-        for expiry in self.expired(key::INVITATION_EXPIRY, time)? {
-            let invitation = [&[key::INVITATION], key::after_time(&expiry)].concat();
-            self.rows.delete(batch, invitation);
-            self.rows.delete(batch, expiry.to_vec());
+        for (expiries, kind) in [(key::TOKEN_EXPIRY, key::TOKEN), (key::INVITATION_EXPIRY, key::INVITATION)] {
+            for expiry in self.expired(expiries, time)? {
+                self.rows.delete(batch, [&[kind], key::after_time(&expiry)].concat());
+                self.rows.delete(batch, expiry.to_vec());
+            }
         }
         for expiry in self.expired(key::PARENT_KEY_EXPIRY, time)? {
             self.rows.delete(batch, key::after_time(&expiry).to_vec());

@@ -19,6 +19,7 @@ use super::{
     CheckError, Ledger, LedgerError, LedgerResponse, LedgerView, Rejection, SPACE, TokenId, is_server,
     lineage::{self, Ancestor},
     record::{EntryNumber, IssuedRecord, Token, key},
+    require_valid,
     rows::Rows,
 };
 use crate::{
@@ -189,15 +190,11 @@ impl LedgerView {
 
     /// All revoked certificates.
     pub(crate) fn revoked(&self) -> Result<Vec<RevokedCertificate>, LedgerError> {
-        let engine = self.engine();
         let mut all = Vec::new();
-        let mut cursor = engine.cursor(SPACE)?;
-        cursor.seek(&[key::REVOKED]);
-        while let Some((found, row)) = cursor.entry().filter(|(found, _)| found[0] == key::REVOKED) {
+        self.scan(key::REVOKED, |found, row| {
             all.push(RevokedCertificate::decode(found, row)?);
-            cursor.next();
-        }
-        cursor.status()?;
+            Ok(())
+        })?;
         Ok(all)
     }
 
@@ -230,9 +227,7 @@ impl Ledger {
         let is_well_formed = revoke.reason.len().max(revoke.administrator.len()) <= TEXT_BYTES_MAX
             && revoke.found.len() <= FOUND_MAX
             && revoke.found.is_sorted_by(|left, right| left < right);
-        if !is_well_formed {
-            return Err(Rejection::Malformed("revocation").into());
-        }
+        require_valid("revocation", is_well_formed)?;
         let exists = match &revoke.target {
             // The members could not get another one, and no proxy would accept them.
             RevocationTarget::Identity(id) if is_server(id) => return Err(Rejection::ServersRevoked.into()),

@@ -10,7 +10,7 @@ use engine::Batch;
 use types::SpiffeId;
 
 use super::{
-    Invitation, Ledger, LedgerError, LedgerView, SPACE,
+    Invitation, Ledger, LedgerError, LedgerView,
     record::{Token, key},
 };
 use crate::time::Time;
@@ -40,18 +40,14 @@ impl LedgerView {
     /// # Errors
     /// [`LedgerError`] if the ledger cannot be read.
     pub fn open_secrets(&self, now: Time) -> Result<OpenSecrets, LedgerError> {
-        let engine = self.engine();
         let mut open = OpenSecrets::default();
-        let mut cursor = engine.cursor(SPACE)?;
-        cursor.seek(&[key::TOKEN]);
-        while let Some((_, row)) = cursor.entry().filter(|(found, _)| found[0] == key::TOKEN) {
+        self.scan(key::TOKEN, |_, row| {
             let token = Token::decode(row)?;
             if !token.used && token.expires > now {
                 *open.tokens.entry(token.spiffe_id).or_default() += 1;
             }
-            cursor.next();
-        }
-        cursor.status()?;
+            Ok(())
+        })?;
         let invitations = self.pending_invitations()?.into_iter().map(|(_, invitation)| invitation);
         open.invitations = invitations.filter(|one| one.expires > now).map(|one: Invitation| one.name).collect();
         Ok(open)

@@ -18,6 +18,7 @@ use super::{
     is_server,
     listing::{Issued, IssuedQuery},
     record::{EntryNumber, IssuedRecord, key},
+    require_valid,
 };
 use crate::{
     codec::{DecodeError, Reader, Writer},
@@ -157,9 +158,7 @@ impl Ledger {
             && sized(&new.sealed_key, SEALED_BYTES_MAX)
             && new.sealed_active_key.len() <= SEALED_BYTES_MAX
             && new.reason.len() <= REASON_BYTES_MAX;
-        if !is_well_formed || new.issuer_not_after <= time {
-            return Err(Rejection::Malformed("CA").into());
-        }
+        require_valid("CA", is_well_formed && new.issuer_not_after > time)?;
         let trusted_cas = self.trusted_cas()?;
         if trusted_cas.iter().any(|one| one.phase == CaPhase::Published || one.issuer_key == new.issuer_key) {
             return Err(Rejection::RotationInProgress.into());
@@ -197,9 +196,7 @@ impl Ledger {
 
     pub(super) fn check_step(&self, step: &AdvanceRotation) -> Result<Time, CheckError> {
         let time = self.time_after(step.time)?;
-        if step.reason.len() > REASON_BYTES_MAX {
-            return Err(Rejection::Malformed("reason").into());
-        }
+        require_valid("reason", step.reason.len() <= REASON_BYTES_MAX)?;
         let trusted_cas = self.trusted_cas()?;
         let phase = trusted_cas.iter().find(|one| one.issuer_key == step.issuer_key).map(|one| one.phase);
         match (step.step, phase) {
@@ -281,7 +278,7 @@ fn encode(trusted_cas: &[TrustedCa]) -> Bytes {
             CaPhase::Draining => 2,
         };
         out.bytes(root).bytes(issuing).array(issuer_key).time(*issuer_not_after);
-        out.byte(phase).time(*since).u64(entry_number.get()).byte((*requested).into()).bytes(sealed_key);
+        out.byte(phase).time(*since).u64(entry_number.get()).byte((*requested).into()).bytes(sealed_key)
     });
     out.finish()
 }

@@ -48,6 +48,22 @@ impl LedgerView {
         Engine::clone(&self.engine.load())
     }
 
+    /// Visits the key and the value of each row of a kind, in the order of the keys.
+    pub(super) fn scan(
+        &self,
+        kind: u8,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), LedgerError>,
+    ) -> Result<(), LedgerError> {
+        let engine = self.engine();
+        let mut cursor = engine.cursor(SPACE)?;
+        cursor.seek(&[kind]);
+        while let Some((found, row)) = cursor.entry().filter(|(found, _)| found[0] == kind) {
+            visit(found, row)?;
+            cursor.next();
+        }
+        Ok(cursor.status()?)
+    }
+
     /// The CA's trust domain and certificates; `None` if the cluster has no CA.
     pub fn ca_init(&self) -> Result<Option<CaInit>, LedgerError> {
         ca_init(&self.engine())
@@ -85,18 +101,14 @@ impl LedgerView {
     pub fn pending_invitations(&self) -> Result<Vec<([u8; 32], Invitation)>, LedgerError> {
         let now = self.time()?;
         let mut open = Vec::new();
-        let engine = self.engine();
-        let mut cursor = engine.cursor(SPACE)?;
-        cursor.seek(&[key::INVITATION]);
-        while let Some((found, row)) = cursor.entry().filter(|(found, _)| found[0] == key::INVITATION) {
+        self.scan(key::INVITATION, |found, row| {
             let invitation = Invitation::decode(row)?;
             if invitation.admitted.is_none() && invitation.expires > now {
                 let hash = found[1..].try_into().map_err(|_| DecodeError("invitation key"))?;
                 open.push((hash, invitation));
             }
-            cursor.next();
-        }
-        cursor.status()?;
+            Ok(())
+        })?;
         Ok(open)
     }
 }
