@@ -57,6 +57,13 @@ macro_rules! choice {
             $($(#[doc = $variant_doc])* #[serde(rename = $text)] $variant,)*
         }
 
+        impl $name {
+            /// The value as documents spell it.
+            pub fn name(self) -> &'static str {
+                match self { Self::$first => $first_text, $(Self::$variant => $text,)* }
+            }
+        }
+
         #[cfg(test)]
         impl $crate::document::reflection::Reflect for $name {
             fn reflect() -> $crate::document::reflection::Type {
@@ -93,6 +100,12 @@ message! {
     Percent {
         /// From 0 to 100, with fractions. Default: 0.
         value: f64,
+    }
+}
+
+impl From<&Percent> for f64 {
+    fn from(percent: &Percent) -> Self {
+        percent.value
     }
 }
 

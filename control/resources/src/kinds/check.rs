@@ -9,7 +9,7 @@ use super::{
     resource::{Id, Resource},
 };
 use crate::{
-    document::{Code, GoDuration, Percent, StringMatch, did_you_mean},
+    document::{Code, GoDuration, StringMatch, did_you_mean},
     host::{Protocol, Subnet},
 };
 
@@ -131,6 +131,13 @@ impl Check {
         }
     }
 
+    /// A port that may be unset.
+    pub(crate) fn port_or_zero(&mut self, field: impl Display, port: u32) {
+        if port != 0 {
+            self.port(field, port);
+        }
+    }
+
     pub(crate) fn ip(&mut self, field: impl Display, address: &str) {
         if address.parse::<IpAddr>().is_err() {
             self.issue(field, format!("{address:?} is not an IP address"), "");
@@ -163,10 +170,8 @@ impl Check {
         }
     }
 
-    pub(crate) fn percentage(&mut self, field: impl Display, percentage: Option<&Percent>) {
-        if let Some(Percent { value }) = percentage
-            && !(0.0..=100.0).contains(value)
-        {
+    pub(crate) fn percentage(&mut self, field: impl Display, percentage: Option<impl Into<f64>>) {
+        if let Some(value) = percentage.map(Into::into).filter(|value: &f64| !(0.0..=100.0).contains(value)) {
             self.issue(field, format!("{value} is not a percentage: use 0 to 100"), "");
         }
     }

@@ -134,9 +134,7 @@ fn check_server(check: &mut Check, field: &str, server: &Server) {
         None => check.issue(field, "a server needs a port", ""),
         Some(port) => {
             check.port(format_args!("{field}.port.number"), port.number);
-            if port.target_port != 0 {
-                check.port(format_args!("{field}.port.targetPort"), port.target_port);
-            }
+            check.port_or_zero(format_args!("{field}.port.targetPort"), port.target_port);
             if port.protocol == GatewayProtocol::Unset {
                 let message = "the port needs a protocol";
                 check.issue(format_args!("{field}.port.protocol"), message, "use HTTP, HTTPS, HTTP2, GRPC, TCP or TLS");

@@ -186,8 +186,8 @@ impl ServicePort {
     fn validate(&self, check: &mut Check, field: &str) {
         check.port(format_args!("{field}.port"), self.port);
         match &self.target_port {
-            None | Some(TargetPort::Number(0)) => {}
-            Some(TargetPort::Number(number)) => check.port(format_args!("{field}.targetPort"), *number),
+            None => {}
+            Some(TargetPort::Number(number)) => check.port_or_zero(format_args!("{field}.targetPort"), *number),
             Some(TargetPort::Name(name)) => check.port_name(format_args!("{field}.targetPort"), name),
         }
         if !self.is_tcp() {

@@ -171,9 +171,7 @@ fn check_ports(check: &mut Check, entry: &ServiceEntry) {
             let message = "this has no effect here: the proxy connects to the host and port that the client names";
             check.warn(format_args!("{field}.targetPort"), message, "use exact hosts with the resolution DNS");
         }
-        if port.target_port != 0 {
-            check.port(format_args!("{field}.targetPort"), port.target_port);
-        }
+        check.port_or_zero(format_args!("{field}.targetPort"), port.target_port);
         check.port_name(format_args!("{field}.name"), &port.name);
         if !port.is_tcp() {
             check.warn(

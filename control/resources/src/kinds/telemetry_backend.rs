@@ -90,17 +90,6 @@ choice! {
     }
 }
 
-impl Signal {
-    /// The word for it in messages.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Traces => "traces",
-            Self::Metrics => "metrics",
-            Self::Logs => "logs",
-        }
-    }
-}
-
 /// Envoys log under this name for the dashboard, so no backend can have it.
 pub const DASHBOARD: &str = "meshstore";
 

@@ -49,6 +49,5 @@ fn identity_fields(source: &Source) -> impl Iterator<Item = &'static str> {
         ("requestPrincipals", &source.request_principals),
         ("notRequestPrincipals", &source.not_request_principals),
     ];
-    let given: Vec<_> = fields.into_iter().filter(|(_, values)| !values.is_empty()).map(|(name, _)| name).collect();
-    given.into_iter()
+    fields.into_iter().filter(|(_, values)| !values.is_empty()).map(|(name, _)| name)
 }

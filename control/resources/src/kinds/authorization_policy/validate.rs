@@ -74,43 +74,37 @@ fn rule(rule: &Rule, field: &str, check: &mut Check) {
 }
 
 fn source(source: &Source, field: &str, check: &mut Check) {
-    texts(check, field, [("principals", &source.principals), ("notPrincipals", &source.not_principals)]);
+    each(check, field, &[("principals", &source.principals), ("notPrincipals", &source.not_principals)], text);
     let users =
         [("requestPrincipals", &source.request_principals), ("notRequestPrincipals", &source.not_request_principals)];
-    texts(check, field, users);
-    texts(check, field, [("namespaces", &source.namespaces), ("notNamespaces", &source.not_namespaces)]);
+    each(check, field, &users, text);
+    each(check, field, &[("namespaces", &source.namespaces), ("notNamespaces", &source.not_namespaces)], text);
     for (name, accounts) in
         [("serviceAccounts", &source.service_accounts), ("notServiceAccounts", &source.not_service_accounts)]
     {
-        each(accounts, &format!("{field}.{name}"), check, service_account);
+        each(check, field, &[(name, accounts)], service_account);
         let others = [&source.principals, &source.not_principals, &source.namespaces, &source.not_namespaces];
         if !accounts.is_empty() && others.iter().any(|other| !other.is_empty()) {
             let message = format!("{name} cannot be combined with principals or namespaces");
             check.issue(format_args!("{field}.{name}"), message, "write two sources");
         }
     }
-    for (name, domains) in [("trustDomains", &source.trust_domains), ("notTrustDomains", &source.not_trust_domains)] {
-        each(domains, &format!("{field}.{name}"), check, trust_domain);
-    }
-    for (name, blocks) in [
+    let domains = [("trustDomains", &source.trust_domains), ("notTrustDomains", &source.not_trust_domains)];
+    each(check, field, &domains, trust_domain);
+    let blocks = [
         ("ipBlocks", &source.ip_blocks),
         ("notIpBlocks", &source.not_ip_blocks),
         ("remoteIpBlocks", &source.remote_ip_blocks),
         ("notRemoteIpBlocks", &source.not_remote_ip_blocks),
-    ] {
-        each(blocks, &format!("{field}.{name}"), check, network);
-    }
+    ];
+    each(check, field, &blocks, network);
 }
 
 fn operation(operation: &Operation, field: &str, check: &mut Check) {
-    texts(check, field, [("hosts", &operation.hosts), ("notHosts", &operation.not_hosts)]);
-    texts(check, field, [("methods", &operation.methods), ("notMethods", &operation.not_methods)]);
-    for (name, ports) in [("ports", &operation.ports), ("notPorts", &operation.not_ports)] {
-        each(ports, &format!("{field}.{name}"), check, port);
-    }
-    for (name, paths) in [("paths", &operation.paths), ("notPaths", &operation.not_paths)] {
-        each(paths, &format!("{field}.{name}"), check, path);
-    }
+    each(check, field, &[("hosts", &operation.hosts), ("notHosts", &operation.not_hosts)], text);
+    each(check, field, &[("methods", &operation.methods), ("notMethods", &operation.not_methods)], text);
+    each(check, field, &[("ports", &operation.ports), ("notPorts", &operation.not_ports)], port);
+    each(check, field, &[("paths", &operation.paths), ("notPaths", &operation.not_paths)], path);
 }
 
 fn when(when: &When, field: &str, check: &mut Check) {
@@ -125,9 +119,7 @@ fn when(when: &When, field: &str, check: &mut Check) {
         "source.trustDomain" => trust_domain,
         _ => text,
     };
-    for (name, values) in [("values", &when.values), ("notValues", &when.not_values)] {
-        each(values, &format!("{field}.{name}"), check, test);
-    }
+    each(check, field, &[("values", &when.values), ("notValues", &when.not_values)], test);
     let field = format!("{field}.key");
     if key.starts_with("request.auth.claims") {
         if claim_path(key).is_none() {
@@ -146,17 +138,13 @@ fn when(when: &When, field: &str, check: &mut Check) {
     }
 }
 
-fn texts<const COUNT: usize>(check: &mut Check, field: &str, lists: [(&str, &Vec<String>); COUNT]) {
+/// Records an error for each value of the named `lists` that `test` rejects.
+fn each(check: &mut Check, field: &str, lists: &[(&str, &Vec<String>)], test: fn(&str) -> Result<(), ValueError>) {
     for (name, values) in lists {
-        each(values, &format!("{field}.{name}"), check, text);
-    }
-}
-
-/// Records an error for each value that `test` rejects.
-fn each(values: &[String], field: &str, check: &mut Check, test: fn(&str) -> Result<(), ValueError>) {
-    for (index, value) in values.iter().enumerate() {
-        if let Err(error) = test(value) {
-            check.issue(format_args!("{field}[{index}]"), error.to_string(), "");
+        for (index, value) in values.iter().enumerate() {
+            if let Err(error) = test(value) {
+                check.issue(format_args!("{field}.{name}[{index}]"), error.to_string(), "");
+            }
         }
     }
 }

@@ -11,10 +11,7 @@ use super::{
     provider::{ExtensionProvider, validate_address},
 };
 use crate::{
-    document::{
-        Percent,
-        field::{choice, message},
-    },
+    document::field::{choice, message},
     kinds::{
         check::Check,
         telemetry_backend::{DASHBOARD, Signal},
@@ -148,8 +145,7 @@ pub(super) fn validate_settings(settings: &MeshConfig, check: &mut Check) {
             check.issue(field, message, r#"for example {"path": "%REQ(:PATH)%"}"#);
         }
     }
-    let sampling = settings.sampling().map(|value| Percent { value });
-    check.percentage(format_args!("data.{MESH}.defaultConfig.tracing.sampling"), sampling.as_ref());
+    check.percentage(format_args!("data.{MESH}.defaultConfig.tracing.sampling"), settings.sampling());
 }
 
 /// The fields of a JSON object.

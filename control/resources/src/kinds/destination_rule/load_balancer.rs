@@ -1,6 +1,6 @@
 //! The fields of `loadBalancer`, and their validation.
 
-use super::{LocalityLbSetting, validate::check_percent};
+use super::LocalityLbSetting;
 use crate::{
     document::{
         GoDuration,
@@ -233,7 +233,7 @@ impl Warmup {
             check.issue(field, "warmup needs a duration", "");
         }
         check.duration_or_zero(format_args!("{field}.duration"), self.duration);
-        check_percent(check, &format!("{field}.minimumPercent"), self.minimum_percent);
+        check.percentage(format_args!("{field}.minimumPercent"), self.minimum_percent);
         if self.aggression.is_some_and(|aggression| !aggression.is_finite() || aggression <= 0.0) {
             check.issue(format_args!("{field}.aggression"), "the aggression must be above 0", "1 is linear");
         }

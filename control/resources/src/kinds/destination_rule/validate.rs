@@ -49,12 +49,6 @@ fn check_callers(check: &mut Check, rule: &DestinationRule) {
     }
 }
 
-pub(super) fn check_percent(check: &mut Check, field: &str, percent: Option<f64>) {
-    if let Some(percent) = percent.filter(|percent| !(0.0..=100.0).contains(percent)) {
-        check.issue(field, format!("{percent} is not a percentage: use 0 to 100"), "");
-    }
-}
-
 fn check_policy(check: &mut Check, field: &str, policy: Option<&TrafficPolicy>) {
     let Some(policy) = policy else { return };
     check_balancer(check, field, policy.load_balancer.as_deref());
@@ -70,7 +64,7 @@ fn check_policy(check: &mut Check, field: &str, policy: Option<&TrafficPolicy>) 
         check.port(format_args!("{field}.tunnel.targetPort"), tunnel.target_port);
     }
     if let Some(budget) = &policy.retry_budget {
-        check_percent(check, &format!("{field}.retryBudget.percent"), budget.percent);
+        check.percentage(format_args!("{field}.retryBudget.percent"), budget.percent);
         check.duration_or_zero(format_args!("{field}.retryBudget.budgetInterval"), budget.budget_interval);
     }
     for (index, port) in policy.port_level_settings.iter().enumerate() {
@@ -153,8 +147,8 @@ fn check_outliers(check: &mut Check, field: &str, outliers: Option<&OutlierDetec
     let field = format!("{field}.outlierDetection");
     check.duration(format_args!("{field}.interval"), outliers.interval);
     check.duration(format_args!("{field}.baseEjectionTime"), outliers.base_ejection_time);
-    check_percent(check, &format!("{field}.maxEjectionPercent"), Some(outliers.max_ejection_percent.into()));
-    check_percent(check, &format!("{field}.minHealthPercent"), Some(outliers.min_health_percent.into()));
+    check.percentage(format_args!("{field}.maxEjectionPercent"), Some(outliers.max_ejection_percent));
+    check.percentage(format_args!("{field}.minHealthPercent"), Some(outliers.min_health_percent));
     if outliers.consecutive_local_origin_failures.unwrap_or(0) > 0 && !outliers.split_external_local_origin_errors {
         let message = "local-origin failures are not counted separately from responses";
         let suggestion = "set splitExternalLocalOriginErrors: true";

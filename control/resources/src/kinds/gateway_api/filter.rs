@@ -288,14 +288,6 @@ impl HeaderModifier {
 }
 
 impl Scheme {
-    /// The scheme as a URL has it.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Http => "http",
-            Self::Https => "https",
-        }
-    }
-
     /// The port that a URL does not have to name.
     pub fn port(self) -> u32 {
         match self {

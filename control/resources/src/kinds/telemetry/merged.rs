@@ -116,21 +116,4 @@ impl Metric {
         Self::GrpcRequestMessages,
         Self::GrpcResponseMessages,
     ];
-
-    /// As in the published API.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::All => "ALL_METRICS",
-            Self::RequestCount => "REQUEST_COUNT",
-            Self::RequestDuration => "REQUEST_DURATION",
-            Self::RequestSize => "REQUEST_SIZE",
-            Self::ResponseSize => "RESPONSE_SIZE",
-            Self::TcpOpenedConnections => "TCP_OPENED_CONNECTIONS",
-            Self::TcpClosedConnections => "TCP_CLOSED_CONNECTIONS",
-            Self::TcpSentBytes => "TCP_SENT_BYTES",
-            Self::TcpReceivedBytes => "TCP_RECEIVED_BYTES",
-            Self::GrpcRequestMessages => "GRPC_REQUEST_MESSAGES",
-            Self::GrpcResponseMessages => "GRPC_RESPONSE_MESSAGES",
-        }
-    }
 }

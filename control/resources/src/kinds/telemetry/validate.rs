@@ -1,7 +1,7 @@
 //! Validates one `Telemetry` resource.
 
 use super::{CustomTag, FormattedTag, MetricsOverride, TagOperation, TagOverride, Telemetry, Tracing};
-use crate::{document::Percent, kinds::check::Check};
+use crate::kinds::check::Check;
 
 pub(super) fn validate(telemetry: &Telemetry, check: &mut Check) {
     telemetry.scope().validate(check);
@@ -21,8 +21,7 @@ pub(super) fn validate(telemetry: &Telemetry, check: &mut Check) {
 }
 
 fn tracing(entry: &Tracing, field: &str, check: &mut Check) {
-    let sampling = entry.random_sampling_percentage.map(|value| Percent { value });
-    check.percentage(format_args!("{field}.randomSamplingPercentage"), sampling.as_ref());
+    check.percentage(format_args!("{field}.randomSamplingPercentage"), entry.random_sampling_percentage);
     for (name, tag) in &entry.custom_tags {
         custom_tag(tag, &format!("{field}.customTags.{name}"), check);
     }

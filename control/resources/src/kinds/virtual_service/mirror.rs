@@ -20,15 +20,14 @@ message! {
 }
 
 pub(super) fn validate(check: &mut Check, field: &str, entry: &HttpRoute) {
-    let deprecated = entry.mirror_percent.map(|percent| Percent { value: percent.into() });
-    check.percentage(format_args!("{field}.mirrorPercent"), deprecated.as_ref());
+    check.percentage(format_args!("{field}.mirrorPercent"), entry.mirror_percent);
     check.percentage(format_args!("{field}.mirrorPercentage.value"), entry.mirror_percentage.as_ref());
     if entry.mirror.is_some() {
         destination(check, &format!("{field}.mirror"), entry.mirror.as_ref());
     }
     if !entry.mirrors.is_empty() && entry.mirror.is_some() {
         check.issue(field, "mirror and mirrors exclude each other", "move mirror into mirrors");
-    } else if !entry.mirrors.is_empty() && (deprecated.is_some() || entry.mirror_percentage.is_some()) {
+    } else if !entry.mirrors.is_empty() && (entry.mirror_percent.is_some() || entry.mirror_percentage.is_some()) {
         check.warn(field, "mirrorPercentage has no effect on mirrors", "give each of them a percentage");
     }
     if entry.mirrors.len() > MIRRORS_MAX {

@@ -90,9 +90,7 @@ fn tls_route(check: &mut Check, field: &str, route: &TlsRoute, service: &Virtual
     }
     for (index, matched) in route.r#match.iter().enumerate() {
         let field = format!("{field}.match[{index}]");
-        if matched.port != 0 {
-            check.port(format_args!("{field}.port"), matched.port);
-        }
+        check.port_or_zero(format_args!("{field}.port"), matched.port);
         check.labels(format_args!("{field}.sourceLabels"), &matched.source_labels);
         check.subnets(format_args!("{field}.destinationSubnets"), &matched.destination_subnets);
         check.hosts(&format!("{field}.sniHosts"), &matched.sni_hosts);
@@ -176,9 +174,7 @@ fn redirect(check: &mut Check, field: &str, redirect: &HttpRedirect) {
     for (name, part) in parts {
         check.header_text(format_args!("{field}.{name}"), part);
     }
-    if redirect.port != 0 {
-        check.port(format_args!("{field}.port"), redirect.port);
-    }
+    check.port_or_zero(format_args!("{field}.port"), redirect.port);
     if redirect.port != 0 && redirect.derive_port.is_some() {
         check.issue(field, "port and derivePort exclude each other", "keep one");
     }
@@ -244,9 +240,7 @@ fn http_match(check: &mut Check, field: &str, matched: &HttpMatch) {
         let message = "only Envoy has per-route statistics";
         check.warn(format_args!("{field}.statPrefix"), message, "the built-in proxy logs a route's name");
     }
-    if matched.port != 0 {
-        check.port(format_args!("{field}.port"), matched.port);
-    }
+    check.port_or_zero(format_args!("{field}.port"), matched.port);
 }
 
 fn string_matches(check: &mut Check, field: &str, matches: &BTreeMap<String, StringMatch>) {
@@ -355,10 +349,7 @@ fn fault(check: &mut Check, field: &str, fault: Option<&HttpFault>) {
     if let Some(delay) = &fault.delay {
         let field = format!("{field}.delay");
         check.percentage(format_args!("{field}.percentage.value"), delay.percentage.as_ref());
-        if delay.percent > 100 {
-            let message = format!("{} is not a percentage: use 0 to 100", delay.percent);
-            check.issue(format_args!("{field}.percent"), message, "");
-        }
+        check.percentage(format_args!("{field}.percent"), Some(delay.percent));
         match delay.fixed_delay {
             Some(duration) => check.duration(format_args!("{field}.fixedDelay"), Some(duration)),
             None => check.issue(&field, "a delay needs a fixedDelay", ""),
@@ -408,9 +399,7 @@ fn rewrite(check: &mut Check, field: &str, route: &HttpRoute) {
 
 fn tcp_route(check: &mut Check, field: &str, route: &TcpRoute) {
     for (index, matched) in route.r#match.iter().enumerate() {
-        if matched.port != 0 {
-            check.port(format_args!("{field}.match[{index}].port"), matched.port);
-        }
+        check.port_or_zero(format_args!("{field}.match[{index}].port"), matched.port);
         check.subnets(format_args!("{field}.match[{index}].destinationSubnets"), &matched.destination_subnets);
         check.labels(format_args!("{field}.match[{index}].sourceLabels"), &matched.source_labels);
     }
