@@ -16,9 +16,7 @@ use std::{fmt::Display, sync::Arc};
 use resources::{Code, Id, Issue, Kind, Spec, Stored, kinds::gateway_api::GROUP};
 use types::TrustDomain;
 
-use crate::mesh::{
-    Catalog, Host, Mesh, Snapshot, destination_rules::DestinationRules, virtual_services::VirtualServices,
-};
+use crate::mesh::{Host, Mesh};
 
 /// The most errors of one change for which the whole mesh is searched for a similar name.
 const SUGGESTIONS_MAX: usize = 100;
@@ -38,28 +36,19 @@ impl CheckTarget {
     }
 }
 
-/// A configuration with its indexes.
-pub(crate) struct MeshIndex<'a> {
-    pub(crate) snapshot: &'a Snapshot,
-    pub(crate) catalog: &'a Catalog,
-    pub(crate) destination_rules: &'a DestinationRules,
-    pub(crate) virtual_services: &'a VirtualServices,
-    pub(crate) trust_domain: &'a TrustDomain,
-}
-
-impl<'a> MeshIndex<'a> {
+impl Mesh {
     /// The host that resource `id` means by a short or full name.
-    fn resolve(&self, host: &str, id: &Id) -> Option<&'a Host> {
+    fn resolve(&self, host: &str, id: &Id) -> Option<&Host> {
         let name = self.snapshot.domain.full_name(host, &id.namespace);
         self.catalog.resolve(&name, &id.namespace).map(Arc::as_ref)
     }
 }
 
 /// Checks the references of one resource to others. It runs again only when something that it read has changed.
-fn check_resource(stored: &Arc<Stored>, mesh: &MeshIndex<'_>, references: &mut References) {
+fn check_resource(stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
     match &stored.resource.spec {
         Spec::ServiceEntry(entry) => services::check_service_entry(entry, stored, mesh, references),
-        Spec::EndpointSlice(_) | Spec::Endpoints(_) => services::check_endpoints(stored, mesh.snapshot, references),
+        Spec::EndpointSlice(_) | Spec::Endpoints(_) => services::check_endpoints(stored, &mesh.snapshot, references),
         Spec::VirtualService(service) => virtual_service::check(stored.id(), service, mesh, references),
         Spec::Sidecar(sidecar) => {
             if let Some(proxy) =
@@ -68,14 +57,14 @@ fn check_resource(stored: &Arc<Stored>, mesh: &MeshIndex<'_>, references: &mut R
                 destination::check(stored.id(), "spec.outboundTrafficPolicy.egressProxy", proxy, mesh, references);
             }
         }
-        Spec::Gateway(spec) => gateway::check_secrets(spec, stored.id(), mesh.snapshot, references),
+        Spec::Gateway(spec) => gateway::check_secrets(spec, stored.id(), &mesh.snapshot, references),
         Spec::DestinationRule(rule) => destination_rule::check(rule, stored, mesh, references),
         Spec::HealthCheck(check) => destination_rule::check_health_check(check, stored, mesh, references),
         Spec::RequestAuthentication(policy) => {
-            policies::check_targets(policy.scope(), stored.id(), mesh.snapshot, references);
+            policies::check_targets(policy.scope(), stored.id(), &mesh.snapshot, references);
         }
         Spec::AuthorizationPolicy(policy) => {
-            policies::check_targets(policy.scope(), stored.id(), mesh.snapshot, references);
+            policies::check_targets(policy.scope(), stored.id(), &mesh.snapshot, references);
             policies::check_deny_rules(stored, policy, mesh, references);
         }
         Spec::Objective(objective) => telemetry::check_objective(objective, stored, mesh, references),
@@ -86,14 +75,14 @@ fn check_resource(stored: &Arc<Stored>, mesh: &MeshIndex<'_>, references: &mut R
 }
 
 /// Checks all resources of a kind together. For kinds of which a mesh has few resources.
-fn check_kind(kind: Kind, mesh: &MeshIndex<'_>, references: &mut References) {
+fn check_kind(kind: Kind, mesh: &Mesh, trust_domain: &TrustDomain, references: &mut References) {
     match kind {
         Kind::Gateway => gateway::check(mesh, references),
         Kind::AuthorizationPolicy => policies::check_providers(mesh, references),
-        Kind::ConfigMap => mesh_config::check(mesh, references),
+        Kind::ConfigMap => mesh_config::check(mesh, trust_domain, references),
         Kind::Telemetry => telemetry::check(mesh, references),
         Kind::TelemetryBackend => telemetry::check_backends(mesh, references),
-        Kind::ClusterPeer => federation::check_peers(mesh, references),
+        Kind::ClusterPeer => federation::check_peers(mesh, trust_domain, references),
         _ => {}
     }
 }
@@ -125,14 +114,12 @@ impl References {
         trust_domain: &TrustDomain,
         targets: impl IntoIterator<Item = &'a CheckTarget>,
     ) -> Self {
-        let Mesh { snapshot, catalog, destination_rules, virtual_services, .. } = mesh;
-        let mesh = MeshIndex { snapshot, catalog, destination_rules, virtual_services, trust_domain };
         for target in targets {
             match target {
-                CheckTarget::Kind(kind) => check_kind(*kind, &mesh, &mut self),
+                CheckTarget::Kind(kind) => check_kind(*kind, mesh, trust_domain, &mut self),
                 CheckTarget::Resource(id) => {
-                    if let Some(stored) = snapshot.get(id) {
-                        check_resource(stored, &mesh, &mut self);
+                    if let Some(stored) = mesh.snapshot.get(id) {
+                        check_resource(stored, mesh, &mut self);
                     }
                 }
             }

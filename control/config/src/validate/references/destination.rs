@@ -5,15 +5,15 @@ use resources::{
     kinds::{destination_rule::DestinationRule, virtual_service::Destination},
 };
 
-use super::{MeshIndex, References};
-use crate::mesh::Host;
+use super::References;
+use crate::mesh::{Host, Mesh};
 
 /// Checks the destination at `field` of resource `id`. Returns its host, if that exists.
 pub(super) fn check<'a>(
     id: &Id,
     field: &str,
     destination: &Destination,
-    mesh: &MeshIndex<'a>,
+    mesh: &'a Mesh,
     references: &mut References,
 ) -> Option<&'a Host> {
     let Some(host) = mesh.resolve(&destination.host, id) else {
@@ -30,21 +30,14 @@ pub(super) fn check<'a>(
 }
 
 /// Records that the host which `field` names as `written` does not exist.
-pub(super) fn missing_host(
-    code: Code,
-    id: &Id,
-    field: &str,
-    written: &str,
-    mesh: &MeshIndex<'_>,
-    references: &mut References,
-) {
+pub(super) fn missing_host(code: Code, id: &Id, field: &str, written: &str, mesh: &Mesh, references: &mut References) {
     let name = mesh.snapshot.domain.full_name(written, &id.namespace);
     let suggestion = references.suggest(|| suggest_host(mesh, written, &name));
     let message = format!("there is no Service or ServiceEntry with host {name:?}");
     references.unresolved(Some(code), id, field, message, suggestion);
 }
 
-fn suggest_host(mesh: &MeshIndex<'_>, written: &str, name: &str) -> String {
+fn suggest_host(mesh: &Mesh, written: &str, name: &str) -> String {
     // `reviews.other` most often means the Service `reviews` of namespace `other`.
     let suffix = format!(".svc.{}", mesh.snapshot.domain);
     let full = format!("{written}{suffix}");
@@ -70,7 +63,7 @@ pub(super) fn ports(host: &Host) -> String {
     format!("its ports are {}", ports.join(", "))
 }
 
-fn check_subset(id: &Id, field: &str, subset: &str, host: &Host, mesh: &MeshIndex<'_>, references: &mut References) {
+fn check_subset(id: &Id, field: &str, subset: &str, host: &Host, mesh: &Mesh, references: &mut References) {
     let rules = mesh.destination_rules.of(&host.name, host.namespace(), &id.namespace);
     let subsets = rules.iter().filter_map(|stored| stored.spec::<DestinationRule>()).flat_map(|rule| &rule.subsets);
     let known: Vec<_> = subsets.map(|defined| defined.name.as_str()).collect();

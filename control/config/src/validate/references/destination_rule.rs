@@ -11,10 +11,10 @@ use resources::{
     },
 };
 
-use super::{MeshIndex, References, destination};
-use crate::mesh::destination_rules::is_checked;
+use super::{References, destination};
+use crate::mesh::{Mesh, destination_rules::is_checked};
 
-pub(super) fn check(rule: &DestinationRule, stored: &Arc<Stored>, mesh: &MeshIndex<'_>, references: &mut References) {
+pub(super) fn check(rule: &DestinationRule, stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
     let id = stored.id();
     let host = mesh.snapshot.domain.full_name(&rule.host, &id.namespace);
     check_host(rule, &host, id, mesh, references);
@@ -39,7 +39,7 @@ pub(super) fn check(rule: &DestinationRule, stored: &Arc<Stored>, mesh: &MeshInd
     }
 }
 
-fn check_host(rule: &DestinationRule, name: &str, id: &Id, mesh: &MeshIndex<'_>, references: &mut References) {
+fn check_host(rule: &DestinationRule, name: &str, id: &Id, mesh: &Mesh, references: &mut References) {
     let Some(host) = mesh.catalog.find(name, &id.namespace).or_else(|| mesh.catalog.first(name)) else {
         if !(name.starts_with('*') && mesh.catalog.names().any(|known| covers(name, known))) {
             destination::missing_host(Code::UnknownRuleHost, id, "spec.host", &rule.host, mesh, references);
@@ -62,7 +62,7 @@ fn detects_outliers(policy: &TrafficPolicy) -> bool {
 }
 
 /// A secret is in the namespace of the caller. That is known only for a rule with a selector.
-fn check_secrets(rule: &DestinationRule, id: &Id, mesh: &MeshIndex<'_>, references: &mut References) {
+fn check_secrets(rule: &DestinationRule, id: &Id, mesh: &Mesh, references: &mut References) {
     for name in rule.credentials().map(|tls| &tls.credential_name) {
         let fits = |secret: &Id| {
             matches!(secret.name.strip_prefix(name), Some("" | "-cacert"))
@@ -76,12 +76,7 @@ fn check_secrets(rule: &DestinationRule, id: &Id, mesh: &MeshIndex<'_>, referenc
 }
 
 /// Checks that a health check has a host and a port to check.
-pub(super) fn check_health_check(
-    spec: &HealthCheck,
-    stored: &Arc<Stored>,
-    mesh: &MeshIndex<'_>,
-    references: &mut References,
-) {
+pub(super) fn check_health_check(spec: &HealthCheck, stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
     let id = stored.id();
     let name = mesh.snapshot.domain.full_name(&spec.host, &id.namespace);
     match mesh.catalog.find(&name, &id.namespace) {

@@ -6,13 +6,14 @@ use resources::{
     Id, Kind, Stored,
     kinds::{cluster_peer::ClusterPeer, service_export::ServiceExport},
 };
+use types::TrustDomain;
 
-use super::{MeshIndex, References};
-use crate::mesh::Peer;
+use super::References;
+use crate::mesh::{Mesh, Peer};
 
 /// Checks that each cluster has a trust domain of its own.
-pub(super) fn check_peers(mesh: &MeshIndex<'_>, references: &mut References) {
-    let mut owners = BTreeMap::from([(mesh.trust_domain.as_str(), "this cluster".to_owned())]);
+pub(super) fn check_peers(mesh: &Mesh, trust_domain: &TrustDomain, references: &mut References) {
+    let mut owners = BTreeMap::from([(trust_domain.as_str(), "this cluster".to_owned())]);
     for (stored, peer) in mesh.snapshot.oldest_first::<ClusterPeer>() {
         if let Some(owner) = owners.insert(&peer.trust_domain, stored.id().to_string()) {
             let message = format!("{owner} has the trust domain {} already", peer.trust_domain);
@@ -22,18 +23,13 @@ pub(super) fn check_peers(mesh: &MeshIndex<'_>, references: &mut References) {
 }
 
 /// Checks that the Service and the peers of an export exist.
-pub(super) fn check_export(
-    spec: &ServiceExport,
-    stored: &Arc<Stored>,
-    mesh: &MeshIndex<'_>,
-    references: &mut References,
-) {
+pub(super) fn check_export(spec: &ServiceExport, stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
     let service = Id { kind: Kind::Service, ..stored.id().clone() };
     if mesh.snapshot.get(&service).is_none() {
         let message = format!("there is no {service}");
         references.unresolved(None, stored.id(), "metadata.name", message, "it is exported as soon as it exists");
     }
-    for peer in spec.to.iter().filter(|peer| Peer::named(mesh.snapshot, peer).is_none()) {
+    for peer in spec.to.iter().filter(|peer| Peer::named(&mesh.snapshot, peer).is_none()) {
         let message = format!("there is no peer {peer}");
         references.unresolved(None, stored.id(), "spec.to", message, "'meshstore federation list' shows the peers");
     }

@@ -10,11 +10,11 @@ use resources::{
     },
 };
 
-use super::{MeshIndex, References};
-use crate::mesh::Snapshot;
+use super::References;
+use crate::mesh::{Mesh, Snapshot};
 
 /// Checks that no two servers of one proxy conflict.
-pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
+pub(super) fn check(mesh: &Mesh, references: &mut References) {
     let gateways = mesh.snapshot.oldest_first::<Gateway>();
     for (at, (stored, gateway)) in gateways.iter().enumerate() {
         let older = gateways[..at].iter().filter(|(_, other)| may_share_proxy(gateway, other));

@@ -7,18 +7,18 @@ use resources::{
         telemetry_backend::Signal,
     },
 };
+use types::TrustDomain;
 
-use super::{MeshIndex, References, telemetry::check_provider};
-use crate::mesh::provider_host;
+use super::{References, telemetry::check_provider};
+use crate::mesh::{Mesh, provider_host};
 
 /// Checks the providers and the trust domain.
-pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
+pub(super) fn check(mesh: &Mesh, own: &TrustDomain, references: &mut References) {
     let settings = mesh.snapshot.all::<ConfigMap>().find(|(stored, _)| has_settings(stored.id()));
     let Some((stored, _)) = settings else { return };
     check_authorizers(stored.id(), mesh, references);
     check_telemetry_providers(stored.id(), mesh, references);
     let given = &mesh.snapshot.settings.trust_domain;
-    let own = mesh.trust_domain;
     if !matches!(given.as_str(), "" | DEFAULT_TRUST_DOMAIN) && *given != own.to_string() {
         let message = format!("the trust domain of this mesh is {own}, and cannot change");
         let suggestion = "trustDomainAliases may have others";
@@ -27,13 +27,13 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
 }
 
 /// Warns of services that the mesh does not have. They may come later.
-pub(super) fn check_authorizers(id: &Id, mesh: &MeshIndex<'_>, references: &mut References) {
+pub(super) fn check_authorizers(id: &Id, mesh: &Mesh, references: &mut References) {
     for (index, provider) in mesh.snapshot.settings.extension_providers.iter().enumerate() {
         let Some(authorizer) = provider.authorizer() else { continue };
         let service = authorizer.service();
         let field = format!("data.{MESH}.extensionProviders[{index}]");
         let field = format!("{field}.{}", kind(authorizer));
-        let Some(host) = provider_host(service.name, mesh.catalog) else {
+        let Some(host) = provider_host(service.name, &mesh.catalog) else {
             let message =
                 format!("there is no Service or ServiceEntry {:?} yet, so the provider is unavailable", service.name);
             let suggestion = did_you_mean(parts(service.name).1, mesh.catalog.names());
@@ -48,11 +48,11 @@ pub(super) fn check_authorizers(id: &Id, mesh: &MeshIndex<'_>, references: &mut 
 }
 
 /// Warns of collectors that the mesh does not have. They may be outside of it.
-pub(super) fn check_telemetry_providers(id: &Id, mesh: &MeshIndex<'_>, references: &mut References) {
+pub(super) fn check_telemetry_providers(id: &Id, mesh: &Mesh, references: &mut References) {
     let settings = &mesh.snapshot.settings;
     for (index, provider) in settings.extension_providers.iter().enumerate() {
         let Some((collector, _)) = provider.collector() else { continue };
-        if provider_host(&collector.service, mesh.catalog).is_none() {
+        if provider_host(&collector.service, &mesh.catalog).is_none() {
             let field = format!("data.{MESH}.extensionProviders[{index}]");
             let message = format!(
                 "there is no Service or ServiceEntry {:?}: the control plane resolves it by DNS",
@@ -71,7 +71,7 @@ pub(super) fn check_telemetry_providers(id: &Id, mesh: &MeshIndex<'_>, reference
     for (name, providers, signal) in lists {
         for (index, provider) in providers.iter().enumerate() {
             let field = format!("data.{MESH}.defaultProviders.{name}[{index}]");
-            check_provider(mesh.snapshot, (id, &field), provider, signal, references);
+            check_provider(&mesh.snapshot, (id, &field), provider, signal, references);
         }
     }
 }

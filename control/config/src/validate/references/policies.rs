@@ -11,11 +11,11 @@ use resources::{
     },
 };
 
-use super::{MeshIndex, References};
+use super::References;
 use crate::{
     compile::authorization::{Port, rule_conditions},
     mesh::{
-        Host, Snapshot, Source,
+        Host, Mesh, Snapshot, Source,
         policies::{applies_to, service_selector},
     },
 };
@@ -25,7 +25,7 @@ const WAYPOINT_CLASS: &str = "istio-waypoint";
 
 /// Warns of `CUSTOM` policies that deny everything that they match: the mesh has no such provider, or another policy
 /// names a different one for the same workloads.
-pub(super) fn check_providers(mesh: &MeshIndex<'_>, references: &mut References) {
+pub(super) fn check_providers(mesh: &Mesh, references: &mut References) {
     let providers = &mesh.snapshot.settings.extension_providers;
     let policies = mesh.snapshot.all::<AuthorizationPolicy>();
     let with_provider = policies.filter_map(|(stored, policy)| Some((stored, policy, &policy.provider.as_ref()?.name)));
@@ -70,12 +70,12 @@ fn covers(wide: &Arc<Stored>, policy: &AuthorizationPolicy, narrow: &Arc<Stored>
 pub(super) fn check_deny_rules(
     stored: &Stored,
     policy: &AuthorizationPolicy,
-    mesh: &MeshIndex<'_>,
+    mesh: &Mesh,
     references: &mut References,
 ) {
     let rules = policy.rules.iter().enumerate().filter(|_| policy.action == Action::Deny);
     for (index, rule) in rules {
-        let hosts = mesh.catalog.all().filter(|host| reaches(stored, policy, host, mesh.snapshot));
+        let hosts = mesh.catalog.all().filter(|host| reaches(stored, policy, host, &mesh.snapshot));
         let mut ports = hosts.flat_map(|host| host.ports.iter().map(move |port| (host, port)));
         let closed = ports.find(|(_, port)| !port.protocol.is_http() && denies_all(rule, stored.id(), port.number));
         if let Some((host, port)) = closed {

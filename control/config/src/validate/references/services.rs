@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use resources::{Stored, kinds::service_entry::ServiceEntry};
 
-use super::{MeshIndex, References};
-use crate::mesh::{Snapshot, service_of, without_selector};
+use super::References;
+use crate::mesh::{Mesh, Snapshot, service_of, without_selector};
 
 pub(super) fn check_endpoints(stored: &Stored, snapshot: &Snapshot, references: &mut References) {
     if service_of(stored).and_then(|id| without_selector(snapshot, &id)).is_none() {
@@ -15,12 +15,7 @@ pub(super) fn check_endpoints(stored: &Stored, snapshot: &Snapshot, references: 
 }
 
 /// Finds hosts that an older resource of the same namespace declares differently.
-pub(super) fn check_service_entry(
-    spec: &ServiceEntry,
-    stored: &Arc<Stored>,
-    mesh: &MeshIndex<'_>,
-    references: &mut References,
-) {
+pub(super) fn check_service_entry(spec: &ServiceEntry, stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
     let id = stored.id();
     for (index, host) in spec.hosts.iter().enumerate() {
         // The catalog has the entries with the mesh's default for `exportTo`.

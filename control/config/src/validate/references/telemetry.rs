@@ -12,20 +12,20 @@ use resources::{
     },
 };
 
-use super::{MeshIndex, References, policies::check_targets};
+use super::{References, policies::check_targets};
 use crate::mesh::{
-    Snapshot,
+    Mesh, Snapshot,
     telemetry::{ENVOY, PROMETHEUS, Provider, Signal, find_provider, providers_for},
 };
 
-pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
+pub(super) fn check(mesh: &Mesh, references: &mut References) {
     let all = mesh.snapshot.oldest_first::<Telemetry>();
     for (at, (stored, telemetry)) in all.iter().enumerate() {
         let id = stored.id();
         let mut providers = |field: &str, providers: &[ProviderRef], signal| {
             for (index, provider) in providers.iter().enumerate() {
                 let field = format!("{field}.providers[{index}].name");
-                check_provider(mesh.snapshot, (id, &field), &provider.name, signal, references);
+                check_provider(&mesh.snapshot, (id, &field), &provider.name, signal, references);
             }
         };
         for (index, entry) in telemetry.tracing.iter().enumerate() {
@@ -37,7 +37,7 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
         for (index, entry) in telemetry.access_logging.iter().enumerate() {
             providers(&format!("spec.accessLogging[{index}]"), &entry.providers, Signal::Logs);
         }
-        let others = providers_for(mesh.snapshot, Signal::Metrics);
+        let others = providers_for(&mesh.snapshot, Signal::Metrics);
         for (index, entry) in telemetry.metrics.iter().enumerate() {
             let is_named = |other: &String| entry.providers.iter().any(|provider| provider.name == *other);
             if !entry.providers.is_empty() && !entry.overrides.is_empty() && !others.iter().all(is_named) {
@@ -46,11 +46,11 @@ pub(super) fn check(mesh: &MeshIndex<'_>, references: &mut References) {
             }
         }
         let traces = telemetry.tracing.iter().any(|entry| entry.disable_span_reporting != Some(true));
-        if traces && providers_for(mesh.snapshot, Signal::Traces).is_empty() {
+        if traces && providers_for(&mesh.snapshot, Signal::Traces).is_empty() {
             let message = "no backend accepts traces yet, so none are recorded";
             references.warn(id, "spec.tracing", message, "add a TelemetryBackend");
         }
-        check_targets(telemetry.scope(), id, mesh.snapshot, references);
+        check_targets(telemetry.scope(), id, &mesh.snapshot, references);
         let has_scope = |other: &Telemetry| {
             other.labels() == telemetry.labels() && other.scope().targets().eq(telemetry.scope().targets())
         };
@@ -95,7 +95,7 @@ pub(super) fn check_provider(
 }
 
 /// Checks that backends have different names, in all namespaces.
-pub(super) fn check_backends(mesh: &MeshIndex<'_>, references: &mut References) {
+pub(super) fn check_backends(mesh: &Mesh, references: &mut References) {
     let all = mesh.snapshot.oldest_first::<TelemetryBackend>();
     for (at, (stored, _)) in all.iter().enumerate() {
         let id = stored.id();
@@ -107,12 +107,7 @@ pub(super) fn check_backends(mesh: &MeshIndex<'_>, references: &mut References) 
 }
 
 /// Checks that the service of an SLO, and the route that it rolls back, exist.
-pub(super) fn check_objective(
-    spec: &Objective,
-    stored: &Arc<Stored>,
-    mesh: &MeshIndex<'_>,
-    references: &mut References,
-) {
+pub(super) fn check_objective(spec: &Objective, stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
     let id = stored.id();
     let host = mesh.snapshot.domain.full_name(&spec.service, &id.namespace);
     if mesh.catalog.find(&host, &id.namespace).is_none() {

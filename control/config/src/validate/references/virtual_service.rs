@@ -8,13 +8,13 @@ use resources::{
     },
 };
 
-use super::{MeshIndex, References, destination};
+use super::{References, destination};
 use crate::mesh::{
-    Port, Snapshot,
+    Mesh, Port, Snapshot,
     virtual_services::{gateway_name, merged_entries},
 };
 
-pub(super) fn check(id: &Id, service: &VirtualService, mesh: &MeshIndex<'_>, references: &mut References) {
+pub(super) fn check(id: &Id, service: &VirtualService, mesh: &Mesh, references: &mut References) {
     Checker { mesh, references, id, service }.check();
     if service.is_for_sidecars() {
         check_duplicate_hosts(id, service, mesh, references);
@@ -23,7 +23,7 @@ pub(super) fn check(id: &Id, service: &VirtualService, mesh: &MeshIndex<'_>, ref
 
 /// Checks the references of one virtual service.
 struct Checker<'a> {
-    mesh: &'a MeshIndex<'a>,
+    mesh: &'a Mesh,
     references: &'a mut References,
     id: &'a Id,
     service: &'a VirtualService,
@@ -55,7 +55,7 @@ impl Checker<'_> {
                 );
             }
             if let Some(delegate) = &route.delegate {
-                check_delegate(delegate, self.mesh.snapshot, self.id, (index, route), self.references);
+                check_delegate(delegate, &self.mesh.snapshot, self.id, (index, route), self.references);
             }
         }
         for (index, route) in service.tcp.iter().enumerate() {
@@ -161,7 +161,7 @@ impl Checker<'_> {
 }
 
 /// Finds hosts with two virtual services for the sidecars. The newer one would have no effect.
-fn check_duplicate_hosts(id: &Id, service: &VirtualService, mesh: &MeshIndex<'_>, references: &mut References) {
+fn check_duplicate_hosts(id: &Id, service: &VirtualService, mesh: &Mesh, references: &mut References) {
     let competes = |other: &Stored| {
         other.id().namespace == id.namespace && other.spec().is_some_and(VirtualService::is_for_sidecars)
     };
