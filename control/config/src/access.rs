@@ -9,19 +9,15 @@ use http::Request;
 use proto::mesh::CheckVerdict;
 use resources::{
     Id, Protocol,
-    kinds::{
-        peer_authentication::MutualTlsMode,
-        service::Service,
-        workload_entry::{WorkloadEntry, app_ports},
-    },
+    kinds::{peer_authentication::MutualTlsMode, service::Service, workload_entry::WorkloadEntry},
 };
 use types::SpiffeId;
 use xds::{ConnectionInfo, Verdict, VerdictError};
 
 use crate::{
-    compile::{Authorization, Compiled, connection_manager},
+    compile::{Authorization, Compiled, app_port, connection_manager},
     mesh::{
-        Host, Mesh, Port,
+        Host, Port,
         mutual_tls::{PeerAuthentications, mode},
     },
     proxy::Role,
@@ -101,12 +97,11 @@ fn check_workload(
     workload: String,
     entry: &WorkloadEntry,
 ) -> Result<CheckVerdict, CheckError> {
-    let Mesh { snapshot, catalog, .. } = &**compiled;
+    let snapshot = &compiled.snapshot;
     let namespace = &call.service.namespace;
     let listener_port = port.at(entry).unwrap_or(port.number);
     // As for the real listener, a policy may name the application's port or the proxy's port in front of it.
-    let is_behind = |(name, _): &(&str, u16)| entry.ports.get(*name) == Some(&listener_port.into());
-    let ports = [app_ports(&entry.labels).find(is_behind).map_or(listener_port, |(_, port)| port), listener_port];
+    let ports = [app_port(entry, listener_port).unwrap_or(listener_port), listener_port];
     let caller = match mode(&PeerAuthentications::new(snapshot, None).of(namespace), &entry.labels, &ports) {
         MutualTlsMode::Strict if call.caller.is_none() => {
             let rules = vec!["PeerAuthentication: mutual TLS is required".to_owned()];
@@ -124,8 +119,7 @@ fn check_workload(
         tls: caller.is_some(),
         server_name: None,
     };
-    let authorization =
-        Authorization::of(snapshot, catalog, namespace, &entry.labels, compiled.trust_domain(), Role::Sidecar);
+    let authorization = Authorization::of(compiled, namespace, &entry.labels, Role::Sidecar);
     let Verdict { is_allowed, mut rules, ext_authz, auditing } = match &call.request {
         Some(request) if port.protocol.is_http() => {
             xds::request_verdict(connection_manager(snapshot, &authorization, &ports), request.clone(), &connection)?

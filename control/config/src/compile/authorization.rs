@@ -29,6 +29,7 @@ use resources::{
 use types::TrustDomain;
 
 use super::{
+    Compiled,
     ext_authz::{self, CustomRules, Providers},
     http_filters,
     jwt::{self, claim_matcher},
@@ -36,10 +37,7 @@ use super::{
     wire::{any, prefix_matcher},
 };
 use crate::{
-    mesh::{
-        Catalog, Snapshot,
-        policies::{AppliedPolicy, authorization_policies},
-    },
+    mesh::policies::{AppliedPolicy, authorization_policies},
     proxy::Role,
 };
 use condition::PermissionTest;
@@ -75,19 +73,13 @@ struct Rules {
 
 impl Authorization {
     /// `namespace` and `labels` are those of the workload.
-    pub(crate) fn of(
-        snapshot: &Snapshot,
-        catalog: &Catalog,
-        namespace: &str,
-        labels: &BTreeMap<String, String>,
-        trust_domain: &TrustDomain,
-        role: Role,
-    ) -> Self {
+    pub(crate) fn of(compiled: &Compiled, namespace: &str, labels: &BTreeMap<String, String>, role: Role) -> Self {
+        let snapshot = &compiled.snapshot;
         let policies = authorization_policies(snapshot, namespace, labels);
-        let trust_domains = snapshot.settings.trust_domains(trust_domain);
+        let trust_domains = snapshot.settings.trust_domains(&compiled.trust_domain);
         let peers = snapshot.all::<ClusterPeer>().map(|(_, peer)| peer.trust_domain.clone());
         Self {
-            providers: Providers::new(&policies, snapshot, catalog),
+            providers: Providers::new(&policies, snapshot, &compiled.catalog),
             policies,
             jwt: jwt::filter(snapshot, namespace, labels, role == Role::Gateway),
             federated: peers.filter(|peer| !trust_domains.contains(peer)).collect(),
@@ -174,7 +166,8 @@ impl Authorization {
             .flat_map(custom_filters);
         // A caller could evade the JWT filter, and forge its headers, by posing as another protocol.
         let evades_jwt = declared == Protocol::Unknown && self.jwt.is_some();
-        let deny_tcp = evades_jwt.then(|| Rules::denying_all(UNDECLARED_WITH_JWT));
+        let deny_tcp =
+            evades_jwt.then(|| Rules::denying(deny(UNDECLARED_WITH_JWT, vec![principal(Condition::Always(true))])));
         custom.chain(self.rules(port).chain(deny_tcp).map(filter)).collect()
     }
 
@@ -184,10 +177,7 @@ impl Authorization {
         let others = self.trust_domains.iter().chain(&self.federated).filter(|other| *other != peer.as_str());
         let claims =
             others.map(|other| Condition::Test(PrincipalTest::Identity(prefix_matcher(format!("spiffe://{other}/")))));
-        let permissions = vec![permission(Condition::Always(true))];
-        let principals = claims.map(principal).collect();
-        let policies = [("second-identity".to_owned(), Policy { permissions, principals, ..Policy::default() })].into();
-        let rules = Some(Rbac { action: rbac::Action::Deny.into(), policies, ..Rbac::default() });
+        let rules = Some(deny("second-identity", claims.map(principal).collect()));
         network_filter(NETWORK, any(&NetworkRbac { rules, stat_prefix: "peer.".to_owned(), ..NetworkRbac::default() }))
     }
 
@@ -219,14 +209,13 @@ impl Rules {
     fn denying(rules: Rbac) -> Self {
         Self { name: "deny_", enforced: Some(rules), dry_run: None }
     }
+}
 
-    /// One rule of this name, which denies everything.
-    fn denying_all(name: &str) -> Self {
-        let permissions = vec![permission(Condition::Always(true))];
-        let principals = vec![principal(Condition::Always(true))];
-        let policies = [(name.to_owned(), Policy { permissions, principals, ..Policy::default() })].into();
-        Self::denying(Rbac { action: rbac::Action::Deny.into(), policies, ..Rbac::default() })
-    }
+/// One rule with this name, which denies everything to `principals`.
+fn deny(name: &str, principals: Vec<Principal>) -> Rbac {
+    let permissions = vec![permission(Condition::Always(true))];
+    let policies = [(name.to_owned(), Policy { permissions, principals, ..Policy::default() })].into();
+    Rbac { action: rbac::Action::Deny.into(), policies, ..Rbac::default() }
 }
 
 fn prefix(name: &str, dry_run: Option<&Rbac>) -> String {

@@ -55,11 +55,11 @@ pub(super) fn canonical(name: &str, message: &[u8]) -> Vec<u8> {
         "envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication" => &JWT_AUTHN,
         _ => return message.to_vec(),
     };
-    sorted(map_fields, message).unwrap_or_else(|| message.to_vec())
+    sorted(map_fields.0, message).unwrap_or_else(|| message.to_vec())
 }
 
 /// `None` if the bytes are not a valid message.
-fn sorted(map_fields: &MapFields, message: &[u8]) -> Option<Vec<u8>> {
+fn sorted(map_fields: &[(u32, Field)], message: &[u8]) -> Option<Vec<u8>> {
     let mut output = Vec::with_capacity(message.len());
     let mut maps = Vec::<(u32, Vec<u8>)>::new();
     let mut rest = message;
@@ -68,11 +68,11 @@ fn sorted(map_fields: &MapFields, message: &[u8]) -> Option<Vec<u8>> {
         let (tag, wire) = decode_key(&mut rest).ok()?;
         let body = skip(wire, &mut rest)?;
         let whole = &start[..start.len() - rest.len()];
-        match map_fields.0.iter().find(|(field, _)| *field == tag).map(|(_, field)| field) {
-            Some(Message(inner)) => delimited(tag, &sorted(inner, body)?, &mut output),
+        match map_fields.iter().find(|(field, _)| *field == tag).map(|(_, field)| field) {
+            Some(Message(inner)) => delimited(tag, &sorted(inner.0, body)?, &mut output),
             Some(Map(inner)) => {
                 let mut entry = Vec::with_capacity(whole.len());
-                delimited(tag, &sorted_entry(inner, body)?, &mut entry);
+                delimited(tag, &sorted(&[(2, Message(inner))], body)?, &mut entry);
                 maps.push((tag, entry));
             }
             None => output.extend_from_slice(whole),
@@ -81,23 +81,6 @@ fn sorted(map_fields: &MapFields, message: &[u8]) -> Option<Vec<u8>> {
     maps.sort();
     for (_, entry) in maps {
         output.extend_from_slice(&entry);
-    }
-    Some(output)
-}
-
-/// The entry of a map with its value in canonical form.
-fn sorted_entry(value: &'static MapFields, entry: &[u8]) -> Option<Vec<u8>> {
-    let mut output = Vec::with_capacity(entry.len());
-    let mut rest = entry;
-    while rest.has_remaining() {
-        let start = rest;
-        let (tag, wire) = decode_key(&mut rest).ok()?;
-        let body = skip(wire, &mut rest)?;
-        if tag == 2 && wire == WireType::LengthDelimited {
-            delimited(tag, &sorted(value, body)?, &mut output);
-        } else {
-            output.extend_from_slice(&start[..start.len() - rest.len()]);
-        }
     }
     Some(output)
 }

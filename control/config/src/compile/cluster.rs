@@ -289,12 +289,8 @@ fn target(port: &Port) -> u16 {
 /// The services of a cluster, in the form that Istio's telemetry reads.
 pub(super) fn service_metadata(hosts: &[&Host], subset: &str) -> Metadata {
     let service = |host: &&Host| -> Value {
-        let (name, namespace) = if host.is_service() {
-            (host.stored.id().name.as_str(), host.namespace())
-        } else {
-            (host.name.as_str(), host.namespace())
-        };
-        structure(fields([("host", text(&host.name)), ("name", text(name)), ("namespace", text(namespace))]))
+        let entries = [("host", host.name.as_str()), ("name", host.service_name()), ("namespace", host.namespace())];
+        structure(fields(entries.map(|(key, value)| (key, text(value)))))
     };
     let mut entries = vec![("services", list(hosts.iter().map(service).collect()))];
     if !subset.is_empty() {

@@ -32,20 +32,16 @@ use resources::{
     },
     more_specific, narrower, selects,
 };
-use types::TrustDomain;
 
 use super::{
-    Authorization,
+    Authorization, Compiled,
     listener::{self, Routes, Side},
     names,
     routes::{Context, WeightedClusters, http_routes, is_catch_all, tcp_clusters},
 };
 use crate::{
     mesh::{
-        Catalog, Snapshot, Target,
-        destination_rules::DestinationRules,
-        gateway_api,
-        mutual_tls::PeerAuthentications,
+        Target, gateway_api,
         virtual_services::{BoundVirtualService, bound_to},
     },
     proxy::Proxy,
@@ -63,11 +59,7 @@ type Hosts = BTreeMap<String, Vec<Route>>;
 /// The gateways of one proxy.
 #[derive(Clone, Copy)]
 pub(super) struct Gateways<'a> {
-    pub(super) snapshot: &'a Snapshot,
-    pub(super) catalog: &'a Catalog,
-    pub(super) destination_rules: &'a DestinationRules,
-    pub(super) peer_authentications: &'a PeerAuthentications,
-    pub(super) trust_domain: &'a TrustDomain,
+    pub(super) compiled: &'a Compiled,
     pub(super) proxy: &'a Proxy,
 }
 
@@ -100,13 +92,13 @@ impl<'a> Gateways<'a> {
     /// The virtual services of the Gateway `NAMESPACE/NAME`. As in Istio, `exportTo` has to name the namespace of the proxy,
     /// not that of the Gateway.
     fn virtual_services(self, gateway: &str) -> Vec<BoundVirtualService<'a>> {
-        bound_to(self.snapshot, gateway, &self.proxy.namespace)
+        bound_to(&self.compiled.snapshot, gateway, &self.proxy.namespace)
     }
 
     /// The servers and listeners by address and port.
     fn ports(self) -> Vec<(GatewayPort<'a>, PortServers<'a>, PortListeners<'a>)> {
         let mut ports = BTreeMap::new();
-        let gateways = self.snapshot.oldest_first::<Gateway>().into_iter();
+        let gateways = self.compiled.snapshot.oldest_first::<Gateway>().into_iter();
         for (stored, gateway) in gateways.filter(|(_, gateway)| selects(&gateway.selector, &self.proxy.labels)) {
             for server in &gateway.servers {
                 let Some((number, port)) = self.port_numbers(server) else { continue };
@@ -130,7 +122,7 @@ impl<'a> Gateways<'a> {
         let valid = |number: u32| u16::try_from(number).ok().filter(|number| *number != 0);
         let port = server.port.as_ref()?;
         let number = valid(port.number)?;
-        let services = self.catalog.serving(&self.proxy.namespace, &self.proxy.labels);
+        let services = self.compiled.catalog.serving(&self.proxy.namespace, &self.proxy.labels);
         let of_service = services.iter().flat_map(|host| &host.ports).find_map(|port| match port.target {
             Target::Number(target) if port.number == number => Some(target),
             _ => None,
@@ -177,12 +169,12 @@ impl GatewayPort<'_> {
     }
 
     fn http(self, routes: String, servers: &PortServers<'_>, authorization: &Authorization) -> Vec<Filter> {
-        let Gateways { proxy, snapshot, .. } = self.gateways;
-        let trusted_proxies = proxy.trusted_proxies.unwrap_or_else(|| snapshot.settings.trusted_proxies());
+        let Gateways { compiled, proxy } = self.gateways;
+        let trusted_proxies = proxy.trusted_proxies.unwrap_or_else(|| compiled.snapshot.settings.trusted_proxies());
         let grpc_web = servers.iter().any(|(_, server)| server.protocol() == GatewayProtocol::GrpcWeb);
         let side = Side::Gateway { trusted_proxies, grpc_web };
         let stats = listener::stat_prefix("gateway", self.address(), self.port, Protocol::Http);
-        vec![listener::http(&stats, Routes::Named(routes), side, authorization.http(&[self.port]), snapshot)]
+        vec![listener::http(&stats, Routes::Named(routes), side, authorization.http(&[self.port]), &compiled.snapshot)]
     }
 
     fn tcp(self, servers: &PortServers<'_>, authorization: &Authorization) -> Option<Vec<Filter>> {
@@ -221,10 +213,10 @@ impl GatewayPort<'_> {
     }
 
     fn context<'b>(&'b self, gateway: &'b str, service: &'b BoundVirtualService<'_>) -> Context<'b> {
-        let Gateways { snapshot, catalog, proxy, .. } = self.gateways;
+        let Gateways { compiled, proxy } = self.gateways;
         Context {
-            snapshot,
-            catalog,
+            snapshot: &compiled.snapshot,
+            catalog: &compiled.catalog,
             service: service.stored.id(),
             gateway,
             port: self.number,
@@ -249,7 +241,7 @@ impl GatewayPort<'_> {
             let name = format!("blackhole:{}", self.port);
             virtual_hosts.push(VirtualHost { name, domains: vec!["*".to_owned()], ..Default::default() });
         }
-        listener::with_attempt_count(listener::route_table(name, virtual_hosts), self.gateways.snapshot)
+        listener::with_attempt_count(listener::route_table(name, virtual_hosts), &self.gateways.compiled.snapshot)
     }
 
     /// The routes of all virtual services for these servers.

@@ -14,10 +14,9 @@ use resources::{
         sidecar::{IngressListener, Sidecar},
     },
 };
-use types::TrustDomain;
 
 use super::{
-    Authorization, cluster,
+    Authorization, Compiled, cluster,
     east_west::admit_peers,
     listener::{self, Routes, Side},
     names::inbound_cluster,
@@ -26,10 +25,7 @@ use super::{
     tls,
 };
 use crate::{
-    mesh::{
-        Catalog, Host, Port, Snapshot, Target,
-        mutual_tls::{PeerAuthentications, mode},
-    },
+    mesh::{Catalog, Host, Mesh, Port, Snapshot, Target, mutual_tls::mode},
     proxy::{Inbound, Proxy},
 };
 
@@ -65,15 +61,9 @@ pub(super) fn with_ingress(proxy: &Proxy, sidecar: Option<&Sidecar>) -> Proxy {
 }
 
 /// The listeners in front of a workload's ports.
-pub(super) fn listeners(
-    policies: &PeerAuthentications,
-    catalog: &Catalog,
-    proxy: &Proxy,
-    trust_domain: &TrustDomain,
-    authorization: &Authorization,
-    snapshot: &Snapshot,
-) -> Vec<Listener> {
-    let policies = policies.of(&proxy.namespace);
+pub(super) fn listeners(compiled: &Compiled, proxy: &Proxy, authorization: &Authorization) -> Vec<Listener> {
+    let Compiled { mesh: Mesh { snapshot, catalog, .. }, trust_domain, .. } = compiled;
+    let policies = compiled.peer_authentications.of(&proxy.namespace);
     let one = |inbound: &Inbound| {
         let protocol = protocol(catalog, proxy, inbound);
         let name = inbound_cluster(inbound.app_port);

@@ -74,7 +74,7 @@ use weak_map::WeakMap;
 
 pub(crate) use authorization::Authorization;
 pub use endpoint::TLS_MODE_LABEL;
-pub(crate) use endpoint::own_name;
+pub(crate) use endpoint::{app_port, own_name};
 pub(crate) use inbound::connection_manager;
 pub use resource::{EncodedResource, ResourceMap, Resources, named};
 pub use resource_type::{ResourceType, Stage};
@@ -84,7 +84,7 @@ pub use tls::{roots_secret, with_secrets_from, with_workload_clients_only};
 const RECENT_MAX: usize = 100;
 
 /// The configuration of one proxy at a revision.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ProxyConfig {
     /// The revision that it was compiled from.
     pub revision: Revision,
@@ -107,15 +107,9 @@ impl ProxyConfig {
     /// The same configuration, with these secrets for all proxies. Later configurations of the proxy keep them.
     #[must_use]
     pub fn with_shared_secrets(&self, shared: Arc<ResourceMap>) -> Self {
-        let mut resources = self.resources.clone();
-        resources.entry(ResourceType::Secret).or_default().shared = shared;
-        Self {
-            revision: self.revision,
-            resources,
-            own: self.own.clone(),
-            coverage: self.coverage.clone(),
-            labels: self.labels.clone(),
-        }
+        let mut config = self.clone();
+        config.resources.entry(ResourceType::Secret).or_default().shared = shared;
+        config
     }
 
     /// The number of on-demand subscriptions that match no host.
@@ -320,19 +314,11 @@ impl Compiled {
             .filter(|_| *role == Role::Sidecar)
             .map(|(_, sidecar)| sidecar);
         let proxy = &inbound::with_ingress(proxy, sidecar);
-        let authorization =
-            Authorization::of(&self.snapshot, &self.catalog, namespace, labels, &self.trust_domain, *role);
+        let authorization = Authorization::of(self, namespace, labels, *role);
         let (clusters, mut listeners, mut secrets) = match proxy.role {
             Role::Sidecar => {
                 let mut listeners = outbound::listeners(&self.mesh, proxy);
-                let mut inbound_listeners = inbound::listeners(
-                    &self.peer_authentications,
-                    &self.catalog,
-                    proxy,
-                    &self.trust_domain,
-                    &authorization,
-                    &self.snapshot,
-                );
+                let mut inbound_listeners = inbound::listeners(self, proxy, &authorization);
                 if !proxy.is_envoy {
                     proxy_headers::trust_gateways(&mut inbound_listeners, &self.mesh, &self.trust_domain);
                 }
@@ -343,7 +329,7 @@ impl Compiled {
                 (clusters, listeners, Vec::new())
             }
             Role::Gateway => {
-                let gateways = self.gateways(proxy);
+                let gateways = Gateways { compiled: self, proxy };
                 let mut listeners = gateways.listeners(&authorization);
                 if self.mesh.snapshot.settings.expects_proxy_protocol() {
                     listeners.iter_mut().for_each(proxy_protocol::expect);
@@ -356,7 +342,7 @@ impl Compiled {
         secrets.extend(cluster::transport::secrets(&self.mesh, proxy));
         secrets.extend(Peer::all(&self.snapshot).iter().map(tls::peer_roots_secret));
         cluster::tcp::add_to_listeners(&mut listeners, &self.mesh, proxy);
-        telemetry::add(&mut listeners, proxy, &self.snapshot, &self.catalog, &self.trust_domain);
+        telemetry::add(&mut listeners, proxy, self);
         let clusters = self.encode(&clusters, |cluster| &cluster.name, own(ResourceType::Cluster));
         let listeners = self.encode(&listeners, |listener| &listener.name, own(ResourceType::Listener));
         let secrets = self.encode(&secrets, |secret| &secret.name, own(ResourceType::Secret));
@@ -385,7 +371,7 @@ impl Compiled {
         }
         // Compiled without the lock, so that one slow view does not block the others. Two streams may then compile the
         // same view, which is harmless: the results are equal.
-        let view = Arc::new(View::new(caller, self.inputs(), &self.host_cache, earlier));
+        let view = Arc::new(View::new(caller, self, earlier));
         let mut views = self.views.lock();
         if earlier.is_none() {
             // Proxies choose their labels, so a new view replaces those that are no longer in use.
@@ -393,25 +379,6 @@ impl Compiled {
         }
         views.insert(caller.clone(), view.clone());
         view
-    }
-
-    fn inputs(&self) -> view::Inputs<'_> {
-        view::Inputs {
-            mesh: &self.mesh,
-            peer_authentications: &self.peer_authentications,
-            trust_domain: &self.trust_domain,
-        }
-    }
-
-    fn gateways<'a>(&'a self, proxy: &'a Proxy) -> Gateways<'a> {
-        Gateways {
-            snapshot: &self.snapshot,
-            catalog: &self.catalog,
-            destination_rules: &self.destination_rules,
-            peer_authentications: &self.peer_authentications,
-            trust_domain: &self.trust_domain,
-            proxy,
-        }
     }
 }
 

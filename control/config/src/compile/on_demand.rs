@@ -123,7 +123,7 @@ impl Compiled {
             || {
                 let tables = self.tables(proxy, part, last.map(|last| &last.tables));
                 let caller = self.caller(proxy);
-                let host = |name| view::host(&caller, name, self.inputs(), &self.host_cache).0;
+                let host = |name| view::host(&caller, name, self).0;
                 let (hosts, origin) = self.compile(|| tables.origin.reads.hosts().filter_map(host).collect::<Vec<_>>());
                 let earlier = last.map(|last| &last.resources);
                 let resources = [

@@ -11,7 +11,7 @@ use proto::{
     envoy::{
         config::{
             core::v3::{
-                DataSource, HeaderValue, HeaderValueOption, Metadata, RuntimeFractionalPercent, data_source,
+                HeaderValue, HeaderValueOption, Metadata, RuntimeFractionalPercent,
                 header_value_option::HeaderAppendAction,
             },
             route::v3::{
@@ -46,7 +46,10 @@ use super::{
     http_filters::{CORS, FAULT},
     jwt::claim_matcher,
     names::outbound_cluster,
-    wire::{any, boolean, duration, fields, metadata, number, regex, safe_regex_matcher, string_matcher, text},
+    wire::{
+        any, boolean, duration, fields, inline, match_header, metadata, number, regex, safe_regex_matcher,
+        string_matcher, text,
+    },
 };
 use crate::mesh::{
     Catalog, Snapshot,
@@ -122,12 +125,12 @@ pub(crate) fn default_route(cluster: String, mesh: &MeshConfig) -> Route {
         retry_policy: retry_policy(None, mesh),
         ..Default::default()
     };
-    Route {
-        name: "default".to_owned(),
-        r#match: Some(every_path()),
-        action: Some(route::Action::Route(action)),
-        ..Default::default()
-    }
+    plain_route("default", every_path(), route::Action::Route(action))
+}
+
+/// A route without metadata, header mutations and filter settings.
+pub(super) fn plain_route(name: &str, matched: RouteMatch, action: route::Action) -> Route {
+    Route { name: name.to_owned(), r#match: Some(matched), action: Some(action), ..Default::default() }
 }
 
 fn every_path() -> RouteMatch {
@@ -156,11 +159,7 @@ fn http_route(entry: &HttpRoute, matched: Option<&HttpMatch>, context: Context<'
     let action = if let Some(redirect) = &entry.redirect {
         route::Action::Redirect(redirect_action(redirect, context.port))
     } else if let Some(response) = &entry.direct_response {
-        let body = response.body.as_ref().and_then(HttpBody::content);
-        let body = body.map(|content| DataSource {
-            specifier: Some(data_source::Specifier::InlineBytes(content)),
-            ..Default::default()
-        });
+        let body = response.body.as_ref().and_then(HttpBody::content).and_then(inline);
         route::Action::DirectResponse(DirectResponseAction { status: response.status, body, ..Default::default() })
     } else {
         route::Action::Route(route_action(entry, context))
@@ -204,16 +203,12 @@ fn route_match(matched: &HttpMatch) -> RouteMatch {
     let path = match matched.uri.as_ref() {
         Some(StringMatch { exact: Some(path), .. }) => PathSpecifier::Path(path.clone()),
         Some(StringMatch { prefix: Some(prefix), .. }) => PathSpecifier::Prefix(prefix.clone()),
-        Some(StringMatch { regex: Some(text), .. }) => PathSpecifier::SafeRegex(regex(text)),
-        _ => PathSpecifier::Prefix("/".to_owned()),
-    };
-    // Envoy rejects `case_sensitive` for regular expressions. The expression itself can ignore case.
-    let path = match path {
-        PathSpecifier::SafeRegex(_) if matched.ignore_uri_case => {
-            let text = matched.uri.as_ref().and_then(|uri| uri.regex.as_deref()).unwrap_or_default();
+        // Envoy rejects `case_sensitive` for regular expressions. The expression itself can ignore case.
+        Some(StringMatch { regex: Some(text), .. }) if matched.ignore_uri_case => {
             PathSpecifier::SafeRegex(regex(&ignoring_case(text)))
         }
-        path => path,
+        Some(StringMatch { regex: Some(text), .. }) => PathSpecifier::SafeRegex(regex(text)),
+        _ => PathSpecifier::Prefix("/".to_owned()),
     };
     let is_regex = matches!(path, PathSpecifier::SafeRegex(_));
     RouteMatch {
@@ -245,7 +240,7 @@ fn header_matcher(name: &str, value: &StringMatch) -> HeaderMatcher {
         Some(matcher) => HeaderMatchSpecifier::StringMatch(matcher),
         None => HeaderMatchSpecifier::PresentMatch(true),
     };
-    HeaderMatcher { name: name.to_ascii_lowercase(), header_match_specifier: Some(specifier), ..Default::default() }
+    match_header(&name.to_ascii_lowercase(), specifier)
 }
 
 fn query_matcher(name: &str, value: &StringMatch) -> QueryParameterMatcher {
@@ -458,10 +453,5 @@ pub(super) fn claim_matchers(matched: &HttpMatch) -> Vec<MetadataMatcher> {
 /// A route that responds to every request with a status.
 pub(super) fn direct_response(name: &str, status: u32) -> Route {
     let response = DirectResponseAction { status, ..Default::default() };
-    Route {
-        name: name.to_owned(),
-        r#match: Some(every_path()),
-        action: Some(route::Action::DirectResponse(response)),
-        ..Default::default()
-    }
+    plain_route(name, every_path(), route::Action::DirectResponse(response))
 }

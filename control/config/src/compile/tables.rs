@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use proto::envoy::config::route::v3::RouteConfiguration;
 
-use super::{Compiled, Provenance, ResourceMap, on_demand, outbound, selection::Selection};
+use super::{Compiled, Provenance, ResourceMap, gateway::Gateways, on_demand, outbound, selection::Selection};
 use crate::{
     mesh::{Read, record_read},
     proxy::{Proxy, Role},
@@ -62,7 +62,7 @@ impl Compiled {
                 record_read(|| Read::Host(name.to_string()));
                 Vec::new()
             }
-            (Role::Gateway, _) => self.gateways(proxy).route_tables(),
+            (Role::Gateway, _) => Gateways { compiled: self, proxy }.route_tables(),
             (Role::Sidecar, RoutePart::Full) => vec![outbound::http_proxy_routes(self, proxy, &Selection::All)],
             (Role::Sidecar, RoutePart::Base) => vec![on_demand::base_table(self, proxy)],
             (Role::Sidecar, RoutePart::Host(name)) => vec![on_demand::host_table(self, proxy, name)],

@@ -55,13 +55,14 @@ use resources::kinds::{
 use types::TrustDomain;
 
 use super::{
+    Compiled,
     inbound::services,
     names,
     wire::{any, boolean, edit, fields, list, structure, text},
 };
 use crate::{
     mesh::{
-        Catalog, Snapshot,
+        Snapshot,
         telemetry::{AppliedTelemetry, Provider, Signal, Traces, find_provider, providers_for, telemetry_of},
     },
     proxy::Proxy,
@@ -77,20 +78,15 @@ const METADATA: &str = "meshstore";
 const LATEST: &str = "latest";
 
 /// Adds to the listeners of a proxy what they report.
-pub(super) fn add(
-    listeners: &mut [Listener],
-    proxy: &Proxy,
-    snapshot: &Snapshot,
-    catalog: &Catalog,
-    mesh: &TrustDomain,
-) {
+pub(super) fn add(listeners: &mut [Listener], proxy: &Proxy, compiled: &Compiled) {
+    let snapshot = &compiled.snapshot;
     let applied = telemetry_of(snapshot, &proxy.namespace, &proxy.labels);
-    let side = |side| ListenerTelemetry::new(&applied, side, proxy, snapshot, mesh);
+    let side = |side| ListenerTelemetry::new(&applied, side, proxy, snapshot, &compiled.trust_domain);
     let [client, server] = [side(Side::Client), side(Side::Server)];
     for listener in listeners {
         let is_inbound = listener.traffic_direction == i32::from(TrafficDirection::Inbound);
         let ports = proxy.inbound.iter().filter(|port| names::listener(port.bind, port.port) == listener.name);
-        let service = ports.flat_map(|port| services(catalog, proxy, port)).next().unwrap_or_default();
+        let service = ports.flat_map(|port| services(&compiled.catalog, proxy, port)).next().unwrap_or_default();
         if is_inbound { server.add(listener, &service) } else { client.add(listener, "") }
     }
 }

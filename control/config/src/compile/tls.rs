@@ -28,12 +28,18 @@ use proto::envoy::{
     },
     r#type::matcher::v3::StringMatcher,
 };
-use resources::{Protocol, kinds::destination_rule::ClientTls};
+use resources::{
+    Protocol,
+    kinds::{
+        destination_rule::ClientTls,
+        secret::{Certificate, Secret as StoredSecret},
+    },
+};
 use types::names::ROOTS_SECRET;
 
 use super::{
     EncodedResource,
-    wire::{edit, exact_matcher, from_ads, prefix_matcher, transport_socket},
+    wire::{edit, exact_matcher, from_ads, inline, prefix_matcher, transport_socket},
 };
 use crate::mesh::Peer;
 
@@ -102,7 +108,7 @@ pub(super) fn origination(
     } else {
         file_source(&settings.ca_crl)
     };
-    let from_secret = |name: &String| SdsSecretConfig { name: certificate_name(name), sds_config: Some(from_ads()) };
+    let from_secret = |name: &String| by_ads(certificate_name(name));
     let validation = CertificateValidationContext {
         trusted_ca: credential.ca_certificates.map_or_else(|| file_source(roots), inline),
         only_verify_leaf_cert_crl: crl.is_some(),
@@ -152,11 +158,12 @@ fn ca_secret_name(secret: &str) -> String {
     format!("kubernetes://{secret}-cacert")
 }
 
-/// The certificate and private key of a `Secret`, both PEM.
-pub(super) fn certificate_secret(secret: &str, chain: Vec<u8>, key: Vec<u8>) -> Secret {
+/// The certificate and private key of a `Secret`, both PEM. `None` if it lacks them.
+pub(super) fn certificate_secret(name: &str, secret: &StoredSecret) -> Option<Secret> {
+    let Certificate { chain, key, .. } = secret.certificate()?;
     let certificate =
         TlsCertificate { certificate_chain: inline(chain), private_key: inline(key), ..Default::default() };
-    Secret { name: certificate_name(secret), r#type: Some(secret::Type::TlsCertificate(certificate)) }
+    Some(Secret { name: certificate_name(name), r#type: Some(secret::Type::TlsCertificate(certificate)) })
 }
 
 /// The roots of the mesh and the revocation lists of its CAs, PEM.
@@ -186,8 +193,7 @@ fn peer_roots_name(peer: &Peer) -> String {
 pub(super) fn with_roots_of(peer: &Peer, mut socket: TransportSocket) -> TransportSocket {
     edit_common(&mut socket, |common| {
         if let Some(ValidationContextType::CombinedValidationContext(combined)) = &mut common.validation_context_type {
-            let roots = SdsSecretConfig { name: peer_roots_name(peer), sds_config: Some(from_ads()) };
-            combined.validation_context_sds_secret_config = Some(roots);
+            combined.validation_context_sds_secret_config = Some(by_ads(peer_roots_name(peer)));
         }
     });
     socket
@@ -208,11 +214,6 @@ pub(super) fn ca_secret(secret: &str, ca_certificates: Vec<u8>, revocations: Opt
         ..Default::default()
     };
     Secret { name: ca_secret_name(secret), r#type: Some(secret::Type::ValidationContext(context)) }
-}
-
-#[expect(clippy::unnecessary_wraps, reason = "every field that takes it is optional")]
-fn inline(content: Vec<u8>) -> Option<DataSource> {
-    Some(DataSource { specifier: Some(data_source::Specifier::InlineBytes(content)), ..Default::default() })
 }
 
 /// No TLS.
@@ -298,6 +299,10 @@ fn file(directory: &str, name: &str) -> ConfigSource {
 /// Without a source, a secret is part of the proxy's bootstrap configuration.
 fn own_secret(name: &str) -> SdsSecretConfig {
     SdsSecretConfig { name: name.to_owned(), sds_config: None }
+}
+
+fn by_ads(name: String) -> SdsSecretConfig {
+    SdsSecretConfig { name, sds_config: Some(from_ads()) }
 }
 
 fn san(matcher: StringMatcher) -> SubjectAltNameMatcher {

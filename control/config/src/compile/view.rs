@@ -15,10 +15,9 @@ use resources::{
     Kind, Protocol, Stored,
     kinds::{destination_rule::Subset, gateway_api::GATEWAY_LABEL},
 };
-use types::TrustDomain;
 
 use super::{
-    EncodedResource, Provenance, ResourceMap,
+    Compiled, EncodedResource, Provenance, ResourceMap,
     cluster::{self, Destination},
     endpoint, named,
     resource::replaced,
@@ -26,7 +25,6 @@ use super::{
 use crate::mesh::{
     Changes, Host, Mesh, OrderedMap, Port, Read, Reads,
     destination_rules::{Caller, MergedRules},
-    mutual_tls::PeerAuthentications,
     recording,
 };
 
@@ -42,14 +40,6 @@ pub(super) struct View {
     changes: Arc<Changes>,
     /// Shared with the views of the same callers at other revisions.
     lineage: Arc<()>,
-}
-
-/// The inputs of a view.
-#[derive(Clone, Copy)]
-pub(super) struct Inputs<'a> {
-    pub(super) mesh: &'a Mesh,
-    pub(super) peer_authentications: &'a PeerAuthentications,
-    pub(super) trust_domain: &'a TrustDomain,
 }
 
 /// A compiled host, with the resources that it was compiled from.
@@ -94,11 +84,9 @@ struct CachedHosts {
 }
 
 impl HostCache {
-    fn get(&self, host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, inputs: Inputs<'_>) -> Arc<CompiledHost> {
+    fn get(&self, host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, inputs: &Compiled) -> Arc<CompiledHost> {
         let fits = |compiled: &Arc<CompiledHost>| {
-            compiled.is_of(host, &rules)
-                && compiled.caller == caller
-                && compiled.origin.is_current(&inputs.mesh.changes)
+            compiled.is_of(host, &rules) && compiled.caller == caller && compiled.origin.is_current(&inputs.changes)
         };
         let known = self.0.lock().hosts.get(&host.name).and_then(|all| all.iter().filter_map(Weak::upgrade).find(fits));
         if let Some(compiled) = known {
@@ -128,14 +116,9 @@ impl CachedHosts {
 }
 
 /// The host `name` as `caller` sees it, with what it was compiled from.
-pub(super) fn host(
-    caller: &Caller,
-    name: &str,
-    inputs: Inputs<'_>,
-    host_cache: &HostCache,
-) -> (Option<Arc<CompiledHost>>, Reads) {
+pub(super) fn host(caller: &Caller, name: &str, inputs: &Compiled) -> (Option<Arc<CompiledHost>>, Reads) {
     recording(|| {
-        let Mesh { snapshot, catalog, destination_rules, .. } = inputs.mesh;
+        let Mesh { snapshot, catalog, destination_rules, .. } = &inputs.mesh;
         let host = catalog.find(name, &caller.namespace)?;
         let rules = destination_rules.effective(&host.name, host.namespace(), caller);
         // Reducing the client to what these rules depend on lets most hosts be compiled once for all proxies.
@@ -150,26 +133,21 @@ pub(super) fn host(
             relevant.labels.insert(GATEWAY_LABEL.to_owned(), gateway.clone());
         }
         let [now, before] = inputs.peer_authentications.of(host.namespace());
-        Some(host_cache.get(host, [rules, now, before], relevant, inputs))
+        Some(inputs.host_cache.get(host, [rules, now, before], relevant, inputs))
     })
 }
 
 impl View {
     /// Compiles the view of `caller`. What did not change is taken from `earlier`.
-    pub(super) fn new(
-        caller: &Caller,
-        inputs: Inputs<'_>,
-        host_cache: &HostCache,
-        earlier: Option<&Arc<Self>>,
-    ) -> Self {
-        let changed = earlier.and_then(|earlier| Some((earlier, earlier.changed_hosts(&inputs.mesh.changes)?)));
+    pub(super) fn new(caller: &Caller, inputs: &Compiled, earlier: Option<&Arc<Self>>) -> Self {
+        let changed = earlier.and_then(|earlier| Some((earlier, earlier.changed_hosts(&inputs.changes)?)));
         if let Some((earlier, changed)) = changed {
-            return earlier.next(caller, &changed, inputs, host_cache);
+            return earlier.next(caller, &changed, inputs);
         }
         let mut hosts = OrderedMap::default();
         let mut common = BTreeSet::new();
-        for seen in inputs.mesh.catalog.visible_to(&caller.namespace) {
-            let (compiled, reads) = host(caller, &seen.name, inputs, host_cache);
+        for seen in inputs.catalog.visible_to(&caller.namespace) {
+            let (compiled, reads) = host(caller, &seen.name, inputs);
             add_common(&mut common, &seen.name, &reads);
             hosts.extend(compiled.map(|compiled| (seen.name.clone(), compiled)));
         }
@@ -181,7 +159,7 @@ impl View {
             hosts,
             common: Arc::new(common),
             lineage: earlier.map(|earlier| earlier.lineage.clone()).unwrap_or_default(),
-            changes: inputs.mesh.changes.clone(),
+            changes: inputs.changes.clone(),
         }
     }
 
@@ -202,25 +180,20 @@ impl View {
     }
 
     /// The view after some hosts have changed.
-    fn next(&self, caller: &Caller, changed: &BTreeSet<String>, inputs: Inputs<'_>, host_cache: &HostCache) -> Self {
+    fn next(&self, caller: &Caller, changed: &BTreeSet<String>, inputs: &Compiled) -> Self {
         let mut hosts = self.hosts.clone();
         let mut common = self.common.clone();
         let mut clusters = Vec::new();
         let mut endpoints = Vec::new();
         for name in changed {
-            let (now, reads) = host(caller, name, inputs, host_cache);
+            let (now, reads) = host(caller, name, inputs);
             add_common(Arc::make_mut(&mut common), name, &reads);
             let before = hosts.get(name).cloned();
-            let removed =
-                |all: &[Arc<EncodedResource>]| all.iter().map(|old| (old.name.clone(), None)).collect::<Vec<_>>();
-            let new = |all: &[Arc<EncodedResource>]| {
-                all.iter().map(|new| (new.name.clone(), Some(new.clone()))).collect::<Vec<_>>()
-            };
             let replace = |all: fn(&CompiledHost) -> &[Arc<EncodedResource>]| {
-                let new = now.iter().flat_map(|now| new(all(now))).collect::<Vec<_>>();
-                let mut removed = before.iter().flat_map(|before| removed(all(before))).collect::<Vec<_>>();
-                removed.retain(|(name, _)| new.iter().all(|(other, _)| other != name));
-                removed.into_iter().chain(new)
+                let [before, now] = [&before, &now].map(|host| host.as_deref().map(all).unwrap_or_default());
+                let removed = before.iter().filter(|old| now.iter().all(|new| new.name != old.name));
+                let removed = removed.map(|old| (old.name.clone(), None));
+                removed.chain(now.iter().map(|new| (new.name.clone(), Some(new.clone())))).collect::<Vec<_>>()
             };
             clusters.extend(replace(|host| &host.clusters));
             endpoints.extend(replace(|host| &host.endpoints));
@@ -235,7 +208,7 @@ impl View {
             hosts,
             common,
             lineage: self.lineage.clone(),
-            changes: inputs.mesh.changes.clone(),
+            changes: inputs.changes.clone(),
         }
     }
 }
@@ -250,11 +223,11 @@ fn add_common(common: &mut BTreeSet<Read>, host: &str, reads: &Reads) {
     }
 }
 
-fn compile_host(host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, inputs: Inputs<'_>) -> CompiledHost {
+fn compile_host(host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, inputs: &Compiled) -> CompiledHost {
     let ((clusters, endpoints), reads) = recording(|| compile(host, &rules, &caller, inputs));
     let declared = host.stored.clone();
     let workloads = host.workloads.clone();
-    let origin = Provenance::new(reads, &inputs.mesh.changes);
+    let origin = Provenance::new(reads, &inputs.changes);
     CompiledHost { declared, ports: host.ports.clone(), rules, workloads, caller, origin, clusters, endpoints }
 }
 
@@ -263,9 +236,9 @@ fn compile(
     host: &Host,
     rules: &[Vec<Arc<Stored>>; 3],
     caller: &Caller,
-    inputs: Inputs<'_>,
+    inputs: &Compiled,
 ) -> (Vec<Arc<EncodedResource>>, Vec<Arc<EncodedResource>>) {
-    let Inputs { mesh: Mesh { snapshot, .. }, trust_domain, .. } = inputs;
+    let Compiled { mesh: Mesh { snapshot, .. }, trust_domain, .. } = inputs;
     let [destination_rules, now, before] = rules;
     let peer_authentications = &[now.clone(), before.clone()];
     let merged = MergedRules(destination_rules);

@@ -5,9 +5,12 @@ use std::{collections::HashMap, net::IpAddr, time::Duration};
 use prost::Name;
 use proto::{
     envoy::{
-        config::core::v3::{
-            Address, AggregatedConfigSource, ApiVersion, ConfigSource, Metadata, SocketAddress, TransportSocket,
-            address, config_source, socket_address, transport_socket,
+        config::{
+            core::v3::{
+                Address, AggregatedConfigSource, ApiVersion, ConfigSource, DataSource, Metadata, SocketAddress,
+                TransportSocket, address, config_source, data_source, socket_address, transport_socket,
+            },
+            route::v3::{HeaderMatcher, header_matcher::HeaderMatchSpecifier},
         },
         r#type::matcher::v3::{RegexMatcher, StringMatcher, regex_matcher, string_matcher},
     },
@@ -132,4 +135,13 @@ pub(crate) fn string_matcher(matched: &StringMatch) -> Option<StringMatcher> {
         StringMatch { exact: None, prefix: None, regex: None } => return None,
     };
     Some(StringMatcher { ignore_case: false, match_pattern: Some(pattern) })
+}
+
+pub(crate) fn match_header(name: &str, specifier: HeaderMatchSpecifier) -> HeaderMatcher {
+    HeaderMatcher { name: name.to_owned(), header_match_specifier: Some(specifier), ..Default::default() }
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "every field that takes it is optional")]
+pub(crate) fn inline(content: Vec<u8>) -> Option<DataSource> {
+    Some(DataSource { specifier: Some(data_source::Specifier::InlineBytes(content)), ..Default::default() })
 }

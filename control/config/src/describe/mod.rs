@@ -202,7 +202,7 @@ impl MeshDescription {
             let stored = bound.next().map_or(stored, |(service, _)| service);
             let affected =
                 compiled.catalog.all().find(|host| DescribedService::new(&compiled, host).effect_of(stored).is_some());
-            affected.map(|host| (host.namespace().to_owned(), name(host)))
+            affected.map(|host| (host.namespace().to_owned(), host.service_name().to_owned()))
         };
         let describe = |stored: &Arc<Stored>| FoundResource {
             kind: stored.id().kind.name().to_owned(),
@@ -226,16 +226,11 @@ fn service(host: &Host, compiled: &Compiled) -> ServiceDescription {
     };
     ServiceDescription {
         namespace: host.namespace().to_owned(),
-        name: name(host),
+        name: host.service_name().to_owned(),
         host: host.name.clone(),
         ports: host.ports.iter().map(port).collect(),
         endpoints: endpoints(host).into_iter().chain(peers(host, compiled)).collect(),
     }
-}
-
-/// The name of a `Service`, or the host of a `ServiceEntry`, which may have several.
-fn name(host: &Host) -> String {
-    if host.is_service() { host.stored.id().name.clone() } else { host.name.clone() }
 }
 
 fn protocol(protocol: Protocol) -> &'static str {

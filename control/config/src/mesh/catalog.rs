@@ -87,6 +87,11 @@ impl Host {
         &self.stored.id().namespace
     }
 
+    /// The name of a `Service`, or the host of a `ServiceEntry`, which may have several.
+    pub(crate) fn service_name(&self) -> &str {
+        if self.is_service() { &self.stored.id().name } else { &self.name }
+    }
+
     /// Whether it is a service of another cluster.
     pub(crate) fn is_imported(&self) -> bool {
         self.stored.id().kind == Kind::ServiceImport

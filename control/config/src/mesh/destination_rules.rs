@@ -69,10 +69,7 @@ impl DestinationRules {
     fn count_labels(&mut self, rule: &DestinationRule, is_added: bool) {
         let selected = rule.selector().into_iter().flat_map(BTreeMap::keys);
         for label in selected.chain(rule.localities().flat_map(LocalityLbSetting::caller_labels)) {
-            match self.labels.get(label).copied().unwrap_or(0).saturating_add_signed(if is_added { 1 } else { -1 }) {
-                0 => self.labels.remove(label),
-                count => self.labels.insert(label.clone(), count),
-            }
+            self.labels.count(label.clone(), if is_added { 1 } else { -1 });
         }
     }
 

@@ -1,6 +1,6 @@
 //! The endpoints that `EndpointSlice`s and `Endpoints` list for a Service, as workloads.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use resources::{
     Id, Kind, Resource, Spec, Stored,
@@ -43,8 +43,7 @@ pub(super) fn listed_workloads(snapshot: &Snapshot, id: &Id) -> Option<Vec<Arc<S
     let stored = |(index, (list, entry)): (usize, (&Arc<Stored>, WorkloadEntry))| {
         let id =
             Id { kind: Kind::WorkloadEntry, namespace: id.namespace.clone(), name: format!("{}-{index}", id.name) };
-        let resource =
-            Resource { id, labels: BTreeMap::new(), annotations: BTreeMap::new(), spec: Spec::WorkloadEntry(entry) };
+        let resource = Resource::new(id, Spec::WorkloadEntry(entry));
         Arc::new(Stored::new(resource, list.created, list.modified))
     };
     Some(workloads.enumerate().map(stored).collect())

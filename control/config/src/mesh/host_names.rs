@@ -29,13 +29,13 @@ impl HostNames {
             }
             for host in hosts_of(stored) {
                 if host.starts_with('*') {
-                    if count(&mut self.wildcards, host, delta) {
+                    if self.wildcards.count(host, delta) {
                         history.change(Read::Wildcards);
                     }
                     continue;
                 }
                 for domain in domains_of(host, &stored.domain) {
-                    if count(&mut self.domains, domain, delta) {
+                    if self.domains.count(domain, delta) {
                         history.change(Read::Domains);
                     }
                 }
@@ -47,11 +47,11 @@ impl HostNames {
         for subnet in host.addresses() {
             if let Some(address) = subnet.host() {
                 history.change_hosts(&address);
-                count(&mut self.addresses, (address.clone(), host.name.clone()), delta);
-                if count(&mut self.domains, domain_of_address(address, host), delta) {
+                self.addresses.count((address.clone(), host.name.clone()), delta);
+                if self.domains.count(domain_of_address(address, host), delta) {
                     history.change(Read::Domains);
                 }
-            } else if count(&mut self.wildcards, host.name.clone(), delta) {
+            } else if self.wildcards.count(host.name.clone(), delta) {
                 history.change(Read::Wildcards);
             }
         }
@@ -112,16 +112,4 @@ fn domain_of_address(address: String, host: &Host) -> String {
         Ok([first, second, ..]) if host.is_service() => format!("{first}.{second}.*"),
         _ => address,
     }
-}
-
-/// Adds `delta` to the count of `key`. Returns whether the key was added or removed.
-fn count<K: Ord + Clone>(counts: &mut OrderedMap<K, usize>, key: K, delta: isize) -> bool {
-    let before = counts.get(&key).copied().unwrap_or_default();
-    let now = before.saturating_add_signed(delta);
-    if now == 0 {
-        counts.remove(&key);
-    } else {
-        counts.insert(key, now);
-    }
-    before == 0 || now == 0
 }

@@ -147,6 +147,20 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
     }
 }
 
+impl<K: Ord + Clone> OrderedMap<K, usize> {
+    /// Adds `delta` to the reference count of `key`. Returns whether the key was added or removed.
+    pub(crate) fn count(&mut self, key: K, delta: isize) -> bool {
+        let before = self.get(&key).copied().unwrap_or_default();
+        let now = before.saturating_add_signed(delta);
+        if now == 0 {
+            self.remove(&key);
+        } else {
+            self.insert(key, now);
+        }
+        before == 0 || now == 0
+    }
+}
+
 impl<K: Ord + Clone, V: Clone> Extend<(K, V)> for OrderedMap<K, V> {
     fn extend<T: IntoIterator<Item = (K, V)>>(&mut self, entries: T) {
         for (key, value) in entries {

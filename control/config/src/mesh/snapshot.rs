@@ -9,6 +9,7 @@ use resources::{
     Id, Key, Kind, Problem, ROOT_NAMESPACE, Record, SchemaGap, Stored, Typed, Version,
     kinds::{
         config_map::{self, MeshConfig},
+        secret::Secret,
         service_export::merged_host,
         sidecar::{OutboundTrafficMode, OutboundTrafficPolicy},
     },
@@ -181,6 +182,10 @@ impl Snapshot {
     pub fn get(&self, id: &Id) -> Option<&Arc<Stored>> {
         record_read(|| Read::Resource(id.clone()));
         self.kinds.get(&id.kind)?.get(id)
+    }
+
+    pub(crate) fn secret(&self, namespace: &str, name: &str) -> Option<&Secret> {
+        self.get(&Id::new(Kind::Secret, namespace, name))?.spec()
     }
 
     /// An export or an import. It counts as a part of the Service that it may be merged with, so that one changes one host.

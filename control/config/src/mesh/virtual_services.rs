@@ -3,7 +3,7 @@
 mod bound;
 mod delegates;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use resources::{MESH, Stored, covers, kinds::virtual_service::VirtualService, more_specific};
 
@@ -19,7 +19,7 @@ pub(crate) struct VirtualServices {
     /// By full host, which may be a pattern. The oldest first.
     services: OrderedMap<String, Vec<Arc<Stored>>>,
     /// The `sourceLabels` that routes match on, with reference counts.
-    source_labels: BTreeMap<String, usize>,
+    source_labels: OrderedMap<String, usize>,
 }
 
 impl VirtualServices {
@@ -30,7 +30,9 @@ impl VirtualServices {
                 change.before.iter().map(|old| (old, false)).chain(change.after.iter().map(|new| (new, true)))
             {
                 let Some(service) = stored.spec::<VirtualService>() else { continue };
-                self.count_labels(service, is_added);
+                for label in service.source_labels() {
+                    self.source_labels.count(label.clone(), if is_added { 1 } else { -1 });
+                }
                 for host in &service.hosts {
                     let host = stored.full_name(host);
                     history.change_hosts(&host);
@@ -42,14 +44,6 @@ impl VirtualServices {
                 }
             }
         }
-    }
-
-    fn count_labels(&mut self, service: &VirtualService, is_added: bool) {
-        for label in service.source_labels() {
-            let count = self.source_labels.entry(label.clone()).or_default();
-            *count = if is_added { *count + 1 } else { count.saturating_sub(1) };
-        }
-        self.source_labels.retain(|_, count| *count > 0);
     }
 
     /// All `sourceLabels` that some route matches on.

@@ -2,10 +2,7 @@
 
 use futures_util::future::Either;
 use proto::envoy::{
-    config::{
-        core::v3::CidrRange,
-        route::v3::{HeaderMatcher, header_matcher::HeaderMatchSpecifier},
-    },
+    config::{core::v3::CidrRange, route::v3::header_matcher::HeaderMatchSpecifier},
     r#type::matcher::v3::{StringMatcher, string_matcher::MatchPattern},
 };
 use resources::kinds::{
@@ -14,7 +11,7 @@ use resources::kinds::{
 };
 
 use super::condition::{Condition, IsHttp, PermissionTest, PrincipalTest, RuleConditions};
-use crate::compile::wire::{exact_matcher, safe_regex_matcher};
+use crate::compile::wire::{exact_matcher, match_header, safe_regex_matcher};
 
 /// The port for which a rule is compiled.
 #[derive(Clone, Copy, Debug)]
@@ -274,9 +271,7 @@ fn header(name: &str, value: &str) -> Condition<PermissionTest> {
     } else {
         HeaderMatchSpecifier::StringMatch(StringMatcher { ignore_case: name == ":authority", ..text(value) })
     };
-    let matcher =
-        HeaderMatcher { name: name.to_owned(), header_match_specifier: Some(specifier), ..HeaderMatcher::default() };
-    Condition::Test(PermissionTest::Header(matcher))
+    Condition::Test(PermissionTest::Header(match_header(name, specifier)))
 }
 
 fn network<T>(block: &str, test: fn(CidrRange) -> T) -> Condition<T> {

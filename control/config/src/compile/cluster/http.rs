@@ -11,7 +11,7 @@ use proto::{
                 Http1ProtocolOptions, Http2ProtocolOptions, HttpProtocolOptions as CommonOptions, KeepaliveSettings,
                 UpstreamHttpProtocolOptions,
             },
-            route::v3::{HeaderMatcher, header_matcher::HeaderMatchSpecifier},
+            route::v3::header_matcher::HeaderMatchSpecifier,
         },
         extensions::upstreams::http::v3::{
             HttpProtocolOptions,
@@ -37,7 +37,7 @@ use super::{
     limits::{optional_duration, unless_zero},
 };
 use crate::{
-    compile::wire::{any, edit, safe_regex_matcher},
+    compile::wire::{any, edit, match_header, safe_regex_matcher},
     mesh::destination_rules::Policy,
 };
 
@@ -152,11 +152,7 @@ fn errors(statuses: &[u32]) -> Option<OutlierDetection> {
         return None;
     }
     let statuses: Vec<_> = statuses.iter().map(u32::to_string).collect();
-    let status = HeaderMatcher {
-        name: ":status".to_owned(),
-        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(safe_regex_matcher(&statuses.join("|")))),
-        ..Default::default()
-    };
+    let status = match_header(":status", HeaderMatchSpecifier::StringMatch(safe_regex_matcher(&statuses.join("|"))));
     let rule = Rule::HttpResponseHeadersMatch(HttpHeadersMatch { headers: vec![status] });
     Some(OutlierDetection { error_matcher: Some(MatchPredicate { rule: Some(rule) }) })
 }

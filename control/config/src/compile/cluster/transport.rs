@@ -17,7 +17,7 @@ use proto::{
     google::protobuf::Struct,
 };
 use resources::{
-    Id, Kind, Protocol,
+    Protocol,
     kinds::{
         destination_rule::{ClientTls, ClientTlsMode},
         secret::Secret,
@@ -34,7 +34,7 @@ use crate::{
         wire::{fields, text},
     },
     mesh::{
-        Mesh, Snapshot,
+        Mesh,
         gateway_api::{BackendTls, backend_tls, client_certificate},
     },
     proxy::Proxy,
@@ -121,7 +121,7 @@ fn credential(destination: &Destination<'_>, settings: &ClientTls) -> Option<Cre
     if name.is_empty() {
         return Some(Credential::default());
     }
-    let [separate, named] = [&format!("{name}-cacert"), name].map(|name| secret(snapshot, &caller.namespace, name));
+    let [separate, named] = [&format!("{name}-cacert"), name].map(|name| snapshot.secret(&caller.namespace, name));
     let trusted = [separate, named].into_iter().flatten().find(|secret| secret.ca_certificates().is_some());
     let is_mutual = settings.mode == ClientTlsMode::Mutual;
     let is_complete = if is_mutual {
@@ -136,10 +136,6 @@ fn credential(destination: &Destination<'_>, settings: &ClientTls) -> Option<Cre
     })
 }
 
-fn secret<'a>(snapshot: &'a Snapshot, namespace: &str, name: &str) -> Option<&'a Secret> {
-    snapshot.get(&Id { kind: Kind::Secret, namespace: namespace.to_owned(), name: name.to_owned() })?.spec()
-}
-
 fn without_endpoints(cluster: &Cluster) -> Cluster {
     Cluster {
         name: cluster.name.clone(),
@@ -152,11 +148,8 @@ fn without_endpoints(cluster: &Cluster) -> Cluster {
 /// The client certificates that the clusters of `proxy` refer to.
 pub(in crate::compile) fn secrets(mesh: &Mesh, proxy: &Proxy) -> Vec<WireSecret> {
     let named = mesh.destination_rules.client_certificates(proxy).into_iter();
-    let of_rules = named.filter_map(|name| Some((name.to_owned(), secret(&mesh.snapshot, &proxy.namespace, name)?)));
+    let of_rules = named.filter_map(|name| Some((name.to_owned(), mesh.snapshot.secret(&proxy.namespace, name)?)));
     let of_gateway = client_certificate(&mesh.snapshot, &proxy.namespace, &proxy.labels);
-    let compile = |(name, secret): (String, &Secret)| {
-        let certificate = secret.certificate()?;
-        Some(tls::certificate_secret(&name, certificate.chain, certificate.key))
-    };
+    let compile = |(name, secret): (String, &Secret)| tls::certificate_secret(&name, secret);
     of_rules.chain(of_gateway.map(|(id, secret)| (names::secret(&id), secret))).filter_map(compile).collect()
 }

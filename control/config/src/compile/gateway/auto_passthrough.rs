@@ -8,9 +8,12 @@ use resources::{Resolution, covers, kinds::gateway::TlsMode};
 
 use super::{Gateways, PortServers, admitted};
 use crate::{
-    compile::cluster::{self, Destination},
+    compile::{
+        Compiled,
+        cluster::{self, Destination},
+    },
     mesh::{
-        Host,
+        Host, Mesh,
         destination_rules::{Caller, MergedRules, Policy},
     },
 };
@@ -32,16 +35,16 @@ pub(super) fn clusters(gateways: Gateways<'_>, servers: &PortServers<'_>) -> Vec
             && !host.name.starts_with('*')
             && patterns.any(|pattern| covers(pattern, &host.name))
     };
-    let hosts = gateways.catalog.visible_to(&gateways.proxy.namespace).filter(|host| is_exposed(host));
+    let hosts = gateways.compiled.catalog.visible_to(&gateways.proxy.namespace).filter(|host| is_exposed(host));
     hosts.flat_map(|host| clusters_of(gateways, host)).collect()
 }
 
 fn clusters_of(gateways: Gateways<'_>, host: &Host) -> Vec<Cluster> {
-    let Gateways { snapshot, trust_domain, proxy, .. } = gateways;
-    let rules = gateways.destination_rules.of(&host.name, host.namespace(), &proxy.namespace);
+    let Compiled { mesh: Mesh { snapshot, destination_rules, .. }, trust_domain, .. } = gateways.compiled;
+    let rules = destination_rules.of(&host.name, host.namespace(), &gateways.proxy.namespace);
     let subsets: Vec<_> = MergedRules(&rules).subsets().into_iter().map(Some).chain([None]).collect();
     let caller = &Caller::default();
-    let peer_authentications = &gateways.peer_authentications.of(host.namespace());
+    let peer_authentications = &gateways.compiled.peer_authentications.of(host.namespace());
     let cluster = |(port, subset)| {
         // The caller's own sidecar follows the traffic policy.
         let policy = Policy::default();

@@ -26,14 +26,16 @@ use crate::{
 
 impl<'a> Gateways<'a> {
     fn resolver(self) -> Resolver<'a> {
-        Resolver { snapshot: self.snapshot, catalog: self.catalog }
+        Resolver::of(self.compiled)
     }
 }
 
 /// The listeners of the proxy's Gateway, once for each of its addresses.
 pub(super) fn of(gateways: Gateways<'_>) -> Vec<(&str, Listener<'_>)> {
-    let Gateways { snapshot, proxy, .. } = gateways;
-    let Some((stored, gateway)) = gateway_of(snapshot, &proxy.namespace, &proxy.labels) else { return Vec::new() };
+    let Gateways { compiled, proxy } = gateways;
+    let Some((stored, gateway)) = gateway_of(&compiled.snapshot, &proxy.namespace, &proxy.labels) else {
+        return Vec::new();
+    };
     let at = |bind| gateways.resolver().listeners(stored).into_iter().map(move |listener| (bind, listener));
     gateway.binds().into_iter().flat_map(at).collect()
 }
@@ -110,7 +112,7 @@ fn table_name(port: GatewayPort<'_>, listener: &Listener<'_>) -> String {
 /// `None` if TLS passes through.
 fn transport_socket(gateways: Gateways<'_>, listener: &Listener<'_>) -> Option<TransportSocket> {
     let termination = listener.termination.as_ref()?;
-    let mesh = &gateways.snapshot.settings;
+    let mesh = &gateways.compiled.snapshot.settings;
     let protocol = if listener.protocol == ListenerProtocol::Https { Protocol::Http } else { Protocol::Tcp };
     let settings = ServerTls {
         mode: termination.mode,
@@ -120,7 +122,7 @@ fn transport_socket(gateways: Gateways<'_>, listener: &Listener<'_>) -> Option<T
         ..ServerTls::default()
     };
     Some(match settings.mode {
-        TlsMode::IstioMutual => tls::istio_mutual(&settings, gateways.trust_domain, protocol, mesh),
+        TlsMode::IstioMutual => tls::istio_mutual(&settings, gateways.compiled.trust_domain(), protocol, mesh),
         _ => tls::edge(&settings, protocol, mesh),
     })
 }
@@ -128,10 +130,8 @@ fn transport_socket(gateways: Gateways<'_>, listener: &Listener<'_>) -> Option<T
 /// The certificates of a listener with their private keys, and the CA certificates that verify its clients.
 pub(super) fn secrets(listener: &Listener<'_>) -> Vec<Secret> {
     let Some(termination) = &listener.termination else { return Vec::new() };
-    let certificates = termination.secrets.iter().filter_map(|(id, secret)| {
-        let certificate = secret.certificate()?;
-        Some(tls::certificate_secret(&names::secret(id), certificate.chain, certificate.key))
-    });
+    let certificates =
+        termination.secrets.iter().filter_map(|(id, secret)| tls::certificate_secret(&names::secret(id), secret));
     let ca_certificates = termination
         .ca_certificates
         .clone()

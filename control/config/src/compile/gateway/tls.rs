@@ -16,11 +16,8 @@ use proto::envoy::{
     extensions::transport_sockets::tls::v3::Secret as WireSecret,
 };
 use resources::{
-    Id, Kind, Protocol,
-    kinds::{
-        gateway::{GatewayProtocol, Server, ServerTls, TlsMode},
-        secret::{Certificate, Secret},
-    },
+    Id, Protocol,
+    kinds::gateway::{GatewayProtocol, Server, ServerTls, TlsMode},
     narrower,
 };
 
@@ -30,6 +27,7 @@ use super::{
 use crate::compile::{
     Authorization, listener,
     routes::{WeightedClusters, direct_response, tls_clusters},
+    tls,
 };
 
 /// The status for a request over a connection that was made for another server.
@@ -131,11 +129,11 @@ impl Chains {
 /// How the servers terminate TLS. `None` if their certificate is missing.
 fn transport_socket(gateways: Gateways<'_>, group: &ServerGroup<'_>) -> Option<TransportSocket> {
     let protocol = if group.protocol == GatewayProtocol::Https { Protocol::Http } else { Protocol::Tcp };
-    let mesh = &gateways.snapshot.settings;
+    let mesh = &gateways.compiled.snapshot.settings;
     if group.settings.mode == TlsMode::IstioMutual {
-        return Some(crate::compile::tls::istio_mutual(group.settings, gateways.trust_domain, protocol, mesh));
+        return Some(tls::istio_mutual(group.settings, gateways.compiled.trust_domain(), protocol, mesh));
     }
-    secrets_of(gateways, group.settings).map(|_| crate::compile::tls::edge(group.settings, protocol, mesh))
+    secrets_of(gateways, group.settings).map(|_| tls::edge(group.settings, protocol, mesh))
 }
 
 /// The server names and weighted clusters of connections that pass through.
@@ -193,19 +191,11 @@ pub(super) fn misdirected() -> Route {
 
 /// The secrets that a server names. `None` if one of them is missing in the proxy's namespace.
 pub(super) fn secrets_of(gateways: Gateways<'_>, settings: &ServerTls) -> Option<Vec<WireSecret>> {
-    let find = |name: &str| {
-        let id = Id { kind: Kind::Secret, namespace: gateways.proxy.namespace.clone(), name: name.to_owned() };
-        gateways.snapshot.get(&id).and_then(|stored| stored.spec::<Secret>())
-    };
-    let certificate = |name: &str| {
-        let Certificate { chain, key, .. } = find(name)?.certificate()?;
-        Some(crate::compile::tls::certificate_secret(name, chain, key))
-    };
+    let find = |name: &str| gateways.compiled.snapshot.secret(&gateways.proxy.namespace, name);
+    let certificate = |name: &str| tls::certificate_secret(name, find(name)?);
     let ca_certificates = |name: &str| {
         let mut found = [&format!("{name}{CA_SUFFIX}"), name].map(find).into_iter().flatten();
-        found.find_map(|secret| {
-            Some(crate::compile::tls::ca_secret(name, secret.ca_certificates()?, secret.revocations()))
-        })
+        found.find_map(|secret| Some(tls::ca_secret(name, secret.ca_certificates()?, secret.revocations())))
     };
     let certificates = settings.certificate_secrets().into_iter().map(certificate);
     certificates.chain(settings.ca_secret().map(ca_certificates)).collect()

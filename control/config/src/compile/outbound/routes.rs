@@ -2,7 +2,7 @@
 
 use proto::envoy::{
     config::route::v3::{
-        HeaderMatcher, Route, RouteAction, RouteMatch, WeightedCluster,
+        Route, RouteAction, RouteMatch, WeightedCluster,
         header_matcher::HeaderMatchSpecifier,
         route,
         route_action::{ClusterSpecifier, UpgradeConfig, upgrade_config::ConnectConfig},
@@ -14,7 +14,7 @@ use proto::envoy::{
 use types::names::BLOCK_ALL_ROUTE;
 
 use crate::compile::{
-    routes::{ConnectionMatch, ConnectionRoute, WeightedClusters, direct_response},
+    routes::{ConnectionMatch, ConnectionRoute, WeightedClusters, direct_response, plain_route},
     wire,
 };
 
@@ -43,14 +43,8 @@ pub(super) fn with_any_port(host: &str) -> RegexMatcher {
 
 /// The routes, for requests whose authority matches `regex` only.
 pub(super) fn only_for(regex: RegexMatcher, mut routes: Vec<Route>) -> Vec<Route> {
-    let matcher = HeaderMatcher {
-        name: ":authority".to_owned(),
-        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(StringMatcher {
-            match_pattern: Some(MatchPattern::SafeRegex(regex)),
-            ..Default::default()
-        })),
-        ..Default::default()
-    };
+    let authority = StringMatcher { match_pattern: Some(MatchPattern::SafeRegex(regex)), ignore_case: false };
+    let matcher = wire::match_header(":authority", HeaderMatchSpecifier::StringMatch(authority));
     for matched in routes.iter_mut().filter_map(|route| route.r#match.as_mut()) {
         matched.headers.push(matcher.clone());
     }
@@ -60,8 +54,8 @@ pub(super) fn only_for(regex: RegexMatcher, mut routes: Vec<Route>) -> Vec<Route
 /// The routes of hosts that may not be reached.
 pub(super) fn block() -> Vec<Route> {
     let requests = direct_response(BLOCK_ALL_ROUTE, 502);
-    let connect = Some(Route { r#match: Some(connect()), ..requests.clone() });
-    std::iter::once(requests).chain(connect).collect()
+    let connect = Route { r#match: Some(connect()), ..requests.clone() };
+    vec![requests, connect]
 }
 
 /// The route of CONNECT requests. The proxy opens a connection to one of the clusters, and tunnels the client's bytes
@@ -86,12 +80,7 @@ pub(super) fn tunnel(clusters: WeightedClusters) -> Route {
         upgrade_configs: vec![upgrade],
         ..Default::default()
     };
-    Route {
-        name: "tunnel".to_owned(),
-        r#match: Some(connect()),
-        action: Some(route::Action::Route(action)),
-        ..Default::default()
-    }
+    plain_route("tunnel", connect(), route::Action::Route(action))
 }
 
 /// Whether a route is for CONNECT requests.

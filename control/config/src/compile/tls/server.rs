@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use proto::envoy::{
     config::core::v3::TransportSocket,
     extensions::transport_sockets::tls::v3::{
-        CertificateValidationContext, CommonTlsContext, DownstreamTlsContext, SdsSecretConfig, SubjectAltNameMatcher,
-        TlsCertificate, TlsParameters,
+        CertificateValidationContext, CommonTlsContext, DownstreamTlsContext, SubjectAltNameMatcher, TlsCertificate,
+        TlsParameters,
         certificate_validation_context::TrustChainVerification,
         common_tls_context::{CombinedCertificateValidationContext, ValidationContextType},
         subject_alt_name_matcher::SanType,
@@ -22,8 +22,8 @@ use resources::{
 };
 use types::TrustDomain;
 
-use super::{ca_secret_name, certificate_name, common, file_source, san};
-use crate::compile::wire::{boolean, exact_matcher, from_ads, prefix_matcher, transport_socket};
+use super::{by_ads, ca_secret_name, certificate_name, common, file_source, san};
+use crate::compile::wire::{boolean, exact_matcher, prefix_matcher, transport_socket};
 
 /// The TLS settings of a sidecar's inbound port. Clients need a certificate of the trust domain.
 pub(crate) fn downstream(trust_domain: &TrustDomain, protocol: Protocol, mesh: &MeshConfig) -> TransportSocket {
@@ -76,10 +76,6 @@ fn socket(common: CommonTlsContext, requires_certificate: bool) -> TransportSock
 
 fn alpn(protocol: Protocol) -> Vec<String> {
     if protocol.is_http() { vec!["h2".to_owned(), "http/1.1".to_owned()] } else { Vec::new() }
-}
-
-fn by_ads(name: String) -> SdsSecretConfig {
-    SdsSecretConfig { name, sds_config: Some(from_ads()) }
 }
 
 /// A server's own settings have precedence over the mesh's defaults.
