@@ -11,14 +11,10 @@ use types::Revision;
 
 use crate::{
     ObserveState, edges,
-    history::{EdgeKey, QueryRange, SHORT},
+    history::{EdgeKey, MINUTE, QueryRange, SHORT, SHORT_RETENTION},
     proxies::dedup_proxies,
     report::unix_time,
 };
-
-const MINUTE: u64 = 60;
-/// For this many seconds, traffic is kept in five-second buckets. Older traffic is kept in one-minute buckets.
-const SHORT_RETENTION: u64 = 15 * MINUTE;
 
 impl ObserveState {
     /// This member. Without a leader it delivers no changes.

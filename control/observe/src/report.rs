@@ -15,8 +15,7 @@ use types::{DurationHistogram, SpiffeId, names::service_of_host};
 
 use crate::{
     ObserveState,
-    counts::requests,
-    history::{EdgeKey, History},
+    history::{EdgeKey, History, sum_of_counts},
     proxies::ProxyKey,
 };
 
@@ -106,11 +105,7 @@ fn plausible(own: &TrafficPeer, edges: Vec<ReportedEdge>) -> impl Iterator<Item 
     let mut left = COUNTS_MAX;
     edges.into_iter().filter(move |edge| {
         let Some(traffic) = &edge.traffic else { return false };
-        let buckets =
-            [&traffic.durations, &traffic.request_sizes, &traffic.response_sizes].into_iter().flatten().copied();
-        let responses = edge.responses.iter().map(|responses| responses.count);
-        let totals = [requests(traffic), traffic.connections, traffic.closed_connections];
-        let Some(rest) = buckets.chain(responses).chain(totals).try_fold(left, u64::checked_sub) else { return false };
+        let Some(rest) = left.checked_sub(sum_of_counts(traffic, &edge.responses)) else { return false };
         left = rest;
         // A Service selects only workloads of its own namespace.
         !edge.inbound || service_of_host(&edge.service).is_none_or(|(_, namespace)| namespace == own.namespace)
@@ -159,7 +154,7 @@ mod tests {
     use proto::mesh::{ObserveRequest, Traffic, TrafficResponse};
 
     use super::*;
-    use crate::{aggregate::range, history::Capacity};
+    use crate::{aggregate::range, counts::requests, history::Capacity};
 
     #[test]
     fn impossible_counts_and_foreign_services_are_dropped() {

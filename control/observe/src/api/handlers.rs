@@ -34,19 +34,13 @@ type HandlerResult = Result<Response, ApiError>;
 /// The longest time range of a query: the retention of the history.
 const SECONDS_MAX: u32 = 6 * 3600;
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct GraphParameters {
     until: u64,
-    seconds: u32,
+    seconds: Option<u32>,
     expand: String,
     service: String,
-}
-
-impl Default for GraphParameters {
-    fn default() -> Self {
-        Self { until: 0, seconds: 60, expand: String::new(), service: String::new() }
-    }
 }
 
 pub(super) async fn graph(
@@ -55,7 +49,7 @@ pub(super) async fn graph(
     parameters: Parameters<GraphParameters>,
 ) -> HandlerResult {
     let Query(GraphParameters { until, seconds, expand, service }) = parameters?;
-    let seconds = seconds.clamp(5, SECONDS_MAX);
+    let (until, seconds) = TimeParameters { until, seconds }.range(60);
     let selection = Selection {
         expand: expand.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect(),
         service: service.split_once('/').map(|(namespace, name)| (namespace.to_owned(), name.to_owned())),

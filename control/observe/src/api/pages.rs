@@ -52,7 +52,6 @@ pub(super) async fn file(
         );
     }
     let mut plain = Vec::new();
-    let unpacked = GzDecoder::new(file.gzip).read_to_end(&mut plain);
-    unpacked.map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+    GzDecoder::new(file.gzip).read_to_end(&mut plain)?;
     Ok((SECURITY_HEADERS, caching, content, plain).into_response())
 }

@@ -8,13 +8,7 @@ use proto::opentelemetry::collector::{logs::v1::ExportLogsServiceRequest, trace:
 
 use super::metrics::Metrics;
 
-/// An OpenTelemetry signal. A batch contains only one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Signal {
-    Traces,
-    Metrics,
-    Logs,
-}
+pub(super) use resources::kinds::telemetry_backend::Signal;
 
 /// Data for a backend.
 pub(super) enum Data<'a> {

@@ -19,7 +19,7 @@ use proto::{
 use super::metrics::Metrics;
 use crate::series::{Sample, Series};
 
-fn text(key: &str, value: &str) -> KeyValue {
+pub(crate) fn text(key: &str, value: &str) -> KeyValue {
     attribute(key, Value::StringValue(value.to_owned()))
 }
 

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::exporter::Signal;
 
 /// The queued parts, by signal.
+#[derive(Default)]
 pub(super) struct Queue {
     state: Mutex<QueueState>,
     /// The bytes that are queued or in flight.
@@ -43,12 +44,6 @@ pub(super) struct QueueStats {
     pub(super) bytes_max: usize,
     pub(super) sent: u64,
     pub(super) dropped: u64,
-}
-
-impl Default for Queue {
-    fn default() -> Self {
-        Self { state: Mutex::default(), bytes: watch::Sender::new(0) }
-    }
 }
 
 impl Queue {

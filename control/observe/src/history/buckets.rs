@@ -16,9 +16,9 @@ use crate::counts::merge;
 
 /// Seconds of a short bucket.
 pub(crate) const SHORT: u64 = 5;
-const MINUTE: u64 = 60;
-/// Seconds for which short buckets are kept.
-const SHORT_RETENTION: u64 = 15 * MINUTE;
+pub(crate) const MINUTE: u64 = 60;
+/// Seconds for which short buckets are kept. Older traffic is kept in one-minute buckets.
+pub(crate) const SHORT_RETENTION: u64 = 15 * MINUTE;
 /// Seconds for which minutes are kept.
 const MINUTES_RETENTION: u64 = 6 * 60 * MINUTE;
 

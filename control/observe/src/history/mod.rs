@@ -25,7 +25,7 @@ use self::{
 };
 use crate::counts::{merge, requests};
 
-pub(crate) use buckets::SHORT;
+pub(crate) use buckets::{MINUTE, SHORT, SHORT_RETENTION};
 
 /// The shortest time that a rate is computed over, so that a single request is no high rate.
 const RATE_WINDOW_MIN: Duration = Duration::from_secs(5);
@@ -252,7 +252,7 @@ impl History {
     }
 }
 
-fn sum_of_counts(traffic: &Traffic, responses: &[Responses]) -> u64 {
+pub(crate) fn sum_of_counts(traffic: &Traffic, responses: &[Responses]) -> u64 {
     let buckets = traffic.durations.iter().chain(&traffic.request_sizes).chain(&traffic.response_sizes);
     let others =
         responses.iter().map(|response| &response.count).chain([&traffic.connections, &traffic.closed_connections]);

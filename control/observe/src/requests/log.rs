@@ -29,12 +29,8 @@ pub(crate) fn log_requests(
     // The first response comes at once.
     tap_configs.mark_changed();
     let state = LogStream { shared: Arc::clone(shared), open, requests: request.into_inner(), tap_configs };
-    Ok(Box::pin(stream::unfold(Some(state), |state| async {
-        let mut state = state?;
-        match state.next_tap_config().await {
-            Ok(config) => Some((Ok(config?), Some(state))),
-            Err(status) => Some((Err(status), None)),
-        }
+    Ok(Box::pin(stream::try_unfold(state, |mut state| async move {
+        Ok(state.next_tap_config().await?.map(|config| (config, state)))
     })))
 }
 

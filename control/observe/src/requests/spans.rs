@@ -5,16 +5,13 @@
 
 use std::sync::Arc;
 
-use proto::opentelemetry::{
-    collector::trace::v1::{
-        ExportTraceServiceRequest, ExportTraceServiceResponse,
-        trace_service_server::{TraceService, TraceServiceServer},
-    },
-    common::v1::{AnyValue, KeyValue, any_value::Value},
+use proto::opentelemetry::collector::trace::v1::{
+    ExportTraceServiceRequest, ExportTraceServiceResponse,
+    trace_service_server::{TraceService, TraceServiceServer},
 };
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 
-use crate::ObserveState;
+use crate::{ObserveState, backends::messages::text};
 
 /// Names of backends, separated by commas.
 const BACKEND: &str = "x-meshstore-backend";
@@ -45,8 +42,7 @@ impl TraceService for Spans {
         for resource in &mut spans.resource_spans {
             let attributes = &mut resource.resource.get_or_insert_default().attributes;
             attributes.retain(|attribute| attribute.key != SENDER);
-            let value = Some(AnyValue { value: Some(Value::StringValue(account.to_string())) });
-            attributes.push(KeyValue { key: SENDER.to_owned(), value, ..KeyValue::default() });
+            attributes.push(text(SENDER, &account.to_string()));
         }
         if !self.0.requests.export(&origin, || self.0.backends.trace(names.as_deref(), &spans)) {
             let text = format!("the proxies of {origin} send too many spans: try again later");
