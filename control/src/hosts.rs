@@ -64,8 +64,7 @@ impl hosts_server::Hosts for Hosts {
     }
 
     async fn drain_host(&self, request: Request<DrainHostRequest>) -> Result<Response<DrainHostResponse>, Status> {
-        peer::require_role(&request, types::UserRole::Administrator)?;
-        let administrator = peer::caller(&request)?;
+        let administrator = peer::require_role(&request, types::UserRole::Administrator)?;
         let DrainHostRequest { name, undo } = request.into_inner();
         let mut changes = Vec::new();
         for record in self.grants().await?.into_iter().filter(|record| record.key.name == name) {
@@ -85,8 +84,7 @@ impl hosts_server::Hosts for Hosts {
     }
 
     async fn remove_host(&self, request: Request<RemoveHostRequest>) -> Result<Response<RemoveHostResponse>, Status> {
-        peer::require_role(&request, types::UserRole::Administrator)?;
-        let administrator = peer::caller(&request)?;
+        let administrator = peer::require_role(&request, types::UserRole::Administrator)?;
         let RemoveHostRequest { name, reason } = request.into_inner();
         let workloads = self.workloads_of(&name).await?;
         // The revocation comes first: it is what ends the host's access, and a repeated call does the rest.
