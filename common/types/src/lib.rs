@@ -5,6 +5,7 @@
 //! - Nothing here does IO, reads a clock or uses random numbers.
 
 mod bug;
+mod causes;
 mod date;
 mod duration;
 mod durations;
@@ -24,6 +25,7 @@ mod release;
 mod revision;
 
 pub use bug::Bug;
+pub use causes::with_causes;
 pub use date::rfc3339;
 pub use duration::{DurationError, parse_duration, rounded_duration, show_duration};
 pub use durations::{DurationHistogram, HistogramCounts};

@@ -37,6 +37,27 @@ pub const CREATE_SERVICE_LABEL: &str = "meshstore.io/create-service";
 /// plane, since a policy may have to stop the workload that has filled it.
 pub const LAST_CHANGE_KEY: &str = "/mesh/last-change";
 
+/// The names of gRPC's codes, by number, as Envoy's logs and etcd's metrics have them.
+pub const GRPC_CODES: [&str; 17] = [
+    "OK",
+    "Canceled",
+    "Unknown",
+    "InvalidArgument",
+    "DeadlineExceeded",
+    "NotFound",
+    "AlreadyExists",
+    "PermissionDenied",
+    "ResourceExhausted",
+    "FailedPrecondition",
+    "Aborted",
+    "OutOfRange",
+    "Unimplemented",
+    "Internal",
+    "Unavailable",
+    "DataLoss",
+    "Unauthenticated",
+];
+
 /// The name and the namespace in `NAME.NAMESPACE.svc.DOMAIN`, whatever the cluster domain is. `None` for another host.
 pub fn service_of_host(host: &str) -> Option<(&str, &str)> {
     host.split_once(".svc.")?.0.rsplit_once('.')

@@ -3,7 +3,7 @@
 //! - Patch releases are compatible: only the major and minor numbers count.
 //! - The members of a cluster may run two consecutive releases; see [`Release::before`].
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 /// A release of this program, `MAJOR.MINOR`. Later releases are greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
@@ -42,17 +42,9 @@ impl Release {
 }
 
 /// The text names neither this release nor an earlier one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("unknown release: the releases up to this one are {}", Release::ALL.map(|known| known.to_string()).join(", "))]
 pub struct UnknownRelease;
-
-impl fmt::Display for UnknownRelease {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let known: Vec<_> = Release::ALL.iter().map(Release::to_string).collect();
-        write!(f, "unknown release: the releases up to this one are {}", known.join(", "))
-    }
-}
-
-impl std::error::Error for UnknownRelease {}
 
 /// Accepts this release and earlier ones.
 impl FromStr for Release {

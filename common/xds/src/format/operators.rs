@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, sync::LazyLock, time::Duration};
 
 use http::{HeaderMap, HeaderName, HeaderValue};
+use types::names::GRPC_CODES;
 
 use super::{OperatorValue, time::TimeFormat};
 use crate::{ClientCertificate, Direction, HttpRecord, Record, wire::XdsError};
@@ -260,24 +261,5 @@ fn grpc_status(record: &Record) -> Option<u32> {
 
 /// The name of a gRPC status, as Envoy writes it by default.
 fn grpc_name(status: u32) -> &'static str {
-    const NAMES: [&str; 17] = [
-        "OK",
-        "Canceled",
-        "Unknown",
-        "InvalidArgument",
-        "DeadlineExceeded",
-        "NotFound",
-        "AlreadyExists",
-        "PermissionDenied",
-        "ResourceExhausted",
-        "FailedPrecondition",
-        "Aborted",
-        "OutOfRange",
-        "Unimplemented",
-        "Internal",
-        "Unavailable",
-        "DataLoss",
-        "Unauthenticated",
-    ];
-    usize::try_from(status).ok().and_then(|status| NAMES.get(status)).copied().unwrap_or("InvalidCode")
+    usize::try_from(status).ok().and_then(|status| GRPC_CODES.get(status)).copied().unwrap_or("InvalidCode")
 }
