@@ -56,7 +56,7 @@ impl TrustBundle {
 
     /// Reads a file of PEM roots; see [`TrustBundle::from_pem`].
     pub fn from_file(path: &Path) -> Result<Self, CredentialsError> {
-        Self::of_roots(pem::certificate_file(path)?)
+        Self::of_roots(pem::certificates_in_file(path)?)
     }
 
     fn of_roots(roots: Vec<CertificateDer<'static>>) -> Result<Self, CredentialsError> {

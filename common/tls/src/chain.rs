@@ -1,9 +1,6 @@
 //! Checks certificates outside handshakes.
 
-use std::{
-    path::Path,
-    time::{Duration, SystemTime},
-};
+use std::time::{Duration, SystemTime};
 
 use rustls::{
     CertificateError, Error,
@@ -11,15 +8,7 @@ use rustls::{
 };
 use types::SpiffeId;
 
-use crate::{CredentialsError, TrustBundle, peer, pem};
-
-/// The certificates of a PEM file, in their order.
-///
-/// # Errors
-/// See [`CredentialsError`].
-pub fn certificates_in_file(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
-    pem::certificate_file(path)
-}
+use crate::{CredentialsError, TrustBundle, peer};
 
 impl TrustBundle {
     /// Checks a certificate by these roots, as that of a peer. `chain`: the certificate first, then those between it and the

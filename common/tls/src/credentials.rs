@@ -190,7 +190,7 @@ impl Credentials {
     /// Records that our certificate `own` is revoked: a server of the mesh has reported it.
     pub fn mark_revoked(&self, own: &Svid) {
         let known = self.0.state.load().revocations.clone();
-        if let Some(own_serial) = peer::serial(own.chain()).filter(|serial| !known.contains(serial)) {
+        if let Some(own_serial) = own.serial().filter(|serial| !known.contains(serial)) {
             self.replace_revocations(&known.with(own_serial));
         }
     }
@@ -198,7 +198,7 @@ impl Credentials {
     /// Whether our own certificate is revoked.
     pub fn is_revoked(&self) -> bool {
         let state = self.0.state.load();
-        let serial = state.svid.as_ref().and_then(|svid| peer::serial(svid.chain()));
+        let serial = state.svid.as_ref().and_then(Svid::serial);
         serial.is_some_and(|serial| state.revocations.contains(&serial))
     }
 

@@ -32,7 +32,6 @@ mod verifier;
 pub mod web;
 
 pub use bundle::{TrustBundle, TrustBundles};
-pub use chain::certificates_in_file;
 pub use config::{H2, H2_AND_HTTP1, client_config, server_config};
 pub use credentials::{Credentials, Replacements};
 pub use error::CredentialsError;
@@ -41,7 +40,8 @@ pub use handshake_error::{
 };
 pub use peer::{PeerError, PeerInfo, not_after, peer_id};
 pub use pem::{
-    certificate_pem, private_key_pem, public_key_hash, read_pem_file, revocation_list_pem, write_private, write_public,
+    certificate_pem, certificates_in_file, private_key_pem, public_key_hash, read_pem_file, revocation_list_pem,
+    write_private, write_public,
 };
 pub use pinned::{CaCertHash, pinned_client_config};
 pub use policy::{Policy, Version};

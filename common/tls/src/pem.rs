@@ -31,7 +31,11 @@ pub(crate) fn private_key(text: &[u8], origin: &str) -> Result<PrivateKeyDer<'st
     PrivateKeyDer::from_pem_slice(text).map_err(|_| CredentialsError::Pem { origin: origin.to_owned(), problem })
 }
 
-pub(crate) fn certificate_file(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
+/// The certificates of a PEM file, in their order.
+///
+/// # Errors
+/// See [`CredentialsError`].
+pub fn certificates_in_file(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
     certificates(&read_pem_file(path)?, &path.display().to_string())
 }
 

@@ -1,7 +1,6 @@
 //! X.509-SVIDs: certificates with a SPIFFE ID, and their private keys.
 
 use std::{
-    fmt,
     path::Path,
     sync::Arc,
     time::{Duration, SystemTime},
@@ -41,12 +40,14 @@ impl Validity {
 }
 
 /// An X.509-SVID: a certificate chain, leaf first, with one SPIFFE ID, and the leaf's private key. Clones share both.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
 pub struct Svid {
     id: SpiffeId,
     validity: Validity,
+    #[debug(skip)]
     pub(crate) certified: Arc<CertifiedKey>,
     /// In the format in which it was given.
+    #[debug(skip)]
     key: Arc<Zeroizing<Vec<u8>>>,
 }
 
@@ -72,7 +73,7 @@ impl Svid {
     /// Reads a PEM chain and a PEM key from files. Only the owner may have access to the key's file.
     pub fn from_files(chain: &Path, key: &Path) -> Result<Self, CredentialsError> {
         pem::check_key_mode(key)?;
-        Self::new(pem::certificate_file(chain)?, pem::private_key_file(key)?)
+        Self::new(pem::certificates_in_file(chain)?, pem::private_key_file(key)?)
     }
 
     /// The SPIFFE ID.
@@ -127,10 +128,4 @@ pub(crate) fn certified_key(
 /// Dates before 1970 are read as 1970. Our certificates have none.
 fn system_time(time: ASN1Time) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(time.timestamp()).unwrap_or(0))
-}
-
-impl fmt::Debug for Svid {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Svid").field("id", &self.id).field("validity", &self.validity).finish_non_exhaustive()
-    }
 }

@@ -31,7 +31,7 @@ pub use self::{
 use crate::{CredentialsError, peer, pem, svid};
 
 fn roots(path: &Path) -> Result<Arc<RootCertStore>, CredentialsError> {
-    root_store(pem::certificate_file(path)?, &path.display().to_string()).map(Arc::new)
+    root_store(pem::certificates_in_file(path)?, &path.display().to_string()).map(Arc::new)
 }
 
 fn root_store(certificates: Vec<CertificateDer<'static>>, origin: &str) -> Result<RootCertStore, CredentialsError> {
@@ -48,7 +48,7 @@ fn server_names(names: &[String]) -> Result<Vec<ServerName<'static>>, Credential
 }
 
 fn certified(cert: &Path, key: &Path) -> Result<Arc<CertifiedKey>, CredentialsError> {
-    let certified = svid::certified_key(pem::certificate_file(cert)?, pem::private_key_file(key)?);
+    let certified = svid::certified_key(pem::certificates_in_file(cert)?, pem::private_key_file(key)?);
     certified.map_err(|error| match error {
         CredentialsError::Key(problem) => CredentialsError::Pem { origin: key.display().to_string(), problem },
         other => other,

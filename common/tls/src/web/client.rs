@@ -62,7 +62,9 @@ pub fn client_config_for(
         .with_protocol_versions(&[&TLS13, &TLS12])
         .expect("the provider has suites of both");
     let verifier: Arc<dyn ServerCertVerifier> = match trust {
-        ServerVerification::File(ca) => Arc::new(trusted(pem::certificate_file(ca)?, &[], &ca.display().to_string())?),
+        ServerVerification::File(ca) => {
+            Arc::new(trusted(pem::certificates_in_file(ca)?, &[], &ca.display().to_string())?)
+        }
         ServerVerification::Pem { ca_certificates, revocations } => {
             let origin = "the CA certificates";
             Arc::new(trusted(pem::certificates(ca_certificates, origin)?, revocations, origin)?)
@@ -91,7 +93,7 @@ fn trusted(
     let builder = WebPkiServerVerifier::builder_with_provider(roots, provider());
     let ca_verifier = builder.with_crls(lists).only_check_end_entity_revocation().build();
     let ca_verifier = ca_verifier.map_err(|error| CredentialsError::Root(format!("{origin}: {error}")))?;
-    Ok(CaFileVerifier::new(certificates, ca_verifier))
+    Ok(CaFileVerifier { certificates, ca_verifier })
 }
 
 /// Checks by the CAs that this machine trusts. Unreadable ones are skipped, unless all are.

@@ -57,7 +57,7 @@ pub fn self_signed(directory: &Path, hosts: &[String], validity: Duration) -> Re
 
 fn is_usable(files: &CertificateFiles, hosts: &[String]) -> Result<bool, CredentialsError> {
     certified(&files.cert, &files.key)?;
-    let chain = pem::certificate_file(&files.cert)?;
+    let chain = pem::certificates_in_file(&files.cert)?;
     let Some(certificate) = chain.first() else { return Ok(false) };
     let Ok(parsed) = ParsedCertificate::try_from(certificate) else { return Ok(false) };
     let covers = |host: &String| {

@@ -274,7 +274,7 @@ fn sni_chooses_the_certificate() {
         (None, 0),
     ] {
         let certificate = &files[expected].certificates[0];
-        let expected = pem::certificate_file(&certificate.cert).unwrap();
+        let expected = pem::certificates_in_file(&certificate.cert).unwrap();
         assert_eq!(loaded.certificates.choose(host).unwrap().cert, expected, "{host:?}");
     }
 

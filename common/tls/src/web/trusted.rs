@@ -21,15 +21,9 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 /// Checks servers by the file.
 #[derive(Debug)]
 pub(super) struct CaFileVerifier {
-    certificates: Vec<CertificateDer<'static>>,
-    ca_verifier: Arc<WebPkiServerVerifier>,
-}
-
-impl CaFileVerifier {
-    /// `ca_verifier`: checks by the same certificates.
-    pub(super) fn new(certificates: Vec<CertificateDer<'static>>, ca_verifier: Arc<WebPkiServerVerifier>) -> Self {
-        Self { certificates, ca_verifier }
-    }
+    pub(super) certificates: Vec<CertificateDer<'static>>,
+    /// Checks by the same certificates.
+    pub(super) ca_verifier: Arc<WebPkiServerVerifier>,
 }
 
 impl ServerCertVerifier for CaFileVerifier {
