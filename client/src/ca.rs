@@ -17,28 +17,19 @@ use proto::{
     },
     istio_ca::{IstioCertificateRequest, istio_certificate_service_client::IstioCertificateServiceClient},
 };
-use std::{collections::BTreeMap, fmt, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 use types::{Namespace, ServiceAccount, SpiffeId};
 
 /// A single-use secret for the first certificate of a workload.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 pub struct JoinToken {
     /// The secret.
+    #[debug(skip)]
     pub token: String,
     /// The identity in the certificate.
     pub spiffe_id: SpiffeId,
     /// Expiry as Unix time in seconds.
     pub expires_at: i64,
-}
-
-/// Without the secret.
-impl fmt::Debug for JoinToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("JoinToken")
-            .field("spiffe_id", &self.spiffe_id)
-            .field("expires_at", &self.expires_at)
-            .finish_non_exhaustive()
-    }
 }
 
 impl Client {

@@ -91,12 +91,9 @@ impl Client {
     /// Yields the current leader's proposal and all later ones. Quick changes may be skipped. Ends after an error.
     pub fn observe(&self, name: &[u8]) -> impl Stream<Item = Result<GetResponse, ClientError>> + Send + use<> {
         let observer = Observer { client: self.clone(), prefix: prefix(name).into() };
-        stream::unfold(Some((observer, Observed::NoLeader)), |state| async {
-            let (observer, before) = state?;
-            match observer.next(before).await {
-                Ok((found, now)) => Some((Ok(found), Some((observer, now)))),
-                Err(error) => Some((Err(error), None)),
-            }
+        stream::try_unfold((observer, Observed::NoLeader), |(observer, before)| async move {
+            let (found, now) = observer.next(before).await?;
+            Ok(Some((found, (observer, now))))
         })
     }
 }
@@ -107,8 +104,7 @@ struct Observer {
 }
 
 impl Observer {
-    async fn next(&self, observed: Observed) -> Result<(GetResponse, Observed), ClientError> {
-        let mut observed = observed;
+    async fn next(&self, mut observed: Observed) -> Result<(GetResponse, Observed), ClientError> {
         loop {
             let found = match observed {
                 Observed::NoLeader => self.leader().await?,

@@ -1,6 +1,6 @@
 //! The errors of the client, by what the caller can do about them.
 
-use std::{error::Error, time::Duration};
+use std::error::Error;
 use tonic::{Code, Status};
 use types::Revision;
 
@@ -99,10 +99,6 @@ impl ClientError {
 
     pub(crate) fn uncertain(endpoint: &str, status: &Status) -> Self {
         Self::Uncertain { text: format!("{endpoint}: {}", cause(status)) }
-    }
-
-    pub(crate) fn timeout_text(endpoint: &str, waited: Duration) -> String {
-        format!("{endpoint}: no response within {waited:.1?}")
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! The messages are documented in `meshstore/member.proto`.
 
-use std::{fmt, time::Duration};
+use std::time::Duration;
 
 use proto::member::membership_client::MembershipClient;
 pub use proto::member::{JoinRequest, JoinResponse};
@@ -27,21 +27,16 @@ pub struct Invite {
 }
 
 /// A single-use secret for a new member.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 pub struct Invitation {
     /// The secret.
+    #[debug(skip)]
     pub token: String,
     /// Expiry as Unix time in seconds.
     pub expires_at: i64,
     /// The hash of the cluster's CA. A member must only send the secret to a server with this CA.
+    #[debug(skip)]
     pub ca_cert_hash: String,
-}
-
-/// Without the secret.
-impl fmt::Debug for Invitation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Invitation").field("expires_at", &self.expires_at).finish_non_exhaustive()
-    }
 }
 
 impl Client {

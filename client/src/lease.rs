@@ -9,7 +9,7 @@ use crate::{
 };
 use bytes::Bytes;
 use proto::etcdserverpb::{self as pb, lease_client::LeaseClient};
-use std::{future::Future, time::Duration};
+use std::time::Duration;
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until, timeout_at},
@@ -60,10 +60,6 @@ pub struct LeasesResponse {
     pub revision: Revision,
     /// Sorted by expiry.
     pub leases: Vec<LeaseId>,
-}
-
-fn lease_client(link: Link) -> LeaseClient<Link> {
-    LeaseClient::new(link).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 /// Seconds from the wire. Negative values are 0.
@@ -158,7 +154,8 @@ impl Client {
 /// Renews once. Each renewal has its own stream, so that it moves between endpoints like every other call.
 async fn renew(link: Link, id: LeaseId) -> Result<tonic::Response<pb::LeaseKeepAliveResponse>, Status> {
     let request = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: id.get() }]);
-    let mut responses = lease_client(link).lease_keep_alive(request).await?.into_inner();
+    let mut client = LeaseClient::new(link).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let mut responses = client.lease_keep_alive(request).await?.into_inner();
     let response = responses.message().await?;
     response.map(tonic::Response::new).ok_or_else(|| Status::unavailable("no response to a lease renewal"))
 }
@@ -227,12 +224,10 @@ impl LeaseKeepAlive {
 async fn keep_alive_loop(
     client: Client,
     id: LeaseId,
-    sent: Instant,
-    ttl: Duration,
+    mut sent: Instant,
+    mut ttl: Duration,
     state: watch::Sender<KeepAliveState>,
 ) {
-    let mut sent = sent;
-    let mut ttl = ttl;
     loop {
         sleep_until(sent + ttl / 3).await;
         match renew_within(&client, id, sent + ttl).await {
@@ -254,17 +249,13 @@ async fn renew_within(client: &Client, id: LeaseId, deadline: Instant) -> Result
     let mut last = ClientError::Unavailable { text: "no response".to_owned() };
     loop {
         let sent = Instant::now();
-        match before(deadline, client.lease_keep_alive_once(id)).await {
-            Some(Ok(response)) => return Ok((sent, response)),
-            Some(Err(ClientError::Refused { code: Code::NotFound, .. })) => return Err(LeaseLost::Gone),
-            Some(Err(error)) if error.is_retryable() => last = error,
-            Some(Err(error)) => return Err(LeaseLost::Refused(error)),
-            None => return Err(LeaseLost::Unconfirmed(last)),
+        match timeout_at(deadline, client.lease_keep_alive_once(id)).await {
+            Ok(Ok(response)) => return Ok((sent, response)),
+            Ok(Err(ClientError::Refused { code: Code::NotFound, .. })) => return Err(LeaseLost::Gone),
+            Ok(Err(error)) if error.is_retryable() => last = error,
+            Ok(Err(error)) => return Err(LeaseLost::Refused(error)),
+            Err(_elapsed) => return Err(LeaseLost::Unconfirmed(last)),
         }
         sleep_until((Instant::now() + backoff.next_delay()).min(deadline)).await;
     }
-}
-
-async fn before<T>(deadline: Instant, work: impl Future<Output = T>) -> Option<T> {
-    timeout_at(deadline, work).await.ok()
 }

@@ -280,7 +280,7 @@ impl Preferred<'_> {
 
     fn timed_out(&self, retry: Retry, waited: Duration) -> Result<ClientError, ClientError> {
         self.fail_over();
-        let text = ClientError::timeout_text(&self.endpoint.name, waited);
+        let text = format!("{}: no response within {waited:.1?}", self.endpoint.name);
         match retry {
             Retry::Always => Ok(ClientError::Unavailable { text }),
             Retry::IfUnsent => Err(ClientError::Uncertain { text }),

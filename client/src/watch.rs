@@ -212,12 +212,9 @@ impl Client {
         let progress = cursor.progress.clone();
         let deadline = Instant::now() + self.transport.request_timeout();
         let (connection, since) = cursor.connect(Some(deadline)).await?;
-        let batches = stream::unfold(Some((cursor, Some(connection))), |state| async {
-            let (mut cursor, connection) = state?;
-            match cursor.next_batch(connection).await {
-                Ok((batch, connection)) => Some((Ok(batch), Some((cursor, connection)))),
-                Err(error) => Some((Err(error), None)),
-            }
+        let batches = stream::try_unfold((cursor, Some(connection)), |(mut cursor, connection)| async move {
+            let (batch, connection) = cursor.next_batch(connection).await?;
+            Ok(Some((batch, (cursor, connection))))
         });
         Ok(Watch { since, progress, batches: Box::pin(batches) })
     }
