@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures_util::future::Either;
 use http::{Request, Response};
 use http_body::{Body as _, Frame, SizeHint};
+use http_body_util::BodyExt;
 use tonic::{body::Body, service::Routes};
 use tower::Service;
 
@@ -57,7 +58,9 @@ impl GrpcService {
     {
         let call = Some(self.calls.start(&self.counters, request.uri().path(), request.headers()));
         let deadline = Deadline::of(request.headers());
-        let mut request = request.map(|body| RequestBody { body, counters: Arc::clone(&self.counters) });
+        let counters = Arc::clone(&self.counters);
+        let count = move |frame: &Frame<Bytes>| counters.add_received(frame.data_ref().map_or(0, Bytes::len));
+        let mut request = request.map(|body| body.inspect_frame(count));
         let deadline = match deadline {
             Ok(deadline) => deadline,
             Err(malformed) => {
@@ -133,33 +136,6 @@ impl Future for ResponseFuture {
 /// Ready at the call's deadline, if it has one.
 fn poll_timer(timer: &mut Option<Timer>, cx: &mut Context<'_>) -> Poll<()> {
     timer.as_mut().map_or(Poll::Pending, |timer| timer.poll(cx))
-}
-
-/// The body of a request, its bytes counted.
-struct RequestBody<B> {
-    body: B,
-    counters: Arc<Counters>,
-}
-
-impl<B: http_body::Body<Data = Bytes> + Unpin> http_body::Body for RequestBody<B> {
-    type Data = Bytes;
-    type Error = B::Error;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        if let Some(data) = frame.as_ref().and_then(|frame| frame.as_ref().ok()).and_then(Frame::data_ref) {
-            self.counters.add_received(data.len());
-        }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
 }
 
 /// The body of a response, its bytes and its status counted.

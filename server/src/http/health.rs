@@ -11,7 +11,6 @@ use futures_util::{StreamExt, stream};
 use http::{Response, StatusCode};
 use proto::etcdserverpb as pb;
 use serde_json::json;
-use store::{Alarm, AlarmKind};
 use tonic::{Status, body::Body};
 use tracing::warn;
 
@@ -133,11 +132,7 @@ async fn find_problem(core: &Core, serializable: bool, excluded: &BTreeSet<&str>
 
 /// The alarms of all members.
 fn alarms(core: &Core) -> Vec<pb::AlarmType> {
-    let named = |alarm: Alarm| match alarm.kind {
-        AlarmKind::NoSpace => pb::AlarmType::Nospace,
-        AlarmKind::Corrupt => pb::AlarmType::Corrupt,
-    };
-    core.view.alarms().into_iter().map(named).collect()
+    core.view.alarms().into_iter().map(|alarm| convert::alarm_type(alarm.kind)).collect()
 }
 
 /// Reads one key.

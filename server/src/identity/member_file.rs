@@ -4,14 +4,14 @@
 //! - The file is written atomically, and before the member contacts a peer.
 
 use std::{
-    fs::{self, File},
-    io::{self, Write},
+    fs, io,
     path::{Path, PathBuf},
 };
 
 use raft::{ClusterId, MemberId};
 use serde::{Deserialize, Serialize};
-use tempfile::NamedTempFile;
+
+use crate::storage::data_dir::write_durably;
 
 /// The file's name in a data directory.
 const FILE: &str = "member.json";
@@ -91,14 +91,7 @@ impl Identity {
 
     /// Writes the file, or replaces it.
     pub(crate) fn save(&self, data_dir: &Path) -> Result<(), IdentityError> {
-        let write = || {
-            let mut file = NamedTempFile::new_in(data_dir)?;
-            serde_json::to_writer_pretty(&mut file, self)?;
-            file.write_all(b"\n")?;
-            file.as_file().sync_all()?;
-            file.persist(data_dir.join(FILE)).map_err(|error| error.error)?;
-            File::open(data_dir)?.sync_all()
-        };
+        let write = || write_durably(data_dir, FILE, (serde_json::to_string_pretty(self)? + "\n").as_bytes());
         write().map_err(|source| IdentityError::Io { path: data_dir.join(FILE), source })
     }
 }

@@ -1,8 +1,7 @@
 //! Creates the data directory of a member that joins a cluster.
 
 use std::{
-    fs::{self, File},
-    io::{self, Write},
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -10,13 +9,15 @@ use bytes::Bytes;
 use ca::{CaError, CaKeys};
 use proto::member as pb;
 use raft::{ClusterId, MemberId};
-use tempfile::NamedTempFile;
 use tracing::warn;
 use zeroize::Zeroizing;
 
 use crate::{
     identity::member_file::{Identity, IdentityError},
-    storage::ca_keys::{member_ca_keys, workload_ca_keys},
+    storage::{
+        ca_keys::{member_ca_keys, workload_ca_keys},
+        data_dir::write_durably,
+    },
 };
 
 /// The file with the nonce of an attempt to join, until the member exists.
@@ -111,18 +112,9 @@ pub fn join_nonce(data_dir: &Path) -> Result<[u8; NONCE_BYTES], JoinError> {
         return Ok(nonce);
     }
     let nonce: [u8; NONCE_BYTES] = rand::random();
-    save_nonce(data_dir, &nonce).map_err(|source| JoinError::Io { path, source })?;
+    // Only the owner may read it: together with the invitation it gives access to the cluster's keys.
+    write_durably(data_dir, NONCE_FILE, &nonce).map_err(|source| JoinError::Io { path, source })?;
     Ok(nonce)
-}
-
-/// Saves the nonce so that only the owner can read it. Together with the invitation it gives access to the cluster's
-/// keys.
-fn save_nonce(data_dir: &Path, nonce: &[u8]) -> io::Result<()> {
-    let mut file = NamedTempFile::new_in(data_dir)?;
-    file.write_all(nonce)?;
-    file.as_file().sync_all()?;
-    file.persist(data_dir.join(NONCE_FILE)).map_err(|error| error.error)?;
-    File::open(data_dir)?.sync_all()
 }
 
 /// Creates the data directory of a member that the cluster has accepted. Saves its keys first and its identity last. An

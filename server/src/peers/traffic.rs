@@ -15,11 +15,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use http_body::{Frame, SizeHint};
+use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use raft::MemberId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tonic::{Status, body::Body};
+use tonic::body::Body;
 
 /// Counters for each member. Member 0 stands for members whose certificates do not name them.
 #[derive(Debug, Default)]
@@ -101,36 +101,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for CountedStream<S> {
     }
 }
 
-/// A body whose bytes are counted.
-struct CountedBody {
-    body: Body,
-    counts: Arc<Counts>,
-    of: fn(&Counts) -> &AtomicU64,
-}
-
 /// Adds the bytes of a body to the counter `of`.
 pub(crate) fn counted(body: Body, counts: Arc<Counts>, of: fn(&Counts) -> &AtomicU64) -> Body {
-    Body::new(CountedBody { body, counts, of })
-}
-
-impl http_body::Body for CountedBody {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        if let Some(Ok(frame)) = &frame {
-            let bytes = frame.data_ref().map_or(0, Bytes::len);
-            (self.of)(&self.counts).fetch_add(bytes as u64, Relaxed);
-        }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
+    Body::new(body.inspect_frame(move |frame| {
+        of(&counts).fetch_add(frame.data_ref().map_or(0, Bytes::len) as u64, Relaxed);
+    }))
 }

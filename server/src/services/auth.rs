@@ -5,13 +5,8 @@
 use std::{ops::RangeInclusive, sync::Arc};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use proto::{
-    authpb,
-    etcdserverpb::{self as pb, auth_server::Auth},
-};
-use store::{
-    Actor, AuthCommand, AuthRejection, Command, CommandResponse, PasswordHash, Permission, PermissionKind, Rejection,
-};
+use proto::etcdserverpb::{self as pb, auth_server::Auth};
+use store::{Actor, AuthCommand, AuthRejection, Command, CommandResponse, PasswordHash, Rejection};
 use tonic::{Request, Response, Status};
 use types::KeyRange;
 use zeroize::Zeroizing;
@@ -19,7 +14,10 @@ use zeroize::Zeroizing;
 use crate::{
     auth::{caller::Caller, passwords::Password},
     core::Core,
-    wire::status::{auth_rejected, refused, unexpected_response, unknown_enum},
+    wire::{
+        convert,
+        status::{auth_rejected, refused, unexpected_response},
+    },
 };
 
 /// How often a login is retried if users or roles change while the password is checked.
@@ -101,7 +99,8 @@ impl Auth for AuthService {
     ) -> RpcResult<pb::AuthRoleGrantPermissionResponse> {
         let caller = Caller::of(&request);
         let request = request.into_inner();
-        let command = AuthCommand::RoleGrantPermission { role: request.name, permission: permission(request.perm)? };
+        let perm = request.perm.ok_or_else(|| auth_rejected(AuthRejection::PermissionNotGiven))?;
+        let command = AuthCommand::RoleGrantPermission { role: request.name, permission: convert::permission(perm)? };
         let header = Some(self.change(command, &caller).await?);
         Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header }))
     }
@@ -189,7 +188,7 @@ impl Auth for AuthService {
         let own = |user: &str| auth.user(user).is_some_and(|user| user.has_role(&name));
         visible(&auth, &caller, own)?;
         let role = auth.role(&name).ok_or_else(|| auth_rejected(AuthRejection::RoleNotFound))?;
-        let perm = role.shown().iter().map(wire_permission).collect();
+        let perm = role.shown().iter().map(convert::wire_permission).collect();
         Ok(Response::new(pb::AuthRoleGetResponse { header: Some(self.header()), perm }))
     }
 
@@ -267,29 +266,6 @@ fn given_hash(hashed: &str) -> Option<PasswordHash> {
     let text = String::from_utf8(STANDARD.decode(hashed).ok()?).ok()?;
     let parts: bcrypt::HashParts = text.parse().ok()?;
     BCRYPT_COSTS.contains(&parts.get_cost()).then(|| PasswordHash::new(text))
-}
-
-fn permission(perm: Option<authpb::Permission>) -> Result<Permission, Status> {
-    use authpb::permission::Type;
-    let perm = perm.ok_or_else(|| auth_rejected(AuthRejection::PermissionNotGiven))?;
-    let kind = match Type::try_from(perm.perm_type) {
-        Ok(Type::Read) => PermissionKind::Read,
-        Ok(Type::Write) => PermissionKind::Write,
-        Ok(Type::Readwrite) => PermissionKind::ReadWrite,
-        Err(_) => return Err(unknown_enum("Permission.permType", perm.perm_type)),
-    };
-    Ok(Permission { kind, keys: KeyRange::from_wire(perm.key, perm.range_end) })
-}
-
-fn wire_permission(permission: &Permission) -> authpb::Permission {
-    use authpb::permission::Type;
-    let (key, range_end) = permission.keys.to_wire();
-    let perm_type = match permission.kind {
-        PermissionKind::Read => Type::Read,
-        PermissionKind::Write => Type::Write,
-        PermissionKind::ReadWrite => Type::Readwrite,
-    };
-    authpb::Permission { perm_type: perm_type.into(), key, range_end }
 }
 
 #[cfg(test)]

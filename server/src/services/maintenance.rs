@@ -3,8 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use proto::etcdserverpb::{
-    self as pb, AlarmType, alarm_request::AlarmAction, downgrade_request::DowngradeAction,
-    maintenance_server::Maintenance,
+    self as pb, alarm_request::AlarmAction, downgrade_request::DowngradeAction, maintenance_server::Maintenance,
 };
 use raft::{ChangeError, MemberId};
 use store::{Alarm, AlarmChange, AlarmKind, AlarmResponse};
@@ -18,6 +17,7 @@ use crate::{
     core::Core,
     snapshot::{self, stream::SnapshotSlots},
     wire::{
+        convert::{alarm_kind, alarm_member, alarm_type},
         status::{
             bad_leader_transferee, broken, downgrades_by_export, invalid_downgrade_version, no_downgrade_in_progress,
             not_changed, not_leader, unknown_enum, unknown_method, wrong_downgrade_version_format,
@@ -175,26 +175,8 @@ impl MaintenanceService {
         revision: Revision,
         alarms: impl IntoIterator<Item = Alarm>,
     ) -> Response<pb::AlarmResponse> {
-        let member = |alarm: Alarm| pb::AlarmMember { member_id: alarm.member, alarm: alarm_type(alarm.kind).into() };
-        let alarms = alarms.into_iter().map(member).collect();
+        let alarms = alarms.into_iter().map(alarm_member).collect();
         Response::new(pb::AlarmResponse { header: Some(self.core.header(revision)), alarms })
-    }
-}
-
-/// `None` means any kind. An unknown number crashes etcd 3.5.30.
-fn alarm_kind(number: i32) -> Result<Option<AlarmKind>, Status> {
-    match AlarmType::try_from(number) {
-        Ok(AlarmType::None) => Ok(None),
-        Ok(AlarmType::Nospace) => Ok(Some(AlarmKind::NoSpace)),
-        Ok(AlarmType::Corrupt) => Ok(Some(AlarmKind::Corrupt)),
-        Err(_) => Err(unknown_enum("AlarmRequest.alarm", number)),
-    }
-}
-
-fn alarm_type(kind: AlarmKind) -> AlarmType {
-    match kind {
-        AlarmKind::NoSpace => AlarmType::Nospace,
-        AlarmKind::Corrupt => AlarmType::Corrupt,
     }
 }
 

@@ -7,11 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use engine::Space;
 use prost::Message;
-use proto::{
-    etcdserverpb::{AlarmMember, AlarmType},
-    mvccpb,
-};
-use store::{Alarm, AlarmKind, Change, KeyValue, KeyWrite, Lease};
+use proto::{etcdserverpb::AlarmMember, mvccpb};
+use store::{Alarm, Change, KeyValue, KeyWrite, Lease};
 use types::{LeaseId, Release, Revision};
 
 use crate::wire::convert;
@@ -172,21 +169,13 @@ pub(crate) fn read_lease(key: &[u8], value: &[u8]) -> Option<Lease> {
 
 /// An alarm as a key of [`ALARM`].
 pub(crate) fn alarm_key(alarm: Alarm) -> Vec<u8> {
-    let kind = match alarm.kind {
-        AlarmKind::NoSpace => AlarmType::Nospace,
-        AlarmKind::Corrupt => AlarmType::Corrupt,
-    };
-    AlarmMember { member_id: alarm.member, alarm: kind.into() }.encode_to_vec()
+    convert::alarm_member(alarm).encode_to_vec()
 }
 
 /// Reads a key of [`ALARM`].
 pub(crate) fn read_alarm(key: &[u8]) -> Option<Alarm> {
     let alarm = AlarmMember::decode(key).ok()?;
-    let kind = match AlarmType::try_from(alarm.alarm) {
-        Ok(AlarmType::Nospace) => AlarmKind::NoSpace,
-        Ok(AlarmType::Corrupt) => AlarmKind::Corrupt,
-        Ok(AlarmType::None) | Err(_) => return None,
-    };
+    let kind = convert::alarm_kind(alarm.alarm).ok().flatten()?;
     Some(Alarm { kind, member: alarm.member_id })
 }
 

@@ -7,12 +7,14 @@ use std::fs::File;
 use bbolt::Writer;
 use prost::Message;
 use proto::authpb;
-use store::{Auth, PasswordHash, Permission, PermissionKind, Role, User};
-use types::KeyRange;
+use store::{Auth, PasswordHash, Role, User};
 
-use crate::snapshot::{
-    SnapshotError,
-    read::{SnapshotFile, invalid_entry},
+use crate::{
+    snapshot::{
+        SnapshotError,
+        read::{SnapshotFile, invalid_entry},
+    },
+    wire::convert,
 };
 
 /// Whether authentication is enabled, and the auth revision.
@@ -94,19 +96,13 @@ fn user(record: &[u8]) -> Option<User> {
 }
 
 fn role_record(role: &Role) -> authpb::Role {
-    let permission = |permission: &Permission| {
-        let (key, range_end) = permission.keys.to_wire();
-        authpb::Permission { perm_type: wire_kind(permission.kind).into(), key, range_end }
-    };
-    authpb::Role { name: role.name.clone().into(), key_permission: role.permissions.iter().map(permission).collect() }
+    let key_permission = role.permissions.iter().map(convert::wire_permission).collect();
+    authpb::Role { name: role.name.clone().into(), key_permission }
 }
 
 fn role(record: &[u8]) -> Option<Role> {
     let record = authpb::Role::decode(record).ok()?;
-    let permission = |permission: authpb::Permission| {
-        let kind = kind(permission.perm_type)?;
-        Some(Permission { kind, keys: KeyRange::from_wire(permission.key, permission.range_end) })
-    };
+    let permission = |permission| convert::permission(permission).ok();
     let mut permissions: Vec<_> = record.key_permission.into_iter().map(permission).collect::<Option<_>>()?;
     permissions.sort_by_key(|permission| permission.keys.to_wire());
     Some(Role { name: name(&record.name)?, permissions })
@@ -114,20 +110,4 @@ fn role(record: &[u8]) -> Option<Role> {
 
 fn name(bytes: &[u8]) -> Option<String> {
     String::from_utf8(bytes.to_vec()).ok().filter(|name| !name.is_empty())
-}
-
-fn wire_kind(kind: PermissionKind) -> authpb::permission::Type {
-    match kind {
-        PermissionKind::Read => authpb::permission::Type::Read,
-        PermissionKind::Write => authpb::permission::Type::Write,
-        PermissionKind::ReadWrite => authpb::permission::Type::Readwrite,
-    }
-}
-
-fn kind(wire: i32) -> Option<PermissionKind> {
-    Some(match authpb::permission::Type::try_from(wire).ok()? {
-        authpb::permission::Type::Read => PermissionKind::Read,
-        authpb::permission::Type::Write => PermissionKind::Write,
-        authpb::permission::Type::Readwrite => PermissionKind::ReadWrite,
-    })
 }

@@ -11,6 +11,7 @@ use raft::RaftError;
 use store::{Failure, StoreError};
 use tokio::sync::watch;
 use tracing::error;
+use types::with_causes;
 
 use crate::error::ServerError;
 
@@ -91,19 +92,6 @@ fn is_corruption(error: &(dyn Error + 'static)) -> bool {
                 || error.source().is_some_and(is_corruption)
         }
     }
-}
-
-/// An error with its causes. A cause is left out if the text contains it already.
-fn with_causes(error: &(dyn Error + 'static)) -> String {
-    let (mut text, mut cause) = (error.to_string(), error.source());
-    while let Some(error) = cause {
-        let what = error.to_string();
-        if !text.contains(&what) {
-            text = format!("{text}: {what}");
-        }
-        cause = error.source();
-    }
-    text
 }
 
 #[cfg(test)]

@@ -3,28 +3,18 @@
 //! - A part is reserved. Without it, a member with a full disk could not even write deletions or the alarm, and would
 //!   have to stop.
 
-use std::{io, path::PathBuf};
+use std::{io, path::Path};
 
 /// Most bytes in reserve.
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
 /// The reserve is at most this part of the disk: a tenth.
 const RESERVE_PART: u64 = 10;
 
-/// The disk of a directory.
-#[derive(Debug)]
-pub(crate) struct Disk(PathBuf);
-
-impl Disk {
-    pub(crate) fn new(dir: PathBuf) -> Self {
-        Self(dir)
-    }
-
-    /// Bytes that may be written before only the reserve is left.
-    pub(crate) fn free_bytes(&self) -> io::Result<u64> {
-        let disk = rustix::fs::statvfs(&self.0)?;
-        let (free, size) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
-        Ok(free.saturating_sub(reserve(size)))
-    }
+/// Bytes that may be written to the disk of `dir` before only the reserve is left.
+pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
+    let disk = rustix::fs::statvfs(dir)?;
+    let (free, size) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
+    Ok(free.saturating_sub(reserve(size)))
 }
 
 fn reserve(size: u64) -> u64 {
@@ -43,7 +33,7 @@ mod tests {
     #[test]
     fn a_missing_directory_is_an_error() {
         let here = tempfile::tempdir().expect("a temporary directory");
-        assert!(Disk::new(here.path().to_owned()).free_bytes().is_ok());
-        assert!(Disk::new(here.path().join("absent")).free_bytes().is_err());
+        assert!(free_bytes(here.path()).is_ok());
+        assert!(free_bytes(&here.path().join("absent")).is_err());
     }
 }

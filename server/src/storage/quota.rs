@@ -20,7 +20,7 @@ use store::{Command, Op, Put, PutValue, Store, Txn, View};
 use tokio::{sync::Notify, time::timeout};
 use tracing::{info, warn};
 
-use crate::storage::free_space::Disk;
+use crate::storage::free_space::free_bytes;
 
 /// The default quota. Source: etcd `DefaultQuotaBytes`.
 const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
@@ -40,7 +40,7 @@ const SWEPT_ROWS_MIN: u64 = 20_000;
 pub(crate) struct SpaceQuota {
     engine_dir: EngineDir,
     /// Empty: the disk has no limit.
-    disks: Vec<Disk>,
+    dirs: Vec<PathBuf>,
     quota_bytes: Option<u64>,
     measured_bytes: AtomicU64,
     /// Free space on the fullest disk at the last measurement.
@@ -63,7 +63,7 @@ impl SpaceQuota {
         };
         let space = Self {
             engine_dir,
-            disks: dirs.into_iter().map(Disk::new).collect(),
+            dirs,
             quota_bytes,
             measured_bytes: AtomicU64::new(0),
             disk_free_bytes: AtomicU64::new(u64::MAX),
@@ -106,9 +106,8 @@ impl SpaceQuota {
     /// Measures the bytes that keys and their history need, and the free space on the disks.
     pub(crate) fn measure(&self) -> Result<u64, EngineError> {
         let bytes = self.engine_dir.engine().live_bytes(Store::SPACES)?;
-        let free = self.disks.iter().map(Disk::free_bytes);
-        let free = free.filter_map(|free_bytes| {
-            free_bytes.inspect_err(|error| warn!(%error, "cannot read the free space of a disk")).ok()
+        let free = self.dirs.iter().filter_map(|dir| {
+            free_bytes(dir).inspect_err(|error| warn!(%error, "cannot read the free space of a disk")).ok()
         });
         self.disk_free_bytes.store(free.min().unwrap_or(u64::MAX), Ordering::Relaxed);
         self.admitted_bytes.store(0, Ordering::Relaxed);

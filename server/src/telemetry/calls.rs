@@ -20,30 +20,10 @@ use std::{
 use http::HeaderMap;
 use parking_lot::Mutex;
 use prost_reflect::DescriptorPool;
-use types::{DurationHistogram, prometheus::Page};
+use types::{DurationHistogram, names::GRPC_CODES, prometheus::Page};
 
 use crate::telemetry::traces::{Span, Traces};
 
-/// The names of gRPC's codes, by number.
-const CODES: [&str; 17] = [
-    "OK",
-    "Canceled",
-    "Unknown",
-    "InvalidArgument",
-    "DeadlineExceeded",
-    "NotFound",
-    "AlreadyExists",
-    "PermissionDenied",
-    "ResourceExhausted",
-    "FailedPrecondition",
-    "Aborted",
-    "OutOfRange",
-    "Unimplemented",
-    "Internal",
-    "Unavailable",
-    "DataLoss",
-    "Unauthenticated",
-];
 const CANCELED: usize = 1;
 const UNKNOWN: usize = 2;
 const STATUS: &str = "grpc-status";
@@ -98,7 +78,7 @@ impl Counters {
         let seconds = timed.then(|| (0..methods).map(|_| DurationHistogram::new(DurationHistogram::REQUEST)).collect());
         Self {
             started: zeros(methods),
-            handled: zeros(methods * CODES.len()),
+            handled: zeros(methods * GRPC_CODES.len()),
             received_bytes: AtomicU64::new(0),
             sent_bytes: AtomicU64::new(0),
             seconds,
@@ -165,8 +145,8 @@ impl Calls {
         }
         let mut handled = page.counter("grpc_server_handled_total", "Completed RPCs, by status.");
         for (at, method) in methods.iter().enumerate() {
-            for (code, name) in CODES.iter().enumerate() {
-                let count = sum(&|counters| &counters.handled[at * CODES.len() + code]);
+            for (code, name) in GRPC_CODES.iter().enumerate() {
+                let count = sum(&|counters| &counters.handled[at * GRPC_CODES.len() + code]);
                 if count > 0 || code == 0 {
                     let [kind, service, method] = labels(method);
                     handled.with(&[("grpc_code", name), method, service, kind], count);
@@ -217,13 +197,13 @@ impl Call {
     pub(crate) fn record_status(&mut self, headers: &HeaderMap) {
         if let Some(status) = headers.get(STATUS) {
             let code = status.to_str().ok().and_then(|text| text.parse().ok());
-            self.handled(code.filter(|code| *code < CODES.len()).unwrap_or(UNKNOWN));
+            self.handled(code.filter(|code| *code < GRPC_CODES.len()).unwrap_or(UNKNOWN));
         }
     }
 
     fn handled(&mut self, code: usize) {
         let Some(method) = self.method.take() else { return };
-        self.counters.handled[method * CODES.len() + code].fetch_add(1, Ordering::Relaxed);
+        self.counters.handled[method * GRPC_CODES.len() + code].fetch_add(1, Ordering::Relaxed);
         if let (Some(seconds), Some(started_at)) = (&self.counters.seconds, self.started_at) {
             seconds[method].record(started_at.elapsed());
         }

@@ -22,7 +22,7 @@ use types::{DurationHistogram, prometheus::Page};
 use crate::peers::traffic::Traffic;
 
 /// Counters of one member.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Metrics {
     /// Duration of writes of applied log entries.
     pub(crate) commits: DurationHistogram,
@@ -38,15 +38,7 @@ pub(crate) struct Metrics {
 
 impl Metrics {
     pub(crate) fn new(traffic: Arc<Traffic>) -> Self {
-        Self {
-            traffic,
-            commits: DurationHistogram::new(DurationHistogram::DISK),
-            installed: DurationHistogram::new(DurationHistogram::DISK),
-            proposals_failed: AtomicU64::default(),
-            proposals_pending: AtomicU64::default(),
-            health: Health::default(),
-            leader_changes: AtomicU64::default(),
-        }
+        Self { traffic, ..Self::default() }
     }
 
     /// Counts changes of the leader.

@@ -6,12 +6,14 @@
 use std::num::NonZeroU64;
 
 use proto::{
+    authpb::{self, permission},
     etcdserverpb::{self as pb, compare, range_request, request_op, response_op},
     mvccpb,
 };
 use store::{
-    Bounds, Compare, CompareResult, CompareTarget, DeleteRange, DeleteRangeResponse, KeyValue, Op, OpResponse, Order,
-    OrderBy, Projection, Put, PutLease, PutResponse, PutValue, Range, RangeResponse, Rejection, Txn, TxnResponse,
+    Alarm, AlarmKind, Bounds, Compare, CompareResult, CompareTarget, DeleteRange, DeleteRangeResponse, KeyValue, Op,
+    OpResponse, Order, OrderBy, Permission, PermissionKind, Projection, Put, PutLease, PutResponse, PutValue, Range,
+    RangeResponse, Rejection, Txn, TxnResponse,
 };
 use tonic::Status;
 use types::{KeyRange, Revision};
@@ -181,4 +183,45 @@ fn op_response(reply: OpResponse) -> pb::ResponseOp {
         }
     };
     pb::ResponseOp { response: Some(response) }
+}
+
+pub(crate) fn alarm_type(kind: AlarmKind) -> pb::AlarmType {
+    match kind {
+        AlarmKind::NoSpace => pb::AlarmType::Nospace,
+        AlarmKind::Corrupt => pb::AlarmType::Corrupt,
+    }
+}
+
+pub(crate) fn alarm_member(alarm: Alarm) -> pb::AlarmMember {
+    pb::AlarmMember { member_id: alarm.member, alarm: alarm_type(alarm.kind).into() }
+}
+
+/// `None` means any kind. An unknown number crashes etcd 3.5.30.
+pub(crate) fn alarm_kind(number: i32) -> Result<Option<AlarmKind>, Status> {
+    match pb::AlarmType::try_from(number) {
+        Ok(pb::AlarmType::None) => Ok(None),
+        Ok(pb::AlarmType::Nospace) => Ok(Some(AlarmKind::NoSpace)),
+        Ok(pb::AlarmType::Corrupt) => Ok(Some(AlarmKind::Corrupt)),
+        Err(_) => Err(unknown_enum("AlarmRequest.alarm", number)),
+    }
+}
+
+pub(crate) fn permission(perm: authpb::Permission) -> Result<Permission, Status> {
+    let kind = match permission::Type::try_from(perm.perm_type) {
+        Ok(permission::Type::Read) => PermissionKind::Read,
+        Ok(permission::Type::Write) => PermissionKind::Write,
+        Ok(permission::Type::Readwrite) => PermissionKind::ReadWrite,
+        Err(_) => return Err(unknown_enum("Permission.permType", perm.perm_type)),
+    };
+    Ok(Permission { kind, keys: KeyRange::from_wire(perm.key, perm.range_end) })
+}
+
+pub(crate) fn wire_permission(permission: &Permission) -> authpb::Permission {
+    let (key, range_end) = permission.keys.to_wire();
+    let perm_type = match permission.kind {
+        PermissionKind::Read => permission::Type::Read,
+        PermissionKind::Write => permission::Type::Write,
+        PermissionKind::ReadWrite => permission::Type::Readwrite,
+    };
+    authpb::Permission { perm_type: perm_type.into(), key, range_end }
 }

@@ -100,13 +100,13 @@ pub(crate) fn broken(error: &engine::EngineError) -> Status {
 pub(crate) fn not_proposed(error: &ProposeError) -> Status {
     match error {
         ProposeError::NoLeader => no_leader(),
-        ProposeError::Busy => Status::resource_exhausted("etcdserver: too many requests"),
+        ProposeError::Busy => too_many_requests(),
         ProposeError::TooLarge { .. } => Status::invalid_argument("etcdserver: request is too large"),
         ProposeError::Expired => timed_out(),
         ProposeError::Unknown => {
             Status::unavailable("etcdserver: request timed out, possibly due to previous leader failure")
         }
-        ProposeError::Stopped => Status::unavailable("etcdserver: server stopped"),
+        ProposeError::Stopped => server_stopped(),
     }
 }
 
@@ -114,9 +114,9 @@ pub(crate) fn not_proposed(error: &ProposeError) -> Status {
 pub(crate) fn not_confirmed(error: &ReadError) -> Status {
     match error {
         ReadError::NoLeader => no_leader(),
-        ReadError::NoQuorum => Status::unavailable("etcdserver: request timed out"),
-        ReadError::Busy => Status::resource_exhausted("etcdserver: too many requests"),
-        ReadError::Stopped => Status::unavailable("etcdserver: server stopped"),
+        ReadError::NoQuorum => timed_out(),
+        ReadError::Busy => too_many_requests(),
+        ReadError::Stopped => server_stopped(),
     }
 }
 
@@ -134,12 +134,14 @@ pub(crate) fn not_changed(error: &ChangeError) -> Status {
         ChangeError::Exists(_) => Status::failed_precondition("etcdserver: member ID already exist"),
         ChangeError::NameTaken { name, by } => name_taken(name, *by),
         ChangeError::NotFound(_) | ChangeError::Removed(_) => member_not_found(),
-        ChangeError::NotLearner(_) => not_a_learner(),
+        ChangeError::NotLearner(_) => Status::failed_precondition("etcdserver: can only promote a learner member"),
         ChangeError::NotVoter(_) => bad_leader_transferee(),
         ChangeError::NotReady { .. } => {
             Status::failed_precondition("etcdserver: can only promote a learner member which is in sync with leader")
         }
-        ChangeError::WouldLoseQuorum => not_enough_started_members(),
+        ChangeError::WouldLoseQuorum => {
+            Status::failed_precondition("etcdserver: re-configuration failed due to not enough started members")
+        }
         ChangeError::Invalid(reason) => Status::invalid_argument(format!("etcdserver: {reason}")),
         ChangeError::Stopped => server_stopped(),
     }
@@ -304,16 +306,6 @@ pub(crate) fn no_leader_key() -> Status {
 /// The URLs of a member are not valid.
 pub(crate) fn bad_member_urls() -> Status {
     Status::invalid_argument("etcdserver: given member URLs are invalid")
-}
-
-/// The change would leave the cluster without a quorum.
-pub(crate) fn not_enough_started_members() -> Status {
-    Status::failed_precondition("etcdserver: re-configuration failed due to not enough started members")
-}
-
-/// The member to promote is a voter already.
-pub(crate) fn not_a_learner() -> Status {
-    Status::failed_precondition("etcdserver: can only promote a learner member")
 }
 
 /// Too many requests are waiting.
