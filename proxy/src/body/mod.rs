@@ -335,14 +335,8 @@ impl Body for Upload {
         if self.base64.is_some() {
             return SizeHint::default();
         }
-        let mut hint = SizeHint::new();
-        let read_ahead = self.read_ahead_bytes() as u64;
         let rest = if self.ended { SizeHint::with_exact(0) } else { self.body.size_hint() };
-        hint.set_lower(rest.lower() + read_ahead);
-        if let Some(upper) = rest.upper() {
-            hint.set_upper(upper + read_ahead);
-        }
-        hint
+        SizeHint::with_exact(self.read_ahead_bytes() as u64) + rest
     }
 }
 

@@ -125,12 +125,7 @@ impl Body for Replay {
             return shared.body.size_hint();
         }
         let buffered: u64 = shared.buffered.iter().skip(self.position).map(|data| data.len() as u64).sum();
-        let mut hint = SizeHint::new();
         let rest = if shared.ended { SizeHint::with_exact(0) } else { shared.body.size_hint() };
-        hint.set_lower(rest.lower() + buffered);
-        if let Some(upper) = rest.upper() {
-            hint.set_upper(upper + buffered);
-        }
-        hint
+        SizeHint::with_exact(buffered) + rest
     }
 }

@@ -412,7 +412,7 @@ impl Identity {
     }
 }
 
-fn has_expired(svid: &Svid) -> bool {
+pub(crate) fn has_expired(svid: &Svid) -> bool {
     svid.validity().not_after <= SystemTime::now()
 }
 

@@ -149,7 +149,7 @@ impl Listeners {
             let removed = is_removed(name, listener.address);
             if removed {
                 tracing::info!(listener = %name, address = %listener.address, "listener closed");
-                listener.close();
+                listener.stop.cancel();
                 self.hot_restart.close(|name| name == hot_restart_name(listener.address));
             }
             !removed
@@ -256,7 +256,9 @@ impl Listeners {
 
     /// Stops accepting. Connections finish their current requests.
     pub(crate) fn close(&mut self) {
-        self.open.drain().filter(|(_, listener)| !listener.outlives_drain).for_each(|(_, listener)| listener.close());
+        for (_, listener) in self.open.drain().filter(|(_, listener)| !listener.outlives_drain) {
+            listener.stop.cancel();
+        }
         self.close_unused();
     }
 
@@ -276,12 +278,6 @@ impl Listeners {
         let mut names: Vec<_> = self.open.iter().map(|(name, listener)| (name.to_string(), listener.address)).collect();
         names.sort();
         names
-    }
-}
-
-impl OpenListener {
-    fn close(&self) {
-        self.stop.cancel();
     }
 }
 

@@ -21,7 +21,7 @@ use tonic::Status;
 
 use super::{caller::Caller, entries::Entry};
 use crate::{
-    identity::{Attestation, BACKOFF, IdentityError, RenewalSchedule, new_key, request},
+    identity::{Attestation, BACKOFF, IdentityError, RenewalSchedule, has_expired, new_key, request},
     servers::Servers,
 };
 
@@ -64,10 +64,6 @@ impl CachedSvid {
             state => state,
         }
     }
-}
-
-fn has_expired(svid: &Svid) -> bool {
-    svid.validity().not_after <= SystemTime::now()
 }
 
 impl SvidCache {

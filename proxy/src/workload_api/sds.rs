@@ -46,13 +46,8 @@ impl SecretDiscovery {
             names: BTreeSet::new(),
             nonce: 0,
         };
-        let responses = stream::unfold(Some(session), |session| async {
-            let mut session = session?;
-            match session.next().await {
-                Ok(Some(response)) => Some((Ok(response), Some(session))),
-                Ok(None) => None,
-                Err(status) => Some((Err(status), None)),
-            }
+        let responses = stream::try_unfold(session, |mut session| async move {
+            Ok(session.next().await?.map(|response| (response, session)))
         });
         Ok(Response::new(Box::pin(responses)))
     }

@@ -41,12 +41,9 @@ impl WorkloadApi {
         write: fn(&CurrentIdentities) -> R,
     ) -> Result<Response<Responses<R>>, Status> {
         let identity_watch = self.identities.subscribe(caller(request)?);
-        let responses = stream::unfold(Some(identity_watch), move |identity_watch| async move {
-            let mut identity_watch = identity_watch?;
-            match identity_watch.next().await {
-                Ok(current) => Some((Ok(write(&current)), Some(identity_watch))),
-                Err(status) => Some((Err(status), None)),
-            }
+        let responses = stream::try_unfold(identity_watch, move |mut identity_watch| async move {
+            let current = identity_watch.next().await?;
+            Ok(Some((write(&current), identity_watch)))
         });
         Ok(Response::new(Box::pin(responses)))
     }
@@ -100,8 +97,7 @@ impl SpiffeWorkloadApi for WorkloadApi {
         let mut keys = self.jwt_svids.keys();
         keys.mark_changed();
         let state = (keys, self.identities.clone(), format!("spiffe://{}", current.roots.trust_domain()));
-        let responses = stream::unfold(Some(state), |state| async {
-            let (mut keys, identities, trust_domain) = state?;
+        let responses = stream::try_unfold(state, |(mut keys, identities, trust_domain)| async move {
             let known = async {
                 loop {
                     keys.changed().await.ok()?;
@@ -110,11 +106,9 @@ impl SpiffeWorkloadApi for WorkloadApi {
                     }
                 }
             };
-            let Some(keys_now) = identities.until_stopping(known).await else {
-                return Some((Err(Status::unavailable(STOPPING)), None));
-            };
+            let keys_now = identities.until_stopping(known).await.ok_or_else(|| Status::unavailable(STOPPING))?;
             let bundles = HashMap::from([(trust_domain.clone(), keys_now.into())]);
-            Some((Ok(JwtBundlesResponse { bundles }), Some((keys, identities, trust_domain))))
+            Ok(Some((JwtBundlesResponse { bundles }, (keys, identities, trust_domain))))
         });
         Ok(Response::new(Box::pin(responses)))
     }
