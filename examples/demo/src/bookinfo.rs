@@ -241,7 +241,7 @@ async fn page_complete(topology: &Topology, client: &Client) -> anyhow::Result<(
     eventually("the page", is_complete).await
 }
 
-async fn get(client: &Client, to: SocketAddr, path: &str) -> Result<HttpResponse, HttpError> {
+pub(crate) async fn get(client: &Client, to: SocketAddr, path: &str) -> Result<HttpResponse, HttpError> {
     let host = to.to_string();
     client.get(Call { to, host: &host, path, headers: HeaderMap::new(), deadline: RESPONSE_DEADLINE }).await
 }

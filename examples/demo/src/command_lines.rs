@@ -1,7 +1,6 @@
 //! The command lines of the demo's processes, and the directory of their files.
 
 use std::{
-    ffi::OsString,
     fs,
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -61,33 +60,12 @@ impl DemoDir {
     }
 }
 
-/// Builds a command line.
-#[derive(Debug, Default)]
-struct Builder(Vec<OsString>);
-
-impl Builder {
-    fn words(words: &[&str]) -> Self {
-        Self(words.iter().map(OsString::from).collect())
-    }
-
-    fn flag(mut self, name: &str, value: impl Into<OsString>) -> Self {
-        self.0.push(format!("--{name}").into());
-        self.0.push(value.into());
-        self
-    }
-
-    fn build(self, name: impl Into<String>) -> CommandLine {
-        CommandLine { name: name.into(), arguments: self.0 }
-    }
-}
-
 /// Creates the trust domain and the administrator's certificate.
 pub(crate) fn bootstrap(dir: &DemoDir, topology: &Topology) -> CommandLine {
-    Builder::words(&["cluster", "bootstrap"])
+    CommandLine::new("cluster-bootstrap", &["cluster", "bootstrap"])
         .flag("data-dir", dir.data())
         .flag("trust-domain", topology.trust_domain())
         .flag("credentials-dir", dir.credentials())
-        .build("cluster-bootstrap")
 }
 
 /// For each proxy, the file of its join token, and the command that prints a token which binds its labels.
@@ -106,37 +84,34 @@ fn labels(pod: &Pod) -> String {
 
 /// The server, a cluster of one member.
 pub(crate) fn server(dir: &DemoDir, topology: &Topology) -> CommandLine {
-    Builder::words(&["server", "--open-dashboard"])
+    CommandLine::new("server", &["server", "--open-dashboard"])
         .flag("data-dir", dir.data())
         .flag("listen-client-urls", format!("http://{}", topology.etcd))
         .flag("advertise-client-urls", format!("http://{}", topology.etcd))
         .flag("listen-mesh-addr", topology.mesh.to_string())
-        .build("server")
 }
 
 /// A command of the administrator, such as `identity rotate`.
 pub(crate) fn administration(dir: &DemoDir, topology: &Topology, words: &[&str]) -> CommandLine {
-    Builder::words(words)
+    CommandLine::new(words.iter().take(2).copied().collect::<Vec<_>>().join(" "), words)
         .flag("credentials", dir.credentials())
         .flag("server", topology.mesh.to_string())
-        .build(words.iter().take(2).copied().collect::<Vec<_>>().join(" "))
 }
 
 /// The app of a workload.
 pub(crate) fn app(topology: &Topology, pod: &Pod) -> CommandLine {
     let name = pod.workload.name();
-    Builder::words(&["demo", "app", pod.workload.app.name()])
+    CommandLine::new(format!("{name}-app"), &["demo", "app", pod.workload.app.name()])
         .flag("version", pod.workload.version.name())
         .flag("pod", pod.workload.name_in(topology.cluster))
         .flag("listen", pod.app.to_string())
         .flag("outbound", pod.outbound.to_string())
-        .build(format!("{name}-app"))
 }
 
 /// The sidecar of a workload.
 pub(crate) fn sidecar(dir: &DemoDir, topology: &Topology, pod: &Pod) -> CommandLine {
     let name = pod.workload.name();
-    proxy(dir, topology, "sidecar", &name)
+    proxy(CommandLine::new(format!("{name}-sidecar"), &["proxy", "sidecar"]), dir, topology, &name)
         .flag("token-file", dir.token(&name))
         .flag("service-account", pod.workload.service_account())
         .flag("labels", labels(pod))
@@ -144,18 +119,16 @@ pub(crate) fn sidecar(dir: &DemoDir, topology: &Topology, pod: &Pod) -> CommandL
         .flag("inbound", format!("http={}:{}", pod.inbound, pod.app.port()))
         .flag("http-outbound", pod.outbound.port().to_string())
         .flag("admin", pod.admin.to_string())
-        .build(format!("{name}-sidecar"))
 }
 
 /// The gateway.
 pub(crate) fn gateway(dir: &DemoDir, topology: &Topology) -> CommandLine {
-    proxy(dir, topology, "gateway", GATEWAY)
+    proxy(CommandLine::new("gateway", &["proxy", "gateway"]), dir, topology, GATEWAY)
         .flag("token-file", dir.token(GATEWAY))
         .flag("service-account", GATEWAY)
         .flag("labels", GATEWAY_LABELS)
         .flag("address", topology.page.ip().to_string())
         .flag("admin", topology.gateway_admin.to_string())
-        .build("gateway")
 }
 
 /// The gateway for the callers of the other cluster.
@@ -165,15 +138,15 @@ pub(crate) fn east_west_gateway(
     token: &Path,
     [listen, admin]: [SocketAddr; 2],
 ) -> CommandLine {
-    proxy(dir, topology, "gateway", "east-west")
+    proxy(CommandLine::new("east-west-gateway", &["proxy", "gateway"]), dir, topology, "east-west")
         .flag("east-west", listen.to_string())
         .flag("token-file", token)
         .flag("admin", admin.to_string())
-        .build("east-west-gateway")
 }
 
-fn proxy(dir: &DemoDir, topology: &Topology, mode: &str, name: &str) -> Builder {
-    Builder::words(&["proxy", mode])
+/// Adds the flags that all proxies have.
+fn proxy(command: CommandLine, dir: &DemoDir, topology: &Topology, name: &str) -> CommandLine {
+    command
         .flag("server", topology.mesh.to_string())
         .flag("trust-bundle", dir.credentials().join("ca.crt"))
         .flag("name", name)

@@ -175,28 +175,20 @@ fn print_suggestions(bookinfo: &Bookinfo, terminal: Terminal) {
     let dir = &bookinfo.dir;
     let flags = format!("--credentials {} --server {}", dir.credentials().display(), topology.mesh);
     let routes = dir.examples().join("routes");
+    let apply = |file: &str| format!("meshstore mesh apply -f {}/{file} {flags}", routes.display());
     terminal.heading(&page_url(bookinfo));
     terminal.line("  Reload the page: the reviews have no stars (v1), black stars (v2) or red stars (v3).");
     terminal.heading("Try");
     for (what, command) in [
         ("watch the service graph while you reload the page", format!("meshstore mesh graph --watch {flags}")),
-        ("route all requests to v1", format!("meshstore mesh apply -f {}/all-v1.yaml {flags}", routes.display())),
-        (
-            "route 10 % of the reviews to v3",
-            format!("meshstore mesh apply -f {}/reviews-90-10.yaml {flags}", routes.display()),
-        ),
-        (
-            "route user jason to v2: sign in as jason",
-            format!("meshstore mesh apply -f {}/reviews-jason-v2.yaml {flags}", routes.display()),
-        ),
+        ("route all requests to v1", apply("all-v1.yaml")),
+        ("route 10 % of the reviews to v3", apply("reviews-90-10.yaml")),
+        ("route user jason to v2: sign in as jason", apply("reviews-jason-v2.yaml")),
         (
             "inject a fault into ratings for jason, who is one visitor in three, and find out why in the dashboard",
-            format!("meshstore mesh apply -f {}/ratings-abort.yaml {flags}", routes.display()),
+            apply("ratings-abort.yaml"),
         ),
-        (
-            "delay the ratings for jason by two seconds",
-            format!("meshstore mesh apply -f {}/ratings-delay.yaml {flags}", routes.display()),
-        ),
+        ("delay the ratings for jason by two seconds", apply("ratings-delay.yaml")),
         (
             "list the keys of the mesh in the store",
             format!("etcdctl --endpoints {} get --prefix --keys-only /mesh/", topology.etcd),

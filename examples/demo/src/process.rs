@@ -30,10 +30,19 @@ pub(crate) struct CommandLine {
     /// The name in messages, and of the log file.
     pub(crate) name: String,
     /// Arguments after the program's name.
-    pub(crate) arguments: Vec<OsString>,
+    arguments: Vec<OsString>,
 }
 
 impl CommandLine {
+    pub(crate) fn new(name: impl Into<String>, words: &[&str]) -> Self {
+        Self { name: name.into(), arguments: words.iter().map(OsString::from).collect() }
+    }
+
+    pub(crate) fn flag(mut self, name: &str, value: impl Into<OsString>) -> Self {
+        self.arguments.extend([format!("--{name}").into(), value.into()]);
+        self
+    }
+
     fn command(&self) -> anyhow::Result<Command> {
         let mut command = Command::new(std::env::current_exe().context("cannot find the path of this binary")?);
         command.args(&self.arguments);

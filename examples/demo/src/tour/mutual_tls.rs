@@ -1,9 +1,9 @@
 //! Checks mutual TLS: the identities of all callers, and that plain text is rejected.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr};
 
 use anyhow::{Context, ensure};
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 
 use super::{
     metrics::{self, Sample},
@@ -11,12 +11,11 @@ use super::{
 };
 use crate::{
     apps::App,
-    bookinfo::Bookinfo,
-    http::{Call, Client, HttpError},
+    bookinfo::{Bookinfo, get},
+    http::{Client, HttpError},
     topology::{GATEWAY, Pod, spiffe_id},
 };
 
-const DEADLINE: Duration = Duration::from_secs(5);
 const REQUESTS: &str = "istio_requests_total";
 
 /// Checks that every sidecar was only called by mutual TLS, and by the expected identity.
@@ -94,9 +93,8 @@ impl std::fmt::Display for Hop {
 
 /// The requests that a sidecar received, by caller. `admin`: its admin port.
 async fn received(client: &Client, admin: SocketAddr) -> anyhow::Result<Vec<(Hop, f64)>> {
-    let host = admin.to_string();
-    let call = Call { to: admin, host: &host, path: "/metrics", headers: HeaderMap::new(), deadline: DEADLINE };
-    let response = client.get(call).await.with_context(|| format!("cannot read the metrics of {admin}"))?;
+    let response =
+        get(client, admin, "/metrics").await.with_context(|| format!("cannot read the metrics of {admin}"))?;
     ensure!(response.status == StatusCode::OK, "{admin}/metrics has status {}", response.status);
     let samples = metrics::samples(&response.text(), REQUESTS);
     let received = samples.iter().filter(|sample| sample.label("reporter") == "destination" && sample.value > 0.0);
@@ -108,10 +106,7 @@ pub(super) async fn plain_text_rejected(bookinfo: &Bookinfo) -> anyhow::Result<R
     let client = Client::new();
     let mut accepted = Vec::new();
     for pod in &bookinfo.topology.pods {
-        let host = pod.inbound.to_string();
-        let call =
-            Call { to: pod.inbound, host: &host, path: "/health", headers: HeaderMap::new(), deadline: DEADLINE };
-        let outcome = match client.get(call).await {
+        let outcome = match get(&client, pod.inbound, "/health").await {
             Err(HttpError::Connection(_)) => continue,
             Err(error) => error.to_string(),
             Ok(response) => format!("responded {}", response.status),

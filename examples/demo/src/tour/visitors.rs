@@ -59,14 +59,12 @@ impl Visits {
                 self.times.push(time);
                 *self.seen.entry((visit.reviews, visit.stars)).or_default() += 1;
             }
-            Err(failure) => self.fail(failure),
-        }
-    }
-
-    fn fail(&mut self, failure: String) {
-        self.failed += 1;
-        if self.failures.len() < FAILURES_SHOWN && !self.failures.contains(&failure) {
-            self.failures.push(failure);
+            Err(failure) => {
+                self.failed += 1;
+                if self.failures.len() < FAILURES_SHOWN && !self.failures.contains(&failure) {
+                    self.failures.push(failure);
+                }
+            }
         }
     }
 
