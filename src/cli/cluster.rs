@@ -14,13 +14,7 @@ pub(crate) use invite::JoinCommand;
 
 use client::{Client, MemberInfo, Probed};
 
-use super::{
-    bootstrap,
-    connection::ConnectionFlags,
-    etcd::Context,
-    failure::{Exit, Failure},
-    token,
-};
+use super::{bootstrap, connection::ConnectionFlags, etcd::Context, failure::Failure, token};
 use std::{
     io::{self, Write},
     time::Instant,
@@ -116,7 +110,7 @@ async fn transfer(context: &Context, name: &str) -> Result<(), Failure> {
     let leader = client.status().await?.leader;
     let urls = members.iter().find(|member| member.id == leader).map(|member| member.client_urls.clone());
     let urls = urls.filter(|urls| !urls.is_empty()).ok_or_else(|| {
-        Failure::new(Exit::Error, "the cluster has no leader").hint("run 'meshstore cluster members' to see why")
+        Failure::error("the cluster has no leader").hint("run 'meshstore cluster members' to see why")
     })?;
     context.connection.client_of(urls)?.move_leader(member.id).await?;
     print_result(member, "is the leader now")

@@ -253,7 +253,7 @@ impl Connection {
             keepalive_interval: self.keepalive_time,
             keepalive_timeout: self.keepalive_timeout,
         };
-        Client::connect(&config).map_err(|error| Failure::bad_args(error.to_string()))
+        Client::connect(&config).map_err(Failure::bad_args)
     }
 
     /// The failure for an unusable certificate file. It names the file's flag.

@@ -9,7 +9,7 @@ use client::mesh::{SignInRequest, SignInResponse};
 
 use super::{
     duration,
-    failure::{Exit, Failure},
+    failure::Failure,
     mesh::{AdminFlags, failed},
 };
 use crate::browser;
@@ -47,7 +47,7 @@ impl DashboardArgs {
             return Ok(writeln!(io::stdout(), "{}", response.token)?);
         }
         let link = link(&response).ok_or_else(|| {
-            let failure = Failure::new(Exit::Error, "the server does not say where its client port is");
+            let failure = Failure::error("the server does not say where its client port is");
             failure.hint("start it with --advertise-client-urls")
         })?;
         writeln!(io::stdout(), "{link}")?;

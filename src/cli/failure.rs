@@ -1,7 +1,7 @@
 //! How a command fails: the error, a hint what to do, and etcdctl's exit code.
 
 use client::ClientError;
-use std::{fmt, io};
+use std::{fmt, io, path::Path};
 
 /// etcdctl's exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,8 +57,12 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    pub(crate) fn new(exit: Exit, text: impl Into<String>) -> Self {
-        Self { exit, text: text.into(), hint: None }
+    pub(crate) fn new(exit: Exit, text: impl fmt::Display) -> Self {
+        Self { exit, text: text.to_string(), hint: None }
+    }
+
+    pub(crate) fn error(text: impl fmt::Display) -> Self {
+        Self::new(Exit::Error, text)
     }
 
     /// A failure with a hint if its text has a known cause.
@@ -74,7 +78,7 @@ impl Failure {
         Self::new(exit, "")
     }
 
-    pub(crate) fn bad_args(text: impl Into<String>) -> Self {
+    pub(crate) fn bad_args(text: impl fmt::Display) -> Self {
         Self::new(Exit::BadArgs, text)
     }
 
@@ -86,22 +90,8 @@ impl Failure {
 /// The failure for an error of the library crates, with all its causes.
 impl From<anyhow::Error> for Failure {
     fn from(error: anyhow::Error) -> Self {
-        Self::from_text(chain(error.as_ref()))
+        Self::from_text(types::with_causes(error.as_ref()))
     }
-}
-
-/// An error and its causes, without those that its text repeats.
-pub(crate) fn chain(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let message = error.to_string();
-        if !text.contains(&message) {
-            text = format!("{text}: {message}");
-        }
-        cause = error.source();
-    }
-    text
 }
 
 impl fmt::Display for Failure {
@@ -162,23 +152,17 @@ impl From<io::Error> for Failure {
     }
 }
 
+pub(crate) fn unreadable(flag: &str, path: &Path, error: &io::Error) -> Failure {
+    Failure::new(Exit::Io, format!("{flag}: cannot read {}: {error}", path.display()))
+}
+
+pub(crate) fn unwritable(path: &Path, error: &io::Error) -> Failure {
+    Failure::new(Exit::Io, format!("cannot write {}: {error}", path.display()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_repeated_cause_is_printed_once() {
-        #[derive(Debug, thiserror::Error)]
-        #[error("{text}")]
-        struct Link {
-            text: &'static str,
-            source: Option<Box<Link>>,
-        }
-        let link = |text, source: Option<Link>| Link { text, source: source.map(Box::new) };
-        let inner = link("cannot read a: no such file", Some(link("no such file", None)));
-        assert_eq!(chain(&inner), "cannot read a: no such file");
-        assert_eq!(chain(&link("no mesh", Some(inner))), "no mesh: cannot read a: no such file");
-    }
 
     #[test]
     fn a_locked_data_directory_has_a_hint() {

@@ -18,11 +18,9 @@ use tls::Credentials;
 use types::{HOSTS_NAMESPACE, Namespace, ServiceAccount};
 
 use super::{
-    cluster::credential::unwritable,
     duration, expiry,
-    failure::{Exit, Failure},
+    failure::{Failure, unreadable, unwritable},
     mesh::{AdminFlags, apply_one, failed},
-    proxy::unreadable,
     token::label,
 };
 
@@ -288,11 +286,12 @@ fn identity_failure(error: IdentityError) -> Failure {
             Failure::bad_args(text).hint("delete it, or give another --host-dir")
         }
         IdentityError::Rejected(status) if status.code() == tonic::Code::Unauthenticated => {
-            Failure::new(Exit::Error, "the invitation was used, has expired or was revoked").hint(INVITE_HINT)
+            Failure::error("the invitation was used, has expired or was revoked").hint(INVITE_HINT)
         }
-        IdentityError::HostExpired => Failure::new(Exit::Error, error.to_string()).hint(INVITE_HINT),
-        IdentityError::Connect(_) => Failure::new(Exit::Error, error.to_string())
-            .hint("the server's --listen-mesh-addr has to be an address that this host reaches"),
-        other => Failure::new(Exit::Error, other.to_string()),
+        IdentityError::HostExpired => Failure::error(error).hint(INVITE_HINT),
+        IdentityError::Connect(_) => {
+            Failure::error(error).hint("the server's --listen-mesh-addr has to be an address that this host reaches")
+        }
+        other => Failure::error(other),
     }
 }

@@ -21,14 +21,13 @@ use self::outcome::ChangeResult;
 use super::{
     cluster::credential,
     document::Output,
-    failure::{Exit, Failure},
+    failure::Failure,
     server_flag::{self, ServerFlag, of_variable},
 };
 use client::{
     Client, ClientError, Code, Config,
     mesh::{
-        ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, GetRequest, GetResponse, Problem, Resource,
-        ResourceName, Source,
+        ApplyRequest, DeleteRequest, DeleteResponse, GetRequest, GetResponse, Problem, Resource, ResourceName, Source,
     },
 };
 use proxy::ServerAddress;
@@ -160,7 +159,7 @@ impl AdminFlags {
         let endpoints = self.servers()?.iter().map(ToString::to_string).collect();
         let mut config = Config { endpoints, tls: Some(tls), ..Config::default() };
         config.request_timeout += self.extra_time;
-        Client::connect(&config).map_err(|error| Failure::bad_args(error.to_string()))
+        Client::connect(&config).map_err(Failure::bad_args)
     }
 
     /// The file with the mesh's root certificates.
@@ -333,7 +332,7 @@ pub(crate) async fn apply_one(client: &Client, name: &str, resource: &serde_json
     let sources = vec![Source { name: name.to_owned(), text: resource.to_string() }];
     let applied = client.mesh_apply(ApplyRequest { sources, ..ApplyRequest::default() }).await.map_err(failed)?;
     let Some(problem) = applied.problems.into_iter().next() else { return Ok(()) };
-    Err(Failure::new(Exit::Error, format!("cannot create {name}: {}", problem.message)).hint(problem.suggestion))
+    Err(Failure::error(format!("cannot create {name}: {}", problem.message)).hint(problem.suggestion))
 }
 
 /// Adds the hints of the mesh port to an error.
@@ -342,7 +341,7 @@ pub(crate) fn failed(error: ClientError) -> Failure {
         ClientError::Unavailable { .. } => "is the server running? use --server for another address",
         ClientError::Uncertain { .. } => "run the same command again: it is safe to repeat",
         ClientError::Refused { code: Code::OutOfRange, text } if text.contains("message length too large") => {
-            let failure = Failure::new(Exit::Error, "the files are larger than the server accepts in one call");
+            let failure = Failure::error("the files are larger than the server accepts in one call");
             return failure.hint("send them in several calls, or raise the server's --limit apply-bytes-max");
         }
         ClientError::Denied { .. } => {
@@ -350,7 +349,7 @@ pub(crate) fn failed(error: ClientError) -> Failure {
         }
         _ => return error.into(),
     };
-    Failure::new(Exit::Error, error.to_string()).hint(hint)
+    Failure::error(error).hint(hint)
 }
 
 impl ApplyArgs {
@@ -362,13 +361,9 @@ impl ApplyArgs {
         sources.extend(deletions);
         let client = self.admin.with_timeout_for(&sources).client().await?;
         let request = ApplyRequest { sources, dry_run: self.dry_run, default_namespace, strict: self.strict };
-        let response = client.mesh_apply(request).await.map_err(failed)?;
-        let ApplyResponse { changes, problems, mut warnings, revision } = response;
-        warnings.extend(rejections::of(&client, &changes, revision).await);
-        let verb = ["apply", "applied"];
-        let outcome =
-            ChangeResult { verb, changes, problems, warnings, revision, dry_run: self.dry_run, may_be_empty: false };
-        outcome.print(self.output)
+        let mut response = client.mesh_apply(request).await.map_err(failed)?;
+        response.warnings.extend(rejections::of(&client, &response.changes, response.revision).await);
+        ChangeResult::of_apply(response, self.dry_run).print(self.output)
     }
 }
 
@@ -430,7 +425,7 @@ impl GetArgs {
         print_warnings(&response.unreadable)?;
         if response.resources.is_empty() {
             if one {
-                let failure = Failure::new(Exit::Error, format!("{name} not found{scope}"));
+                let failure = Failure::error(format!("{name} not found{scope}"));
                 return Err(failure.hint("run 'meshstore mesh get all -A' for all resources"));
             }
             writeln!(io::stderr(), "No resources found{scope}")?;
@@ -459,17 +454,7 @@ async fn overview(client: &Client) -> Result<GetResponse, Failure> {
 pub(super) async fn apply_and_print(client: &Client, resource: &serde_json::Value) -> Result<(), Failure> {
     let sources = vec![Source { name: String::new(), text: resource.to_string() }];
     let response = client.mesh_apply(ApplyRequest { sources, ..ApplyRequest::default() }).await.map_err(failed)?;
-    let ApplyResponse { changes, problems, warnings, revision } = response;
-    ChangeResult {
-        verb: ["apply", "applied"],
-        changes,
-        problems,
-        warnings,
-        revision,
-        dry_run: false,
-        may_be_empty: false,
-    }
-    .print(Output::Table)
+    ChangeResult::of_apply(response, false).print(Output::Table)
 }
 
 /// Deletes a resource for another command, and prints the result.

@@ -41,13 +41,8 @@ pub(crate) async fn prompt_new(user: &str) -> Result<Password, Failure> {
     if password == again { Ok(password) } else { Err(Failure::bad_args("given passwords are different")) }
 }
 
-/// Reads a password from standard input, without a prompt.
-pub(crate) async fn piped() -> Result<Password, Failure> {
-    line().await
-}
-
-/// Reads a line, or fails at Ctrl-C. The reading thread exits with its line or with the process.
-async fn line() -> Result<Password, Failure> {
+/// Reads a line without a prompt, or fails at Ctrl-C. The reading thread exits with its line or with the process.
+pub(crate) async fn line() -> Result<Password, Failure> {
     let (sender, read) = oneshot::channel();
     std::thread::spawn(move || {
         let mut line = String::new();

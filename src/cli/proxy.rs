@@ -2,7 +2,7 @@
 
 use super::{
     duration,
-    failure::{Exit, Failure, chain},
+    failure::{Failure, unreadable},
     host::{self, HostDir, JoinedHost},
     limits::change_limits,
     logging::Logging,
@@ -236,38 +236,33 @@ async fn serve(
     });
     tokio::select! {
         result = proxy::run(config, stop.clone()) => result.map_err(failed),
-        Some(Err(error)) = when_ready => Err(Failure::new(Exit::Error, format!("cannot capture connections: {error}"))),
+        Some(Err(error)) = when_ready => Err(Failure::error(format!("cannot capture connections: {error}"))),
     }
 }
 
 impl SidecarArgs {
     async fn run(self) -> Result<(), Failure> {
-        let Self {
-            proxy,
-            capture,
-            capture_user,
-            publish_loopback,
-            inbound,
+        let (join_config, host, upgrades) = self.proxy.start().await?;
+        let config = self.proxy.resolve(join_config)?;
+        let health = self.health.unwrap_or_else(|| config.health.clone());
+        let mut config = Config {
+            inbound: self.inbound,
             health,
-            http_outbound,
-            tcp_outbound,
-            outbound_user,
-        } = self;
-        let (join_config, host, upgrades) = proxy.start().await?;
-        let config = proxy.resolve(join_config)?;
-        let health = health.unwrap_or_else(|| config.health.clone());
-        let mut config =
-            Config { inbound, health, http_outbound, tcp_outbound, outbound_users: outbound_user, ..config };
-        if capture.is_empty() && capture_user.is_none() {
+            http_outbound: self.http_outbound,
+            tcp_outbound: self.tcp_outbound,
+            outbound_users: self.outbound_user,
+            ..config
+        };
+        if self.capture.is_empty() && self.capture_user.is_none() {
             return serve_until_stopped(config, None, host, upgrades).await;
         }
         request_service(&mut config.labels);
         let guard = Guard::of(&config.namespace, &config.name)?;
         let release = format!("meshstore proxy release {} --namespace {}", config.name, config.namespace);
         let replaced = config.hot_restart.replaced.clone();
-        let route = capture::host_route(config.address.into_iter().chain(host_address::find()), publish_loopback);
+        let route = capture::host_route(config.address.into_iter().chain(host_address::find()), self.publish_loopback);
         let served = async {
-            let rules = Rules::prepare(&mut config, &capture, capture_user.as_deref(), route)?;
+            let rules = Rules::prepare(&mut config, &self.capture, self.capture_user.as_deref(), route)?;
             serve_until_stopped(config, Some(rules), host, upgrades).await
         };
         match Box::pin(served).await {
@@ -305,8 +300,8 @@ pub(super) fn token_config(roots: &Path, token: Option<&Path>) -> Result<Config,
 /// The failure of a proxy, with the flag that helps.
 fn failed(error: proxy::ProxyError) -> Failure {
     match error {
-        proxy::ProxyError::Admin { .. } => Failure::new(Exit::Error, error.to_string()).hint("give another --admin"),
-        other => Failure::new(Exit::Error, chain(&other)),
+        proxy::ProxyError::Admin { .. } => Failure::error(error).hint("give another --admin"),
+        other => Failure::error(types::with_causes(&other)),
     }
 }
 
@@ -362,10 +357,6 @@ impl ProxyArgs {
 
 fn access_log(path: PathBuf) -> AccessLogTarget {
     if path.as_os_str() == "-" { AccessLogTarget::Stdout } else { AccessLogTarget::File(path) }
-}
-
-pub(super) fn unreadable(flag: &str, path: &Path, error: &std::io::Error) -> Failure {
-    Failure::new(Exit::Io, format!("{flag}: cannot read {}: {error}", path.display()))
 }
 
 /// `ACCOUNT-HOST`, or `HOST` for the account `default`, as a DNS label.

@@ -5,7 +5,7 @@ mod service;
 
 use self::service::{Port, default_ports, service_ports};
 use super::{
-    failure::{Exit, Failure, chain},
+    failure::{Exit, Failure},
     host::{self, HostDir, JoinedHost},
     limits::change_limits,
     logging::Logging,
@@ -199,7 +199,7 @@ impl Args {
         let start_timeout = Some(self.start_timeout).filter(|limit| !limit.is_zero());
         let launch = Launch { command: &self.command, variables: &variables, start_timeout };
         let status = Box::pin(host::renewing(host, capture::run(config, launch, network))).await;
-        match status.map_err(|error| Failure::new(Exit::Error, chain(error.as_ref())))? {
+        match status.map_err(|error| Failure::error(types::with_causes(error.as_ref())))? {
             Some(status) if status.success() => Ok(()),
             // As in a shell.
             Some(status) => {
@@ -217,8 +217,7 @@ impl Args {
         let candidates = preferred.filter(|port| range.contains(port)).into_iter().chain(range.clone());
         ReservedPort::first_free(bind, candidates).map_err(|error| {
             let message = format!("no port from {} to {} is free: {error}", range.start(), range.end());
-            Failure::new(Exit::Error, message)
-                .hint("give --proxy-ports one port for each --port of each program on this host")
+            Failure::error(message).hint("give --proxy-ports one port for each --port of each program on this host")
         })
     }
 
@@ -311,9 +310,8 @@ impl Args {
         match NetworkNamespace::open(&settings).await {
             Ok(mut network) => {
                 for port in &self.udp_ports {
-                    let failed = |error| {
-                        Failure::new(Exit::Error, format!("--udp-port {port}: cannot open it on this host: {error}"))
-                    };
+                    let failed =
+                        |error| Failure::error(format!("--udp-port {port}: cannot open it on this host: {error}"));
                     network.publish_udp(*port).await.map_err(failed)?;
                 }
                 Ok(Some(network))
@@ -328,8 +326,7 @@ impl Args {
                 Ok(None)
             }
             Err(error) => {
-                let failure =
-                    Failure::new(Exit::Error, format!("the program cannot have a network namespace: {error:#}"));
+                let failure = Failure::error(format!("the program cannot have a network namespace: {error:#}"));
                 Err(failure.hint("or give --capture proxy-variables"))
             }
         }

@@ -37,14 +37,7 @@ use tls::CredentialsError;
 use traces::TraceFlags;
 use tracing::warn;
 
-use super::{
-    empty_values,
-    failure::{Failure, chain},
-    file_flags::FileFlags,
-    limits::change_limits,
-    logging::Logging,
-    signals,
-};
+use super::{empty_values, failure::Failure, file_flags::FileFlags, limits::change_limits, logging::Logging, signals};
 use crate::{
     allocator,
     bootstrap::{MtlsMode, warn_of_unused_mtls_flag},
@@ -157,7 +150,7 @@ impl Args {
         }
         let file_flags = file_flags(&settings);
         let failed = |error: anyhow::Error| {
-            let text = file_flags.add_flag(file_of(&error), chain(error.as_ref()));
+            let text = file_flags.add_flag(file_of(&error), types::with_causes(error.as_ref()));
             Failure::from_text(text)
         };
         signals::until_stopped(|stop| async { running::run(settings, stop).await.map_err(failed) }).await

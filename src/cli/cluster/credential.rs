@@ -20,7 +20,7 @@ use tls::{Credentials, Svid};
 use types::UserRole;
 
 use crate::cli::{
-    failure::{Exit, Failure},
+    failure::{Failure, unwritable},
     mesh::{AdminFlags, apply_one},
 };
 
@@ -167,11 +167,10 @@ pub(crate) async fn renew(client: &Client, current: &Svid, directory: &Path) -> 
     let pair = KeyPair::from_pem(&key).map_err(unusable_key)?;
     let chain = client.renew_credential(&request(&pair)?).await?;
     let (chain_pem, roots) = split(&chain)?;
-    let renewed =
-        Svid::from_pem(chain_pem.as_bytes(), key.as_bytes()).map_err(|error| Failure::bad_args(error.to_string()))?;
+    let renewed = Svid::from_pem(chain_pem.as_bytes(), key.as_bytes()).map_err(Failure::bad_args)?;
     // A server of the previous release issues certificates for a day only.
     if renewed.validity().not_after < current.validity().not_after {
-        return Err(Failure::new(Exit::Error, "this server cannot renew it: all members must run this release"));
+        return Err(Failure::error("this server cannot renew it: all members must run this release"));
     }
     // The roots first: they include the earlier ones.
     tls::write_public(&roots_file, roots.as_bytes()).map_err(|error| unwritable(&roots_file, &error))?;
@@ -188,15 +187,11 @@ pub(crate) fn request(key: &KeyPair) -> Result<String, Failure> {
 pub(crate) fn split(chain: &[String]) -> Result<(String, &str), Failure> {
     match chain {
         [presented @ .., root] if !presented.is_empty() => Ok((presented.concat(), root)),
-        _ => Err(Failure::new(Exit::Error, "the server sent no certificate")),
+        _ => Err(Failure::error("the server sent no certificate")),
     }
-}
-
-pub(crate) fn unwritable(path: &Path, error: &io::Error) -> Failure {
-    Failure::new(Exit::Io, format!("cannot write {}: {error}", path.display()))
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
 pub(crate) fn unusable_key(error: rcgen::Error) -> Failure {
-    Failure::new(Exit::Error, format!("cannot use the private key: {error}"))
+    Failure::error(format!("cannot use the private key: {error}"))
 }

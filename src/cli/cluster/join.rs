@@ -11,11 +11,7 @@ use tls::CaCertHash;
 use types::{Namespace, ServiceAccount};
 
 use super::member_name;
-use crate::cli::{
-    failure::{Exit, Failure},
-    logging::Logging,
-    password::Secret,
-};
+use crate::cli::{failure::Failure, logging::Logging, password::Secret};
 
 /// The default peer port.
 const PEER_PORT: u16 = 2380;
@@ -94,7 +90,7 @@ impl JoinArgs {
     fn client(&self) -> Result<Client, Failure> {
         let tls = tls::pinned_client_config(self.ca_cert_hash, Namespace::system(), ServiceAccount::server(), tls::H2);
         let config = Config { endpoints: vec![self.endpoint.clone()], tls: Some(tls), ..Config::default() };
-        Client::connect(&config).map_err(|error| Failure::bad_args(error.to_string()))
+        Client::connect(&config).map_err(Failure::bad_args)
     }
 
     /// The URL with this host's address on the route to the cluster.
@@ -121,7 +117,7 @@ fn join_failed(error: ClientError) -> Failure {
         ClientError::Uncertain { .. } => "run the same command again, with the same --data-dir",
         _ => return Failure { hint: None, ..error.into() },
     };
-    Failure::new(Exit::Error, error.to_string()).hint(hint)
+    Failure::error(error).hint(hint)
 }
 
 #[cfg(test)]

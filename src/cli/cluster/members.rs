@@ -13,12 +13,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::{display_name, render};
-use crate::cli::{
-    document::Output,
-    etcd::Context,
-    failure::{Exit, Failure},
-    output::Format,
-};
+use crate::cli::{document::Output, etcd::Context, failure::Failure, output::Format};
 
 /// Timeout for a list that a quorum confirms. It is long enough for several elections.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
@@ -131,7 +126,7 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
     if cluster.has_quorum() && cluster.leader().is_some() {
         return Ok(());
     }
-    let failure = Failure::new(Exit::Error, "the cluster has no quorum, and cannot write");
+    let failure = Failure::error("the cluster has no quorum, and cannot write");
     Err(failure.hint(
         "start the members that are down; if they are lost permanently, see docs/operations/disaster-recovery.md",
     ))

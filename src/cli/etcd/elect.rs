@@ -2,7 +2,7 @@
 
 use super::{Context, key_range};
 use crate::cli::{
-    failure::{Exit, Failure},
+    failure::Failure,
     output::{GetOutput, Response},
     signals,
 };
@@ -56,7 +56,7 @@ impl ElectArgs {
     async fn campaign(&self, context: &Context, proposal: Bytes, stop: CancellationToken) -> Result<(), Failure> {
         let mut member = context.client()?.session(TTL).await?;
         let outcome = match stop.run_until_cancelled(member.campaign(&self.name, proposal)).await {
-            None => Err(Failure::new(Exit::Error, "interrupted while waiting to be elected")),
+            None => Err(Failure::error("interrupted while waiting to be elected")),
             Some(Err(error)) => Err(error.into()),
             Some(Ok(leadership)) => lead(context, &mut member, leadership, stop).await,
         };
@@ -76,6 +76,6 @@ async fn lead(
     context.print(&Response::Get(&won, GetOutput::KeyAndValue))?;
     tokio::select! {
         () = stop.cancelled() => Ok(leadership.resign().await?),
-        lost = member.lost() => Err(Failure::new(Exit::Error, format!("elect: session expired: {lost}"))),
+        lost = member.lost() => Err(Failure::error(format!("elect: session expired: {lost}"))),
     }
 }

@@ -137,7 +137,7 @@ async fn health(context: &Context, endpoints: Vec<String>) -> Result<(), Failure
     let all = join_all(endpoints.into_iter().map(check)).await;
     context.print(&Response::Health(&all))?;
     if all.iter().any(|health| health.error.is_some()) {
-        return Err(Failure::new(Exit::Error, "unhealthy cluster"));
+        return Err(Failure::error("unhealthy cluster"));
     }
     Ok(())
 }

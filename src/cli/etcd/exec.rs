@@ -29,7 +29,7 @@ pub(crate) async fn run(command: &[String], variables: &[(&str, impl AsRef<OsStr
     let variables = variables.iter().map(|(name, value)| (name, value));
     let mut child = Command::new(program);
     child.args(arguments).envs(variables).stdin(Stdio::null());
-    let failed = |error| Failure::new(Exit::Error, format!("cannot run {program:?}: {error}"));
+    let failed = |error| Failure::error(format!("cannot run {program:?}: {error}"));
     child.status().await.map_err(failed)
 }
 

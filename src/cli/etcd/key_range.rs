@@ -1,9 +1,6 @@
 //! Parses the arguments and flags that select keys.
 
-use crate::cli::{
-    failure::{Exit, Failure},
-    kubectl,
-};
+use crate::cli::{failure::Failure, kubectl};
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use types::KeyRange;
@@ -59,7 +56,7 @@ pub(crate) fn parse(key: &Bytes, end: Option<&Bytes>, prefix: bool, from_key: bo
         (Some(end), false, false) => Ok(KeyRange::from_wire(key.clone(), end.clone())),
         (None, false, false) if key.is_empty() => {
             // The server's error, without a request.
-            let failure = Failure::new(Exit::Error, "etcdserver: key is not provided");
+            let failure = Failure::error("etcdserver: key is not provided");
             Err(failure.hint("use `\"\" --prefix` for all keys"))
         }
         (None, false, false) => Ok(KeyRange::One(key.clone())),

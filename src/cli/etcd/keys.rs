@@ -174,13 +174,6 @@ impl GetArgs {
   meshstore put foo bar --lease 32695410dcc0ca06
   meshstore put foo --ignore-value --lease 32695410dcc0ca06")]
 pub(crate) struct PutArgs {
-    #[command(flatten)]
-    request: PutRequest,
-}
-
-/// Arguments of a put, also in a transaction.
-#[derive(Debug, clap::Args)]
-pub(crate) struct PutRequest {
     /// The key
     #[arg(value_parser = key_range::bytes())]
     key: Bytes,
@@ -209,7 +202,7 @@ fn lease_flag(text: &str) -> Result<LeaseFlag, String> {
     if text == "0" { Ok(LeaseFlag(None)) } else { lease_id(text).map(|id| LeaseFlag(Some(id))) }
 }
 
-impl PutRequest {
+impl PutArgs {
     /// `read_value` is called if the value is missing.
     pub(crate) fn read(self, read_value: impl FnOnce() -> Result<Vec<u8>, Failure>) -> Result<Put, Failure> {
         let value = match self.value {
@@ -225,11 +218,9 @@ impl PutRequest {
             ..Put::new(self.key, value)
         })
     }
-}
 
-impl PutArgs {
     pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
-        let put = self.request.read(|| {
+        let put = self.read(|| {
             let mut value = Vec::new();
             std::io::stdin().lock().read_to_end(&mut value)?;
             if value.is_empty() {

@@ -59,7 +59,7 @@ impl Lease {
             }
             Self::Revoke { id } => {
                 let revoked = client.lease_revoke(id).await;
-                let failed = |error| Failure::new(Exit::Error, format!("failed to revoke lease ({error})"));
+                let failed = |error| Failure::error(format!("failed to revoke lease ({error})"));
                 context.print(&Response::Done(Some(revoked.map_err(failed)?), format!("lease {id} revoked")))
             }
             Self::TimeToLive { id, keys } => {
@@ -68,7 +68,7 @@ impl Lease {
             Self::List => context.print(&Response::Leases(&client.leases().await?)),
             Self::KeepAlive { id, once: true } => {
                 let renewed = client.lease_keep_alive_once(id).await;
-                let renewed = renewed.map_err(|error| Failure::new(Exit::BadConnection, error.to_string()))?;
+                let renewed = renewed.map_err(|error| Failure::new(Exit::BadConnection, error))?;
                 context.print(&Response::KeepAlive(&renewed))
             }
             Self::KeepAlive { id, once: false } => keep_alive(&context, id).await,
@@ -77,7 +77,7 @@ impl Lease {
 }
 
 async fn keep_alive(context: &Context, id: LeaseId) -> Result<(), Failure> {
-    let failed = |error: client::ClientError| Failure::new(Exit::BadConnection, error.to_string());
+    let failed = |error: client::ClientError| Failure::new(Exit::BadConnection, error);
     let print_expired = || Ok(writeln!(std::io::stdout(), "lease {id} expired or revoked.")?);
     let mut keep_alive = match context.client()?.lease_keep_alive(id).await {
         Err(error) if error.code() == Some(Code::NotFound) => return print_expired(),
@@ -87,7 +87,7 @@ async fn keep_alive(context: &Context, id: LeaseId) -> Result<(), Failure> {
         match keep_alive.renewed().await {
             Ok(renewed) => context.print(&Response::KeepAlive(&renewed))?,
             Err(LeaseLost::Gone) => return print_expired(),
-            Err(lost) => return Err(Failure::new(Exit::BadConnection, lost.to_string())),
+            Err(lost) => return Err(Failure::new(Exit::BadConnection, lost)),
         }
     }
 }

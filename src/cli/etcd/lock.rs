@@ -2,7 +2,7 @@
 
 use super::{Context, exec, key_range};
 use crate::cli::{
-    failure::{Exit, Failure},
+    failure::Failure,
     output::{GetOutput, Response},
     signals,
 };
@@ -42,7 +42,7 @@ impl LockArgs {
         let mut holder = context.client()?.session(Duration::from_secs(self.ttl)).await?;
         let taken = stop.run_until_cancelled(holder.lock(&self.name)).await;
         let outcome = match taken {
-            None => Err(Failure::new(Exit::Error, "interrupted while waiting for the lock")),
+            None => Err(Failure::error("interrupted while waiting for the lock")),
             Some(Err(error)) => Err(error.into()),
             Some(Ok(lock)) if self.command.is_empty() => self.hold(context, &mut holder, lock, stop).await,
             Some(Ok(lock)) => self.run_command(lock).await,
@@ -61,12 +61,12 @@ impl LockArgs {
     ) -> Result<(), Failure> {
         let held = context.client()?.get(Get::key(lock.key().clone())).await?;
         if held.kvs.is_empty() {
-            return Err(Failure::new(Exit::Error, "lock lost on init"));
+            return Err(Failure::error("lock lost on init"));
         }
         context.print(&Response::Get(&held, GetOutput::KeyAndValue))?;
         tokio::select! {
             () = stop.cancelled() => Ok(lock.unlock().await?),
-            lost = holder.lost() => Err(Failure::new(Exit::Error, format!("session expired: {lost}"))),
+            lost = holder.lost() => Err(Failure::error(format!("session expired: {lost}"))),
         }
     }
 

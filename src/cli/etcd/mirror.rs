@@ -4,7 +4,7 @@ use super::{Context, key_range, keys::revision};
 use crate::cli::{
     bool_flags,
     connection::{self, Connection},
-    failure::{Exit, Failure},
+    failure::Failure,
     password::Secret,
     signals,
 };
@@ -188,7 +188,7 @@ async fn follow(mirror: &Mirror, from: Option<Revision>, progress: &Progress) ->
                 backoff.sleep().await;
             }
             Err(ClientError::Compacted { text, .. }) => {
-                return Failure::new(Exit::Error, text).hint(
+                return Failure::error(text).hint(
                     "remove --rev to copy all keys again; keys that were deleted meanwhile stay at the destination",
                 );
             }

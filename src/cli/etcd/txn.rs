@@ -4,7 +4,7 @@
 
 use super::{
     Context,
-    keys::{DelRequest, GetRequest, PutRequest},
+    keys::{DelRequest, GetRequest, PutArgs},
     tokenizer::{self, Tokenizer},
 };
 use crate::cli::{
@@ -85,7 +85,7 @@ fn block(input: &mut dyn BufRead) -> Result<Vec<String>, Failure> {
     }
 }
 
-fn invalid(text: impl Into<String>) -> Failure {
+fn invalid(text: impl std::fmt::Display) -> Failure {
     Failure::new(Exit::InvalidInput, text)
 }
 
@@ -132,7 +132,7 @@ fn compared<V>(target: Compare<V>, operator: tokenizer::Operator, operand: V) ->
 #[command(no_binary_name = true, disable_help_subcommand = true, disable_help_flag = true)]
 enum Request {
     Get(GetRequest),
-    Put(PutRequest),
+    Put(PutArgs),
     Del(DelRequest),
 }
 

@@ -93,7 +93,7 @@ pub(crate) struct PasswordPrompt {
 
 impl PasswordPrompt {
     async fn password(&self, user: &str) -> Result<Password, Failure> {
-        if self.interactive { password::prompt_new(user).await } else { password::piped().await }
+        if self.interactive { password::prompt_new(user).await } else { password::line().await }
     }
 }
 

@@ -158,8 +158,7 @@ pub(crate) struct VerifyArgs {
 
 impl VerifyArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let chain =
-            tls::certificates_in_file(&self.certificate).map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
+        let chain = tls::certificates_in_file(&self.certificate).map_err(|error| Failure::new(Exit::Io, error))?;
         let request = VerifyRequest { chain: chain.iter().map(|der| der.to_vec().into()).collect() };
         let verified = self.admin.client().await?.federation_verify(request).await.map_err(failed)?;
         let VerifyResponse { peer, spiffe_id, entry_number, ledger_size } = verified;

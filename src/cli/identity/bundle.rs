@@ -9,7 +9,7 @@ use tls::TrustBundle;
 
 use crate::cli::{
     document::Output,
-    failure::{Exit, Failure},
+    failure::Failure,
     mesh::{AdminFlags, failed},
 };
 
@@ -56,5 +56,5 @@ fn roots(bundle: &Value) -> Result<TrustBundle, Failure> {
 }
 
 fn unusable() -> Failure {
-    Failure::new(Exit::Error, "the server sent an unusable trust bundle")
+    Failure::error("the server sent an unusable trust bundle")
 }

@@ -17,9 +17,9 @@ use types::{Namespace, SYSTEM_NAMESPACE, ServiceAccount};
 use zeroize::Zeroizing;
 
 use crate::cli::{
-    cluster::credential::{request, split, unusable_key, unwritable},
+    cluster::credential::{request, split, unusable_key},
     duration, expiry,
-    failure::Failure,
+    failure::{Failure, unwritable},
     identity::{show, text},
     mesh::{AdminFlags, failed},
     token,
@@ -82,7 +82,7 @@ impl IssueArgs {
 /// Refuses the certificate of another identity, whose program would get a new one, and a revoked one: others may know its key,
 /// which stays in the directory.
 async fn check_renewable(client: &Client, certificate: &Path, account: &str) -> Result<(), Failure> {
-    let chain = tls::certificates_in_file(certificate).map_err(|error| Failure::bad_args(error.to_string()))?;
+    let chain = tls::certificates_in_file(certificate).map_err(Failure::bad_args)?;
     let owner =
         tls::peer_id(&chain).map_err(|error| Failure::bad_args(format!("{}: {error}", certificate.display())))?;
     let owner = text::account(&owner.to_string());

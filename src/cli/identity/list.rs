@@ -125,11 +125,7 @@ fn print(
                 text::account(&one.spiffe_id),
                 one.serial.clone(),
                 text::timestamp(one.not_before),
-                if one.revoked.is_empty() {
-                    text::expiry(one.not_after, now)
-                } else {
-                    format!("revoked {}", one.revoked)
-                },
+                text::until(one, now),
                 text::evidence(one.evidence.as_ref()),
                 text::joined(users.of(one).iter().cloned()),
             ];

@@ -8,11 +8,10 @@ use std::{
 
 use ca::{JoinToken, TokenId};
 use client::ca::RevocationTarget;
-use types::SpiffeId;
 
 use super::unaffected;
 use crate::cli::{
-    failure::{Exit, Failure},
+    failure::Failure,
     federation::{await_confirmations, has_peers},
     mesh::{AdminFlags, failed},
 };
@@ -60,17 +59,13 @@ impl RevokeArgs {
         let by_bytes = by_bytes.or(key.map(|hash| RevocationTarget::Key(hash.to_vec().into())));
         let by_bytes = by_bytes.or(token.map(|id| RevocationTarget::Token(id.to_string())));
         let target = identity.clone().map(RevocationTarget::Identity).or(by_bytes);
-        let target = target.ok_or_else(|| Failure::bad_args("say what to revoke".to_owned()))?;
+        let target = target.ok_or_else(|| Failure::bad_args("say what to revoke"))?;
         let client = admin.client().await?;
         // Queried first, since the administrator may be revoking the certificate of this connection.
         let is_federated = has_peers(&client).await?;
         let revoked = client.revoke(target, &reason).await.map_err(failed)?;
         let lagging = if is_federated { await_confirmations(&client, None).await } else { Ok(Vec::new()) };
-        let account =
-            identity.as_deref().map(|text| match SpiffeId::parse(text).ok().as_ref().and_then(SpiffeId::account) {
-                Some((namespace, account)) => format!("{namespace}/{account}"),
-                None => text.to_owned(),
-            });
+        let account = identity.as_deref().map(super::text::account);
         unaffected::warn_of_open_connections(&client).await?;
         if let Some(account) = &account {
             unaffected::warn_of_grants(&client, account).await?;
@@ -81,7 +76,7 @@ impl RevokeArgs {
             let text =
                 format!("the revocation is in effect here, but not yet in these clusters: {}", lagging.join(", "));
             let hint = "they get it as soon as their link is back; 'meshstore federation remove' there removes the trust at once";
-            return Err(Failure::new(Exit::Error, text).hint(hint));
+            return Err(Failure::error(text).hint(hint));
         }
         writeln!(out, "Connected proxies and members reject them within a second.")?;
         let account = account.as_deref().unwrap_or("NAMESPACE/SERVICE_ACCOUNT");

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::cli::{
     document::Output,
-    failure::{Exit, Failure},
+    failure::Failure,
     mesh::{AdminFlags, failed},
 };
 
@@ -80,8 +80,7 @@ struct CertificateDetails {
 impl ShowArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let client = self.admin.client().await?;
-        let missing =
-            || Failure::new(Exit::Error, "the ledger has no such certificate").hint("run 'meshstore identity list'");
+        let missing = || Failure::error("the ledger has no such certificate").hint("run 'meshstore identity list'");
         let certificate = match self.subject {
             Subject::Serial(serial) => with_serial(&client, serial).await?,
             Subject::Identity(filter) => list::fetch(&client, filter, false).await?.into_iter().next(),
@@ -140,7 +139,7 @@ fn check(proof: &ProofFile, roots: &TrustBundle) -> Result<(), Failure> {
     let verified = head.verify(roots.roots());
     let verified =
         verified.and_then(|()| verify_inclusion(&head.head, inclusion.leaf_index, &inclusion.leaf_input.0, &path));
-    verified.map_err(|error| Failure::new(Exit::Error, format!("the server's proof is wrong: {error}")))
+    verified.map_err(|error| Failure::error(format!("the server's proof is wrong: {error}")))
 }
 
 fn print(
@@ -185,10 +184,7 @@ fn lines(details: &CertificateDetails, users: &CertificateUsers, now: Time) -> V
         ("Identity", one.spiffe_id.clone()),
         ("Serial", one.serial.clone()),
         ("Since", text::timestamp(one.not_before)),
-        (
-            "Until",
-            if one.revoked.is_empty() { text::expiry(one.not_after, now) } else { format!("revoked {}", one.revoked) },
-        ),
+        ("Until", text::until(one, now)),
         ("Attestation", evidence),
         ("Labels", text::labels(&one.labels)),
         ("Used by", text::joined(users.of(one).iter().cloned())),

@@ -118,3 +118,8 @@ pub(super) fn document(one: &IssuedCertificate, users: &CertificateUsers) -> Val
         "usedBy": users.of(one),
     })
 }
+
+/// When a certificate expires, or that it was revoked.
+pub(super) fn until(one: &IssuedCertificate, now: Time) -> String {
+    if one.revoked.is_empty() { expiry(one.not_after, now) } else { format!("revoked {}", one.revoked) }
+}

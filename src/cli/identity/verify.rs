@@ -14,7 +14,7 @@ use ca::{
     proof::{SignedTreeHead, verify_consistency, verify_entry, verify_inclusion},
 };
 use client::identity::ProveRequest;
-use tls::{CredentialsError, TrustBundle};
+use tls::TrustBundle;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use super::{
@@ -23,8 +23,7 @@ use super::{
     show,
 };
 use crate::cli::{
-    cluster::credential::unwritable,
-    failure::{Exit, Failure},
+    failure::{Failure, unwritable},
     mesh::{AdminFlags, failed},
 };
 
@@ -65,7 +64,7 @@ struct Proofs {
 
 impl VerifyArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let chain = tls::certificates_in_file(&self.certificate).map_err(unusable)?;
+        let chain = tls::certificates_in_file(&self.certificate).map_err(Failure::bad_args)?;
         // The signature of the earlier tree head need not be checked: a forged one has another hash than the ledger.
         let earlier = self.tree_head.as_deref().map(|path| ProofFile::read(path, "--tree-head")?.tree_head());
         let earlier = earlier.transpose()?;
@@ -73,7 +72,7 @@ impl VerifyArgs {
             Some(path) => self.read_proof(path)?,
             None => self.fetch_proof(&chain, earlier.as_ref()).await?,
         };
-        let id = roots.check(&chain, SystemTime::now()).map_err(verification_failed)?;
+        let id = roots.check(&chain, SystemTime::now()).map_err(Failure::error)?;
         writeln!(io::stdout(), "valid      {id}")?;
         let head = verify_proof(&proof, &chain[0], &roots)?;
         if let Some(path) = &self.save_proof {
@@ -84,14 +83,14 @@ impl VerifyArgs {
             let failure = Failure::bad_args("--proof and --tree-head are of different times");
             return Err(failure.hint("leave --proof out: the server can prove that one follows the other"));
         }
-        verify_consistency(&earlier.head, &head.head, &consistency).map_err(verification_failed)?;
+        verify_consistency(&earlier.head, &head.head, &consistency).map_err(Failure::error)?;
         let (size, time) = (earlier.head.size, timestamp(&earlier));
         Ok(writeln!(io::stdout(), "unchanged  the first {size} entries, since {time}")?)
     }
 
     fn read_proof(&self, proof: &Path) -> Result<Proofs, Failure> {
         let roots = self.trust_bundle.clone().map_or_else(|| self.admin.roots(), Ok)?;
-        let roots = TrustBundle::from_file(&roots).map_err(unusable)?;
+        let roots = TrustBundle::from_file(&roots).map_err(Failure::bad_args)?;
         Ok(Proofs { roots, proof: ProofFile::read(proof, "--proof")?, consistency: Vec::new() })
     }
 
@@ -102,17 +101,14 @@ impl VerifyArgs {
     ) -> Result<Proofs, Failure> {
         let client = self.admin.client().await?;
         let roots = match &self.trust_bundle {
-            Some(file) => TrustBundle::from_file(file).map_err(unusable)?,
+            Some(file) => TrustBundle::from_file(file).map_err(Failure::bad_args)?,
             None => bundle::fetch(&client).await?,
         };
-        let serial = ca::proof::serial(&chain[0]).map_err(verification_failed)?;
+        let serial = ca::proof::serial(&chain[0]).map_err(Failure::error)?;
         if let Some(one) = show::with_serial(&client, serial.clone()).await?.filter(|one| !one.revoked.is_empty()) {
-            return Err(verification_failed(format!(
-                "the certificate of {} was revoked {}",
-                one.spiffe_id, one.revoked
-            )));
+            return Err(Failure::error(format!("the certificate of {} was revoked {}", one.spiffe_id, one.revoked)));
         }
-        roots.check(chain, SystemTime::now()).map_err(verification_failed)?;
+        roots.check(chain, SystemTime::now()).map_err(Failure::error)?;
         let first_tree_size = earlier.map_or(0, |earlier| earlier.head.size);
         let response = client.prove(ProveRequest { serial, first_tree_size }).await.map_err(failed)?;
         let consistency = response.consistency.iter().map(|one| hash(one)).collect::<Result<_, _>>()?;
@@ -127,13 +123,13 @@ pub(super) fn verify_proof(
     roots: &TrustBundle,
 ) -> Result<SignedTreeHead, Failure> {
     let head = proof.tree_head()?;
-    head.verify(roots.roots()).map_err(verification_failed)?;
+    head.verify(roots.roots()).map_err(Failure::error)?;
     let inclusion = proof.inclusion.as_ref().ok_or_else(|| {
         Failure::bad_args("the proof is a tree head only").hint("--save-proof writes the proof of a certificate")
     })?;
-    verify_entry(&inclusion.leaf_input.0, certificate).map_err(verification_failed)?;
+    verify_entry(&inclusion.leaf_input.0, certificate).map_err(Failure::error)?;
     verify_inclusion(&head.head, inclusion.leaf_index, &inclusion.leaf_input.0, &inclusion.path()?)
-        .map_err(verification_failed)?;
+        .map_err(Failure::error)?;
     writeln!(io::stdout(), "recorded   {}", proof.summary())?;
     Ok(head)
 }
@@ -145,13 +141,4 @@ fn save(proof: &ProofFile, path: &Path) -> Result<(), Failure> {
 
 fn timestamp(head: &SignedTreeHead) -> String {
     Time::new(head.timestamp / 1000).map_or_else(String::new, Time::rfc3339)
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
-fn unusable(error: CredentialsError) -> Failure {
-    Failure::bad_args(error.to_string())
-}
-
-fn verification_failed(error: impl std::fmt::Display) -> Failure {
-    Failure::new(Exit::Error, error.to_string())
 }

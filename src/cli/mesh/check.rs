@@ -14,7 +14,7 @@ use types::{Namespace, ServiceAccount, SpiffeId, TrustDomain};
 use super::{AdminFlags, failed, overview, print_warnings};
 use crate::cli::{
     document::Output,
-    failure::{Exit, Failure},
+    failure::{Exit, Failure, unreadable},
     output::table,
 };
 
@@ -60,8 +60,7 @@ impl CheckArgs {
         let (namespace, service) = service(&self.to);
         let mut headers = self.headers.clone();
         if let Some(path) = &self.token {
-            let token = fs::read_to_string(path)
-                .map_err(|error| Failure::new(Exit::Io, format!("--token: cannot read {}: {error}", path.display())))?;
+            let token = fs::read_to_string(path).map_err(|error| unreadable("--token", path, &error))?;
             headers.push(format!("authorization: Bearer {}", token.trim()));
         }
         let (method, path) = self.request.unwrap_or_default();

@@ -3,11 +3,10 @@
 //! - Of a directory, it reads the `*.yaml`, `*.yml` and `*.json` files, sorted by name.
 //! - With `-R` it reads subdirectories, too, but neither hidden ones nor links to directories.
 
-use crate::cli::failure::{Exit, Failure};
+use crate::cli::failure::{Exit, Failure, unreadable};
 use client::mesh::Source;
 use std::{
-    fs,
-    io::{self, Read},
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -16,8 +15,7 @@ pub(super) fn collect(names: &[PathBuf], recursive: bool) -> Result<Vec<Source>,
     let mut sources = Vec::new();
     for name in names {
         if name.as_os_str() == "-" {
-            let mut text = String::new();
-            io::stdin().lock().read_to_string(&mut text).map_err(|error| unreadable(Path::new("stdin"), &error))?;
+            let text = io::read_to_string(io::stdin()).map_err(|error| unreadable("-f", Path::new("stdin"), &error))?;
             sources.push(Source { name: "stdin".to_owned(), text });
         } else if name.is_dir() {
             for file in documents_in(name, recursive)? {
@@ -35,7 +33,7 @@ fn documents_in(path: &Path, recursive: bool) -> Result<Vec<PathBuf>, Failure> {
     let mut directories = vec![path.to_owned()];
     while let Some(directory) = directories.pop() {
         let entries = fs::read_dir(&directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
-        for entry in entries.map_err(|error| unreadable(&directory, &error))? {
+        for entry in entries.map_err(|error| unreadable("-f", &directory, &error))? {
             let path = entry.path();
             let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
             if is_document(&path) && path.is_file() {
@@ -59,12 +57,8 @@ fn is_document(path: &Path) -> bool {
 }
 
 fn read(path: &Path) -> Result<Source, Failure> {
-    let text = fs::read_to_string(path).map_err(|error| unreadable(path, &error))?;
+    let text = fs::read_to_string(path).map_err(|error| unreadable("-f", path, &error))?;
     Ok(Source { name: path.display().to_string(), text })
-}
-
-fn unreadable(path: &Path, error: &io::Error) -> Failure {
-    Failure::new(Exit::Io, format!("-f: cannot read {}: {error}", path.display()))
 }
 
 #[cfg(test)]

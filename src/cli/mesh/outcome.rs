@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use client::mesh::{Change, Problem};
+use client::mesh::{ApplyResponse, Change, Problem};
 use serde_json::{Value, json};
 
 use super::render;
@@ -25,6 +25,11 @@ pub(super) struct ChangeResult {
 }
 
 impl ChangeResult {
+    pub(super) fn of_apply(response: ApplyResponse, dry_run: bool) -> Self {
+        let ApplyResponse { changes, problems, warnings, revision } = response;
+        Self { verb: ["apply", "applied"], changes, problems, warnings, revision, dry_run, may_be_empty: false }
+    }
+
     /// Fails if there are problems, or nothing to change.
     pub(super) fn print(self, output: Output) -> Result<(), Failure> {
         let [verb, done] = self.verb;
@@ -35,8 +40,8 @@ impl ChangeResult {
                 Err(Failure::new(Exit::InvalidInput, format!("-f: the files have no resources to {verb}")))
             }
             0 => Ok(()),
-            1 => Err(Failure::new(Exit::Error, format!("1 problem, nothing was {done}"))),
-            count => Err(Failure::new(Exit::Error, format!("{count} problems, nothing was {done}"))),
+            1 => Err(Failure::error(format!("1 problem, nothing was {done}"))),
+            count => Err(Failure::error(format!("{count} problems, nothing was {done}"))),
         }
     }
 

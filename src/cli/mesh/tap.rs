@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{AdminFlags, failed};
 use crate::cli::{
     document::{Output, yaml},
-    failure::{Exit, Failure},
+    failure::Failure,
 };
 
 /// Shows requests of the whole mesh as they complete, with the reason of each denial, until Ctrl-C
@@ -64,7 +64,7 @@ impl TapArgs {
             let message = requests
                 .message()
                 .await
-                .map_err(|status| Failure::new(Exit::Error, format!("the tap ended: {}", net::call_error(&status))))?;
+                .map_err(|status| Failure::error(format!("the tap ended: {}", net::call_error(&status))))?;
             let Some(message) = message else { return Ok(()) };
             let mut out = io::stdout().lock();
             for request in &message.requests {

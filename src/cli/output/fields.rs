@@ -3,13 +3,12 @@
 use super::{EndpointHash, EndpointHealth, EndpointStatus, Response, alarm, quote};
 use bytes::Bytes;
 use client::{
-    AlarmsResponse, DeleteResponse, Event, GetResponse, Header, KeyValue, MemberInfo, NamesResponse, OpResponse,
-    Permission, PermissionKind, PutResponse, TimeToLiveResponse, TxnResponse,
+    AlarmsResponse, DeleteResponse, Event, GetResponse, Header, KeyValue, MemberInfo, MemberListResponse,
+    NamesResponse, OpResponse, Permission, PermissionKind, PutResponse, TimeToLiveResponse, TxnResponse,
 };
 use std::{
     fmt::Display,
     io::{Result, Write},
-    time::Duration,
 };
 use types::{LeaseId, Revision};
 
@@ -27,12 +26,8 @@ impl Fields<'_> {
         writeln!(self.out, "\"{name}\" : {value}")
     }
 
-    fn quoted(&mut self, name: &str, text: &str) -> Result<()> {
-        self.field(name, quote::quoted(text.as_bytes()))
-    }
-
-    fn bytes(&mut self, name: &str, bytes: &[u8]) -> Result<()> {
-        self.field(name, quote::quoted(bytes))
+    fn quoted(&mut self, name: &str, text: impl AsRef<[u8]>) -> Result<()> {
+        self.field(name, quote::quoted(text.as_ref()))
     }
 
     fn response(&mut self, response: &Response<'_>) -> Result<()> {
@@ -45,24 +40,21 @@ impl Fields<'_> {
                 self.header(batch.header, Some(batch.store_revision))?;
                 batch.events.iter().try_for_each(|event| self.event(event))
             }
-            Response::Grant(grant) => self.lease(grant.header, grant.revision, grant.id, grant.ttl),
-            Response::KeepAlive(renewed) => self.lease(renewed.header, renewed.revision, renewed.id, renewed.ttl),
+            Response::Grant(lease) | Response::KeepAlive(lease) => {
+                self.header(lease.header, Some(lease.revision))?;
+                self.field("ID", lease.id.get())?;
+                self.field("TTL", lease.ttl.as_secs())
+            }
             Response::TimeToLive(response, _) => self.time_to_live(response),
             Response::Leases(response) => {
                 self.header(response.header, Some(response.revision))?;
                 response.leases.iter().try_for_each(|id| self.field("ID", id.get()))
             }
-            Response::Members(response) | Response::MembersChanged(response, _) => {
-                self.header(response.header, None)?;
-                response.members.iter().try_for_each(|member| self.member(member))
-            }
+            Response::Members(response) | Response::MembersChanged(response, _) => self.members(response),
+            Response::MemberAdded(added) => self.members(&added.all),
             Response::Status(all) => all.iter().try_for_each(|status| self.status(status)),
             Response::Health(all) => all.iter().try_for_each(|health| self.health(health)),
             Response::Hash(all) => all.iter().try_for_each(|hash| self.hash(hash)),
-            Response::MemberAdded(added) => {
-                self.header(added.all.header, None)?;
-                added.all.members.iter().try_for_each(|member| self.member(member))
-            }
             Response::Alarms(response) => self.alarms(response),
             Response::Role(response, _) => {
                 self.header(response.header, Some(response.revision))?;
@@ -86,7 +78,7 @@ impl Fields<'_> {
         self.field("ID", response.id.get())?;
         self.field("TTL", response.remaining.map_or("-1".to_owned(), |ttl| ttl.as_secs().to_string()))?;
         self.field("GrantedTTL", response.granted.as_secs())?;
-        response.keys.iter().try_for_each(|key| self.bytes("Key", key))
+        response.keys.iter().try_for_each(|key| self.quoted("Key", key))
     }
 
     fn alarms(&mut self, response: &AlarmsResponse) -> Result<()> {
@@ -113,8 +105,8 @@ impl Fields<'_> {
         let (key, end) = permission.range.to_wire();
         // etcdctl writes two spaces here.
         self.field("PermType", format_args!(" {kind}"))?;
-        self.bytes("Key", &key)?;
-        self.bytes("RangeEnd", &end)
+        self.quoted("Key", &key)?;
+        self.quoted("RangeEnd", &end)
     }
 
     fn hash(&mut self, hash: &EndpointHash) -> Result<()> {
@@ -145,11 +137,11 @@ impl Fields<'_> {
         value: &Bytes,
         lease: Option<LeaseId>,
     ) -> Result<()> {
-        self.bytes(&format!("{prefix}Key"), key)?;
+        self.quoted(&format!("{prefix}Key"), key)?;
         self.field(&format!("{prefix}CreateRevision"), create)?;
         self.field(&format!("{prefix}ModRevision"), change)?;
         self.field(&format!("{prefix}Version"), version)?;
-        self.bytes(&format!("{prefix}Value"), value)?;
+        self.quoted(&format!("{prefix}Value"), value)?;
         self.field(&format!("{prefix}Lease"), lease.map_or(0, LeaseId::get))
     }
 
@@ -192,10 +184,9 @@ impl Fields<'_> {
         }
     }
 
-    fn lease(&mut self, header: Header, revision: Revision, id: LeaseId, ttl: Duration) -> Result<()> {
-        self.header(header, Some(revision))?;
-        self.field("ID", id.get())?;
-        self.field("TTL", ttl.as_secs())
+    fn members(&mut self, response: &MemberListResponse) -> Result<()> {
+        self.header(response.header, None)?;
+        response.members.iter().try_for_each(|member| self.member(member))
     }
 
     fn member(&mut self, member: &MemberInfo) -> Result<()> {

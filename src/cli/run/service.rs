@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::cli::{
-    failure::{Exit, Failure},
+    failure::Failure,
     mesh::{CREATED_BY, apply_one, failed},
 };
 
@@ -74,7 +74,7 @@ pub(super) async fn service_ports(
     let found = client.mesh_get(request).await.map_err(failed)?;
     if let Some(resource) = found.resources.first() {
         let service: Service = serde_json::from_str(&resource.json)
-            .map_err(|error| Failure::new(Exit::Error, format!("cannot read Service {namespace}/{name}: {error}")))?;
+            .map_err(|error| Failure::error(format!("cannot read Service {namespace}/{name}: {error}")))?;
         return service.spec.ports(&format!("{namespace}/{name}"), labels, numbers, protocol);
     }
     let ports = default_ports(numbers, protocol);

@@ -100,7 +100,12 @@ impl MemberFlags {
     /// The member's configuration, except the advertised client URLs, which depend on the ports.
     pub(crate) fn resolve(&self) -> server::Config {
         let default = server::Config::default();
-        let store = store_limits(self, default.store.clone());
+        let store = store::Limits {
+            txn_ops_max: self.max_txn_ops.unwrap_or(default.store.txn_ops_max),
+            quota_backend_bytes: self.quota_backend_bytes.unwrap_or(default.store.quota_backend_bytes),
+            request_bytes_max: self.max_request_bytes.unwrap_or(default.store.request_bytes_max),
+            ..default.store
+        };
         let data_dir = self.data_dir.clone().unwrap_or(default.data_dir);
         // If the directory cannot be read, the member reports that when it starts.
         let (name, peer_urls) = match server::last_start(&data_dir).ok().flatten() {
@@ -124,9 +129,7 @@ impl MemberFlags {
             ..default
         }
     }
-}
 
-impl MemberFlags {
     /// As in etcd, 0 stands for the default, and shorter intervals are raised to the shortest.
     fn progress_interval(&self) -> Option<Duration> {
         let interval = self.watch_progress_notify_interval.filter(|interval| !interval.is_zero())?;
@@ -135,13 +138,6 @@ impl MemberFlags {
         }
         Some(interval.max(PROGRESS_INTERVAL_MIN))
     }
-}
-
-fn store_limits(flags: &MemberFlags, mut limits: store::Limits) -> store::Limits {
-    limits.txn_ops_max = flags.max_txn_ops.unwrap_or(limits.txn_ops_max);
-    limits.quota_backend_bytes = flags.quota_backend_bytes.unwrap_or(limits.quota_backend_bytes);
-    limits.request_bytes_max = flags.max_request_bytes.unwrap_or(limits.request_bytes_max);
-    limits
 }
 
 #[cfg(test)]

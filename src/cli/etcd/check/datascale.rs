@@ -77,7 +77,7 @@ async fn memory(context: &Context) -> Result<f64, Failure> {
     let metrics = context.client()?.metrics().await?;
     let value = metrics.lines().find_map(|line| line.strip_prefix(MEMORY)?.trim().parse::<f64>().ok());
     value.ok_or_else(|| {
-        let failure = Failure::new(Exit::Error, format!("the first endpoint has no metric {MEMORY}"));
+        let failure = Failure::error(format!("the first endpoint has no metric {MEMORY}"));
         failure.hint("the first of --endpoints must be a server's client URL")
     })
 }

@@ -54,7 +54,7 @@ pub(super) async fn run(context: &Context, flags: &CheckFlags, prefix: &str) -> 
     };
     clean_up(context, first, flags, prefix).await?;
     if interrupted {
-        return Err(Failure::new(Exit::Error, "interrupted; the keys are deleted"));
+        return Err(Failure::error("interrupted; the keys are deleted"));
     }
     report(&outcome, wanted)
 }

@@ -5,7 +5,6 @@ use crate::cli::{
     failure::{Exit, Failure},
 };
 use std::{
-    ffi::OsString,
     fs::{self, File, OpenOptions},
     io::{self, Write},
     os::unix::fs::OpenOptionsExt,
@@ -26,7 +25,8 @@ impl SaveArgs {
             let failure = Failure::bad_args("snapshot must be requested to one selected node, not multiple");
             return Err(failure.hint("give a single address by --endpoints"));
         }
-        let part = with_suffix(&self.file, ".part");
+        let mut part = self.file.clone();
+        part.as_mut_os_string().push(".part");
         let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part);
         let mut file = opened
             .map_err(|error| Failure::new(Exit::Interrupted, format!("could not open {} ({error})", part.display())))?;
@@ -51,12 +51,6 @@ async fn receive(context: &Context, file: &mut File) -> Result<(), Failure> {
         bar.get_or_insert_with(|| ProgressBar::new(done + snapshot.remaining_bytes())).show("saving", done);
     }
     Ok(file.sync_all()?)
-}
-
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name: OsString = path.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
 }
 
 /// A new file is durable once its directory is synced.

@@ -2,7 +2,7 @@
 
 use super::snapshot_failure;
 use crate::cli::{
-    failure::{Exit, Failure},
+    failure::Failure,
     output::{Format, size, table},
 };
 use server::SnapshotStatus;
@@ -34,7 +34,7 @@ impl Args {
         let reading = tokio::task::spawn_blocking(move || {
             server::snapshot_status(&self.file).map_err(|error| snapshot_failure(&self.file, error))
         });
-        let status = reading.await.map_err(|error| Failure::new(Exit::Error, error.to_string()))??;
+        let status = reading.await.map_err(Failure::error)??;
         Ok(print(&status, format, &mut io::stdout().lock())?)
     }
 }
