@@ -1,6 +1,6 @@
 //! Authorization of the gRPC methods of the mesh port.
 //!
-//! - The table is checked before a request's body is read. A method without a row is not served.
+//! - The table is checked before a request's body is read. A method without an entry is not served.
 //! - It is about callers of the mesh's own trust domain. Those of other clusters reach only `federation`'s services for peers.
 //! - A service may decide further, such as which namespaces an editor changes.
 

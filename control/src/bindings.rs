@@ -44,7 +44,7 @@ pub(crate) async fn certificate_of(
     })))
 }
 
-/// Checks what the holder of `certificate` claims. `is_router`: its xDS node has the role of a gateway.
+/// Checks the claims of the proxy that presented `certificate`. `is_router`: its xDS node has the role of a gateway.
 pub(crate) fn check_claims(
     certificate: &IssuedCertificate,
     snapshot: &Snapshot,

@@ -1,4 +1,4 @@
-//! What the control plane needs of the CA's ledger. The binary connects the two.
+//! What the control plane needs of the CA's ledger. The binary wires the two together.
 
 use std::{collections::BTreeMap, fmt::Debug, sync::Arc};
 

@@ -26,8 +26,8 @@ impl Cipher {
         Self { encrypt: Arc::new(encrypt), decrypt: Arc::new(decrypt) }
     }
 
-    /// Encrypts and authenticates a value, so that only members can read or forge it. `purpose` keeps it from being used as
-    /// another kind of value.
+    /// Encrypts and authenticates a value, so that only members can decrypt or forge it. `purpose` gives domain separation from
+    /// other kinds of values.
     ///
     /// # Errors
     /// The member has no key.
@@ -49,7 +49,7 @@ impl Cipher {
         if resource.id.kind.is_confidential() { (self.encrypt)(&resource.id.key(), &json) } else { Ok(json) }
     }
 
-    /// Reads a value of the store. `None` if its key is not that of a resource.
+    /// Decodes a value of the store. `None` if its key is not that of a resource.
     pub(crate) fn read(&self, kv: &KeyValue) -> Option<Record> {
         let key = Key::parse(&kv.key)?;
         let version =

@@ -16,7 +16,7 @@ use proto::{
 };
 
 /// The limit that keeps a decoded request to the gRPC method `/SERVICE/METHOD` at about `bytes_max`. A method whose requests can be
-/// longer than some 500 KB needs a row.
+/// longer than some 500 KB needs its own arm.
 pub fn decode_limit(path: &str, bytes_max: usize) -> DecodeLimit {
     let of = match path.rsplit('/').next().unwrap_or_default() {
         "DeltaAggregatedResources" => DecodeLimit::of::<DeltaDiscoveryRequest, Extension>,

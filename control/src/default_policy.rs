@@ -62,6 +62,6 @@ async fn commit(change: Change, client: Client, trust_domain: &TrustDomain) -> R
     // There is no other resource to validate it against.
     let outcome = Editor::new(&source, 1).commit(vec![change], author, Mode::PER_OBJECT).await?;
     let refused =
-        |problem: &resources::Problem| ClientError::Refused { code: Code::Internal, text: problem.message.clone() };
+        |problem: &resources::Problem| ClientError::Rejected { code: Code::Internal, text: problem.message.clone() };
     outcome.problems.first().map(refused).map_or(Ok(()), Err)
 }

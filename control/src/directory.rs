@@ -1,4 +1,4 @@
-//! The directory of the cluster's mesh ports.
+//! Server discovery: the mesh addresses of the cluster's members.
 //!
 //! Owns: the entry of this member below `/mesh/servers/`, and its lease.
 //! In:   the store, which is read each second.

@@ -1,4 +1,4 @@
-//! The entry points of fuzz targets in `tests/fuzz/`, for what workloads and peers say about themselves.
+//! The entry points of fuzz targets in `tests/fuzz/`, for untrusted input from workloads and peers.
 
 use config::{
     Compiled, Proxy, Role,
@@ -15,7 +15,7 @@ const MESH: &str =
 /// Decodes `bytes` as an xDS node, a registration and a peer's service, and compiles each that is accepted. Returns how many are.
 ///
 /// # Panics
-/// If an accepted resource cannot be read back from the store.
+/// If an accepted resource does not round-trip through the store's encoding.
 pub fn claims(bytes: &[u8]) -> usize {
     let node = Node::decode(bytes).ok().and_then(|node| Proxy::of_node(&node).ok());
     let entry = Workload::decode(bytes).ok().and_then(|workload| workloads::resource(workload).ok());

@@ -87,7 +87,7 @@ impl hosts_server::Hosts for Hosts {
         let administrator = peer::require_role(&request, types::UserRole::Administrator)?;
         let RemoveHostRequest { name, reason } = request.into_inner();
         let workloads = self.workloads_of(&name).await?;
-        // The revocation comes first: it is what ends the host's access, and a repeated call does the rest.
+        // The revocation comes first: it is what ends the host's access, and a retry does the rest.
         let revoked = self.ledger.revoke(Revoke::Identity(self.identity(&name)?), reason, &administrator).await?;
         let own = self.grants().await?.into_iter().filter(|record| record.key.name == name);
         let changes: Vec<_> = own.map(|record| Change::delete(record.key).optional(true)).collect();

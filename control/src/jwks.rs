@@ -25,12 +25,12 @@ use tracing::{info, warn};
 use crate::Limits;
 use fetch::Fetcher;
 
-/// The prefix of all fetched keys in the store. It shares its start with the configuration's, so one watch covers both.
+/// The prefix of all fetched keys in the store. It shares a prefix with the configuration's, so one watch covers both.
 const KEY_PREFIX: &str = "/mesh/config-issuer-keys/";
 
 /// How often new URLs are looked for.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The first step of the backoff for an issuer that fails.
+/// The initial backoff for an issuer that fails.
 const RETRY: Duration = Duration::from_secs(4);
 /// The lock of the member that fetches, and the time after which another member takes over.
 const LOCK: &str = "/mesh/jwks-member";

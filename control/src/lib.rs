@@ -1,4 +1,4 @@
-//! The control plane of one member: follows the configuration in the store, and serves it to proxies and administrators.
+//! The control plane of one member: watches the configuration in the store, and serves it to proxies and administrators.
 //!
 //! Owns: the one write path of the configuration ([`Editor`]), the watch that compiles each revision, and three gRPC services:
 //! xDS for proxies, the mesh API for administrators, and the registration of workloads.
@@ -73,7 +73,7 @@ pub use trust::TrustRoots;
 pub use workloads::{Registrations, Workloads};
 
 types::limits! {
-    /// The limits of the control plane. The programs of a joined host count as one service account.
+    /// The limits of the control plane. The workloads of a joined host count as one service account.
     #[derive(Clone, Debug)]
     pub struct Limits {
         /// Largest request to the mesh API, in bytes, such as all files of one `mesh apply`.
@@ -133,7 +133,7 @@ pub struct Config {
     pub ledger: Option<SharedLedger>,
     /// Encrypts secrets for the store. The default refuses them.
     pub cipher: Cipher,
-    /// The roots of the mesh and the revocation lists, for all proxies. By default there are none.
+    /// The roots of the mesh and the CRLs, for all proxies. By default there are none.
     pub trust: watch::Receiver<TrustRoots>,
     /// Counts what the control plane does.
     pub metrics: Metrics,
@@ -155,7 +155,7 @@ impl Config {
     }
 }
 
-/// The control plane of one member: its services, and the tasks that follow the store for them.
+/// The control plane of one member: its services, and the tasks that watch the store for them.
 #[derive(Debug)]
 pub struct Control {
     ads: Ads,
@@ -305,7 +305,7 @@ impl Control {
         .by_host(self.ledger.clone())
     }
 
-    /// Decides which identities proxies may issue to programs of their hosts.
+    /// Decides which identities proxies may issue to workloads on their hosts.
     pub fn registrations(&self) -> Registrations {
         self.registrations.clone()
     }

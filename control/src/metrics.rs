@@ -2,7 +2,7 @@
 //!
 //! Owns: the counters, and the registry of connected proxies.
 //! In:   each change of the configuration, each response to a proxy, and each rejection.
-//! Out:  a part of the member's page of metrics.
+//! Out:  a part of the member's `/metrics` response.
 
 use std::{
     collections::BTreeMap,
@@ -78,7 +78,7 @@ impl ByType {
     }
 }
 
-/// The number of responses up to each size.
+/// A cumulative histogram of response sizes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sizes {
     up_to: [u64; SIZES.len()],
@@ -125,7 +125,7 @@ impl Metrics {
         self.counts.failures.fetch_add(1, Relaxed);
     }
 
-    /// Sets the number of stored resources that this member cannot read.
+    /// Sets the number of stored resources that this member cannot decode.
     pub(crate) fn set_unreadable(&self, count: usize) {
         self.counts.unreadable.store(count, Relaxed);
     }
@@ -143,7 +143,7 @@ impl Metrics {
             .with(&[("component", "pilot"), ("tag", env!("CARGO_PKG_VERSION"))], 1);
         page.gauge(
             "meshstore_config_unreadable_resources",
-            "Stored resources that this member cannot read. They fail closed.",
+            "Stored resources that this member cannot decode. They fail closed.",
         )
         .is(counts.unreadable.load(Relaxed));
         let proxies = self.registry.list().len();

@@ -1,4 +1,4 @@
-//! Keeps new kinds and fields out of the store until every member can read them.
+//! Keeps new kinds and fields out of the store until every member can decode them.
 //!
 //! Owns: the schema of this member below [`KEY_PREFIX`].
 //!
@@ -12,7 +12,7 @@ use client::{Client, ClientError, Get, Op};
 use config::Compiled;
 use resources::{Parsed, Problem, SCHEMA, SchemaGap};
 
-/// It shares its start with the configuration's, so one watch covers both. The ID of the member follows.
+/// It shares a prefix with the configuration's, so one watch covers both. The ID of the member follows.
 const KEY_PREFIX: &str = "/mesh/config-schemas/";
 
 /// The ID of the member in the key of a schema.
@@ -27,7 +27,7 @@ pub(crate) async fn publish(client: &Client, member: &str) -> Result<Option<Op>,
     Ok((!is_stored).then(|| Op::put(key, SCHEMA)))
 }
 
-/// The members that cannot read all that this one can, each with its name. Outside of a rolling upgrade there are none.
+/// The members that cannot decode all that this one can, each with its name. Outside of a rolling upgrade there are none.
 #[derive(Debug, Default)]
 pub(crate) struct OlderMembers(Vec<(String, SchemaGap)>);
 
@@ -48,7 +48,7 @@ impl OlderMembers {
         Self(gaps.iter().filter_map(|(id, gap)| Some((name(id)?, gap.clone()))).collect())
     }
 
-    /// The problem of storing a resource that one of them could not read.
+    /// The problem of storing a resource that one of them could not decode.
     pub(crate) fn problem(&self, parsed: Option<&Parsed>) -> Option<Problem> {
         let Parsed { resource, origin, .. } = parsed?;
         let (member, field) = self.0.iter().find_map(|(member, gap)| Some((member, gap.first_used(resource)?)))?;

@@ -7,7 +7,7 @@
 //! - A change is compiled as soon as it arrives. After a change of policies for mutual TLS, the same revision is compiled
 //!   once more, when all proxies have had time to receive them.
 //! - If the store has compacted the history that the watch needs, all resources are read again.
-//! - A resource that cannot be read is never dropped: a substitute denies the traffic that it may apply to.
+//! - A resource that cannot be decoded is never dropped: a substitute denies the traffic that it may apply to.
 
 use std::{sync::Arc, time::Duration};
 
@@ -46,7 +46,7 @@ pub(crate) async fn load(client: &Client, cipher: &Cipher) -> Result<Snapshot, C
     Ok(snapshot)
 }
 
-/// Where the configuration is, and what is needed to read it.
+/// Where the configuration is, and what is needed to decode it.
 #[derive(Clone)]
 pub(crate) struct Source {
     pub(crate) client: Client,

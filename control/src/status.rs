@@ -12,7 +12,7 @@ pub(crate) fn status(error: &ClientError) -> Status {
         ClientError::Busy { .. } => Code::ResourceExhausted,
         // The store denied the control plane's own request, not the caller's.
         ClientError::Denied { .. } | ClientError::Protocol(_) | ClientError::Config(_) => Code::Internal,
-        ClientError::Refused { code, .. } => *code,
+        ClientError::Rejected { code, .. } => *code,
     };
     Status::new(code, error.to_string())
 }

@@ -5,8 +5,8 @@
 //! Out:  [`OpenStream`], which a service holds as long as the stream is open.
 //!
 //! - Each proxy has a certificate of its own. An account has as many proxies as its workload has instances.
-//! - The programs of a joined host count as one account, that of the host: it can make up accounts.
-//! - A certificate with too many streams loses its oldest one. After a lost connection, that is a dead one.
+//! - The workloads of a joined host count as one account, that of the host: it can create any service account.
+//! - If a certificate has too many streams, its oldest is evicted. After a lost connection, that is a dead one.
 //! - The tables grow with the open streams only.
 
 use std::{
@@ -219,7 +219,7 @@ impl Drop for OpenStream {
     }
 }
 
-/// Decides which log lines about callers are written, so that no caller fills the log. Clones share it.
+/// Rate-limits log lines about callers, so that no caller fills the log. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct LogLimiter(Arc<Mutex<LogBudgets>>);
 
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_with_too_many_streams_loses_its_oldest() {
+    fn the_oldest_of_too_many_streams_of_a_certificate_is_evicted() {
         let limiter = StreamLimiter::new(&limits(), &CancellationToken::new());
         let first = limiter.open(&request("a", 1)).unwrap();
         let second = limiter.open(&request("a", 1)).unwrap();

@@ -1,4 +1,4 @@
-//! A store in memory with the parts of etcd's API that the control plane uses.
+//! An in-memory store with the parts of etcd's API that the control plane uses.
 
 use std::{collections::BTreeMap, pin::Pin, sync::Arc};
 
@@ -33,7 +33,7 @@ struct StoreState {
     leases_granted: i64,
 }
 
-/// A store in memory. Clones share it.
+/// An in-memory store. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
     state: Arc<Mutex<StoreState>>,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use config::{EncodedResource, ResourceMap, named, roots_secret};
 use types::Revision;
 
-/// The roots of the mesh and the revocation lists, ready to be sent. Clones share them.
+/// The roots of the mesh and the CRLs, ready to be sent. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct TrustRoots {
     pub(crate) secrets: Arc<ResourceMap>,
@@ -16,7 +16,7 @@ pub struct TrustRoots {
 
 impl TrustRoots {
     /// `version`: greater for later states, by which each proxy's progress is known. `roots` and `revocations`:
-    /// certificates and their CAs' revocation lists, PEM. Without lists, nothing is revoked.
+    /// certificates and their CAs' CRLs, PEM. Without CRLs, nothing is revoked.
     pub fn new(version: Revision, roots: &str, revocations: &str) -> Self {
         let secret = roots_secret(roots, revocations);
         Self { secrets: named([EncodedResource::new(&secret.name, &secret, version)], None) }

@@ -58,7 +58,7 @@ use owner::{INSTANCE, check_owner};
 
 pub use registrations::Registrations;
 
-/// How often a registration is tried again because another client changed its key.
+/// The attempts of a registration that conflicts because another client changed its key.
 const ATTEMPTS: usize = 8;
 
 /// The annotation of an entry with the joined host of its workload.
@@ -400,7 +400,7 @@ impl Registration {
         let renewed = self.client().lease_keep_alive_once(lease).await;
         match renewed {
             Ok(renewed) => Ok(Some((lease, renewed.ttl))),
-            Err(ClientError::Refused { code: Code::NotFound, .. }) => Ok(None),
+            Err(ClientError::Rejected { code: Code::NotFound, .. }) => Ok(None),
             Err(error) => Err(status(&error)),
         }
     }
@@ -507,7 +507,7 @@ impl Registration {
         }
         match self.client().lease_keep_alive_once(registered.lease).await {
             Ok(renewed) => Ok(Some(renewed.ttl)),
-            Err(ClientError::Refused { code: Code::NotFound, .. }) => Ok(None),
+            Err(ClientError::Rejected { code: Code::NotFound, .. }) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -517,7 +517,7 @@ impl Registration {
         let Some(registered) = self.registered.take() else { return Ok(None) };
         let revision = match self.client().lease_revoke(registered.lease).await {
             Ok((_, revision)) => Some(revision),
-            Err(ClientError::Refused { code: Code::NotFound, .. }) => None,
+            Err(ClientError::Rejected { code: Code::NotFound, .. }) => None,
             Err(error) => return Err(status(&error)),
         };
         if self.may_log() {

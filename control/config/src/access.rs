@@ -124,7 +124,7 @@ fn check_workload(
         Some(request) if port.protocol.is_http() => {
             xds::request_verdict(connection_manager(snapshot, &authorization, &ports), request.clone(), &connection)?
         }
-        // On a TCP port, the proxy does not read requests.
+        // On a TCP port, the proxy does not parse HTTP.
         _ => xds::connection_verdict(&authorization.tcp(&ports, port.protocol), &connection)?,
     };
     for rule in rules.iter_mut().filter(|rule| *rule == UNMATCHED) {

@@ -19,11 +19,11 @@ use crate::{
     validate::validate,
 };
 
-/// Reads `text` as a file of resources, writes and reads their JSON, and validates them as a whole configuration. If it
+/// Parses `text` as a file of resources, round-trips their JSON, and validates them as a whole configuration. If it
 /// is valid, compiles it for a sidecar and a gateway.
 ///
 /// # Panics
-/// If the JSON of a resource does not contain the same resource.
+/// If a resource does not round-trip.
 pub fn documents(text: &str) {
     let source = SourceText { name: "fuzz.yaml".to_owned(), text: text.to_owned() };
     let (parsed, problems) = parse(&[source], "default");
@@ -32,7 +32,7 @@ pub fn documents(text: &str) {
     for one in &parsed {
         let json = one.resource.to_json();
         let resource =
-            resources::Resource::from_json(&one.resource.id, json.as_bytes()).expect("what was stored is read");
+            resources::Resource::from_json(&one.resource.id, json.as_bytes()).expect("stored JSON parses");
         assert_eq!(resource.to_json(), json);
         after.revision = after.revision.next();
         after.put(Arc::new(Stored::new(resource, after.revision, after.revision)));
@@ -73,12 +73,12 @@ pub fn mesh(text: &str, changes: usize) -> Snapshot {
     mesh
 }
 
-/// Adds a resource as a member reads it from the store.
+/// Adds a resource as a member decodes it from the store.
 ///
 /// # Panics
-/// If its JSON cannot be read.
+/// If its JSON does not parse.
 pub fn store(mesh: &mut Snapshot, resource: &resources::Resource) {
-    let read = resources::Resource::from_json(&resource.id, resource.to_json().as_bytes()).expect("it is readable");
+    let read = resources::Resource::from_json(&resource.id, resource.to_json().as_bytes()).expect("it parses");
     mesh.put(Arc::new(Stored::new(read, mesh.revision, mesh.revision)));
 }
 
@@ -139,12 +139,12 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn damaged_meshes_are_read_or_rejected(lines in prop::collection::vec((any::<prop::sample::Index>(), 0..4), 1..6)) {
+        fn mutated_meshes_are_parsed_or_rejected(lines in prop::collection::vec((any::<prop::sample::Index>(), 0..4), 1..6)) {
             let mut text: Vec<String> = BOOKINFO.lines().map(str::to_owned).collect();
-            for (at, damage) in lines {
+            for (at, mutation) in lines {
                 let at = at.index(text.len());
                 let line = text.remove(at);
-                match damage {
+                match mutation {
                     0 => {}
                     1 => text.insert(at, format!("{line}{line}")),
                     2 => text.insert(at, line.replace(':', ": -1")),

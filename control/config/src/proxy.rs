@@ -88,7 +88,7 @@ impl Proxy {
             || self.inbound.iter().any(|inbound| [inbound.port, inbound.app_port].contains(&port))
     }
 
-    /// Reads Istio's node: `TYPE~IP~NAME.NAMESPACE~DOMAIN` and its metadata.
+    /// Parses Istio's node: `TYPE~IP~NAME.NAMESPACE~DOMAIN` and its metadata.
     pub fn of_node(node: &Node) -> Result<Self, NodeError> {
         let error = |text: &str| NodeError(text.to_owned());
         let empty = Struct::default();
@@ -183,7 +183,7 @@ fn as_text(value: &Value) -> Option<&str> {
     }
 }
 
-/// Reads a port from a number or from text, as Istio writes it.
+/// Parses a port from a number or a string, as Istio writes it.
 fn as_port(value: &Value) -> Option<u16> {
     let port = match &value.kind {
         Some(Kind::StringValue(text)) => text.parse().ok()?,
@@ -208,7 +208,7 @@ impl OnDemandState {
         Self { preloaded_max, hosts: BTreeSet::new() }
     }
 
-    /// Follows a change of the subscribed route tables. Returns whether the hosts have changed.
+    /// Applies a change of the subscribed route tables. Returns whether the hosts have changed.
     pub fn change(&mut self, subscribe: &[String], unsubscribe: &[String]) -> bool {
         let mut has_changed = false;
         for host in subscribe.iter().filter_map(|table| host_of(table)) {

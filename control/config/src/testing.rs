@@ -24,7 +24,7 @@ pub fn revision(value: i64) -> Revision {
     Revision::new(value).expect("positive")
 }
 
-/// The resources of `text`, which must be readable.
+/// The resources of `text`, which must parse.
 pub fn read(text: &str) -> Vec<Parsed> {
     let source = SourceText { name: "mesh.yaml".to_owned(), text: text.to_owned() };
     let (parsed, problems) = parse(&[source], "default");

@@ -18,7 +18,7 @@ use crate::{Config, error::PeerCallError, excerpt};
 /// Timeout of a call to a peer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The time that a peer gets while a command waits. It is shorter than the command's own timeout, so that the command
+/// Timeout of a call to a peer on behalf of a command. It is shorter than the command's own timeout, so that the command
 /// can report the reason.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -57,7 +57,7 @@ pub(crate) fn reason(status: &Status) -> String {
 async fn any(mut servers: Vec<String>, connector: &Connector) -> Result<Channel, PeerCallError> {
     servers.sort();
     servers.dedup();
-    // A member without a leader accepts connections, too. It must not be the first each time.
+    // A member without a leader accepts connections, too. It must not always be tried first.
     servers.shuffle(&mut rand::rng());
     let connected = net::first_to_connect(servers, |server| connect(server, connector.clone())).await;
     connected.map_err(|mut failures| failures.pop().unwrap_or(PeerCallError::NoServer))

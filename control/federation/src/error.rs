@@ -5,7 +5,7 @@ use control::federation::ImportError;
 use tls::CredentialsError;
 use types::SpiffeId;
 
-/// Why a request to a peer cluster failed. Text that the peer has supplied is already shortened and escaped.
+/// Why a request to a peer cluster failed. Text that the peer has supplied is already truncated and escaped.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerCallError {
     #[error("no server is known")]

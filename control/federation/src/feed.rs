@@ -29,7 +29,7 @@ const UPDATE_BYTES_MAX: usize = 256 << 10;
 /// Changed instances that are sent without delay in [`PACING_WINDOW`], bytes. It is a fifth of a peer's default budget.
 const INSTANCES_BYTES_MAX: u64 = 1 << 20;
 const PACING_WINDOW: Duration = Duration::from_mins(5);
-/// Beyond that, the changes of this time are coalesced.
+/// Beyond that, changes are debounced for this long.
 const PACING_DELAY: Duration = Duration::from_secs(10);
 
 pub(crate) struct Feed {

@@ -107,7 +107,7 @@ fn key(secret: &[u8]) -> String {
     format!("{KEY_PREFIX}invitations/{}", digest(secret))
 }
 
-/// Reads a stored invitation: its expiry in Unix seconds, and the administrator's request.
+/// Decodes a stored invitation: its expiry in Unix seconds, and the administrator's request.
 fn unexpired(value: &[u8]) -> Option<InviteRequest> {
     let (expires_at, request) = value.split_first_chunk()?;
     InviteRequest::decode(request).ok().filter(|_| now() <= u64::from_be_bytes(*expires_at))

@@ -137,7 +137,7 @@ impl Federation {
             .max_decoding_message_size(invitation::BYTES_MAX)
     }
 
-    /// Lets a new CA wait for the proxies of the peers, beside the `own` ones.
+    /// Makes a CA rotation wait for the proxies of the peers, beside the `own` ones.
     pub fn with_lagging_peers(&self, own: LaggingProxies) -> LaggingProxies {
         let config = self.0.clone();
         Arc::new(move |entries| {

@@ -31,7 +31,7 @@ impl LinkStatus {
         format!("{KEY_PREFIX}links/{peer}")
     }
 
-    /// Reads this member's copy, so it works without a leader.
+    /// A serializable read, so it works without a leader.
     pub(crate) async fn read(store: &Client, peer: &Peer) -> Result<Self, ClientError> {
         let found = store.get(Get { serializable: true, ..Get::key(Self::key(peer.name())) }).await?;
         let stored = found.kvs.first().and_then(|kv| serde_json::from_slice::<Self>(&kv.value).ok());

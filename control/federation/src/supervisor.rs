@@ -1,4 +1,4 @@
-//! Follows the list of peers: every member trusts their roots, and one member runs the links to them.
+//! Watches the list of peers: every member trusts their roots, and one member runs the links to them.
 //!
 //! - That member holds a lock in the store. The lock fences each write of a link, so a former holder changes nothing.
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use proto::mesh::Traffic;
 use types::DurationHistogram;
 
-/// The latency at a quantile from 0 to 1. `durations`: the counts of [`Traffic`]. Between the bounds of a bucket it is
-/// estimated.
+/// The latency at a quantile from 0 to 1. `durations`: the counts of [`Traffic`]. Within a bucket it is linearly
+/// interpolated.
 #[expect(clippy::cast_precision_loss, reason = "an estimate")]
 pub fn quantile(durations: &[u64], fraction: f64) -> Option<Duration> {
     let rank = durations.iter().sum::<u64>() as f64 * fraction;
@@ -68,7 +68,7 @@ pub fn error_percent(traffic: &Traffic) -> Option<f64> {
     (all > 0).then(|| 100.0 * traffic.server_errors.saturating_add(traffic.no_response) as f64 / all as f64)
 }
 
-/// Whether a connection to the other side was made.
+/// Whether a connection to the peer was established.
 pub fn was_connected(traffic: &Traffic) -> bool {
     traffic.succeeded > 0 || traffic.client_errors > 0 || traffic.connections > 0
 }
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_are_estimated_within_buckets() {
+    fn quantiles_are_interpolated_within_buckets() {
         let ms = |durations: &[u64], fraction| quantile(durations, fraction).map(|span| span.as_secs_f64() * 1000.0);
         assert_eq!(ms(&[], 0.5), None);
         assert_eq!(ms(&[0, 0, 10], 0.5), Some(3.0), "half way from 1 to 5 ms");

@@ -1,7 +1,7 @@
 //! Istio's metrics of the whole mesh, without a series for each proxy.
 //!
 //! - The names and labels are those of the proxies' own metrics.
-//! - Each member's counts have a label for it. Only so do they never fall when a member restarts or does not respond.
+//! - Each series has a `member` label, so that its counters stay monotonic when a member restarts or does not respond.
 
 use proto::mesh::{Edge, ObservedMember, ProxiesResponse, Responses, Traffic, TrafficPeer, TrafficResponse};
 use types::{
@@ -144,7 +144,7 @@ fn peer_labels(labels: &mut Labels, names: [&'static str; 8], peer: &TrafficPeer
     labels.extend(names.into_iter().zip(values));
 }
 
-/// The text for Prometheus. Series with the same name follow each other.
+/// Prometheus' text exposition format. The series of a metric family must be adjacent.
 pub(crate) fn page(all: &[Series]) -> String {
     let mut page = Page::default();
     for family in all.chunk_by(|left, right| left.name == right.name) {
@@ -210,7 +210,7 @@ pub(crate) fn targets(proxies: &ProxiesResponse) -> Vec<Targets> {
     members.chain(objectives).chain(proxies).collect()
 }
 
-/// The metrics of the whole mesh, as Prometheus reads them. `more`: other metrics.
+/// The metrics of the whole mesh, for a Prometheus scrape. `more`: other metrics.
 pub(crate) fn scrape(totals: &TrafficResponse, more: Vec<Series>, domain: &TrustDomain) -> String {
     let mut all = series(&totals.edges, domain);
     all.extend(more);

@@ -1,6 +1,6 @@
 //! Receives the reports of one proxy.
 //!
-//! - A report is a claim. The proxy's own end of each edge is taken from its certificate, and the counts are bounded.
+//! - A report is untrusted input. The proxy's own end of each edge is taken from its certificate, and the counts are bounded.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,7 +44,7 @@ impl ReportingProxy {
         let account = stream.spiffe_id();
         // A stream belongs to one proxy: the first report names it.
         let node =
-            || ProxyKey { origin: stream.origin().clone(), account: account.clone(), node: shorten(&report.node) };
+            || ProxyKey { origin: stream.origin().clone(), account: account.clone(), node: truncate(&report.node) };
         let key = self.key.get_or_insert_with(node);
         if !is_own_target(&report.metrics_address, self.address) {
             report.metrics_address.clear();
@@ -86,14 +86,14 @@ pub(crate) fn count_edges(
         }
         let peer = truncated(edge.peer.unwrap_or_default());
         let (source, mut destination) = if edge.inbound { (peer, own.clone()) } else { (own.clone(), peer) };
-        destination.service = shorten(&edge.service);
+        destination.service = truncate(&edge.service);
         let reporter_host = host.filter(|_| !edge.inbound && with_rollback.contains(&*destination.service)).cloned();
         let key = EdgeKey { source, destination, mutual_tls: edge.mutual_tls, inbound: edge.inbound, reporter_host };
         history.add(origin, key, &traffic, &edge.responses, now);
     }
 }
 
-/// Whether Prometheus may be sent to this address. Otherwise a workload could make it scrape any host.
+/// Whether this address may be a Prometheus scrape target. Otherwise a workload could make it scrape any host.
 fn is_own_target(target: &str, own: Option<IpAddr>) -> bool {
     let target = target.parse::<SocketAddr>().map(|target| target.ip().to_canonical());
     let Some(own) = own.map(|own| own.to_canonical()) else { return false };
@@ -136,16 +136,16 @@ pub(crate) fn own_peer(account: &SpiffeId, workload: TrafficPeer) -> TrafficPeer
 pub(crate) fn truncated(traffic_peer: TrafficPeer) -> TrafficPeer {
     let TrafficPeer { namespace, service_account, app, version, service, workload } = traffic_peer;
     TrafficPeer {
-        namespace: shorten(&namespace),
-        service_account: shorten(&service_account),
-        app: shorten(&app),
-        version: shorten(&version),
-        service: shorten(&service),
-        workload: shorten(&workload),
+        namespace: truncate(&namespace),
+        service_account: truncate(&service_account),
+        app: truncate(&app),
+        version: truncate(&version),
+        service: truncate(&service),
+        workload: truncate(&workload),
     }
 }
 
-pub(crate) fn shorten(name: &str) -> String {
+pub(crate) fn truncate(name: &str) -> String {
     name.chars().take(NAME_LENGTH_MAX).collect()
 }
 
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn prometheus_is_sent_only_to_the_proxy_itself() {
+    fn the_scrape_target_must_be_the_proxy_itself() {
         let own = Some([10, 0, 0, 2].into());
         let targets = ["10.0.0.2:15000", "127.0.0.1:15000", "169.254.169.254:80", "metadata.internal:80"];
         assert_eq!(targets.map(|target| is_own_target(target, own)), [true, false, false, false]);

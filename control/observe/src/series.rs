@@ -15,14 +15,14 @@ pub(crate) struct Series {
 /// The value of a metric.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Sample {
-    /// A number that only grows while the process runs.
+    /// A monotonic counter.
     Counter(f64),
-    /// A number at one time.
+    /// An instantaneous value.
     Gauge(f64),
     Histogram(Histogram),
 }
 
-/// Observations by their size.
+/// Observations, counted in buckets.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Histogram {
     /// Upper bounds of the buckets, ascending. One more bucket has no bound.
@@ -55,7 +55,7 @@ pub(crate) fn bound_text(bound: f64) -> String {
     if bound.is_infinite() { "+Inf".to_owned() } else { bound.to_string() }
 }
 
-/// A count as metrics have it.
+/// A count as a sample value.
 #[expect(clippy::cast_precision_loss, reason = "metrics are floating point numbers")]
 pub(crate) fn number(count: u64) -> f64 {
     count as f64

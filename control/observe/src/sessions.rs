@@ -22,7 +22,7 @@ use crate::report::unix_time;
 const LINK_TTL: Duration = Duration::from_mins(10);
 /// How long a session lasts by default.
 pub(crate) const SESSION_TTL: Duration = Duration::from_hours(12);
-/// Keeps other encrypted values from being taken for sessions.
+/// Domain separation: no other ciphertext decrypts as a session.
 const PURPOSE: &str = "dashboard session";
 
 /// What a session's token contains.
@@ -98,7 +98,7 @@ impl Sessions {
     }
 }
 
-/// Values by token, each until a second of Unix time. When it is full, the one that expires first is evicted.
+/// Values by token, each with its expiry in Unix seconds. When it is full, the one that expires first is evicted.
 struct Expiring<T> {
     max: usize,
     entries: HashMap<String, (T, u64)>,

@@ -39,7 +39,7 @@ const WILDCARD: &str = "*";
 /// A request of either protocol.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Request {
-    /// The nonce of the response that this request accepts or rejects.
+    /// The nonce of the response that this request ACKs or NACKs.
     pub(super) nonce: String,
     /// Why the client rejected that response.
     pub(super) error: Option<String>,
@@ -134,7 +134,7 @@ impl Session {
         self.config = config;
     }
 
-    /// The progress of each type that the client subscribed to.
+    /// The sync status of each type that the client subscribed to.
     pub(super) fn progress(&self) -> impl Iterator<Item = (ResourceType, &Progress)> {
         let open = self.subscriptions.iter().filter(|(_, subscription)| subscription.is_open);
         open.map(|(resource_type, subscription)| (*resource_type, &subscription.progress))
@@ -259,7 +259,7 @@ impl Session {
         if !subscription.may_send() || subscription.is_up_to_date() {
             return None;
         }
-        let removed: Vec<_> = subscription.outdated(resources).cloned().collect();
+        let removed: Vec<_> = subscription.stale(resources).cloned().collect();
         if removed.is_empty() {
             return None;
         }
@@ -310,8 +310,8 @@ impl Session {
         let config = self.config.clone();
         for (resource_type, subscription) in &mut self.subscriptions {
             let resources = config.resources(*resource_type);
-            let has_outdated = subscription.outdated(resources).next().is_some();
-            if !subscription.is_open || !subscription.may_send() || has_outdated {
+            let has_stale = subscription.stale(resources).next().is_some();
+            if !subscription.is_open || !subscription.may_send() || has_stale {
                 continue;
             }
             subscription.compared = Some(Compared { resources: resources.clone(), dirty: BTreeSet::new() });
@@ -364,14 +364,14 @@ impl Subscription {
     }
 
     /// The names of resources that the client has and that do not exist any more.
-    fn outdated<'a>(&'a self, resources: &'a Resources) -> impl Iterator<Item = &'a String> {
+    fn stale<'a>(&'a self, resources: &'a Resources) -> impl Iterator<Item = &'a String> {
         let dirty = self.compared.iter().flat_map(|compared| &compared.dirty);
         let dirty = dirty.filter(|name| self.client_resources.contains_key(*name));
         let all = self.client_resources.keys().filter(|_| self.compared.is_none());
         dirty.chain(all).filter(|name| resources.get(name).is_none())
     }
 
-    /// Handles the acknowledgement or rejection in a request. An unknown or outdated nonce has no meaning.
+    /// Handles the acknowledgement or rejection in a request. An unknown or stale nonce is ignored.
     fn handle_ack(&mut self, request: &Request) {
         let Some(at) = self.unacked.iter().position(|(nonce, _)| *nonce == request.nonce) else { return };
         // An ACK or NACK also covers earlier responses, which clients may leave unacknowledged.

@@ -144,7 +144,7 @@ impl<F: XdsVariant> Connection<F> {
         let bytes = response.resources.iter().map(|resource| resource.body.value.len()).sum();
         self.config.metrics.pushed(response.resource_type, bytes);
         debug!(revision = %response.revision, resource_type = ?response.resource_type, resources = response.resources.len(), "sent xds resources");
-        Some(F::write(response))
+        Some(F::encode(response))
     }
 
     async fn request(&mut self, request: F::Request) -> Result<(), Status> {
@@ -158,9 +158,9 @@ impl<F: XdsVariant> Connection<F> {
         let Some(resource_type) = ResourceType::of_url(F::type_url(&request)) else {
             return self.request_unsupported(request);
         };
-        let mut request = F::read(request);
+        let mut request = F::decode(request);
         if let Some(reason) = &mut request.error {
-            shorten(reason, REASON_LENGTH_MAX);
+            truncate(reason, REASON_LENGTH_MAX);
             self.config.metrics.rejected(resource_type);
             if self.config.log.allows(self.open.origin()) {
                 warn!(peer = %self.peer(), resource_type = ?resource_type, %reason, "a proxy rejected its configuration");
@@ -205,7 +205,7 @@ impl<F: XdsVariant> Connection<F> {
         Ok(())
     }
 
-    /// Reads the node of the first request and compiles the proxy's first configuration. If no revision has been compiled
+    /// Parses the node of the first request and compiles the proxy's first configuration. If no revision has been compiled
     /// yet, waits for it.
     async fn start(&mut self, node: Option<&Node>) -> Result<(), Status> {
         let node = node.ok_or_else(|| Status::invalid_argument("the first request must contain the node"))?;
@@ -283,7 +283,7 @@ fn check_name(proxy: &Proxy) -> Result<(), Status> {
     }
 }
 
-fn shorten(text: &mut String, length_max: usize) {
+fn truncate(text: &mut String, length_max: usize) {
     if let Some((end, _)) = text.char_indices().nth(length_max) {
         text.truncate(end);
     }
@@ -302,6 +302,6 @@ fn client_version(node: &Node) -> String {
         None => String::new(),
     };
     let mut client = format!("{}/{version}", node.user_agent_name);
-    shorten(&mut client, CLIENT_VERSION_LENGTH_MAX);
+    truncate(&mut client, CLIENT_VERSION_LENGTH_MAX);
     client
 }

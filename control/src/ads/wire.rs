@@ -21,8 +21,8 @@ pub(super) trait XdsVariant: 'static {
 
     fn node(request: &Self::Request) -> Option<&Node>;
     fn type_url(request: &Self::Request) -> &str;
-    fn read(request: Self::Request) -> Request;
-    fn write(response: Response) -> Self::Response;
+    fn decode(request: Self::Request) -> Request;
+    fn encode(response: Response) -> Self::Response;
     /// The response to a request for an unsupported type; `None` if the protocol needs none.
     fn unsupported(request: Self::Request, nonce: String) -> Option<Self::Response>;
 }
@@ -47,7 +47,7 @@ impl XdsVariant for Delta {
         &request.type_url
     }
 
-    fn read(request: DeltaDiscoveryRequest) -> Request {
+    fn decode(request: DeltaDiscoveryRequest) -> Request {
         Request {
             nonce: request.response_nonce,
             error: request.error_detail.map(|error| error.message),
@@ -59,7 +59,7 @@ impl XdsVariant for Delta {
         }
     }
 
-    fn write(response: Response) -> DeltaDiscoveryResponse {
+    fn encode(response: Response) -> DeltaDiscoveryResponse {
         let resources = response.resources.iter().map(|resource| Resource {
             name: resource.name.clone(),
             version: resource.version.to_string(),
@@ -101,7 +101,7 @@ impl XdsVariant for StateOfTheWorld {
         &request.type_url
     }
 
-    fn read(request: DiscoveryRequest) -> Request {
+    fn decode(request: DiscoveryRequest) -> Request {
         Request {
             nonce: request.response_nonce,
             error: request.error_detail.map(|error| error.message),
@@ -109,7 +109,7 @@ impl XdsVariant for StateOfTheWorld {
         }
     }
 
-    fn write(response: Response) -> DiscoveryResponse {
+    fn encode(response: Response) -> DiscoveryResponse {
         DiscoveryResponse {
             version_info: response.revision.to_string(),
             resources: response.resources.iter().map(|resource| resource.body.clone()).collect(),

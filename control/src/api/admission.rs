@@ -27,17 +27,17 @@ impl Default for Admission {
 }
 
 impl Admission {
-    /// Runs a call of `user` when it is its turn. Once begun, it runs to its end, since its blocking work cannot be cancelled.
+    /// Runs a call of `user` once it has a permit. Once started, it runs to completion, since its blocking work cannot be cancelled.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         user: &SpiffeId,
         call: impl Future<Output = Result<T, Status>> + Send + 'static,
     ) -> Result<T, Status> {
         let Some((UserRole::Editor | UserRole::Viewer, _)) = user.user() else { return call.await };
-        let turn = self.queue_of(user)?.acquire_owned().await;
+        let user_permit = self.queue_of(user)?.acquire_owned().await;
         let slot = Arc::clone(&self.running).acquire_owned().await;
         let admitted = tokio::spawn(async move {
-            let _permits = (turn, slot);
+            let _permits = (user_permit, slot);
             call.await
         });
         admitted.await.map_err(|error| Status::internal(error.to_string()))?

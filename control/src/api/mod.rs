@@ -95,7 +95,7 @@ impl MeshApi {
     async fn delete_as(self, author: SpiffeId, request: DeleteRequest) -> Result<DeleteResponse, Status> {
         let DeleteRequest { names, sources, default_namespace, dry_run, strict, ignore_not_found } = request;
         let Documents { parsed, mut problems, .. } = read(sources, default_namespace.clone()).await?;
-        // Its `spec` need not be readable, or a document that `get` shows of an unreadable resource could not delete it.
+        // Its `spec` need not parse, or a document that `get` shows of an unreadable resource could not delete it.
         let named: HashSet<_> = parsed.iter().map(|parsed| parsed.resource.id.to_string()).collect();
         problems.retain(|problem| !problem.field.starts_with("spec.") || !named.contains(&problem.resource));
         let mut keys: Vec<_> = parsed.iter().map(|parsed| Key::from(&parsed.resource.id)).collect();
@@ -136,7 +136,7 @@ impl MeshApi {
         let mode = Mode::Strict { dry_run, require_references: strict };
         let bytes_max = if dry_run { 0 } else { scope::chargeable_bytes(&author, &changes) };
         let commit = async {
-            // Editors take turns, so each sees what the one before has added to the quota.
+            // The commits of editors are serialized, so each sees what the one before has added to the quota.
             let problems = self.outside_scope(&author, &changes).await?;
             if !problems.is_empty() {
                 return Ok(Outcome { problems, ..Outcome::default() });

@@ -29,13 +29,13 @@ use crate::{
 pub(crate) struct WriteBudgets {
     bytes: Arc<Mutex<RateLimiter<SpiffeId>>>,
     /// A commit's cost is known only afterwards, so editors commit one at a time. Strict commits do that anyway.
-    turn: Arc<Semaphore>,
+    commit_lock: Arc<Semaphore>,
 }
 
 impl WriteBudgets {
     pub(crate) fn new(limits: &Limits) -> Self {
         let bytes = RateLimiter::new(limits.editor_written_bytes_max, Duration::from_hours(1), KEYS_MAX);
-        Self { bytes: Arc::new(Mutex::new(bytes)), turn: Arc::new(Semaphore::new(1)) }
+        Self { bytes: Arc::new(Mutex::new(bytes)), commit_lock: Arc::new(Semaphore::new(1)) }
     }
 
     /// Runs a commit with `bytes_max` [chargeable bytes](chargeable_bytes), unless its author has used up its budget.
@@ -48,7 +48,7 @@ impl WriteBudgets {
         if bytes_max == 0 {
             return commit.await;
         }
-        let _turn = self.turn.acquire().await;
+        let _commit_lock = self.commit_lock.acquire().await;
         let allowed = self.bytes.lock().take(author, 0, Instant::now());
         allowed.map_err(|wait| rate_limited(author, "has reached the limit editor-written-bytes-max", wait))?;
         let mut charge = Charge { budgets: self, author, bytes: bytes_max };
@@ -69,7 +69,7 @@ impl Drop for Charge<'_> {
     }
 }
 
-/// The most bytes that count against the budget of `author`. Deletions are free, so that an editor can always take access away.
+/// The most bytes that count against the budget of `author`. Deletions are free, so that an editor can always revoke access.
 pub(super) fn chargeable_bytes(author: &SpiffeId, changes: &[Change]) -> usize {
     let Some((UserRole::Editor, _)) = author.user() else { return 0 };
     changes.iter().map(Change::bytes).sum()

@@ -1,4 +1,4 @@
-//! The mesh API against a store in memory.
+//! The mesh API against an in-memory store.
 
 use std::net::{Ipv4Addr, SocketAddr};
 

@@ -10,7 +10,7 @@ pub struct Change {
     /// `None` deletes the resource.
     pub(super) put: Option<Parsed>,
     origin: Origin,
-    /// The revision that must have changed the resource last; 0 if it must not exist.
+    /// The expected `mod_revision` of the resource; 0 if it must not exist.
     expected: Option<i64>,
     pub(super) lease: Option<LeaseId>,
     /// Whether the resource to delete may already be deleted.
@@ -36,7 +36,7 @@ impl Change {
         Self { origin: parsed.origin.clone(), ..Self::delete(&parsed.resource.id) }
     }
 
-    /// Makes the change only if `revision` has changed the resource last. `None`: only if it does not exist.
+    /// Makes the change only if the resource's `mod_revision` is `revision`. `None`: only if it does not exist.
     #[must_use]
     pub fn if_revision(self, revision: Option<Revision>) -> Self {
         Self { expected: Some(revision.map_or(0, Revision::get)), ..self }
@@ -73,7 +73,7 @@ impl Change {
         self.origin.problem(&self.key, field, message, suggestion.into())
     }
 
-    /// Whether the store has this change already. Then it needs no check, so a call whose response was lost may be repeated.
+    /// Whether the store has this change already. Then it needs no check, so a call whose response was lost may be retried.
     pub(super) fn is_stored(&self, current: &Record, author: &Author) -> bool {
         let Some(parsed) = &self.put else { return false };
         let has_content = current.content.as_ref().is_ok_and(|stored| *stored == parsed.resource);
@@ -83,7 +83,7 @@ impl Change {
         has_content && current.status.rejected.is_empty() && (is_own || is_copy)
     }
 
-    /// Checks the owner. Administrators may take over what a workload has registered, and may delete what cannot be read.
+    /// Checks the owner. Administrators may take over what a workload has registered, and may delete what cannot be decoded.
     pub(super) fn check_owner(&self, current: Option<&Record>, author: &Author) -> Result<(), Box<Problem>> {
         let is_imported = self.key.id().is_some_and(|id| id.kind.is_imported());
         let owner = current.map_or_else(|| if is_imported { Owner::Federation } else { author.owner() }, Record::owner);

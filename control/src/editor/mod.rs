@@ -4,7 +4,7 @@
 //! In:   typed changes, their author, and a [`Mode`].
 //! Out:  transactions of the store; an [`Outcome`].
 //!
-//! - Each write compares the revision of the value that it replaces, so no concurrent change is lost.
+//! - Each write is a compare-and-swap on the key's `mod_revision`, so no concurrent change is lost.
 //! - A strict commit is validated against the configuration that this member has compiled, once that has the last strict
 //!   commit. So its cost does not depend on the size of the mesh. If the compiled configuration stays behind, all resources
 //!   are read from the store: a configuration that cannot be compiled can still be repaired.
@@ -124,7 +124,7 @@ impl Editor {
             Mode::PerObject { fence } => self.commit_per_object(&planner, &fence).await?,
         };
         let text = "other clients kept changing the configuration at the same time, try again";
-        outcome.ok_or_else(|| ClientError::Refused { code: Code::Aborted, text: text.to_owned() })
+        outcome.ok_or_else(|| ClientError::Rejected { code: Code::Aborted, text: text.to_owned() })
     }
 
     /// Reads one resource from the store, which may be ahead of the compiled configuration. `revision`: `None` is the newest.
@@ -197,7 +197,7 @@ impl Editor {
             }
             if !self.client.txn(fence.iter().cloned().fold(Txn::new(), Txn::when)).await?.succeeded {
                 let text = "another member has taken over, or the reason for this change is gone".to_owned();
-                return Err(ClientError::Refused { code: Code::FailedPrecondition, text });
+                return Err(ClientError::Rejected { code: Code::FailedPrecondition, text });
             }
         }
         Ok(None)
@@ -262,7 +262,7 @@ impl Editor {
 /// Runs work that takes seconds for a large file, without delaying the proxies' streams.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, ClientError> {
     let failed =
-        |error| ClientError::Refused { code: Code::Internal, text: format!("the control plane has failed: {error}") };
+        |error| ClientError::Rejected { code: Code::Internal, text: format!("the control plane has failed: {error}") };
     tokio::task::spawn_blocking(work).await.map_err(failed)
 }
 

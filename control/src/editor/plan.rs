@@ -125,7 +125,7 @@ impl Planner {
         };
         // A resource with an invalid name has no key.
         let has_key = errors.iter().all(|problem| !["metadata.name", "metadata.namespace"].contains(&&*problem.field));
-        // What only this member cannot read is the last valid version for the others.
+        // What only this member cannot decode is the last valid version for the others.
         let is_unreadable = current.is_some_and(|record| record.content.is_err() && !record.status.never_valid);
         if has_key && !is_unreadable && current.is_none_or(|record| record.status != status) {
             let write = self.write(change, valid.or(Some(invalid)), &status, current)?;

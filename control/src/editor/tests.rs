@@ -1,4 +1,4 @@
-//! Per-object commits and owners, against a store in memory. The tests of the mesh API make strict commits.
+//! Per-object commits and owners, against an in-memory store. The tests of the mesh API make strict commits.
 
 use client::{Compare, Put};
 use config::testing::{istio, read};
@@ -98,7 +98,7 @@ async fn no_author_overwrites_what_another_owns() {
 }
 
 #[tokio::test]
-async fn a_change_of_an_outdated_revision_is_rejected() {
+async fn a_change_of_a_stale_revision_is_rejected() {
     let (_, editor) = start();
     let seen = put(&editor, &route("a", 200), administrator(), Mode::STRICT).await.revision;
     put(&editor, &route("a", 201), administrator(), Mode::STRICT).await;
@@ -117,6 +117,6 @@ async fn a_deposed_leader_changes_nothing() {
     assert!(put(&editor, &route("a", 200), controller(), mode.clone()).await.revision.is_some());
     store.client().put(Put::new("/lock", "")).await.unwrap();
     let rejected = editor.commit(vec![Change::put(route("a", 201))], controller(), mode).await;
-    assert!(matches!(rejected, Err(ClientError::Refused { code: Code::FailedPrecondition, .. })), "{rejected:?}");
+    assert!(matches!(rejected, Err(ClientError::Rejected { code: Code::FailedPrecondition, .. })), "{rejected:?}");
     assert_eq!(stored(&editor, &route("a", 200)).await.content.unwrap(), route("a", 200));
 }

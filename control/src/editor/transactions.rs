@@ -23,7 +23,7 @@ pub(super) struct Write {
     /// `None` deletes it.
     pub(super) value: Option<Vec<u8>>,
     pub(super) lease: Option<LeaseId>,
-    /// The revision of the state that it replaces. Per-object commits do not write [`LAST_CHANGE_KEY`].
+    /// The `mod_revision` of the value that it replaces. Per-object commits do not write [`LAST_CHANGE_KEY`].
     pub(super) replaces: Option<Revision>,
 }
 
@@ -34,7 +34,7 @@ impl Write {
     }
 }
 
-/// Divides writes into as few transactions as possible, and keeps their order.
+/// Splits writes into as few transactions as possible, and keeps their order.
 pub(super) fn batches(mut writes: &[Write], writes_max: usize) -> Vec<&[Write]> {
     let mut batches = Vec::new();
     while !writes.is_empty() {
@@ -83,7 +83,7 @@ pub(super) async fn store(
         let text = format!(
             "this large change stopped after {done} of its {all} transactions: {reason}. Repeat it for the rest"
         );
-        return Err(ClientError::Refused { code: client::Code::Aborted, text });
+        return Err(ClientError::Rejected { code: client::Code::Aborted, text });
     }
     Ok(Some(revisions))
 }

@@ -25,7 +25,7 @@ use crate::editor::Change;
 
 pub use imports::{Import, ImportError, put_import, read_imports};
 
-/// Follows the configuration. Each clone remembers which revision it has seen.
+/// Watches the configuration. Each clone remembers which revision it has seen.
 #[derive(Clone, Debug)]
 pub struct FederationWatch(pub(crate) watch::Receiver<Option<Arc<Compiled>>>);
 
@@ -81,7 +81,7 @@ impl FederationView {
         self.peers().into_iter().find(|peer| peer.trust_domain().as_str() == trust_domain)
     }
 
-    /// Whether policies read this trust domain as a name of our own.
+    /// Whether policies treat this trust domain as an alias of ours.
     pub fn is_alias(&self, trust_domain: &str) -> bool {
         let aliases = &self.0.snapshot.settings.trust_domain_aliases;
         trust_domain == DEFAULT_TRUST_DOMAIN || aliases.iter().any(|alias| alias == trust_domain)

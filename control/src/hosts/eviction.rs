@@ -2,7 +2,7 @@
 //!
 //! - The registration of a revoked certificate or of a drained host is removed at once, not when its lease expires.
 //! - A certificate that no grant covers any more is revoked, and so is that of a host without a grant.
-//! - Every member does this, so that it needs no leader. Each step can be repeated, and decides by the store and the ledger
+//! - Every member does this, so that it needs no leader. Each step is idempotent, and decides by the store and the ledger
 //!   themselves, because the compiled configuration may be behind.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -26,11 +26,11 @@ use crate::{
     workloads::{HOST, serial_of},
 };
 
-/// The pause before a step is repeated: after a failure, and for a request that was in flight during a change.
+/// The delay before a step is retried: after a failure, and for a request that was in flight during a change.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl Hosts {
-    /// Follows revocations and grants. Runs until it is dropped.
+    /// Watches revocations and grants. Runs until it is dropped.
     pub(crate) async fn follow(
         self,
         mut compiled: watch::Receiver<Option<Arc<Compiled>>>,
@@ -99,7 +99,7 @@ impl Hosts {
             let Some(lease) = record.and_then(|record| record.version.lease) else { continue };
             match self.client.lease_revoke(lease).await {
                 Ok(_) => info!(workload = %id, "workload evicted: its certificate is revoked, or its host is drained"),
-                Err(ClientError::Refused { code: Code::NotFound, .. }) => {}
+                Err(ClientError::Rejected { code: Code::NotFound, .. }) => {}
                 Err(error) => return Err(status(&error)),
             }
         }
@@ -131,7 +131,7 @@ impl Hosts {
     }
 }
 
-/// A revocation cannot be undone, so a grant that this member cannot read counts as covering.
+/// A revocation cannot be undone, so a grant that this member cannot decode counts as covering.
 fn may_cover(grant: &Record, host: &str, identity: &SpiffeId) -> bool {
     let Some((namespace, account)) = identity.account() else { return false };
     let spec = grant.content.as_ref().ok().and_then(|resource| HostGrant::of(&resource.spec));

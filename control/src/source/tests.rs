@@ -1,4 +1,4 @@
-//! Watches a store in memory.
+//! Watches an in-memory store.
 
 use client::{Op, Put, Txn};
 use config::testing::{BOOKINFO, read};

@@ -5,7 +5,7 @@
 //! - A loopback address is allowed if the proxy connected over loopback itself. Then it is on this member's host, and
 //!   so are its clients, unless the mesh has more hosts. On another host, mTLS fails, since no process there has the
 //!   workload's certificate.
-//! - Callers of a gateway may demand no certificate. So a gateway can register only the address that it connects from.
+//! - Callers of a gateway might not require a certificate. So a gateway can register only the address that it connects from.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,4 +1,4 @@
-//! Streams that follow a part of the configuration.
+//! Streams that watch a part of the configuration.
 
 use config::Compiled;
 use futures_util::stream;

@@ -1,4 +1,4 @@
-//! The identities that proxies may issue to programs of their hosts.
+//! The identities that proxies may issue to workloads on their hosts.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ impl Registrations {
         self.0.borrow().is_some()
     }
 
-    /// The entry by which `proxy` may issue `identity` to a program with these selectors: `NAMESPACE/NAME`.
+    /// The entry by which `proxy` may issue `identity` to a workload with these selectors: `NAMESPACE/NAME`.
     pub fn allowing(&self, proxy: &SpiffeId, identity: &SpiffeId, selectors: &[String]) -> Option<String> {
         let compiled = self.0.borrow().clone()?;
         let mut entries = registered(&compiled.snapshot, proxy).into_iter();

@@ -1,4 +1,4 @@
-//! Registration over a socket, with a store in memory.
+//! Registration over a socket, with an in-memory store.
 
 use std::net::Ipv4Addr;
 

@@ -56,7 +56,7 @@ pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str) -> Vec<Messa
     all.into_iter().map(|(level, problem)| message(level, problem)).collect()
 }
 
-/// The resources that the files declare, without their content. Documents that cannot be read are omitted.
+/// The resources that the files declare, without their content. Documents that cannot be parsed are omitted.
 #[must_use]
 pub fn declared_resources(sources: Vec<mesh::Source>, default_namespace: &str) -> Vec<mesh::Resource> {
     let Documents { parsed, deleted, .. } = Documents::read(&wire::sources(sources), default_namespace);

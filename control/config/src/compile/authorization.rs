@@ -58,13 +58,13 @@ pub(crate) struct Authorization {
     providers: Providers,
     /// Verifies the JWTs.
     jwt: Option<HttpFilter>,
-    /// The names of the mesh's trust domain.
+    /// The mesh's trust domain and its aliases.
     trust_domains: Vec<String>,
-    /// The trust domains of peers, unless they are among these names.
+    /// The trust domains of peers, unless they are aliases.
     federated: Vec<String>,
 }
 
-/// The rules of one action: the enforced ones, and those of dry runs.
+/// The rules of one action: the enforced ones, and the shadow rules of dry runs.
 struct Rules {
     name: &'static str,
     enforced: Option<Rbac>,

@@ -61,8 +61,8 @@ use http::Version;
 pub(super) const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 /// The interval between DNS queries. Source: Istio's `dnsRefreshRate`.
 const DNS_REFRESH: std::time::Duration = std::time::Duration::from_mins(1);
-/// The first interval after a failed DNS query. It grows up to the usual interval. With Istio's default, which is the
-/// usual interval at once, one lost packet makes a host unavailable for a minute.
+/// The base interval of the backoff after a failed DNS query. It grows up to the refresh rate. With Istio's default, which is the
+/// refresh rate at once, one lost packet makes a host unavailable for a minute.
 const DNS_FAILURE_REFRESH: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// A port of a host, for a subset or for all workloads, with everything that its cluster is compiled from.
@@ -147,7 +147,7 @@ pub(super) fn by_server_name(destination: &Destination<'_>) -> Cluster {
     }
 }
 
-/// A cluster with the settings of its connections: those of the policy, else those of the mesh.
+/// A cluster with its connection pool settings: those of the policy, else those of the mesh.
 fn with_pool(name: String, version: Version, policy: &Policy, mesh: &MeshConfig) -> Cluster {
     let tcp = policy.pool.tcp.clone().unwrap_or_default();
     let connect_timeout = tcp.connect_timeout.or(mesh.connect_timeout).map_or(CONNECT_TIMEOUT, |value| value.0);
@@ -233,7 +233,7 @@ pub(super) fn dns_cache() -> DnsCacheConfig {
     }
 }
 
-/// Sets how the cluster finds its endpoints.
+/// Sets the cluster's service discovery type.
 fn set_discovery(cluster: &mut Cluster, destination: &Destination<'_>) {
     let Destination { host, port, policy, snapshot, .. } = destination;
     if host.resolution == Resolution::Passthrough {

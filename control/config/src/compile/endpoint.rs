@@ -1,6 +1,6 @@
 //! Compiles load assignments (EDS): the addresses of a host's workloads, by locality and priority.
 //!
-//! - Every group of endpoints has a locality and a weight. gRPC ignores groups without them.
+//! - Every `LocalityLbEndpoints` has a locality and a weight. gRPC ignores those without them.
 //! - Endpoints are ordered by priority, locality and address, so that equal sets of workloads give equal bytes.
 
 use std::collections::BTreeMap;

@@ -201,7 +201,7 @@ impl Provider {
 }
 
 fn http_service(http: &HttpAuthorizer, service: &Service<'_>, host: &str, cluster: String) -> HttpService {
-    // Envoy reads the values as format strings, in which a percent sign is escaped by doubling.
+    // Envoy parses the values as format strings, in which a percent sign is escaped by doubling.
     let added = http.include_additional_headers_in_check.iter().map(|(name, value)| HeaderValue {
         key: name.clone(),
         value: value.replace('%', "%%"),

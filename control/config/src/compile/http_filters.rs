@@ -17,12 +17,12 @@ use resources::kinds::config_map::MeshConfig;
 
 use super::{cluster::dns_cache, listener::Side, wire::any};
 
-/// The filter that delays or aborts requests. Routes carry its settings.
+/// The fault injection filter. It has per-route configuration.
 pub(crate) const FAULT: &str = "envoy.filters.http.fault";
-/// The CORS filter. Routes carry its settings.
+/// The CORS filter. It has per-route configuration.
 pub(crate) const CORS: &str = "envoy.filters.http.cors";
 const GRPC_WEB: &str = "envoy.filters.http.grpc_web";
-/// The filter that looks up hosts that the mesh does not know. It has an effect only on requests to their cluster.
+/// The dynamic forward proxy filter, which resolves hosts outside the service registry. It has an effect only on requests to their cluster.
 const FORWARD: &str = "envoy.filters.http.dynamic_forward_proxy";
 const ROUTER: &str = "envoy.filters.http.router";
 

@@ -29,7 +29,7 @@ use crate::{
     proxy::{Inbound, Proxy},
 };
 
-/// Other spellings of `x-forwarded-client-cert`. Many applications read `_` in a header name as `-`, and would mistake
+/// Other spellings of `x-forwarded-client-cert`. Many applications treat `_` in a header name as `-`, and would mistake
 /// a spoofed value for the identity that the proxy verified.
 const SPOOFED_IDENTITY: [&str; 7] = [
     "x-forwarded-client_cert",
@@ -92,7 +92,7 @@ pub(super) fn listeners(compiled: &Compiled, proxy: &Proxy, authorization: &Auth
     proxy.inbound.iter().map(|inbound| admit_peers(one(inbound), snapshot, authorization, hosts(inbound))).collect()
 }
 
-/// How a workload's proxy reads the requests of an HTTP port. It has no routes.
+/// The HTTP connection manager of a workload's port. It has no routes.
 pub(crate) fn connection_manager(
     snapshot: &Snapshot,
     authorization: &Authorization,

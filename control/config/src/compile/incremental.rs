@@ -251,7 +251,7 @@ proptest! {
         }
     }
 
-    /// Several changes may arrive at once. A slow proxy skips some states.
+    /// Several changes may arrive at once. A slow proxy skips some revisions.
     #[test]
     fn changes_give_the_same_as_a_full_compilation(
         first in prop::collection::vec(prop::option::of(0..SPECS_MAX), RESOURCES.len()),

@@ -33,7 +33,7 @@ use crate::mesh::{Snapshot, policies::jwt_rules};
 
 /// The filter's name, by which policies refer to what it found.
 const JWT_AUTHN: &str = "envoy.filters.http.jwt_authn";
-/// Where the filter puts the claims.
+/// The dynamic metadata key of the JWT payload.
 const CLAIMS: &str = "payload";
 /// The JWKS of an issuer whose own is not fetched yet: it verifies no JWT. Envoy would reject a listener with an empty JWKS, and
 /// keep the old listener without the policy. No private key is known for this point: its `x` is the first one on the curve from
@@ -114,7 +114,7 @@ fn provider(rule: &JwtRule, snapshot: &Snapshot, is_gateway: bool) -> JwtProvide
     }
 }
 
-/// A condition on the nested claim at `path`: it has to be the text, or a list with it.
+/// A condition on the nested claim at `path`: it has to be a matching string, or a list with one.
 pub(crate) fn claim_matcher(path: &[impl AsRef<str>], matcher: &StringMatcher) -> MetadataMatcher {
     let value = |pattern| ValueMatcher { match_pattern: Some(pattern) };
     let text = || value(MatchPattern::StringMatch(matcher.clone()));

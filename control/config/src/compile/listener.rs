@@ -36,9 +36,9 @@ use crate::mesh::Snapshot;
 /// How long the TLS inspector waits for a client's first bytes.
 const LISTENER_FILTERS_TIMEOUT: Duration = Duration { seconds: 15, nanos: 0 };
 
-/// After this time, an Envoy accepts no new request on a connection whose client has a certificate.
+/// Envoy's maximum connection duration for a client with a certificate.
 const ENVOY_CONNECTION_AGE_MAX: Duration = Duration { seconds: 30, nanos: 0 };
-/// How long an Envoy accepts requests after its first `GOAWAY`. It is longer than a round trip.
+/// The drain timeout: how long an Envoy accepts requests after its first `GOAWAY`. It is longer than a round trip.
 const ENVOY_GOAWAY_DELAY: Duration = Duration { seconds: 0, nanos: 500_000_000 };
 
 /// The headers of metadata exchange, which identify the calling workload between proxies. They are removed so that
@@ -92,7 +92,7 @@ pub(super) fn by_server_name(bind: IpAddr, port: u16, filter_chains: Vec<FilterC
     }
 }
 
-/// The chain for some server names, or for all connections that no other chain matches.
+/// The filter chain for some server names, or the catch-all chain.
 pub(super) fn chain(
     server_names: Vec<String>,
     transport_socket: Option<TransportSocket>,
@@ -117,7 +117,7 @@ pub(super) fn listener_filter(name: &str, config: Any) -> ListenerFilter {
     ListenerFilter { name: name.to_owned(), config_type, ..Default::default() }
 }
 
-/// The network filter that reads HTTP requests and routes them.
+/// The HTTP connection manager filter.
 pub(super) fn http(
     stat_prefix: &str,
     routes: Routes,
@@ -130,7 +130,7 @@ pub(super) fn http(
 }
 
 /// Envoy checks a certificate only in the handshake, and keeps the policies of a connection's start. So its callers must connect
-/// again soon. Requests in flight are not interrupted. Other filters than that for HTTP stay as they are.
+/// again soon. Requests in flight are not interrupted. Only the HTTP connection manager is changed.
 pub(super) fn limit_connection_age(filter: &mut Filter) {
     let Some(filter::ConfigType::TypedConfig(config)) = &mut filter.config_type else { return };
     edit(config, |manager: &mut HttpConnectionManager| {
@@ -142,7 +142,7 @@ pub(super) fn limit_connection_age(filter: &mut Filter) {
     });
 }
 
-/// The settings of the filter for HTTP.
+/// The configuration of the HTTP connection manager.
 pub(super) fn connection_manager(
     stat_prefix: &str,
     routes: Routes,
@@ -189,7 +189,7 @@ pub(super) fn connection_manager(
     }
 }
 
-/// The network filter that forwards TCP connections to one of some weighted clusters.
+/// The TCP proxy filter, which forwards to one of some weighted clusters.
 pub(super) fn tcp(stat_prefix: &str, mut clusters: Vec<(String, u32)>) -> Filter {
     let specifier = if clusters.len() == 1 {
         tcp_proxy::ClusterSpecifier::Cluster(clusters.remove(0).0)

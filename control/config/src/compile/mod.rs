@@ -123,30 +123,30 @@ impl ProxyConfig {
     }
 }
 
-/// What something was compiled from, and when.
+/// What something was compiled from, and in which generation.
 #[derive(Clone, Debug)]
 struct Provenance {
     reads: Reads,
     at: u64,
-    /// The last state in which it was found current. So only the first of many proxies compares the reads.
+    /// The last generation in which it was found current. So only the first of many proxies compares the reads.
     confirmed: Arc<AtomicU64>,
 }
 
 impl Provenance {
     fn new(reads: Reads, changes: &Changes) -> Self {
-        Self { reads, at: changes.now(), confirmed: Arc::new(changes.now().into()) }
+        Self { reads, at: changes.generation(), confirmed: Arc::new(changes.generation().into()) }
     }
 
-    /// Whether compiling it in this state gives the same result. A slow stream may pass a state that is older than the
+    /// Whether compiling it in this generation gives the same result. A slow stream may pass one that is older than the
     /// result.
     fn is_current(&self, changes: &Changes) -> bool {
-        let now = changes.now();
-        // Many proxies share one result. The first to see a new state pays for comparing the reads, and the others only
+        let generation = changes.generation();
+        // Many proxies share one result. The first to see a new generation pays for comparing the reads, and the others only
         // load this number. Relaxed ordering is enough, since a stale value only repeats the comparison.
-        if now > self.confirmed.load(Relaxed) && changes.are_current(&self.reads, self.at) {
-            self.confirmed.fetch_max(now, Relaxed);
+        if generation > self.confirmed.load(Relaxed) && changes.are_current(&self.reads, self.at) {
+            self.confirmed.fetch_max(generation, Relaxed);
         }
-        (self.at..=self.confirmed.load(Relaxed)).contains(&now)
+        (self.at..=self.confirmed.load(Relaxed)).contains(&generation)
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! - A request is routed by its host and port. The virtual service with the most specific host wins.
 //! - Routes of the Gateway API that are attached to the port replace the virtual service.
-//! - A request for a host that the mesh does not know goes to the address that the host names, unless a `Sidecar` with
+//! - A request for a host outside the service registry goes to the address that the host names, unless a `Sidecar` with
 //!   `REGISTRY_ONLY` forbids it. It then gets status 502. So does a request for a Service that does not exist.
 //! - A host that the `Sidecar` does not import is unknown.
 
@@ -139,7 +139,7 @@ impl<'a> Router<'a> {
         ports.any(|port| self.scope.imports(&service.stored.id().namespace, name, port))
     }
 
-    /// The virtual service that the sidecar follows for a port of a host.
+    /// The virtual service that applies to the sidecar for a port of a host.
     fn service(&self, name: &str, port: u16) -> Option<BoundVirtualService<'a>> {
         let is_imported = |owner: &str| self.scope.imports(owner, name, port);
         self.mesh.virtual_services.best_match(name, &self.proxy.namespace, is_imported)
@@ -228,7 +228,7 @@ impl<'a> Router<'a> {
         // No match names port 0, which leaves the entries for all ports.
         routes.extend(self.tunnels(service, name, &[], 0));
         let has_requests = !service.spec.http.is_empty();
-        // Envoy allows one star in a domain.
+        // Envoy allows one wildcard in a domain.
         let with_port = if name.starts_with('*') {
             let routes = if has_requests { or_not_found(routes.clone()) } else { routes.clone() };
             table.by_pattern.push((name.len(), only_for(with_any_port(&host_regex(name)), routes)));
@@ -240,7 +240,7 @@ impl<'a> Router<'a> {
         table.add(name.clone(), vec![name.clone(), with_port], routes);
     }
 
-    /// The routes of hosts that the mesh does not know.
+    /// The routes of hosts outside the service registry.
     fn unknown_hosts(&self) -> Vec<Route> {
         if self.scope.mode == OutboundTrafficMode::RegistryOnly {
             return block();
@@ -256,7 +256,7 @@ impl<'a> Router<'a> {
         routes
     }
 
-    /// The cluster of the `egressProxy`. If its host is missing, traffic fails rather than going around it.
+    /// The cluster of the `egressProxy`. If its host is missing, traffic fails rather than bypassing it.
     fn egress_proxy(&self) -> Option<String> {
         let (sidecar, destination) = self.scope.egress_proxy?;
         let name = self.mesh.snapshot.domain.full_name(&destination.host, &sidecar.namespace);

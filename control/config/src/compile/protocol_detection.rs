@@ -1,6 +1,6 @@
 //! Protocol detection: inbound listeners choose a filter chain by a client's first bytes.
 //!
-//! - Within mutual TLS, the caller's proxy names HTTP by ALPN. In plaintext, the request line shows it.
+//! - Within mutual TLS, the caller's proxy signals HTTP by ALPN. In plaintext, the request line shows it.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -24,7 +24,7 @@ const CLIENT_FIRST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The detection timeout on ports that may be server-first. Clients with a sidecar never wait for it, since they start
 /// with TLS.
 const SERVER_FIRST_TIMEOUT: Duration = Duration::from_secs(2);
-/// The names of HTTP in ALPN, and those that Envoy's HTTP inspector gives it.
+/// The ALPN protocol IDs of HTTP, and those that Envoy's HTTP inspector gives it.
 const HTTP: [&str; 4] = ["h2", "h2c", "http/1.1", "http/1.0"];
 
 /// Which connections an inbound listener accepts.

@@ -1,4 +1,4 @@
-//! The PROXY protocol, which names the client at the start of a connection: from load balancers to gateways, and from
+//! The PROXY protocol, which carries the client's address at the start of a connection: from load balancers to gateways, and from
 //! proxies to servers.
 
 use proto::envoy::{
@@ -20,7 +20,7 @@ use super::{
     wire::{any, transport_socket},
 };
 
-/// Makes a listener read the header before anything else.
+/// Makes a listener parse the header before anything else.
 pub(super) fn expect(listener: &mut Listener) {
     let filter = listener_filter("envoy.filters.listener.proxy_protocol", any(&HeaderFilter::default()));
     listener.listener_filters.insert(0, filter);

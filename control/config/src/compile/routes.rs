@@ -355,7 +355,7 @@ fn redirect_port(redirect: &HttpRedirect, request_port: u16) -> u32 {
     }
 }
 
-/// Changes of headers, in Envoy's form.
+/// Header mutations, in Envoy's form.
 #[derive(Default)]
 struct HeaderMutations {
     request_add: Vec<HeaderValueOption>,
@@ -392,7 +392,7 @@ fn additions(operations: Option<&HeaderOperations>) -> Vec<HeaderValueOption> {
     set.chain(add).collect()
 }
 
-/// The value that the authority is set to. Envoy does not treat it as a header.
+/// The value of the host rewrite. Envoy does not treat it as a header.
 fn set_authority(headers: Option<&Headers>) -> Option<String> {
     let set = &headers?.request.as_ref()?.set;
     set.iter().find(|(name, _)| is_authority(name)).map(|(_, value)| value.clone())
@@ -406,7 +406,7 @@ pub(crate) fn tcp_clusters(entries: &[TcpRoute], context: Context<'_>) -> Option
     entries.iter().find(fits).map(|entry| weighted_clusters(&entry.route, context))
 }
 
-/// The server names of each entry for passing TLS through, and the weighted clusters that it routes to.
+/// The SNI hosts of each TLS passthrough entry, and the weighted clusters that it routes to.
 pub(crate) fn tls_clusters<'a>(entries: &'a [TlsRoute], context: Context<'_>) -> Vec<(Vec<&'a str>, WeightedClusters)> {
     let fits = |matched: &&TlsMatch| tls_match_applies(matched, context);
     let names = |entry: &'a TlsRoute| {
@@ -432,7 +432,7 @@ pub(super) fn mirror_policies(entry: &HttpRoute, context: Context<'_>) -> Vec<Re
     let policy = |(to, percent)| RequestMirrorPolicy {
         cluster: destination_cluster(Some(to), context),
         runtime_fraction: Some(RuntimeFractionalPercent { default_value: Some(share(percent)), ..Default::default() }),
-        // A server that routes by host would not know a name that ends with `-shadow`.
+        // A server that routes by host would not recognize a name that ends with `-shadow`.
         disable_shadow_host_suffix_append: true,
         ..Default::default()
     };

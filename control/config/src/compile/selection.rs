@@ -29,7 +29,7 @@ impl Selection {
         }
     }
 
-    /// The virtual services that sidecars of the namespace `client_namespace` follow, each with its selected hosts. The oldest first.
+    /// The virtual services that apply to sidecars of the namespace `client_namespace`, each with its selected hosts. The oldest first.
     pub(super) fn virtual_services<'a>(&self, mesh: &'a Mesh, client_namespace: &str) -> Vec<BoundVirtualService<'a>> {
         let Self::Only(names) = self else { return bound_to(&mesh.snapshot, MESH, client_namespace) };
         let mut services: Vec<_> =

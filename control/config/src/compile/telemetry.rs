@@ -99,7 +99,7 @@ struct ListenerTelemetry {
     /// Envoy's request ID extension, if it differs from the default.
     request_ids: Option<RequestIdExtension>,
     logs: Vec<Log>,
-    /// The changed metrics.
+    /// The metric overrides.
     metrics: Option<Value>,
     side: Side,
 }
@@ -203,7 +203,7 @@ fn tracing(traces: Traces, proxy: &Proxy, snapshot: &Snapshot, mesh: &TrustDomai
     })
 }
 
-/// IDs that do not decide which requests are traced.
+/// Request IDs that are not used for trace sampling.
 fn request_ids() -> RequestIdExtension {
     let config =
         UuidRequestIdConfig { use_request_id_for_trace_sampling: boolean(false), ..UuidRequestIdConfig::default() };
@@ -332,7 +332,7 @@ fn expression(expression: String) -> AccessLogFilter {
     AccessLogFilter { filter_specifier: Some(FilterSpecifier::ExtensionFilter(extension)) }
 }
 
-/// A list with one entry for each changed metric. A label without expression is removed.
+/// A list with one entry for each overridden metric. A label without expression is removed.
 fn metrics(overrides: Overrides) -> Value {
     let entry = |(metric, changed): (resources::kinds::telemetry::Metric, MetricOverride)| {
         let tags = changed.tags.into_iter().map(|(label, expression)| {

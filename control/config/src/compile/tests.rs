@@ -286,7 +286,7 @@ fn requests_are_routed_by_every_name_of_a_host() {
 }
 
 #[test]
-fn other_hosts_pass_unless_a_sidecar_forbids_it() {
+fn unknown_hosts_pass_through_unless_a_sidecar_forbids_it() {
     let text = "\
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -498,7 +498,7 @@ fn a_gateway_gets_the_certificates_that_it_names() {
 }
 
 #[test]
-fn hosts_match_without_the_port_of_the_request() {
+fn host_matching_ignores_the_port() {
     let text = "\
 apiVersion: networking.istio.io/v1
 kind: Gateway
@@ -621,7 +621,7 @@ fn namespaces_see_what_is_exported_to_them() {
 }
 
 #[test]
-fn a_node_is_read_as_istio_writes_it() {
+fn a_node_is_parsed_as_istio_writes_it() {
     use proto::envoy::config::core::v3::Node;
     let number = |value: f64| proto::google::protobuf::Value {
         kind: Some(proto::google::protobuf::value::Kind::NumberValue(value)),

@@ -60,7 +60,7 @@ pub(super) enum SanPolicy {
     Prefix(String),
 }
 
-/// The TLS settings of a client.
+/// The upstream TLS context.
 pub(super) fn upstream(accept: &SanPolicy, server_name: String, protocol: Protocol) -> TransportSocket {
     let names = match accept {
         SanPolicy::OneOf(uris) => uris.iter().map(|uri| san(exact_matcher(uri))).collect(),
@@ -83,14 +83,14 @@ pub(super) struct Credential {
     pub(super) certificate: Option<String>,
 }
 
-/// The TLS settings of a client towards `host`, which is outside the mesh.
+/// TLS origination to `host`, which is outside the mesh.
 pub(super) fn origination(
     settings: &ClientTls,
     credential: Credential,
     host: &str,
     protocol: Protocol,
 ) -> TransportSocket {
-    // A certificate for all names of a wildcard is valid for this one.
+    // A wildcard certificate is valid for this name.
     let concrete = |name: &str| name.replacen('*', "any", 1);
     let host = concrete(host);
     let names =
@@ -166,14 +166,14 @@ pub(super) fn certificate_secret(name: &str, secret: &StoredSecret) -> Option<Se
     Some(Secret { name: certificate_name(name), r#type: Some(secret::Type::TlsCertificate(certificate)) })
 }
 
-/// The roots of the mesh and the revocation lists of its CAs, PEM.
+/// The roots of the mesh and the CRLs of its CAs, PEM.
 pub fn roots_secret(roots: &str, revocations: &str) -> Secret {
-    let has_lists = !revocations.is_empty();
+    let has_crls = !revocations.is_empty();
     let context = CertificateValidationContext {
         trusted_ca: inline(roots.into()),
-        crl: has_lists.then(|| inline(revocations.into())).flatten(),
-        // Otherwise Envoy also needs a list of each root, whose key is on one member only or offline.
-        only_verify_leaf_cert_crl: has_lists,
+        crl: has_crls.then(|| inline(revocations.into())).flatten(),
+        // Otherwise Envoy also needs a CRL of each root, whose key is on one member only or offline.
+        only_verify_leaf_cert_crl: has_crls,
         ..Default::default()
     };
     Secret { name: ROOTS_SECRET.to_owned(), r#type: Some(secret::Type::ValidationContext(context)) }
@@ -246,7 +246,7 @@ fn versions() -> TlsParameters {
     }
 }
 
-/// The same resource for an Envoy that reads its secrets from files in `directory`. It notices when they are replaced.
+/// The same resource for an Envoy that reads its secrets from files in `directory`. It watches the directory for rotations.
 pub fn with_secrets_from(directory: &str, resource: &EncodedResource) -> EncodedResource {
     let mut body = resource.body.clone();
     edit(&mut body, |cluster: &mut Cluster| {

@@ -36,7 +36,7 @@ pub(super) struct View {
     hosts: OrderedMap<String, Arc<CompiledHost>>,
     /// What hosts were compiled from, besides themselves. If it changes, all are checked.
     common: Arc<BTreeSet<Read>>,
-    /// The state that the view belongs to.
+    /// The generation that the view belongs to.
     changes: Arc<Changes>,
     /// Shared with the views of the same callers at other revisions.
     lineage: Arc<()>,
@@ -163,7 +163,7 @@ impl View {
         }
     }
 
-    /// Whether a proxy has this view, or one that it follows.
+    /// Whether a proxy has this view, or one of its predecessors.
     pub(super) fn is_used(self: &Arc<Self>) -> bool {
         // The map of views holds one reference. A slow proxy may hold only a predecessor, which `lineage` reveals.
         Arc::strong_count(self) > 1 || Arc::strong_count(&self.lineage) > 1

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn used_values_are_shared_and_unused_ones_forgotten() {
+    fn used_values_are_shared_and_unused_ones_evicted() {
         let map = WeakMap::default();
         let get = |key| map.get_or_insert_with(key, |()| true, || ());
         let used = get(0);

@@ -23,7 +23,7 @@ use resources::StringMatch;
 
 use super::canonical::canonical;
 
-/// Packs a message together with its type. Equal messages give equal bytes.
+/// Packs a message into an `Any`. Equal messages give equal bytes.
 pub(crate) fn any<M: Name>(message: &M) -> Any {
     Any { type_url: M::type_url(), value: canonical(&M::full_name(), &message.encode_to_vec()) }
 }
@@ -43,19 +43,19 @@ pub(crate) fn duration(value: Duration) -> pb::Duration {
     pb::Duration { seconds: value.as_secs() as i64, nanos: value.subsec_nanos() as i32 }
 }
 
-/// The value of an optional field.
+/// A protobuf wrapper value.
 #[expect(clippy::unnecessary_wraps, reason = "every field that takes it is optional")]
 pub(crate) fn number(value: u32) -> Option<UInt32Value> {
     Some(UInt32Value { value })
 }
 
-/// The value of an optional field.
+/// A protobuf wrapper value.
 #[expect(clippy::unnecessary_wraps, reason = "every field that takes it is optional")]
 pub(crate) fn boolean(value: bool) -> Option<BoolValue> {
     Some(BoolValue { value })
 }
 
-/// Says that a resource comes from the same ADS stream.
+/// The config source for the same ADS stream.
 pub(crate) fn from_ads() -> ConfigSource {
     ConfigSource {
         resource_api_version: ApiVersion::V3.into(),
@@ -108,7 +108,7 @@ pub(crate) fn prefix_matcher(text: impl Into<String>) -> StringMatcher {
     StringMatcher { ignore_case: false, match_pattern: Some(string_matcher::MatchPattern::Prefix(text.into())) }
 }
 
-/// Matches the whole text with an RE2 expression.
+/// Matches the whole string with an RE2 expression.
 #[expect(deprecated, reason = "without it, an Envoy that Istio did not start rejects most expressions as too large")]
 pub(crate) fn regex(regex: &str) -> RegexMatcher {
     let any_size = regex_matcher::GoogleRe2 { max_program_size: number(u32::MAX) };
@@ -126,7 +126,7 @@ pub(crate) fn safe_regex_matcher(expression: &str) -> StringMatcher {
     StringMatcher { ignore_case: false, match_pattern: Some(pattern) }
 }
 
-/// `None` if the text only has to be present.
+/// `None` for a presence match.
 pub(crate) fn string_matcher(matched: &StringMatch) -> Option<StringMatcher> {
     let pattern = match matched {
         StringMatch { exact: Some(text), .. } => string_matcher::MatchPattern::Exact(text.clone()),

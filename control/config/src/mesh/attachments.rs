@@ -17,7 +17,7 @@ pub(super) struct Attachments(Arc<OrderedMap<Key, Arc<Stored>>>);
 type Key = (Id, Option<Id>);
 
 impl Attachments {
-    /// Follows the change of one resource.
+    /// Applies the change of one resource.
     pub(super) fn replace(&mut self, before: Option<&Arc<Stored>>, after: Option<&Arc<Stored>>) {
         if let Some(before) = before {
             keys(before).for_each(|key| Arc::make_mut(&mut self.0).remove(&key));

@@ -76,7 +76,7 @@ pub(crate) struct Host {
     pub(crate) resolution: Resolution,
     /// The SPIFFE IDs of its endpoints, if the resource lists them.
     pub(crate) subject_alt_names: Vec<String>,
-    /// The namespaces that see it; empty means all.
+    /// The namespaces that it is exported to; empty means all.
     pub(crate) export_to: Vec<String>,
     /// The workloads that the selector selects, ordered by name. Empty for inline endpoints.
     pub(crate) workloads: Vec<Arc<Stored>>,
@@ -102,7 +102,7 @@ impl Host {
         self.stored.id().kind == Kind::Service
     }
 
-    /// The addresses by which clients may call it instead of its name.
+    /// Its virtual IPs (VIPs) and CIDR ranges.
     pub(crate) fn addresses(&self) -> Vec<Subnet> {
         let of_service = self.stored.spec::<Service>().into_iter().flat_map(Service::addresses);
         let of_entry = self.stored.spec::<ServiceEntry>().into_iter().flat_map(|entry| &entry.addresses);
@@ -181,7 +181,7 @@ impl Catalog {
         catalog
     }
 
-    /// Follows a change of the configuration to `snapshot`.
+    /// Applies a change of the configuration to `snapshot`.
     pub(super) fn update(&mut self, snapshot: &Snapshot, changed: &[ChangedResource]) {
         let mut added = HashSet::new();
         for change in changed {

@@ -1,4 +1,4 @@
-//! Which destination rules and health checks a client follows.
+//! Which destination rules and health checks apply to a client.
 //!
 //! - The client's namespace is searched first, then that of the host's Service, then the root namespace. The first one
 //!   with a matching rule wins, and in it the rules with the most specific host.
@@ -45,7 +45,7 @@ pub(crate) struct DestinationRules {
 struct ByHost(OrderedMap<(String, String), Vec<Arc<Stored>>>);
 
 impl DestinationRules {
-    /// Follows a change of the configuration.
+    /// Applies a change of the configuration.
     pub(crate) fn update(&mut self, changed: &[ChangedResource], history: &mut Changes) {
         for change in changed {
             for (stored, is_added) in
@@ -90,7 +90,7 @@ impl DestinationRules {
         }
     }
 
-    /// The rules and health checks that `caller` follows for `host`, whose Service is in namespace `owner`. The oldest first.
+    /// The rules and health checks that apply to `caller` for `host`, whose Service is in namespace `owner`. The oldest first.
     pub(crate) fn effective(&self, host: &str, owner: &str, caller: &Caller) -> Vec<Arc<Stored>> {
         let is_for_caller = |stored: &Stored| selector(stored).is_none_or(|wanted| selects(wanted, &caller.labels));
         let mut rules = self.rules.find(host, owner, &caller.namespace, is_for_caller);
@@ -101,13 +101,13 @@ impl DestinationRules {
         rules
     }
 
-    /// The rules that any client of the namespace `client` may follow for `host`, whatever its labels.
+    /// The rules that may apply to a client of the namespace `client` for `host`, whatever its labels.
     pub(crate) fn of(&self, host: &str, owner: &str, client: &str) -> Vec<Arc<Stored>> {
         let found = |selective| self.rules.find(host, owner, client, |stored| selector(stored).is_some() == selective);
         [found(false), found(true)].concat()
     }
 
-    /// The rules that all callers of `stored` follow together with it, itself included. The oldest first.
+    /// The rules that are merged with `stored`, itself included. The oldest first.
     pub(crate) fn merged_with(&self, stored: &Stored) -> Vec<(&Id, &DestinationRule)> {
         let Some(rule) = stored.spec::<DestinationRule>() else { return Vec::new() };
         let key = (stored.id().namespace.clone(), stored.full_name(&rule.host));

@@ -87,7 +87,7 @@ mod tests {
     };
 
     #[test]
-    fn a_service_follows_its_lists_until_it_has_a_selector() {
+    fn a_service_uses_its_endpoint_slices_until_it_has_a_selector() {
         let service = |rest| {
             format!("{{apiVersion: v1, kind: Service, metadata: {{name: db}}, spec: {{ports: [{{port: 1}}], {rest}}}}}")
         };

@@ -25,7 +25,7 @@ pub(crate) use backend_tls::{BackendTls, backend_tls, client_certificate};
 pub(crate) use listeners::Listener;
 pub(crate) use status::StatusBuilder;
 
-/// Follows the references between resources.
+/// Resolves the references between resources.
 #[derive(Clone, Copy)]
 pub(crate) struct Resolver<'a> {
     pub(crate) snapshot: &'a Snapshot,

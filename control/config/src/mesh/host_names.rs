@@ -18,7 +18,7 @@ pub(crate) struct HostNames {
 }
 
 impl HostNames {
-    /// Follows a change of the configuration.
+    /// Applies a change of the configuration.
     pub(super) fn update(&mut self, changed: &[ChangedResource], history: &mut Changes) {
         // Additions come first, so that the reference count of a name that stays never drops to zero.
         let new = changed.iter().flat_map(|change| &change.after).map(|stored| (stored, 1));

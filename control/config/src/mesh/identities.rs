@@ -1,4 +1,4 @@
-//! The identities that hosts and proxies may obtain for their programs.
+//! The identities that hosts and proxies may obtain for their workloads.
 
 use resources::kinds::{host_grant::HostGrant, registration_entry::RegistrationEntry};
 use resources::{Id, Kind};
@@ -6,7 +6,7 @@ use types::{Namespace, ServiceAccount, SpiffeId};
 
 use super::Snapshot;
 
-/// The grant by which `host` may give `identity` to a program: `NAMESPACE/NAME`.
+/// The grant by which `host` may give `identity` to a workload: `NAMESPACE/NAME`.
 pub fn granting(snapshot: &Snapshot, host: &SpiffeId, identity: &SpiffeId) -> Option<String> {
     let name = host.host().filter(|_| host.trust_domain() == identity.trust_domain())?;
     let (namespace, account) = identity.account()?;
@@ -25,7 +25,7 @@ pub struct ResolvedEntry {
     pub name: String,
     /// The SPIFFE ID that it grants.
     pub identity: SpiffeId,
-    /// A program must have all of them.
+    /// A workload must have all of them.
     pub selectors: Vec<String>,
 }
 

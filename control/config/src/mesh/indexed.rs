@@ -23,7 +23,7 @@ pub struct Mesh {
     pub(crate) virtual_services: Arc<VirtualServices>,
     pub(crate) host_names: Arc<HostNames>,
     pub(crate) gateway_accounts: Arc<GatewayAccounts>,
-    /// When each part has changed.
+    /// The generation in which each part last changed.
     pub(crate) changes: Arc<Changes>,
 }
 

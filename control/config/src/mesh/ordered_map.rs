@@ -1,4 +1,4 @@
-//! An ordered map whose clones share what did not change.
+//! A persistent ordered map: clones share structure, and copy on write.
 //!
 //! - Entries are in chunks, ordered by key. A change copies one chunk, so its cost hardly grows with the map.
 //! - Two maps with a common ancestor are compared by their chunks: that costs as much as they differ.

@@ -121,7 +121,7 @@ impl Peer {
         }
     }
 
-    /// Its roots and its revocation lists, PEM.
+    /// Its roots and its CRLs, PEM.
     pub(crate) fn trust(&self) -> (&str, &str) {
         self.state().map_or((&self.spec().roots, ""), |state| (&state.roots, &state.revocations))
     }

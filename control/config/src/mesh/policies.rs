@@ -98,7 +98,7 @@ pub(crate) fn authorization_policies(
     found.map(|(stored, _)| AppliedPolicy { stored: stored.clone(), is_dry_run: is_dry_run(stored) }).collect()
 }
 
-/// The URLs of all keys that have to be fetched.
+/// The URLs of all JWKS that have to be fetched.
 pub fn jwks_urls(snapshot: &Snapshot) -> BTreeSet<String> {
     let rules = snapshot.all::<RequestAuthentication>().flat_map(|(_, policy)| &policy.jwt_rules);
     rules.filter_map(JwtRule::jwks_url).collect()

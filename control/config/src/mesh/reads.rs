@@ -1,7 +1,7 @@
 //! Dependency tracking for incremental compilation and validation: records what a computation reads of the
 //! configuration, and whether that has changed since.
 //!
-//! Owns: the record of the running computation, one for each thread.
+//! Owns: the read set of the running computation, one for each thread.
 //! In:   [`record_read`], which all lookups of [`Snapshot`](super::Snapshot), [`Catalog`](super::Catalog) and the other indexes call.
 //! Out:  [`recording`], which returns a result together with its [`Reads`]; [`Changes`], which says whether it is still
 //!       current.
@@ -70,7 +70,7 @@ pub(crate) fn record_read(read: impl FnOnce() -> Read) {
 
 /// Computes something, and records what that reads. An outer computation has read it, too.
 pub(crate) fn recording<T>(compute: impl FnOnce() -> T) -> (T, Reads) {
-    /// Continues the outer record, also after a panic.
+    /// Restores the outer read set, also after a panic.
     struct Outer(Option<BTreeSet<Read>>);
     impl Drop for Outer {
         fn drop(&mut self) {
@@ -105,26 +105,26 @@ impl Reads {
     }
 }
 
-/// When each part of the configuration has changed last. Times are counted in states of the configuration.
+/// The generation in which each part of the configuration last changed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Changes {
-    now: u64,
-    /// When everything has changed.
+    generation: u64,
+    /// The generation of the last full invalidation.
     all: u64,
     parts: OrderedMap<Read, u64>,
-    /// When the hosts that a wildcard covers last changed.
+    /// The generation in which the hosts that a wildcard covers last changed.
     patterns: BTreeMap<String, u64>,
 }
 
 impl Changes {
-    /// The time of this state.
-    pub(crate) fn now(&self) -> u64 {
-        self.now
+    /// The current generation.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation
     }
 
-    /// The next state, in which nothing has changed yet.
+    /// The next generation, in which nothing has changed yet.
     pub(super) fn next(&self) -> Self {
-        let mut next = Self { now: self.now + 1, ..self.clone() };
+        let mut next = Self { generation: self.generation + 1, ..self.clone() };
         // Deleted names stay in the history, so it grows with churn. Starting over costs one full compilation.
         if next.parts.len() + next.patterns.len() > NAMES_MAX {
             next.change_all();
@@ -133,20 +133,20 @@ impl Changes {
     }
 
     pub(crate) fn change(&mut self, read: Read) {
-        self.parts.insert(read, self.now);
+        self.parts.insert(read, self.generation);
     }
 
     /// Records a change of a host, or of all hosts that a pattern covers.
     pub(crate) fn change_hosts(&mut self, pattern: &str) {
         if pattern.starts_with('*') {
-            self.patterns.insert(pattern.to_owned(), self.now);
+            self.patterns.insert(pattern.to_owned(), self.generation);
         } else {
             self.change(Read::Host(pattern.to_owned()));
         }
     }
 
     pub(super) fn change_all(&mut self) {
-        *self = Self { now: self.now, all: self.now, ..Self::default() };
+        *self = Self { generation: self.generation, all: self.generation, ..Self::default() };
     }
 
     /// Whether nothing of `reads` has changed after `since`.
@@ -162,18 +162,18 @@ impl Changes {
         covering.map(|(_, at)| *at).fold(own, u64::max)
     }
 
-    /// What has changed after the state `earlier`. `None` if that is everything.
+    /// What has changed since the generation of `earlier`. `None` if that is everything.
     pub(crate) fn since(&self, earlier: &Self) -> Option<ChangeSet> {
-        if self.all > earlier.now {
+        if self.all > earlier.generation {
             return None;
         }
         let parts = self.parts.differences(&earlier.parts, PartialEq::eq).into_iter().map(|changed| changed.key);
-        let patterns = self.patterns.iter().filter(|(_, at)| **at > earlier.now).map(|(pattern, _)| pattern.clone());
+        let patterns = self.patterns.iter().filter(|(_, at)| **at > earlier.generation).map(|(pattern, _)| pattern.clone());
         Some(ChangeSet { parts: parts.collect(), patterns: patterns.collect() })
     }
 }
 
-/// What has changed between two states.
+/// What has changed between two generations.
 #[derive(Debug)]
 pub(crate) struct ChangeSet {
     pub(crate) parts: Vec<Read>,
@@ -206,12 +206,12 @@ mod tests {
         };
         for (pattern, expected) in [("a", false), ("c", true), ("*.com", false), ("*.org", true), ("b.com", false)] {
             let next = change(pattern);
-            assert_eq!(next.are_current(&reads, first.now()), expected, "{pattern}");
-            assert!(next.are_current(&reads, next.now()) && next.next().are_current(&reads, next.now()));
+            assert_eq!(next.are_current(&reads, first.generation()), expected, "{pattern}");
+            assert!(next.are_current(&reads, next.generation()) && next.next().are_current(&reads, next.generation()));
         }
         let mut all = first.next();
         all.change_all();
-        assert!(!all.are_current(&reads, first.now()) && all.since(&first).is_none());
+        assert!(!all.are_current(&reads, first.generation()) && all.since(&first).is_none());
         let changed = change("c").since(&first).expect("not everything");
         assert_eq!((changed.parts, changed.patterns), (vec![host("c")], vec![]));
     }

@@ -47,7 +47,7 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// The resource that a workload follows: the oldest that selects its labels, else that of its namespace, else that of the mesh.
+/// The `Sidecar` that applies to a workload: the oldest that selects its labels, else that of its namespace, else that of the mesh.
 pub(crate) fn sidecar_of<'a>(
     snapshot: &'a Snapshot,
     namespace: &str,

@@ -18,7 +18,7 @@ use types::{ClusterDomain, Revision};
 
 use super::{Host, OrderedMap, Read, attachments::Attachments, ordered_map::Difference, record_read};
 
-/// A stored resource that cannot be read.
+/// A stored resource that cannot be decoded.
 #[derive(Clone, Debug)]
 struct Unreadable {
     reason: String,
@@ -42,9 +42,9 @@ pub struct Snapshot {
     pub jwks: Arc<BTreeMap<String, String>>,
     /// The DNS domain of Services, from the settings.
     pub domain: ClusterDomain,
-    /// The stored resources that cannot be read. `kinds` has their substitutes.
+    /// The stored resources that cannot be decoded. `kinds` has their substitutes.
     unreadable: Arc<BTreeMap<Key, Unreadable>>,
-    /// What members of earlier releases cannot read, by their IDs.
+    /// What members of earlier releases cannot decode, by their IDs.
     pub schema_gaps: Arc<BTreeMap<String, SchemaGap>>,
     /// The mesh-wide settings, from one of its resources.
     pub settings: Arc<MeshConfig>,
@@ -116,14 +116,14 @@ impl Snapshot {
         self.unreadable.keys().filter(|key| key.id().is_none())
     }
 
-    /// The names of the stored resources of one kind, also of those that cannot be read.
+    /// The names of the stored resources of one kind, also of those that cannot be decoded.
     pub fn stored_ids(&self, kind: Kind) -> impl Iterator<Item = Id> {
         let readable = self.kinds.get(&kind).into_iter().flat_map(|of_kind| of_kind.values());
         let unreadable = self.unreadable.keys().filter_map(Key::id).filter(move |id| id.kind == kind);
         readable.map(|stored| stored.id().clone()).chain(unreadable)
     }
 
-    /// A problem for each stored resource that cannot be read: why, and what happens meanwhile.
+    /// A problem for each stored resource that cannot be decoded: why, and what happens meanwhile.
     pub fn unreadable(&self) -> impl ExactSizeIterator<Item = Problem> {
         self.unreadable.iter().map(|(key, Unreadable { reason, substitute })| {
             let effect = match substitute.as_ref().map(|id| id.kind) {

@@ -15,7 +15,7 @@ use super::{Snapshot, policies::applies_to};
 pub(crate) use provider::{ENVOY, PROMETHEUS, Provider, Signal, find_provider, providers_for};
 pub use settings::TelemetrySettings;
 
-/// The share of requests that get a trace, in percent, if neither a resource nor the mesh has one. Istio's default.
+/// The sampling percentage, if neither a resource nor the mesh has one. Istio's default.
 const SAMPLING: f64 = 1.0;
 
 /// The resources that apply to a workload, the widest first.
@@ -56,11 +56,11 @@ pub(crate) fn telemetry_of<'a>(
 pub(crate) struct Traces {
     /// Empty means all backends that accept traces.
     pub(crate) providers: Vec<String>,
-    /// The share of requests without a trace that get one, in percent.
+    /// The random sampling percentage.
     pub(crate) sampling: f64,
     pub(crate) custom_tags: BTreeMap<String, CustomTag>,
     pub(crate) istio_tags: bool,
-    /// Whether an Envoy chooses requests by their `x-request-id`.
+    /// Whether an Envoy samples requests by their `x-request-id`.
     pub(crate) by_request_id: bool,
     /// Whether the trace context is propagated upstream.
     pub(crate) propagates_context: bool,
@@ -120,7 +120,7 @@ impl AppliedTelemetry<'_> {
         logs
     }
 
-    /// The metrics that differ from the usual ones.
+    /// The metric overrides.
     pub(crate) fn overrides(&self, side: Side) -> Overrides {
         let mut overrides = Overrides::new();
         for entry in self.resources.iter().flat_map(|telemetry| &telemetry.metrics) {

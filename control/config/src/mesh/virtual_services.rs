@@ -23,7 +23,7 @@ pub(crate) struct VirtualServices {
 }
 
 impl VirtualServices {
-    /// Follows a change of the configuration.
+    /// Applies a change of the configuration.
     pub(crate) fn update(&mut self, changed: &[ChangedResource], history: &mut Changes) {
         for change in changed {
             for (stored, is_added) in
@@ -51,7 +51,7 @@ impl VirtualServices {
         self.source_labels.keys()
     }
 
-    /// The virtual service that sidecars in the namespace `client_namespace` follow for `host`: the one with the most specific host, and
+    /// The virtual service that applies to sidecars in the namespace `client_namespace` for `host`: the one with the most specific host, and
     /// of several the oldest. `is_imported` says whether those of a namespace are visible.
     pub(crate) fn best_match<'a>(
         &'a self,

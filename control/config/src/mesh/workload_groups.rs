@@ -1,4 +1,4 @@
-//! Completes workloads and their proxies from their `WorkloadGroup`.
+//! Applies the template of a `WorkloadGroup` to its workloads and their proxies.
 
 use std::{borrow::Cow, cmp::Reverse, net::SocketAddr};
 

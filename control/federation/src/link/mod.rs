@@ -202,7 +202,7 @@ async fn store_on_change<T: Clone, F: Future<Output = Result<(), LinkError>>>(
     }
 }
 
-/// Edits a value, and wakes its readers if that has changed it.
+/// Edits a value, and notifies its receivers if that has changed it.
 fn change<T: Clone + PartialEq>(state: &watch::Sender<T>, edit: impl FnOnce(&mut T)) {
     state.send_if_modified(|state| {
         let before = state.clone();

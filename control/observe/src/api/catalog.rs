@@ -1,6 +1,6 @@
 //! The services of the mesh: those that the configuration declares, and those that proxies call.
 //!
-//! - Every caller and callee has a location in the graph: a service, a gateway, a host outside the mesh, or a client
+//! - Every caller and callee is a node of the graph: a service, a gateway, a host outside the mesh, or a client
 //!   without a proxy.
 
 use std::{
@@ -23,9 +23,9 @@ const FALLBACK_CLUSTERS: [&str; 2] = [types::names::PASSTHROUGH_CLUSTER, types::
 /// Namespace and name.
 pub(crate) type Name = (String, String);
 
-/// A location in the service graph.
+/// Identifies a node of the service graph.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum GraphLocation {
+pub(crate) enum NodeKey {
     /// Callers without a proxy.
     Client,
     Gateway(Name),
@@ -40,7 +40,7 @@ pub(crate) enum GraphLocation {
     More,
 }
 
-impl GraphLocation {
+impl NodeKey {
     pub(crate) fn kind(&self) -> NodeKind {
         match self {
             Self::Client => NodeKind::Client,
@@ -176,15 +176,15 @@ impl Catalog {
         self.workloads.entry(workload).or_insert_with(|| service.clone());
     }
 
-    /// The locations of the configuration's services, and of their versions.
-    pub(crate) fn declared(&self) -> impl Iterator<Item = GraphLocation> {
+    /// The nodes of the configuration's services, and of their versions.
+    pub(crate) fn declared(&self) -> impl Iterator<Item = NodeKey> {
         self.described.iter().flat_map(|(name, index)| {
             if !self.is_in_mesh(name) {
-                return vec![GraphLocation::Outside(self.services[*index].host.clone())];
+                return vec![NodeKey::Outside(self.services[*index].host.clone())];
             }
             let versions =
-                self.versions(name).into_iter().map(|version| GraphLocation::Version(name.clone(), version.to_owned()));
-            versions.chain([GraphLocation::Service(name.clone())]).collect()
+                self.versions(name).into_iter().map(|version| NodeKey::Version(name.clone(), version.to_owned()));
+            versions.chain([NodeKey::Service(name.clone())]).collect()
         })
     }
 
@@ -224,36 +224,32 @@ impl Catalog {
         self.description(name).is_some_and(|service| service.host.contains(".svc.") || has_workloads(service))
     }
 
-    pub(crate) fn caller(&self, traffic_peer: &TrafficPeer) -> GraphLocation {
+    pub(crate) fn caller(&self, traffic_peer: &TrafficPeer) -> NodeKey {
         let TrafficPeer { namespace, service_account, app, version, workload, .. } = traffic_peer;
         let name = |name: &str| (namespace.clone(), name.to_owned());
         let names = [workload, app, service_account].into_iter().find(|name| !name.is_empty());
-        let Some(known) = names else { return GraphLocation::Client };
+        let Some(known) = names else { return NodeKey::Client };
         if self.gateways.contains(&name(known)) {
-            return GraphLocation::Gateway(name(known));
+            return NodeKey::Gateway(name(known));
         }
         let app = if app.is_empty() { known } else { app };
         let service = self.workloads.get(&name(workload)).cloned().unwrap_or_else(|| name(app));
-        if version.is_empty() {
-            GraphLocation::Service(service)
-        } else {
-            GraphLocation::Version(service, version.clone())
-        }
+        if version.is_empty() { NodeKey::Service(service) } else { NodeKey::Version(service, version.clone()) }
     }
 
-    pub(crate) fn callee(&self, traffic_peer: &TrafficPeer) -> GraphLocation {
+    pub(crate) fn callee(&self, traffic_peer: &TrafficPeer) -> NodeKey {
         if self.gateways.contains(&(traffic_peer.namespace.clone(), traffic_peer.workload.clone()))
             || traffic_peer.service.is_empty()
         {
             return self.caller(traffic_peer);
         }
         match self.service_at(&traffic_peer.service) {
-            Some(service) if traffic_peer.version.is_empty() => GraphLocation::Service(service),
-            Some(service) => GraphLocation::Version(service, traffic_peer.version.clone()),
+            Some(service) if traffic_peer.version.is_empty() => NodeKey::Service(service),
+            Some(service) => NodeKey::Version(service, traffic_peer.version.clone()),
             None if FALLBACK_CLUSTERS.contains(&traffic_peer.service.as_str()) => {
-                GraphLocation::Outside("hosts outside the mesh".to_owned())
+                NodeKey::Outside("hosts outside the mesh".to_owned())
             }
-            None => GraphLocation::Outside(traffic_peer.service.clone()),
+            None => NodeKey::Outside(traffic_peer.service.clone()),
         }
     }
 

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::mesh::{Edge, Traffic, TrafficPeer};
 
 use super::{
-    catalog::{Catalog, GraphLocation, Name},
+    catalog::{Catalog, Name, NodeKey},
     health::HealthStatus,
     types::{GraphEdge, GraphNode, Health, NodeKind, Numbers},
 };
@@ -27,7 +27,7 @@ pub(crate) struct Selection {
     pub(crate) service: Option<Name>,
 }
 
-/// Traffic from one location to another.
+/// Traffic from one node to another.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Link {
     pub(crate) traffic: Traffic,
@@ -55,10 +55,10 @@ impl Link {
     }
 }
 
-/// Traffic by its two locations.
-pub(crate) type Links = BTreeMap<(GraphLocation, GraphLocation), Link>;
+/// Traffic by its two nodes.
+pub(crate) type Links = BTreeMap<(NodeKey, NodeKey), Link>;
 
-/// Adds up the edges between the same locations.
+/// Adds up the edges between the same nodes.
 pub(crate) fn links(catalog: &Catalog, edges: &[Edge]) -> Links {
     let mut links = Links::new();
     let unknown = TrafficPeer::default();
@@ -73,10 +73,10 @@ pub(crate) fn links(catalog: &Catalog, edges: &[Edge]) -> Links {
 
 /// A gateway reports only what it forwards. That is what its clients send.
 fn add_clients_of_gateways(links: &mut Links) {
-    let forwarded = links.iter().filter(|((from, _), _)| matches!(from, GraphLocation::Gateway(_)));
+    let forwarded = links.iter().filter(|((from, _), _)| matches!(from, NodeKey::Gateway(_)));
     let mut sent = Links::new();
     for ((gateway, _), link) in forwarded {
-        merge(&mut sent.entry((GraphLocation::Client, gateway.clone())).or_default().traffic, &link.traffic);
+        merge(&mut sent.entry((NodeKey::Client, gateway.clone())).or_default().traffic, &link.traffic);
     }
     for (key, link) in sent {
         links.entry(key).or_insert(link);
@@ -102,27 +102,27 @@ pub(crate) fn draw(
     if let Some(service) = &selection.service {
         links.retain(|(from, to), _| from.service() == Some(service) || to.service() == Some(service));
     }
-    let mut locations: BTreeSet<_> = links.keys().flat_map(|(from, to)| [from.clone(), to.clone()]).collect();
+    let mut node_keys: BTreeSet<_> = links.keys().flat_map(|(from, to)| [from.clone(), to.clone()]).collect();
     match &selection.service {
         Some(service) => {
-            locations.insert(GraphLocation::Service(service.clone()));
+            node_keys.insert(NodeKey::Service(service.clone()));
         }
         // Services without traffic are part of the mesh, too.
-        None => locations.extend(catalog.declared()),
+        None => node_keys.extend(catalog.declared()),
     }
-    let drawing = Drawing::choose(catalog, &locations, &links, selection);
-    drawing.nodes_and_edges(&locations, &links, seconds)
+    let drawing = Drawing::choose(catalog, &node_keys, &links, selection);
+    drawing.nodes_and_edges(&node_keys, &links, seconds)
 }
 
-/// Where each location is drawn.
+/// The node that each node is merged into.
 struct Drawing<'a> {
     catalog: &'a Catalog,
-    drawn: BTreeMap<GraphLocation, GraphLocation>,
+    drawn: BTreeMap<NodeKey, NodeKey>,
 }
 
 impl<'a> Drawing<'a> {
     /// As much detail as fits into [`NODES_MAX`] nodes.
-    fn choose(catalog: &'a Catalog, locations: &BTreeSet<GraphLocation>, links: &Links, selection: &Selection) -> Self {
+    fn choose(catalog: &'a Catalog, node_keys: &BTreeSet<NodeKey>, links: &Links, selection: &Selection) -> Self {
         let levels = [
             (Detail::Versions, Detail::Versions),
             (Detail::Services, Detail::Versions),
@@ -130,11 +130,11 @@ impl<'a> Drawing<'a> {
             (Detail::Namespace, Detail::Services),
         ];
         let with = |(others, expanded): (Detail, Detail)| {
-            let detail = |location: &GraphLocation| {
-                if selection.expand.contains(location.namespace()) { expanded } else { others }
+            let detail = |node_key: &NodeKey| {
+                if selection.expand.contains(node_key.namespace()) { expanded } else { others }
             };
             let drawn =
-                locations.iter().map(|location| (location.clone(), reduced(catalog, location, detail(location))));
+                node_keys.iter().map(|node_key| (node_key.clone(), reduced(catalog, node_key, detail(node_key))));
             Self { catalog, drawn: drawn.collect() }
         };
         let mut drawings = levels.into_iter().map(with);
@@ -143,32 +143,32 @@ impl<'a> Drawing<'a> {
     }
 
     /// All nodes, with the services that versions belong to.
-    fn shown(&self) -> BTreeSet<GraphLocation> {
-        self.drawn.values().flat_map(|location| [location.clone(), location.clone().without_version()]).collect()
+    fn shown(&self) -> BTreeSet<NodeKey> {
+        self.drawn.values().flat_map(|node_key| [node_key.clone(), node_key.clone().without_version()]).collect()
     }
 
     /// Merges the nodes with the least traffic into one.
     fn without_least_used(mut self, links: &Links) -> Self {
-        let mut used = BTreeMap::<GraphLocation, u64>::new();
+        let mut used = BTreeMap::<NodeKey, u64>::new();
         for ((from, to), link) in links {
             let count = requests(&link.traffic) + link.traffic.connections;
-            for location in [&self.drawn[from], &self.drawn[to]] {
-                *used.entry(location.clone()).or_default() += count;
+            for node_key in [&self.drawn[from], &self.drawn[to]] {
+                *used.entry(node_key.clone()).or_default() += count;
             }
         }
         let mut most_used: Vec<_> = self.shown().into_iter().collect();
-        most_used.sort_by_key(|location| std::cmp::Reverse(used.get(location).copied().unwrap_or_default()));
+        most_used.sort_by_key(|node_key| std::cmp::Reverse(used.get(node_key).copied().unwrap_or_default()));
         let kept: BTreeSet<_> = most_used.into_iter().take(NODES_MAX - 1).collect();
         self.drawn
             .values_mut()
-            .filter(|location| !kept.contains(location))
-            .for_each(|location| *location = GraphLocation::More);
+            .filter(|node_key| !kept.contains(node_key))
+            .for_each(|node_key| *node_key = NodeKey::More);
         self
     }
 
     fn nodes_and_edges(
         &self,
-        locations: &BTreeSet<GraphLocation>,
+        node_keys: &BTreeSet<NodeKey>,
         links: &Links,
         seconds: f64,
     ) -> (Vec<GraphNode>, Vec<GraphEdge>) {
@@ -189,14 +189,14 @@ impl<'a> Drawing<'a> {
                 drawn.entry((from.clone(), at.clone())).or_default().join(link);
             }
         }
-        let services = self.services_in(locations);
-        let nodes = self.shown().into_iter().map(|location| {
-            let mut health_status = self.health_status(&location, &received, services.get(&location));
-            if health_status.health == Health::Idle && senders.contains(&location) {
+        let services = self.services_in(node_keys);
+        let nodes = self.shown().into_iter().map(|node_key| {
+            let mut health_status = self.health_status(&node_key, &received, services.get(&node_key));
+            if health_status.health == Health::Idle && senders.contains(&node_key) {
                 health_status.health = Health::Healthy;
             }
-            let count = services.get(&location).map(BTreeSet::len).filter(|_| location.kind() == NodeKind::Namespace);
-            node(&location, health_status, received.get(&location).unwrap_or(&Traffic::default()), count, seconds)
+            let count = services.get(&node_key).map(BTreeSet::len).filter(|_| node_key.kind() == NodeKind::Namespace);
+            node(&node_key, health_status, received.get(&node_key).unwrap_or(&Traffic::default()), count, seconds)
         });
         let edges = drawn.into_iter().map(|((from, to), link)| GraphEdge {
             from: from.id(),
@@ -208,11 +208,11 @@ impl<'a> Drawing<'a> {
         (nodes.collect(), edges.collect())
     }
 
-    /// The locations that each merged node contains.
-    fn services_in(&self, locations: &BTreeSet<GraphLocation>) -> BTreeMap<GraphLocation, BTreeSet<GraphLocation>> {
+    /// The nodes that each merged node contains.
+    fn services_in(&self, node_keys: &BTreeSet<NodeKey>) -> BTreeMap<NodeKey, BTreeSet<NodeKey>> {
         let mut services = BTreeMap::<_, BTreeSet<_>>::new();
-        for location in locations {
-            services.entry(self.drawn[location].clone()).or_default().insert(location.clone().without_version());
+        for node_key in node_keys {
+            services.entry(self.drawn[node_key].clone()).or_default().insert(node_key.clone().without_version());
         }
         services
     }
@@ -220,54 +220,54 @@ impl<'a> Drawing<'a> {
     /// The health of a node: for a merged node, the worst of its services.
     fn health_status(
         &self,
-        location: &GraphLocation,
-        received: &BTreeMap<GraphLocation, Traffic>,
-        parts: Option<&BTreeSet<GraphLocation>>,
+        node_key: &NodeKey,
+        received: &BTreeMap<NodeKey, Traffic>,
+        parts: Option<&BTreeSet<NodeKey>>,
     ) -> HealthStatus {
         let idle = Traffic::default();
-        let traffic = received.get(location).unwrap_or(&idle);
-        match location {
-            GraphLocation::Service(service) => self.catalog.health_status(service, None, traffic),
-            GraphLocation::Version(service, version) => self.catalog.health_status(service, Some(version), traffic),
-            GraphLocation::Namespace(_) | GraphLocation::More => {
+        let traffic = received.get(node_key).unwrap_or(&idle);
+        match node_key {
+            NodeKey::Service(service) => self.catalog.health_status(service, None, traffic),
+            NodeKey::Version(service, version) => self.catalog.health_status(service, Some(version), traffic),
+            NodeKey::Namespace(_) | NodeKey::More => {
                 let statuses = parts.into_iter().flatten().map(|part| {
                     let HealthStatus { health, reason } = self.health_status(part, received, None);
                     HealthStatus { health, reason: reason.map(|reason| format!("{}: {reason}", part.name())) }
                 });
                 statuses.fold(HealthStatus::default(), HealthStatus::or_worse)
             }
-            GraphLocation::Client | GraphLocation::Gateway(_) | GraphLocation::Outside(_) => HealthStatus::of(traffic),
+            NodeKey::Client | NodeKey::Gateway(_) | NodeKey::Outside(_) => HealthStatus::of(traffic),
         }
     }
 }
 
-/// Where a location is drawn with this much detail. One version alone is the service.
-fn reduced(catalog: &Catalog, location: &GraphLocation, detail: Detail) -> GraphLocation {
-    let location = match location {
-        GraphLocation::Version(service, _) if detail < Detail::Versions || catalog.versions(service).len() < 2 => {
-            GraphLocation::Service(service.clone())
+/// The node that a node is merged into at this level of detail. One version alone is the service.
+fn reduced(catalog: &Catalog, node_key: &NodeKey, detail: Detail) -> NodeKey {
+    let node_key = match node_key {
+        NodeKey::Version(service, _) if detail < Detail::Versions || catalog.versions(service).len() < 2 => {
+            NodeKey::Service(service.clone())
         }
-        location => location.clone(),
+        node_key => node_key.clone(),
     };
-    match location {
-        GraphLocation::Service((namespace, _)) if detail == Detail::Namespace => GraphLocation::Namespace(namespace),
-        location => location,
+    match node_key {
+        NodeKey::Service((namespace, _)) if detail == Detail::Namespace => NodeKey::Namespace(namespace),
+        node_key => node_key,
     }
 }
 
 fn node(
-    location: &GraphLocation,
+    node_key: &NodeKey,
     health_status: HealthStatus,
     received: &Traffic,
     services: Option<usize>,
     seconds: f64,
 ) -> GraphNode {
-    let parent = matches!(location, GraphLocation::Version(..)).then(|| location.clone().without_version().id());
+    let parent = matches!(node_key, NodeKey::Version(..)).then(|| node_key.clone().without_version().id());
     GraphNode {
-        id: location.id(),
-        kind: location.kind(),
-        name: location.name().to_owned(),
-        namespace: location.namespace().to_owned(),
+        id: node_key.id(),
+        kind: node_key.kind(),
+        name: node_key.name().to_owned(),
+        namespace: node_key.namespace().to_owned(),
         parent,
         services,
         health: health_status.health,

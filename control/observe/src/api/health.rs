@@ -36,7 +36,7 @@ impl Numbers {
     }
 }
 
-/// Three digits after the point.
+/// Rounds to three decimal places.
 fn rounded(number: f64) -> f64 {
     (number * 1000.0).round() / 1000.0
 }

@@ -65,7 +65,7 @@ impl<S: Sync> FromRequestParts<S> for ApiQuery {
     }
 }
 
-/// The documents of the last second. Callers without a session have a cache of their own, and cannot fill it: only routes reach
+/// The documents of the last second. Unauthenticated clients have a cache of their own, and cannot fill it: only routes reach
 /// it, and their query does not count.
 #[derive(Debug)]
 pub(super) struct DocumentCache {
@@ -74,7 +74,7 @@ pub(super) struct DocumentCache {
 }
 
 impl DocumentCache {
-    /// `max`: distinct queries of signed-in callers per second.
+    /// `max`: distinct queries of authenticated clients per second.
     pub(super) fn new(max: usize) -> Self {
         Self { signed_in: ResponseCache::new(max), public: ResponseCache::new(usize::MAX) }
     }
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn callers_without_a_session_cannot_lock_others_out() {
+    async fn unauthenticated_clients_cannot_lock_others_out() {
         let cache = DocumentCache::new(1);
         let computed = AtomicUsize::new(0);
         let get = async |uri: String| {

@@ -3,7 +3,7 @@
 use config::FoundResource;
 
 use super::{
-    catalog::{GraphLocation, Name},
+    catalog::{Name, NodeKey},
     types::{Found, FoundKind, SearchResults},
     view::MeshView,
 };
@@ -19,8 +19,8 @@ pub(super) fn search(view: &MeshView, text: &str, resources: Vec<FoundResource>)
 }
 
 fn services<'a>(view: &'a MeshView, text: &'a str) -> impl Iterator<Item = Found> + 'a {
-    let services = view.catalog.declared().filter(|location| matches!(location, GraphLocation::Service(_)));
-    let services = services.filter_map(|location| location.service().cloned());
+    let services = view.catalog.declared().filter(|node_key| matches!(node_key, NodeKey::Service(_)));
+    let services = services.filter_map(|node_key| node_key.service().cloned());
     let host = |name: &Name| view.catalog.description(name).map(|service| service.host.clone()).unwrap_or_default();
     let services = services
         .map(move |name| (host(&name), name))

@@ -7,7 +7,7 @@ use proto::mesh::{Edge, ObserveRequest, ProxiesResponse, ServiceState, Traffic, 
 use tonic::Status;
 
 use super::{
-    catalog::{Catalog, GraphLocation, Name},
+    catalog::{Catalog, Name, NodeKey},
     graph::{Link, Links, links},
     health::HealthStatus,
     series::series,
@@ -62,10 +62,10 @@ impl MeshView {
     /// All services, those of the configuration and those that were called.
     pub(crate) fn services(&self) -> Vec<ServiceHealth> {
         let declared =
-            self.catalog.declared().filter_map(|location| Some((location.service()?.clone(), Traffic::default())));
+            self.catalog.declared().filter_map(|node_key| Some((node_key.service()?.clone(), Traffic::default())));
         let mut received: BTreeMap<_, _> = declared.collect();
         for ((_, to), link) in links(&self.catalog, &self.traffic.edges) {
-            if let GraphLocation::Service(name) | GraphLocation::Version(name, _) = to {
+            if let NodeKey::Service(name) | NodeKey::Version(name, _) = to {
                 merge(received.entry(name).or_default(), &link.traffic);
             }
         }
@@ -148,8 +148,8 @@ impl ObserveState {
     }
 }
 
-fn is_service(location: &GraphLocation, service: &Name) -> bool {
-    location.service() == Some(service)
+fn is_service(node_key: &NodeKey, service: &Name) -> bool {
+    node_key.service() == Some(service)
 }
 
 fn received(links: &Links, service: &Name) -> Traffic {
@@ -171,13 +171,13 @@ fn ports(service: &ServiceDescription) -> Vec<Port> {
 }
 
 /// The peers of these links, with all versions of a service in one.
-fn neighbours<'a>(view: &MeshView, peers: impl Iterator<Item = (&'a GraphLocation, &'a Link)>) -> Vec<Neighbour> {
-    let mut joined = BTreeMap::<GraphLocation, Link>::new();
-    peers.for_each(|(location, link)| joined.entry(location.clone().without_version()).or_default().join(link));
-    let neighbour = |(location, link): (GraphLocation, Link)| Neighbour {
-        namespace: location.namespace().to_owned(),
-        name: location.name().to_owned(),
-        is_service: location.service().is_some(),
+fn neighbours<'a>(view: &MeshView, peers: impl Iterator<Item = (&'a NodeKey, &'a Link)>) -> Vec<Neighbour> {
+    let mut joined = BTreeMap::<NodeKey, Link>::new();
+    peers.for_each(|(node_key, link)| joined.entry(node_key.clone().without_version()).or_default().join(link));
+    let neighbour = |(node_key, link): (NodeKey, Link)| Neighbour {
+        namespace: node_key.namespace().to_owned(),
+        name: node_key.name().to_owned(),
+        is_service: node_key.service().is_some(),
         mutual_tls: link.mutual_tls(),
         health: HealthStatus::of(&link.traffic).health,
         numbers: Numbers::new(&link.traffic, view.traffic.seconds),

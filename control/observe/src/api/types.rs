@@ -11,9 +11,9 @@ use serde::Serialize;
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Numbers {
     pub(crate) requests_per_second: f64,
-    /// Percent of requests without a response, with a status from 500, or with a gRPC status other than OK.
+    /// Percent of requests without a response, with a 5xx status, or with a gRPC status other than OK.
     pub(crate) error_percent: f64,
-    /// Percent of requests with a status from 400 to 499.
+    /// Percent of requests with a 4xx status.
     pub(crate) client_error_percent: f64,
     /// Milliseconds; null without requests.
     pub(crate) p50_ms: Option<f64>,

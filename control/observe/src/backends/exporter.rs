@@ -88,11 +88,11 @@ pub(super) trait Exporter: Send + Sync {
     /// signal.
     fn encode(&self, data: &Data<'_>) -> Option<Bytes>;
 
-    /// Bytes of a batch, unless a single part has more. With 0, each part is sent alone.
+    /// Maximum batch size in bytes, unless a single queue entry is larger. 0 disables batching.
     fn batch_bytes(&self) -> usize {
         1 << 20
     }
 
-    /// Sends a batch. It can be dropped at any time; the batch is then sent again.
+    /// Sends a batch. It can be cancelled at any time; the batch is then sent again.
     fn send(&self, signal: Signal, batch: Bytes) -> BoxFuture<'_, Result<ExportAck, ExportError>>;
 }

@@ -1,4 +1,4 @@
-//! A file on each member, with one OTLP message in JSON in a line. OpenTelemetry's collectors read such files.
+//! A file on each member, with one OTLP message per line (JSON Lines). OpenTelemetry's collectors read such files.
 //!
 //! - The file is opened for each batch, so that it can be renamed at any time.
 //! - It shares a disk with the store. So a full file is rotated to `NAME.1`, which replaces the one before.
@@ -66,7 +66,7 @@ fn line(message: &impl Serialize) -> Option<Bytes> {
     Some(line.into())
 }
 
-/// Appends all or nothing.
+/// Appends atomically.
 fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
     if let Some(directory) = path.parent() {
         std::fs::create_dir_all(directory)?;

@@ -120,7 +120,7 @@ fn attributes(request: &LoggedRequest) -> Vec<KeyValue> {
     all
 }
 
-/// The bytes of 32 hexadecimal digits.
+/// Decodes a hex-encoded trace ID.
 fn trace_id(digits: &str) -> Option<Vec<u8>> {
     const_hex::decode_to_array::<_, 16>(digits).ok().map(Vec::from)
 }

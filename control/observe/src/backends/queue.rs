@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use super::exporter::Signal;
 
-/// The queued parts, by signal.
+/// The queued entries, by signal.
 #[derive(Default)]
 pub(super) struct Queue {
     state: Mutex<QueueState>,
@@ -23,15 +23,15 @@ pub(super) struct Queue {
 struct QueueState {
     bytes_max: usize,
     last_number: u64,
-    traces: VecDeque<QueuePart>,
-    metrics: VecDeque<QueuePart>,
-    logs: VecDeque<QueuePart>,
+    traces: VecDeque<QueueEntry>,
+    metrics: VecDeque<QueueEntry>,
+    logs: VecDeque<QueueEntry>,
     sent: u64,
     dropped: u64,
 }
 
-struct QueuePart {
-    /// Later parts have higher numbers.
+struct QueueEntry {
+    /// The sequence number.
     number: u64,
     /// Spans, metrics or log entries.
     count: u64,
@@ -64,14 +64,14 @@ impl Queue {
         }
         state.last_number += 1;
         let number = state.last_number;
-        state.parts(signal).push_back(QueuePart { number, count, bytes });
+        state.entries(signal).push_back(QueueEntry { number, count, bytes });
         self.bytes.send_modify(|bytes| *bytes += length);
     }
 
-    /// Drops the oldest parts until `more` bytes fit, or until the queue is empty.
+    /// Drops the oldest entries until `more` bytes fit, or until the queue is empty.
     fn shrink(&self, state: &mut QueueState, more: usize) {
         while *self.bytes.borrow() + more > state.bytes_max {
-            let Some(oldest) = state.oldest().and_then(|signal| state.parts(signal).pop_front()) else { return };
+            let Some(oldest) = state.oldest().and_then(|signal| state.entries(signal).pop_front()) else { return };
             state.dropped += oldest.count;
             self.bytes.send_modify(|bytes| *bytes -= oldest.bytes.len());
         }
@@ -103,23 +103,25 @@ impl Queue {
         QueueStats { bytes: self.bytes(), bytes_max: state.bytes_max, sent: state.sent, dropped: state.dropped }
     }
 
-    /// Takes the oldest part, with others of the same signal as long as they have at most `batch_bytes`.
+    /// Takes the oldest entry, with others of the same signal as long as they have at most `batch_bytes`.
     pub(super) fn take(self: &Arc<Self>, batch_bytes: usize) -> Option<Batch> {
         let mut state = self.state.lock();
         let signal = state.oldest()?;
-        let queued = state.parts(signal);
-        let mut parts = Vec::new();
+        let queued = state.entries(signal);
+        let mut entries = Vec::new();
         let mut bytes = 0;
-        while let Some(part) = queued.pop_front_if(|part| parts.is_empty() || bytes + part.bytes.len() <= batch_bytes) {
-            bytes += part.bytes.len();
-            parts.push(part);
+        while let Some(entry) =
+            queued.pop_front_if(|entry| entries.is_empty() || bytes + entry.bytes.len() <= batch_bytes)
+        {
+            bytes += entry.bytes.len();
+            entries.push(entry);
         }
-        Some(Batch { queue: Arc::clone(self), signal, parts })
+        Some(Batch { queue: Arc::clone(self), signal, entries })
     }
 }
 
 impl QueueState {
-    fn parts(&mut self, signal: Signal) -> &mut VecDeque<QueuePart> {
+    fn entries(&mut self, signal: Signal) -> &mut VecDeque<QueueEntry> {
         match signal {
             Signal::Traces => &mut self.traces,
             Signal::Metrics => &mut self.metrics,
@@ -127,28 +129,28 @@ impl QueueState {
         }
     }
 
-    /// The signal of the oldest part.
+    /// The signal of the oldest entry.
     fn oldest(&self) -> Option<Signal> {
         let fronts = [(Signal::Traces, &self.traces), (Signal::Metrics, &self.metrics), (Signal::Logs, &self.logs)];
-        let numbers = fronts.into_iter().filter_map(|(signal, parts)| Some((parts.front()?.number, signal)));
+        let numbers = fronts.into_iter().filter_map(|(signal, entries)| Some((entries.front()?.number, signal)));
         numbers.min_by_key(|(number, _)| *number).map(|(_, signal)| signal)
     }
 }
 
-/// Parts that are being sent. Dropping them puts them back.
+/// Entries that are in flight. Dropping the batch requeues them.
 pub(super) struct Batch {
     queue: Arc<Queue>,
     pub(super) signal: Signal,
-    parts: Vec<QueuePart>,
+    entries: Vec<QueueEntry>,
 }
 
 impl Batch {
     pub(super) fn body(&self) -> Bytes {
-        if let [one] = &self.parts[..] {
+        if let [one] = &self.entries[..] {
             return one.bytes.clone();
         }
         let mut body = BytesMut::new();
-        self.parts.iter().for_each(|part| body.extend_from_slice(&part.bytes));
+        self.entries.iter().for_each(|entry| body.extend_from_slice(&entry.bytes));
         body.freeze()
     }
 
@@ -163,9 +165,9 @@ impl Batch {
     }
 
     fn finish(mut self, rejected: u64) {
-        let count: u64 = self.parts.iter().map(|part| part.count).sum();
-        let bytes: usize = self.parts.iter().map(|part| part.bytes.len()).sum();
-        self.parts.clear();
+        let count: u64 = self.entries.iter().map(|entry| entry.count).sum();
+        let bytes: usize = self.entries.iter().map(|entry| entry.bytes.len()).sum();
+        self.entries.clear();
         let mut state = self.queue.state.lock();
         state.dropped += rejected.min(count);
         state.sent += count.saturating_sub(rejected);
@@ -175,12 +177,12 @@ impl Batch {
 
 impl Drop for Batch {
     fn drop(&mut self) {
-        if self.parts.is_empty() {
+        if self.entries.is_empty() {
             return;
         }
         let mut state = self.queue.state.lock();
-        let queued = state.parts(self.signal);
-        self.parts.drain(..).rev().for_each(|part| queued.push_front(part));
+        let queued = state.entries(self.signal);
+        self.entries.drain(..).rev().for_each(|entry| queued.push_front(entry));
         self.queue.shrink(&mut state, 0);
     }
 }
@@ -196,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_parts_are_evicted_for_new_ones() {
+    fn the_oldest_entries_are_evicted_for_new_ones() {
         let queue = queue(6);
         for (signal, text) in
             [(Signal::Traces, "aa"), (Signal::Logs, "bb"), (Signal::Traces, "cc"), (Signal::Logs, "dd")]

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::series::{self, Series};
 
-/// Bytes of an error's text that are read.
+/// Maximum number of bytes that are read of an error response's body.
 const ERROR_BYTES_MAX: usize = 4 << 10;
 
 pub(super) struct RemoteWrite {

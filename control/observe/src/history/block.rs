@@ -1,7 +1,7 @@
 //! The counts of all edges in one time bucket, packed.
 //!
 //! For each edge with traffic, in the order of their IDs: the delta to the previous ID, the length of the rest,
-//! a bit for each count that is not 0, and those counts. All are varints.
+//! a bitmap of the non-zero counts, and those counts. All are varints.
 
 use std::collections::BTreeMap;
 
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn packed_counts_are_the_same_and_small() {
+    fn packed_counts_round_trip_and_are_small() {
         let mut durations = vec![0; DurationHistogram::MESH.len() + 1];
         (durations[2], durations[19]) = (300, 1);
         let busy = Traffic {
@@ -130,6 +130,6 @@ mod tests {
         assert_eq!(sum, busy);
         found[1].1.add_to(&mut sum);
         assert_eq!((sum.succeeded, sum.durations[2]), (291, 301));
-        assert_eq!(found[1].1.0.len(), 4, "two counts, and two bytes that say which");
+        assert_eq!(found[1].1.0.len(), 4, "two counts, and a bitmap of two bytes");
     }
 }

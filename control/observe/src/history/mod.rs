@@ -43,7 +43,7 @@ pub(crate) struct EdgeKey {
     pub(crate) source: TrafficPeer,
     pub(crate) destination: TrafficPeer,
     pub(crate) mutual_tls: bool,
-    /// The called side reported the edge.
+    /// The destination's proxy reported the edge.
     pub(crate) inbound: bool,
     /// The joined host of the reporter, where its reports can trigger a rollback. Elsewhere the hosts of a workload share an edge.
     pub(crate) reporter_host: Option<SpiffeId>,

@@ -6,7 +6,7 @@ use proto::mesh::{Responses, Traffic};
 
 use crate::counts::merge;
 
-/// Different responses of one edge. More are counted by the first digit of their status.
+/// Maximum cardinality of an edge's response labels. Further responses are counted by status class.
 const RESPONSES_MAX: usize = 64;
 /// Characters of Envoy's response flags.
 const FLAGS_LENGTH_MAX: usize = 32;
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_number_of_different_responses_is_bounded() {
+    fn the_cardinality_of_response_labels_is_bounded() {
         let mut totals = Totals::default();
         for code in 100..600 {
             totals.add(&Traffic::default(), &[Responses { code, count: 1, ..Responses::default() }]);

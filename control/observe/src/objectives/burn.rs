@@ -1,6 +1,6 @@
 //! Burn rates: how fast an SLO's error budget is spent.
 //!
-//! - The windows and limits are those of Google's SRE workbook, "Alerting on SLOs": a budget burns only if it does so over a long
+//! - The windows and thresholds are those of Google's SRE workbook, "Alerting on SLOs": a budget burns only if it does so over a long
 //!   and over a short window. So neither a short outage counts, nor one that is over.
 
 use std::time::Duration;
@@ -20,11 +20,11 @@ const HOUR: Duration = Duration::from_hours(1);
 /// Fewer failed requests in the long window are no reason to act.
 const BAD_MIN: u64 = 10;
 
-/// A long and a short window. Above `limit` in both, the budget burns.
+/// A long and a short window. Above `threshold` in both, the budget burns.
 struct BurnWindows {
     long: Duration,
     short: Duration,
-    limit: f64,
+    threshold: f64,
     state: &'static str,
 }
 
@@ -32,9 +32,9 @@ struct BurnWindows {
 pub(super) const FAST: &str = "fast burn";
 
 const PAIRS: [BurnWindows; 3] = [
-    BurnWindows { long: HOUR, short: MINUTE.saturating_mul(5), limit: 14.4, state: FAST },
-    BurnWindows { long: HOUR.saturating_mul(6), short: MINUTE.saturating_mul(30), limit: 6.0, state: FAST },
-    BurnWindows { long: HOUR.saturating_mul(72), short: HOUR.saturating_mul(6), limit: 1.0, state: "slow burn" },
+    BurnWindows { long: HOUR, short: MINUTE.saturating_mul(5), threshold: 14.4, state: FAST },
+    BurnWindows { long: HOUR.saturating_mul(6), short: MINUTE.saturating_mul(30), threshold: 6.0, state: FAST },
+    BurnWindows { long: HOUR.saturating_mul(72), short: HOUR.saturating_mul(6), threshold: 1.0, state: "slow burn" },
 ];
 
 /// The state of an SLO at a minute of Unix time.
@@ -50,7 +50,7 @@ pub(super) fn state(
     let burns = pairs().find(|pair| {
         let long = sums.within(minute, pair.long);
         let short = sums.within(minute, pair.short);
-        long.bad() >= BAD_MIN && rate(long) >= pair.limit && rate(short) >= pair.limit
+        long.bad() >= BAD_MIN && rate(long) >= pair.threshold && rate(short) >= pair.threshold
     });
     let mut windows: Vec<_> = pairs().flat_map(|pair| [pair.long, pair.short]).collect();
     windows.sort();
@@ -64,7 +64,7 @@ pub(super) fn state(
         name: name.1.clone(),
         service: settings.host.clone(),
         description: sli::text(settings),
-        // Without the error of the division by a hundred.
+        // Removes the floating-point error of the division by 100.
         target: (settings.target * 1e9).round() / 1e9,
         observed: number(total.good) / number(total.all.max(1)),
         budget_left: 1.0 - rate(total),
@@ -83,7 +83,7 @@ fn rate(settings: &ObjectiveSettings, counts: SliCounts) -> f64 {
 
 /// Whether these requests by themselves are a fast burn.
 pub(super) fn is_fast(settings: &ObjectiveSettings, counts: SliCounts) -> bool {
-    let is_reached = |pair: &BurnWindows| pair.state == FAST && rate(settings, counts) >= pair.limit;
+    let is_reached = |pair: &BurnWindows| pair.state == FAST && rate(settings, counts) >= pair.threshold;
     counts.bad() >= BAD_MIN && PAIRS.iter().any(is_reached)
 }
 

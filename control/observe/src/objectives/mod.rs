@@ -74,7 +74,7 @@ impl ObserveState {
     }
 }
 
-/// The metrics of SLOs. Series with the same name follow each other.
+/// The metrics of SLOs. The series of a metric family are adjacent.
 pub(crate) fn series(states: &[ObjectiveState]) -> Vec<Series> {
     let mut all: Vec<_> = states.iter().flat_map(state_series).collect();
     all.sort_by_key(|series| series.name);

@@ -23,7 +23,7 @@ pub(super) struct Reporters<'a> {
 enum Scope {
     /// An account of the SLO's namespace.
     Account(String),
-    /// Another namespace, whose editors can make up accounts.
+    /// Another namespace, whose editors can create any service account.
     Namespace(String),
     /// A joined host, which runs all accounts of its grant.
     Host(String),

@@ -72,7 +72,7 @@ fn counts(traffic: &Traffic, sli: Sli) -> SliCounts {
     SliCounts { good, all }
 }
 
-/// The requests that took at most this time. Between the bounds of a bucket it is estimated.
+/// The requests that took at most this time. Within a bucket it is linearly interpolated.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a part of a count")]
 fn within(durations: &[u64], limit: Duration) -> u64 {
     let mut total = 0;

@@ -1,13 +1,13 @@
 //! Sums of requests by minute and hour.
 //!
-//! - The last six hours are known by minute. They may change until they are over, because proxies report a little later.
-//! - Earlier times are known by hour. Each minute is added to its hour once.
+//! - The last six hours are kept per minute. They may change until they are over, because proxies report a little later.
+//! - Earlier times are kept per hour. Each minute is added to its hour once.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use super::sli::SliCounts;
 
-/// The time that is known by minute, in minutes.
+/// The time that is kept per minute, in minutes.
 pub(super) const MINUTES: u64 = 6 * 60;
 
 #[derive(Debug, Default)]
@@ -16,7 +16,7 @@ pub(super) struct RequestSums {
     hours: BTreeMap<u64, SliCounts>,
     /// The first minute that is not in `hours`.
     open_from: u64,
-    /// The first hour that is not stored as it is.
+    /// The first hour with unsaved changes.
     unsaved_from: u64,
 }
 
@@ -32,7 +32,7 @@ impl RequestSums {
         self.minutes.extend(minutes.into_iter().filter(|(minute, _)| *minute >= from));
     }
 
-    /// Adds all minutes before `minute` to their hours, and forgets what is older than `window`.
+    /// Adds all minutes before `minute` to their hours, and drops what is older than `window`.
     pub(super) fn close(&mut self, minute: u64, window: Duration) {
         for (at, counts) in self.minutes.range(self.open_from..minute.max(self.open_from)) {
             self.hours.entry(at / 60).or_default().add(*counts);

@@ -69,18 +69,18 @@ impl Reports {
         if !self.proxies.contains_key(key) && !self.has_capacity(&key.origin) {
             return;
         }
-        let shorten = |text: &String| text.chars().take(PROBLEM_LENGTH_MAX).collect::<String>();
+        let truncate = |text: &String| text.chars().take(PROBLEM_LENGTH_MAX).collect::<String>();
         let unhealthy = report.unhealthy.iter().take(UNHEALTHY_MAX).map(|endpoint| UnhealthyEndpoint {
-            service: shorten(&endpoint.service),
-            address: shorten(&endpoint.address),
-            reason: shorten(&endpoint.reason),
+            service: truncate(&endpoint.service),
+            address: truncate(&endpoint.address),
+            reason: truncate(&endpoint.reason),
         });
         let reported = LastReport {
             stream,
             certificate_not_after: report.certificate_not_after,
-            problems: report.problems.iter().take(PROBLEMS_MAX).map(shorten).collect(),
+            problems: report.problems.iter().take(PROBLEMS_MAX).map(truncate).collect(),
             stopping: report.stopping,
-            metrics_address: shorten(&report.metrics_address),
+            metrics_address: truncate(&report.metrics_address),
             unhealthy: unhealthy.collect(),
             disconnected: None,
         };

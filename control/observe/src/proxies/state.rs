@@ -7,7 +7,7 @@ use proto::mesh::{ObservedProxy, TypeStatus};
 pub enum ConfigState {
     /// It has not acknowledged its first configuration yet.
     Starting,
-    /// It runs the newest configuration.
+    /// It has acknowledged the newest configuration.
     Synced,
     /// The number of newer revisions.
     Behind(usize),

@@ -1,4 +1,4 @@
-//! Authorization of taps. Single requests show paths and clients, so an editor sees only those of its own services.
+//! Authorization of taps. Access log entries show paths and clients, so an editor sees only those of its own services.
 
 use std::{sync::Arc, time::Duration};
 

@@ -22,7 +22,7 @@ use types::{RateLimiter, SpiffeId};
 use super::{pairs::Pairs, reasons::explained, taps::OpenTap};
 use crate::ObserveState;
 
-/// Messages that are buffered for a slow reader. Further requests are dropped.
+/// Messages that are buffered for a slow subscriber. Further requests are dropped.
 const QUEUE_MESSAGES: usize = 64;
 /// How often the list of members is read.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);

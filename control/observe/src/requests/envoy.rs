@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     ObserveState,
-    report::{own_peer, shorten, truncated},
+    report::{own_peer, truncate, truncated},
     series::number,
 };
 
@@ -86,7 +86,7 @@ impl ObserveState {
 
 /// Both are bounded, since each entry gets a copy.
 fn log_and_workload(Identifier { node, log_name }: Identifier) -> (String, TrafficPeer) {
-    (shorten(&log_name), truncated(node.as_ref().map(envoy_entry::workload).unwrap_or_default()))
+    (truncate(&log_name), truncated(node.as_ref().map(envoy_entry::workload).unwrap_or_default()))
 }
 
 /// The entries of an access log, as far as the certificate of `account` confirms them.

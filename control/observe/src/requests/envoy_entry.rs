@@ -1,4 +1,4 @@
-//! Reads the entries of Envoy's access logs.
+//! Parses the entries of Envoy's access logs.
 //!
 //! - The configuration of the mesh adds tags that say what Envoy does not: the direction, the called service, and the workload
 //!   behind the endpoint.
@@ -174,13 +174,13 @@ fn grpc_status(response: &HttpResponseProperties) -> Option<u32> {
     found?.parse().ok()
 }
 
-/// The second part of a `traceparent`.
+/// The trace ID of the `traceparent` header.
 fn trace_id(request: &HttpRequestProperties) -> String {
     let parent = request.request_headers.get("traceparent").and_then(|parent| parent.split('-').nth(1));
     parent.filter(|id| id.len() == 32).unwrap_or_default().to_owned()
 }
 
-/// Envoy's short codes; `-` for none.
+/// Envoy's response flags; `-` for none.
 fn flags(flags: &ResponseFlags) -> String {
     let all = [
         (flags.failed_local_healthcheck, "LH"),
@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_outgoing_request_names_the_called_workload() {
+    fn an_outbound_request_names_the_destination_workload() {
         let own = TrafficPeer { app: "productpage".into(), ..TrafficPeer::default() };
         let tags = [(DIRECTION, "outbound"), (DESTINATION, "reviews-v3;default;reviews;v3;")];
         let common = AccessLogCommon {

@@ -74,7 +74,7 @@ impl ObserveState {
     }
 }
 
-/// The request with the proxy's own side as its certificate has it, and texts of bounded length.
+/// The request with the proxy's own side as its certificate has it, and its strings truncated.
 pub(super) fn sanitized(mut request: LoggedRequest, reporter: &SpiffeId) -> LoggedRequest {
     let source = &mut request.source;
     let destination = &mut request.destination;

@@ -1,11 +1,11 @@
-//! Single requests and spans of proxies.
+//! Access log entries and spans of proxies.
 //!
 //! Owns: the open taps, and the services that proxies send requests and spans to.
 //! In:   logged requests of our proxies, Envoy's access log service, and OTLP's trace service.
 //! Out:  requests to the open taps; requests and spans to the backends that they name.
 //!
 //! - While no tap is open, proxies send only requests for backends.
-//! - Requests are dropped for a slow reader, which receives their count.
+//! - Requests are dropped for a slow subscriber, which receives their count.
 //! - The identity that a proxy reports for itself is replaced by that of its certificate.
 
 mod access;

@@ -70,7 +70,7 @@ fn is_same(one: &LoggedRequest, other: &LoggedRequest) -> bool {
     one.inbound != other.inbound && one.request_id == other.request_id && service(one) == service(other)
 }
 
-/// The request as its caller saw it, completed by the called side.
+/// The request as its caller saw it, completed by the destination's proxy.
 fn joined(sent: LoggedRequest, received: LoggedRequest) -> LoggedRequest {
     let rejected = received.response_code >= 400 && !received.details.is_empty();
     LoggedRequest {

@@ -11,25 +11,25 @@ use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use types::{RateLimiter, SpiffeId};
 
-/// Requests per second, if a reader sets no limit.
+/// Requests per second, if a subscriber sets no limit.
 const RATE_DEFAULT: u32 = 100;
 
-/// All readers, and the tap configuration that proxies get for them.
+/// All subscribers, and the tap configuration that proxies get for them.
 pub(crate) struct Taps {
-    readers_max: usize,
-    user_readers_max: usize,
+    subscribers_max: usize,
+    user_subscribers_max: usize,
     rate_max: u32,
-    readers: Mutex<Readers>,
+    subscribers: Mutex<Subscribers>,
     tap_config: watch::Sender<TapConfig>,
 }
 
 #[derive(Default)]
-struct Readers {
+struct Subscribers {
     last_number: u64,
-    open: Vec<Reader>,
+    open: Vec<Subscriber>,
 }
 
-struct Reader {
+struct Subscriber {
     number: u64,
     /// The viewer or editor that has opened it.
     user: Option<SpiffeId>,
@@ -42,17 +42,17 @@ struct Reader {
 }
 
 impl Taps {
-    pub(crate) fn new(readers_max: usize, user_readers_max: usize, rate_max: u32) -> Self {
+    pub(crate) fn new(subscribers_max: usize, user_subscribers_max: usize, rate_max: u32) -> Self {
         Self {
-            readers_max,
-            user_readers_max,
+            subscribers_max,
+            user_subscribers_max,
             rate_max,
-            readers: Mutex::default(),
+            subscribers: Mutex::default(),
             tap_config: watch::Sender::default(),
         }
     }
 
-    /// The requests per second that a reader gets; a `requested` rate of 0 means the default.
+    /// The requests per second that a subscriber gets; a `requested` rate of 0 means the default.
     pub(super) fn rate(&self, requested: u32) -> u32 {
         if requested == 0 { RATE_DEFAULT.min(self.rate_max) } else { requested.min(self.rate_max) }
     }
@@ -71,22 +71,28 @@ impl Taps {
         rate: u32,
         sender: mpsc::Sender<LoggedRequests>,
     ) -> Result<OpenTap, Status> {
-        let mut readers = self.readers.lock();
-        if readers.open.len() >= self.readers_max {
-            let text =
-                format!("{} taps are already open on this member: --limit taps-max allows no more", self.readers_max);
+        let mut subscribers = self.subscribers.lock();
+        if subscribers.open.len() >= self.subscribers_max {
+            let text = format!(
+                "{} taps are already open on this member: --limit taps-max allows no more",
+                self.subscribers_max
+            );
             return Err(Status::resource_exhausted(text));
         }
-        if user.is_some() && readers.open.iter().filter(|reader| reader.user == user).count() >= self.user_readers_max {
-            let text =
-                format!("you have {} taps open already: --limit user-taps-max allows no more", self.user_readers_max);
+        if user.is_some()
+            && subscribers.open.iter().filter(|subscriber| subscriber.user == user).count() >= self.user_subscribers_max
+        {
+            let text = format!(
+                "you have {} taps open already: --limit user-taps-max allows no more",
+                self.user_subscribers_max
+            );
             return Err(Status::resource_exhausted(text));
         }
-        readers.last_number += 1;
-        let number = readers.last_number;
+        subscribers.last_number += 1;
+        let number = subscribers.last_number;
         let limiter = RateLimiter::new(rate.into(), Duration::from_secs(1), 1);
-        readers.open.push(Reader { number, user, filter, rate, limiter, sender, dropped: 0 });
-        self.tap_config.send_replace(tap_config(&readers.open));
+        subscribers.open.push(Subscriber { number, user, filter, rate, limiter, sender, dropped: 0 });
+        self.tap_config.send_replace(tap_config(&subscribers.open));
         Ok(OpenTap { taps: Arc::clone(self), number })
     }
 
@@ -96,13 +102,13 @@ impl Taps {
             return;
         }
         let now = Instant::now();
-        for reader in &mut self.readers.lock().open {
-            reader.receive(requests, now);
+        for subscriber in &mut self.subscribers.lock().open {
+            subscriber.receive(requests, now);
         }
     }
 }
 
-impl Reader {
+impl Subscriber {
     fn receive(&mut self, requests: &[LoggedRequest], now: Instant) {
         let matching: Vec<_> = requests.iter().filter(|request| self.filter.matches(request)).collect();
         let all = matching.len() as u64;
@@ -122,17 +128,17 @@ impl Reader {
 }
 
 /// All filters, each once. One without conditions replaces the others.
-fn tap_config(readers: &[Reader]) -> TapConfig {
+fn tap_config(subscribers: &[Subscriber]) -> TapConfig {
     let mut filters = Vec::new();
-    for reader in readers {
-        if !filters.contains(&reader.filter) {
-            filters.push(reader.filter.clone());
+    for subscriber in subscribers {
+        if !filters.contains(&subscriber.filter) {
+            filters.push(subscriber.filter.clone());
         }
     }
     if filters.contains(&TapFilter::default()) {
         filters = vec![TapFilter::default()];
     }
-    TapConfig { filters, rate_max: readers.iter().map(|reader| reader.rate).max().unwrap_or_default() }
+    TapConfig { filters, rate_max: subscribers.iter().map(|subscriber| subscriber.rate).max().unwrap_or_default() }
 }
 
 /// An open tap. Dropping it closes the tap.
@@ -143,9 +149,9 @@ pub(super) struct OpenTap {
 
 impl Drop for OpenTap {
     fn drop(&mut self) {
-        let mut readers = self.taps.readers.lock();
-        readers.open.retain(|reader| reader.number != self.number);
-        self.taps.tap_config.send_replace(tap_config(&readers.open));
+        let mut subscribers = self.taps.subscribers.lock();
+        subscribers.open.retain(|subscriber| subscriber.number != self.number);
+        self.taps.tap_config.send_replace(tap_config(&subscribers.open));
     }
 }
 
@@ -189,13 +195,13 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_gets_the_count_of_dropped_requests() {
+    fn a_subscriber_gets_the_count_of_dropped_requests() {
         let taps = Arc::new(Taps::new(1, 1, 1000));
         let (sender, mut receiver) = mpsc::channel(1);
         let _open = taps.open(None, TapFilter::default(), 10, sender).expect("open");
         let mut next = || receiver.try_recv().map(|message| (message.requests.len(), message.dropped)).ok();
         taps.publish(&requests(4));
-        taps.publish(&requests(2)); // The reader is slow.
+        taps.publish(&requests(2)); // The subscriber is slow.
         assert_eq!((next(), next()), (Some((4, 0)), None));
         taps.publish(&requests(9)); // Four are allowed in this second.
         assert_eq!(next(), Some((4, 7)));

@@ -156,7 +156,7 @@ impl Client {
         self.session.request(resource_type, Request { names, ..Request::default() });
     }
 
-    /// Accepts or rejects a response, without changing the subscription.
+    /// ACKs or NACKs a response, without changing the subscription.
     fn acknowledge(&mut self, resource_type: ResourceType, nonce: &str, error: Option<&str>) {
         let subscription = &self.subscriptions[&resource_type];
         if !subscription.is_open {
@@ -235,7 +235,7 @@ impl Client {
                 let received = subscription.client_resources.get(*name);
                 assert!(received.is_some(), "{resource_type:?} {name} was not sent");
                 let is_same = received.is_some_and(|resource| resource.version.is_same_content(*version));
-                assert!(is_same, "{resource_type:?} {name} is outdated");
+                assert!(is_same, "{resource_type:?} {name} is stale");
             }
             let is_named_only = self.protocol == Protocol::StateOfTheWorld && !resource_type.is_wildcard();
             let is_referenced = matches!(resource_type, ResourceType::Cluster | ResourceType::Endpoints);

@@ -71,9 +71,9 @@ impl Fixture {
         self.session.request(response.resource_type, request);
     }
 
-    /// Accepts each response until the session has nothing left to send. Returns the responses, without the cluster that every
+    /// ACKs each response until the session has nothing left to send. Returns the responses, without the cluster that every
     /// sidecar has.
-    fn accept_all(&mut self) -> Vec<(ResourceType, Vec<String>, Vec<String>)> {
+    fn ack_all(&mut self) -> Vec<(ResourceType, Vec<String>, Vec<String>)> {
         let mut sent = Vec::new();
         while let Some(response) = self.session.next() {
             self.acknowledge(&response, None);
@@ -84,16 +84,16 @@ impl Fixture {
         sent
     }
 
-    /// Subscribes like Envoy and accepts all responses.
+    /// Subscribes like Envoy and ACKs all responses.
     fn start(&mut self) {
         self.subscribe(ResourceType::Cluster, &[]);
-        self.accept_all();
+        self.ack_all();
         self.subscribe(ResourceType::Endpoints, &[A, B]);
         self.subscribe(ResourceType::Listener, &[]);
-        self.accept_all();
+        self.ack_all();
         self.subscribe(ResourceType::Route, &["http_proxy"]);
-        self.accept_all();
-        assert!(self.accept_all().is_empty());
+        self.ack_all();
+        assert!(self.ack_all().is_empty());
     }
 
     fn progress(&self, resource_type: ResourceType) -> Progress {
@@ -117,7 +117,7 @@ fn every_resource_is_sent_once_and_in_order() {
         for resource_type in [ResourceType::Route, ResourceType::Listener, ResourceType::Cluster] {
             fixture.subscribe(resource_type, if resource_type == ResourceType::Route { &["http_proxy"] } else { &[] });
         }
-        let sent = fixture.accept_all();
+        let sent = fixture.ack_all();
         assert_eq!(
             sent,
             [
@@ -126,7 +126,7 @@ fn every_resource_is_sent_once_and_in_order() {
                 (ResourceType::Route, names(&["http_proxy"]), vec![]),
             ]
         );
-        assert!(fixture.accept_all().is_empty());
+        assert!(fixture.ack_all().is_empty());
         let at = Some(fixture.snapshot.revision);
         assert_eq!(fixture.progress(ResourceType::Route), Progress { sent: at, acknowledged: at, rejected: None });
     }
@@ -139,7 +139,7 @@ fn endpoints_are_sent_again_after_a_changed_cluster() {
         fixture.start();
         // Only the cluster's limits change; its endpoints stay as they are.
         fixture.apply("apiVersion: networking.istio.io/v1\nkind: DestinationRule\nmetadata: {name: a}\nspec: {host: a, trafficPolicy: {connectionPool: {tcp: {maxConnections: 1}}}}\n");
-        let sent = fixture.accept_all();
+        let sent = fixture.ack_all();
         let clusters = if protocol == Protocol::Delta { names(&[A]) } else { names(&[A, B]) };
         assert_eq!(
             sent,
@@ -169,7 +169,7 @@ fn a_changed_route_sends_only_routes() {
         let mut fixture = Fixture::new(protocol);
         fixture.start();
         fixture.apply(ROUTE);
-        assert_eq!(fixture.accept_all(), [(ResourceType::Route, names(&["http_proxy"]), vec![])]);
+        assert_eq!(fixture.ack_all(), [(ResourceType::Route, names(&["http_proxy"]), vec![])]);
         let at = Some(fixture.snapshot.revision);
         // A sidecar subscribes to no secrets.
         for resource_type in ResourceType::all().filter(|resource_type| *resource_type != ResourceType::Secret) {
@@ -187,11 +187,11 @@ fn clusters_are_removed_after_the_routes_to_them() {
     let mut fixture = Fixture::new(Protocol::Delta);
     fixture.start();
     fixture.delete("b");
-    let route = fixture.session.next().expect("the route table lost a host");
+    let route = fixture.session.next().expect("the route configuration lost a virtual host");
     assert_eq!(route.resource_type, ResourceType::Route);
     assert!(fixture.session.next().is_none(), "the cluster stays until the routes are ACKed");
     fixture.acknowledge(&route, None);
-    let sent = fixture.accept_all();
+    let sent = fixture.ack_all();
     assert!(sent.contains(&(ResourceType::Cluster, vec![], names(&[B]))), "{sent:?}");
     assert!(sent.contains(&(ResourceType::Endpoints, vec![], names(&[B]))), "{sent:?}");
 }
@@ -202,11 +202,8 @@ fn state_of_the_world_responses_contain_old_clusters_until_then() {
     fixture.start();
     fixture.delete("b");
     fixture.apply("apiVersion: networking.istio.io/v1\nkind: DestinationRule\nmetadata: {name: a}\nspec: {host: a, trafficPolicy: {loadBalancer: {simple: RANDOM}}}\n");
-    let sent: Vec<_> = fixture
-        .accept_all()
-        .into_iter()
-        .filter(|(resource_type, ..)| *resource_type == ResourceType::Cluster)
-        .collect();
+    let sent: Vec<_> =
+        fixture.ack_all().into_iter().filter(|(resource_type, ..)| *resource_type == ResourceType::Cluster).collect();
     assert_eq!(sent, [(ResourceType::Cluster, names(&[A, B]), vec![]), (ResourceType::Cluster, names(&[A]), vec![])]);
 }
 
@@ -231,7 +228,7 @@ fn after_a_rejection_the_client_keeps_the_clusters_of_its_old_routes() {
         fixture.acknowledge(&next, Some("still no"));
         assert!(fixture.session.next().is_none(), "the active routes may still point at b");
         fixture.apply("apiVersion: v1\nkind: Service\nmetadata: {name: c}\nspec: {ports: [{name: http, port: 80}]}\n");
-        let sent = fixture.accept_all();
+        let sent = fixture.ack_all();
         assert!(sent.iter().any(|(resource_type, ..)| *resource_type == ResourceType::Route), "{sent:?}");
         assert_eq!(fixture.progress(ResourceType::Route).rejected, None);
     }
@@ -242,11 +239,11 @@ fn only_delta_reports_missing_names() {
     for protocol in BOTH {
         let mut fixture = Fixture::new(protocol);
         fixture.subscribe(ResourceType::Endpoints, &["nothing"]);
-        let sent = fixture.accept_all();
+        let sent = fixture.ack_all();
         if protocol == Protocol::Delta {
             assert_eq!(sent, [(ResourceType::Endpoints, vec![], names(&["nothing"]))]);
             fixture.subscribe(ResourceType::Endpoints, &["nothing"]);
-            assert_eq!(fixture.accept_all().len(), 1, "a repeated request gets a response again");
+            assert_eq!(fixture.ack_all().len(), 1, "a repeated request gets a response again");
         } else {
             assert_eq!(sent, []);
         }
@@ -258,11 +255,11 @@ fn a_missing_resource_is_sent_when_it_exists() {
     let mut fixture = Fixture::new(Protocol::Delta);
     let c = "outbound|80||c.default.svc.cluster.local";
     fixture.subscribe(ResourceType::Endpoints, &[c]);
-    fixture.accept_all();
+    fixture.ack_all();
     fixture.apply("apiVersion: v1\nkind: Service\nmetadata: {name: c}\nspec: {ports: [{name: http, port: 80}]}\n");
-    assert_eq!(fixture.accept_all(), [(ResourceType::Endpoints, names(&[c]), vec![])]);
+    assert_eq!(fixture.ack_all(), [(ResourceType::Endpoints, names(&[c]), vec![])]);
     fixture.delete("c");
-    assert_eq!(fixture.accept_all(), [(ResourceType::Endpoints, vec![], names(&[c]))]);
+    assert_eq!(fixture.ack_all(), [(ResourceType::Endpoints, vec![], names(&[c]))]);
 }
 
 #[test]
@@ -272,15 +269,15 @@ fn subscribing_again_sends_again() {
         fixture.start();
         if protocol == Protocol::StateOfTheWorld {
             fixture.subscribe(ResourceType::Endpoints, &[B]);
-            assert!(fixture.accept_all().is_empty(), "dropping a name requests nothing");
+            assert!(fixture.ack_all().is_empty(), "dropping a name requests nothing");
         }
         fixture.subscribe(ResourceType::Endpoints, &[A, B][..if protocol == Protocol::Delta { 1 } else { 2 }]);
-        assert_eq!(fixture.accept_all(), [(ResourceType::Endpoints, names(&[A]), vec![])]);
+        assert_eq!(fixture.ack_all(), [(ResourceType::Endpoints, names(&[A]), vec![])]);
     }
 }
 
 #[test]
-fn an_old_nonce_is_ignored_but_its_names_count() {
+fn a_stale_nonce_is_ignored_but_its_names_count() {
     for protocol in BOTH {
         let mut fixture = Fixture::new(protocol);
         fixture.subscribe(ResourceType::Endpoints, &[A]);
@@ -321,7 +318,7 @@ fn a_reconnected_client_gets_only_changes() {
     fixture.session = Session::new(Protocol::Delta, Arc::new(other.for_proxy(&sidecar("x"), None)));
     let names_ = Names::Change { subscribe: names(&["*"]), unsubscribe: vec![], client_resources };
     fixture.session.request(ResourceType::Cluster, Request { names: names_, ..Request::default() });
-    let sent = fixture.accept_all();
+    let sent = fixture.ack_all();
     assert_eq!(sent, [(ResourceType::Cluster, names(&[A]), vec![]), (ResourceType::Cluster, vec![], names(&["gone"]))]);
 }
 
@@ -332,7 +329,7 @@ fn a_resource_that_a_reconnected_client_has_is_removed() {
     let names_ = Names::Change { subscribe: names(&["*"]), unsubscribe: vec![], client_resources };
     fixture.session.request(ResourceType::Cluster, Request { names: names_, ..Request::default() });
     fixture.delete("a");
-    let sent = fixture.accept_all();
+    let sent = fixture.ack_all();
     assert_eq!(sent, [(ResourceType::Cluster, names(&[B]), vec![]), (ResourceType::Cluster, vec![], names(&[A]))]);
 }
 
@@ -357,8 +354,8 @@ fn a_deleted_resource_that_is_in_flight_is_removed() {
             fixture.session.request(ResourceType::Cluster, Request { names, ..Request::default() });
         }
         fixture.acknowledge(&first, None);
-        assert_eq!(fixture.accept_all().pop(), Some((ResourceType::Cluster, resources, removed)), "{protocol:?}");
-        assert!(fixture.accept_all().is_empty());
+        assert_eq!(fixture.ack_all().pop(), Some((ResourceType::Cluster, resources, removed)), "{protocol:?}");
+        assert!(fixture.ack_all().is_empty());
     }
 }
 
@@ -384,10 +381,10 @@ fn a_wildcard_without_resources_gets_an_empty_response() {
 fn after_a_list_of_names_an_empty_list_means_none() {
     let mut fixture = Fixture::new(Protocol::StateOfTheWorld);
     fixture.subscribe(ResourceType::Cluster, &[A]);
-    assert_eq!(fixture.accept_all(), [(ResourceType::Cluster, names(&[A]), vec![])]);
+    assert_eq!(fixture.ack_all(), [(ResourceType::Cluster, names(&[A]), vec![])]);
     fixture.subscribe(ResourceType::Cluster, &[]);
     fixture.apply(WORKLOAD);
-    assert!(fixture.accept_all().is_empty());
+    assert!(fixture.ack_all().is_empty());
 }
 
 #[test]
@@ -404,7 +401,7 @@ fn a_slow_client_skips_revisions() {
     if let Some((nonce, _)) = last {
         fixture.session.request(ResourceType::Route, Request { nonce, ..Request::default() });
     }
-    fixture.accept_all();
+    fixture.ack_all();
     assert_eq!(fixture.progress(ResourceType::Route).acknowledged, Some(fixture.snapshot.revision));
 }
 
@@ -420,16 +417,16 @@ fn the_roots_of_the_mesh_have_a_version_of_their_own() {
         publish(&mut fixture, 7, "one");
         fixture.subscribe(ResourceType::Secret, &[ROOTS_SECRET]);
         assert_eq!(fixture.session.roots(), None);
-        assert_eq!(fixture.accept_all(), [(ResourceType::Secret, names(&[ROOTS_SECRET]), vec![])]);
+        assert_eq!(fixture.ack_all(), [(ResourceType::Secret, names(&[ROOTS_SECRET]), vec![])]);
         assert_eq!(fixture.session.roots(), Revision::new(7));
         publish(&mut fixture, 9, "two");
         let response = fixture.session.next().expect("the new roots");
         fixture.acknowledge(&response, Some("no PEM"));
         assert_eq!(fixture.session.roots(), Revision::new(7));
         publish(&mut fixture, 12, "three");
-        fixture.accept_all();
+        fixture.ack_all();
         assert_eq!(fixture.session.roots(), Revision::new(12));
         fixture.apply(ROUTE);
-        assert_eq!(fixture.accept_all(), []);
+        assert_eq!(fixture.ack_all(), []);
     }
 }

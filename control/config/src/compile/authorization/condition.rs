@@ -58,7 +58,7 @@ impl<T> Condition<T> {
         }
     }
 
-    /// Whether it holds in any case.
+    /// Whether it is always true.
     pub(crate) fn is_always(&self) -> bool {
         match self {
             Self::Always(always) => *always,

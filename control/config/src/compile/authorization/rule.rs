@@ -20,9 +20,9 @@ pub(crate) struct Port<'a> {
     pub(crate) numbers: &'a [u16],
     /// It carries HTTP requests.
     pub(crate) is_http: bool,
-    /// The names of the mesh's trust domain. In principals, `cluster.local` and each of them mean all.
+    /// The mesh's trust domain and its aliases. In principals, `cluster.local` and each of them mean all.
     pub(crate) trust_domains: &'a [String],
-    /// The trust domains of other clusters, unless they are among these names.
+    /// The trust domains of other clusters, unless they are aliases.
     pub(crate) federated: &'a [String],
 }
 

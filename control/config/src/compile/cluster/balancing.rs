@@ -32,7 +32,7 @@ pub(super) fn set(cluster: &mut Cluster, destination: &Destination<'_>) {
     (cluster.lb_policy, cluster.lb_config) = (algorithm.into(), config);
     let has_distribute =
         policy.locality(&snapshot.settings).is_some_and(|setting| setting.weights(&caller.labels).is_some());
-    // If fewer endpoints than this percentage are healthy, a proxy uses all of them.
+    // The panic threshold: below this percentage of healthy endpoints, a proxy uses all of them.
     let panic_percent = policy.outliers.as_ref().map_or(0, |outliers| outliers.min_health_percent);
     cluster.common_lb_config = Some(CommonLbConfig {
         healthy_panic_threshold: Some(Percent { value: panic_percent.into() }),
@@ -83,7 +83,7 @@ fn hashing(hash: &ConsistentHash) -> (LbPolicy, Option<LbConfig>) {
     (LbPolicy::RingHash, Some(LbConfig::RingHashLbConfig(config)))
 }
 
-/// The part of a request that is hashed.
+/// The hash policy of consistent hashing.
 pub(super) fn hash_policy(hash: &ConsistentHash) -> Option<HashPolicy> {
     let specifier = if let Some(cookie) = hash.http_cookie.clone() {
         let attributes = cookie.attributes.into_iter().map(|one| CookieAttribute { name: one.name, value: one.value });

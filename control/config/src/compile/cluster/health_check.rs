@@ -47,7 +47,7 @@ pub(crate) fn health_check(check: &HealthCheck, host: &str, protocol: Protocol) 
 
 pub(super) fn http_check(check: &HttpCheck, host: &str, protocol: Protocol) -> HttpHealthCheck {
     let header = |(name, value): (&String, &String)| HeaderValueOption {
-        // A single `%` would begin a variable.
+        // A single `%` would begin a command operator.
         header: Some(HeaderValue { key: name.clone(), value: value.replace('%', "%%"), ..Default::default() }),
         append_action: HeaderAppendAction::OverwriteIfExistsOrAdd.into(),
         ..Default::default()
@@ -77,7 +77,7 @@ pub(super) fn tcp_check(check: &TcpCheck) -> TcpHealthCheck {
     }
 }
 
-/// Each interval is up to this much longer, so that the callers of an endpoint do not synchronize.
+/// The jitter of each interval, so that the callers of an endpoint do not synchronize.
 const JITTER_PERCENT: u32 = 10;
 
 const UNHEALTHY_THRESHOLD: u32 = 3;

@@ -43,7 +43,7 @@ use crate::{
 
 const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
 
-/// The version of HTTP towards endpoints.
+/// The upstream HTTP version.
 #[derive(Clone, Copy)]
 pub(super) enum Version {
     Fixed(Protocol),

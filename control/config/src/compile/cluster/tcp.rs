@@ -1,7 +1,7 @@
 //! What a destination rule says about connections that are not HTTP.
 //!
 //! Envoy has these settings in the TCP proxy of a listener. Our proxy also forwards connections that have no such listener:
-//! those of CONNECT and of captured programs. It reads the same message from the metadata of the cluster.
+//! those of CONNECT and of captured applications. It reads the same message from the metadata of the cluster.
 
 use std::collections::HashMap;
 

@@ -77,7 +77,7 @@ fn set_by_policy(cluster: &mut Cluster, destination: &Destination<'_>, policy: B
     cluster.transport_socket = Some(tls::origination(&settings, credential, &host.name, protocol));
 }
 
-/// The protocol that ALPN names. As for TCP, there is none if connections differ: a proxy offers what it opens each one for.
+/// The ALPN protocol. As for TCP, there is none if connections differ: a proxy offers what it opens each one for.
 pub(super) fn alpn(destination: &Destination<'_>, version: Version) -> Protocol {
     version.protocol().filter(|_| destination.port.protocol != Protocol::Unknown).unwrap_or(Protocol::Tcp)
 }

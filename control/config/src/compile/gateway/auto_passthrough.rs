@@ -1,4 +1,4 @@
-//! `AUTO_PASSTHROUGH`: the server name of a sidecar's TLS names host, port and subset, so the gateway needs no routes.
+//! `AUTO_PASSTHROUGH`: the SNI that a sidecar sends encodes host, port and subset, so the gateway needs no routes.
 //!
 //! - Each destination gets a cluster of its own without TLS, since the caller's TLS passes through.
 //! - The gateway cannot verify the caller. So it forwards only to endpoints that do so themselves, by mutual TLS.

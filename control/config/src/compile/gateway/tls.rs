@@ -1,6 +1,6 @@
 //! TLS at a gateway: the SNI selects the certificate and the routes.
 //!
-//! - Servers of a port with the same settings share a filter chain and a route table. So a browser may use one connection
+//! - Servers of a port with the same settings share a filter chain and a route table. So a browser may coalesce connections
 //!   for all hosts of a certificate.
 //! - A server whose certificate is missing in the proxy's namespace is omitted. The others of the port serve.
 //! - A host whose server requires client certificates cannot be reached over a connection to another server.
@@ -30,7 +30,7 @@ use crate::compile::{
     tls,
 };
 
-/// The status for a request over a connection that was made for another server.
+/// 421 Misdirected Request: the connection's SNI selected another server.
 const MISDIRECTED_REQUEST: u32 = 421;
 /// A secret with this suffix may hold the CA certificates that verify clients.
 const CA_SUFFIX: &str = "-cacert";

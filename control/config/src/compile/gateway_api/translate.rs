@@ -118,7 +118,7 @@ impl<'a> Translation<'a> {
         }
         if filters().any(|filter| filter.extension_ref.is_some()) || entry.route.is_empty() && entry.redirect.is_none()
         {
-            // A gRPC client reads status 503 as UNAVAILABLE.
+            // A gRPC client maps status 503 to UNAVAILABLE.
             let status = if self.route.kind == Kind::GrpcRoute { 503 } else { 500 };
             (entry.redirect, entry.direct_response) = (None, Some(HttpDirectResponse { status, body: None }));
         }
@@ -202,7 +202,7 @@ impl<'a> Translation<'a> {
     }
 }
 
-/// Adds changes of headers that happen after those in `operations`.
+/// Adds header mutations that apply after those in `operations`.
 fn modify(operations: &mut HeaderOperations, modifier: &HeaderModifier) {
     for name in modifier.remove.iter().map(|name| name.to_ascii_lowercase()) {
         operations.set.remove(&name);
@@ -218,7 +218,7 @@ fn modify(operations: &mut HeaderOperations, modifier: &HeaderModifier) {
     }
 }
 
-/// The first value of each name. Values are literal, but in a virtual service `%` starts a variable.
+/// The first value of each name. Values are literal, but in a virtual service `%` starts a command operator.
 fn by_name(headers: &[Header]) -> BTreeMap<String, String> {
     headers.iter().rev().map(|Header { name, value }| (name.to_ascii_lowercase(), value.replace('%', "%%"))).collect()
 }

@@ -17,7 +17,7 @@ use crate::compile::wire::{any, duration, number};
 /// that a server may have processed.
 pub(crate) const RETRY_ON: &str = "connect-failure,refused-stream,reset-before-request";
 const ATTEMPTS: u32 = 2;
-/// How often Envoy looks for an endpoint that it has not tried yet, before it takes one again.
+/// `host_selection_retry_max_attempts`: how often Envoy tries to select an endpoint that it has not tried yet.
 const HOST_ATTEMPTS: i64 = 5;
 /// With `retryRemoteLocalities`, this many attempts go to each priority. Source: Istio.
 const ATTEMPTS_PER_PRIORITY: i32 = 2;

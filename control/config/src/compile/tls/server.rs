@@ -97,7 +97,7 @@ fn parameters(settings: &ServerTls, defaults: Option<&TlsConfig>) -> TlsParamete
     }
 }
 
-/// How the certificates of clients are checked.
+/// The validation context for client certificates.
 fn validation(settings: &ServerTls) -> ValidationContextType {
     let mut checks = CertificateValidationContext {
         match_typed_subject_alt_names: settings.subject_alt_names.iter().map(|name| client_name(name)).collect(),

@@ -58,7 +58,7 @@ fn workloads_of(domain: &str) -> String {
     domain.replace('.', r"\.") + &without_prefixes(&reserved.each_ref().map(String::as_str))
 }
 
-/// An expression for all texts that start with none of `prefixes`, which have no special characters.
+/// An expression for all strings that start with none of `prefixes`, which have no special characters.
 fn without_prefixes(prefixes: &[&str]) -> String {
     let mut rests = BTreeMap::<&str, Vec<&str>>::new();
     for (first, rest) in prefixes.iter().map(|prefix| prefix.split_at(1)) {

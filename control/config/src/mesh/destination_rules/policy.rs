@@ -33,7 +33,7 @@ pub(crate) struct Policy {
     pub(crate) health_check: Option<HealthCheck>,
 }
 
-/// All destination rules and health checks that one client follows for one host, as one rule.
+/// All destination rules and health checks that apply to one client for one host, merged.
 #[derive(Clone, Copy)]
 pub(crate) struct MergedRules<'a>(pub(crate) &'a [Arc<Stored>]);
 
@@ -94,7 +94,7 @@ impl<'a> MergedRules<'a> {
 }
 
 impl Policy {
-    /// Which endpoints callers prefer. Failover needs outlier detection or a health check.
+    /// The locality load balancing setting. Failover needs outlier detection or a health check.
     pub(crate) fn locality(&self, mesh: &MeshConfig) -> Option<LocalityLbSetting> {
         let own = self.load_balancer.locality_lb_setting.as_ref();
         let detects_failures = self.outliers.is_some() || self.health_check.is_some();
@@ -129,7 +129,7 @@ impl Policy {
     }
 }
 
-/// Whether endpoints are checked on this port.
+/// Whether endpoints are health-checked on this port.
 pub(crate) fn is_checked(check: &HealthCheck, port: &Port) -> bool {
     (check.ports.is_empty() || check.ports.contains(&port.number.into()))
         && (check.http.is_none() || port.protocol.is_http())

@@ -143,7 +143,7 @@ impl<'a> Resolver<'a> {
         Ok(Destination { host: host.name.clone(), port: Some(PortSelector { number }), ..Destination::default() })
     }
 
-    /// The broken references of a route, with their fields.
+    /// The unresolved references of a route, with their fields.
     pub(super) fn unresolved(
         self,
         route: Route<'_>,

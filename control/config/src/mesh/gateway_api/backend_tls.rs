@@ -20,7 +20,7 @@ pub(crate) struct BackendTls<'a> {
     pub(crate) sni: String,
     /// The certificate needs one of these DNS names and URIs.
     pub(crate) names: Vec<String>,
-    /// PEM, which is empty if none is valid. `None`: those that the proxy's host trusts.
+    /// PEM, which is empty if none is valid. `None`: the system trust store.
     pub(crate) ca_certificates: Option<Vec<u8>>,
 }
 

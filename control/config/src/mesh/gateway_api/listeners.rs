@@ -1,4 +1,4 @@
-//! The listeners of a Gateway and of its listener sets, and which of them serve.
+//! The listeners of a Gateway and of its listener sets, and which of them are programmed.
 //!
 //! - Two listeners of one resource in conflict are both omitted. Otherwise the Gateway wins, then the oldest set.
 

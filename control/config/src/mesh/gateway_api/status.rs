@@ -104,7 +104,7 @@ impl<'a> StatusBuilder<'a> {
         json!({ "addresses": addresses, "conditions": conditions, "listeners": listeners, "attachedListenerSets": sets.len() })
     }
 
-    /// `Accepted` and `Programmed`, which are true if one listener serves. `not_programmed` is the reason if none does.
+    /// `Accepted` and `Programmed`, which are true if one listener is programmed. `not_programmed` is the reason if none is.
     fn summary(&self, listeners: &[&DeclaredListener<'a>], not_programmed: &'static str) -> Vec<Value> {
         let invalid = listeners.iter().filter(|listener| self.resolver.programmed(listener).is_err());
         let invalid: Vec<_> = invalid.map(|listener| listener.spec.name.as_str()).collect();
@@ -159,7 +159,7 @@ impl<'a> StatusBuilder<'a> {
         json!({ "name": spec.name, "supportedKinds": kinds, "attachedRoutes": routes, "conditions": conditions })
     }
 
-    /// The first broken reference of a listener.
+    /// The first unresolved reference of a listener.
     fn unresolved(&self, listener: &DeclaredListener<'a>) -> Option<ConditionError> {
         let DeclaredListener { parent, spec, .. } = *listener;
         let supported = spec.route_kinds();
@@ -208,7 +208,7 @@ impl<'a> StatusBuilder<'a> {
     }
 }
 
-/// Whether a client may send requests for one listener over its TLS connection to the other.
+/// Whether a client may coalesce its connections to both listeners.
 fn overlap(left: &ListenerSpec, right: &ListenerSpec) -> bool {
     let have_tls = [left, right].iter().all(|one| one.protocol().is_some_and(ListenerProtocol::has_tls));
     have_tls

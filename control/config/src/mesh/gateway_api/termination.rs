@@ -23,7 +23,7 @@ pub(crate) struct Termination<'a> {
     pub(crate) secrets: Vec<(Id, &'a Secret)>,
     /// The CA certificates that verify clients, PEM.
     pub(crate) ca_certificates: Option<Vec<u8>>,
-    /// Their revocation lists, PEM.
+    /// Their CRLs, PEM.
     pub(crate) revocations: Option<Vec<u8>>,
     /// Whether a client is accepted with a certificate of another CA.
     pub(crate) accepts_invalid: bool,

@@ -17,7 +17,7 @@ pub struct TelemetrySettings {
     pub backends: BTreeMap<String, BackendSettings>,
     /// The SLOs, by namespace and name.
     pub objectives: BTreeMap<(String, String), ObjectiveSettings>,
-    /// Namespace and name of all stored SLOs. One that cannot be read is not evaluated, but keeps its history.
+    /// Namespace and name of all stored SLOs. One that cannot be decoded is not evaluated, but keeps its history.
     pub stored_objectives: Vec<(String, String)>,
 }
 

@@ -117,7 +117,7 @@ fn the_narrowest_resource_with_providers_selects_the_log_providers() {
 }
 
 #[test]
-fn metrics_are_changed_one_by_one() {
+fn metrics_are_overridden_individually() {
     let spec = "metrics: [{overrides: [{disabled: true}, {match: {metric: REQUEST_COUNT}, disabled: false, \
         tagOverrides: {path: {value: request.url_path}, version: {operation: REMOVE}}}, {match: {mode: SERVER}, disabled: false}]}]";
     let snapshot = mesh(&telemetry("mesh", "istio-system", spec));

@@ -1,4 +1,4 @@
-//! Finds the virtual services that a proxy follows.
+//! Finds the virtual services that apply to a proxy.
 
 use resources::{
     MESH, Stored,

@@ -150,7 +150,7 @@ fn merge_conditions<T: Clone>(
     is_narrower.then(|| outer.clone().into_iter().chain(inner.clone()).collect())
 }
 
-/// Whether `outer` is known to match every text that `inner` matches.
+/// Whether `outer` is known to match every string that `inner` matches.
 fn includes(outer: &StringMatch, inner: &StringMatch) -> bool {
     match (&outer.prefix, inner.exact.as_ref().or(inner.prefix.as_ref())) {
         (Some(prefix), Some(text)) => text.starts_with(prefix),

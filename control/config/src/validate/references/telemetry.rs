@@ -156,7 +156,7 @@ mod objective_tests {
     }
 
     #[test]
-    fn days_are_kept_as_they_were_written() {
+    fn a_window_in_days_round_trips() {
         let mesh = mesh(&format!(
             "{BOOKINFO}---\n{}",
             objective("service: reviews, availability: {target: 99.9}, window: 7d")
@@ -222,7 +222,7 @@ mod backend_tests {
     }
 
     #[test]
-    fn its_headers_are_for_the_backend_alone() {
+    fn its_headers_are_redacted() {
         let mesh = mesh(&backend("otlp: {endpoint: 'http://otel:4317', headers: {authorization: Bearer x}}"));
         let stored = resource(&mesh);
         let settings = stored.spec::<TelemetryBackend>().and_then(TelemetryBackend::settings).expect("settings");

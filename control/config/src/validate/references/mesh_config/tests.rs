@@ -71,7 +71,7 @@ fn settings_that_the_mesh_cannot_have_are_rejected() {
 }
 
 #[test]
-fn providers_are_checked() {
+fn providers_are_validated() {
     let http = |rest: &str| {
         format!(
             "extensionProviders: [{{name: x, envoyExtAuthzHttp: {{service: a/login.example.com, port: 80, {rest}}}}}]"
