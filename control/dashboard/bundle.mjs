@@ -1,6 +1,6 @@
 // Bundles the dashboard from app/ into dist/, where build.rs finds it. `make build` runs this when a source has changed.
 //
-//   node bundle.mjs           once, small
+//   node bundle.mjs           once, minified
 //   node dev.mjs              serves it with live data while you work on it
 import { readdirSync, rmSync } from "node:fs";
 import { build } from "esbuild";

@@ -1,4 +1,4 @@
-// Runs the tests in app/. They import TypeScript, which Node.js cannot read, so they are bundled first.
+// Runs the tests in app/. They import TypeScript, which Node.js cannot run, so they are bundled first.
 import { spawnSync } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";

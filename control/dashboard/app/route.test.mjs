@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-// The page reads its address when it starts.
+// The page parses its URL when it starts.
 globalThis.location = { hash: "#token=k3-_x" };
 const page = new EventTarget();
 globalThis.addEventListener = page.addEventListener.bind(page);

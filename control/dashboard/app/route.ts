@@ -1,4 +1,4 @@
-// The pages and their addresses, all behind the "#" of one document.
+// Hash routing: the pages and their URL fragments.
 import { signal } from "@preact/signals";
 
 export type Route =

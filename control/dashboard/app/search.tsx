@@ -1,4 +1,4 @@
-// The search box: "/" goes there, arrows choose, Enter opens.
+// The search box: "/" focuses it, arrows select, Enter opens.
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { SearchResults } from "./api.generated";
 import { fetchJson } from "./client";
@@ -6,7 +6,7 @@ import { Icon } from "./parts/icons";
 
 type Result = SearchResults["results"][number];
 
-const WAIT_MS = 120;
+const DEBOUNCE_MS = 120;
 
 export function Search() {
   const input = useRef<HTMLInputElement>(null);
@@ -101,7 +101,7 @@ function useResults(text: string): Result[] | undefined {
         (found) => setResults(found.results),
         () => setResults(undefined),
       );
-    const timer = setTimeout(find, WAIT_MS);
+    const timer = setTimeout(find, DEBOUNCE_MS);
     return () => {
       clearTimeout(timer);
       stop.abort();

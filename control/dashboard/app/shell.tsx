@@ -104,7 +104,7 @@ function Header() {
   );
 }
 
-/** The address after "#" names the page, so the browser cannot follow this link. */
+/** The URL fragment names the page, so the browser cannot follow this link. */
 function skipToContent(event: Event) {
   event.preventDefault();
   document.getElementById("content")?.focus();

@@ -1,4 +1,4 @@
-// Light and dark. Without a choice, the system decides.
+// Light and dark themes. The default is `prefers-color-scheme`.
 import { effect, signal } from "@preact/signals";
 
 export type Theme = "system" | "light" | "dark";

@@ -85,7 +85,7 @@ export function large() {
   return { services: [...tiers.values()].flat(2), calls: [...inside, ...between] };
 }
 
-/** Equal numbers at each start: the graph is the same each time. */
+/** A seeded PRNG: the graph is the same each time. */
 function generator(seed) {
   let state = seed;
   return () => {

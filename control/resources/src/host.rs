@@ -60,12 +60,12 @@ pub enum Protocol {
     GrpcWeb,
     /// Any other protocol over TCP: TLS, databases.
     Tcp,
-    /// Not declared. Proxies recognize the protocol of each connection.
+    /// Not declared. Proxies detect the protocol of each connection.
     Unknown,
 }
 
 impl Protocol {
-    /// Reads `appProtocol`, or the name of a port. Of a name, the part before the first `-` counts.
+    /// Parses `appProtocol`, or the name of a port. Of a name, the part before the first `-` counts.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.to_ascii_lowercase();
         let prefix = if text.starts_with("grpc-web") { "grpc-web" } else { text.split('-').next()? };
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn export_lists_show_and_hide() {
+    fn export_to_decides_visibility() {
         for (list, client_namespace, expected) in [
             (vec![], "b", true),
             (vec!["*"], "b", true),

@@ -1,12 +1,12 @@
 //! The kinds of configuration as Rust types: Istio's, the Gateway API's, Kubernetes' and our own.
 //!
-//! Owns: the schema of each kind, reading it from YAML, its canonical JSON, and the validation of one resource by itself.
+//! Owns: the schema of each kind, parsing it from YAML, its canonical JSON, and the validation of one resource by itself.
 //! In:   YAML or JSON from users; values of the store.
 //! Out:  typed [`Resource`]s, and [`Problem`]s with file, line and field.
 //!
 //! - Nothing here knows of more than one resource. References between resources are the subject of the crate `config`.
 //! - Canonical JSON of equal resources is equal, byte for byte.
-//! - Nothing here does IO, and outside input never causes a panic.
+//! - Nothing here does IO, and untrusted input never causes a panic.
 
 mod document;
 mod host;

@@ -1,4 +1,4 @@
-//! Reads resources from YAML sources.
+//! Parses resources from YAML sources.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ pub struct SourceText {
     pub text: String,
 }
 
-/// The document that a resource was read from. It gives problems that are found later their lines. The default is no document.
+/// The document that a resource was parsed from. It gives problems that are found later their lines. The default is no document.
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
     source: Arc<SourceText>,
@@ -58,12 +58,12 @@ impl Origin {
     }
 }
 
-/// A resource with the document that it was read from.
+/// A resource with the document that it was parsed from.
 #[derive(Clone, Debug)]
 pub struct Parsed {
     /// What the document declares.
     pub resource: Resource,
-    /// Where it was read.
+    /// Where it was parsed.
     pub origin: Origin,
     /// About fields of the document that the resource lacks, since they have no effect.
     pub warnings: Vec<Problem>,
@@ -87,18 +87,18 @@ impl Parsed {
 /// The documents of some sources.
 #[derive(Debug, Default)]
 pub struct Documents {
-    /// The resources that could be read.
+    /// The resources that could be parsed.
     pub parsed: Vec<Parsed>,
     /// Those with Kustomize's `$patch: delete`. They need no more than a name.
     pub deleted: Vec<Parsed>,
     /// A warning for each document of a kind that the mesh does not need.
     pub skipped: Vec<Problem>,
-    /// Why documents could not be read.
+    /// Why documents could not be parsed.
     pub problems: Vec<Problem>,
 }
 
 impl Documents {
-    /// Reads all documents of all sources.
+    /// Parses all documents of all sources.
     pub fn read(sources: &[SourceText], default_namespace: &str) -> Self {
         let mut reader = Reader { default_namespace, found: Self::default() };
         for source in sources {
@@ -108,10 +108,10 @@ impl Documents {
         reader.found
     }
 
-    /// All problems, if some documents could not be read: also the errors that the others have by themselves. Their
+    /// All problems, if some documents could not be parsed: also the errors that the others have by themselves. Their
     /// references would only seem broken.
     pub fn all_problems(&self) -> Vec<Problem> {
-        // A resource with a problem lacks the fields that could not be read.
+        // A resource with a problem lacks the fields that could not be parsed.
         let incomplete: BTreeSet<_> = self.problems.iter().map(|problem| &problem.resource).collect();
         let complete = self.parsed.iter().filter(|parsed| !incomplete.contains(&parsed.resource.id.to_string()));
         let errors = complete.flat_map(|parsed| {
@@ -122,7 +122,7 @@ impl Documents {
     }
 }
 
-/// The resources of all sources that could be read, and all problems.
+/// The resources of all sources that could be parsed, and all problems.
 pub fn parse(sources: &[SourceText], default_namespace: &str) -> (Vec<Parsed>, Vec<Problem>) {
     let Documents { parsed, problems, .. } = Documents::read(sources, default_namespace);
     (parsed, problems)
@@ -172,7 +172,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads the items of Kubernetes' `v1 List`.
+    /// Parses the items of Kubernetes' `v1 List`.
     fn list(&mut self, source: &Arc<SourceText>, list: &Node) {
         let Some(items) = list.get("items") else { return };
         if let Value::List(documents) = &items.node.value {

@@ -1,7 +1,7 @@
 //! A resource as the store holds it: its key, its author, and its content, which may be unreadable.
 //!
 //! - The value is the resource's canonical JSON with one more field, `status`, which only the control plane writes.
-//! - A record exists for every value, also for one that this release cannot read. So it can be listed, explained and deleted.
+//! - A record exists for every value, also for one that this release cannot decode. So it can be listed, explained and deleted.
 
 mod fail_closed;
 
@@ -27,7 +27,7 @@ pub struct Key {
 }
 
 impl Key {
-    /// Reads a key of the store, `/mesh/config/GROUP/KIND/NAMESPACE/NAME`. `None` for any other.
+    /// Parses a key of the store, `/mesh/config/GROUP/KIND/NAMESPACE/NAME`. `None` for any other.
     pub fn parse(key: &[u8]) -> Option<Self> {
         let mut parts = std::str::from_utf8(key).ok()?.strip_prefix(KEY_PREFIX)?.splitn(4, '/').map(str::to_owned);
         Some(Self { group: parts.next()?, kind: parts.next()?, namespace: parts.next()?, name: parts.next()? })
@@ -165,7 +165,7 @@ impl Record {
         format!("{json},\"status\":{}}}", json!(status))
     }
 
-    /// Reads a value. `json`: the value, or why it cannot be decrypted.
+    /// Decodes a value. `json`: the value, or why it cannot be decrypted.
     pub fn decode(key: Key, version: Version, json: Result<&[u8], UnreadableResource>) -> Self {
         #[derive(Deserialize)]
         struct Envelope {
@@ -201,7 +201,7 @@ impl Record {
         Self { key, version, status, content, raw_json }
     }
 
-    /// The resource with its revisions, if it can be read.
+    /// The resource with its revisions, if it can be decoded.
     pub fn into_stored(self) -> Option<Stored> {
         Some(Stored::new(self.content.ok()?, self.version.created, self.version.modified))
     }

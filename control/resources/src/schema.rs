@@ -1,4 +1,4 @@
-//! The kinds, fields and values that this release can read, so that members of different releases can compare them.
+//! The kinds, fields and values that this release can decode, so that members of different releases can compare them.
 //!
 //! - `schema.txt` has one line for each: `GROUP/KIND`, then the path of a field, then `=VALUE` for a value of an enum. In a path,
 //!   `*` is any item of a list or map. A test generates the file from the kinds.
@@ -12,7 +12,7 @@ use crate::kinds::{Resource, config_map};
 /// The schema of this release, as a member publishes it.
 pub const SCHEMA: &str = include_str!("../schema.txt");
 
-/// The lines of this release's schema that another member's lacks. Empty between members of the same release.
+/// The version skew: the lines of this release's schema that another member's lacks. Empty between members of the same release.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SchemaGap(Vec<&'static str>);
 
@@ -23,7 +23,7 @@ impl SchemaGap {
         Self(SCHEMA.lines().filter(|line| !known.contains(line)).collect())
     }
 
-    /// The first thing in `resource` that the other member could not read: `kind`, or the path of a field.
+    /// The first thing in `resource` that the other member could not decode: `kind`, or the path of a field.
     pub fn first_used(&self, resource: &Resource) -> Option<&'static str> {
         let kind = format!("{}/{}", resource.id.kind.key_group(), resource.id.kind.name());
         if self.0.contains(&kind.as_str()) {

@@ -2,7 +2,7 @@
 import type { Graph, GraphEdge, GraphNode } from "../api.generated";
 import { groupBy } from "./group";
 
-/** The main direction of the calls. */
+/** The rank direction of the layout. */
 export type Direction = "right" | "down";
 
 export interface Card {
@@ -41,7 +41,7 @@ export const COLUMNS_HEIGHT = 42;
 export const CARD_WIDTH = 172;
 /** Of a wide font. */
 const LETTER_WIDTH = 9.4;
-/** Longer names are cut off. */
+/** Longer names are truncated. */
 const LETTERS_MAX = 28;
 
 /** Of a large mesh, the expanded namespaces with those that they call or are called by. */

@@ -11,7 +11,7 @@ const MARGIN = 16;
 
 export function fold(layout: Layout, { cards: sizes, links, direction, window }: LayoutRequest): Layout {
   const isDown = direction === "down";
-  // All is computed as if the calls went to the right, and transposed at the end.
+  // All is computed as if the edges ran to the right, and transposed at the end.
   const transposed = ({ x, y }: Point): Point => (isDown ? { x: y, y: x } : { x, y });
   const largest = {
     x: Math.max(...sizes.map(({ width }) => width)) + GAP,
@@ -46,14 +46,14 @@ export function fold(layout: Layout, { cards: sizes, links, direction, window }:
   return { ...layout, cards, links: direct(links, cards), width: end.x, height: end.y, isFolded: true };
 }
 
-/** The IDs of the cards in each rank, in their order across the calls. */
+/** The IDs of the cards in each rank, in their order within the rank. */
 function ranksOf(positions: { id: string; x: number; y: number }[]): string[][] {
   const ranks = groupBy(positions, ({ x }) => Math.round(x));
   const ordered = [...ranks.entries()].sort(([a], [b]) => a - b);
   return ordered.map(([, rank]) => rank.sort((a, b) => a.y - b.y).map(({ id }) => id));
 }
 
-/** Lines go directly from card to card, with their numbers in the middle. */
+/** Lines go directly from card to card, with their labels in the middle. */
 function direct(links: LayoutRequest["links"], cards: Layout["cards"]): Layout["links"] {
   const route = (from: Point, to: Point): Route => ({
     points: [],

@@ -1,4 +1,4 @@
-// The drawing of the mesh. Cards and numbers are HTML, lines are SVG below them.
+// The drawing of the mesh. Cards and edge labels are HTML, lines are SVG below them.
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import type { Graph } from "../api.generated";
 import { Icon, type IconName } from "../parts/icons";
@@ -11,7 +11,7 @@ import { type Box, useView, type View } from "./view";
 
 /** Below this scale, cards show their names alone, larger. */
 const OVERVIEW = 0.6;
-/** Below this width, calls go down instead of to the right. */
+/** Below this width, the layout runs top to bottom instead of left to right. */
 const NARROW = 1000;
 
 export function GraphView({ graph }: { graph: Graph }) {
@@ -143,7 +143,7 @@ function Scene({ drawing, layout, view }: SceneProperties) {
   );
 }
 
-/** The card of a node, or the numbers of a link. */
+/** The card of a node, or the label of a link. */
 function boxOf(id: string | null, { nodes }: Graph, { cards }: Drawing, layout: Layout): Box | undefined {
   if (id === null) return undefined;
   const cardId = nodes.find((node) => node.id === id)?.parent ?? id;

@@ -22,7 +22,7 @@ interface Size {
 export interface LayoutRequest {
   key: string;
   direction: Direction;
-  /** Space for the numbers of a link. */
+  /** Space for the label of a link. */
   label: Size;
   window: Size;
   cards: { id: string; width: number; height: number }[];
@@ -38,7 +38,7 @@ export interface Route {
 export interface Layout extends Size {
   key: string;
   direction: Direction;
-  /** Links of a large mesh have no space for numbers. */
+  /** Links of a large mesh have no space for labels. */
   isFolded: boolean;
   /** The middle of each card. */
   cards: Record<string, Point>;
@@ -82,7 +82,7 @@ function arrange(request: LayoutRequest): Layout {
     ranksep: isDown ? 36 : 48,
     marginx: MARGIN,
     marginy: MARGIN,
-    // The exact method takes seconds for hundreds of links.
+    // Network simplex takes seconds for hundreds of links.
     ranker: request.links.length > 100 ? "tight-tree" : "network-simplex",
   });
   graph.setDefaultEdgeLabel(() => ({}));

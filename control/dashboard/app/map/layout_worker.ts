@@ -1,4 +1,4 @@
-// A thread of its own for the layout, because hundreds of cards take a second.
+// A Web Worker for the layout, because hundreds of cards take a second.
 import { type LayoutRequest, place } from "./layout";
 
 addEventListener("message", (event: MessageEvent<LayoutRequest>) => postMessage(place(event.data)));

@@ -9,10 +9,10 @@ export interface Line {
   arrow: string;
 }
 
-/** `straight`: how long the line is straight behind its numbers. */
+/** `straight`: how long the line is straight behind its label. */
 export function line(link: Link, route: Route, cards: Map<string, Card>, layout: Layout, straight: number): Line {
   const { direction } = layout;
-  // All is computed as if the calls went to the right, and transposed at the end.
+  // All is computed as if the edges ran to the right, and transposed at the end.
   const transposed = (point: Point): Point => (direction === "down" ? { x: point.y, y: point.x } : point);
   const [from, to] = [transposed(layout.cards[link.from]!), transposed(layout.cards[link.to]!)];
   const isForward = from.x < to.x;
@@ -40,7 +40,7 @@ function port(middle: Point, card: Card, row: number, side: 1 | -1, direction: D
   return { x, y: middle.y - breadth / 2 + HEAD_HEIGHT + (row + 0.5) * ROW_HEIGHT };
 }
 
-/** Lines are straight behind numbers and beside cards, which take turns, and bend between them. */
+/** Lines are straight behind labels and beside cards, which alternate, and bend between them. */
 function flattened(points: Point[], sign: number, lengths: [number, number]): Point[] {
   return points.flatMap(({ x, y }, at) => {
     const half = (sign * lengths[at % 2]!) / 2;

@@ -1,4 +1,4 @@
-// A link of the map: its line, and the numbers of its calls.
+// A link of the map: its line, and a label with its metrics.
 import { useMemo } from "preact/hooks";
 import { accessibleText, failures, Lock, p99, traffic } from "../parts/health";
 import type { Drawing, Link } from "./cards";
@@ -7,9 +7,9 @@ import { line } from "./lines";
 import { selected } from "./state";
 import type { View } from "./view";
 
-/** The size of the numbers. */
+/** The size of the label. */
 export const LABEL = { width: 92, height: 36 };
-/** Lines are straight for this length behind their numbers. */
+/** Lines are straight for this length behind their labels. */
 const STRAIGHT = { right: 50, down: 30 };
 
 interface LineProperties {

@@ -38,7 +38,7 @@ export function MapPage() {
   );
 }
 
-/** The address of the graph. For a time in the past, it stays the same until the user chooses another one. */
+/** The URL of the graph. For a time in the past, it stays the same until the user chooses another one. */
 function usePath(): string {
   const [until, setUntil] = useState<number>();
   const ago = minutesAgo.value;

@@ -1,4 +1,4 @@
-// Which part of the drawing is visible: moved by pointer, wheel, two fingers and buttons.
+// The viewport: panned and zoomed by pointer, wheel, pinch and buttons.
 import { type Signal, signal } from "@preact/signals";
 import { useEffect, useMemo } from "preact/hooks";
 
@@ -135,7 +135,7 @@ export class View {
     this.pointers.set(event.pointerId, next);
     this.moved += Math.hypot(next.x - last.x, next.y - last.y);
     if (this.moved < CLICK_MAX) return;
-    // From here on it is a movement, also beyond the element.
+    // From here on it is a drag, also beyond the element.
     this.element!.setPointerCapture(event.pointerId);
     if (other) this.pinch(last, next, other);
     else this.pan(next.x - last.x, next.y - last.y);

@@ -1,4 +1,4 @@
-// A table that sorts by a click on a column's name, and shows long lists in parts.
+// A table that sorts by a click on a column's name, and paginates long lists.
 import type { ComponentChildren } from "preact";
 import { useMemo, useState } from "preact/hooks";
 

@@ -1,4 +1,4 @@
-//! Reads typed values from the tree of a YAML document, with serde.
+//! Deserializes typed values from the tree of a YAML document, with serde.
 //!
 //! - Unknown and unsupported fields do not stop the decoder: one pass reports all of them.
 //! - A value of the wrong type stops it. The decoder then starts again without that value, until it has found all of them.
@@ -43,7 +43,7 @@ pub(crate) struct Schema {
 /// The name of a Rust type, one of its fields, and the values that are dropped. No values: all are.
 pub(crate) type Ignored = (&'static str, &'static str, &'static [&'static str]);
 
-/// The name of the type that durations are read as.
+/// The name of the type that durations are deserialized as.
 const DURATION: &str = "DurationText";
 /// The most values of a wrong type that one document reports.
 const TYPE_ERRORS_MAX: usize = 50;
@@ -60,7 +60,7 @@ impl Schema {
     }
 }
 
-/// Reads `node` as a `T` and adds the errors to `findings`. Returns `None` if a value could not be read.
+/// Decodes `node` as a `T` and adds the errors to `findings`. Returns `None` if a value could not be decoded.
 pub(crate) fn decode<T: DeserializeOwned>(node: &Node, schema: Schema, findings: &mut Vec<Finding>) -> Option<T> {
     let mut type_errors = Vec::<Finding>::new();
     loop {
@@ -118,7 +118,7 @@ impl DecoderState<'_> {
     }
 }
 
-/// The path of the value that is being read, as a linked list on the stack.
+/// The path of the value that is being decoded, as a linked list on the stack.
 enum Path<'a> {
     Root,
     Field(&'a Path<'a>, &'a str),
@@ -136,7 +136,7 @@ impl fmt::Display for Path<'_> {
     }
 }
 
-/// Why a value could not be read. serde creates it without a location; the innermost decoder adds it.
+/// Why a value could not be decoded. serde creates it without a location; the innermost decoder adds it.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 struct DecodeError {
@@ -212,7 +212,7 @@ impl Decoder<'_> {
         self.state.findings.borrow_mut().push(Finding { field, ..finding });
     }
 
-    /// The value as a whole number. protobuf's JSON form also allows numbers as text.
+    /// The value as an integer. protobuf's JSON mapping also allows numbers as strings.
     fn integer(self) -> Option<i64> {
         match &self.node.value {
             Value::Integer(value) => Some(*value),
@@ -458,7 +458,7 @@ impl<'de> MapAccess<'de> for Fields<'_> {
     }
 }
 
-/// A key of a map. protobuf's JSON form writes numeric keys as text.
+/// A key of a map. protobuf's JSON mapping writes numeric keys as strings.
 struct Key<'a>(&'a str);
 
 impl<'de> Deserializer<'de> for Key<'_> {

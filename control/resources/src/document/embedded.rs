@@ -9,7 +9,7 @@ use super::{
     unsupported::Unsupported,
 };
 
-/// Reads the document in `text`. Returns its value, unless a part of it has the wrong type, and all errors. An empty
+/// Parses the document in `text`. Returns its value, unless a part of it has the wrong type, and all errors. An empty
 /// text has the default value.
 pub(crate) fn decode_text<T: DeserializeOwned + Default>(
     text: &str,
@@ -40,7 +40,7 @@ pub(crate) fn line_of(document: &Node, path: &str, source: &str) -> u32 {
     }
 }
 
-/// Whether a string starts after this line and has the lines of the file, as after `mesh: |-`.
+/// Whether a literal block scalar starts after this line, as after `mesh: |-`.
 fn starts_block(source: &str, line: u32) -> bool {
     let line = usize::try_from(line).ok().and_then(|line| source.lines().nth(line.checked_sub(1)?));
     let line = line.and_then(|line| line.split(" #").next()).unwrap_or_default();

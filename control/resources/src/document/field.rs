@@ -77,7 +77,7 @@ macro_rules! choice {
 }
 pub(crate) use choice;
 
-/// Whether a field has its default value, which protobuf's JSON form omits.
+/// Whether a field has its default value, which protobuf's JSON mapping omits.
 pub(crate) fn is_unset<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
@@ -109,7 +109,7 @@ impl From<&Percent> for f64 {
     }
 }
 
-/// A duration. It is read in Go's form (`1.5s`, `300ms`, `1h30m`) and written in seconds, as in protobuf's JSON form.
+/// A duration. It is parsed in Go's format (`1.5s`, `300ms`, `1h30m`) and written in seconds, as in protobuf's JSON mapping.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GoDuration(pub Duration);
 
@@ -153,7 +153,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_duration_reads_back_as_it_was_written(seconds in 0_u64..1_000_000, nanos in 0_u32..1_000_000_000) {
+        fn a_duration_round_trips(seconds in 0_u64..1_000_000, nanos in 0_u32..1_000_000_000) {
             let duration = GoDuration(Duration::new(seconds, nanos));
             prop_assert_eq!(types::parse_duration(&duration.to_string()), Ok(duration.0));
         }

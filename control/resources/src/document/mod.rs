@@ -1,8 +1,8 @@
-//! Reading YAML and JSON, whatever the kind.
+//! Parsing YAML and JSON, whatever the kind.
 //!
 //! Owns: the tree of a document with its lines, strict decoding, and the field types that many kinds share.
 //!
-//! - Text from outside never causes a panic. Each error becomes a [`Problem`] with source, line and field.
+//! - Untrusted input never causes a panic. Each error becomes a [`Problem`] with source, line and field.
 
 mod code;
 mod decode;

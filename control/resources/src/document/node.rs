@@ -1,4 +1,4 @@
-//! A YAML document as a tree with line numbers. JSON is valid YAML, and read in the same way.
+//! A YAML document as a tree with line numbers. JSON is valid YAML, and parsed in the same way.
 //!
 //! - Size, depth, anchors and aliases of a source are limited.
 //! - The parser rejects a key that appears twice in a map.
@@ -49,7 +49,7 @@ pub(crate) struct Entry {
     pub(crate) node: Node,
 }
 
-/// Why a source cannot be read.
+/// Why a source cannot be parsed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct SyntaxError {
     pub(crate) line: u32,
@@ -80,7 +80,7 @@ impl SyntaxError {
 }
 
 impl Node {
-    /// Reads the documents of a source. Empty documents are omitted.
+    /// Parses the documents of a source. Empty documents are omitted.
     pub(crate) fn documents(text: &str) -> Result<Vec<Self>, SyntaxError> {
         if text.len() > SOURCE_BYTES_MAX {
             return Err(SyntaxError::too_large(SOURCE_BYTES_MAX >> 20, "MiB"));
@@ -115,7 +115,7 @@ impl Node {
         }
     }
 
-    /// The value, if it is text.
+    /// The value, if it is a string.
     pub(crate) fn text(&self) -> Option<&str> {
         match &self.value {
             Value::Text(text) => Some(text),
@@ -130,7 +130,7 @@ impl Node {
             Value::Bool(value) => format!("the boolean {value}"),
             Value::Integer(value) => format!("the number {value}"),
             Value::Float(value) => format!("the number {value}"),
-            Value::Text(text) => format!("the string {:?}", shortened(text)),
+            Value::Text(text) => format!("the string {:?}", truncated(text)),
             Value::List(_) => "a list".to_owned(),
             Value::Map(_) => "a map".to_owned(),
         }
@@ -182,7 +182,7 @@ fn line(line: u64) -> u32 {
 }
 
 /// The beginning of a string's first line.
-fn shortened(text: &str) -> String {
+fn truncated(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default();
     let line = line.split_once("PRIVATE KEY").map_or(line, |(before, _)| before);
     let mut shown: String = line.chars().take(SHOWN_MAX).collect();
@@ -268,7 +268,7 @@ impl<'de> Visitor<'de> for ValueVisitor {
     }
 }
 
-/// The key of a map. Numbers and booleans are converted to text.
+/// The key of a map. Numbers and booleans are converted to strings.
 struct Key(String);
 
 impl<'de> Deserialize<'de> for Key {

@@ -1,4 +1,4 @@
-//! IP addresses and their ranges, as destinations of traffic.
+//! IP addresses and CIDR ranges, as destinations of traffic.
 
 use std::{
     net::{IpAddr, Ipv6Addr},
@@ -46,7 +46,7 @@ impl Subnet {
         self.0.contains(&other.0)
     }
 
-    /// The number of leading bits that its addresses share.
+    /// The CIDR prefix length.
     pub fn prefix_len(self) -> u8 {
         self.0.prefix_len()
     }

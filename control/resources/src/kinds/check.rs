@@ -75,7 +75,7 @@ impl Check {
         }
     }
 
-    /// Labels consist of ASCII letters, digits and a few signs, so that metrics can have them, too. They are as long as in
+    /// Labels consist of ASCII letters, digits and some punctuation, so that metrics can have them, too. They are as long as in
     /// Kubernetes.
     pub(crate) fn labels(&mut self, field: impl Display, labels: &BTreeMap<String, String>) {
         for (key, value) in labels {
@@ -191,7 +191,7 @@ impl Check {
         }
     }
 
-    /// A regular expression that must match a whole text.
+    /// A regular expression that must match a whole string.
     pub(crate) fn regex(&mut self, field: impl Display, regex: &str) {
         if regex.is_empty() || regex.len() > REGEX_BYTES_MAX {
             self.issue(field, format!("a regular expression must have 1 to {REGEX_BYTES_MAX} bytes"), "");
@@ -219,7 +219,7 @@ impl Check {
         }
     }
 
-    /// The value of an HTTP header, which may have the variables of access logs.
+    /// The value of an HTTP header, which may have Envoy's command operators.
     pub(crate) fn header_value(&mut self, field: impl Display, value: &str) {
         if value.contains("%ENVIRONMENT(") {
             let message = "a route may not read the environment of proxies, which can hold their secrets";
@@ -229,7 +229,7 @@ impl Check {
         self.log_format(field, value);
     }
 
-    /// A string in Envoy's format language, such as `%RESPONSE_CODE%`. The proxy's own parser checks it.
+    /// An Envoy format string, such as `%RESPONSE_CODE%`. The proxy's own parser checks it.
     pub(crate) fn log_format(&mut self, field: impl Display, text: &str) {
         self.accepted_by_proxy(field, xds::check_log_format(text));
     }
@@ -293,7 +293,7 @@ impl Check {
         }
     }
 
-    /// A list of namespaces that see a resource.
+    /// An `exportTo` list.
     pub(crate) fn export_to(&mut self, field: &str, export_to: &[String]) {
         for (index, to) in export_to.iter().enumerate() {
             if !matches!(to.as_str(), "*" | "." | "~") && Namespace::parse(to).is_err() {

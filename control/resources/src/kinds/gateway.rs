@@ -81,7 +81,7 @@ choice! {
 }
 
 impl GatewayProtocol {
-    /// Whether connections are forwarded without being read.
+    /// Whether connections are forwarded as opaque TCP.
     pub fn is_tcp(self) -> bool {
         matches!(self, Self::Tcp | Self::Mongo)
     }

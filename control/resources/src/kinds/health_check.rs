@@ -1,4 +1,4 @@
-//! Our `HealthCheck`: each caller checks each endpoint of a host, and sends requests only to those that pass.
+//! Our `HealthCheck`, for active health checking: each client proxy probes each endpoint of a host, and sends requests only to those that pass.
 //!
 //! - Callers find the checks of a host as they find its destination rules. For each port, the oldest one that matches
 //!   wins.
@@ -8,10 +8,10 @@ use std::{collections::BTreeMap, time::Duration};
 use super::{ConfigKind, Names, check::Check};
 use crate::document::{GoDuration, field::message};
 
-/// The default time between two checks.
+/// The default interval.
 pub const INTERVAL: Duration = Duration::from_secs(10);
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// The default time for one check.
+/// The default timeout.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
 
 message! {

@@ -1,4 +1,4 @@
-//! `HostGrant`: which programs a host may run. `meshstore host invite` writes it.
+//! `HostGrant`: which workloads a host may run. `meshstore host invite` writes it.
 //!
 //! - A grant has the name of its host, and covers service accounts of its own namespace only.
 

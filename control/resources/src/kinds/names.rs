@@ -10,7 +10,7 @@ pub struct Names {
     pub(crate) kind: &'static str,
     /// The API group; empty for the core group of Kubernetes.
     pub(crate) group: &'static str,
-    /// All versions that are read. The first is written to the store.
+    /// All served versions. The first is the storage version.
     pub(crate) versions: &'static [&'static str],
     pub plural: &'static str,
     /// Short names for the command line.
@@ -81,7 +81,7 @@ impl Kind {
         if group.is_empty() { versions[0].to_owned() } else { format!("{group}/{}", versions[0]) }
     }
 
-    /// Whether field names may also be written in `snake_case`, as protobuf's JSON form allows. The kinds of
+    /// Whether field names may also be written in `snake_case`, as protobuf's JSON mapping allows. The kinds of
     /// Kubernetes allow `camelCase` only.
     pub(crate) fn allows_snake_case(self) -> bool {
         !matches!(self.group(), "" | GROUP)
@@ -113,7 +113,7 @@ impl Kind {
 }
 
 impl KindFilter {
-    /// Reads a kind from the command line: its name, plural or short name in any case, and `.GROUP` if that is
+    /// Parses a kind from the command line: its name, plural or short name in any case, and `.GROUP` if that is
     /// ambiguous. `all` or nothing selects all kinds.
     pub fn parse(text: &str) -> Result<Self, UnknownKind> {
         let word = text.to_ascii_lowercase();

@@ -113,7 +113,7 @@ struct Document<S> {
     spec: S,
 }
 
-/// A resource as the store keeps it. Its `status` is read apart from it.
+/// A resource as the store keeps it. Its `status` is decoded separately.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct StoredDocument<S> {
@@ -157,7 +157,7 @@ const WRITTEN_BY_SERVERS: &[Ignored] = &[
     ("Metadata", "uid", &[]),
 ];
 
-/// Reads a document that a user wrote. Errors are added to `findings`.
+/// Decodes a document that a user wrote. Errors are added to `findings`.
 pub(crate) fn decode_document<S: ConfigKind>(
     node: &Node,
     findings: &mut Vec<Finding>,
@@ -192,7 +192,7 @@ fn with_spec(document: &Node) -> Node {
     Node { line: document.line, value: Value::Map(entries) }
 }
 
-/// Reads canonical JSON.
+/// Deserializes canonical JSON.
 pub(crate) fn read_document<S: ConfigKind>(json: &[u8], spec: fn(S) -> Spec) -> serde_json::Result<Content> {
     let document: StoredDocument<S> = if S::FIELDS_AT_TOP {
         let fields: Map<String, Json> = serde_json::from_slice(json)?;
@@ -206,7 +206,7 @@ pub(crate) fn read_document<S: ConfigKind>(json: &[u8], spec: fn(S) -> Spec) -> 
     Ok((document.metadata, spec(document.spec)))
 }
 
-/// Writes canonical JSON.
+/// Serializes to canonical JSON.
 pub(crate) fn write_document<S: ConfigKind>(metadata: Metadata, spec: &S) -> serde_json::Result<String> {
     let api_version = S::KIND.api_version();
     let kind = S::KIND.name().to_owned();
@@ -229,7 +229,7 @@ impl Resource {
         Self { id, labels: BTreeMap::new(), annotations: BTreeMap::new(), spec }
     }
 
-    /// Reads a document of `kind`. Errors are added to `findings`.
+    /// Decodes a document of `kind`. Errors are added to `findings`.
     pub(crate) fn decode(
         kind: Kind,
         node: &Node,
@@ -242,7 +242,7 @@ impl Resource {
         Some(Self { id, labels: metadata.labels, annotations: metadata.annotations, spec })
     }
 
-    /// Reads the value that the store holds for `id`.
+    /// Decodes the value that the store holds for `id`.
     pub fn from_json(id: &Id, json: &[u8]) -> Result<Self, UnreadableResource> {
         let (metadata, spec) = id.kind.read(json)?;
         let named = Id { kind: id.kind, namespace: metadata.namespace, name: metadata.name };

@@ -1,6 +1,6 @@
 //! Kubernetes' `Secret`, with a certificate for gateways.
 //!
-//! - A name of `data` that Istio reads is read, too. Other names have no effect here.
+//! - The keys of `data` are those that Istio supports. Other keys have no effect here.
 //! - Private keys are encrypted in the store, and the mesh API does not show them.
 
 use std::collections::BTreeMap;
@@ -65,13 +65,13 @@ impl Confidential {
     }
 }
 
-/// The names of a certificate chain and of its key, in the order in which Istio looks for them.
+/// The `data` keys of a certificate chain and of its private key, in the order in which Istio looks for them.
 const CERTIFICATES: [(&str, &str); 2] = [("cert", "key"), ("tls.crt", "tls.key")];
 /// The keys of the CA certificates.
 const CA_CERTIFICATES: [&str; 2] = ["cacert", "ca.crt"];
 /// The keys of the CRLs of those CAs.
 const REVOCATIONS: [&str; 2] = ["crl", "ca.crl"];
-/// The names of an OCSP response.
+/// The keys of an OCSP staple.
 const STAPLES: [&str; 2] = ["ocsp", "tls.ocsp-staple"];
 /// What the mesh API shows instead of a confidential value. It is not valid base64.
 const REDACTED: &str = "(not shown)";
@@ -170,7 +170,7 @@ impl Secret {
         REVOCATIONS.iter().find_map(|name| self.get(name))
     }
 
-    /// Whether a proxy can check certificates by these revocation lists.
+    /// Whether a proxy can check certificates by these CRLs.
     fn is_valid_crl(&self, lists: &[u8]) -> bool {
         let roots = self.ca_certificates().and_then(|text| tls::web::ca_certificates(&text).ok());
         let lists = CertificateRevocationListDer::pem_slice_iter(lists).collect::<Result<Vec<_>, _>>();

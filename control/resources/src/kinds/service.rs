@@ -155,13 +155,13 @@ impl ConfigKind for Service {
 }
 
 impl Service {
-    /// The addresses that clients may use instead of its name.
+    /// Its cluster IPs.
     pub fn addresses(&self) -> impl Iterator<Item = &String> {
         let all = std::iter::once(&self.cluster_ip).chain(self.cluster_ips.iter().filter(|ip| **ip != self.cluster_ip));
         all.filter(|address| !matches!(address.as_str(), "" | HEADLESS))
     }
 
-    /// Whether its name stands for the addresses of its instances.
+    /// Whether it is headless: its name resolves to its endpoints.
     pub fn is_headless(&self) -> bool {
         self.cluster_ip == HEADLESS
     }
@@ -203,7 +203,7 @@ impl ServicePort {
 /// The warning about a port for UDP or SCTP.
 pub(super) const TCP_ONLY: &str = "this port has no effect here: proxies forward TCP only";
 const USE_GATEWAY: &str = "use a Gateway for ingress traffic";
-/// The `clusterIP` of a Service without an address.
+/// The `clusterIP` of a headless Service.
 const HEADLESS: &str = "None";
 
 /// The annotation that says which namespaces see a `Service`. Other kinds have a field for it.

@@ -165,7 +165,7 @@ fn check_ports(check: &mut Check, entry: &ServiceEntry) {
         let field = format!("spec.ports[{index}]");
         check.port(format_args!("{field}.number"), port.number);
         let is_passthrough = |host: &String| entry.resolution_of(host) == host::Resolution::Passthrough;
-        // A proxy that starts TLS uses port 443 for a host without a port.
+        // A proxy that originates TLS uses port 443 for a host without a port.
         let is_implied = [0, port.number].contains(&port.target_port) || (port.number, port.target_port) == (80, 443);
         if !is_implied && entry.hosts.iter().any(is_passthrough) {
             let message = "this has no effect here: the proxy connects to the host and port that the client names";

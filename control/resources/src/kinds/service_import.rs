@@ -132,7 +132,7 @@ impl ServiceImport {
         Id { kind: Kind::ServiceImport, namespace: namespace.to_owned(), name: format!("{service}.{peer}") }
     }
 
-    /// Reads the name of an import.
+    /// Parses the name of an import.
     pub fn service_and_peer(id: &Id) -> Option<(&str, &str)> {
         id.name.rsplit_once('.').filter(|_| id.kind == Kind::ServiceImport)
     }

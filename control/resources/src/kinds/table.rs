@@ -55,7 +55,7 @@ macro_rules! kinds {
                 match self { $(Self::$kind => $kind::IS_CONFIDENTIAL,)* }
             }
 
-            /// Reads a document that a user wrote.
+            /// Decodes a document that a user wrote.
             pub(crate) fn decode(
                 self,
                 document: &$crate::document::Node,
@@ -64,7 +64,7 @@ macro_rules! kinds {
                 match self { $(Self::$kind => $crate::kinds::resource::decode_document(document, findings, Spec::$kind),)* }
             }
 
-            /// Reads canonical JSON from the store.
+            /// Deserializes canonical JSON from the store.
             pub(crate) fn read(self, json: &[u8]) -> serde_json::Result<$crate::kinds::resource::Content> {
                 match self { $(Self::$kind => $crate::kinds::resource::read_document(json, Spec::$kind),)* }
             }

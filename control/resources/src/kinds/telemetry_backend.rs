@@ -273,7 +273,7 @@ pub enum BackendTarget {
         /// Sent with each request.
         headers: BTreeMap<String, String>,
     },
-    /// A file on each member, with one JSON object in a line.
+    /// A file on each member, in JSON Lines.
     File {
         /// Its path below the member's directory for telemetry.
         path: PathBuf,

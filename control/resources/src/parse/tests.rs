@@ -54,7 +54,7 @@ status: {}
 "#;
 
 #[test]
-fn a_resource_is_read_and_written_as_canonical_json() {
+fn a_resource_round_trips_through_canonical_json() {
     let resource = one(REVIEWS);
     assert_eq!(resource.id.to_string(), "VirtualService default/reviews");
     assert_eq!(resource.id.key(), "/mesh/config/networking.istio.io/VirtualService/default/reviews");
@@ -209,12 +209,12 @@ fn aliases_and_depth_are_bounded() {
 
 proptest! {
     #[test]
-    fn any_text_is_read_or_rejected(text in "\\PC{0,200}") {
+    fn any_text_is_parsed_or_rejected(text in "\\PC{0,200}") {
         let _ = parse(&[source(&text)], "default");
     }
 
     #[test]
-    fn any_yaml_like_text_is_read_or_rejected(text in "[a-z:{}\\[\\]&*!|>'\", \\-\n]{0,200}") {
+    fn any_yaml_like_text_is_parsed_or_rejected(text in "[a-z:{}\\[\\]&*!|>'\", \\-\n]{0,200}") {
         let _ = parse(&[source(&format!("{VS}{text}"))], "default");
     }
 

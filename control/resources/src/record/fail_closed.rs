@@ -1,8 +1,8 @@
-//! Fail-closed substitutes for stored resources that cannot be read.
+//! Fail-closed substitutes for stored resources that cannot be decoded.
 //!
 //! - Dropping it would fail open: a DENY policy would allow, a route that blocks a path would pass it, TLS origination
 //!   would become plaintext. So a substitute denies all traffic that the resource may have applied to.
-//! - The substitute keeps the fields that say where the resource applies, if they can be read by themselves. If not, a policy
+//! - The substitute keeps the fields that say where the resource applies, if they can be decoded by themselves. If not, a policy
 //!   denies all requests of its namespace.
 //! - Other kinds only make something available, such as a Gateway or a Secret. Their absence already fails closed.
 

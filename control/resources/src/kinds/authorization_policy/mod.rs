@@ -213,7 +213,7 @@ pub(super) fn validate_dry_run(resource: &Resource, check: &mut Check) {
     }
 }
 
-/// Source: Go's `strconv.ParseBool`, by which Istio reads the annotation.
+/// Source: Go's `strconv.ParseBool`, by which Istio parses the annotation.
 fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),

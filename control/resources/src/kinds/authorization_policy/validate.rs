@@ -229,7 +229,7 @@ pub fn header_name(key: &str) -> Option<&str> {
     key.strip_prefix("request.headers[")?.strip_suffix(']').filter(|name| !name.is_empty())
 }
 
-/// An address or a network. `None` if it is neither.
+/// An IP address or a CIDR range. `None` if it is neither.
 pub fn cidr(block: &str) -> Option<CidrRange> {
     let (address, length) = block.split_once('/').map_or((block, None), |(address, length)| (address, Some(length)));
     let address: IpAddr = address.parse().ok()?;

@@ -56,7 +56,7 @@ message! {
         outbound_traffic_policy: Option<OutboundTrafficPolicy>,
         /// The trust domain is fixed when the cluster is created. This field may only repeat it, or be `cluster.local`.
         trust_domain: String,
-        /// Other names of the trust domain, which authorization policies may use in `principals` and `trustDomains`.
+        /// Aliases of the trust domain, which authorization policies may use in `principals` and `trustDomains`.
         trust_domain_aliases: Vec<String>,
         /// The DNS suffix of Services; Istio's Helm value `global.proxy.clusterDomain`. Start proxies with the same
         /// `--cluster-domain`. Default: `cluster.local`.
@@ -196,12 +196,12 @@ impl MeshConfig {
         self.path_normalization.as_ref().map(|paths| paths.normalization).unwrap_or_default()
     }
 
-    /// How long a sidecar waits for a caller's first bytes, if the mesh says so.
+    /// The protocol detection timeout, if it is set.
     pub fn protocol_detection_timeout(&self) -> Option<std::time::Duration> {
         self.protocol_detection_timeout.map(|timeout| timeout.0).filter(|duration| !duration.is_zero())
     }
 
-    /// What is in front of the gateways.
+    /// The gateway topology.
     pub(super) fn topology(&self) -> Option<&Topology> {
         self.default_config.as_ref()?.gateway_topology.as_ref()
     }
@@ -222,7 +222,7 @@ impl MeshConfig {
         Some(tracing.sampling).filter(|sampling| *sampling > 0.0)
     }
 
-    /// The names that policies may use for the trust domain `own`.
+    /// The trust domain `own` and its aliases.
     pub fn trust_domains(&self, own: &TrustDomain) -> Vec<String> {
         std::iter::once(own.to_string()).chain(self.trust_domain_aliases.iter().cloned()).collect()
     }

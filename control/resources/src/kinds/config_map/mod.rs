@@ -3,7 +3,7 @@
 //!
 //! - Values are stored as they were written, with comments. The `config` crate's snapshot has the settings.
 //! - One with the key `ca.crt` holds CA certificates, which resources of the Gateway API refer to.
-//! - All others are accepted with a warning, since they are often in one file with a program's Service.
+//! - All others are accepted with a warning, since they are often in one file with an application's Service.
 
 mod defaults;
 mod mesh_config;
@@ -113,11 +113,11 @@ pub fn has_settings(id: &Id) -> bool {
 /// The mesh-wide settings, if this is the resource that has them.
 pub fn settings(resource: &Resource) -> Option<MeshConfig> {
     let map = ConfigMap::of(&resource.spec).filter(|_| has_settings(&resource.id))?;
-    // Validation rejects settings that cannot be read, and so does `check_settings`.
+    // Validation rejects settings that cannot be parsed, and so does `check_settings`.
     Some(decode_text(map.mesh(), MeshConfig::UNSUPPORTED).0.unwrap_or_default())
 }
 
-/// Checks that all settings in a stored resource can be read. They are embedded YAML, which decoding the JSON does not
+/// Checks that all settings in a stored resource can be parsed. They are embedded YAML, which decoding the JSON does not
 /// check.
 pub(crate) fn check_settings(resource: &Resource) -> Result<(), UnreadableResource> {
     let Some(map) = ConfigMap::of(&resource.spec).filter(|_| has_settings(&resource.id)) else { return Ok(()) };

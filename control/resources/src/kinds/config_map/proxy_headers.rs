@@ -117,7 +117,7 @@ impl MeshConfig {
         self.default_config.as_ref().and_then(|config| config.proxy_headers.clone()).unwrap_or_default()
     }
 
-    /// Whether each attempt of a request carries its number.
+    /// Whether requests carry `x-envoy-attempt-count`.
     pub fn counts_attempts(&self) -> bool {
         self.proxy_headers().attempt_count.is_some_and(|header| !header.disabled)
     }

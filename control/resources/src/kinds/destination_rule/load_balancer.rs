@@ -157,12 +157,12 @@ impl LoadBalancer {
 }
 
 impl ConsistentHash {
-    /// The least number of points on the ring; 0 if it is not set.
+    /// The least number of entries on the ring; 0 if it is not set.
     pub fn ring_size(&self) -> u32 {
         self.ring_hash.as_ref().map_or(self.minimum_ring_size, |ring| ring.minimum_ring_size)
     }
 
-    /// The most entries of its ring or table. Without a maximum, very unequal weights would make a ring grow to millions of points.
+    /// The most entries of its ring or table. Without a maximum, very unequal weights would make a ring grow to millions of entries.
     pub fn entries_max(&self) -> u32 {
         /// Source: Envoy's default.
         const MAGLEV_SIZE: u32 = 65_537;

@@ -70,7 +70,7 @@ pub struct Distance {
 }
 
 impl<'a> Locality<'a> {
-    /// Reads `REGION/ZONE/SUBZONE`.
+    /// Parses `REGION/ZONE/SUBZONE`.
     pub fn parse(text: &'a str) -> Self {
         Self::split(text, '/')
     }

@@ -1,4 +1,4 @@
-//! Every published kind, field and value is read, or has a reason why not.
+//! Every published kind, field and value is supported, or has a reason why not.
 
 use crate::{
     document::reflection::{Scalar, Type},
@@ -8,7 +8,7 @@ use crate::{
 const PUBLISHED: &str = include_str!("../../../testdata/published-fields.txt");
 
 #[test]
-fn every_published_name_is_read_or_has_a_reason() {
+fn every_published_name_is_supported_or_has_a_reason() {
     let mut unknown = Vec::new();
     for section in PUBLISHED.split("\n\n").skip(1) {
         let mut lines = section.lines();
@@ -25,7 +25,7 @@ fn every_published_name_is_read_or_has_a_reason() {
             }
         }
     }
-    assert!(unknown.is_empty(), "neither read nor in UNSUPPORTED:\n{}", unknown.join("\n"));
+    assert!(unknown.is_empty(), "neither supported nor in UNSUPPORTED:\n{}", unknown.join("\n"));
 }
 
 /// Whether the path names a field or value of the type, or lies below an unsupported one.
@@ -33,7 +33,7 @@ fn is_known(kind: Kind, of: &Type, path: &[&str]) -> bool {
     let Some((step, rest)) = path.split_first() else { return true };
     let has_reason = |name: &str| kind.unsupported().iter().any(|row| row.of == name && row.names.contains(step));
     match of {
-        // An enum that is read as text, and checked by the kind.
+        // An enum that is parsed as a string, and checked by the kind.
         Type::Scalar(scalar) => *scalar == Scalar::String && rest.is_empty(),
         Type::Optional(inner) | Type::List(inner) | Type::Map(_, inner) => is_known(kind, inner, path),
         Type::Enum(choice) => choice.values.iter().any(|(value, _)| value == step) || has_reason(choice.name),

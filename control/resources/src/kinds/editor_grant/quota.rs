@@ -18,7 +18,7 @@ use crate::{
 };
 
 const CLUSTERS_MAX: usize = 5_000;
-/// At most 64 MiB: a point of a ring takes 16 bytes.
+/// At most 64 MiB: a ring entry takes 16 bytes.
 const HASH_ENTRIES_MAX: usize = 4 << 20;
 const BYTES_MAX: usize = 32 << 20;
 /// The largest compiled regular expression, and the cache of its lazy DFA.
@@ -26,7 +26,7 @@ const COMPLEX_REGEX_BYTES: usize = 3 << 20;
 /// About what an endpoint takes in xDS.
 const ENDPOINT_BYTES: usize = 256;
 
-/// What the resources of one namespace cost a proxy that follows them all.
+/// What the resources of one namespace cost a proxy that receives them all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     clusters: usize,
@@ -104,7 +104,7 @@ impl Usage {
         usage
     }
 
-    /// What is beyond the quota, and more than it was `before`. So an editor can reduce what an administrator has written,
+    /// What exceeds the quota, and more than it was `before`. So an editor can reduce what an administrator has written,
     /// unless that is too much to be counted.
     pub fn excess(&self, before: &Self) -> Option<String> {
         let count = |usage: &Self, regex: &String| usage.complex_regexes.iter().filter(|other| *other == regex).count();

@@ -1,7 +1,7 @@
 //! What an editor may write, so that it takes no traffic, Secret, identity or telemetry of another namespace.
 //!
-//! - A resource is *private* if only the proxies of the editor's namespaces follow it. It may then name any host.
-//! - Any other resource may claim only the editor's hosts, and send traffic only to them. The proxies that follow it call its
+//! - A resource is *private* if it is exported only to the editor's namespaces. It may then name any host.
+//! - Any other resource may claim only the editor's hosts, and send traffic only to them. The proxies that apply it call its
 //!   destinations with their own identities, so a foreign destination would be called with those.
 //! - A new kind does not compile until [`administrators_only`] decides about it.
 
@@ -280,7 +280,7 @@ fn reads_environment(telemetry: &Telemetry) -> bool {
     })
 }
 
-/// Other users of a host, or other hosts, could use such a port, and another program may need it.
+/// Other users of a host, or other hosts, could use such a port, and another process may need it.
 fn opens_port(sidecar: &Sidecar) -> bool {
     sidecar.egress.iter().any(|listener| listener.own_address().is_some())
         || sidecar.ingress.iter().any(|listener| listener.own_address().is_some())

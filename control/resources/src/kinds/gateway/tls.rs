@@ -113,7 +113,7 @@ impl ServerTls {
         matches!(self.mode, TlsMode::Mutual | TlsMode::OptionalMutual)
     }
 
-    /// Whether a client without a certificate is rejected. In Envoy, a list of accepted clients makes that so.
+    /// Whether a client without a certificate is rejected. In Envoy, a SAN or pin list implies that.
     pub(super) fn needs_client_certificate(&self) -> bool {
         let lists = [&self.subject_alt_names, &self.verify_certificate_spki, &self.verify_certificate_hash];
         matches!(self.mode, TlsMode::Mutual | TlsMode::IstioMutual)

@@ -288,7 +288,7 @@ impl HeaderModifier {
 }
 
 impl Scheme {
-    /// The port that a URL does not have to name.
+    /// The scheme's default port.
     pub fn port(self) -> u32 {
         match self {
             Self::Http => 80,

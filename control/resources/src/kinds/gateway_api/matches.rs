@@ -148,7 +148,7 @@ impl Match {
         Self { path, rest, rank }
     }
 
-    /// The same as matches of a virtual service, whose prefixes know no segments: `/a` becomes the path `/a` and the prefix `/a/`.
+    /// The same as matches of a virtual service, whose prefixes are not segment-aware: `/a` becomes the path `/a` and the prefix `/a/`.
     pub fn alternatives(&self) -> Vec<HttpMatch> {
         let below = |path: &str| StringMatch { prefix: Some(format!("{path}/")), ..StringMatch::default() };
         let uris = match &self.path {

@@ -3,7 +3,7 @@
 //! Owns: their fields and their validation. The `config` crate attaches routes to listeners and Services.
 //!
 //! - A resource is rejected for what Kubernetes rejects: errors that show without looking at other resources.
-//! - A broken reference is a [`ConditionError`]. The resource is stored, and its status and a warning report the error.
+//! - An unresolved reference is a [`ConditionError`]. The resource is stored, and its status and a warning report the error.
 //! - Statuses are not stored. They come from the same functions as the proxies' configuration, so the two cannot differ.
 
 mod backend_tls;
@@ -44,7 +44,7 @@ const NO_DEFAULT_GATEWAYS: &str = "it is experimental: name the Gateway in the r
 /// Why a status condition is false.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConditionError {
-    /// The specification's word, for example `BackendNotFound`.
+    /// The condition's `reason`, for example `BackendNotFound`.
     pub reason: &'static str,
     /// The `message` of the condition.
     pub message: String,

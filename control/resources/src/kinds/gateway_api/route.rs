@@ -1,4 +1,4 @@
-//! Reads and validates the four kinds of routes alike.
+//! Normalizes and validates the four kinds of routes alike.
 
 use super::{
     GrpcRoute, HttpRoute, ListenerSpec, TcpRoute, TlsRoute, check_hostname, check_required,

@@ -142,7 +142,7 @@ impl ConfigKind for Sidecar {
 }
 
 impl Sidecar {
-    /// Whether its sidecars open a port for outgoing requests.
+    /// Whether its sidecars open a port for outbound requests.
     pub fn has_http_egress(&self) -> bool {
         self.egress.iter().any(|egress| egress.is_http() && egress.own_address().is_some())
     }

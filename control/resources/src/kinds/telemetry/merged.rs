@@ -32,7 +32,7 @@ pub fn is_for(matched: Option<&ModeMatch>, side: Side) -> bool {
     matched.is_none_or(|matched| matched.mode.includes(side))
 }
 
-/// What is changed of one metric.
+/// The overrides of one metric.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MetricOverride {
     /// Whether the metric is not recorded.
@@ -41,7 +41,7 @@ pub struct MetricOverride {
     pub tags: BTreeMap<String, Option<String>>,
 }
 
-/// The changed metrics.
+/// The overridden metrics.
 pub type Overrides = BTreeMap<Metric, MetricOverride>;
 
 impl Tracing {

@@ -413,7 +413,7 @@ impl VirtualService {
         self.hosts.is_empty()
     }
 
-    /// Whether sidecars follow it, and not only gateways.
+    /// Whether it applies to sidecars, and not only to gateways.
     pub fn is_for_sidecars(&self) -> bool {
         self.gateways.is_empty() || self.gateways.iter().any(|gateway| gateway == MESH)
     }
@@ -453,7 +453,7 @@ const GRPC_STATUSES: [&str; 17] = [
     "UNAUTHENTICATED",
 ];
 
-/// Reads a gRPC status from its name, in any case, or its number.
+/// Parses a gRPC status from its name, in any case, or its number.
 pub fn grpc_status(text: &str) -> Option<u32> {
     let named = GRPC_STATUSES.iter().position(|name| name.eq_ignore_ascii_case(text));
     let index = named.or_else(|| text.parse().ok().filter(|number| *number < GRPC_STATUSES.len()))?;

@@ -16,7 +16,7 @@ use crate::{
 pub const DIRECT_BODY_BYTES_MAX: u32 = 1 << 20;
 /// The most retries of a request.
 const ATTEMPTS_MAX: u32 = 100;
-/// Envoy's names of conditions to retry under.
+/// Envoy's `retry_on` conditions.
 const RETRY_CONDITIONS: &[&str] = &[
     "5xx",
     "cancelled",
@@ -63,7 +63,7 @@ pub(super) fn virtual_service(check: &mut Check, service: &VirtualService) {
     }
 }
 
-/// Warns of `destinationSubnets` in matches that a gateway follows.
+/// Warns of `destinationSubnets` in matches that apply to a gateway.
 fn subnets_at_gateways(check: &mut Check, service: &VirtualService) {
     let mut warn = |field: String, subnets: &[String], gateways: &[String]| {
         let gateways = if gateways.is_empty() { &service.gateways } else { gateways };
@@ -416,7 +416,7 @@ fn tcp_destinations(check: &mut Check, field: &str, route: &[TcpDestination]) {
     }
 }
 
-/// The regular expression that ignores case.
+/// The case-insensitive form of a regular expression.
 pub fn ignoring_case(regex: &str) -> String {
     format!("(?i){regex}")
 }
