@@ -19,7 +19,7 @@ use serde_json::Value;
 use sources::Sources;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
-/// Most lines of a crate, without tests and generated code.
+/// Maximum number of lines of a crate, without tests and generated code.
 const LINES_MAX: usize = 21_000;
 /// Crates that are functions of their input, and what they must not depend on.
 const PURE: [&str; 4] = ["config", "resources", "tls", "xds"];

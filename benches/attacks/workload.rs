@@ -107,7 +107,7 @@ impl Workload {
         let mut ca_client = IstioCertificateServiceClient::new(self.channel);
         loop {
             let request = IstioCertificateRequest { csr: self.csr.clone(), ..IstioCertificateRequest::default() };
-            let _refused = ca_client.create_certificate(request).await;
+            let _rejected = ca_client.create_certificate(request).await;
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::client::Client;
 pub(crate) const MEMBERS: usize = 3;
 /// Longest time until all members of a cluster serve.
 const READY_WITHIN: Duration = Duration::from_mins(1);
-/// Longest wait for one response meanwhile.
+/// Timeout for one response meanwhile.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(20);
 

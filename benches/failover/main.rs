@@ -3,7 +3,7 @@
 //! Load: three members on loopback, connected by mTLS, with default timers. The leader gets SIGKILL. After that, a put
 //! is sent to each other member every five milliseconds. The first acknowledgement ends the measurement. Then the
 //! killed member starts again, and the cluster idles for up to a second, so that kills happen anywhere between two
-//! heartbeats. The two programs take turns after each kill.
+//! heartbeats. The two implementations take turns after each kill.
 //! Unit: milliseconds from the kill to the acknowledgement.
 //!
 //! `ETCD=/path/to/etcd MESHSTORE=/path/to/meshstore cargo bench --bench failover -- --kills 50`. Without etcd, only
@@ -35,20 +35,20 @@ use self::{
     cluster::{Cluster, MEMBERS},
 };
 
-/// Time between two puts to one member.
+/// Interval between two puts to one member.
 const PUT_INTERVAL: Duration = Duration::from_millis(5);
 /// A cluster that accepts no write for this long counts as failed.
 const FAILED: Duration = Duration::from_secs(30);
 /// Longest pause before a kill.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
-/// Measures how long a cluster refuses writes after its leader is killed.
+/// Measures how long a cluster rejects writes after its leader is killed.
 #[derive(Debug, Parser)]
 struct Args {
-    /// Number of kills for each program.
+    /// Number of kills for each implementation.
     #[arg(long, default_value_t = 50)]
     kills: usize,
-    /// The etcd program.
+    /// The etcd binary.
     #[arg(long, env = "ETCD", default_value = "etcd")]
     etcd: String,
     /// Given by `cargo bench`.

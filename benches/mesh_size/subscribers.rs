@@ -31,7 +31,7 @@ use crate::{CALLED, identity::obtain};
 
 /// The service account of all subscribers.
 pub(crate) const ACCOUNT: &str = "subscriber";
-/// Longest wait for one subscriber.
+/// Timeout for one subscriber.
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// The running subscribers.

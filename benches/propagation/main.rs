@@ -32,10 +32,10 @@ use http_body_util::{BodyExt, Empty};
 use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioExecutor};
 use proto::mesh::{ApplyRequest, Source};
 
-/// Longest wait for one change.
+/// Timeout for one change.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Measures the time from a commit to changed traffic.
+/// Measures the propagation delay of a route change.
 #[derive(Debug, Parser)]
 struct Args {
     /// Number of changes of the route.

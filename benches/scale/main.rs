@@ -26,10 +26,10 @@ use self::server::Program;
 struct Args {
     /// What to measure. By default everything.
     scenarios: Vec<Scenario>,
-    /// The meshstore program.
+    /// The meshstore binary.
     #[arg(long, env = "MESHSTORE", default_value = env!("CARGO_BIN_EXE_meshstore"))]
     meshstore: String,
-    /// The etcd program.
+    /// The etcd binary.
     #[arg(long, env = "ETCD", default_value = "etcd")]
     etcd: String,
     /// Number of keys for `keys`, and of writes for `overwrites`.

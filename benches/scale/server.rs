@@ -120,7 +120,7 @@ impl Server {
         Ok(fs::write(format!("/proc/{}/clear_refs", self.process.id()), "5")?)
     }
 
-    /// The most resident memory since [`Server::reset_peak`], MiB.
+    /// The peak resident memory since [`Server::reset_peak`], MiB.
     pub(crate) fn peak_mib(&self) -> anyhow::Result<u64> {
         self.status("VmHWM:")
     }

@@ -7,7 +7,7 @@ use tokio::{sync::oneshot, task::JoinHandle};
 
 use super::client::Client;
 
-/// Time between two requests.
+/// Interval between two requests.
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// The running client.

@@ -4,9 +4,9 @@
 //! 256 bytes, and both servers use fsync. `range` reads 1,000 keys, `txn` is a compare-and-swap, `lease` renews a lease
 //! on a stream. `watch` has CLIENTS watchers of one key, which eight tasks write without pause. The servers take turns
 //! after each round, so that noise affects them equally.
-//! - `--cluster` measures three members of each program. Writes go to all members, reads to the followers.
-//! - `--slow-follower MS` measures two clusters of each program. In the second one, each sync of one follower takes
-//!   this many milliseconds longer. Clients do not use that follower. The ratio compares the two clusters of a program.
+//! - `--cluster` measures three members of each implementation. Writes go to all members, reads to the followers.
+//! - `--slow-follower MS` measures two clusters of each implementation. In the second one, each sync of one follower takes
+//!   this many milliseconds longer. Clients do not use that follower. The ratio compares the two clusters of an implementation.
 //! - `echo` is the upper limit: the gRPC stack alone, without a store.
 //!
 //! Unit: operations a second (for `watch`: delivered events); milliseconds for a request (for `watch`: for a put);
@@ -52,10 +52,10 @@ struct Args {
     /// Seconds for each server in each round.
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
-    /// The etcd program.
+    /// The etcd binary.
     #[arg(long, env = "ETCD", default_value = "etcd")]
     etcd: String,
-    /// Measures three members of each program instead of one.
+    /// Measures three members of each implementation instead of one.
     #[arg(long)]
     cluster: bool,
     /// Measures the effect of a follower whose syncs take this many milliseconds longer. Needs strace.
@@ -113,7 +113,7 @@ async fn clusters(etcd: &str) -> anyhow::Result<Vec<Server>> {
     Ok(servers)
 }
 
-/// Two clusters of each program, without and with a slow disk.
+/// Two clusters of each implementation, without and with a slow disk.
 async fn slowed(etcd: &str, sync_delay: Duration) -> anyhow::Result<Vec<Vec<Server>>> {
     let mut ours = Vec::new();
     let mut theirs = Vec::new();

@@ -17,7 +17,7 @@ use super::{
     watchers,
 };
 
-/// Most connections for a workload.
+/// Maximum number of connections for a workload.
 const CONNECTIONS_MAX: usize = 8;
 /// Warm-up before a measurement.
 const WARM_UP: Duration = Duration::from_millis(500);
@@ -73,7 +73,7 @@ impl fmt::Display for Workload {
 }
 
 impl Workload {
-    /// Runs the workload for `span`. A refused request or an empty read is an error.
+    /// Runs the workload for `span`. A rejected request or an empty read is an error.
     pub(crate) async fn run(&self, server: &Server, span: Duration) -> anyhow::Result<Measured> {
         let count = self.clients.min(CONNECTIONS_MAX);
         let is_reading = matches!(self.operation, Operation::Get | Operation::Serializable | Operation::Range);

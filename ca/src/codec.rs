@@ -1,6 +1,6 @@
 //! The binary encoding of the ledger's rows and commands: fixed fields and length-prefixed ones.
 //!
-//! - Reading never panics, and accepts only what writing can produce.
+//! - Decoding never panics, and accepts only what encoding can produce.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -146,7 +146,7 @@ impl<'a> Reader<'a> {
         String::from_utf8(self.bytes()?.into()).map_err(|_| self.error())
     }
 
-    /// Reads the identity of a service account. The ledger has no others.
+    /// Decodes the identity of a service account. The ledger has no others.
     pub(crate) fn spiffe_id(&mut self) -> Result<SpiffeId, DecodeError> {
         let id = SpiffeId::parse(&self.text()?).ok();
         id.filter(|id| id.account().is_some()).ok_or(self.error())
@@ -167,7 +167,7 @@ impl<'a> Reader<'a> {
         (0..length).map(|_| read(self)).collect()
     }
 
-    /// Reads labels, whose keys must ascend.
+    /// Decodes labels, whose keys must ascend.
     pub(crate) fn labels(&mut self) -> Result<BTreeMap<String, String>, DecodeError> {
         let pairs = self.list(|input| Ok((input.text()?, input.text()?)))?;
         let ascend = pairs.is_sorted_by(|(left, _), (right, _)| left < right);

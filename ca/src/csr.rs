@@ -61,7 +61,7 @@ pub(crate) fn public_key(pem: &str) -> Result<Bytes, CsrError> {
     Ok(Bytes::copy_from_slice(spki))
 }
 
-/// The SPIFFE ID that the request names; `None` if it names none, or cannot be read.
+/// The SPIFFE ID that the request names; `None` if it names none, or cannot be parsed.
 pub(crate) fn spiffe_id(pem: &str) -> Option<SpiffeId> {
     let request = request_der(pem).ok().filter(|_| pem.len() <= CSR_BYTES_MAX)?;
     let (_, request) = X509CertificationRequest::from_der(&request).ok()?;

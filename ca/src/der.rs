@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_public_key_is_read_strictly() {
+    fn a_public_key_is_parsed_strictly() {
         let spki = |bits: Vec<u8>| sequence(&[sequence(&[oid(&[1])]), bits]);
         assert_eq!(public_key_bits(&spki(bit_string(0, &[7; 300]))), Some(&[7; 300][..]));
         assert_eq!(public_key_bits(&spki(bit_string(1, b"key"))), None);

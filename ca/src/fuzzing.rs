@@ -35,7 +35,7 @@ pub fn command(bytes: &[u8]) {
     }
 }
 
-/// Reads `bytes` as the certificate request of an unauthenticated client, both as PEM and as DER.
+/// Parses `bytes` as the certificate request of an unauthenticated client, both as PEM and as DER.
 pub fn request(bytes: &[u8]) {
     // An error is a valid result too.
     let _key = std::str::from_utf8(bytes).map(csr::public_key);
@@ -266,7 +266,7 @@ impl TestLedger {
         let mut issued = Vec::new();
         for command in commands {
             self.index += 1;
-            let read = LedgerCommand::decode(&command.encode()).expect("what was written is read");
+            let read = LedgerCommand::decode(&command.encode()).expect("it round-trips");
             assert_eq!(read, *command);
             match (self.ledger.apply(&mut batch, self.index, read).expect("the ledger decodes its own rows"), command) {
                 (Ok(LedgerResponse::Issued(entry_number)), LedgerCommand::Issue(issue)) => {
@@ -329,14 +329,14 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_request_is_read_or_rejected() {
+    fn a_corrupt_request_is_parsed_or_rejected() {
         let pem = crate::testing::csr();
         assert!(csr::public_key(&pem).is_ok());
         request(pem.as_bytes());
         for at in 0..pem.len() {
-            let mut damaged = pem.clone().into_bytes();
-            damaged[at] ^= 1;
-            request(&damaged);
+            let mut corrupted = pem.clone().into_bytes();
+            corrupted[at] ^= 1;
+            request(&corrupted);
         }
     }
 
@@ -349,10 +349,10 @@ mod tests {
         #[test]
         fn a_corrupt_command_decodes_or_is_an_error(bytes in vec(any::<u8>(), 1..60), at: Index, byte: u8) {
             for (_, whole) in commands(&bytes) {
-                let mut damaged = whole.encode().to_vec();
-                let at = at.index(damaged.len());
-                damaged[at] = byte;
-                command(&damaged);
+                let mut corrupted = whole.encode().to_vec();
+                let at = at.index(corrupted.len());
+                corrupted[at] = byte;
+                command(&corrupted);
             }
         }
     }

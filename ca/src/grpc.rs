@@ -4,11 +4,11 @@
 //! - Administration requires the administrator's identity.
 
 mod identities;
-mod programs;
 mod proofs;
 mod revocation;
 mod rotation;
 mod tokens;
+mod workloads;
 
 use std::{
     sync::Arc,
@@ -85,14 +85,14 @@ impl IstioCertificateService for CertificateService {
         let IstioCertificateRequest { csr, validity_duration, metadata } = request.into_inner();
         let ttl = u64::try_from(validity_duration).ok().filter(|&requested| requested > 0).map(Duration::from_secs);
         let id = if token.is_none() { peer_id(&connection)? } else { None };
-        let program = metadata.as_ref().and_then(programs::requested).transpose()?;
-        if let Some(expired) = metadata.as_ref().and_then(programs::replaced) {
+        let workload = metadata.as_ref().and_then(workloads::requested).transpose()?;
+        if let Some(expired) = metadata.as_ref().and_then(workloads::replaced) {
             self.check_not_revoked(&expired)?;
         }
-        let issued = match (token, id, program) {
+        let issued = match (token, id, workload) {
             (None, Some(proxy), Some(requested)) => {
                 let (identity, evidence) = requested.check(&self.policy, proxy, connection.serial)?;
-                self.issuer.issue_to_program(identity, evidence, csr, ttl).await
+                self.issuer.issue_to_workload(identity, evidence, csr, ttl).await
             }
             (Some(_), _, Some(_)) => {
                 return Err(Status::permission_denied("a join token is valid only for its own identity"));
@@ -119,7 +119,7 @@ impl CertificateService {
         let Some(serial) = serial else { return Ok(()) };
         let record = self.issuer.record(&serial).await.map_err(status)?;
         let Some(host) = record.as_ref().and_then(IssuedRecord::granted_to) else { return Ok(()) };
-        programs::allowing(&self.policy, host, id, &[]).map(drop)
+        workloads::allowing(&self.policy, host, id, &[]).map(drop)
     }
 
     /// A proxy that was disconnected while its certificate expired cannot know of a revocation.
@@ -249,7 +249,7 @@ fn invalid(error: types::IdentityError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// Reads the field `ttl_seconds`, in which 0 means the default.
+/// Parses the field `ttl_seconds`, in which 0 means the default.
 fn requested_ttl(seconds: i64) -> Result<Option<Duration>, Status> {
     let seconds = u64::try_from(seconds).map_err(|_| Status::invalid_argument("ttl_seconds is negative"))?;
     Ok((seconds > 0).then(|| Duration::from_secs(seconds)))
@@ -286,7 +286,7 @@ fn status(error: IssueError) -> Status {
             Status::unavailable(error.to_string())
         }
         IssueError::SpiffeIdMismatch { .. } => Status::permission_denied(error.to_string()),
-        IssueError::Refused(rejection) => rejection_status(&rejection),
+        IssueError::Rejected(rejection) => rejection_status(&rejection),
         IssueError::Sign(_) | IssueError::Ledger(_) | IssueError::CaSigner(_) | IssueError::Interrupted => {
             tracing::error!(%error, "cannot issue certificates");
             Status::internal("the CA failed: see the server's log")

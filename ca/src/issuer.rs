@@ -12,7 +12,6 @@ mod admin;
 mod credential;
 mod invite;
 mod ledger_clock;
-mod programs;
 mod proving;
 mod rates;
 mod revocation;
@@ -21,6 +20,7 @@ mod server_identity;
 mod tokens;
 mod trust;
 mod trust_feed;
+mod workloads;
 
 use std::{fmt, net::IpAddr, num::NonZero, sync::Arc, thread, time::Duration};
 
@@ -107,7 +107,7 @@ pub enum IssueError {
     },
     /// The ledger rejected the request.
     #[error(transparent)]
-    Refused(#[from] Rejection),
+    Rejected(#[from] Rejection),
     /// A value in the request is out of bounds.
     #[error("{0}")]
     Invalid(String),
@@ -399,9 +399,11 @@ impl Issuer {
         };
         for _ in 1..SERIAL_ATTEMPTS {
             match self.propose(issue.clone()).await {
-                Err(IssueError::Refused(Rejection::SerialTaken)) => issue.serial = new_serial()?,
+                Err(IssueError::Rejected(Rejection::SerialTaken)) => issue.serial = new_serial()?,
                 // Another CA has become active in the meantime.
-                Err(IssueError::Refused(Rejection::WrongIssuer)) if self.issuer_key(by_oldest)? != issue.issuer_key => {
+                Err(IssueError::Rejected(Rejection::WrongIssuer))
+                    if self.issuer_key(by_oldest)? != issue.issuer_key =>
+                {
                     issue.issuer_key = self.issuer_key(by_oldest)?;
                 }
                 result => return result,
@@ -419,7 +421,7 @@ impl Issuer {
     /// # Errors
     /// [`Rejection::NoCa`] before the CA is initialized, or the ledger's error.
     pub fn oldest_ca(&self) -> Result<TrustedCa, IssueError> {
-        self.ledger.trusted_cas()?.into_iter().next().ok_or(IssueError::Refused(Rejection::NoCa))
+        self.ledger.trusted_cas()?.into_iter().next().ok_or(IssueError::Rejected(Rejection::NoCa))
     }
 
     async fn propose(&self, issue: Issue) -> Result<EntryNumber, IssueError> {
@@ -430,7 +432,7 @@ impl Issuer {
     }
 
     fn ca_init(&self) -> Result<CaInit, IssueError> {
-        self.ledger.ca_init()?.ok_or(IssueError::Refused(Rejection::NoCa))
+        self.ledger.ca_init()?.ok_or(IssueError::Rejected(Rejection::NoCa))
     }
 
     fn request(&self) -> Result<SemaphorePermit<'_>, IssueError> {

@@ -47,7 +47,7 @@ pub use self::{
         Labels, LedgerCommand, Profile, PublishCa, RotationStep,
     },
     invitation::Invitation,
-    lineage::{Lineage, Sponsor},
+    lineage::{Delegator, Lineage},
     listing::{Issued, IssuedPage, IssuedQuery},
     merkle::TreeHead,
     record::{EntryNumber, IssuedRecord},
@@ -168,7 +168,7 @@ impl Ledger {
             LedgerCommand::Tick { time } => return self.tick(batch, *time),
         };
         match checked {
-            Err(CheckError::Refused(rejection)) => Ok(Err(rejection)),
+            Err(CheckError::Rejected(rejection)) => Ok(Err(rejection)),
             Err(CheckError::Ledger(error)) => Err(error),
             Ok(Accepted::Repeat(response)) => Ok(Ok(response)),
             Ok(Accepted::Record(time)) => self.record(batch, log_index, time, command).map(Ok),
@@ -306,7 +306,7 @@ enum Accepted {
 #[derive(Debug, thiserror::Error)]
 enum CheckError {
     #[error(transparent)]
-    Refused(#[from] Rejection),
+    Rejected(#[from] Rejection),
     #[error(transparent)]
     Ledger(#[from] LedgerError),
 }

@@ -45,10 +45,10 @@ pub use issuer::{
     ServerIdentity, ServerIdentityError, TrustSnapshot, keep_ledger_time, publish_trust, run_rotation,
 };
 pub use ledger::{
-    Admit, AdvanceRotation, AttestedWorkload, CaInit, CaPhase, Caller, ClaimApp, CreateToken, DecodeError, DeleteToken,
-    EntryNumber, Invitation, Invite, Issue, Issued, IssuedPage, IssuedQuery, IssuedRecord, Labels, Ledger,
+    Admit, AdvanceRotation, AttestedWorkload, CaInit, CaPhase, Caller, ClaimApp, CreateToken, DecodeError, Delegator,
+    DeleteToken, EntryNumber, Invitation, Invite, Issue, Issued, IssuedPage, IssuedQuery, IssuedRecord, Labels, Ledger,
     LedgerCommand, LedgerError, LedgerResponse, LedgerView, Lineage, OpenSecrets, Outcome, Profile, PublishCa,
-    Rejection, Revocation, RevocationTarget, Revoke, RotationStep, Sponsor, TokenId, TreeHead, TrustedCa, UnusedToken,
+    Rejection, Revocation, RevocationTarget, Revoke, RotationStep, TokenId, TreeHead, TrustedCa, UnusedToken,
 };
 pub use log::{Log, LogError};
 pub use registration_policy::RegistrationPolicy;

@@ -1,6 +1,6 @@
 //! The format of our certificates.
 //!
-//! Owns: the encoding of the bytes to be signed. Every member must build the same bytes from the same entry: any change
+//! Owns: the encoding of the to-be-signed bytes. Every member must build the same bytes from the same entry: any change
 //! needs a new [`Profile`].
 //!
 //! Source: SPIFFE X509-SVID, sections 2 to 5; RFC 5280, section 4.
@@ -50,7 +50,7 @@ pub(crate) struct Leaf<'a> {
     pub(crate) subject_key: &'a KeyId,
 }
 
-/// The bytes to be signed: an X509-SVID without subject, for both servers and clients.
+/// The to-be-signed bytes: an X509-SVID without subject, for both servers and clients.
 pub(crate) fn leaf_tbs(leaf: &Leaf<'_>) -> Vec<u8> {
     let extensions = [
         key_usage(DIGITAL_SIGNATURE),
@@ -95,7 +95,7 @@ pub(crate) struct CaCertificate<'a> {
     pub(crate) root_key: &'a KeyId,
 }
 
-/// The bytes to be signed of a CA's certificate.
+/// The to-be-signed bytes of a CA's certificate.
 pub(crate) fn ca_tbs(certificate: &CaCertificate<'_>) -> Vec<u8> {
     let mut constraints = vec![der::boolean_true()];
     let mut extensions = vec![key_usage(CERTIFICATE_SIGNING)];
@@ -141,7 +141,7 @@ pub(crate) fn key_id(spki: &[u8]) -> Option<KeyId> {
     Some(digest[..20].try_into().expect("SHA-256 has 32 bytes"))
 }
 
-/// Reads `N` bytes in lower-case hexadecimal, the canonical form of an ID.
+/// Parses `N` bytes in lower-case hexadecimal, the canonical form of an ID.
 pub(crate) fn unhex<const N: usize>(text: &str) -> Option<[u8; N]> {
     const_hex::decode_to_array(text).ok().filter(|bytes| const_hex::encode(bytes) == text)
 }

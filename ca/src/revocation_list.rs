@@ -24,7 +24,7 @@ pub(crate) struct RevocationList<'a> {
 }
 
 impl RevocationList<'_> {
-    /// The bytes to be signed.
+    /// The to-be-signed bytes.
     pub(crate) fn tbs(&self) -> Vec<u8> {
         let own = self.revoked.iter().filter(|revoked| revoked.issuer_key == *self.issuer_key);
         let revoked: Vec<_> =

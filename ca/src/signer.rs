@@ -8,7 +8,7 @@
 //! - Every signature is verified before it is returned: a faulty signature could reveal the key.
 //! - The cluster's members identify each other by certificates of a separate [`MemberCa`]. They need these before
 //!   there is a ledger, so that no ledger records them.
-//! - Keys have neither `Debug` nor a serial form. On disk they are encrypted (see [`KeyStore`]).
+//! - Keys have neither `Debug` nor `Serialize`. On disk they are encrypted (see [`KeyStore`]).
 
 mod confidential;
 mod jwt;
@@ -65,8 +65,8 @@ pub enum CaError {
         /// Its permission bits.
         mode: u32,
     },
-    /// The encrypted file is damaged, or was encrypted with another key-encryption key.
-    #[error("{0} cannot be decrypted: it is damaged, or authority.kek is not the file that belongs to it")]
+    /// The encrypted file is corrupt, or was encrypted with another key-encryption key.
+    #[error("{0} cannot be decrypted: it is corrupt, or authority.kek is not the file that belongs to it")]
     Sealed(PathBuf),
     /// The file's content is not of the expected kind.
     #[error("{path} is not {expected}")]

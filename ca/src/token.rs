@@ -31,7 +31,7 @@ impl JoinToken {
         Ok(Self(text))
     }
 
-    /// Reads a caller's token; `None` if the text cannot be one.
+    /// Parses a caller's token; `None` if the text cannot be one.
     pub fn parse(text: &str) -> Option<Self> {
         let is_token = text.starts_with(PREFIX) && text.len() <= TEXT_BYTES_MAX;
         is_token.then(|| Self(Zeroizing::new(text.to_owned())))

@@ -363,7 +363,7 @@ impl<M: StateMachine> Drop for ApplyThread<M> {
 /// Decodes the record that the state machine stored with its state.
 pub(crate) fn read_record<M: StateMachine>(machine: &M) -> Result<Record, RaftError> {
     let Some(bytes) = machine.record()? else { return Ok(Record::default()) };
-    codec::decode_record(bytes).map_err(|damage| damage.of("state machine's record"))
+    codec::decode_record(bytes).map_err(|error| error.of("state machine's record"))
 }
 
 impl ApplyHandle {

@@ -4,9 +4,9 @@
 //!       depend on the version of any library.
 //!
 //! - A record is a format byte, its fields, and a CRC-32 of both. Integers are big-endian.
-//! - All older formats can be read. A newer format is distinguished from damage by its valid checksum. Format 1 had no
+//! - All older formats can be read. A newer format is distinguished from corruption by its valid checksum. Format 1 had no
 //!   member names and URLs, no removed members and no incarnation.
-//! - Any bytes decode to a value that encodes to the same bytes, or to an error. Decoding never panics, and never
+//! - Any bytes decode to a value that round-trips, or to an error. Decoding never panics, and never
 //!   allocates more than the length of the bytes justifies.
 
 use std::{

@@ -6,9 +6,9 @@ use types::Release;
 
 use crate::{ClusterId, MemberId, Node, RaftError};
 
-/// What a member does that has no log yet. Ignored if it has one.
+/// How a member without a log bootstraps. Ignored if it has one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Formation {
+pub enum InitialClusterState {
     /// Forms a new cluster with these voters, which include this member. All of them start with the same map. If the
     /// map is empty, this member is the only voter.
     NewCluster(BTreeMap<MemberId, Node>),
@@ -23,13 +23,13 @@ pub struct Config {
     pub cluster: ClusterId,
     /// This member. Not 0.
     pub member: MemberId,
-    /// The release that this member reports to others. Default: this program's.
+    /// The release that this member reports to others. Default: this binary's.
     pub release: Release,
     /// What to do on an empty log. Default: form a cluster of this member alone.
-    pub formation: Formation,
+    pub initial_state: InitialClusterState,
     /// Make this member the only one of its cluster, because the quorum is permanently lost. Default no.
     pub force_new_cluster: bool,
-    /// Start even on a disk that another member has refused, to save its data. Default no.
+    /// Start even on a disk that another member has rejected, to save its data. Default no.
     pub salvage: bool,
     /// Interval of the leader's heartbeats. Default 100 ms; whole milliseconds, at least 1.
     pub heartbeat: Duration,
@@ -39,28 +39,28 @@ pub struct Config {
     pub election_timeout: Duration,
     /// How long a command or a read waits for a leader, and an entry for its response. Default 7 s.
     pub request_timeout: Duration,
-    /// Commands that may wait to be packed into an entry. More are refused with [`crate::ProposeError::Busy`]. Default
+    /// Commands that may wait to be packed into an entry. More are rejected with [`crate::ProposeError::Busy`]. Default
     /// 10 000.
     pub queue_commands_max: usize,
-    /// Total length of the commands that may wait. More are refused with [`crate::ProposeError::Busy`]. Default 128
+    /// Total length of the commands that may wait. More are rejected with [`crate::ProposeError::Busy`]. Default 128
     /// MiB; at least `command_bytes_max`, and below 4 GiB.
     pub queue_bytes_max: usize,
-    /// Reads that may wait for a read index. More are refused with [`crate::ReadError::Busy`]. Default 10 000.
+    /// Reads that may wait for a read index. More are rejected with [`crate::ReadError::Busy`]. Default 10 000.
     pub queue_reads_max: usize,
-    /// Longest command. A longer one is refused with [`crate::ProposeError::TooLarge`]. Default 8 MiB.
+    /// Longest command. A longer one is rejected with [`crate::ProposeError::TooLarge`]. Default 8 MiB.
     pub command_bytes_max: usize,
-    /// Most commands in one entry. Default 512.
+    /// Maximum number of commands in one entry. Default 512.
     pub entry_commands_max: usize,
     /// An entry takes no further command once it holds this many bytes, so it can be longer by one command. Default 1
     /// MiB.
     pub entry_bytes_max: usize,
     /// Entries of this member that may be proposed and not yet applied. Further commands wait. Default 16.
     pub entries_in_flight_max: u32,
-    /// Most bytes of entries in one append request, unless a single entry is longer. Default 1 MiB.
+    /// Maximum number of bytes of entries in one append request, unless a single entry is longer. Default 1 MiB.
     pub append_bytes_max: usize,
     /// Size of the chunks in which a checkpoint is sent. Default 512 KiB; at most 4 MiB.
     pub checkpoint_chunk_bytes: usize,
-    /// Most bytes of a checkpoint that are sent in a second. Default 64 MiB.
+    /// Maximum number of bytes of a checkpoint that are sent in a second. Default 64 MiB.
     pub checkpoint_bytes_per_second: u64,
     /// Memory for recent entries, so that replication and apply need not read the disk. Default 32 MiB.
     pub cache_bytes_max: usize,
@@ -81,7 +81,7 @@ impl Config {
             cluster,
             member,
             release: Release::THIS,
-            formation: Formation::NewCluster(BTreeMap::new()),
+            initial_state: InitialClusterState::NewCluster(BTreeMap::new()),
             force_new_cluster: false,
             salvage: false,
             heartbeat: Duration::from_millis(100),
@@ -103,7 +103,7 @@ impl Config {
         }
     }
 
-    /// Refuses limits that no member can run with.
+    /// Rejects limits that no member can run with.
     pub(crate) fn validate(&self) -> Result<(), RaftError> {
         let at_least_one = [
             ("queue_commands_max", self.queue_commands_max),
@@ -142,7 +142,7 @@ impl Config {
 
     /// The voters of the new cluster, if this member forms one.
     pub(crate) fn initial_voters(&self) -> Result<Option<BTreeMap<u64, Node>>, RaftError> {
-        let Formation::NewCluster(initial_voters) = &self.formation else { return Ok(None) };
+        let InitialClusterState::NewCluster(initial_voters) = &self.initial_state else { return Ok(None) };
         if initial_voters.is_empty() {
             return Ok(Some(BTreeMap::from([(self.member.0, Node::default())])));
         }
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_are_valid_and_impossible_limits_are_refused() {
+    fn the_defaults_are_valid_and_impossible_limits_are_rejected() {
         let good = Config::new(ClusterId(1), MemberId(1));
         assert!(good.validate().is_ok());
         let bad = [
@@ -178,7 +178,7 @@ mod tests {
             Config { snapshot_every_entries: 0, ..good.clone() },
             Config { checkpoint_chunk_bytes: 5 << 20, ..good.clone() },
             Config {
-                formation: Formation::NewCluster(BTreeMap::from([(MemberId(2), Node::default())])),
+                initial_state: InitialClusterState::NewCluster(BTreeMap::from([(MemberId(2), Node::default())])),
                 ..good.clone()
             },
         ];

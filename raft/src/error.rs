@@ -30,7 +30,7 @@ pub enum RaftError {
         /// The member that the log belongs to.
         found_member: MemberId,
     },
-    /// A record is damaged or missing. The log was not changed. Restore this member from a backup, or replace it.
+    /// A record is corrupt or missing. The log was not changed. Restore this member from a backup, or replace it.
     #[error("corrupt raft log: {what}: {reason}")]
     Corrupt {
         /// The record, such as `entry 17` or `vote`.
@@ -49,8 +49,8 @@ pub enum RaftError {
         /// Which member noticed, and what.
         reason: String,
     },
-    /// `--force-new-cluster` was refused. The log was not changed.
-    #[error("--force-new-cluster is refused: {reason}")]
+    /// `--force-new-cluster` was rejected. The log was not changed.
+    #[error("--force-new-cluster is rejected: {reason}")]
     ForceNewCluster {
         /// Why, and what to do.
         reason: String,
@@ -203,7 +203,7 @@ pub enum ChangeError {
     /// There is no member with this id.
     #[error("member {0} not found")]
     NotFound(MemberId),
-    /// It already has a vote.
+    /// It is already a voter.
     #[error("member {0} is not a learner")]
     NotLearner(MemberId),
     /// It has no vote, so it cannot lead.

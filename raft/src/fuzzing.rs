@@ -51,7 +51,7 @@ fn same<T: Debug + PartialEq>(record: &Bytes, decode: fn(Bytes) -> Result<T, Dec
 }
 
 /// Decodes `bytes` as every message of another member, with valid checksums added to the records in it. Entries of an
-/// append request must be consecutive, and must survive encoding.
+/// append request must be consecutive, and must round-trip.
 ///
 /// # Panics
 /// If they are not, or do not.
@@ -149,16 +149,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_without_a_panic(bytes in vec(any::<u8>(), 0..200)) {
+        fn any_bytes_are_decoded_without_a_panic(bytes in vec(any::<u8>(), 0..200)) {
             records(&bytes);
             messages(&bytes);
             log(&bytes);
         }
 
         #[test]
-        fn a_damaged_log_is_opened_or_refused_without_a_panic(damage in vec((any::<Index>(), any::<u8>()), 0..4)) {
+        fn a_corrupt_log_is_opened_or_rejected_without_a_panic(corruption in vec((any::<Index>(), any::<u8>()), 0..4)) {
             let mut bytes = sample();
-            for (at, byte) in damage {
+            for (at, byte) in corruption {
                 let at = at.index(bytes.len());
                 bytes[at] = byte;
             }

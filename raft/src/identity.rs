@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// Identifies a cluster: one Raft group. Chosen when the cluster is formed. A member refuses the log of another
+/// Identifies a cluster: one Raft group. Chosen when the cluster is formed. A member rejects the log of another
 /// cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u64);

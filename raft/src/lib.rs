@@ -13,8 +13,8 @@
 //!   applied position (`record`) in the same atomic write as the effects.
 //! - A command is applied at most once, even if the leader changes while it is forwarded.
 //! - A failed write or sync of the log stops the member ([`Raft::fatal`]). It is never retried.
-//! - A damaged record is an error that names it. It is never skipped, and the log is never cut there.
-//! - Every queue is bounded. A command that is refused because a queue is full was not appended.
+//! - A corrupt record is an error that names it. It is never skipped, and the log is never truncated there.
+//! - Every queue is bounded. A command that is rejected because a queue is full was not appended.
 //! - A voter that lost its data is detected by the other members, and is excluded from the cluster.
 
 mod apply;
@@ -46,7 +46,7 @@ mod watchdog;
 
 use engine::Space;
 
-pub use config::{Config, Formation};
+pub use config::{Config, InitialClusterState};
 pub use dialer::{ConnectionClass, DialError, Dialer, NoPeers, tune_endpoint};
 pub use error::{ChangeError, MachineError, ProposeError, RaftError, ReadError};
 pub use identity::{ClusterId, MemberId, Node};

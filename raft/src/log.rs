@@ -77,7 +77,7 @@ struct SharedLog {
     syncs: Arc<DurationHistogram>,
     /// When the current write began.
     writing_since: Mutex<Option<Instant>>,
-    /// Most bytes of entries in one read, unless a single entry is longer.
+    /// Maximum number of bytes of entries in one read, unless a single entry is longer.
     read_bytes_max: usize,
     /// Declared after `engine`, so that it is dropped later.
     _closed: oneshot::Sender<Infallible>,
@@ -217,7 +217,7 @@ impl PeerStore {
         self.write_later(Change::LastSeen { member, known })
     }
 
-    /// Makes the next start refuse this disk. Best effort: it is skipped if the queue is full.
+    /// Makes the next start reject this disk. Best effort: it is skipped if the queue is full.
     pub(crate) fn mark_disk_unusable(&self, reason: String) {
         if !self.write_later(Change::LostData { reason }) {
             warn!("cannot mark this disk as unusable: do not start the member on it again");

@@ -104,14 +104,14 @@ impl<M: StateMachine> fmt::Debug for Raft<M> {
 }
 
 impl<M: StateMachine> Raft<M> {
-    /// Starts a member on the log in `log`. On an empty log it does what [`Config::formation`] says. The only voter of
+    /// Starts a member on the log in `log`. On an empty log it does what [`Config::initial_state`] says. The only voter of
     /// a cluster returns when it leads and has applied all committed entries. Any other member returns at once: then
     /// mount [`Raft::service`], and wait for [`Raft::leadership`] or [`Raft::read_barrier`]. `log` must have
     /// [`crate::SPACES`], and may be the state machine's own engine.
     ///
     /// # Errors
     /// [`RaftError::WrongOwner`] if the log belongs to another member or cluster, [`RaftError::Corrupt`] if it is
-    /// damaged.
+    /// corrupt.
     pub async fn start(config: Config, log: Engine, machine: M, dialer: Arc<dyn Dialer>) -> Result<Self, RaftError> {
         config.validate()?;
         let openraft_config = openraft_config(&config)?;
@@ -304,7 +304,7 @@ impl<M: StateMachine> Raft<M> {
         }
     }
 
-    /// Whether this member is in the cluster and has no vote. Costs one atomic load.
+    /// Whether this member is a learner. Costs one atomic load.
     pub fn is_learner(&self) -> bool {
         self.0.member_state.is_learner()
     }
@@ -324,7 +324,7 @@ impl<M: StateMachine> Raft<M> {
         self.0.member_set.borrow().members()
     }
 
-    /// Whether a change of voters is in progress, as far as this member knows. Until it is complete, a quorum of both
+    /// Whether a voter change is in progress, as far as this member knows. Until it is complete, a quorum of both
     /// the old and the new voters is needed.
     pub fn is_changing_voters(&self) -> bool {
         self.0.changes.metrics().membership_config.get_joint_config().len() > 1
@@ -356,7 +356,7 @@ impl<M: StateMachine> Raft<M> {
         self.0.ping_results.round_trips().into_iter().map(|(member, taken)| (MemberId(member), taken)).collect()
     }
 
-    /// Adds a member without a vote. It may start with [`crate::Formation::Join`] before or after this call. Like all
+    /// Adds a learner. It may start with [`crate::InitialClusterState::Join`] before or after this call. Like all
     /// membership changes this works on any member, and returns when the change is applied here.
     ///
     /// # Errors
@@ -365,7 +365,7 @@ impl<M: StateMachine> Raft<M> {
         self.0.changes.change(Change::AddLearner(member, node)).await
     }
 
-    /// Gives a learner a vote, if it has at least nine tenths of the leader's log.
+    /// Promotes a learner to voter, if it has at least nine tenths of the leader's log.
     ///
     /// # Errors
     /// See [`ChangeError`]. After [`ChangeError::Unknown`] the change may have been made.
@@ -434,7 +434,7 @@ impl<M: StateMachine> Raft<M> {
         self.0.fatal.wait().await
     }
 
-    /// Shuts the member down: refuses queued commands, finishes those in flight, transfers leadership if possible,
+    /// Shuts the member down: rejects queued commands, finishes those in flight, transfers leadership if possible,
     /// stops threads and tasks, and releases the state machine and the log's engine. A second call waits for the first.
     ///
     /// # Errors

@@ -30,7 +30,7 @@ pub(crate) struct MemberState {
     term: AtomicU64,
     /// This member leads, and is the only voter: no other member can have acknowledged anything.
     is_sole_leader: AtomicBool,
-    /// This member is in the cluster, and has no vote.
+    /// This member is a learner.
     is_learner: AtomicBool,
     /// One write has kept this member's disk busy for so long that requests should go to other members.
     is_stalled: AtomicBool,
@@ -40,7 +40,7 @@ pub(crate) struct MemberState {
     leader_contact: Mutex<Option<(u64, Instant)>>,
 }
 
-/// Marks a change of voters in progress until it is dropped.
+/// Marks a voter change in progress until it is dropped.
 pub(crate) struct VoterChange<'a>(&'a MemberState);
 
 impl Drop for VoterChange<'_> {
@@ -96,7 +96,7 @@ impl MemberState {
         self.leader_contact.lock().is_some_and(|(of, at)| of == term && at.elapsed() < window)
     }
 
-    /// Begins a change of voters. Until the guard is dropped, this member does not rely on being the only voter.
+    /// Begins a voter change. Until the guard is dropped, this member does not rely on being the only voter.
     pub(crate) fn begin_voter_change(&self) -> VoterChange<'_> {
         self.changes.fetch_add(1, Ordering::AcqRel);
         VoterChange(self)

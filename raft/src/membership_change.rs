@@ -1,8 +1,8 @@
 //! Membership changes and transfers of leadership. Only the leader makes them.
 //!
-//! - One change at a time. A change of voters goes through a joint membership. If the leader is lost in between, the
+//! - One change at a time. A voter change goes through a joint configuration. If the leader is lost in between, the
 //!   next leader completes the change (see [`crate::watchdog`]).
-//! - A change is refused if too few reachable voters would remain for a quorum, or if it gives a vote to a learner that
+//! - A change is rejected if too few reachable voters would remain for a quorum, or if it promotes a learner that
 //!   has not caught up.
 //! - No two members have the same name.
 //! - The id of a removed member is never used again.
@@ -164,7 +164,7 @@ impl MembershipChanges {
         }
     }
 
-    /// Refuses changes that are invalid or unsafe.
+    /// Rejects changes that are invalid or unsafe.
     fn check(&self, change: &Change) -> Result<(), ChangeError> {
         if !self.leadership.borrow().acting {
             return Err(ChangeError::NoLeader);
@@ -202,14 +202,14 @@ impl MembershipChanges {
         }
     }
 
-    /// Completes a change of voters that another leader began. Returns whether there was one.
+    /// Completes a voter change that another leader began. Returns whether there was one.
     pub(crate) async fn complete_voter_change(&self) -> bool {
         let Ok(_guard) = self.change_lock.try_lock() else { return false };
         self.finish_voter_change().await == Ok(true)
     }
 
     /// As above, with `change_lock` held. This must happen before any other change: that would also complete the
-    /// joint membership, but keep the members that were to be removed.
+    /// joint configuration, but keep the members that were to be removed.
     async fn finish_voter_change(&self) -> Result<bool, ChangeError> {
         let is_joint = self.metrics().membership_config.get_joint_config().len() > 1;
         if !is_joint || !self.leadership.borrow().acting {

@@ -103,7 +103,7 @@ pub(crate) struct Batcher<A> {
     in_flight: BTreeMap<u64, (Proposal, Instant)>,
     /// Entries to send again, by sequence.
     retries: VecDeque<u64>,
-    /// When to send them again. Delayed if the current leader refused them.
+    /// When to send them again. Delayed if the current leader rejected them.
     retry_at: Instant,
     /// Results of the entries that were given to openraft.
     write_results: FuturesUnordered<BoxFuture<'static, WriteResult>>,
@@ -115,7 +115,7 @@ struct WriteResult {
     /// The term that the entry was written for.
     term: u64,
     /// The entry was certainly not appended.
-    refused: bool,
+    rejected: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -124,7 +124,7 @@ struct Limits {
     entry_bytes_max: usize,
     entries_in_flight_max: u32,
     request_timeout: Duration,
-    /// Pause before an entry that a leader refused is sent to it again.
+    /// Pause before an entry that a leader rejected is sent to it again.
     retry_pause: Duration,
     /// How long a shutdown waits for entries in flight.
     drain: Duration,
@@ -183,7 +183,7 @@ impl<A: Send + 'static> Batcher<A> {
         (sender, batcher)
     }
 
-    /// Runs until `stop`. Then refuses what is still queued, and waits for the entries in flight.
+    /// Runs until `stop`. Then rejects what is still queued, and waits for the entries in flight.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         self.follow_leader();
         let mut overdue_check = tokio::time::interval((self.limits.request_timeout / 4).max(Duration::from_millis(1)));
@@ -255,12 +255,12 @@ impl<A: Send + 'static> Batcher<A> {
             return;
         }
         self.write_results
-            .push(Box::pin(async move { WriteResult { sequence, term, refused: is_rejected(&result.await) } }));
+            .push(Box::pin(async move { WriteResult { sequence, term, rejected: is_rejected(&result.await) } }));
     }
 
     /// A success needs no action: the apply thread sends the results to the callers.
     fn on_write_result(&mut self, result: &WriteResult) {
-        if result.refused {
+        if result.rejected {
             self.on_rejected(result.sequence, result.term);
         }
     }

@@ -70,7 +70,7 @@ impl Service {
 }
 
 /// The member that the certificate of a connection belongs to. A listener that verifies certificates adds this to the
-/// request's extensions. The service then refuses requests that claim to come from another member.
+/// request's extensions. The service then rejects requests that claim to come from another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuthenticatedPeer(pub MemberId);
 
@@ -107,7 +107,7 @@ impl Inner {
         self.peers.known.check_caller(header).await.map_err(|rejection| rejection.status())
     }
 
-    /// Refuses a leader's message. Stops this member if the message is in a newer format.
+    /// Rejects a leader's message. Stops this member if the message is in a newer format.
     fn reject_unreadable(&self, rejection: &Rejection) -> Status {
         if let Rejection::Invalid(fault) = rejection {
             self.peers.known.stop_if_newer_format(*fault);
@@ -150,7 +150,7 @@ impl Inner {
     ) -> Result<ProposalOutcome, Status> {
         let ProposalSource { sender, term, opened } = from;
         let proposal = codec::decode_proposal(request.proposal);
-        let proposal = proposal.map_err(|damage| invalid(InvalidMessage::Damaged("proposal", damage)))?;
+        let proposal = proposal.map_err(|error| invalid(InvalidMessage::Corrupt("proposal", error)))?;
         self.check_proposal(sender, &proposal)?;
         let sequence = proposal.tag.sequence;
         let outcome = pb::ForwardOutcome::Refused.into();
@@ -266,7 +266,7 @@ struct ProposalSource {
     opened: Instant,
 }
 
-/// Resolves when a proposal is appended or refused, with the rejection if there is one.
+/// Resolves when a proposal is appended or rejected, with the rejection if there is one.
 type ProposalOutcome = BoxFuture<'static, Option<pb::ForwardResponse>>;
 type ReceivedBytesSender = oneshot::Sender<pb::SnapshotProgress>;
 type CheckpointOutcome = Result<pb::Vote, Status>;
@@ -397,8 +397,8 @@ impl Peer for Service {
         Inner::own_vote(sender, request.vote.as_ref())?;
         let request = wire::transfer_from_wire(&request).map_err(invalid)?;
         let result = self.0.raft.handle_transfer_leader(request).await.map_err(stopped)?;
-        let refused = result.err().map(|error| error.to_string()).unwrap_or_default();
-        Ok(Response::new(pb::TransferResponse { refused }))
+        let rejected = result.err().map(|error| error.to_string()).unwrap_or_default();
+        Ok(Response::new(pb::TransferResponse { refused: rejected }))
     }
 
     type ForwardStream = BoxStream<'static, Result<pb::ForwardResponse, Status>>;

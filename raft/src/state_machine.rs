@@ -65,7 +65,7 @@ pub trait StateMachine: Send + 'static {
     /// # Errors
     /// A disk error. The checkpoint is not received, and the member continues.
     fn receive_checkpoint(&mut self, id: &str) -> Result<Box<dyn CheckpointReceiver>, MachineError> {
-        Err(MachineError::new(format!("this state machine does not accept checkpoints, and refuses {id:?}")))
+        Err(MachineError::new(format!("this state machine does not accept checkpoints, and rejects {id:?}")))
     }
 
     /// Atomically replaces the whole state by a received and finished checkpoint. [`StateMachine::record`] then returns
@@ -101,7 +101,7 @@ pub trait Checkpoint: Send + Sync + 'static {
     /// fewer only at the end of the part.
     ///
     /// # Errors
-    /// On a disk error, or if the part is damaged.
+    /// On a disk error, or if the part is corrupt.
     fn read(&self, part: usize, offset: u64, bytes: usize) -> Result<Bytes, MachineError>;
 }
 

@@ -29,7 +29,7 @@ pub(crate) type SnapshotMeta = SnapshotMetaOf<Types>;
 pub(crate) type StoredMembership = StoredMembershipOf<Types>;
 pub(crate) type Vote = VoteOf<Types>;
 
-/// Terms, indexes and starts increase by one. A larger number was never reached by counting, so it is damage, and
+/// Terms, indexes and starts increase by one. A larger number was never reached by counting, so it is corrupt, and
 /// adding one never overflows.
 pub(crate) const COUNT_MAX: u64 = u64::MAX >> 1;
 

@@ -4,7 +4,7 @@
 //!   anything.
 //! - A member takes no more requests if one write keeps its disk busy for twice as long, so that clients fail over to
 //!   others.
-//! - A leader completes a change of voters that an earlier leader left unfinished.
+//! - A leader completes a voter change that an earlier leader left unfinished.
 //! - A member that was removed stops.
 //! - A leader stops if its release is too new for the cluster's version.
 
@@ -75,7 +75,7 @@ impl Watchdog {
         }
     }
 
-    /// Completes a joint membership that was already there at the previous check: no other task is completing it.
+    /// Completes a joint configuration that was already there at the previous check: no other task is completing it.
     async fn complete_voter_change(&self, seen: Option<LogId>) -> Option<LogId> {
         let joint = {
             let metrics = self.changes.raft.server_metrics();

@@ -75,7 +75,7 @@ use crate::{
 
 /// How much longer a request may be than the command in it. Source: etcd `grpcOverheadBytes`.
 const REQUEST_OVERHEAD_BYTES: usize = 512 << 10;
-/// Most operations in a transaction of this member's own control plane, which applies many resources at once.
+/// Maximum number of operations in a transaction of this member's own control plane, which applies many resources at once.
 pub const CONTROL_PLANE_TXN_OPS_MAX: usize = 10_000;
 /// Longest command of this member's own control plane, bytes.
 const CONTROL_PLANE_REQUEST_BYTES_MAX: usize = 7 << 20;
@@ -199,7 +199,7 @@ impl Member {
     }
 
     async fn open(resources: Resources, config: Config, salvage: bool) -> Result<(Self, BackgroundParts), ServerError> {
-        let Resources { identity, formation, state, log, dirs, security, dialer, traffic } = resources;
+        let Resources { identity, initial_state, state, log, dirs, security, dialer, traffic } = resources;
         let (cluster, member) = (identity.cluster(), identity.member());
         let clock = Clock::start();
         let (store, view) = Store::open(state.engine(), config.store.clone())?;
@@ -221,7 +221,7 @@ impl Member {
         let state_path = || config.data_dir.join(STATE);
         let machine = machine.map_err(|source| ServerError::Engine { path: state_path(), source })?;
         let has_mesh = machine.has_trust_domain();
-        let raft_config = raft::Config { salvage, ..raft_config(&config, cluster, member, formation) };
+        let raft_config = raft::Config { salvage, ..raft_config(&config, cluster, member, initial_state) };
         let dialer_or_none = dialer.clone().unwrap_or_else(|| Arc::new(raft::NoPeers));
         let raft = Raft::start(raft_config, log, machine, dialer_or_none).await?;
         info!(%member, %cluster, revision = %view.revision(), data_dir = %config.data_dir.display(), "member started");
@@ -321,7 +321,7 @@ impl Member {
         Routes::new(self.core.raft.service()).add_service(PeersServer::new(PeersService(Arc::clone(&self.core))))
     }
 
-    /// Whether a change of voters is in progress, as far as this member knows.
+    /// Whether a voter change is in progress, as far as this member knows.
     pub fn is_changing_voters(&self) -> bool {
         self.core.raft.is_changing_voters()
     }
@@ -387,13 +387,13 @@ impl Member {
             // Tasks exit when the log has stopped: its error is the cause.
             biased;
             error = self.core.raft.fatal() => corruption::with_advice(error.into()),
-            what = self.core.corruption.found() => ServerError::Damaged(corruption::advise(&what)),
-            error = self.core.name_rejected.wait() => ServerError::Refused(error.clone()),
+            what = self.core.corruption.found() => ServerError::Corrupt(corruption::advise(&what)),
+            error = self.core.name_rejected.wait() => ServerError::Rejected(error.clone()),
             failure = self.core.supervisor.fatal() => failure.into(),
         }
     }
 
-    /// Ends all streams, refuses new requests, transfers leadership to another member, and returns when everything is on
+    /// Ends all streams, rejects new requests, transfers leadership to another member, and returns when everything is on
     /// disk.
     ///
     /// # Errors

@@ -41,7 +41,7 @@ impl CertificateLedger for IssuerLedger {
         };
         match self.0.revoke(target, reason, by).await {
             Ok(revoked) => Ok(Some(revoked.certificates)),
-            Err(IssueError::Refused(Rejection::NothingToRevoke)) => Ok(None),
+            Err(IssueError::Rejected(Rejection::NothingToRevoke)) => Ok(None),
             Err(error) => Err(status(&error)),
         }
     }
@@ -60,7 +60,7 @@ fn certificate(record: IssuedRecord) -> IssuedCertificate {
 
 fn status(error: &IssueError) -> Status {
     match error {
-        IssueError::Refused(Rejection::Malformed(_)) => Status::invalid_argument(error.to_string()),
+        IssueError::Rejected(Rejection::Malformed(_)) => Status::invalid_argument(error.to_string()),
         _ => Status::unavailable(error.to_string()),
     }
 }

@@ -120,8 +120,8 @@ fn valid_entries(bytes: &[u8]) -> Vec<(u8, Option<Entry>)> {
     entries
 }
 
-/// Decodes `bytes` as a log entry. Either that fails, or encoding the entry and decoding it again gives the same entry,
-/// which can be applied if it is valid.
+/// Decodes `bytes` as a log entry. Either that fails, or the entry round-trips through its encoding, and
+/// can be applied if it is valid.
 ///
 /// # Panics
 /// If it does neither.
@@ -145,7 +145,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        Actor, AuthCommand, PasswordHash, Permission, PermissionKind,
+        AuthCommand, PasswordHash, Permission, PermissionKind, Principal,
         tests::{
             properties::step,
             strategy::{command, keys},
@@ -172,12 +172,12 @@ mod tests {
         bytes
     }
 
-    fn damage() -> impl Strategy<Value = Vec<(Index, u8)>> {
+    fn corruption() -> impl Strategy<Value = Vec<(Index, u8)>> {
         vec((any::<Index>(), prop_oneof![Just(0_u8), Just(1), Just(255), any::<u8>()]), 0..8)
     }
 
-    fn damaged(mut bytes: Vec<u8>, damage: Vec<(Index, u8)>) -> Vec<u8> {
-        for (at, byte) in damage {
+    fn corrupt(mut bytes: Vec<u8>, corruption: Vec<(Index, u8)>) -> Vec<u8> {
+        for (at, byte) in corruption {
             let at = at.index(bytes.len());
             bytes[at] = byte;
         }
@@ -210,15 +210,15 @@ mod tests {
     /// An encoded entry with what happens before it.
     fn entry() -> impl Strategy<Value = Vec<u8>> {
         let user = || (select(["root", "a"].as_slice()), 0..12_u64);
-        let actor = prop_oneof![
-            2 => Just(Actor::Trusted),
-            1 => Just(Actor::Anonymous),
-            3 => user().prop_map(|(name, revision)| Actor::User { name: name.into(), revision }),
+        let principal = prop_oneof![
+            2 => Just(Principal::Trusted),
+            1 => Just(Principal::Anonymous),
+            3 => user().prop_map(|(name, revision)| Principal::User { name: name.into(), revision }),
         ];
         let command = prop_oneof![command(), auth().prop_map(Command::Auth)];
         let before = prop_oneof![1 => Just(REOPEN), 4 => Just(CLEAN_UP_LEASES), 4 => Just(SAME_BATCH)];
-        (before, actor, command).prop_map(|(before, actor, command)| {
-            let encoded = command.encode_as(&actor);
+        (before, principal, command).prop_map(|(before, principal, command)| {
+            let encoded = command.encode_as(&principal);
             [&[before][..], &u16::try_from(encoded.len()).expect("short").to_be_bytes(), &encoded].concat()
         })
     }
@@ -249,11 +249,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn batching_does_not_change_the_result_of_entries(entries in vec(entry(), 0..30), damage in damage()) {
+        fn batching_does_not_change_the_result_of_entries(entries in vec(entry(), 0..30), corruption in corruption()) {
             let bytes = entries.concat();
             super::entries(&bytes);
             if !bytes.is_empty() {
-                super::entries(&damaged(bytes, damage));
+                super::entries(&corrupt(bytes, corruption));
             }
         }
 
@@ -263,13 +263,13 @@ mod tests {
         }
 
         #[test]
-        fn damaged_commands_are_commands_or_errors(command in command(), damage in damage()) {
-            encoded_command(&damaged(Entry::from(command).encode().to_vec(), damage));
+        fn corrupt_commands_are_commands_or_errors(command in command(), corruption in corruption()) {
+            encoded_command(&corrupt(Entry::from(command).encode().to_vec(), corruption));
         }
 
         #[test]
-        fn the_store_agrees_with_a_map_for_arbitrary_bytes(steps in vec(step(), 1..12), damage in damage()) {
-            commands(&damaged(encode(steps), damage));
+        fn the_store_agrees_with_a_map_for_arbitrary_bytes(steps in vec(step(), 1..12), corruption in corruption()) {
+            commands(&corrupt(encode(steps), corruption));
         }
     }
 }

@@ -127,7 +127,7 @@ fn read_key(shared: &StoreState, range: &Range, key: &Bytes) -> Result<Option<Ra
         if let Some(row) = shared.version(&prefix, newest)? {
             return Ok(Some(response(vec![newest.key_value(key.clone(), Some(row))?])));
         }
-        // The version was replaced, compacted and swept in between. This happens once, because the key then has a newer
+        // The version was superseded, compacted and swept in between. This happens once, because the key then has a newer
         // version.
         if missing.replace(newest) == Some(newest) {
             return Err(missing_version());

@@ -18,7 +18,7 @@ pub(crate) struct LeaseCleanup {
     /// The revision at which the keys are deleted.
     pub(crate) revision: Revision,
     pub(crate) lease: LeaseId,
-    /// The position of the next delete within the revision.
+    /// The position of the next tombstone within the revision.
     pub(crate) sub_revision: u32,
     /// All keys below this one are deleted.
     pub(crate) from: Bytes,
@@ -41,7 +41,7 @@ impl LeaseCleanups {
         self.0.as_ref()?.first()
     }
 
-    /// The first revision with missing deletes.
+    /// The first revision with missing tombstones.
     pub(crate) fn first_revision(&self) -> Option<Revision> {
         self.first().map(|cleanup| cleanup.revision)
     }

@@ -1,16 +1,16 @@
 //! Expiry of leases.
 //!
-//! Owns: the leader's deadlines. The log has the leases, their keys, and the last stored remaining times of long
+//! Owns: the leader's deadlines. The log has the leases, their keys, and the last stored remaining TTLs of long
 //!       leases.
 //! In:   changes of leadership; leases granted, renewed and revoked; checkpoints; the time.
-//! Out:  expired leases to revoke and remaining times to store, in batches to propose.
+//! Out:  expired leases to revoke and remaining TTLs to store, in batches to propose.
 //!
 //! - The caller passes the time as the span since a fixed origin. It never goes backwards.
-//! - A lease never expires early. A new leader starts each lease with its stored remaining time, or else with its full
+//! - A lease never expires early. A new leader starts each lease with its stored remaining TTL, or else with its full
 //!   TTL, and adds an extension.
 //! - A member that is not the leader has no deadlines, and neither renews nor expires leases.
 //! - A lease that was returned as expired cannot be renewed any more. It is returned again after [`RETRY`].
-//! - A lease is not renewed while the log has a shorter remaining time for it, or may get one. Otherwise the next
+//! - A lease is not renewed while the log has a shorter remaining TTL for it, or may get one. Otherwise the next
 //!   leader would expire it early.
 
 use std::{
@@ -42,7 +42,7 @@ pub enum Renewal {
 /// A member that was suspended may have been replaced without knowing.
 #[derive(Debug)]
 pub struct Lessor {
-    /// Interval at which the remaining time of longer leases is stored.
+    /// Interval at which the remaining TTL of longer leases is stored.
     checkpoint_interval: Duration,
     leading: Option<Deadlines>,
 }
@@ -51,7 +51,7 @@ pub struct Lessor {
 struct Deadlines {
     leases: HashMap<LeaseId, Deadline>,
     queue: BTreeSet<(Duration, LeaseId)>,
-    /// When to store each lease's remaining time.
+    /// When to store each lease's remaining TTL.
     checkpoints: BTreeSet<(Duration, LeaseId)>,
 }
 
@@ -64,7 +64,7 @@ struct Deadline {
     persisted: PersistedTtl,
 }
 
-/// The remaining time of a lease in the log.
+/// The remaining TTL of a lease in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PersistedTtl {
     /// The full TTL.
@@ -82,7 +82,7 @@ impl Lessor {
         Self { checkpoint_interval, leading: None }
     }
 
-    /// Starts leading at `now`. Each lease gets its stored remaining time, or else its full TTL, plus `extension`.
+    /// Starts leading at `now`. Each lease gets its stored remaining TTL, or else its full TTL, plus `extension`.
     ///
     /// `leases` are [`View::leases`](crate::View::leases), read after the new leader's first own entry was applied. A
     /// lease that is granted meanwhile may also be reported by [`Lessor::granted`].
@@ -143,7 +143,7 @@ impl Lessor {
         }
     }
 
-    /// The remaining time of a lease, 0 if it has expired. `None` if the lease does not exist or this member is not
+    /// The remaining TTL of a lease, 0 if it has expired. `None` if the lease does not exist or this member is not
     /// leading.
     pub fn remaining(&self, id: LeaseId, now: Duration) -> Option<Duration> {
         let deadline = self.leading.as_ref()?.leases.get(&id)?;
@@ -175,7 +175,7 @@ impl Lessor {
         self.leading.as_ref()?.queue.first().map(|&(at, _)| at)
     }
 
-    /// Returns up to `max` leases whose remaining time must be stored, for one command. Call [`Lessor::proposed`] when
+    /// Returns up to `max` leases whose remaining TTL must be stored, for one command. Call [`Lessor::proposed`] when
     /// its proposal has completed.
     pub fn checkpoints(&mut self, now: Duration, max: usize) -> Vec<(LeaseId, Option<Duration>)> {
         let interval = self.checkpoint_interval;

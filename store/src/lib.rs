@@ -49,7 +49,7 @@ mod tests;
 
 pub use alarm::{Alarm, AlarmChange, AlarmKind};
 pub use apply::Store;
-pub use auth::{Access, Actor, Auth, Entry};
+pub use auth::{Access, Auth, Entry, Principal};
 pub use command::{
     AuthCommand, Bounds, Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, LeaseCheckpoint,
     LeaseGrant, LeaseRevoke, Op, Order, OrderBy, Projection, Put, PutLease, PutValue, Range, ReadOnlyTxn, TokenDigest,

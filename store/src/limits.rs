@@ -21,7 +21,7 @@ pub struct Limits {
     pub request_bytes_max: usize,
     /// Minimum TTL of a lease, in whole seconds. Shorter requests are raised to it. Default 2 s.
     pub lease_ttl_min: Duration,
-    /// Interval at which the remaining time of longer leases is stored. Whole seconds. Source: etcd
+    /// Interval at which the remaining TTL of longer leases is stored. Whole seconds. Source: etcd
     /// `lease.defaultLeaseCheckpointInterval`. Default 5 min.
     pub lease_checkpoint_interval: Duration,
     /// Queue of one watch stream. When it is full, the stream's watchers read from history.
@@ -89,7 +89,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// The TTL for a requested number of seconds. Apply refuses a TTL above [`LEASE_TTL_MAX`].
+    /// The TTL for a requested number of seconds. Apply rejects a TTL above [`LEASE_TTL_MAX`].
     pub fn lease_ttl(&self, seconds: i64) -> Duration {
         Duration::from_secs(u64::try_from(seconds).unwrap_or(0)).max(self.lease_ttl_min)
     }

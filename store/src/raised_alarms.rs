@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use engine::Read;
 use types::names::LAST_CHANGE_KEY;
 
-use crate::{Actor, Alarm, AlarmChange, AlarmKind, Command, Op, Rejection, StoreError, Txn, layout};
+use crate::{Alarm, AlarmChange, AlarmKind, Command, Op, Principal, Rejection, StoreError, Txn, layout};
 
 /// The raised alarms.
 #[derive(Clone, Debug, Default)]
@@ -40,14 +40,14 @@ impl Alarms {
     }
 
     /// The rejection of a command that an alarm blocks. Source: etcd `server/etcdserver/apply/{corrupt,capped}.go`.
-    pub(crate) fn rejection(&self, actor: &Actor, command: &Command) -> Option<Rejection> {
+    pub(crate) fn rejection(&self, principal: &Principal, command: &Command) -> Option<Rejection> {
         if self.0.is_empty() {
             return None;
         }
         let is_raised = |kind: AlarmKind| self.0.iter().any(|alarm| alarm.kind == kind);
         if is_raised(AlarmKind::Corrupt) && writes(command) {
             Some(Rejection::Corrupt)
-        } else if is_raised(AlarmKind::NoSpace) && grows(command) && !is_exempt_from_quota(actor, command) {
+        } else if is_raised(AlarmKind::NoSpace) && grows(command) && !is_exempt_from_quota(principal, command) {
             Some(Rejection::NoSpace)
         } else {
             None
@@ -56,9 +56,9 @@ impl Alarms {
 }
 
 /// Whether a command is a user's change of the mesh, which the control plane may write to a full store.
-pub fn is_exempt_from_quota(actor: &Actor, command: &Command) -> bool {
+pub fn is_exempt_from_quota(principal: &Principal, command: &Command) -> bool {
     let is_marker = |op: &Op| matches!(op, Op::Put(put) if put.key == LAST_CHANGE_KEY.as_bytes());
-    matches!((actor, command), (Actor::Trusted, Command::Txn(txn)) if txn.success.iter().any(is_marker))
+    matches!((principal, command), (Principal::Trusted, Command::Txn(txn)) if txn.success.iter().any(is_marker))
 }
 
 /// Whether the alarm CORRUPT blocks a command.

@@ -82,7 +82,7 @@ pub enum CommandResponse {
 pub struct PutResponse {
     /// The revision of the write.
     pub revision: Revision,
-    /// The replaced version, if it was requested and the key existed.
+    /// The previous key-value, if it was requested and the key existed.
     pub previous: Option<KeyValue>,
 }
 
@@ -93,7 +93,7 @@ pub struct DeleteRangeResponse {
     pub revision: Revision,
     /// How many keys were deleted.
     pub deleted: u64,
-    /// The deleted versions in key order, if they were requested.
+    /// The deleted key-values in key order, if they were requested.
     pub previous: Vec<KeyValue>,
 }
 
@@ -168,7 +168,7 @@ pub struct LeaseRevokeResponse {
 pub struct LeaseCheckpointResponse {
     /// The store's revision. Checkpoints do not change it.
     pub revision: Revision,
-    /// The existing leases with their stored remaining times.
+    /// The existing leases with their stored remaining TTLs.
     pub remaining: Vec<(LeaseId, Option<Duration>)>,
 }
 
@@ -206,6 +206,6 @@ pub struct Lease {
     pub id: LeaseId,
     /// The time to live that was granted.
     pub ttl: Duration,
-    /// The stored remaining time; `None` for the full TTL. The next leader continues with it.
+    /// The stored remaining TTL; `None` for the full TTL. The next leader continues with it.
     pub remaining: Option<Duration>,
 }

@@ -131,7 +131,7 @@ impl StoreState {
     /// revision that this compaction makes unreadable.
     pub(crate) fn reader(&self) -> Result<RevisionReader<'_>, StoreError> {
         let published = self.published();
-        // Read before the cursor is created: once a cleanup is removed from the list, its deletes are on the engine.
+        // Read before the cursor is created: once a cleanup is removed from the list, its tombstones are on the engine.
         let lease_cleanups = self.lease_cleanups.borrow().clone();
         let cursor = self.engine.cursor(layout::KEYS)?;
         let compacted = self.published().compacted;

@@ -4,8 +4,8 @@
 //! In:   published compactions.
 //! Out:  small batches of deletes, with pauses between them.
 //!
-//! - Only unreachable rows are deleted: versions that a write at or below the compaction replaced, and deletes below
-//!   it. The newest version at or below the compaction stays. So does a delete exactly at it, for a watcher that starts
+//! - Only unreachable rows are deleted: versions that a write at or below the compaction superseded, and tombstones below
+//!   it. The newest version at or below the compaction stays. So does a tombstone exactly at it, for a watcher that starts
 //!   there.
 //! - Rows that a paged read needs are kept until the read ends or takes too long.
 //! - Commands and reads behave the same however far the sweep is.
@@ -119,12 +119,12 @@ impl Sweeper {
         }
     }
 
-    /// Starts the next sweep, if there is one. It starts at the last revision of the previous sweep, whose deletes were
+    /// Starts the next sweep, if there is one. It starts at the last revision of the previous sweep, whose tombstones were
     /// kept.
     fn begin(&self) -> Option<Progress> {
         let compacted = self.shared.published().compacted;
         let swept = *self.shared.swept.borrow();
-        // Revisions with missing deletes must not be skipped.
+        // Revisions with missing tombstones must not be skipped.
         let complete = self.shared.lease_cleanups.borrow().first_revision().map_or(i64::MAX, |first| first.get() - 1);
         let target = self.shared.pinned_revisions.sweepable(Compacted(compacted.0.min(complete)));
         let revision = Revision::new(swept.0).unwrap_or(Revision::FIRST);

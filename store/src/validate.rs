@@ -81,7 +81,7 @@ fn shape(txn: &Txn, budget: usize, depth: usize) -> Result<(), Rejection> {
     })
 }
 
-/// Refuses a transaction that could write a key twice, whichever branches run.
+/// Rejects a transaction that could write a key twice, whichever branches run.
 ///
 /// Two puts of a key conflict, and so do a put and a delete, in any order and at any depth. Two deletes do not
 /// conflict, and neither do the two branches of a transaction. etcd misses some conflicts, which later causes errors

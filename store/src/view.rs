@@ -7,7 +7,7 @@ use bytes::Bytes;
 use types::{KeyRange, LeaseId, Revision};
 
 use crate::{
-    Access, Actor, Alarm, Auth, AuthRejection, Failure, Lease, Range, RangeResponse, ReadOnlyTxn, Rejection,
+    Access, Alarm, Auth, AuthRejection, Failure, Lease, Principal, Range, RangeResponse, ReadOnlyTxn, Rejection,
     StoreError, TxnResponse, WatchHub, indexed_read,
     key_set::KeySet,
     layout,
@@ -79,7 +79,7 @@ impl View {
     /// not block.
     ///
     /// # Errors
-    /// [`Failure::Storage`] if a cached row is damaged.
+    /// [`Failure::Storage`] if a cached row is corrupt.
     pub fn range_from_memory(&self, range: &Range, keys_max: usize) -> Result<Option<RangeResponse>, Failure> {
         Ok(indexed_read::range_from_memory(&self.shared(), range, keys_max)?)
     }
@@ -188,34 +188,34 @@ impl View {
         self.shared().auth.load().revision()
     }
 
-    /// Reads on behalf of an actor. `authorize` checks the permissions. Fails if users or roles change during the read.
+    /// Reads on behalf of a principal. `authorize` checks the permissions. Fails if users or roles change during the read.
     ///
     /// # Errors
     /// Those of `authorize`, `read` and [`Auth::access`]; [`AuthRejection::OldRevision`] after a change: try again.
     pub fn read_as<T>(
         &self,
-        actor: &Actor,
+        principal: &Principal,
         authorize: impl FnOnce(&Access<'_>) -> Result<(), Failure>,
         read: impl FnOnce(&Self) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let auth = self.auth();
-        if !auth.is_enabled() || *actor == Actor::Trusted {
+        if !auth.is_enabled() || *principal == Principal::Trusted {
             return read(self);
         }
-        authorize(&auth.access(actor)?)?;
+        authorize(&auth.access(principal)?)?;
         let response = read(self)?;
         if self.auth_revision() == auth.revision() { Ok(response) } else { Err(AuthRejection::OldRevision.into()) }
     }
 
-    /// Checks whether an actor may revoke or renew a lease. This needs write permission for all keys of the lease.
+    /// Checks whether a principal may revoke or renew a lease. This needs write permission for all keys of the lease.
     ///
     /// # Errors
     /// Those of [`Auth::access`]; [`AuthRejection::PermissionDenied`].
-    pub fn check_lease_write(&self, actor: &Actor, id: LeaseId) -> Result<(), Failure> {
-        self.auth().access(actor)?.lease(id, &|id, set| self.lease_within(id, set))
+    pub fn check_lease_write(&self, principal: &Principal, id: LeaseId) -> Result<(), Failure> {
+        self.auth().access(principal)?.lease(id, &|id, set| self.lease_within(id, set))
     }
 
-    /// Checks whether an actor may see a lease's keys. This needs read permission for all of them.
+    /// Checks whether a principal may see a lease's keys. This needs read permission for all of them.
     ///
     /// # Errors
     /// [`AuthRejection::PermissionDenied`]; [`Failure::Storage`] if the disk fails.

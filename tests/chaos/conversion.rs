@@ -33,7 +33,7 @@ fn failure(error: &ClientError) -> Outcome {
         | ClientError::Compacted { .. }
         | ClientError::Busy { .. }
         | ClientError::Denied { .. }
-        | ClientError::Refused { .. } => Outcome::Failed(error.to_string()),
+        | ClientError::Rejected { .. } => Outcome::Failed(error.to_string()),
     }
 }
 

@@ -58,11 +58,11 @@ async fn a_follower_whose_disk_hangs_delays_no_other_member() {
     let process = run.process(follower);
     let Some(fault) = SyncFault::stall(process, STALL).await else { return };
     let client = run.client_of(follower);
-    let refused = || async {
+    let rejected = || async {
         let error = client.get(Get::key("k")).await.err()?.to_string();
         error.contains("no leader").then_some(())
     };
-    eventually("the member refuses requests, so that clients try another", refused).await;
+    eventually("the member rejects requests, so that clients try another", rejected).await;
     for _ in 0..5 {
         run.wait_for_writes("beside a follower whose disk hangs").await;
     }

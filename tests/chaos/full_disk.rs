@@ -26,23 +26,23 @@ fn fill(dir: &Path, left: u64) {
     }
 }
 
-/// When only the reserve is left, the whole cluster refuses writes that may grow, but serves reads and changes of
+/// When only the reserve is left, the whole cluster rejects writes that may grow, but serves reads and changes of
 /// members. When nothing is left, the member continues or stops, and the others serve reads. No data is lost in either
 /// case.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_refuses_writes_and_loses_nothing() {
+async fn a_full_disk_rejects_writes_and_loses_nothing() {
     let Some(volume) = Volume::small(DISK_BYTES) else { return };
-    let mut run = Run::start_on("a_full_disk_refuses_writes_and_loses_nothing", &[volume.path()]).await;
+    let mut run = Run::start_on("a_full_disk_rejects_writes_and_loses_nothing", &[volume.path()]).await;
     let filler = volume.path().join("filler");
 
     fill(&volume.path(), DISK_BYTES / 20);
-    let refused = || async {
+    let rejected = || async {
         match run.put(1).await {
             Outcome::Failed(text) if text.contains("database space exceeded") => Some(()),
             _ => None,
         }
     };
-    eventually("a put is refused because the disk is full", refused).await;
+    eventually("a put is rejected because the disk is full", rejected).await;
     for at in run.members() {
         run.client_of(at).get(Get::prefix("k")).await.unwrap();
     }
@@ -75,18 +75,18 @@ async fn a_full_disk_refuses_writes_and_loses_nothing() {
 
 /// The log is on a separate disk, and only that one is full.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_log_disk_refuses_writes_too() {
+async fn a_full_log_disk_rejects_writes_too() {
     let Some(volume) = Volume::small(DISK_BYTES) else { return };
     let server = Server::start_with(&[&format!("--wal-dir={}", volume.path().display())]).await;
     let client = Client::connect(&Config::new([server.endpoint()])).unwrap();
     let put = || async { client.put(Put::new("k", "1")).await };
     eventually("a put", || async { put().await.ok() }).await;
     fill(&volume.path(), DISK_BYTES / 20);
-    let refused = || async {
+    let rejected = || async {
         let error = put().await.err()?.to_string();
         error.contains("database space exceeded").then_some(())
     };
-    eventually("a put is refused because the disk is full", refused).await;
+    eventually("a put is rejected because the disk is full", rejected).await;
     assert_eq!(client.get(Get::key("k")).await.unwrap().kvs.len(), 1);
     std::fs::remove_file(volume.path().join("filler")).unwrap();
     let accepted = || async {

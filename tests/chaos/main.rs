@@ -1,4 +1,4 @@
-//! Chaos tests: three real members and real clients, while members are killed, paused or cut off and disks fail.
+//! Chaos tests: three real members and real clients, while members are killed, paused or partitioned and disks fail.
 //!
 //! - Clients record their requests and responses, watchers their events. After the faults, the whole history is checked
 //!   against what a correct store may return (`tests/history`). All members must serve again and have equal hashes.

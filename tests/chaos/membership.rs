@@ -1,4 +1,4 @@
-//! Members are added and removed while others are killed, paused or cut off, or lose their power or their disk.
+//! Members are added and removed while others are killed, paused or partitioned, or lose their power or their disk.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use crate::{
     volume::Volume,
 };
 
-/// A first member that is never removed: some clients know only the first members.
+/// An initial member that is never removed: some clients know only the initial members.
 const PERMANENT_MEMBER: usize = 2;
-/// Longest time between a fault and the change of members. The others may have noticed the fault by then or not.
+/// Longest time between a fault and the membership change. The others may have noticed the fault by then or not.
 const HEAD_START_MAX: Duration = Duration::from_millis(400);
 /// Longer than an election takes.
 const STALL: Duration = Duration::from_secs(2);
@@ -24,11 +24,11 @@ const STALL: Duration = Duration::from_secs(2);
 enum Fault {
     Killed,
     Paused,
-    CutOff,
+    Partitioned,
     /// It receives, but nothing that it sends arrives.
-    SendsNothing,
+    OutboundDropped,
     /// It sends, but receives nothing.
-    ReceivesNothing,
+    InboundDropped,
     /// Its disk loses power and unsynced writes.
     PowerLoss,
     /// Its syncs fail, so it stops.
@@ -49,7 +49,7 @@ async fn members_change_under_faults_and_nothing_is_lost() {
         let oldest = *run.members().iter().find(|at| **at != PERMANENT_MEMBER).unwrap();
         let leaving = if round % 2 == 1 && leader != PERMANENT_MEMBER { leader } else { oldest };
         remove(&mut run, &volumes, leaving).await;
-        run.wait_for_writes("after a change of members").await;
+        run.wait_for_writes("after a membership change").await;
         assert!(run.members().contains(&new) || leaving == new);
     }
     run.finish().await;
@@ -82,7 +82,7 @@ async fn add(run: &mut Run, volumes: &[Volume], name: &str) -> usize {
         let _ = client.member_promote(id).await;
         None
     };
-    eventually("the learner has a vote", promoted).await;
+    eventually("the learner is promoted", promoted).await;
     recover(run, volumes, fault).await;
     run.add_clients(at);
     run.wait_for_writes("with the new member").await;
@@ -118,9 +118,9 @@ async fn inject(run: &mut Run, volumes: &[Volume], except: usize) -> (usize, Fau
     let process = run.process(victim);
     let fault = match run.rng.random_range(0..8) {
         0 => Some(Fault::Paused),
-        1 => Some(Fault::CutOff),
-        2 => Some(Fault::SendsNothing),
-        3 => Some(Fault::ReceivesNothing),
+        1 => Some(Fault::Partitioned),
+        2 => Some(Fault::OutboundDropped),
+        3 => Some(Fault::InboundDropped),
         4 => SyncFault::fail(process, "EIO").await.map(Fault::SyncsFail),
         5 => SyncFault::stall(process, STALL).await.map(Fault::SyncsHang),
         6 if victim < volumes.len() => Some(Fault::PowerLoss),
@@ -130,9 +130,9 @@ async fn inject(run: &mut Run, volumes: &[Volume], except: usize) -> (usize, Fau
     match &fault {
         Fault::Killed => run.kill(victim),
         Fault::Paused => run.pause(victim),
-        Fault::CutOff => run.net.around(victim, &run.members(), block),
-        Fault::SendsNothing => run.net.from(victim, &run.members(), block),
-        Fault::ReceivesNothing => run.net.to(victim, &run.members(), block),
+        Fault::Partitioned => run.net.around(victim, &run.members(), block),
+        Fault::OutboundDropped => run.net.from(victim, &run.members(), block),
+        Fault::InboundDropped => run.net.to(victim, &run.members(), block),
         Fault::PowerLoss => {
             volumes[victim].cut_power();
             run.kill(victim);
@@ -147,7 +147,7 @@ async fn recover(run: &mut Run, volumes: &[Volume], (victim, fault): (usize, Fau
     match fault {
         Fault::Killed => run.spawn(victim),
         Fault::Paused => run.resume(victim),
-        Fault::CutOff | Fault::SendsNothing | Fault::ReceivesNothing => run.net.heal(),
+        Fault::Partitioned | Fault::OutboundDropped | Fault::InboundDropped => run.net.heal(),
         Fault::PowerLoss => {
             volumes[victim].power_on();
             run.spawn(victim);

@@ -18,7 +18,7 @@ pub(crate) struct Link {
     pub(crate) blocked: bool,
     /// Latency of each chunk.
     pub(crate) delay: Duration,
-    /// Longest random addition to the latency.
+    /// Maximum jitter of the latency.
     pub(crate) jitter: Duration,
     /// A connection breaks after this many bytes, in the middle of a message.
     pub(crate) cut_after_bytes: Option<u64>,

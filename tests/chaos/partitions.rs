@@ -23,12 +23,12 @@ const TERMS_MAX: u64 = 2;
 /// A fault that leaves a majority connected.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
-    /// One member is cut off.
+    /// One member is partitioned.
     Isolated,
     /// Nothing that one member sends arrives.
-    SendsNothing,
+    OutboundDropped,
     /// One member receives nothing.
-    ReceivesNothing,
+    InboundDropped,
     /// Two members cannot reach each other, but both reach the third.
     Pair,
     /// All messages are delayed, by varying times.
@@ -41,8 +41,8 @@ enum Fault {
 
 const FAULTS: [Fault; 7] = [
     Fault::Isolated,
-    Fault::SendsNothing,
-    Fault::ReceivesNothing,
+    Fault::OutboundDropped,
+    Fault::InboundDropped,
     Fault::Pair,
     Fault::Slow,
     Fault::Flapping,
@@ -69,7 +69,7 @@ async fn a_follower_with_a_bad_network_triggers_no_elections() {
     let leader = run.leader().await;
     let client = run.client_of(leader);
     let before = client.status().await.unwrap().raft_term;
-    for fault in [Fault::Isolated, Fault::SendsNothing, Fault::ReceivesNothing, Fault::Slow, Fault::Flapping] {
+    for fault in [Fault::Isolated, Fault::OutboundDropped, Fault::InboundDropped, Fault::Slow, Fault::Flapping] {
         let begun = Instant::now();
         while begun.elapsed() < FAULT_DURATION {
             inject(&mut run, fault, (leader + 1) % 3).await;
@@ -108,8 +108,8 @@ async fn inject(run: &mut Run, fault: Fault, victim: usize) {
     let net = &run.net;
     match fault {
         Fault::Isolated => net.around(victim, &members, block),
-        Fault::SendsNothing => net.from(victim, &members, block),
-        Fault::ReceivesNothing => net.to(victim, &members, block),
+        Fault::OutboundDropped => net.from(victim, &members, block),
+        Fault::InboundDropped => net.to(victim, &members, block),
         Fault::Pair => net.around(victim, &[(victim + 1) % 3], block),
         Fault::Slow => {
             for at in &members {
@@ -136,8 +136,8 @@ async fn inject_in(namespaces: &Namespaces, rng: &mut Xoshiro256PlusPlus, fault:
     let others = [(victim + 1) % 3, (victim + 2) % 3];
     match fault {
         Fault::Isolated => namespaces.unplug(victim),
-        Fault::SendsNothing => others.iter().for_each(|other| namespaces.drop_packets(victim, *other)),
-        Fault::ReceivesNothing => others.iter().for_each(|other| namespaces.drop_packets(*other, victim)),
+        Fault::OutboundDropped => others.iter().for_each(|other| namespaces.drop_packets(victim, *other)),
+        Fault::InboundDropped => others.iter().for_each(|other| namespaces.drop_packets(*other, victim)),
         Fault::Pair => {
             namespaces.drop_packets(victim, others[0]);
             namespaces.drop_packets(others[0], victim);
@@ -181,7 +181,7 @@ fn packets_are_dropped_until_the_network_is_healed() {
     namespaces.heal();
     assert!(healed());
     namespaces.unplug(0);
-    assert!(!connects(), "connected although the member is cut off");
+    assert!(!connects(), "connected although the member is partitioned");
     namespaces.heal();
     assert!(healed());
     listener.kill().unwrap();

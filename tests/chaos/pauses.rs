@@ -4,11 +4,11 @@ use harness::quick_or_long;
 
 use crate::run::Run;
 
-/// A leader that was paused for longer than an election must not serve a linearizable read with its old data. Clients
+/// A leader that was paused for longer than an election must not serve a linearizable read with stale data. Clients
 /// have reads waiting at it while a new leader acknowledges writes.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_paused_leader_returns_no_old_data() {
-    let mut run = Run::start("a_paused_leader_returns_no_old_data").await;
+async fn a_paused_leader_serves_no_stale_read() {
+    let mut run = Run::start("a_paused_leader_serves_no_stale_read").await;
     for _ in 0..quick_or_long(1, 4) {
         let paused = run.leader().await;
         run.pause(paused);

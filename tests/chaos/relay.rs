@@ -24,7 +24,7 @@ use crate::{
 
 /// Bytes in one read.
 const CHUNK_BYTES: usize = 16 << 10;
-/// Most chunks in transit in one direction of a connection. At this limit the relay stops reading.
+/// Maximum number of chunks in transit in one direction of a connection. At this limit the relay stops reading.
 const CHUNKS_MAX: usize = 64;
 
 /// Relays to one member until it is dropped.

@@ -36,7 +36,7 @@ const REQUEST_ARRIVES: Duration = Duration::from_millis(100);
 /// Clients of each member.
 const CLIENTS: usize = 4;
 /// Elections take a fifth of the default time, since a run has many. The log is short, so that a member that was down
-/// may need the whole state.
+/// may need a snapshot.
 const FLAGS: [&str; 4] =
     ["--heartbeat-interval=40", "--election-timeout=200", "--snapshot-count=200", "--snapshot-catchup-entries=50"];
 

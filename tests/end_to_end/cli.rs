@@ -1,4 +1,4 @@
-//! Compares our command line with etcdctl: the same arguments must give the same output and exit code.
+//! Compares our CLI with etcdctl: the same arguments must give the same output and exit code.
 //!
 //! `MESHSTORE_TEST_ETCDCTL` names another etcdctl than the one in the path. With `MESHSTORE_TEST_ETCD` both servers are
 //! etcd.
@@ -18,12 +18,12 @@ use std::{
 use harness::{Log, Server, assert_no_panic, meshstore};
 
 const ETCDCTL: &str = "MESHSTORE_TEST_ETCDCTL";
-/// Most output lines that a test has not read yet.
+/// Maximum number of output lines that a test has not read yet.
 const LINES_MAX: usize = 1024;
 /// A command that prints nothing for this long hangs.
 const OUTPUT_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The output of a call. Of its error output, only the line with the error.
+/// The output of a call. Of its stderr, only the line with the error.
 #[derive(Debug, PartialEq, Eq)]
 struct CommandOutput {
     out: String,
@@ -40,7 +40,7 @@ enum Comparison {
     Code,
 }
 
-/// Both command lines, each with its own server.
+/// Both CLIs, each with its own server.
 struct Pair {
     etcd: Server,
     ours: Server,
@@ -104,7 +104,7 @@ impl Pair {
     }
 }
 
-/// The words of a line. `''` is an empty word.
+/// The arguments of a line. `''` is an empty argument.
 fn args(line: &str) -> Vec<&str> {
     line.split_whitespace().map(|word| if word == "''" { "" } else { word }).collect()
 }
@@ -122,7 +122,7 @@ fn run(command: &mut Command, input: &str) -> CommandOutput {
 }
 
 #[tokio::test]
-async fn keys_and_values_need_not_be_text() {
+async fn keys_and_values_may_be_binary() {
     let pair = Pair::start().await;
     let lines: [&[&[u8]]; 6] = [
         &[b"put", b"a\xff", b"\x01\xff\xfe"],
@@ -456,7 +456,7 @@ async fn watches_are_started_by_lines_of_input() {
 }
 
 #[tokio::test]
-async fn both_command_lines_respect_the_same_lock() {
+async fn both_clis_respect_the_same_lock() {
     let server = Server::start().await;
     let own = || {
         let mut command = Command::new(meshstore());

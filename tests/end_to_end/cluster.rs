@@ -2,7 +2,7 @@
 
 mod copied_disk;
 mod corrupt_check;
-mod damaged_disk;
+mod corrupt_disk;
 mod deadlines;
 mod dns_discovery;
 mod force_new_cluster;

@@ -30,7 +30,7 @@ async fn a_browser_shows_the_demo() {
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
 }
 
-/// The words after `meshstore` of the command that the demo suggests with this text.
+/// The arguments after `meshstore` of the command that the demo suggests with this text.
 fn suggested<'a>(log: &'a str, text: &str) -> impl Iterator<Item = &'a str> {
     let line = log.lines().find(|line| line.contains(text)).unwrap();
     line.split_whitespace().skip(1)

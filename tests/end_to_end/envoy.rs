@@ -1,4 +1,4 @@
-//! An unmodified Envoy as a sidecar. It accepts the same configuration as our proxy, over both forms of xDS, without
+//! An unmodified Envoy as a sidecar. It accepts the same configuration as our proxy, over both xDS variants, without
 //! rejecting an update. Traffic flows by mutual TLS between it and our sidecar, in both directions.
 
 mod authorization;
@@ -134,7 +134,7 @@ fn workload_entry(port: u16) -> String {
 }
 
 pub(crate) struct Envoy {
-    /// The proxy for outgoing requests of the app.
+    /// The outbound listener of the app's proxy.
     pub(crate) outbound: SocketAddr,
     inbound: SocketAddr,
     admin: SocketAddr,

@@ -23,7 +23,7 @@ fn blocks(language: &str) -> Vec<&'static str> {
 async fn the_guide_works_as_written() {
     let Some(host) = Host::new(User::Anonymous) else { return };
     host.write("guide.sh", &blocks("sh").concat());
-    // The programs in the background would keep a pipe open.
+    // Background processes would keep a pipe open.
     let run = "timeout 300 sh -ex guide.sh > output 2> errors && cat output || ! tail -n 30 errors */*.log >&2";
     let output = host.run(run).await.unwrap_or_else(|logs| panic!("{logs}"));
     let mut printed = output.lines();

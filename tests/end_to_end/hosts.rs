@@ -1,7 +1,7 @@
 //! Hosts with addresses of their own, each in a network namespace: the book's manual sidecars, and a mesh that loses
 //! processes and hosts under load.
 
+mod failures;
 mod guide;
 mod load;
-mod losses;
 mod site;

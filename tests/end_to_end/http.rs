@@ -23,7 +23,7 @@ use tokio::{
     time::timeout,
 };
 
-/// Longest wait for a response.
+/// Timeout for a response.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Http {

@@ -29,11 +29,11 @@ mod envoy;
 mod etcdctl;
 mod federation;
 mod files;
-mod habits;
 mod hosts;
 mod http;
 mod identities_guide;
 mod identity;
+mod kubectl_style;
 mod large_mesh;
 mod leader;
 #[cfg(target_os = "linux")]

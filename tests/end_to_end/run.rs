@@ -1,4 +1,4 @@
-//! `meshstore run`: unmodified programs communicate over the mesh, and leave nothing behind.
+//! `meshstore run`: unmodified applications communicate over the mesh, and leave nothing behind.
 //!
 //! Each test has a host of its own, without a link to others, on which default ports are free.
 
@@ -22,7 +22,7 @@ fn guide() -> [String; 3] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_unmodified_programs_communicate_over_mutual_tls() {
+async fn two_unmodified_applications_communicate_over_mutual_tls() {
     for user in USERS {
         let Some(mut host) = Host::new(user) else { return };
         let [server, reviews, shop] = guide();

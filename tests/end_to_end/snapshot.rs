@@ -117,7 +117,7 @@ async fn snapshot_status_prints_the_same_as_etcdutl() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_file_is_rejected() {
+async fn a_corrupt_file_is_rejected() {
     let dir = dir();
     let (saved, data) = (path(&dir, "saved.db"), path(&dir, "data"));
     {
@@ -130,7 +130,7 @@ async fn a_damaged_file_is_rejected() {
     fs::write(&saved, bytes).unwrap();
     let failed = program(meshstore(), &["snapshot", "restore", &saved, "--data-dir", &data]).await;
     assert_eq!(failed.status.code(), Some(1));
-    let reported = format!("Error: {saved}: the snapshot is damaged: its checksum does not match\n");
+    let reported = format!("Error: {saved}: the snapshot is corrupt: its checksum does not match\n");
     assert!(text(&failed.stderr).starts_with(&reported), "{failed:?}");
     assert!(!Path::new(&data).exists());
 }

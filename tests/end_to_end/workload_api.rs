@@ -1,4 +1,4 @@
-//! Programs with their own TLS fetch their certificates from a proxy's Unix socket: a third-party SPIFFE client,
+//! Applications with their own TLS fetch their certificates from a proxy's Unix socket: a third-party SPIFFE client,
 //! and an unmodified Envoy.
 
 use std::{env, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
@@ -60,14 +60,14 @@ async fn python(program: &str, socket: &str, account: &str) {
 }
 
 #[tokio::test]
-async fn a_spiffe_client_gets_its_certificate_and_the_next_one() {
+async fn a_spiffe_client_fetches_and_rotates_its_certificate() {
     let mut mesh = Mesh::start_with(&["web"], &SHORT_LIVED).await;
     let socket = start_proxy(&mut mesh, "web").await;
     python("with_spiffe.py", &socket, "web").await;
 }
 
 #[tokio::test]
-async fn envoy_fetches_its_certificate_and_the_next_one_by_sds() {
+async fn envoy_fetches_and_rotates_its_certificate_by_sds() {
     let mut mesh = Mesh::start_with(&["web"], &SHORT_LIVED).await;
     let socket = start_proxy(&mut mesh, "web").await;
     for api in ["GRPC", "DELTA_GRPC"] {
@@ -102,7 +102,7 @@ spec: {serviceAccount: db, selectors: ['unix:uid:UID'], proxies: [default/web]}
 ";
 
 #[tokio::test]
-async fn a_registration_entry_gives_programs_an_identity_of_their_own() {
+async fn a_registration_entry_gives_workloads_an_identity_of_their_own() {
     let mut mesh = Mesh::start_with(&["web"], &SHORT_LIVED).await;
     let socket = start_proxy(&mut mesh, "web").await;
     let channel = Endpoint::from_shared(format!("unix://{socket}")).unwrap().connect().await.unwrap();

@@ -61,13 +61,13 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_request_never_passes_for_another_key(at: prop::sample::Index, flip in 1..=255_u8) {
+    fn a_corrupt_request_never_passes_for_another_key(at: prop::sample::Index, flip in 1..=255_u8) {
         let der = request_der(&csr()).unwrap();
-        let mut damaged = der.clone();
+        let mut corrupted = der.clone();
         let at = at.index(der.len());
-        damaged[at] ^= flip;
+        corrupted[at] ^= flip;
         let pem = |der: &[u8]| tls::certificate_pem(der).replace("CERTIFICATE", "CERTIFICATE REQUEST");
-        if let Ok(key) = public_key(&pem(&damaged)) {
+        if let Ok(key) = public_key(&pem(&corrupted)) {
             prop_assert_eq!(Ok(key), public_key(&pem(&der)));
         }
     }

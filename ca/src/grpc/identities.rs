@@ -72,7 +72,7 @@ fn evidence(caller: &Caller, id: &SpiffeId) -> Kind {
         Caller::Svid(_) => Kind::Certificate(String::new()),
         Caller::Certificate(_, serial) => Kind::Certificate(const_hex::encode(serial)),
         Caller::Administrator(by) => Kind::Administrator(by.to_string()),
-        Caller::AttestedWorkload(program) => Kind::RegistrationEntry(program.entry.clone()),
+        Caller::AttestedWorkload(workload) => Kind::RegistrationEntry(workload.entry.clone()),
         Caller::Admin if is_server(id) => Kind::Server(true),
         Caller::Admin => Kind::Administrator(String::new()),
     }

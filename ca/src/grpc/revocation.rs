@@ -39,7 +39,7 @@ fn target(issuer: &Issuer, target: Option<Target>) -> Result<RevocationTarget, S
     })
 }
 
-/// Reads a SPIFFE ID or `NAMESPACE/SERVICE_ACCOUNT`.
+/// Parses a SPIFFE ID or `NAMESPACE/SERVICE_ACCOUNT`.
 fn identity(issuer: &Issuer, text: &str) -> Result<SpiffeId, Status> {
     if text.starts_with("spiffe://") {
         let id = SpiffeId::parse(text).map_err(invalid)?;

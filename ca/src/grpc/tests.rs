@@ -265,7 +265,7 @@ async fn an_administrator_creates_another_and_each_renews_for_a_year() {
 }
 
 /// A request for a workload of this user, with the identity of the account.
-fn for_program(account: &str, uid: u32) -> Request<IstioCertificateRequest> {
+fn for_workload(account: &str, uid: u32) -> Request<IstioCertificateRequest> {
     let text = |text: String| Value { kind: Some(Kind::StringValue(text)) };
     let selectors = ListValue { values: vec![text(format!("unix:uid:{uid}")), text("unix:path:/bin/db".to_owned())] };
     let fields = [
@@ -278,31 +278,31 @@ fn for_program(account: &str, uid: u32) -> Request<IstioCertificateRequest> {
 }
 
 #[tokio::test]
-async fn a_proxy_gets_certificates_for_programs_as_the_policy_says() {
+async fn a_proxy_gets_certificates_for_workloads_as_the_policy_says() {
     let server = TestServer::start().await;
     let mut proxies = Vec::new();
     for account in ["reviews", "ratings"] {
         let own = server.setup.issuer.issue_own(id("default", account), vec![], vec![], Duration::from_hours(1)).await;
         proxies.push(own.unwrap().for_tls().unwrap().1);
     }
-    let chain = server.create_certificate(for_program("db", 70), Some(proxies[0].clone())).await.unwrap();
+    let chain = server.create_certificate(for_workload("db", 70), Some(proxies[0].clone())).await.unwrap();
     assert_eq!(chain.len(), 3);
     assert_eq!(latest(&server.setup.ledger, 1)[0].spiffe_id, id("default", "db"));
     for (request, proxy) in [
-        (for_program("db", 71), &proxies[0]),
-        (for_program("other", 70), &proxies[0]),
-        (for_program("db", 70), &proxies[1]),
+        (for_workload("db", 71), &proxies[0]),
+        (for_workload("other", 70), &proxies[0]),
+        (for_workload("db", 70), &proxies[1]),
     ] {
         let rejected = server.create_certificate(request, Some(proxy.clone())).await.unwrap_err();
         assert_eq!(rejected.code(), Code::PermissionDenied, "{rejected}");
     }
-    let mut by_token = for_program("db", 70);
+    let mut by_token = for_workload("db", 70);
     by_token.metadata_mut().insert("authorization", format!("Bearer {}", server.token().await).parse().unwrap());
     assert_eq!(server.create_certificate(by_token, None).await.unwrap_err().code(), Code::PermissionDenied);
 }
 
 #[tokio::test]
-async fn a_proxy_gets_tokens_for_itself_and_for_programs() {
+async fn a_proxy_gets_tokens_for_itself_and_for_workloads() {
     let server = TestServer::start().await;
     let own = server.setup.issuer.issue_own(id("default", "reviews"), vec![], vec![], Duration::from_hours(1)).await;
     let mut client = WorkloadTokensClient::new(server.channel(Some(own.unwrap().for_tls().unwrap().1)));

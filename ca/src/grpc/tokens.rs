@@ -9,7 +9,7 @@ use proto::ca::{
 use tls::PeerInfo;
 use tonic::{Request, Response, Status};
 
-use super::{peer_id, programs::ProgramRequest, status};
+use super::{peer_id, status, workloads::WorkloadRequest};
 use crate::{
     issuer::{IssueError, Issuer},
     registration_policy::RegistrationPolicy,
@@ -38,7 +38,7 @@ impl WorkloadTokens for TokenService {
         let proxy = connection.as_ref().map(peer_id).transpose()?.flatten();
         let proxy = proxy.ok_or_else(|| Status::unauthenticated("connect with a client certificate of this mesh"))?;
         let CreateJwtSvidRequest { spiffe_id, audience, selectors } = request.into_inner();
-        let requested = ProgramRequest::new(&spiffe_id, selectors)?;
+        let requested = WorkloadRequest::new(&spiffe_id, selectors)?;
         let serial = connection.and_then(|connection| connection.serial);
         let issued = if requested.identity == proxy {
             self.issuer.issue_token(&proxy, serial, &proxy, audience, None).await

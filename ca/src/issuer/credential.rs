@@ -17,7 +17,7 @@ pub struct Certificate {
     pub leaf: Bytes,
     /// The issuing certificate, which signed it.
     pub issuing: Bytes,
-    /// The roots of the mesh. The first one signed the issuing certificate. There are several while one replaces another.
+    /// The roots of the mesh. The first one signed the issuing certificate. There are several during a CA rotation.
     pub roots: Vec<Bytes>,
 }
 

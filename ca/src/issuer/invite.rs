@@ -59,7 +59,7 @@ impl Issuer {
     /// the first one.
     ///
     /// # Errors
-    /// [`IssueError::Refused`] if the invitation is unknown, used or expired.
+    /// [`IssueError::Rejected`] if the invitation is unknown, used or expired.
     pub async fn admit(&self, token: &JoinToken, nonce: [u8; 32], member: u64) -> Result<u64, IssueError> {
         let admit = Admit { time: Time::now(), token_hash: token.hash(), nonce, member };
         match self.log.propose(LedgerCommand::Admit(admit)).await?? {

@@ -1,7 +1,7 @@
 //! CA rotation: replaces the CA that issues certificates, without interrupting traffic.
 //!
 //! - A rotation takes four steps, each an entry in the ledger: the new CA is published, then active; the previous one
-//!   drains until its certificates are replaced, and is removed.
+//!   drains until its certificates are renewed, and is removed.
 //! - It begins when an administrator requests it, or automatically when the active CA reaches the limit `ca-ttl`.
 //! - The new CA issues nothing until all connected proxies have acknowledged its root: a proxy without the root would
 //!   reject every peer with a new certificate. An administrator can force the step. A proxy that never acknowledges
@@ -125,7 +125,9 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
         };
         let problem = match step.await {
             // Another member was faster.
-            Ok(None) | Err(IssueError::Refused(Rejection::StepAlreadyDone | Rejection::RotationInProgress)) => continue,
+            Ok(None) | Err(IssueError::Rejected(Rejection::StepAlreadyDone | Rejection::RotationInProgress)) => {
+                continue;
+            }
             Ok(Some(lagging)) if lagging.is_empty() => continue,
             Ok(Some(lagging)) => {
                 format!("these proxies have not acknowledged the new root yet: {}", lagging.join(", "))
@@ -260,7 +262,7 @@ impl Issuer {
         (left <= age).then(|| format!("its certificate expires at {}", active.issuer_not_after.rfc3339()))
     }
 
-    /// The valid certificates that this CA has signed and that were not replaced, except for those of the servers.
+    /// The valid certificates that this CA has signed and that were not renewed, except for those of the servers.
     async fn in_use(&self, issuer_key: [u8; 20]) -> Result<Vec<IssuedRecord>, IssueError> {
         let ledger = self.ledger.clone();
         let search = move || ledger.in_use(issuer_key);

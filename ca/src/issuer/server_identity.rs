@@ -77,10 +77,10 @@ impl ServerIdentity {
     /// Keeps the certificate in `credentials` valid. Runs until dropped.
     pub async fn renew(self, credentials: Credentials) {
         let mut issued = Instant::now();
-        let mut replaced = credentials.replacements();
+        let mut replaced = credentials.rotations();
         let mut backoff = RENEWAL_RETRY;
         loop {
-            // A revoked certificate is replaced at once.
+            // A revoked certificate is rotated at once.
             let _either = timeout(CHECK_INTERVAL, replaced.changed()).await;
             let is_fresh = issued.elapsed() < TTL / 2 && !credentials.is_revoked();
             if is_fresh && self.is_signed_by_oldest_ca(&credentials) {
@@ -118,5 +118,5 @@ impl ServerIdentity {
 /// finished its step of a rotation.
 fn is_temporary(error: &IssueError) -> bool {
     use Rejection::{ClockAhead, RotationInProgress, StepAlreadyDone};
-    matches!(error, IssueError::Log(_) | IssueError::Refused(ClockAhead { .. } | RotationInProgress | StepAlreadyDone))
+    matches!(error, IssueError::Log(_) | IssueError::Rejected(ClockAhead { .. } | RotationInProgress | StepAlreadyDone))
 }

@@ -32,7 +32,7 @@ async fn a_token_is_turned_into_a_certificate_once() {
     let again = setup.issuer.join(&token, LOCALHOST, csr, None).await.unwrap();
     assert_eq!(first, again, "a retry after a lost response is idempotent");
     let other = setup.issuer.join(&token, LOCALHOST, crate::testing::csr(), None).await;
-    assert!(matches!(other, Err(IssueError::Refused(Rejection::TokenUsed))), "{other:?}");
+    assert!(matches!(other, Err(IssueError::Rejected(Rejection::TokenUsed))), "{other:?}");
 }
 
 #[tokio::test]
@@ -55,7 +55,7 @@ async fn unauthenticated_requests_never_reach_the_log() {
     let before = setup.log.rows();
     let unknown_token = JoinToken::random().unwrap();
     let rejected = setup.issuer.join(&unknown_token, LOCALHOST, csr(), None).await;
-    assert!(matches!(rejected, Err(IssueError::Refused(Rejection::TokenUnknown))));
+    assert!(matches!(rejected, Err(IssueError::Rejected(Rejection::TokenUnknown))));
     let renewed = setup.issuer.renew(id("default", "a"), None, "no request".into(), None).await;
     assert!(matches!(renewed, Err(IssueError::Csr(CsrError::Malformed))));
     assert_eq!(setup.log.rows(), before);
@@ -118,7 +118,7 @@ async fn each_identity_is_rate_limited_separately() {
     let unknown_token = JoinToken::random().unwrap();
     for rejected in ["", "", "", "certificates-per-minute"] {
         match setup.issuer.join(&unknown_token, LOCALHOST, csr(), None).await {
-            Err(IssueError::Refused(Rejection::TokenUnknown)) => assert_eq!(rejected, ""),
+            Err(IssueError::Rejected(Rejection::TokenUnknown)) => assert_eq!(rejected, ""),
             other => assert_eq!(limit(other.map(drop)), rejected),
         }
     }
@@ -259,14 +259,14 @@ async fn the_service_accounts_of_a_host_share_its_limits() {
     let host = id("meshstore-hosts", "vm");
     let own = setup.issuer.issue_own(host.clone(), vec![], vec![], Duration::from_hours(1)).await.unwrap();
     let serial = own.certificate().record.serial;
-    let mut programs = Vec::new();
+    let mut workloads = Vec::new();
     for account in ["a", "b", "c"] {
         let evidence =
             crate::AttestedWorkload { proxy: host.clone(), serial, entry: String::new(), selectors: Vec::new() };
-        programs
-            .push(setup.issuer.issue_to_program(id("default", account), evidence, csr(), None).await.unwrap().record);
+        workloads
+            .push(setup.issuer.issue_to_workload(id("default", account), evidence, csr(), None).await.unwrap().record);
     }
-    let renewed = setup.issuer.renew(id("default", "a"), Some(programs[0].serial), csr(), None).await;
+    let renewed = setup.issuer.renew(id("default", "a"), Some(workloads[0].serial), csr(), None).await;
     assert!(matches!(&renewed, Err(IssueError::TooMany { what, .. }) if what.contains("/sa/vm")), "{renewed:?}");
 }
 
@@ -294,7 +294,7 @@ async fn rotate(issuer: &Issuer) {
 }
 
 #[tokio::test]
-async fn certificates_are_valid_while_one_ca_replaces_another() {
+async fn certificates_are_valid_during_a_ca_rotation() {
     let setup = TestCa::new();
     let renew = async |issuer: &Issuer| issuer.renew(id("default", "a"), None, csr(), None).await.unwrap();
     let admin = SpiffeId::server(trust_domain());

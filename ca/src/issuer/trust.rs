@@ -29,7 +29,7 @@ impl Issuer {
         // Read first, so that the rest is at least as new.
         let version = self.ledger.tree_head()?.size;
         let mut trusted_cas = self.ledger.trusted_cas()?;
-        // The first root is that of the active CA, so that workloads replace the certificates of others.
+        // The first root is that of the active CA, so that workloads renew the certificates of other CAs.
         trusted_cas.sort_by_key(|one| one.phase != CaPhase::Active);
         let roots = trusted_cas.iter().map(|one| tls::certificate_pem(&one.root)).collect();
         let revoked = self.ledger.revoked()?;

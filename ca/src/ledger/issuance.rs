@@ -102,7 +102,7 @@ impl Ledger {
         if named { Err(Rejection::NamesNotAllowed.into()) } else { Ok(()) }
     }
 
-    /// Writes the issued certificate and marks the token as used. Returns the hash of the bytes to be signed.
+    /// Writes the issued certificate and marks the token as used. Returns the hash of the to-be-signed bytes.
     pub(super) fn put_issued(
         &mut self,
         batch: &mut Batch,
@@ -143,7 +143,7 @@ impl Ledger {
     }
 }
 
-/// Builds the record of one certificate, with the exact bytes to be signed.
+/// Builds the record of one certificate, with the exact to-be-signed bytes.
 fn build(signer: Signer, position: Position, issue: &Issue) -> IssuedRecord {
     let not_before = position.time.minus(issue.profile.backdate());
     let not_after = position.time.plus(ttl(issue)).min(signer.not_after);

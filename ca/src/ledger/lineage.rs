@@ -2,9 +2,9 @@
 //!
 //! - A renewal has the first half of the serial number of the certificate that it renews. So a serial number names its
 //!   *family* for ever, without a row for each expired ancestor, and no number of renewals leaves the family.
-//! - A certificate that a host or a proxy obtains for a workload starts a new family. Its record names the *sponsor*, and the
-//!   sponsor's sponsors. Renewals inherit them, and the join token.
-//! - The descendants of a certificate are the later ones of its family, and all that these or itself have sponsored. A family
+//! - A certificate that a host or a proxy obtains for a workload starts a new family. Its record names the *delegator*, and the
+//!   delegator's delegators. Renewals inherit them, and the join token.
+//! - The descendants of a certificate are the later ones of its family, and all that these or itself have delegated. A family
 //!   has branches only if two clients hold one key. Then the later certificates of both count.
 //! - The key of a certificate with descendants is remembered for [`KEY_LIFETIMES`] times its lifetime. So the rate limit that
 //!   bounds the records bounds these rows, too.
@@ -24,8 +24,8 @@ use crate::{
 
 /// The bytes of a serial number that a renewal keeps. The other 64 bits are random.
 const FAMILY_BYTES: usize = 8;
-/// Most sponsors of a certificate. A host, a proxy on it and that proxy's workload need two.
-const SPONSORS_MAX: usize = 4;
+/// Maximum number of delegators of a certificate. A host, a proxy on it and that proxy's workload need two.
+const DELEGATORS_MAX: usize = 4;
 /// See the module.
 const KEY_LIFETIMES: u32 = 30;
 
@@ -34,15 +34,15 @@ const KEY_LIFETIMES: u32 = 30;
 pub struct Lineage {
     /// The certificate that authenticated the request.
     pub parent: Option<[u8; 16]>,
-    /// The host or proxy that obtained the family's first certificate, after its own sponsors.
-    pub sponsors: Vec<Sponsor>,
+    /// The host or proxy that obtained the family's first certificate, after its own delegators.
+    pub delegators: Vec<Delegator>,
     /// Whether the certificate can renew itself.
     pub is_renewable: bool,
 }
 
 /// The certificate of a host or proxy that has obtained another one for a workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sponsor {
+pub struct Delegator {
     /// Its identity.
     pub spiffe_id: SpiffeId,
     serial: Serial,
@@ -53,40 +53,40 @@ impl Lineage {
     pub(super) fn write(&self, out: &mut Writer) {
         // No serial number is zero.
         out.array(&self.parent.unwrap_or_default()).byte(self.is_renewable.into());
-        out.list(&self.sponsors, |out, sponsor| {
-            out.text(&sponsor.spiffe_id).array(&sponsor.serial).u64(sponsor.entry_number.get())
+        out.list(&self.delegators, |out, delegator| {
+            out.text(&delegator.spiffe_id).array(&delegator.serial).u64(delegator.entry_number.get())
         });
     }
 
     pub(super) fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let parent = Some(input.array()?).filter(|parent| *parent != Serial::default());
         let is_renewable = input.flag()?;
-        let sponsors = input.list(|input| {
-            Ok(Sponsor {
+        let delegators = input.list(|input| {
+            Ok(Delegator {
                 spiffe_id: input.spiffe_id()?,
                 serial: input.array()?,
                 entry_number: EntryNumber::new(input.u64()?),
             })
         })?;
-        Ok(Self { parent, sponsors, is_renewable })
+        Ok(Self { parent, delegators, is_renewable })
     }
 }
 
 impl IssuedRecord {
-    /// See [`Lineage::sponsors`].
-    pub fn sponsors(&self) -> &[Sponsor] {
-        self.lineage.as_ref().map_or(&[], |lineage| &lineage.sponsors)
+    /// See [`Lineage::delegators`].
+    pub fn delegators(&self) -> &[Delegator] {
+        self.lineage.as_ref().map_or(&[], |lineage| &lineage.delegators)
     }
 
     /// The joined host that it belongs to or descends from.
     pub fn host(&self) -> Option<&SpiffeId> {
-        let first = self.sponsors().first().map_or(&self.spiffe_id, |sponsor| &sponsor.spiffe_id);
+        let first = self.delegators().first().map_or(&self.spiffe_id, |delegator| &delegator.spiffe_id);
         first.host().map(|_| first)
     }
 
     /// The host that obtained it by a `HostGrant`, without a proxy in between.
     pub fn granted_to(&self) -> Option<&SpiffeId> {
-        self.host().filter(|_| self.sponsors().len() == 1)
+        self.host().filter(|_| self.delegators().len() == 1)
     }
 
     /// Whether it is one of the result of [`ancestors`], or descends from one.
@@ -98,7 +98,7 @@ impl IssuedRecord {
         // Earlier profiles have no families, and their entries must apply as they always did.
         self.lineage.is_some()
             && (follows(&self.serial, self.entry_number)
-                || self.sponsors().iter().any(|sponsor| follows(&sponsor.serial, sponsor.entry_number)))
+                || self.delegators().iter().any(|delegator| follows(&delegator.serial, delegator.entry_number)))
     }
 }
 
@@ -151,7 +151,7 @@ impl Caller {
     fn parent(&self) -> Option<&Serial> {
         match self {
             Self::Certificate(_, serial) => Some(serial),
-            Self::AttestedWorkload(program) => Some(&program.serial),
+            Self::AttestedWorkload(workload) => Some(&workload.serial),
             Self::Token(_) | Self::TracedToken(_) | Self::Svid(_) | Self::Admin | Self::Administrator(_) => None,
         }
     }
@@ -168,7 +168,7 @@ impl Ledger {
         let rejection = match (&issue.caller, lineage) {
             (Caller::Certificate(..), _) if !same_family(serial, &issue.serial) => Rejection::Malformed("serial"),
             (Caller::Certificate(..), Some(lineage)) if !lineage.is_renewable => Rejection::NotRenewable,
-            (Caller::AttestedWorkload(_), Some(lineage)) if lineage.sponsors.len() >= SPONSORS_MAX => {
+            (Caller::AttestedWorkload(_), Some(lineage)) if lineage.delegators.len() >= DELEGATORS_MAX => {
                 Rejection::IdentityNotAllowed(issue.spiffe_id.clone())
             }
             _ => return Ok(()),
@@ -185,9 +185,9 @@ impl Ledger {
     ) -> Result<(), LedgerError> {
         // A restored ledger may lack the parent.
         let parent = caller.parent().map(|serial| self.with_serial(serial)).transpose()?.flatten();
-        let mut sponsors = Vec::new();
+        let mut delegators = Vec::new();
         if let Some(parent) = &parent {
-            sponsors.extend_from_slice(parent.sponsors());
+            delegators.extend_from_slice(parent.delegators());
             record.token = parent.token;
             let retention = parent.not_after.since(parent.not_before) * KEY_LIFETIMES + RECORD_GRACE;
             let row = key::parent_key(&parent.spki_hash, &parent.serial);
@@ -195,18 +195,18 @@ impl Ledger {
             self.rows.put(batch, row, parent.entry_number.encode());
         }
         let is_renewable = match caller {
-            Caller::AttestedWorkload(program) => {
+            Caller::AttestedWorkload(workload) => {
                 let entry_number = parent.map_or(record.entry_number, |parent| parent.entry_number);
-                sponsors.push(Sponsor { spiffe_id: program.proxy.clone(), serial: program.serial, entry_number });
+                delegators.push(Delegator { spiffe_id: workload.proxy.clone(), serial: workload.serial, entry_number });
                 // A proxy attests its workload again for each certificate.
-                program.proxy.host().is_some()
+                workload.proxy.host().is_some()
             }
             Caller::Administrator(_) => is_system(&record.spiffe_id),
             Caller::Token(_) | Caller::TracedToken(_) | Caller::Svid(_) | Caller::Certificate(..) | Caller::Admin => {
                 true
             }
         };
-        record.lineage = Some(Lineage { parent: caller.parent().copied(), sponsors, is_renewable });
+        record.lineage = Some(Lineage { parent: caller.parent().copied(), delegators, is_renewable });
         Ok(())
     }
 

@@ -62,7 +62,7 @@ pub struct IssuedRecord {
     pub not_before: Time,
     /// End of its validity.
     pub not_after: Time,
-    /// The bytes to be signed, DER.
+    /// The to-be-signed bytes, DER.
     pub tbs: Bytes,
     /// The labels that a workload with this certificate must have.
     pub labels: Labels,
@@ -97,7 +97,7 @@ impl IssuedRecord {
         out.finish()
     }
 
-    /// Reads a row, and checks the hash of the bytes to be signed.
+    /// Decodes a row, and checks the hash of the to-be-signed bytes.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut input = Reader::new(bytes, "issued row");
         let mut record = Self {

@@ -72,7 +72,7 @@ impl RevocationTarget {
             return true;
         }
         match self {
-            Self::Identity(id) => record.spiffe_id == *id || record.sponsors().iter().any(|one| one.spiffe_id == *id),
+            Self::Identity(id) => record.spiffe_id == *id || record.delegators().iter().any(|one| one.spiffe_id == *id),
             Self::Serial(serial) => record.serial == *serial,
             Self::Key(hash) => record.spki_hash == *hash,
             Self::Token(id) => record.token == Some(*id),

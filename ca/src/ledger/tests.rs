@@ -102,7 +102,7 @@ fn a_repeated_request_returns_the_first_certificate_for_half_its_lifetime() {
     assert_eq!(log.apply_one(again(Caller::Svid(id("default", "reviews")))), issued(4));
 }
 
-fn program() -> Caller {
+fn workload() -> Caller {
     let selectors = vec!["unix:uid:70".into()];
     Caller::AttestedWorkload(AttestedWorkload {
         proxy: id("default", "reviews"),
@@ -113,10 +113,10 @@ fn program() -> Caller {
 }
 
 #[test]
-fn a_program_gets_another_identity_than_its_proxy() {
+fn a_workload_gets_another_identity_than_its_proxy() {
     let (log, view) = ledger_with_ca();
     let db = id("default", "db");
-    let issue_request = Issue { caller: program(), spiffe_id: db.clone(), ..issue_request(program(), 1, START) };
+    let issue_request = Issue { caller: workload(), spiffe_id: db.clone(), ..issue_request(workload(), 1, START) };
     assert_eq!(log.apply_one(LedgerCommand::Issue(issue_request)), issued(1));
     assert_eq!(latest(&view, 1)[0].spiffe_id, db);
 }
@@ -155,7 +155,7 @@ fn a_forbidden_request_is_rejected_and_changes_nothing() {
         ),
         (issue(issue_request(Caller::Token([8; 32]), 1, START)), Rejection::TokenUnknown),
         (issue(Issue { caller: Caller::Admin, spiffe_id: foreign.clone(), ..base() }), not_allowed(&foreign)),
-        (issue(Issue { caller: program(), spiffe_id: admin.clone(), ..base() }), not_allowed(&admin)),
+        (issue(Issue { caller: workload(), spiffe_id: admin.clone(), ..base() }), not_allowed(&admin)),
         (issue(Issue { dns: vec!["a.b".into()], ..base() }), Rejection::NamesNotAllowed),
         (issue(Issue { ips: vec![IpAddr::from([127, 0, 0, 1])], ..base() }), Rejection::NamesNotAllowed),
         (
@@ -425,7 +425,7 @@ fn step(key: u8, step: RotationStep) -> LedgerCommand {
 }
 
 #[test]
-fn one_ca_replaces_another() {
+fn a_ca_is_rotated() {
     use CaPhase::{Active, Draining, Published};
     let (log, view) = ledger_with_ca();
     let publish = |key| LedgerCommand::PublishCa(next(key, time(START + 90 * 86_400)));
@@ -559,7 +559,7 @@ let mut outcomes = Vec::new();
     }
 
     #[test]
-    fn a_damaged_command_never_panics(command in any_command(), at: prop::sample::Index, byte: u8) {
+    fn a_corrupt_command_never_panics(command in any_command(), at: prop::sample::Index, byte: u8) {
         let mut bytes = command.encode().to_vec();
         let at = at.index(bytes.len());
         bytes[at] = byte;
@@ -571,7 +571,7 @@ let mut outcomes = Vec::new();
     }
 
     #[test]
-    fn damaged_rows_are_errors(bytes: Vec<u8>) {
+    fn corrupt_rows_are_errors(bytes: Vec<u8>) {
         prop_assert!(IssuedRecord::decode(&bytes).is_err());
         let _either = (Token::decode(&bytes), Invitation::decode(&bytes), Head::decode(&bytes), CaInit::decode(&bytes), EntryNumber::decode(&bytes));
     }

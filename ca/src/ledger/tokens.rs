@@ -36,7 +36,7 @@ impl TokenId {
         Self(bytes)
     }
 
-    /// Reads what `Display` writes.
+    /// Parses what `Display` writes.
     pub fn parse(text: &str) -> Option<Self> {
         crate::profile::unhex(text).map(Self)
     }

@@ -27,7 +27,7 @@ use crate::{
     time::Time,
 };
 
-/// The most CAs at once: one that issues, the next one, and earlier ones whose certificates are in use.
+/// Maximum number of CAs at once: one that issues, the next one, and earlier ones whose certificates are in use.
 const CAS_MAX: usize = 8;
 /// Longest encrypted key, bytes.
 const SEALED_BYTES_MAX: usize = 1024;

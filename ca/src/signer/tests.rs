@@ -62,7 +62,7 @@ fn files_that_other_users_can_access_are_rejected() {
 }
 
 #[test]
-fn links_damage_and_the_wrong_key_are_rejected() {
+fn links_corruption_and_the_wrong_key_are_rejected() {
     type Corruption = fn(&Path);
     let cases: [(&str, Corruption); 6] = [
         ("a link to a key", |dir| {

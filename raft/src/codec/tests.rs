@@ -67,7 +67,7 @@ fn any_sealed() -> impl Strategy<Value = Bytes> {
 
 proptest! {
     #[test]
-    fn encoded_values_decode_to_the_same(entry in any_entry(), record in any_record(), at in any_log_id(), ids in any::<[u64; 2]>(), flag: bool) {
+    fn values_round_trip(entry in any_entry(), record in any_record(), at in any_log_id(), ids in any::<[u64; 2]>(), flag: bool) {
         let term = at.leader_id.term;
         let vote = if flag { Vote::new_committed(term, ids[1]) } else { Vote::new(term, ids[1]) };
         let disk = Disk { incarnation: ids[0], starts: at.index };
@@ -136,7 +136,7 @@ proptest! {
 }
 
 #[test]
-fn a_start_number_without_a_held_entry_is_refused() {
+fn a_start_number_without_a_held_entry_is_rejected() {
     let bytes = seal(64, |out| {
         for number in [7, 2, 9, 1] {
             out.put_u64(number);
@@ -158,7 +158,7 @@ fn a_count_beyond_the_record_allocates_nothing() {
 }
 
 #[test]
-fn impossibly_large_numbers_are_refused() {
+fn impossibly_large_numbers_are_rejected() {
     for far in [COUNT_MAX + 1, u64::MAX] {
         assert_eq!(decode_log_id(encode_log_id(&log_id(far, 1))), Err(DecodeError::Value("term")));
         assert_eq!(decode_log_id(encode_log_id(&log_id(1, far))), Err(DecodeError::Value("index")));

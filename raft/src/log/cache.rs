@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_does_not_follow_the_last_one_is_refused() {
+    fn an_entry_that_does_not_follow_the_last_one_is_rejected() {
         let mut cache = cache(0..3, 100);
         for index in [2, 4] {
             let entry = Entry { log_id: log_id(1, index), payload: EntryPayload::Blank };

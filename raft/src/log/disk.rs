@@ -1,7 +1,7 @@
 //! Where the log is stored on the engine, and how it is recovered at start.
 //!
 //! - An entry's key is its index, big-endian, so the engine's order is the log's order.
-//! - Each start reads the whole log. Damage is found then, and not when a follower needs the entry.
+//! - Each start reads the whole log. Corruption is found then, and not when a follower needs the entry.
 
 use std::collections::BTreeMap;
 
@@ -65,8 +65,8 @@ struct Scanned {
 /// Reads and checks the log, and counts this start. `applied` is the last entry that the state machine has applied.
 ///
 /// # Errors
-/// [`RaftError::WrongOwner`] for the log of another member, [`RaftError::Corrupt`] for a damaged or incomplete one,
-/// [`RaftError::LostData`] for one that another member has refused, unless the configuration allows that. The log is
+/// [`RaftError::WrongOwner`] for the log of another member, [`RaftError::Corrupt`] for a corrupt or incomplete one,
+/// [`RaftError::LostData`] for one that another member has rejected, unless the configuration allows that. The log is
 /// not changed then.
 pub(crate) fn recover(engine: &Engine, config: &Config, applied: Option<&LogId>) -> Result<Recovered, RaftError> {
     if let Some(reason) = engine.get(META, LOST_DATA.as_bytes())? {
@@ -74,7 +74,7 @@ pub(crate) fn recover(engine: &Engine, config: &Config, applied: Option<&LogId>)
         if !config.salvage && !config.force_new_cluster {
             return Err(RaftError::LostData { reason });
         }
-        warn!(reason, "another member has refused this disk: acknowledged writes may be missing on it");
+        warn!(reason, "another member has rejected this disk: acknowledged writes may be missing on it");
     }
     let vote = meta(engine, VOTE, codec::decode_vote)?;
     let committed = meta(engine, COMMITTED, codec::decode_log_id)?;
@@ -146,7 +146,7 @@ fn known_peers(engine: &Engine) -> Result<BTreeMap<u64, LastSeen>, RaftError> {
         let Some(member) = key.strip_prefix(KNOWN_DISKS) else { break };
         let member = <[u8; 8]>::try_from(member).map(u64::from_be_bytes);
         let member = member.map_err(|_| corrupt("known member", "its key is not a member's id"))?;
-        let named = |damage: DecodeError| damage.of(format!("known member {member:x}"));
+        let named = |error: DecodeError| error.of(format!("known member {member:x}"));
         let disk = codec::decode_disk(Bytes::copy_from_slice(value)).map_err(named)?;
         let record = engine.get(META, &[KNOWN_STARTS, &member.to_be_bytes()].concat())?;
         let record = record.map(codec::decode_last_seen).transpose().map_err(named)?;
@@ -221,7 +221,7 @@ fn for_each(
 }
 
 fn entry(index: u64, record: Bytes) -> Result<Entry, RaftError> {
-    let entry = codec::decode_entry(record).map_err(|damage| damage.of(entry_name(index)))?;
+    let entry = codec::decode_entry(record).map_err(|error| error.of(entry_name(index)))?;
     if entry.log_id.index == index {
         Ok(entry)
     } else {
@@ -235,7 +235,7 @@ fn meta<T>(
     decode: impl FnOnce(Bytes) -> Result<T, DecodeError>,
 ) -> Result<Option<T>, RaftError> {
     let record = engine.get(META, name.as_bytes())?;
-    record.map(decode).transpose().map_err(|damage| damage.of(name))
+    record.map(decode).transpose().map_err(|error| error.of(name))
 }
 
 /// The error for an entry that is missing in the log.
@@ -289,7 +289,7 @@ pub(super) fn put_lost_data(batch: &mut Batch, reason: &str) {
     batch.put(META, LOST_DATA.as_bytes(), reason.to_owned());
 }
 
-/// No other member is left that could refuse this disk.
+/// No other member is left that could reject this disk.
 pub(super) fn clear_lost_data(batch: &mut Batch) {
     batch.delete(META, LOST_DATA.as_bytes());
 }

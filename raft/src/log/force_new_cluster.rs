@@ -40,10 +40,10 @@ pub(crate) fn force_new_cluster(
     if config.force_new_cluster {
         let member = config.member;
         let before = latest(recovered, record);
-        let own = before.get_node(&member.0).cloned().ok_or_else(|| refused(NOT_A_MEMBER))?;
+        let own = before.get_node(&member.0).cloned().ok_or_else(|| rejected(NOT_A_MEMBER))?;
         if !is_alone(&before, member) {
             if was_forced {
-                return Err(refused(ALREADY_FORCED));
+                return Err(rejected(ALREADY_FORCED));
             }
             close_log_gap(&mut batch, config, record, recovered)?;
             remove_others(&mut batch, member, own, recovered)?;
@@ -64,7 +64,7 @@ const NOT_A_MEMBER: &str = "this member's own data does not list it as a member:
 const ALREADY_FORCED: &str = "this member's last start did it already, and others have joined since: start it without the flag; if \
     that quorum is lost as well, start it once without and then again with the flag";
 
-fn refused(reason: &str) -> RaftError {
+fn rejected(reason: &str) -> RaftError {
     RaftError::ForceNewCluster { reason: reason.to_owned() }
 }
 

@@ -49,7 +49,7 @@ pub(super) enum Change {
         member: u64,
         known: LastSeen,
     },
-    /// Makes every later start refuse this disk.
+    /// Makes every later start reject this disk.
     LostData {
         reason: String,
     },

@@ -58,7 +58,7 @@ struct DialedChannel {
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
-    /// There is no connection, or the member refused the call.
+    /// There is no connection, or the member rejected the call.
     #[error("member {member}: {reason}")]
     Unreachable { member: MemberId, reason: String },
     /// There was no response in time.

@@ -6,7 +6,7 @@
 //! Out:  the headers of this member's calls; rejections.
 //!
 //! - A member stays on one disk for its whole lifetime. On another disk, or an older copy of it, it has lost votes and
-//!   entries. All members that knew it refuse it, and it stops when it is notified.
+//!   entries. All members that knew it reject it, and it stops when it is notified.
 //! - A member's start is on stable storage here before it gets its first response. The last entries that members are
 //!   known to have are saved and shared with each round of pings.
 //! - Both sides of a call compare. The caller's header is checked against what is known of the caller, and contains
@@ -14,9 +14,9 @@
 //!   a member that remembers the newer one.
 //! - A member that learns that its disk is older refuses to start on it again.
 //! - If a copy is started beside the running member, it looks like the member's next start. Therefore a new start is
-//!   accepted only if the previous one no longer responds at the member's address. Otherwise the copy is refused, and
+//!   accepted only if the previous one no longer responds at the member's address. Otherwise the copy is rejected, and
 //!   the member continues.
-//! - A member whose release is older than the cluster's version is refused, and stops when it is notified.
+//! - A member whose release is older than the cluster's version is rejected, and stops when it is notified.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -170,7 +170,7 @@ impl KnownPeers {
         Ok(())
     }
 
-    /// Remembers a member's start. Refuses a member that is on another disk or an older copy.
+    /// Remembers a member's start. Rejects a member that is on another disk or an older copy.
     pub(crate) async fn check_and_remember(&self, member: u64, now: &StartHistory) -> Result<(), Rejection> {
         if self.check(member, now)? {
             return Ok(());
@@ -182,7 +182,7 @@ impl KnownPeers {
         self.remember(member, now.last_seen()).await
     }
 
-    /// Returns whether the member's start is already known. Refuses a member that is on another disk or an older copy.
+    /// Returns whether the member's start is already known. Rejects a member that is on another disk or an older copy.
     fn check(&self, member: u64, now: &StartHistory) -> Result<bool, Rejection> {
         let record = self.known.lock().get(&member).copied();
         let id = MemberId(member);
@@ -222,7 +222,7 @@ impl KnownPeers {
         }
     }
 
-    /// Records that a member lost the entry `at`, which it had acknowledged to this one. From now on both refuse each
+    /// Records that a member lost the entry `at`, which it had acknowledged to this one. From now on both reject each
     /// other.
     pub(crate) fn report_lost_entries(&self, member: u64, at: &LogId) {
         let mut known = self.known.lock();
@@ -324,10 +324,10 @@ impl KnownPeers {
 
     /// Stops this member if the leader sent data in a newer format.
     pub(crate) fn stop_if_newer_format(&self, fault: InvalidMessage) {
-        if let InvalidMessage::Damaged(what, damage) = fault
-            && damage.later().is_some()
+        if let InvalidMessage::Corrupt(what, error) = fault
+            && error.later().is_some()
         {
-            self.fatal.report(damage.of(format!("the leader's {what}")));
+            self.fatal.report(error.of(format!("the leader's {what}")));
         }
     }
 

@@ -1,4 +1,4 @@
-//! Reasons to refuse a call from another member.
+//! Reasons to reject a call from another member.
 
 use tonic::{Code, Status, metadata::MetadataValue};
 use types::Release;
@@ -11,7 +11,7 @@ const KIND: &str = "meshstore-refusal";
 /// The trailer with the cluster's version, as a number, for members that are too old for it.
 const VERSION: &str = "meshstore-cluster-version";
 
-/// Why a call is refused.
+/// Why a call is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Rejection {
     /// The call is for another cluster or member: the sender has a wrong address.

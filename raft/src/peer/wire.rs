@@ -26,8 +26,8 @@ pub(crate) enum InvalidMessage {
     Inconsistent(&'static str),
     #[error("its {0} is impossibly large")]
     Impossible(&'static str),
-    #[error("its {0} is damaged: {1}")]
-    Damaged(&'static str, DecodeError),
+    #[error("its {0} is corrupt: {1}")]
+    Corrupt(&'static str, DecodeError),
 }
 
 /// The first release is sent as 0.
@@ -147,7 +147,7 @@ pub(crate) fn append_from_wire(request: pb::AppendRequest) -> Result<AppendEntri
     let mut entries = Vec::with_capacity(request.entries.len());
     let mut last = prev_log_id;
     for entry in request.entries {
-        let entry: Entry = codec::decode_entry(entry).map_err(|damage| InvalidMessage::Damaged("entry", damage))?;
+        let entry: Entry = codec::decode_entry(entry).map_err(|error| InvalidMessage::Corrupt("entry", error))?;
         let follows = match last {
             Some(last) => last.index + 1 == entry.log_id.index && last < entry.log_id,
             None => entry.log_id.index == 0,
@@ -214,7 +214,7 @@ pub(crate) fn node_from_wire(node: pb::Node) -> Node {
 }
 
 pub(crate) fn record_from_wire(record: Bytes) -> Result<codec::Record, InvalidMessage> {
-    codec::decode_record(record).map_err(|damage| InvalidMessage::Damaged("record", damage))
+    codec::decode_record(record).map_err(|error| InvalidMessage::Corrupt("record", error))
 }
 
 pub(crate) fn rejection_to_wire(error: &ChangeError) -> pb::ChangeRejection {

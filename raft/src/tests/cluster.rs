@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::task::JoinHandle;
 
 use super::{Disk, journal, journal::Journal, net::Net};
-use crate::{ClusterId, Config, Formation, Leadership, MemberId, Node, Raft, RaftError};
+use crate::{ClusterId, Config, InitialClusterState, Leadership, MemberId, Node, Raft, RaftError};
 
 /// Longer than anything in a test takes.
 const TEST_TIMEOUT: Duration = Duration::from_mins(2);
@@ -52,14 +52,16 @@ impl Cluster {
         cluster
     }
 
-    /// The formation that the first members start with.
-    pub(super) fn new_cluster(&self) -> Formation {
-        Formation::NewCluster(self.initial_voters.iter().map(|voter| (MemberId(*voter), node(*voter))).collect())
+    /// The initial cluster state that the initial members start with.
+    pub(super) fn new_cluster(&self) -> InitialClusterState {
+        InitialClusterState::NewCluster(
+            self.initial_voters.iter().map(|voter| (MemberId(*voter), node(*voter))).collect(),
+        )
     }
 
-    pub(super) async fn try_start(&mut self, member: u64, formation: Formation) -> Result<(), RaftError> {
+    pub(super) async fn try_start(&mut self, member: u64, initial_state: InitialClusterState) -> Result<(), RaftError> {
         let disk = self.disks.entry(member).or_insert_with(Disk::in_memory).clone();
-        let raft = self.launch(member, formation, &disk).await?;
+        let raft = self.launch(member, initial_state, &disk).await?;
         let server = self.net.serve(member, &raft);
         self.members.insert(member, Running { raft, server });
         Ok(())
@@ -69,18 +71,19 @@ impl Cluster {
     pub(super) async fn launch(
         &self,
         member: u64,
-        formation: Formation,
+        initial_state: InitialClusterState,
         disk: &Disk,
     ) -> Result<Raft<Journal>, RaftError> {
-        let config = Config { member: MemberId(member), formation, ..self.config.clone() };
+        let config = Config { member: MemberId(member), initial_state, ..self.config.clone() };
         let dialer = self.net.dialer(&config);
         let machine = Journal::new(disk.state.clone()).receiving_checkpoints_in(disk.partial_checkpoints.clone());
         Raft::start(config, disk.log.clone(), machine, dialer).await
     }
 
     pub(super) async fn start(&mut self, member: u64) {
-        let formation = if self.initial_voters.contains(&member) { self.new_cluster() } else { Formation::Join };
-        self.try_start(member, formation).await.unwrap();
+        let initial_state =
+            if self.initial_voters.contains(&member) { self.new_cluster() } else { InitialClusterState::Join };
+        self.try_start(member, initial_state).await.unwrap();
     }
 
     /// Shuts a member down.

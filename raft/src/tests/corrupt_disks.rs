@@ -1,4 +1,4 @@
-//! Damaged or foreign disks that a member refuses to start on.
+//! Corrupt or foreign disks that a member refuses to start on.
 
 use bytes::Bytes;
 use engine::{Batch, Durability};
@@ -44,16 +44,16 @@ fn flip_a_bit(record: &Bytes) -> Bytes {
 }
 
 /// Starts on the disk, and returns the record that the rejection names.
-async fn refused(disk: &Disk) -> String {
+async fn rejected(disk: &Disk) -> String {
     match disk.start(config()).await {
         Err(RaftError::Corrupt { what, .. }) => what,
-        Err(other) => panic!("refused for another reason: {other}"),
+        Err(other) => panic!("rejected for another reason: {other}"),
         Ok(_) => panic!("started"),
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_record_is_named_and_left_in_place() {
+async fn a_corrupt_record_is_named_and_left_in_place() {
     let entry = |index: u64| index.to_be_bytes();
     let cases: [(usize, Vec<u8>, &str); 5] = [
         (ENTRIES, entry(0).to_vec(), "entry 0"),
@@ -67,7 +67,7 @@ async fn a_damaged_record_is_named_and_left_in_place() {
         let good = record(&disk, space, &key);
         let bad = flip_a_bit(&good);
         put(&disk, space, &key, bad.clone());
-        assert_eq!(refused(&disk).await, name);
+        assert_eq!(rejected(&disk).await, name);
         assert_eq!(record(&disk, space, &key), bad);
         put(&disk, space, &key, good);
     }
@@ -91,7 +91,7 @@ async fn a_missing_record_is_detected() {
     for ((space, key), name) in cases {
         let good = record(&disk, space, &key);
         delete(&disk, space, &key);
-        assert_eq!(refused(&disk).await, name);
+        assert_eq!(rejected(&disk).await, name);
         put(&disk, space, &key, good);
     }
 }
@@ -100,23 +100,23 @@ async fn a_missing_record_is_detected() {
 async fn an_entry_at_a_wrong_index_is_detected() {
     let disk = used_disk().await;
     put(&disk, ENTRIES, &6u64.to_be_bytes(), record(&disk, ENTRIES, &5u64.to_be_bytes()));
-    assert_eq!(refused(&disk).await, "entry 6");
+    assert_eq!(rejected(&disk).await, "entry 6");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_empty_log_beside_existing_state_is_refused() {
+async fn an_empty_log_beside_existing_state_is_rejected() {
     let used = used_disk().await;
     let emptied = Disk { log: Disk::in_memory().log, ..used };
-    assert_eq!(refused(&emptied).await, "vote");
+    assert_eq!(rejected(&emptied).await, "vote");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_of_another_member_is_refused() {
+async fn the_log_of_another_member_is_rejected() {
     let disk = used_disk().await;
     for foreign in [Config { cluster: ClusterId(2), ..config() }, Config { member: MemberId(2), ..config() }] {
-        let refused = disk.start(foreign.clone()).await.err();
-        let Some(RaftError::WrongOwner { cluster, member, found_cluster, found_member }) = refused else {
-            panic!("{refused:?}")
+        let rejected = disk.start(foreign.clone()).await.err();
+        let Some(RaftError::WrongOwner { cluster, member, found_cluster, found_member }) = rejected else {
+            panic!("{rejected:?}")
         };
         assert_eq!((cluster, member), (foreign.cluster, foreign.member));
         assert_eq!((found_cluster, found_member), (config().cluster, config().member));

@@ -1,4 +1,4 @@
-//! Changes of leaders, and reads and proposals during them.
+//! Leader changes, and reads and proposals during them.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -276,7 +276,7 @@ async fn no_command_is_applied_twice_however_the_leaders_change() {
     let applied: BTreeSet<_> = journal.iter().collect();
     assert_eq!(applied.len(), journal.len(), "something was applied twice");
     assert!(acknowledged.iter().all(|command| applied.contains(command)), "something acknowledged is missing");
-    assert_eq!(acknowledged.len(), 600, "a change of leaders was noticed");
+    assert_eq!(acknowledged.len(), 600, "a leader change was noticed");
     cluster.shutdown().await;
 }
 
@@ -338,13 +338,13 @@ async fn without_a_quorum_requests_fail_until_it_is_back() {
     cluster.stop(1).await.unwrap();
     cluster.stop(2).await.unwrap();
     // The error depends on how far the command had come when the leader stopped.
-    let refused = with_timeout("rejection", cluster.raft(3).propose(command(0))).await;
+    let rejected = with_timeout("rejection", cluster.raft(3).propose(command(0))).await;
     assert!(
-        matches!(refused, Err(ProposeError::NoLeader | ProposeError::Unknown | ProposeError::Expired)),
-        "{refused:?}"
+        matches!(rejected, Err(ProposeError::NoLeader | ProposeError::Unknown | ProposeError::Expired)),
+        "{rejected:?}"
     );
-    let refused = with_timeout("rejection", cluster.raft(3).read_barrier()).await;
-    assert!(matches!(refused, Err(ReadError::NoLeader | ReadError::NoQuorum)), "{refused:?}");
+    let rejected = with_timeout("rejection", cluster.raft(3).read_barrier()).await;
+    assert!(matches!(rejected, Err(ReadError::NoLeader | ReadError::NoQuorum)), "{rejected:?}");
     cluster.start(2).await;
     cluster.leader_among(&[2, 3]).await;
     with_timeout("response", cluster.raft(3).propose(command(1))).await.unwrap();

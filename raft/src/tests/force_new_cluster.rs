@@ -76,8 +76,8 @@ async fn the_remaining_member_keeps_all_data_and_rejects_the_others() {
     // The next start still has the flag.
     cluster.stop(left).await.unwrap();
     cluster.config.force_new_cluster = true;
-    let refused = cluster.try_start(left, cluster.new_cluster()).await;
-    assert!(matches!(refused, Err(RaftError::ForceNewCluster { .. })), "{refused:?}");
+    let rejected = cluster.try_start(left, cluster.new_cluster()).await;
+    assert!(matches!(rejected, Err(RaftError::ForceNewCluster { .. })), "{rejected:?}");
     cluster.config.force_new_cluster = false;
     cluster.start(left).await;
     with_timeout("response", cluster.raft(4).propose(command(31))).await.unwrap();
@@ -139,8 +139,8 @@ async fn a_remaining_learner_becomes_the_only_voter() {
 async fn force_new_cluster_changes_nothing_alone_and_fails_on_an_empty_disk() {
     let forced = || Config { force_new_cluster: true, ..config() };
     let disk = Disk::in_memory();
-    let refused = disk.start(forced()).await.map(drop);
-    assert!(matches!(refused, Err(RaftError::ForceNewCluster { .. })), "{refused:?}");
+    let rejected = disk.start(forced()).await.map(drop);
+    assert!(matches!(rejected, Err(RaftError::ForceNewCluster { .. })), "{rejected:?}");
     let raft = disk.start(config()).await.unwrap();
     raft.propose(command(0)).await.unwrap();
     raft.shutdown().await.unwrap();

@@ -7,7 +7,7 @@ use super::{
     cluster::{Cluster, node, with_timeout},
     command,
 };
-use crate::{ChangeError, Formation, MemberId, ProposeError, RaftError, Role};
+use crate::{ChangeError, InitialClusterState, MemberId, ProposeError, RaftError, Role};
 
 fn roles(cluster: &Cluster, member: u64) -> Vec<(u64, Role)> {
     cluster.raft(member).members().into_iter().map(|member| (member.id.0, member.role)).collect()
@@ -50,8 +50,8 @@ async fn an_unreachable_learner_is_not_promoted() {
     }
     let raft = cluster.raft(cluster.follower().await);
     raft.add_learner(MemberId(4), node(4)).await.unwrap();
-    let refused = raft.promote(MemberId(4)).await;
-    assert!(matches!(refused, Err(ChangeError::NotReady { member: MemberId(4), matched: 0, .. })), "{refused:?}");
+    let rejected = raft.promote(MemberId(4)).await;
+    assert!(matches!(rejected, Err(ChangeError::NotReady { member: MemberId(4), matched: 0, .. })), "{rejected:?}");
     assert_eq!(raft.promote(MemberId(5)).await, Err(ChangeError::NotFound(MemberId(5))));
     assert_eq!(raft.promote(MemberId(1)).await, Err(ChangeError::NotLearner(MemberId(1))));
     assert_eq!(raft.transfer_leadership(MemberId(4)).await, Err(ChangeError::NotVoter(MemberId(4))));
@@ -133,7 +133,7 @@ async fn a_voter_that_is_needed_for_a_quorum_is_not_removed() {
     let followers: Vec<u64> = (1..=3).filter(|member| *member != leader).collect();
     cluster.stop(followers[0]).await.unwrap();
     let raft = cluster.raft(leader);
-    let refused = async {
+    let rejected = async {
         // Until the leader has noticed the failure, it would allow the removal. So this waits for that, and then
         // removes the dead member first.
         while raft.progress().iter().any(|other| {
@@ -144,13 +144,13 @@ async fn a_voter_that_is_needed_for_a_quorum_is_not_removed() {
         }
         raft.remove(MemberId(followers[1])).await
     };
-    assert_eq!(with_timeout("rejection", refused).await, Err(ChangeError::WouldLoseQuorum));
+    assert_eq!(with_timeout("rejection", rejected).await, Err(ChangeError::WouldLoseQuorum));
     raft.remove(MemberId(followers[0])).await.unwrap();
     raft.propose(command(0)).await.unwrap();
     cluster.shutdown().await;
 }
 
-/// Appends the first half of a change of voters, and leaves it unfinished.
+/// Appends the first half of a voter change, and leaves it unfinished.
 pub(super) async fn begin_voter_change(cluster: &Cluster, leader: u64, sets: [&BTreeSet<u64>; 2]) {
     let members: BTreeSet<u64> = sets[0].union(sets[1]).copied().collect();
     let nodes: BTreeMap<u64, crate::Node> = members.iter().map(|member| (*member, node(*member))).collect();
@@ -182,7 +182,7 @@ async fn slow_elections(initial_voters: u64) -> Cluster {
     Cluster::with_config(initial_voters, |config| crate::Config { election_timeout, ..config }).await
 }
 
-/// The leader begins a change of voters, is isolated as soon as the joint membership is committed, and crashes.
+/// The leader begins a voter change, is isolated as soon as the joint configuration is committed, and crashes.
 async fn crash_during_voter_change(
     cluster: &mut Cluster,
     before: &BTreeSet<u64>,
@@ -233,16 +233,16 @@ async fn the_next_leader_completes_a_removal_after_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_voter_that_lost_its_disk_is_refused() {
+async fn a_voter_that_lost_its_disk_is_rejected() {
     let mut cluster = Cluster::with_members(3).await;
     cluster.raft(1).propose(command(0)).await.unwrap();
     cluster.all_pinged().await;
-    for formation in [cluster.new_cluster(), Formation::Join] {
+    for initial_state in [cluster.new_cluster(), InitialClusterState::Join] {
         let wiped = cluster.follower().await;
         let left: Vec<u64> = (1..=3).filter(|member| *member != wiped).collect();
         cluster.stop(wiped).await.unwrap();
         let kept = cluster.disks.insert(wiped, Disk::in_memory()).unwrap();
-        let fatal = match cluster.try_start(wiped, formation).await {
+        let fatal = match cluster.try_start(wiped, initial_state).await {
             Ok(()) => {
                 let fatal = with_timeout("end", cluster.raft(wiped).fatal()).await;
                 assert!(matches!(

@@ -68,7 +68,7 @@ impl Net {
         self.0.rules.send_modify(|rules| rules.cut.extend([(from, to)]));
     }
 
-    /// Cuts a member off from all others, in both directions.
+    /// Partitions a member from all others, in both directions.
     pub(super) fn isolate(&self, member: u64, others: impl IntoIterator<Item = u64>) {
         for other in others.into_iter().filter(|other| *other != member) {
             self.cut(member, other);

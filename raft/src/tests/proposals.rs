@@ -74,7 +74,7 @@ async fn commands_that_wait_become_one_entry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_queue_refuses_new_commands() {
+async fn a_full_queue_rejects_new_commands() {
     let disk = Disk::in_memory();
     let config = Config { queue_commands_max: 2, entries_in_flight_max: 1, ..config() };
     let (machine, mut gate_control) = Journal::new(disk.state.clone()).gated();
@@ -163,7 +163,7 @@ async fn an_expired_command_is_not_packed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_above_the_size_limit_is_refused() {
+async fn a_command_above_the_size_limit_is_rejected() {
     let raft = Disk::in_memory().start(Config { command_bytes_max: 10, ..config() }).await.unwrap();
     assert!(raft.propose(Bytes::from_static(&[0; 10])).await.is_ok());
     let too_large = ProposeError::TooLarge { bytes: 11, bytes_max: 10 };
@@ -217,7 +217,7 @@ async fn a_confirmed_read_waits_for_committed_entries_to_be_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn shutdown_finishes_entries_in_flight_and_refuses_the_rest() {
+async fn shutdown_finishes_entries_in_flight_and_rejects_the_rest() {
     let disk = Disk::in_memory();
     let config = Config { entries_in_flight_max: 1, ..config() };
     let (machine, mut gate_control) = Journal::new(disk.state.clone()).gated();

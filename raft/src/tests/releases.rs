@@ -9,7 +9,7 @@ use super::{
     command, config,
     journal::{Journal, version},
 };
-use crate::{Config, Formation, MemberId, Raft, RaftError, SPACES, codec};
+use crate::{Config, InitialClusterState, MemberId, Raft, RaftError, SPACES, codec};
 
 const FIRST: Release = Release::FIRST;
 const THIS: Release = Release::THIS;
@@ -59,7 +59,7 @@ async fn follower_reads_work_whichever_release_leads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_older_than_the_clusters_version_is_refused() {
+async fn a_member_older_than_the_clusters_version_is_rejected() {
     let mut cluster = cluster_of(&[THIS, THIS, THIS]).await;
     let follower = cluster.follower().await;
     cluster.raft(follower).propose(version(THIS)).await.unwrap();
@@ -72,10 +72,10 @@ async fn a_member_older_than_the_clusters_version_is_refused() {
     cluster.stop(follower).await.unwrap();
     cluster.config.release = FIRST;
     // The member's own state has the version.
-    let refused = cluster.try_start(follower, Formation::Join).await.unwrap_err();
+    let rejected = cluster.try_start(follower, InitialClusterState::Join).await.unwrap_err();
     assert!(
-        matches!(refused, RaftError::TooOld { release, version } if (release, version) == (FIRST, THIS)),
-        "{refused}"
+        matches!(rejected, RaftError::TooOld { release, version } if (release, version) == (FIRST, THIS)),
+        "{rejected}"
     );
     // A new member learns the version from the others.
     cluster.raft(cluster.leader().await).add_learner(MemberId(4), node(4)).await.unwrap();
@@ -92,10 +92,10 @@ async fn a_member_too_new_for_the_clusters_version_stops() {
     cluster.stop(follower).await.unwrap();
     cluster.config.release = later();
     // It learns the version after its start, or during it.
-    let formation = cluster.new_cluster();
-    let error = match cluster.try_start(follower, formation).await {
+    let initial_state = cluster.new_cluster();
+    let error = match cluster.try_start(follower, initial_state).await {
         Ok(()) => fatal(&cluster.raft(follower)).await,
-        Err(refused) => refused,
+        Err(rejected) => rejected,
     };
     assert!(matches!(error, RaftError::TooNew { version: FIRST, .. }), "{error}");
     assert!(error.to_string().contains(&format!("upgrade all members to {THIS} first")), "{error}");
@@ -111,7 +111,7 @@ fn in_a_later_format(mut record: Vec<u8>) -> Bytes {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_record_in_a_newer_format_is_not_reported_as_damage() {
+async fn a_record_in_a_newer_format_is_not_reported_as_corruption() {
     let disk = Disk::in_memory();
     let raft = disk.start(config()).await.unwrap();
     raft.propose(command(1)).await.unwrap();

@@ -10,7 +10,7 @@ use super::{
 use crate::{Config, RaftError, types::log_id};
 
 /// Starts a member on `disk`, and returns why it stopped.
-async fn refused(cluster: &mut Cluster, member: u64, disk: Disk) -> String {
+async fn rejected(cluster: &mut Cluster, member: u64, disk: Disk) -> String {
     cluster.disks.insert(member, disk);
     let fatal = match cluster.try_start(member, cluster.new_cluster()).await {
         Ok(()) => {
@@ -49,7 +49,7 @@ fn others(member: u64) -> [u64; 2] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_on_an_older_copy_of_its_disk_is_refused_permanently() {
+async fn a_member_on_an_older_copy_of_its_disk_is_rejected_permanently() {
     let mut cluster = Cluster::with_members(3).await;
     let member = cluster.follower().await;
     let [left, _] = others(member);
@@ -63,10 +63,10 @@ async fn a_member_on_an_older_copy_of_its_disk_is_refused_permanently() {
         }
         cluster.stop(member).await.unwrap();
         let right = cluster.disks[&member].clone();
-        let first = refused(&mut cluster, member, copy.clone()).await;
+        let first = rejected(&mut cluster, member, copy.clone()).await;
         assert!(first.contains(expected), "{starts}: {first}");
-        // Both others refuse it, so either of them may be the first to report.
-        let again = refused(&mut cluster, member, copy).await;
+        // Both others reject it, so either of them may be the first to report.
+        let again = rejected(&mut cluster, member, copy).await;
         assert!(again.contains(expected), "it does not start again: {again}");
         with_timeout("response", cluster.raft(left).propose(command(starts))).await.unwrap();
 
@@ -79,7 +79,7 @@ async fn a_member_on_an_older_copy_of_its_disk_is_refused_permanently() {
 
 /// By then the copy was started as many times as the member itself.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_that_was_started_several_times_in_isolation_is_refused() {
+async fn a_copy_that_was_started_several_times_in_isolation_is_rejected() {
     let mut cluster = Cluster::with_members(3).await;
     let member = cluster.follower().await;
     cluster.all_pinged().await;
@@ -95,13 +95,13 @@ async fn a_copy_that_was_started_several_times_in_isolation_is_refused() {
         cluster.stop(member).await.unwrap();
     }
     cluster.net.heal();
-    let reason = refused(&mut cluster, member, copy).await;
+    let reason = rejected(&mut cluster, member, copy).await;
     assert!(reason.contains("had another start"), "{reason}");
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_made_while_the_member_ran_is_refused() {
+async fn a_copy_made_while_the_member_ran_is_rejected() {
     let mut cluster = Cluster::with_members(3).await;
     let (leader, member) = (cluster.leader().await, cluster.follower().await);
     cluster.all_pinged().await;
@@ -114,7 +114,7 @@ async fn a_copy_made_while_the_member_ran_is_refused() {
     let right = cluster.disks[&member].clone();
     // The third member would take the copy for the member, and then the member for a copy.
     cluster.net.isolate(member, [6 - leader - member]);
-    let reason = refused(&mut cluster, member, copy).await;
+    let reason = rejected(&mut cluster, member, copy).await;
     assert!(reason.contains("its log ended at"), "{reason}");
     with_timeout("response", cluster.raft(leader).propose(command(20))).await.unwrap();
     cluster.net.heal();
@@ -145,7 +145,7 @@ async fn other_members_remember_the_entries_that_a_member_had() {
     cluster.stop(member).await.unwrap();
     cluster.stop(leader).await.unwrap();
     cluster.start(other).await;
-    let reason = refused(&mut cluster, member, copy).await;
+    let reason = rejected(&mut cluster, member, copy).await;
     assert!(reason.contains("its log ended at"), "{reason}");
     cluster.start(leader).await;
     cluster.wait_for_agreement(&[leader, other], 20).await;
@@ -172,7 +172,7 @@ async fn an_older_copy_loses_no_acknowledged_write() {
     cluster.stop(one).await.unwrap();
     cluster.stop(member).await.unwrap();
     cluster.start(down).await;
-    refused(&mut cluster, member, copy).await;
+    rejected(&mut cluster, member, copy).await;
     assert_eq!(cluster.raft(down).status().leader, None);
     cluster.start(one).await;
     cluster.leader().await;
@@ -194,7 +194,7 @@ async fn a_member_that_lost_acknowledged_entries_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_started_beside_the_running_member_is_refused() {
+async fn a_copy_started_beside_the_running_member_is_rejected() {
     // A member that is too busy to respond would count as stopped.
     let slow_elections = |config| Config { election_timeout: Duration::from_secs(4), ..config };
     let mut cluster = Cluster::with_config(3, slow_elections).await;

@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use http::{HeaderMap, Request as HttpRequest};
-use store::Actor;
+use store::Principal;
 use tls::PeerInfo;
 use tonic::Request;
 
@@ -25,7 +25,7 @@ pub(crate) enum Caller {
     /// A client of the client port.
     Client {
         /// The authenticated user.
-        actor: Actor,
+        principal: Principal,
         /// Kept for streams, which authenticate their caller again.
         credential: Option<Credential>,
         /// When the client stops waiting for this call.
@@ -39,15 +39,15 @@ impl Caller {
         let caller = request.extensions().get().cloned();
         caller.unwrap_or_else(|| {
             let deadline = request.extensions().get().copied();
-            Self::Client { actor: Actor::Anonymous, credential: None, deadline }
+            Self::Client { principal: Principal::Anonymous, credential: None, deadline }
         })
     }
 
     /// The user whose permissions apply.
-    pub(crate) fn actor(&self) -> Actor {
+    pub(crate) fn principal(&self) -> Principal {
         match self {
-            Self::ControlPlane => Actor::Trusted,
-            Self::Client { actor, .. } => actor.clone(),
+            Self::ControlPlane => Principal::Trusted,
+            Self::Client { principal, .. } => principal.clone(),
         }
     }
 
@@ -60,9 +60,9 @@ impl Caller {
     }
 
     /// Sets the user after authenticating again.
-    pub(crate) fn set_user(&mut self, user: Actor) {
-        if let Self::Client { actor, .. } = self {
-            *actor = user;
+    pub(crate) fn set_user(&mut self, user: Principal) {
+        if let Self::Client { principal, .. } = self {
+            *principal = user;
         }
     }
 
@@ -112,7 +112,7 @@ impl Token {
             headers.get_mut(field).into_iter().for_each(|value| value.set_sensitive(true));
         }
         let value = TOKEN_FIELDS.into_iter().find_map(|field| headers.get(field))?;
-        // An unreadable token becomes the empty token, which is always refused.
+        // An unreadable token becomes the empty token, which is always rejected.
         let text = value.to_str().ok().filter(|text| text.len() <= TOKEN_BYTES_MAX).unwrap_or_default();
         Some(Self(text.strip_prefix("Bearer ").unwrap_or(text).into()))
     }
@@ -173,6 +173,6 @@ mod tests {
 
     #[test]
     fn a_request_without_access_control_has_no_user() {
-        assert_eq!(Caller::of(&Request::new(())).actor(), Actor::Anonymous);
+        assert_eq!(Caller::of(&Request::new(())).principal(), Principal::Anonymous);
     }
 }

@@ -19,7 +19,7 @@ use aws_lc_rs::{
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use rustls_pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer, pem::PemObject};
 use serde::{Deserialize, Serialize};
-use store::Actor;
+use store::Principal;
 use tonic::Status;
 use zeroize::Zeroizing;
 
@@ -143,7 +143,7 @@ impl Jwt {
     }
 
     /// The user of a valid token; `None` if it is invalid or expired.
-    pub(crate) fn verify(&self, token: &str) -> Option<Actor> {
+    pub(crate) fn verify(&self, token: &str) -> Option<Principal> {
         self.verify_at(token, clock::unix_time())
     }
 
@@ -160,7 +160,7 @@ impl Jwt {
         Ok(token)
     }
 
-    fn verify_at(&self, token: &str, now: Duration) -> Option<Actor> {
+    fn verify_at(&self, token: &str, now: Duration) -> Option<Principal> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
         let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
@@ -173,7 +173,7 @@ impl Jwt {
         let now = now.as_secs_f64();
         let is_current = claims.exp.is_none_or(|end| now < end) && claims.nbf.is_none_or(|begin| begin <= now);
         let valid = header.alg == self.method.name() && is_current;
-        valid.then(|| Actor::User { name: claims.username.into(), revision: claims.revision })
+        valid.then(|| Principal::User { name: claims.username.into(), revision: claims.revision })
     }
 }
 

@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 
 use crate::wire::status::{password_too_long, timed_out, too_many_requests};
 
-/// Most callers in the queue. More are refused.
+/// Maximum number of callers in the queue. More are rejected.
 const WAITING_MAX: usize = 256;
 /// Longest password, bytes. bcrypt ignores the rest.
 const PASSWORD_BYTES_MAX: usize = 72;
@@ -107,8 +107,8 @@ mod tests {
         }
         assert!(!passwords.check(password("decoy"), None).await.expect("checked"));
         assert!(!passwords.check(password(""), Some(PasswordHash::default())).await.expect("checked"));
-        let refused = passwords.hash(password(&"x".repeat(73))).await.expect_err("too long");
-        assert_eq!(refused.message(), "bcrypt: password length exceeds 72 bytes");
+        let rejected = passwords.hash(password(&"x".repeat(73))).await.expect_err("too long");
+        assert_eq!(rejected.message(), "bcrypt: password length exceeds 72 bytes");
     }
 
     #[tokio::test]
@@ -129,10 +129,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_queue_refuses_callers() {
+    async fn a_full_queue_rejects_callers() {
         let passwords = Passwords::new(4, ExecutionMode::Threads);
         let _all = passwords.waiting.try_acquire_many(u32::try_from(WAITING_MAX).expect("few")).expect("free");
-        let refused = passwords.check(password("x"), None).await.expect_err("full");
-        assert_eq!(refused.message(), "etcdserver: too many requests");
+        let rejected = passwords.check(password("x"), None).await.expect_err("full");
+        assert_eq!(rejected.message(), "etcdserver: too many requests");
     }
 }

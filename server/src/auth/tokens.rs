@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use store::{Actor, AuthRejection, TokenDigest, View};
+use store::{AuthRejection, Principal, TokenDigest, View};
 use tonic::Status;
 
 use crate::{
@@ -32,7 +32,7 @@ pub(crate) struct NewToken {
 /// The result of authenticating by token.
 pub(crate) enum TokenCheck {
     /// The token is valid.
-    Valid(Actor),
+    Valid(Principal),
     /// The token may belong to a login that this member has not applied yet.
     NotApplied,
 }
@@ -80,7 +80,7 @@ impl Tokens {
         // Read first, so that a concurrent change of users is noticed.
         let revision = view.auth_revision();
         match tokens.find(token) {
-            simple_tokens::Lookup::Valid(name) => Ok(TokenCheck::Valid(Actor::User { name, revision })),
+            simple_tokens::Lookup::Valid(name) => Ok(TokenCheck::Valid(Principal::User { name, revision })),
             simple_tokens::Lookup::Unknown { index } if index > applied => Ok(TokenCheck::NotApplied),
             simple_tokens::Lookup::Unknown { .. } | simple_tokens::Lookup::Malformed => {
                 Err(AuthRejection::InvalidToken)

@@ -15,7 +15,7 @@ use tracing::{info, warn};
 
 use crate::{auth::caller::Caller, core::Core};
 
-/// Pause between two compactions that keep a number of revisions.
+/// Interval between two compactions that keep a number of revisions.
 const BY_REVISIONS: Duration = Duration::from_mins(5);
 /// Longest pause between two compactions that keep a period.
 const PERIOD_MAX: Duration = Duration::from_hours(1);

@@ -2,7 +2,7 @@
 //!
 //! - The version rises only while all members, learners too, are connected to the leader and have reported their
 //!   release.
-//! - It never decreases: data that was written under it may stay permanently. An older member is refused (see
+//! - It never decreases: data that was written under it may stay permanently. An older member is rejected (see
 //!   [`raft::RaftError::TooOld`]).
 
 use std::{sync::Arc, time::Duration};

@@ -7,7 +7,7 @@ use tracing::warn;
 
 use crate::core::Core;
 
-/// Pause between two measurements.
+/// Interval between two measurements.
 const TICK: Duration = Duration::from_secs(1);
 
 /// Measures the disk, raises the alarm when it is full, and reclaims space when that is worth it.

@@ -38,7 +38,7 @@ pub enum TokenConfig {
 /// Keys and lifetime of JWTs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JwtConfig {
-    /// How tokens are signed. Tokens with any other signature are refused.
+    /// How tokens are signed. Tokens with any other signature are rejected.
     pub sign_method: SignMethod,
     /// PEM file of the public key. With this key alone, the member verifies tokens but cannot issue any.
     pub public_key: Option<PathBuf>,

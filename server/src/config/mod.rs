@@ -35,7 +35,7 @@ pub struct InitialMember {
     pub peer_urls: Vec<String>,
 }
 
-/// The DNS records of the first members: `_etcd-server-ssl-NAME._tcp.DOMAIN`.
+/// The DNS records of the initial members: `_etcd-server-ssl-NAME._tcp.DOMAIN`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DnsDiscovery {
     /// The domain.
@@ -84,11 +84,11 @@ pub struct Config {
     /// Certificates for members that an operator provides. Default none: the cluster's own CA issues them, if it
     /// has one.
     pub peer_files: Option<PeerFiles>,
-    /// Most learners that are not going to be promoted. Default 1.
+    /// Maximum number of learners that are not going to be promoted. Default 1.
     pub learners_max: usize,
     /// Distinguishes clusters that are formed from the same addresses. Default `etcd-cluster`.
     pub cluster_token: String,
-    /// Time between two heartbeats of the leader. Default 100 ms.
+    /// Interval between two heartbeats of the leader. Default 100 ms.
     pub heartbeat: Duration,
     /// A follower starts an election after this time without a heartbeat. Default 1 s.
     pub election_timeout: Duration,
@@ -110,7 +110,7 @@ pub struct Config {
     pub extensive_metrics: bool,
     /// Traces of gRPC calls. Default none.
     pub traces: Option<TraceConfig>,
-    /// Most watches on one stream. Default 100 000.
+    /// Maximum number of watches on one stream. Default 100 000.
     pub watches_per_stream_max: usize,
 }
 

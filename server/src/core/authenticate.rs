@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use store::{Actor, AuthRejection};
+use store::{AuthRejection, Principal};
 use tonic::Status;
 use types::KeyRange;
 
@@ -18,9 +18,9 @@ use crate::{
 
 impl Core {
     /// Authenticates the caller of a stream again: a stream may outlive its token and its user's permissions.
-    pub(crate) async fn reauthenticate(&self, caller: &Caller) -> Result<Actor, Status> {
+    pub(crate) async fn reauthenticate(&self, caller: &Caller) -> Result<Principal, Status> {
         match caller {
-            Caller::ControlPlane => Ok(Actor::Trusted),
+            Caller::ControlPlane => Ok(Principal::Trusted),
             Caller::Client { credential, .. } => self.authenticate(credential.as_ref()).await,
         }
     }
@@ -29,28 +29,28 @@ impl Core {
     /// change of its user's password does.
     pub(crate) fn check_still_readable(&self, caller: &Caller, keys: &KeyRange) -> Result<(), Status> {
         let auth = self.view.auth();
-        let actor = match caller {
+        let principal = match caller {
             Caller::Client { credential: Some(Credential::CommonName(name)), .. } => {
-                Actor::User { name: Arc::clone(name), revision: auth.revision() }
+                Principal::User { name: Arc::clone(name), revision: auth.revision() }
             }
-            Caller::Client { .. } | Caller::ControlPlane => caller.actor(),
+            Caller::Client { .. } | Caller::ControlPlane => caller.principal(),
         };
-        auth.access_now(&actor).and_then(|access| access.read(keys)).map_err(auth_rejected)
+        auth.access_now(&principal).and_then(|access| access.read(keys)).map_err(auth_rejected)
     }
 
     /// Requires the role `root`.
     pub(crate) fn require_root(&self, caller: &Caller) -> Result<(), Status> {
-        self.view.auth().require_root(&caller.actor()).map_err(auth_rejected)
+        self.view.auth().require_root(&caller.principal()).map_err(auth_rejected)
     }
 
-    async fn authenticate(&self, credential: Option<&Credential>) -> Result<Actor, Status> {
+    async fn authenticate(&self, credential: Option<&Credential>) -> Result<Principal, Status> {
         if !self.view.auth_is_enabled() {
-            return Ok(Actor::Anonymous);
+            return Ok(Principal::Anonymous);
         }
         let token = match credential {
-            None => return Ok(Actor::Anonymous),
+            None => return Ok(Principal::Anonymous),
             Some(Credential::CommonName(name)) => {
-                return Ok(Actor::User { name: Arc::clone(name), revision: self.view.auth_revision() });
+                return Ok(Principal::User { name: Arc::clone(name), revision: self.view.auth_revision() });
             }
             Some(Credential::Token(token)) => token,
         };
@@ -58,13 +58,13 @@ impl Core {
             let applied = self.raft.status().applied_index;
             self.auth.tokens.authenticate(token.text(), &self.view, applied).map_err(auth_rejected)
         };
-        if let TokenCheck::Valid(actor) = check_token()? {
-            return Ok(actor);
+        if let TokenCheck::Valid(principal) = check_token()? {
+            return Ok(principal);
         }
         // Another member issued the token, and this one has not applied that login yet.
         self.wait_for_read_index().await?;
         match check_token()? {
-            TokenCheck::Valid(actor) => Ok(actor),
+            TokenCheck::Valid(principal) => Ok(principal),
             TokenCheck::NotApplied => Err(auth_rejected(AuthRejection::InvalidToken)),
         }
     }
@@ -75,18 +75,18 @@ impl Core {
         credential: Option<Credential>,
         deadline: Option<Deadline>,
     ) -> Result<Caller, Status> {
-        let actor = match rule {
-            Rule::Public | Rule::KeysOfEachMessage => Actor::Anonymous,
+        let principal = match rule {
+            Rule::Public | Rule::KeysOfEachMessage => Principal::Anonymous,
             Rule::User | Rule::Keys | Rule::Root => self.authenticate(credential.as_ref()).await?,
         };
         let auth = self.view.auth();
         let admitted = match rule {
-            Rule::Keys if actor == Actor::Anonymous && auth.is_enabled() => Err(AuthRejection::UserEmpty),
+            Rule::Keys if principal == Principal::Anonymous && auth.is_enabled() => Err(AuthRejection::UserEmpty),
             Rule::Public | Rule::Keys | Rule::KeysOfEachMessage => Ok(()),
-            Rule::User => auth.require_user(&actor),
-            Rule::Root => auth.require_root(&actor),
+            Rule::User => auth.require_user(&principal),
+            Rule::Root => auth.require_root(&principal),
         };
         admitted.map_err(auth_rejected)?;
-        Ok(Caller::Client { actor, credential, deadline })
+        Ok(Caller::Client { principal, credential, deadline })
     }
 }

@@ -60,7 +60,7 @@ impl Core {
         self.raft.members().into_iter().map(with_release).collect()
     }
 
-    /// Proposes a command, and returns its response once it is applied. Refuses a command that some member cannot read
+    /// Proposes a command, and returns its response once it is applied. Rejects a command that some member cannot read
     /// yet. `deadline`: when the call that it belongs to is dropped.
     pub(crate) async fn replicate(
         &self,

@@ -18,7 +18,7 @@ use crate::{
 };
 
 impl Core {
-    /// Refuses a client's command that writes under `/mesh/`, or attaches a key to the lease of such a key.
+    /// Rejects a client's command that writes under `/mesh/`, or attaches a key to the lease of such a key.
     pub(crate) fn check_mesh_keys(&self, command: &Command, caller: &Caller) -> Result<(), Status> {
         if !self.protects_mesh_from(caller) {
             return Ok(());
@@ -37,7 +37,7 @@ impl Core {
         }
     }
 
-    /// Refuses a client's request about the lease of a key under `/mesh/`.
+    /// Rejects a client's request about the lease of a key under `/mesh/`.
     pub(crate) fn check_mesh_lease(&self, id: LeaseId, caller: &Caller) -> Result<(), Status> {
         if self.protects_mesh_from(caller) { self.check_lease(id) } else { Ok(()) }
     }

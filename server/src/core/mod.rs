@@ -33,7 +33,7 @@ use crate::{
     telemetry::{Metrics, calls::Calls},
 };
 
-/// Most reads of many keys at once, each on a thread that may block. More wait.
+/// Maximum number of reads of many keys at once, each on a thread that may block. More wait.
 const LONG_READS_MAX: usize = 64;
 
 /// The parts of a running member.
@@ -60,7 +60,7 @@ pub(crate) struct Core {
     pub(crate) supervisor: Supervisor,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) calls: Arc<Calls>,
-    /// Set if the cluster refuses this member's name.
+    /// Set if the cluster rejects this member's name.
     pub(crate) name_rejected: SetOnce<ChangeError>,
     /// Connections to the other members.
     pub(crate) connections: Connections,

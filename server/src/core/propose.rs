@@ -1,6 +1,8 @@
 //! Writing: commands go through the replicated log, and complete once this member has applied them.
 
-use store::{Actor, Alarm, AlarmChange, AlarmKind, AlarmResponse, AuthCommand, Command, CommandResponse, Rejection};
+use store::{
+    Alarm, AlarmChange, AlarmKind, AlarmResponse, AuthCommand, Command, CommandResponse, Principal, Rejection,
+};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tracing::warn;
@@ -14,7 +16,7 @@ use crate::{
     wire::{
         deadline::Deadline,
         status::{
-            auth_rejected, broken, deadline_exceeded, leader_changed, not_proposed, refused, timed_out,
+            auth_rejected, broken, deadline_exceeded, leader_changed, not_proposed, rejected, timed_out,
             unexpected_response,
         },
     },
@@ -28,16 +30,16 @@ impl Core {
         caller: &Caller,
         limits: &store::Limits,
     ) -> Result<CommandResponse, Status> {
-        store::validate(command, limits).map_err(|rejection| refused(&rejection))?;
+        store::validate(command, limits).map_err(|rejection| rejected(&rejection))?;
         self.check_mesh_keys(command, caller)?;
         self.check_space(command, caller).await?;
-        let actor = if Bug::AuthorizedBeforeApply.is_injected() {
+        let principal = if Bug::AuthorizedBeforeApply.is_injected() {
             self.authorize_early(command, caller)?
         } else {
-            caller.actor()
+            caller.principal()
         };
-        let proposal = Proposal::store(command, &actor);
-        limits.size(&proposal.encoded()).map_err(|rejection| refused(&rejection))?;
+        let proposal = Proposal::store(command, &principal);
+        limits.size(&proposal.encoded()).map_err(|rejection| rejected(&rejection))?;
         let pending = Pending::new(&self.metrics);
         let deadline = caller.deadline();
         let response = self.with_request_timeout(deadline, self.replicate(proposal, deadline)).await?.map_err(
@@ -48,31 +50,31 @@ impl Core {
         )?;
         pending.complete();
         match response {
-            state_machine::ApplyResult::Store(outcome) => outcome.map_err(|rejection| refused(&rejection)),
+            state_machine::ApplyResult::Store(outcome) => outcome.map_err(|rejection| rejected(&rejection)),
             other => unreachable!("a store command returned {other:?}"),
         }
     }
 
     /// An injected bug: checks permissions of puts and deletes before the log instead of when they are applied.
-    fn authorize_early(&self, command: &Command, caller: &Caller) -> Result<Actor, Status> {
-        let actor = caller.actor();
+    fn authorize_early(&self, command: &Command, caller: &Caller) -> Result<Principal, Status> {
+        let principal = caller.principal();
         let keys = match command {
             Command::Put(put) if !put.prev_kv => KeyRange::One(put.key.clone()),
             Command::DeleteRange(delete) if !delete.prev_kv => delete.keys.clone(),
-            _ => return Ok(actor),
+            _ => return Ok(principal),
         };
-        let authorized = self.view.auth().access(&actor).and_then(|access| access.write(&keys));
+        let authorized = self.view.auth().access(&principal).and_then(|access| access.write(&keys));
         authorized.map_err(auth_rejected)?;
-        Ok(Actor::Trusted)
+        Ok(Principal::Trusted)
     }
 
     /// Proposes what this member decided as the leader of `term`. The command does nothing if it is applied in a later
     /// term.
     pub(crate) async fn propose_in_term(&self, command: &Command, term: u64) -> Result<CommandResponse, Status> {
-        let proposal = Proposal::store_in_term(command, &Actor::Trusted, term);
+        let proposal = Proposal::store_in_term(command, &Principal::Trusted, term);
         let response = self.with_request_timeout(None, self.replicate(proposal, None)).await?;
         match response.map_err(|error| replicate_error(&error))? {
-            state_machine::ApplyResult::Store(outcome) => outcome.map_err(|rejection| refused(&rejection)),
+            state_machine::ApplyResult::Store(outcome) => outcome.map_err(|rejection| rejected(&rejection)),
             state_machine::ApplyResult::StaleTerm => Err(leader_changed()),
             other => unreachable!("a store command returned {other:?}"),
         }
@@ -80,7 +82,7 @@ impl Core {
 
     /// Proposes a login, and returns its index in the log, which is part of the token.
     pub(crate) async fn propose_login(&self, login: AuthCommand) -> Result<Result<u64, Rejection>, Status> {
-        let proposal = Proposal::store(&Command::Auth(login), &Actor::Anonymous);
+        let proposal = Proposal::store(&Command::Auth(login), &Principal::Anonymous);
         let response = self.with_request_timeout(None, self.replicate(proposal, None)).await?;
         match response.map_err(|error| replicate_error(&error))? {
             state_machine::ApplyResult::Login { index } => Ok(Ok(index)),
@@ -98,7 +100,7 @@ impl Core {
         }
     }
 
-    /// Refuses a command for which there is no space, and raises the alarm NOSPACE. When a command is applied, the
+    /// Rejects a command for which there is no space, and raises the alarm NOSPACE. When a command is applied, the
     /// alarm alone decides.
     async fn check_space(&self, command: &Command, caller: &Caller) -> Result<(), Status> {
         let has_space = || self.space.has_space_for(command).map_err(|error| broken(&error));
@@ -106,7 +108,11 @@ impl Core {
             return Ok(());
         }
         self.raise_no_space().await?;
-        if store::is_exempt_from_quota(&caller.actor(), command) { Ok(()) } else { Err(refused(&Rejection::NoSpace)) }
+        if store::is_exempt_from_quota(&caller.principal(), command) {
+            Ok(())
+        } else {
+            Err(rejected(&Rejection::NoSpace))
+        }
     }
 
     /// Raises the alarm NOSPACE for this member, unless it is raised already.

@@ -1,6 +1,6 @@
 //! Reading what this member has applied.
 
-use store::{Access, Actor, Failure, Range, RangeResponse, View};
+use store::{Access, Failure, Principal, Range, RangeResponse, View};
 use tonic::Status;
 use types::KeyRange;
 
@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-/// Most keys of a range that is read on a serving thread. It reads only what is in memory, which takes less time than
+/// Maximum number of keys of a range that is read on a serving thread. It reads only what is in memory, which takes less time than
 /// sending the response.
 const KEYS_FROM_MEMORY_MAX: usize = 2_000;
 
@@ -43,35 +43,36 @@ impl Core {
         outcome.map_err(|error| Status::unknown(error.to_string()))?.map_err(|failure| self.failed(&failure))
     }
 
-    /// The status of a read that failed. Stops the member if the reason is a damaged disk.
+    /// The status of a read that failed. Stops the member if the reason is a corrupt disk.
     pub(crate) fn failed(&self, failure: &Failure) -> Status {
         self.corruption.check(failure);
         failed(failure)
     }
 
-    /// Reads a range as `actor`. Returns `None` if the response would need more than `bytes_max` bytes of new memory.
+    /// Reads a range as `principal`. Returns `None` if the response would need more than `bytes_max` bytes of new memory.
     ///
     /// Reads in place if all of it is in memory, else on a thread that may block.
     pub(crate) async fn read_range(
         &self,
-        actor: &Actor,
+        principal: &Principal,
         range: &Range,
         bytes_max: usize,
     ) -> Result<Option<RangeResponse>, Status> {
         let is_scan = !matches!(range.keys, KeyRange::One(_));
         if is_scan {
             let authorize_read = |access: &Access<'_>| Ok(access.read(&range.keys)?);
-            let from_memory =
-                self.view.read_as(actor, authorize_read, |view| view.range_from_memory(range, KEYS_FROM_MEMORY_MAX));
+            let from_memory = self
+                .view
+                .read_as(principal, authorize_read, |view| view.range_from_memory(range, KEYS_FROM_MEMORY_MAX));
             if let Some(response) = from_memory.map_err(|failure| failed(&failure))? {
                 return Ok(Some(response));
             }
         }
-        let actor = actor.clone();
+        let principal = principal.clone();
         let range = range.clone();
         self.read(is_scan, move |view| {
             let authorize_read = |access: &Access<'_>| Ok(access.read(&range.keys)?);
-            view.read_as(&actor, authorize_read, |view| view.range_within(&range, bytes_max))
+            view.read_as(&principal, authorize_read, |view| view.range_within(&range, bytes_max))
         })
         .await
     }

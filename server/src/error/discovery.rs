@@ -1,4 +1,4 @@
-//! Why the first members of a cluster could not be found by DNS.
+//! Why the initial members of a cluster could not be found by DNS.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use hickory_resolver::{net::NetError, proto::ProtoError};
 /// How long name servers may take to answer one query.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why the first members are not known.
+/// Why the initial members are not known.
 #[derive(Debug, thiserror::Error)]
 pub enum DiscoveryError {
     /// DNS allows no such name.

@@ -25,7 +25,7 @@ pub enum ServerError {
         /// The reason.
         source: io::Error,
     },
-    /// A database in the data directory cannot be opened: it is in use by another process, or damaged.
+    /// A database in the data directory cannot be opened: it is in use by another process, or corrupt.
     #[error("data directory {}: {source}", .path.display())]
     Engine {
         /// The directory of the database.
@@ -128,7 +128,7 @@ pub enum ServerError {
         /// The reason.
         reason: String,
     },
-    /// The first members of the cluster could not be found by DNS.
+    /// The initial members of the cluster could not be found by DNS.
     #[error(transparent)]
     Discovery(#[from] DiscoveryError),
     /// A cluster of several members needs TLS.
@@ -151,15 +151,15 @@ pub enum ServerError {
     /// The log does not contain the member that it belongs to.
     #[error("the log does not contain the member that it belongs to")]
     NotInLog,
-    /// The cluster refused the name or the addresses of this member.
-    #[error("the cluster refused the name or the addresses of this member: {0}")]
-    Refused(#[from] ChangeError),
+    /// The cluster rejected the name or the addresses of this member.
+    #[error("the cluster rejected the name or the addresses of this member: {0}")]
+    Rejected(#[from] ChangeError),
     /// Join tokens and invitations of a lost or restored state are still valid.
     #[error("cannot revoke the join tokens and invitations that may have been used already: {0}")]
     SecretsNotRevoked(String),
-    /// Data on the disk is damaged. The text says where, and what to do.
+    /// Data on the disk is corrupt. The text says where, and what to do.
     #[error("{0}")]
-    Damaged(String),
+    Corrupt(String),
     /// A task has failed that cannot be restarted.
     #[error(transparent)]
     Task(#[from] tasks::TaskFailure),

@@ -19,9 +19,8 @@ static MESSAGES: LazyLock<Vec<MessageDescriptor>> = LazyLock::new(|| {
         .collect()
 });
 
-/// Reads `bytes` as JSON and as the encoding of every message. A converted message must stay the same when it is
-/// converted back and forth. Also reads `bytes` as a stream of objects, which must not depend on how the stream is
-/// split.
+/// Parses `bytes` as JSON and as the encoding of every message. A converted message must round-trip between protobuf
+/// and JSON. Also parses `bytes` as a stream of objects, which must not depend on how the stream is split.
 ///
 /// # Panics
 /// If a message or an object changes.
@@ -32,7 +31,7 @@ pub fn json(bytes: &[u8]) {
         }
         let mut text = Vec::new();
         if write(message, bytes, &mut text).is_ok() {
-            let encoded = read(message, &text).expect("what was written is read");
+            let encoded = read(message, &text).expect("the JSON parses");
             assert_eq!(written(message, &encoded), text, "{}", message.full_name());
         }
     }
@@ -44,7 +43,7 @@ pub fn json(bytes: &[u8]) {
 
 fn written(message: &MessageDescriptor, encoded: &Bytes) -> Vec<u8> {
     let mut text = Vec::new();
-    write(message, &encoded[..], &mut text).expect("what was read is written");
+    write(message, &encoded[..], &mut text).expect("the message serializes");
     text
 }
 
@@ -95,11 +94,11 @@ mod tests {
         }
 
         #[test]
-        fn damaged_json_is_a_message_or_an_error(
-            sample in 0..SAMPLES.len(), damage in vec((any::<Index>(), any::<u8>()), 0..4),
+        fn corrupt_json_is_a_message_or_an_error(
+            sample in 0..SAMPLES.len(), corruption in vec((any::<Index>(), any::<u8>()), 0..4),
         ) {
             let mut text = SAMPLES[sample].as_bytes().to_vec();
-            for (at, byte) in damage {
+            for (at, byte) in corruption {
                 let at = at.index(text.len());
                 text[at] = byte;
             }

@@ -4,13 +4,13 @@ use bytes::{Buf, Bytes};
 use engine::{Batch, Durability, Engine};
 use prost::Message;
 use proto::etcdserverpb as pb;
-use store::{Actor, Command, CommandResponse, Compact, Entry, Limits, Store, View};
+use store::{Command, CommandResponse, Compact, Entry, Limits, Principal, Store, View};
 use tonic::Status;
 use types::LeaseId;
 
 use crate::wire::{
     convert,
-    status::{failed, refused},
+    status::{failed, rejected},
 };
 
 /// Handles the requests in `bytes` with a store in memory. Each has one byte for the method, two for the length, and
@@ -52,7 +52,7 @@ impl InMemory {
         Ok(match which % 8 {
             0 => {
                 let range = convert::range(decode(message)?)?;
-                store::validate_range(&range).map_err(|rejection| refused(&rejection))?;
+                store::validate_range(&range).map_err(|rejection| rejected(&rejection))?;
                 let response = self.view.range(&range).map_err(|failure| failed(&failure))?;
                 convert::range_response(response, header).encode_to_vec()
             }
@@ -96,7 +96,7 @@ impl InMemory {
         let txn = convert::txn(request)?;
         let response = match txn.read_only() {
             Some(reads) => {
-                store::validate_read_only(&reads, &self.limits).map_err(|rejection| refused(&rejection))?;
+                store::validate_read_only(&reads, &self.limits).map_err(|rejection| rejected(&rejection))?;
                 self.view.txn_read_only(&reads).map_err(|failure| failed(&failure))?
             }
             None => match self.propose(&Command::Txn(txn))? {
@@ -108,16 +108,16 @@ impl InMemory {
     }
 
     fn propose(&mut self, command: &Command) -> Result<CommandResponse, Status> {
-        store::validate(command, &self.limits).map_err(|rejection| refused(&rejection))?;
-        let encoded = command.encode_as(&Actor::Anonymous);
-        self.limits.size(&encoded).map_err(|rejection| refused(&rejection))?;
+        store::validate(command, &self.limits).map_err(|rejection| rejected(&rejection))?;
+        let encoded = command.encode_as(&Principal::Anonymous);
+        self.limits.size(&encoded).map_err(|rejection| rejected(&rejection))?;
         let decoded = Entry::decode(&encoded).expect("what was encoded is decoded");
         assert_eq!(decoded.command, *command, "a command round-trips");
         let mut batch = Batch::new();
         let response = self.store.apply(&mut batch, decoded).expect("memory does not fail");
         self.engine.write(batch, Durability::Buffered).expect("memory does not fail");
         self.store.publish();
-        response.map_err(|rejection| refused(&rejection))
+        response.map_err(|rejection| rejected(&rejection))
     }
 }
 
@@ -189,13 +189,13 @@ mod tests {
         }
 
         #[test]
-        fn damaged_requests_are_served(
+        fn corrupt_requests_are_served(
             order in vec(any::<Index>(), 1..20),
-            damage in vec((any::<Index>(), prop_oneof![Just(0_u8), Just(1), Just(255), any::<u8>()]), 0..12),
+            corruption in vec((any::<Index>(), prop_oneof![Just(0_u8), Just(1), Just(255), any::<u8>()]), 0..12),
         ) {
             let samples = samples();
             let mut bytes: Vec<u8> = order.iter().flat_map(|index| index.get(&samples).clone()).collect();
-            for (at, byte) in damage {
+            for (at, byte) in corruption {
                 let at = at.index(bytes.len());
                 bytes[at] = byte;
             }

@@ -140,16 +140,16 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(200))]
 
         #[test]
-        fn any_entries_are_restored_or_refused(bytes in vec(any::<u8>(), 0..200)) {
+        fn any_entries_are_restored_or_rejected(bytes in vec(any::<u8>(), 0..200)) {
             snapshot(&bytes);
         }
 
         #[test]
-        fn damaged_entries_are_restored_or_refused(
-            damage in vec((any::<Index>(), prop_oneof![Just(0_u8), Just(1), Just(255), any::<u8>()]), 0..6),
+        fn corrupt_entries_are_restored_or_rejected(
+            corruption in vec((any::<Index>(), prop_oneof![Just(0_u8), Just(1), Just(255), any::<u8>()]), 0..6),
         ) {
             let mut bytes = sample().concat();
-            for (at, byte) in damage {
+            for (at, byte) in corruption {
                 let at = at.index(bytes.len());
                 bytes[at] = byte;
             }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use http::{Request, Response};
-use store::Actor;
+use store::Principal;
 use tonic::{
     Status,
     body::Body,
@@ -107,7 +107,11 @@ where
         let deadline = request.extensions().get().copied();
         if !self.core.view.auth_is_enabled() {
             if credential.is_some() {
-                request.extensions_mut().insert(Caller::Client { actor: Actor::Anonymous, credential, deadline });
+                request.extensions_mut().insert(Caller::Client {
+                    principal: Principal::Anonymous,
+                    credential,
+                    deadline,
+                });
             }
             return self.service.call(request);
         }

@@ -64,8 +64,8 @@ impl GrpcService {
         let deadline = match deadline {
             Ok(deadline) => deadline,
             Err(malformed) => {
-                let refused = ready(Ok(malformed.into_http()));
-                return ResponseFuture { response: Either::Right(Box::pin(refused)), call, timer: None };
+                let rejected = ready(Ok(malformed.into_http()));
+                return ResponseFuture { response: Either::Right(Box::pin(rejected)), call, timer: None };
             }
         };
         if let Some(deadline) = deadline {

@@ -1,10 +1,10 @@
 //! Protects the client port from web pages.
 //!
 //! - A web page can make its visitor's browser send requests to a server that only the visitor reaches. The browser
-//!   names the page in the header `Origin`. A request with an origin that is not allowed is refused. Other programs,
+//!   names the page in the header `Origin`. A request with an origin that is not allowed is rejected. Other programs,
 //!   such as curl and etcd's clients, send no such header.
 //! - By DNS rebinding, the name of the page's own host gets the address of this server, and the browser takes both for
-//!   the same origin. So a plain-text request for an unknown host name is refused. With TLS, the certificate ensures
+//!   the same origin. So a plain-text request for an unknown host name is rejected. With TLS, the certificate ensures
 //!   the name.
 
 use std::net::IpAddr;
@@ -29,29 +29,29 @@ pub struct HttpAccess {
 impl HttpAccess {
     /// The response to a request that a web page may not send; `None` if it is allowed. `secure`: it came by TLS.
     /// `own_site`: the path is one of this server's web site.
-    pub(crate) fn refuse<B>(&self, request: &Request<B>, secure: bool, own_site: bool) -> Option<Response<Body>> {
+    pub(crate) fn reject<B>(&self, request: &Request<B>, secure: bool, own_site: bool) -> Option<Response<Body>> {
         let host = host(request);
         if !secure && !self.allows_host(&host) {
             let text = format!(
-                "\nthe request was refused: this server does not serve plain-text requests for host {host:?}\n\n\
+                "\nthe request was rejected: this server does not serve plain-text requests for host {host:?}\n\n\
                  Either\n- use TLS,\n- use the server's IP address, or\n- start the server with --host-whitelist {host:?}\n\n\
                  Without this check any web page could reach the server through a browser (CVE-2018-5702).\n\n"
             );
             return Some(response::text(StatusCode::MISDIRECTED_REQUEST, text));
         }
-        let origin = self.refused_origin(request.headers())?;
+        let origin = self.rejected_origin(request.headers())?;
         if own_site && is_own_origin(origin, request, secure) {
             return None;
         }
         let text = format!(
-            "\nthe request was refused: web pages of {origin:?} may not use this server\n\n\
+            "\nthe request was rejected: web pages of {origin:?} may not use this server\n\n\
              To allow them, start the server with --cors {origin:?}.\n\n"
         );
         Some(response::text(StatusCode::FORBIDDEN, text))
     }
 
     /// An origin in the request that is not allowed.
-    pub(crate) fn refused_origin<'a>(&self, request: &'a HeaderMap) -> Option<&'a HeaderValue> {
+    pub(crate) fn rejected_origin<'a>(&self, request: &'a HeaderMap) -> Option<&'a HeaderValue> {
         request.get_all(header::ORIGIN).iter().find(|origin| !self.allows_origin(origin))
     }
 
@@ -82,7 +82,7 @@ fn host_and_port<B>(request: &Request<B>) -> &str {
     request.uri().authority().map(http::uri::Authority::as_str).or(header).unwrap_or_default()
 }
 
-/// Whether the page came from the server that it calls now.
+/// Whether the request is same-origin.
 fn is_own_origin<B>(origin: &HeaderValue, request: &Request<B>, secure: bool) -> bool {
     let scheme = if secure { "https" } else { "http" };
     origin.as_bytes().eq_ignore_ascii_case(format!("{scheme}://{}", host_and_port(request)).as_bytes())
@@ -121,9 +121,9 @@ mod tests {
         for (host_whitelist, host, is_served) in cases {
             let access = HttpAccess { host_whitelist, ..HttpAccess::default() };
             let request = Request::builder().header("host", host).body(()).unwrap();
-            let refused = access.refuse(&request, false, false).map(|response| response.status());
-            assert_eq!(refused, (!is_served).then_some(StatusCode::MISDIRECTED_REQUEST), "{access:?} {host}");
-            assert!(access.refuse(&request, true, false).is_none(), "{access:?} {host}");
+            let rejected = access.reject(&request, false, false).map(|response| response.status());
+            assert_eq!(rejected, (!is_served).then_some(StatusCode::MISDIRECTED_REQUEST), "{access:?} {host}");
+            assert!(access.reject(&request, true, false).is_none(), "{access:?} {host}");
         }
     }
 
@@ -149,21 +149,21 @@ mod tests {
             let mut response = HeaderMap::new();
             access.add_cors_headers(request.headers(), &mut response);
             let allowed = response.get("access-control-allow-origin").map(|value| value.to_str().unwrap());
-            let refused = access.refuse(&request, false, false).map(|refused| refused.status());
-            let is_served = refused.map_or(Ok(allowed), Err);
+            let rejected = access.reject(&request, false, false).map(|rejected| rejected.status());
+            let is_served = rejected.map_or(Ok(allowed), Err);
             assert_eq!(is_served, expected, "{access:?} {origin:?}");
         }
     }
     #[test]
     fn pages_of_this_server_may_use_its_site_and_nothing_else() {
         let access = HttpAccess::default();
-        let refuses = |origin: &str, own_site| {
+        let rejects = |origin: &str, own_site| {
             let request =
                 Request::builder().header("host", "localhost:2379").header("origin", origin).body(()).unwrap();
-            access.refuse(&request, false, own_site).is_some()
+            access.reject(&request, false, own_site).is_some()
         };
-        assert!(!refuses("http://localhost:2379", true));
-        assert!(refuses("http://localhost:2379", false), "keys are not for pages");
-        assert!(refuses("https://localhost:2379", true) && refuses("http://localhost:8080", true));
+        assert!(!rejects("http://localhost:2379", true));
+        assert!(rejects("http://localhost:2379", false), "keys are not for pages");
+        assert!(rejects("https://localhost:2379", true) && rejects("http://localhost:8080", true));
     }
 }

@@ -21,7 +21,7 @@ use crate::core::Core;
 
 /// How long a client may continue to send.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Most bytes that are read after the response, in requests of the maximum length.
+/// Maximum number of bytes that are read after the response, in requests of the maximum length.
 const REQUESTS_MAX: usize = 4;
 
 /// The request with a body that is read to its end.

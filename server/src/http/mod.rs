@@ -128,8 +128,8 @@ impl HttpService {
     pub async fn handle(&self, request: Request<Body>, secure: bool) -> Response<Body> {
         let request = drain_body::read_to_end(request, &self.core);
         let site = self.site.as_ref().filter(|site| site.has(request.uri().path())).cloned();
-        if let Some(refused) = self.access.refuse(&request, secure, site.is_some()) {
-            return refused;
+        if let Some(rejected) = self.access.reject(&request, secure, site.is_some()) {
+            return rejected;
         }
         let request_headers = request.headers().clone();
         let mut response = if request.method() == Method::OPTIONS {
@@ -144,8 +144,8 @@ impl HttpService {
     }
 
     /// Whether the request comes from a web page that may not use this server.
-    pub fn refuses_origin(&self, request: &HeaderMap) -> bool {
-        self.access.refused_origin(request).is_some()
+    pub fn rejects_origin(&self, request: &HeaderMap) -> bool {
+        self.access.rejected_origin(request).is_some()
     }
 
     async fn route(&self, request: Request<Body>) -> Response<Body> {
@@ -214,7 +214,7 @@ fn is_known(path: &str) -> bool {
     matches!(path, "/version" | "/metrics" | "/health") || health::is_check(path)
 }
 
-/// etcd's keys hold versions of etcd's API, our own keys the versions of this program.
+/// etcd's keys hold versions of etcd's API, our own keys the versions of this binary.
 fn version(core: &Core) -> String {
     let (release, version) = (core.config.release, core.version());
     let etcd_cluster = format!("{}.0", etcd_minor(version));

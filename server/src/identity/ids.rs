@@ -19,7 +19,7 @@ pub(crate) fn added_member_id(peer_urls: &[String], now: Duration) -> MemberId {
     member_id(peer_urls, &now.as_secs().to_string())
 }
 
-/// The id of a new cluster, from its first members.
+/// The id of a new cluster, from its initial members.
 pub(crate) fn cluster_id(members: &[MemberId]) -> ClusterId {
     let mut ids: Vec<u64> = members.iter().map(|member| member.0).collect();
     ids.sort_unstable();

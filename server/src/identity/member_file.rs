@@ -27,7 +27,7 @@ pub enum IdentityError {
         /// The reason.
         source: io::Error,
     },
-    /// The file is damaged, or another program wrote it.
+    /// The file is corrupt, or another program wrote it.
     #[error("{}: {reason}; restore it from a backup, or replace the member", .path.display())]
     Malformed {
         /// The file.
@@ -54,7 +54,7 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// A first member of a new cluster.
+    /// An initial member of a new cluster.
     pub(crate) fn first_member(cluster: ClusterId, member: MemberId, name: String, peer_urls: Vec<String>) -> Self {
         Self { cluster: cluster.0, member: member.0, joined: false, name, peer_urls }
     }
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_identity_survives_saving_and_loading() {
+    fn an_identity_round_trips_through_its_file() {
         let dir = tempfile::tempdir().expect("a directory");
         assert_eq!(Identity::load(dir.path()).expect("readable"), None);
         let urls = vec!["https://10.0.0.2:2380".to_owned()];
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_identity_file_is_an_error() {
+    fn a_corrupt_identity_file_is_an_error() {
         let dir = tempfile::tempdir().expect("a directory");
         for text in ["", "{}", r#"{"cluster": 1}"#, r#"{"cluster":"x","member":"1","joined":false}"#] {
             fs::write(dir.path().join(FILE), text).expect("written");

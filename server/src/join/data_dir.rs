@@ -84,7 +84,7 @@ pub fn last_start(data_dir: &Path) -> Result<Option<LastStart>, IdentityError> {
     Ok(known.map(|Identity { name, peer_urls, .. }| LastStart { name, peer_urls }))
 }
 
-/// Refuses a data directory that belongs to a member.
+/// Rejects a data directory that belongs to a member.
 pub(crate) fn check_is_free(data_dir: &Path) -> Result<(), JoinError> {
     if let Some(identity) = Identity::load(data_dir)? {
         let (member, cluster) = (identity.member(), identity.cluster());

@@ -45,7 +45,7 @@ impl JoinService {
         if peer.is_administrator() && *peer.trust_domain() == trust_domain {
             return Ok(());
         }
-        info!(spiffe_id = %peer, "refused an invitation: the caller is not the administrator");
+        info!(spiffe_id = %peer, "rejected an invitation: the caller is not the administrator");
         Err(Status::permission_denied("only the cluster's administrator can do this"))
     }
 
@@ -168,7 +168,7 @@ impl Membership for JoinService {
     }
 }
 
-/// Refuses an invalid name, and one that another member has.
+/// Rejects an invalid name, and one that another member has.
 fn check_name(name: &str, members: &[Member], replaces: Option<MemberId>) -> Result<(), Status> {
     if !is_member_name(name) {
         return Err(Status::invalid_argument(format!("{name:?} is not a valid member name")));
@@ -190,15 +190,15 @@ fn unknown_invitation() -> Status {
 /// Why an invitation was not created or not accepted.
 fn invitation_error(error: &IssueError) -> Status {
     match error {
-        IssueError::Refused(Rejection::TokenUsed) => Status::permission_denied(
+        IssueError::Rejected(Rejection::TokenUsed) => Status::permission_denied(
             "this invitation was used already. If you were interrupted while you used it, join again with the same --data-dir. \
              If another host used it, remove the member that joined with it, and create a new invitation with \
              'meshstore cluster add'",
         ),
-        IssueError::Refused(Rejection::TokenExpired) => {
+        IssueError::Rejected(Rejection::TokenExpired) => {
             Status::permission_denied("this invitation has expired: create a new one with 'meshstore cluster add'")
         }
-        IssueError::Refused(Rejection::TokenUnknown) => unknown_invitation(),
+        IssueError::Rejected(Rejection::TokenUnknown) => unknown_invitation(),
         IssueError::Invalid(reason) => Status::invalid_argument(reason),
         IssueError::Busy | IssueError::TooMany { .. } => Status::resource_exhausted(error.to_string()),
         IssueError::Log(_) => Status::unavailable(error.to_string()),

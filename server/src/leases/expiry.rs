@@ -1,6 +1,6 @@
 //! Expires leases while this member leads.
 //!
-//! - The remaining time of long leases is regularly saved in the log, so that a new leader does not start them from the
+//! - The remaining TTL of long leases is regularly checkpointed in the log, so that a new leader does not start them from the
 //!   beginning.
 //! - A leader expires leases only right after the other members have confirmed it. A leader that was paused may have
 //!   been replaced, and does not know which leases the new one has renewed.
@@ -18,7 +18,7 @@ use crate::{core::Core, wire::status::unexpected_response};
 
 /// How often a leader looks for expired leases.
 const TICK: Duration = Duration::from_millis(100);
-/// Most leases in one command. Source: etcd `lease.maxLeaseCheckpointBatchSize`.
+/// Maximum number of leases in one command. Source: etcd `lease.maxLeaseCheckpointBatchSize`.
 const LEASES_PER_COMMAND: usize = 1000;
 
 /// Expires leases while this member leads.
@@ -32,26 +32,26 @@ pub(crate) async fn run(core: Arc<Core>) {
     }
 }
 
-/// Starts or stops timing leases, and expires them as long as the leadership does not change.
+/// Promotes or demotes the lessor, and expires leases as long as the leadership does not change.
 async fn follow_leadership(core: &Arc<Core>, leadership: &mut watch::Receiver<Leadership>) {
     let Leadership { term, acting, .. } = *leadership.borrow_and_update();
     if !acting {
         core.lessor.lock().demote();
         return;
     }
-    start_timing(core, term);
+    promote_lessor(core, term);
     while !leadership.has_changed().unwrap_or(true) {
         expire_due(core, term).await;
-        save_remaining(core, term).await;
+        checkpoint_remaining(core, term).await;
         sleep(TICK).await;
     }
 }
 
 /// Holds the lessor's lock while it reads the leases, so that it misses none that is granted meanwhile.
-fn start_timing(core: &Core, term: u64) {
+fn promote_lessor(core: &Core, term: u64) {
     let mut lessor = core.lessor.lock();
     let leases = core.view.leases();
-    info!(term, leases = leases.len(), "started to time leases");
+    info!(term, leases = leases.len(), "started to track lease deadlines");
     lessor.promote(core.clock.now(), leases, core.config.election_timeout);
 }
 
@@ -82,9 +82,9 @@ async fn revoke(core: &Core, ids: Vec<LeaseId>, term: u64) -> Result<Vec<LeaseId
     }
 }
 
-/// Saves the remaining time of long leases. If this fails, leases only last longer after a change of leader, so the
+/// Checkpoints the remaining TTL of long leases. If this fails, leases only last longer after a leader change, so the
 /// error is logged.
-async fn save_remaining(core: &Core, term: u64) {
+async fn checkpoint_remaining(core: &Core, term: u64) {
     loop {
         let remaining = core.lessor.lock().checkpoints(core.clock.now(), LEASES_PER_COMMAND);
         if remaining.is_empty() {
@@ -94,13 +94,13 @@ async fn save_remaining(core: &Core, term: u64) {
         let persisted = core.propose_in_term(&Command::LeaseCheckpoint(LeaseCheckpoint { remaining }), term).await;
         core.lessor.lock().proposed(ids);
         if let Err(status) = persisted {
-            warn!(error = status.message(), "cannot save the remaining time of leases");
+            warn!(error = status.message(), "cannot checkpoint the remaining TTL of leases");
             return;
         }
     }
 }
 
-/// Calls `renew` once the log no longer holds a shorter remaining time for any of these leases. Otherwise the next
+/// Calls `renew` once the log no longer holds a shorter remaining TTL for any of these leases. Otherwise the next
 /// leader might expire a renewed lease early. The check and `renew` run under the same lock.
 pub(crate) async fn renew_after_checkpoint<T>(
     core: &Core,

@@ -18,7 +18,7 @@ use crate::{
     wire::status::{no_leader, not_leader},
 };
 
-/// Time between two attempts.
+/// Interval between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The response to a renewal.

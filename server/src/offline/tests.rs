@@ -1,4 +1,4 @@
-//! Saves and restores snapshots, and refuses damaged ones. `tests/end_to_end/snapshot.rs` exchanges snapshots with
+//! Saves and restores snapshots, and rejects corrupt ones. `tests/end_to_end/snapshot.rs` exchanges snapshots with
 //! etcd.
 
 use std::{fs, path::Path, time::Duration};
@@ -143,7 +143,7 @@ async fn a_snapshot_needs_at_least_the_release_that_saved_it() {
     member.shutdown().await.expect("stops");
     let mut requested = restore_of(dir.path());
     requested.config.release = Release::FIRST;
-    let error = restore_snapshot(requested.clone(), |_| {}).await.expect_err("refused");
+    let error = restore_snapshot(requested.clone(), |_| {}).await.expect_err("rejected");
     assert!(matches!(error, SnapshotError::LaterRelease { of: Release::THIS, release: Release::FIRST }), "{error}");
     requested.config.release = Release::THIS;
     restore_snapshot(requested, |_| {}).await.expect("restored");
@@ -187,7 +187,7 @@ async fn restoring_with_a_bumped_revision_compacts_the_history() {
 }
 
 #[tokio::test]
-async fn a_damaged_file_restores_nothing() {
+async fn a_corrupt_file_restores_nothing() {
     let dir = saved().await;
     let path = dir.path().join("saved.db");
     let whole = fs::read(dir.path().join("saved.db")).expect("read");
@@ -196,7 +196,7 @@ async fn a_damaged_file_restores_nothing() {
     let without_digest = &whole[..whole.len() - 32];
     let cut = &whole[..4096 * 3];
     let cases = [
-        (&flipped[..], false, "the snapshot is damaged: its checksum does not match"),
+        (&flipped[..], false, "the snapshot is corrupt: its checksum does not match"),
         (without_digest, false, "the snapshot has no checksum: it is incomplete, or was copied from a data directory"),
         (cut, true, "page 1: the file is truncated"),
         (b"no database", true, "not a bbolt database: neither of its meta pages is valid"),
@@ -204,7 +204,7 @@ async fn a_damaged_file_restores_nothing() {
     for (bytes, skip_hash_check, expected) in cases {
         fs::write(&path, bytes).expect("written");
         let requested = RestoreOptions { skip_hash_check, ..restore_of(dir.path()) };
-        let error = restore_snapshot(requested, |_| {}).await.expect_err("damaged");
+        let error = restore_snapshot(requested, |_| {}).await.expect_err("corrupt");
         assert_eq!(error.to_string(), expected);
         let left: Vec<_> =
             fs::read_dir(dir.path()).expect("read").map(|entry| entry.expect("read").file_name()).collect();
@@ -216,7 +216,7 @@ async fn a_damaged_file_restores_nothing() {
 }
 
 #[tokio::test]
-async fn a_snapshot_with_unknown_buckets_is_refused() {
+async fn a_snapshot_with_unknown_buckets_is_rejected() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = fs::File::create(dir.path().join("saved.db")).expect("made");
     let mut writer = bbolt::Writer::new(file).expect("written");

@@ -19,9 +19,9 @@ use tracing::{error, info};
 
 use crate::{config::PeerFiles, error::ServerError, peers::spiffe_id};
 
-/// Validity of a member's certificate. It is replaced after half of this time.
+/// Validity of a member's certificate. It is rotated after half of this time.
 const TTL: Duration = Duration::from_hours(24);
-/// Pause after a failed replacement.
+/// Pause after a failed rotation.
 const RETRY: Duration = Duration::from_secs(30);
 
 /// How members authenticate to each other.
@@ -90,7 +90,7 @@ impl PeerSecurity {
         }
     }
 
-    /// Replaces the member's certificate after half of its validity. Runs until dropped. This member issues the new one
+    /// Rotates the member's certificate after half of its validity. Runs until dropped. This member issues the new one
     /// itself.
     pub(crate) async fn renew_certificate(self) {
         let Self::ClusterCa { cluster, credentials, member_ca, member } = self else { return };
@@ -103,11 +103,11 @@ impl PeerSecurity {
                 .and_then(|(bundle, svid)| credentials.replace(bundle, Some(&svid)).map_err(|error| error.to_string()));
             wait = match replaced {
                 Ok(()) => {
-                    info!(%member, "replaced the member's certificate");
+                    info!(%member, "rotated the member's certificate");
                     TTL / 2
                 }
                 Err(error) => {
-                    error!(%member, error, "cannot replace the member's certificate, will try again");
+                    error!(%member, error, "cannot rotate the member's certificate, will try again");
                     RETRY
                 }
             };

@@ -51,12 +51,12 @@ impl Proof {
     /// The member that sends a request; `None` if the certificate does not say which one. Fails if the client is not a
     /// member.
     fn sender(self, peer: Option<&PeerInfo>) -> Result<Option<AuthenticatedPeer>, Status> {
-        let refused = || Status::permission_denied("not a member of this cluster");
-        let peer = peer.ok_or_else(refused)?;
+        let rejected = || Status::permission_denied("not a member of this cluster");
+        let peer = peer.ok_or_else(rejected)?;
         match self {
             Self::Identity(cluster) => {
                 let member = peer.spiffe_id.as_ref().and_then(|id| spiffe_id::member(cluster, id));
-                member.map(|member| Some(AuthenticatedPeer(member))).ok_or_else(refused)
+                member.map(|member| Some(AuthenticatedPeer(member))).ok_or_else(rejected)
             }
             Self::AnyMember => Ok(None),
         }

@@ -6,7 +6,7 @@ use std::{ops::RangeInclusive, sync::Arc};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use proto::etcdserverpb::{self as pb, auth_server::Auth};
-use store::{Actor, AuthCommand, AuthRejection, Command, CommandResponse, PasswordHash, Rejection};
+use store::{AuthCommand, AuthRejection, Command, CommandResponse, PasswordHash, Principal, Rejection};
 use tonic::{Request, Response, Status};
 use types::KeyRange;
 use zeroize::Zeroizing;
@@ -16,7 +16,7 @@ use crate::{
     core::Core,
     wire::{
         convert,
-        status::{auth_rejected, refused, unexpected_response},
+        status::{auth_rejected, rejected, unexpected_response},
     },
 };
 
@@ -224,7 +224,7 @@ impl AuthService {
 
     /// Checks a password and returns a token.
     ///
-    /// The log entry of the login names the auth revision at which the password was checked. It is refused if users
+    /// The log entry of the login names the auth revision at which the password was checked. It is rejected if users
     /// have changed since.
     async fn log_in(&self, name: &str, password: &Password) -> Result<String, Status> {
         self.0.wait_for_read_index().await?;
@@ -244,7 +244,7 @@ impl AuthService {
             match self.0.propose_login(AuthCommand::Authenticate { user, checked_at, token: new_token.digest }).await? {
                 Ok(index) => return self.0.auth.tokens.issue(new_token, name, index, checked_at),
                 Err(Rejection::Auth(AuthRejection::OldRevision)) => {}
-                Err(rejection) => return Err(refused(&rejection)),
+                Err(rejection) => return Err(rejected(&rejection)),
             }
         }
         Err(auth_rejected(AuthRejection::OldRevision))
@@ -253,15 +253,15 @@ impl AuthService {
 
 /// Requires the role `root`, unless the request is about the caller.
 fn visible(auth: &store::Auth, caller: &Caller, own: impl FnOnce(&str) -> bool) -> Result<(), Status> {
-    let actor = caller.actor();
-    let Err(rejection) = auth.require_root(&actor) else { return Ok(()) };
-    match actor {
-        Actor::User { name, .. } if own(&name) => Ok(()),
+    let principal = caller.principal();
+    let Err(rejection) = auth.require_root(&principal) else { return Ok(()) };
+    match principal {
+        Principal::User { name, .. } if own(&name) => Ok(()),
         _ => Err(auth_rejected(rejection)),
     }
 }
 
-/// Reads a bcrypt hash in base64. Source: etcd `AuthUserAddRequest.hashedPassword`.
+/// Parses a bcrypt hash in base64. Source: etcd `AuthUserAddRequest.hashedPassword`.
 fn given_hash(hashed: &str) -> Option<PasswordHash> {
     let text = String::from_utf8(STANDARD.decode(hashed).ok()?).ok()?;
     let parts: bcrypt::HashParts = text.parse().ok()?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use proto::etcdserverpb::{self as pb, lease_server::Lease};
-use store::{Access, Actor, Command, CommandResponse, LeaseGrant, LeaseRevoke};
+use store::{Access, Command, CommandResponse, LeaseGrant, LeaseRevoke, Principal};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use types::LeaseId;
@@ -16,7 +16,7 @@ use crate::{
     wire::status::{auth_rejected, unexpected_response},
 };
 
-/// Most renewals of one stream that are handled together.
+/// Maximum number of renewals of one stream that are handled together.
 const KEEP_ALIVE_BATCH_MAX: usize = 1024;
 /// Responses in the queue of a slow client. Further requests wait.
 const KEEP_ALIVE_QUEUE_MAX: usize = 64;
@@ -80,7 +80,7 @@ impl Lease for LeaseService {
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         let caller = Caller::of(&request);
-        let actor = caller.actor();
+        let principal = caller.principal();
         let request = request.into_inner();
         self.core.wait_for_read_index().await?;
         let header = Some(self.core.header(self.core.view.revision()));
@@ -92,7 +92,11 @@ impl Lease for LeaseService {
         let remaining = renewal::remaining(&self.core, Some(lease.id)).await?.first().map(|&(_, remaining)| remaining);
         let keys = if request.keys {
             let read = self.core.read(true, move |view| {
-                view.read_as(&actor, |access| view.check_lease_read(access, lease.id), |view| view.lease_keys(lease.id))
+                view.read_as(
+                    &principal,
+                    |access| view.check_lease_read(access, lease.id),
+                    |view| view.lease_keys(lease.id),
+                )
             });
             read.await?
         } else {
@@ -110,10 +114,10 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        let actor = Caller::of(&request).actor();
+        let principal = Caller::of(&request).principal();
         self.core.wait_for_read_index().await?;
         let ids = renewal::remaining(&self.core, None).await?.into_iter().map(|(id, _)| id).collect();
-        let ids = if self.core.view.auth_is_enabled() { self.visible_leases(actor, ids).await? } else { ids };
+        let ids = if self.core.view.auth_is_enabled() { self.visible_leases(principal, ids).await? } else { ids };
         Ok(Response::new(pb::LeaseLeasesResponse {
             header: Some(self.core.header(self.core.view.revision())),
             leases: ids.into_iter().map(|id| pb::LeaseStatus { id: id.get() }).collect(),
@@ -127,10 +131,10 @@ impl LeaseService {
     }
 
     /// Returns `ids` if the caller may read the keys of all of these leases.
-    async fn visible_leases(&self, actor: Actor, ids: Vec<LeaseId>) -> Result<Vec<LeaseId>, Status> {
+    async fn visible_leases(&self, principal: Principal, ids: Vec<LeaseId>) -> Result<Vec<LeaseId>, Status> {
         let read = self.core.read(true, move |view| {
             let authorize_all = |access: &Access<'_>| ids.iter().try_for_each(|&id| view.check_lease_read(access, id));
-            view.read_as(&actor, authorize_all, |_| Ok(()))?;
+            view.read_as(&principal, authorize_all, |_| Ok(()))?;
             Ok(ids)
         });
         read.await
@@ -155,13 +159,13 @@ async fn serve_renewals(
                 Err(status) => malformed = malformed.or(Some(status)),
             }
         }
-        let (ids, refused) = renewable(&core, &caller, ids).await;
+        let (ids, rejected) = renewable(&core, &caller, ids).await;
         for response in keep_alive(&core, ids).await? {
             if sender.send(Ok(response)).await.is_err() {
                 return Ok(());
             }
         }
-        if let Some(status) = refused.or(malformed) {
+        if let Some(status) = rejected.or(malformed) {
             return Err(status);
         }
     }
@@ -176,30 +180,30 @@ async fn keep_alive(core: &Core, ids: Vec<i64>) -> Result<Vec<pb::LeaseKeepAlive
     Ok(ids.into_iter().zip(renewed.ttls).map(response).collect())
 }
 
-/// The leases that the caller may renew, up to the first one that is refused. Renewing a lease needs write permission
+/// The leases that the caller may renew, up to the first one that is rejected. Renewing a lease needs write permission
 /// for all of its keys.
 async fn renewable(core: &Core, caller: &Caller, mut ids: Vec<i64>) -> (Vec<i64>, Option<Status>) {
-    let actor = if core.view.auth_is_enabled() {
+    let principal = if core.view.auth_is_enabled() {
         let authenticated = async {
             core.wait_for_read_index().await?;
             core.reauthenticate(caller).await
         };
         match authenticated.await {
-            Ok(actor) => actor,
+            Ok(principal) => principal,
             Err(status) => return (Vec::new(), Some(status)),
         }
     } else {
-        caller.actor()
+        caller.principal()
     };
     let may_renew = |id| match LeaseId::new(id) {
-        None => core.view.auth().access(&actor).map(drop).map_err(auth_rejected),
+        None => core.view.auth().access(&principal).map(drop).map_err(auth_rejected),
         Some(id) => {
             core.check_mesh_lease(id, caller)?;
-            core.view.check_lease_write(&actor, id).map_err(|failure| core.failed(&failure))
+            core.view.check_lease_write(&principal, id).map_err(|failure| core.failed(&failure))
         }
     };
-    let refused = ids.iter().enumerate().find_map(|(at, &id)| Some((at, may_renew(id).err()?)));
-    let Some((at, status)) = refused else { return (ids, None) };
+    let rejected = ids.iter().enumerate().find_map(|(at, &id)| Some((at, may_renew(id).err()?)));
+    let Some((at, status)) = rejected else { return (ids, None) };
     ids.truncate(at);
     (ids, Some(status))
 }
@@ -209,7 +213,7 @@ fn lease_id(id: i64) -> Result<LeaseId, Status> {
     LeaseId::new(id).ok_or_else(never_granted)
 }
 
-/// A random positive id. If it is taken, the state machine refuses it.
+/// A random positive id. If it is taken, the state machine rejects it.
 fn random_lease() -> LeaseId {
     loop {
         if let Some(id) = LeaseId::new(rand::random::<i64>() & i64::MAX) {

@@ -13,7 +13,7 @@ use crate::{
     wire::{members::wire_member, status::too_many_leases},
 };
 
-/// Most leases in one renewal.
+/// Maximum number of leases in one renewal.
 const RENEWALS_MAX: usize = 10_000;
 
 /// The service.

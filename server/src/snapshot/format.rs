@@ -72,7 +72,7 @@ pub(crate) fn revision_key(revision: i64, sub_revision: u32) -> Vec<u8> {
     key
 }
 
-/// Reads the key of a write: the revision, the position in it, and whether it is a deletion.
+/// Decodes the key of a write: the revision, the position in it, and whether it is a tombstone.
 pub(crate) fn read_revision_key(key: &[u8]) -> Option<(i64, u64, bool)> {
     let (revision, rest) = key.split_first_chunk()?;
     let (&separator, rest) = rest.split_first()?;
@@ -105,7 +105,7 @@ pub(crate) enum Entry {
     Filler,
 }
 
-/// Reads an entry of [`KEY`]. The error says what is wrong with it.
+/// Decodes an entry of [`KEY`]. The error says what is wrong with it.
 pub(crate) fn read_entry(key: &[u8], value: &[u8]) -> Result<Entry, &'static str> {
     let (revision, sub_revision, deleted) = read_revision_key(key).ok_or("a key is not a revision")?;
     let kv = mvccpb::KeyValue::decode(value).map_err(|_| "a value is not a key-value pair")?;
@@ -154,7 +154,7 @@ pub(crate) fn lease_entry(lease: Lease) -> ([u8; 8], Vec<u8>) {
     (id.to_be_bytes(), LeaseRecord { id, ttl, remaining }.encode_to_vec())
 }
 
-/// Reads an entry of [`LEASE`].
+/// Decodes an entry of [`LEASE`].
 pub(crate) fn read_lease(key: &[u8], value: &[u8]) -> Option<Lease> {
     let record = LeaseRecord::decode(value).ok()?;
     if record.id.to_be_bytes() != key {
@@ -172,7 +172,7 @@ pub(crate) fn alarm_key(alarm: Alarm) -> Vec<u8> {
     convert::alarm_member(alarm).encode_to_vec()
 }
 
-/// Reads a key of [`ALARM`].
+/// Decodes a key of [`ALARM`].
 pub(crate) fn read_alarm(key: &[u8]) -> Option<Alarm> {
     let alarm = AlarmMember::decode(key).ok()?;
     let kind = convert::alarm_kind(alarm.alarm).ok().flatten()?;
@@ -192,7 +192,7 @@ pub(crate) struct Meta {
 }
 
 impl Meta {
-    /// Reads one entry. Others are only for etcd.
+    /// Decodes one entry. Others are only for etcd.
     pub(crate) fn read(&mut self, key: &[u8], value: &[u8]) -> Result<(), &'static str> {
         let compaction =
             || read_revision_key(value).map(|(revision, ..)| Some(revision)).ok_or("a compaction is not a revision");

@@ -1,7 +1,7 @@
 //! Loads a snapshot into an empty database.
 //!
 //! - An etcd can restore and save a snapshot of a mesh again. Its clients can write keys under `/mesh/`, which are the
-//!   mesh's configuration here. Such a file is refused.
+//!   mesh's configuration here. Such a file is rejected.
 
 use std::collections::BTreeSet;
 
@@ -84,7 +84,7 @@ impl UncheckedKeys {
     }
 }
 
-/// Refuses a file with buckets that only a newer version knows.
+/// Rejects a file with buckets that only a newer version knows.
 fn check_buckets(source: &SnapshotFile) -> Result<(), SnapshotError> {
     let known: Vec<String> = Ledger::SPACES.iter().map(|&space| own_bucket(space)).collect();
     let newer = |name: &Vec<u8>| is_own_bucket(name) && !known.iter().any(|known| known.as_bytes() == name);

@@ -34,14 +34,14 @@ pub enum SnapshotError {
         /// The reason.
         source: io::Error,
     },
-    /// The file is not a snapshot, or is damaged.
+    /// The file is not a snapshot, or is corrupt.
     #[error(transparent)]
     File(#[from] bbolt::Error),
     /// The file has no checksum.
     #[error("the snapshot has no checksum: it is incomplete, or was copied from a data directory")]
     NoDigest,
     /// The checksum does not match.
-    #[error("the snapshot is damaged: its checksum does not match")]
+    #[error("the snapshot is corrupt: its checksum does not match")]
     DigestDiffers,
     /// The file has an entry that etcd would not write.
     #[error("bucket {bucket}: {what}")]
@@ -51,7 +51,7 @@ pub enum SnapshotError {
         /// What is wrong with it.
         what: &'static str,
     },
-    /// A newer version of this program has written the file.
+    /// A newer version of this binary has written the file.
     #[error("the snapshot was saved by a newer version, which added bucket {0}")]
     Newer(String),
     /// The file comes from a cluster at a later release.

@@ -34,7 +34,7 @@ use crate::{
 const MESSAGE_BYTES: usize = 32 << 10;
 /// Messages in the queue of a slow client.
 const QUEUE_MAX: usize = 16;
-/// Most snapshots that are sent at a time, since each needs as much disk space as the store. More wait.
+/// Maximum number of snapshots that are sent at a time, since each needs as much disk space as the store. More wait.
 const STREAMS_MAX: usize = 4;
 
 type Sender = response_stream::ResponseSender<SnapshotResponse>;

@@ -31,7 +31,7 @@ use crate::{
 
 /// How long to wait until the keys of a large lease are deleted.
 const LEASE_CLEANUP_WAIT: Duration = Duration::from_secs(30);
-/// Pause between two checks.
+/// Interval between two checks.
 const LEASE_CLEANUP_POLL: Duration = Duration::from_millis(10);
 
 /// The member, its position in the log, and the other members. etcd expects these in the file. A restored member gets

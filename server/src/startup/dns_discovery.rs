@@ -1,4 +1,4 @@
-//! Finds the first members of a cluster by DNS.
+//! Finds the initial members of a cluster by DNS.
 //!
 //! Source: RFC 2782; etcd `client/pkg/srv`, which defines the names of the services.
 //!
@@ -23,7 +23,7 @@ const SECURE: &str = "etcd-server-ssl";
 const PLAIN: &str = "etcd-server";
 
 impl DnsDiscovery {
-    /// All first members. One of them must have the URLs `own`.
+    /// All initial members. One of them must have the URLs `own`.
     pub(crate) async fn initial_members(&self, own: &[String]) -> Result<Vec<InitialMember>, DiscoveryError> {
         let (secure, plain) = (self.record(SECURE), self.record(PLAIN));
         let resolver = self.resolver()?;

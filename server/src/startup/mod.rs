@@ -1,5 +1,5 @@
 //! Member startup: opens everything that a member needs, from its configuration and data directory.
 
+pub(crate) mod bootstrap;
 pub(crate) mod dns_discovery;
-pub(crate) mod formation;
 pub(crate) mod resources;

@@ -5,14 +5,14 @@
 use std::{path::PathBuf, sync::Arc};
 
 use engine::{Engine, EngineDir};
-use raft::{ClusterId, Dialer, Formation, MemberId};
+use raft::{ClusterId, Dialer, InitialClusterState, MemberId};
 
 use crate::{
     config::Config,
     error::ServerError,
     identity::member_file::Identity,
     peers::{certificates::PeerSecurity, dialer::PeerDialer, traffic::Traffic},
-    startup::formation::{self, KnownMember},
+    startup::bootstrap::{self, KnownMember},
     state_machine,
     storage::{
         data_dir::{STATE, open_log, open_state},
@@ -25,7 +25,7 @@ use crate::{
 pub(crate) struct Resources {
     pub(crate) identity: Identity,
     /// How it starts if its log is empty.
-    pub(crate) formation: Formation,
+    pub(crate) initial_state: InitialClusterState,
     pub(crate) state: EngineDir,
     pub(crate) log: Engine,
     /// Directories on each disk that the member uses, to watch the free space.
@@ -41,21 +41,21 @@ pub(crate) struct Resources {
 impl Resources {
     /// Opens an existing data directory.
     pub(crate) async fn of_data_dir(config: &Config) -> Result<Self, ServerError> {
-        let KnownMember { identity, initial_cluster, security } = formation::load_or_create(config).await?;
+        let KnownMember { identity, initial_cluster, security } = bootstrap::load_or_create(config).await?;
         let state_dir = config.data_dir.join(STATE);
         let state = open_state(state_dir.clone())?;
         let is_new = state_machine::is_new(&state.engine());
         let is_new = is_new.map_err(|source| ServerError::Engine { path: state_dir, source })?;
-        let formation = formation::formation(config, initial_cluster, &identity, is_new).await?;
+        let initial_state = bootstrap::initial_state(config, initial_cluster, &identity, is_new).await?;
         let log_dir = log_dir::locate(&config.data_dir, config.wal_dir.as_deref(), is_new)?;
         let log = open_log(log_dir.clone())?;
         let traffic = Arc::<Traffic>::default();
         let dialer = security.clone().map(|security| -> Arc<dyn Dialer> {
-            let raft_config = raft_config(config, identity.cluster(), identity.member(), formation.clone());
+            let raft_config = raft_config(config, identity.cluster(), identity.member(), initial_state.clone());
             Arc::new(PeerDialer::new(security, raft_config, Arc::clone(&traffic)))
         });
         let dirs = vec![config.data_dir.clone(), log_dir];
-        Ok(Self { identity, formation, state, log, dirs, security, dialer, traffic })
+        Ok(Self { identity, initial_state, state, log, dirs, security, dialer, traffic })
     }
 
     /// The same in a simulation.
@@ -65,16 +65,21 @@ impl Resources {
         joined: Option<(ClusterId, MemberId)>,
         dialer: Arc<dyn Dialer>,
     ) -> Self {
-        let (identity, formation) = formation::simulated_identity(config, joined);
+        let (identity, initial_state) = bootstrap::simulated_identity(config, joined);
         let (state, log) = (disk.state.clone(), disk.log.clone());
         let traffic = Arc::default();
-        Self { identity, formation, state, log, dirs: vec![], security: None, dialer: Some(dialer), traffic }
+        Self { identity, initial_state, state, log, dirs: vec![], security: None, dialer: Some(dialer), traffic }
     }
 }
 
-pub(crate) fn raft_config(config: &Config, cluster: ClusterId, member: MemberId, formation: Formation) -> raft::Config {
+pub(crate) fn raft_config(
+    config: &Config,
+    cluster: ClusterId,
+    member: MemberId,
+    initial_state: InitialClusterState,
+) -> raft::Config {
     raft::Config {
-        formation,
+        initial_state,
         force_new_cluster: config.force_new_cluster,
         release: config.release,
         request_timeout: config.request_timeout(),

@@ -3,13 +3,13 @@
 //! Owns: the first byte of each command, which says which state machine applies it, and the cluster's own commands.
 //!
 //! - Only a [`Proposal`] can be proposed. It knows which release every member needs to read it.
-//! - A member refuses a command that its release does not know. Checksums are verified before, so a later release must
+//! - A member rejects a command that its release does not know. Checksums are verified before, so a later release must
 //!   have written it.
 //! - Numbers are never reused.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use ca::LedgerCommand;
-use store::{Actor, Entry};
+use store::{Entry, Principal};
 use types::Release;
 
 /// An [`Entry`] for the store.
@@ -34,14 +34,14 @@ pub(crate) struct Proposal {
 }
 
 impl Proposal {
-    /// A command for the store, on behalf of `actor`.
-    pub(crate) fn store(command: &store::Command, actor: &Actor) -> Self {
-        Self::with_prefix(STORE, &[], &command.encode_as(actor), command.since())
+    /// A command for the store, on behalf of `principal`.
+    pub(crate) fn store(command: &store::Command, principal: &Principal) -> Self {
+        Self::with_prefix(STORE, &[], &command.encode_as(principal), command.since())
     }
 
     /// The same, but applied only in `term`. A leader's time-based decisions are discarded after a leader change.
-    pub(crate) fn store_in_term(command: &store::Command, actor: &Actor, term: u64) -> Self {
-        Self::with_prefix(STORE_IN_TERM, &term.to_be_bytes(), &command.encode_as(actor), command.since())
+    pub(crate) fn store_in_term(command: &store::Command, principal: &Principal, term: u64) -> Self {
+        Self::with_prefix(STORE_IN_TERM, &term.to_be_bytes(), &command.encode_as(principal), command.since())
     }
 
     /// A command for the CA's ledger.
@@ -110,7 +110,7 @@ pub(crate) struct Unreadable {
 }
 
 impl Command {
-    /// Decodes a command as a member of `release`, which refuses commands of later releases.
+    /// Decodes a command as a member of `release`, which rejects commands of later releases.
     pub(crate) fn decode(bytes: &Bytes, release: Release) -> Result<Self, Unreadable> {
         let command = Self::read(bytes).map_err(|reason| Unreadable { release, reason })?;
         let since = command.since();
@@ -207,15 +207,15 @@ mod tests {
     }
 
     fn anonymous(command: store::Command) -> Entry {
-        Entry { actor: Actor::Anonymous, command }
+        Entry { principal: Principal::Anonymous, command }
     }
 
     proptest! {
         #[test]
         fn every_release_reads_the_first_commands(command in any_store_command(), term: u64, release in any_release()) {
             let release = release.max(Release::FIRST);
-            let plain = Proposal::store(&command, &Actor::Anonymous);
-            let in_term = Proposal::store_in_term(&command, &Actor::Anonymous, term);
+            let plain = Proposal::store(&command, &Principal::Anonymous);
+            let in_term = Proposal::store_in_term(&command, &Principal::Anonymous, term);
             prop_assert_eq!(plain.encoded(), in_term.encoded());
             prop_assert_eq!(plain.encoded(), anonymous(command.clone()).encode());
             prop_assert!(plain.since() == Release::FIRST && in_term.since() == Release::FIRST);
@@ -226,7 +226,7 @@ mod tests {
         }
 
         #[test]
-        fn earlier_releases_refuse_a_new_command(
+        fn earlier_releases_reject_a_new_command(
             command in any_cluster_command(),
             release in any_release(),
         ) {
@@ -242,7 +242,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_command_or_refused(prefix: u8, mut bytes in vec(any::<u8>(), 0..40)) {
+        fn any_bytes_are_a_command_or_rejected(prefix: u8, mut bytes in vec(any::<u8>(), 0..40)) {
             bytes.insert(0, prefix);
             let bytes = Bytes::from(bytes);
             if let Ok(Command::Cluster(command)) = Command::decode(&bytes, Release::THIS) {
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_command_is_refused_with_advice() {
+    fn an_unknown_command_is_rejected_with_advice() {
         for written in [&b"X\x01"[..], b"C\x7f", b"C\x02\x01", b"S\x01\x7f", b"S\x09\x01", b"L\x63", b"T\x01", b""] {
             let error = Command::decode(&Bytes::from_static(written), Release::THIS).expect_err("unknown").to_string();
             assert!(error.contains("start this member with the release that the others run"), "{error}");

@@ -66,7 +66,7 @@ pub(crate) enum ApplyResult {
 pub(crate) fn version_of(state: &impl Read) -> Result<Option<Release>, EngineError> {
     let Some(number) = state.get(RAFT, VERSION)? else { return Ok(None) };
     let number =
-        number[..].try_into().map_err(|_| EngineError::Damaged("the cluster's version is 4 bytes".to_owned()))?;
+        number[..].try_into().map_err(|_| EngineError::Corrupt("the cluster's version is 4 bytes".to_owned()))?;
     Ok(Some(Release::from_number(u32::from_be_bytes(number))))
 }
 

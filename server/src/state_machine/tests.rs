@@ -5,7 +5,7 @@ use std::time::Duration;
 use ca::{LedgerCommand, LedgerView};
 use raft::StateMachine as _;
 use store::{
-    Actor, Command, LeaseGrant, Limits, Put, PutLease, PutValue, Range, Renewal, View, WatchId, WatchRequest,
+    Command, LeaseGrant, Limits, Principal, Put, PutLease, PutValue, Range, Renewal, View, WatchId, WatchRequest,
     WatchStart,
 };
 use tempfile::TempDir;
@@ -71,12 +71,12 @@ impl Fixture {
     }
 
     fn store(&mut self, command: &Command) {
-        self.apply(vec![Proposal::store(command, &Actor::Anonymous).into_bytes()]);
+        self.apply(vec![Proposal::store(command, &Principal::Anonymous).into_bytes()]);
     }
 
     /// Changes users or logs them in, with one log entry.
     fn store_trusted(&mut self, commands: Vec<AuthCommand>) {
-        let proposal = |command| Proposal::store(&Command::Auth(command), &Actor::Trusted).into_bytes();
+        let proposal = |command| Proposal::store(&Command::Auth(command), &Principal::Trusted).into_bytes();
         self.apply(commands.into_iter().map(proposal).collect());
     }
 
@@ -174,7 +174,7 @@ fn replacing_the_state_stops_lease_timers_and_invalidates_tokens() {
 }
 
 #[test]
-fn state_from_another_kind_of_machine_is_refused() {
+fn state_from_another_kind_of_machine_is_rejected() {
     struct Other;
     impl CheckpointReceiver for Other {
         fn held(&self, _part: &raft::CheckpointPart) -> u64 {
@@ -215,7 +215,7 @@ fn an_old_member_stops_before_a_command_that_it_cannot_read() {
     let mut fixture = Fixture::new();
     fixture.machine.release = Release::FIRST;
     fixture.put("a", "1");
-    let put = Proposal::store(&put("a", "2"), &Actor::Anonymous).into_bytes();
+    let put = Proposal::store(&put("a", "2"), &Principal::Anonymous).into_bytes();
     let commands = vec![put, Proposal::cluster(ClusterCommand::Version(Release::THIS)).into_bytes()];
     let outcome = fixture.machine.apply(vec![CommittedEntry { index: 2, term: 1, commands }], record(2));
     let error = outcome.map(drop).expect_err("it cannot be read");

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use ca::KeyStore;
 
-/// The file with the key that encrypts the others.
+/// The file with the key-encryption key.
 const KEK: &str = "authority.kek";
 
 /// The keys of the CA that issues the workloads' certificates.

@@ -15,7 +15,7 @@ use types::with_causes;
 
 use crate::error::ServerError;
 
-/// What to do about a member whose disk is damaged.
+/// What to do about a member whose disk is corrupt.
 const ADVICE: &str = "nothing was removed or skipped. The other members have all acknowledged data: run `meshstore cluster \
     replace` with this member's name on another one, and the line that it prints here, with an empty data directory. If this \
     is the only member, restore a snapshot (`meshstore store snapshot restore`)";
@@ -39,7 +39,7 @@ impl CorruptionMonitor {
                 if first.is_some() {
                     return false;
                 }
-                error!(error = text, "the state of this member is damaged");
+                error!(error = text, "the state of this member is corrupt");
                 *first = Some(text);
                 true
             });
@@ -56,7 +56,7 @@ impl CorruptionMonitor {
 
 /// Adds advice to an error, if corruption on the disk is the reason.
 pub(crate) fn with_advice(error: ServerError) -> ServerError {
-    if is_corruption(&error) { ServerError::Damaged(advise(&with_causes(&error))) } else { error }
+    if is_corruption(&error) { ServerError::Corrupt(advise(&with_causes(&error))) } else { error }
 }
 
 /// A description of the corruption, with advice.
@@ -67,7 +67,7 @@ pub(crate) fn advise(what: &str) -> String {
 /// Whether corruption on the disk caused an error. Transparent errors hide their own type from `source`, so these are
 /// matched by name.
 fn is_corruption(error: &(dyn Error + 'static)) -> bool {
-    let is_engine = |error: &EngineError| error.is_damage();
+    let is_engine = |error: &EngineError| error.is_corruption();
     if let Some(error) = error.downcast_ref::<ServerError>() {
         return match error {
             ServerError::Store(error) => is_corruption(error),
@@ -79,12 +79,12 @@ fn is_corruption(error: &(dyn Error + 'static)) -> bool {
     if let Some(error) = error.downcast_ref::<RaftError>() {
         return match error {
             RaftError::Corrupt { .. } => true,
-            RaftError::Log(error) => error.is_damage(),
+            RaftError::Log(error) => error.is_corruption(),
             other => other.source().is_some_and(is_corruption),
         };
     }
     match (error.downcast_ref::<LedgerError>(), error.downcast_ref::<Arc<dyn Error + Send + Sync>>()) {
-        (Some(LedgerError::Engine(error)), _) => error.is_damage(),
+        (Some(LedgerError::Engine(error)), _) => error.is_corruption(),
         (_, Some(shared)) => is_corruption(&**shared),
         _ => {
             error.downcast_ref().is_some_and(is_engine)
@@ -100,21 +100,21 @@ mod tests {
 
     use super::*;
 
-    fn damaged() -> EngineError {
-        EngineError::Damaged("block checksum mismatch in /data/state/db-1/000012.sst".to_owned())
+    fn corrupt() -> EngineError {
+        EngineError::Corrupt("block checksum mismatch in /data/state/db-1/000012.sst".to_owned())
     }
 
     #[test]
     fn corruption_is_recognized_inside_any_error() {
         let full = || EngineError::Full("no space".to_owned());
         let cases = [
-            (ServerError::Engine { path: "/data/state".into(), source: damaged() }, true),
-            (ServerError::Store(damaged().into()), true),
-            (ServerError::Ledger(damaged().into()), true),
-            (ServerError::Raft(damaged().into()), true),
-            (ServerError::Raft(MachineError::new(damaged()).into()), true),
-            (ServerError::Raft(MachineError::new(StoreError::from(damaged())).into()), true),
-            (ServerError::Raft(MachineError::new(LedgerError::from(damaged())).into()), true),
+            (ServerError::Engine { path: "/data/state".into(), source: corrupt() }, true),
+            (ServerError::Store(corrupt().into()), true),
+            (ServerError::Ledger(corrupt().into()), true),
+            (ServerError::Raft(corrupt().into()), true),
+            (ServerError::Raft(MachineError::new(corrupt()).into()), true),
+            (ServerError::Raft(MachineError::new(StoreError::from(corrupt())).into()), true),
+            (ServerError::Raft(MachineError::new(LedgerError::from(corrupt())).into()), true),
             (ServerError::Engine { path: "/data/state".into(), source: full() }, false),
             (ServerError::Raft(MachineError::new(StoreError::from(full())).into()), false),
             (ServerError::NotInLog, false),

@@ -5,7 +5,7 @@
 
 use std::{io, path::Path};
 
-/// Most bytes in reserve.
+/// Maximum number of bytes in reserve.
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
 /// The reserve is at most this part of the disk: a tenth.
 const RESERVE_PART: u64 = 10;

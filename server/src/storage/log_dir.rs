@@ -84,7 +84,7 @@ pub(crate) fn move_log(data_dir: &Path, dir: &Path) -> Result<(), ServerError> {
     link(data_dir, &dir)
 }
 
-/// Refuses an empty directory, unless the member is new.
+/// Rejects an empty directory, unless the member is new.
 fn require_log(dir: PathBuf, is_new: bool) -> Result<PathBuf, ServerError> {
     if is_new || !is_empty(&dir)? { Ok(dir) } else { Err(ServerError::LogMissing { path: dir }) }
 }
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_member_refuses_a_directory_with_another_log() {
+    fn a_new_member_rejects_a_directory_with_another_log() {
         let (_dir, data, wal) = dirs();
         fill(&wal);
         let error = locate(&data, Some(&wal), true).expect_err("taken");

@@ -41,7 +41,7 @@ impl Metrics {
         Self { traffic, ..Self::default() }
     }
 
-    /// Counts changes of the leader.
+    /// Counts leader changes.
     pub(crate) async fn watch_leaders(&self, mut leadership: watch::Receiver<Leadership>) {
         let mut last = None;
         loop {

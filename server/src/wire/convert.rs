@@ -1,7 +1,7 @@
 //! Converts etcd's protobuf messages to the store's types and back.
 //!
 //! - Special values such as 0, an empty field or a flag become variants here, and nowhere else.
-//! - Unknown enum values and empty operations are refused with etcd's errors. Some of them crash etcd.
+//! - Unknown enum values and empty operations are rejected with etcd's errors. Some of them crash etcd.
 
 use std::num::NonZeroU64;
 
@@ -18,7 +18,7 @@ use store::{
 use tonic::Status;
 use types::{KeyRange, Revision};
 
-use crate::wire::status::{compacted, refused, unknown_enum};
+use crate::wire::status::{compacted, rejected, unknown_enum};
 
 pub(crate) fn range(request: pb::RangeRequest) -> Result<Range, Status> {
     let order = order(request.sort_order, request.sort_target)?;
@@ -43,7 +43,7 @@ fn order(sort_order: i32, sort_target: i32) -> Result<Order, Status> {
     let descending = match SortOrder::try_from(sort_order) {
         Ok(SortOrder::None | SortOrder::Ascend) => false,
         Ok(SortOrder::Descend) => true,
-        Err(_) => return Err(refused(&Rejection::InvalidSortOption)),
+        Err(_) => return Err(rejected(&Rejection::InvalidSortOption)),
     };
     let by = match SortTarget::try_from(sort_target) {
         Ok(SortTarget::Key) => OrderBy::Key,
@@ -51,7 +51,7 @@ fn order(sort_order: i32, sort_target: i32) -> Result<Order, Status> {
         Ok(SortTarget::Create) => OrderBy::CreateRevision,
         Ok(SortTarget::Mod) => OrderBy::ModRevision,
         Ok(SortTarget::Value) => OrderBy::Value,
-        Err(_) => return Err(refused(&Rejection::InvalidSortOption)),
+        Err(_) => return Err(rejected(&Rejection::InvalidSortOption)),
     };
     Ok(Order { by, descending })
 }
@@ -59,8 +59,8 @@ fn order(sort_order: i32, sort_target: i32) -> Result<Order, Status> {
 pub(crate) fn put(request: pb::PutRequest) -> Result<Put, Status> {
     Ok(Put {
         key: request.key,
-        value: PutValue::from_wire(request.value, request.ignore_value).map_err(|rejection| refused(&rejection))?,
-        lease: PutLease::from_wire(request.lease, request.ignore_lease).map_err(|rejection| refused(&rejection))?,
+        value: PutValue::from_wire(request.value, request.ignore_value).map_err(|rejection| rejected(&rejection))?,
+        lease: PutLease::from_wire(request.lease, request.ignore_lease).map_err(|rejection| rejected(&rejection))?,
         prev_kv: request.prev_kv,
     })
 }
@@ -79,18 +79,18 @@ pub(crate) fn txn(request: pb::TxnRequest) -> Result<Txn, Status> {
 
 fn op(request: pb::RequestOp) -> Result<Op, Status> {
     match request.request {
-        // Outside of a transaction such a range reads the latest revision. In a transaction, etcd refuses it after a
+        // Outside of a transaction such a range reads the latest revision. In a transaction, etcd rejects it after a
         // compaction.
         Some(request_op::Request::RequestRange(request)) if request.revision < 0 => Err(compacted()),
         Some(request_op::Request::RequestRange(request)) => range(request).map(Op::Range),
         Some(request_op::Request::RequestPut(request)) => put(request).map(Op::Put),
         Some(request_op::Request::RequestDeleteRange(request)) => Ok(Op::DeleteRange(delete_range(request))),
         Some(request_op::Request::RequestTxn(request)) => txn(request).map(Op::Txn),
-        None => Err(refused(&Rejection::KeyNotFound)),
+        None => Err(rejected(&Rejection::KeyNotFound)),
     }
 }
 
-/// A missing target means zero, as in etcd. An unknown result or target is refused.
+/// A missing target means zero, as in etcd. An unknown result or target is rejected.
 fn compare(request: pb::Compare) -> Result<Compare, Status> {
     use compare::TargetUnion;
     let result = match compare::CompareResult::try_from(request.result) {

@@ -30,7 +30,7 @@ const DIGITS_MAX: usize = 8;
 pub(crate) struct Deadline(pub(crate) Instant);
 
 impl Deadline {
-    /// Reads the header; `None` if there is none.
+    /// Parses the header; `None` if there is none.
     ///
     /// # Errors
     /// If the header is malformed.
@@ -113,20 +113,20 @@ mod tests {
     }
 
     #[test]
-    fn a_malformed_timeout_is_refused_and_a_missing_one_means_no_deadline() {
+    fn a_malformed_timeout_is_rejected_and_a_missing_one_means_no_deadline() {
         let valid =
             |text: &'static str| Deadline::of(&HeaderMap::from_iter([(HEADER, HeaderValue::from_static(text))]));
         assert_eq!(Deadline::of(&HeaderMap::new()).unwrap(), None);
         let now = Instant::now();
         let soon = valid("3S").unwrap().unwrap().0;
         assert!(now + Duration::from_secs(3) <= soon && soon <= Instant::now() + Duration::from_secs(3));
-        let refused = valid("soon").unwrap_err();
-        assert_eq!((refused.code(), refused.message()), (Code::Internal, r#"malformed grpc-timeout: "soon""#));
+        let rejected = valid("soon").unwrap_err();
+        assert_eq!((rejected.code(), rejected.message()), (Code::Internal, r#"malformed grpc-timeout: "soon""#));
     }
 
     proptest! {
         #[test]
-        fn any_bytes_are_a_timeout_or_refused(text in vec(any::<u8>(), 0..12)) {
+        fn any_bytes_are_a_timeout_or_rejected(text in vec(any::<u8>(), 0..12)) {
             if let Some(timeout) = timeout(&text) {
                 prop_assert!(timeout <= Duration::from_hours(99_999_999));
             }
@@ -137,7 +137,7 @@ mod tests {
         }
 
         #[test]
-        fn the_timeouts_of_clients_are_read(amount in 0..100_000_000_u32, unit in 0..6_usize) {
+        fn the_timeouts_of_clients_are_parsed(amount in 0..100_000_000_u32, unit in 0..6_usize) {
             let seconds = [3600.0, 60.0, 1.0, 1e-3, 1e-6, 1e-9][unit];
             let text = format!("{amount}{}", ["H", "M", "S", "m", "u", "n"][unit]);
             let read = timeout(text.as_bytes()).map(|timeout| timeout.as_secs_f64());

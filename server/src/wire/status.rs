@@ -15,8 +15,8 @@ use tonic::Status;
 use tracing::error;
 use types::LeaseId;
 
-/// The store refused a request.
-pub(crate) fn refused(rejection: &Rejection) -> Status {
+/// The store rejected a request.
+pub(crate) fn rejected(rejection: &Rejection) -> Status {
     match rejection {
         Rejection::KeyNotProvided => Status::invalid_argument("etcdserver: key is not provided"),
         Rejection::KeyNotFound => Status::invalid_argument("etcdserver: key not found"),
@@ -79,10 +79,10 @@ pub(crate) fn unknown_enum(field: &str, value: i32) -> Status {
     Status::invalid_argument(format!("etcdserver: {field} {value} is not known"))
 }
 
-/// A read was refused, or failed.
+/// A read was rejected, or failed.
 pub(crate) fn failed(failure: &Failure) -> Status {
     match failure {
-        Failure::Rejected(rejection) => refused(rejection),
+        Failure::Rejected(rejection) => rejected(rejection),
         Failure::Storage(broken) => {
             error!(error = %broken, "cannot read the store");
             Status::unknown(format!("etcdserver: {broken}"))
@@ -342,7 +342,7 @@ pub(crate) fn go_error_string(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
-/// A command got another command's response, which is a bug in this program.
+/// A command got another command's response, which is a bug in this binary.
 pub(crate) fn unexpected_response(response: &CommandResponse) -> Status {
     Status::internal(format!("etcdserver: unexpected response type: {:?}", std::mem::discriminant(response)))
 }

@@ -22,7 +22,7 @@ pub(crate) fn etcd_minor(release: Release) -> &'static str {
     version.rsplit_once('.').map_or(version, |(minor, _patch)| minor)
 }
 
-/// This program's version, or `RELEASE.0` if the member is configured to act as another release.
+/// This binary's version, or `RELEASE.0` if the member is configured to act as another release.
 pub(crate) fn program_version(release: Release) -> String {
     if release == Release::THIS { env!("CARGO_PKG_VERSION").to_owned() } else { format!("{release}.0") }
 }

@@ -17,7 +17,7 @@ fn client(member: &Member) -> ClusterClient<Routes> {
 }
 
 fn error_of<T: std::fmt::Debug>(outcome: Result<T, Status>) -> (Code, String) {
-    let status = outcome.expect_err("refused");
+    let status = outcome.expect_err("rejected");
     (status.code(), status.message().to_owned())
 }
 
@@ -68,10 +68,10 @@ async fn changes_that_endanger_the_quorum_get_etcds_errors() {
     let not_enough = "etcdserver: re-configuration failed due to not enough started members".to_owned();
     let (code, text) = error_of(client(&member).member_add(add("https://b:2380", false)).await);
     assert!(code == Code::FailedPrecondition && text.contains("cannot connect to this one"), "{text}");
-    let refused = error_of(client(&member).member_remove(pb::MemberRemoveRequest { id: ID }).await);
-    assert_eq!(refused, (Code::FailedPrecondition, not_enough));
-    let refused = error_of(client(&member).member_promote(pb::MemberPromoteRequest { id: ID }).await);
-    assert_eq!(refused, (Code::FailedPrecondition, "etcdserver: can only promote a learner member".to_owned()));
+    let rejected = error_of(client(&member).member_remove(pb::MemberRemoveRequest { id: ID }).await);
+    assert_eq!(rejected, (Code::FailedPrecondition, not_enough));
+    let rejected = error_of(client(&member).member_promote(pb::MemberPromoteRequest { id: ID }).await);
+    assert_eq!(rejected, (Code::FailedPrecondition, "etcdserver: can only promote a learner member".to_owned()));
     for id in [0, 5] {
         let missing = (Code::NotFound, "etcdserver: member not found".to_owned());
         assert_eq!(error_of(client(&member).member_remove(pb::MemberRemoveRequest { id }).await), missing);

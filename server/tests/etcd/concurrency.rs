@@ -94,7 +94,7 @@ async fn finish<T>(requested: JoinHandle<Result<T, Status>>) -> Result<T, Status
 }
 
 fn error_of<T: std::fmt::Debug>(outcome: Result<T, Status>) -> (Code, String) {
-    let status = outcome.expect_err("refused");
+    let status = outcome.expect_err("rejected");
     (status.code(), status.message().to_owned())
 }
 

@@ -116,15 +116,15 @@ async fn idle_and_busy_streams_end_at_their_deadline() {
 }
 
 #[tokio::test]
-async fn malformed_timeouts_are_refused_and_long_ones_do_no_harm() {
+async fn malformed_timeouts_are_rejected_and_long_ones_do_no_harm() {
     let server = Server::start().await;
     for field in ["1H", "5000m", "4999966u", "99999999H"] {
         server.put("a", field).await.expect("it has time");
     }
     for field in ["soon", "1", "-1S", "123456789m"] {
-        let refused = server.put("b", field).await.expect_err("no time");
-        assert_eq!(refused.code(), Code::Internal, "{field}");
-        assert!(refused.message().starts_with("malformed grpc-timeout: "), "{refused}");
+        let rejected = server.put("b", field).await.expect_err("no time");
+        assert_eq!(rejected.code(), Code::Internal, "{field}");
+        assert!(rejected.message().starts_with("malformed grpc-timeout: "), "{rejected}");
     }
     assert_eq!((server.keys("a", "").await, server.keys("b", "").await), (1, 0));
     server.stop().await;

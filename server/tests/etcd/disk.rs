@@ -1,4 +1,4 @@
-//! Full and damaged disks. The member never loses acknowledged data, and reports what is wrong.
+//! Full and corrupt disks. The member never loses acknowledged data, and reports what is wrong.
 
 use std::{
     fs::{self, File},
@@ -98,18 +98,18 @@ async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_refuses_writes_but_not_reads_and_deletes() {
+async fn a_full_disk_rejects_writes_but_not_reads_and_deletes() {
     let Some(disk) = SmallDisk::mount() else { return };
     let filler_file = disk.fill(64);
     let member = start(disk.data()).await.expect("it starts");
     let mut written = 0;
-    let refused = loop {
+    let rejected = loop {
         match put(&member, &format!("k{written}"), value(written)).await {
             Ok(()) => written += 1,
             Err(status) => break status,
         }
     };
-    assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
+    assert_eq!(rejected.code(), Code::ResourceExhausted, "{rejected}");
     assert!(written > 20, "{written}");
     assert_eq!(alarms(&member, AlarmAction::Get).await, [AlarmType::Nospace]);
     for number in 0..written {
@@ -203,18 +203,18 @@ fn flip(path: &Path, at: u64) {
 fn expect_advice(error: &ServerError, file: &Path) {
     let text = error.to_string();
     let name = file.file_name().expect("a file").to_string_lossy();
-    assert!(matches!(error, ServerError::Damaged(_)), "{text}");
+    assert!(matches!(error, ServerError::Corrupt(_)), "{text}");
     assert!(text.contains(&*name), "{text} does not name {name}");
     assert!(text.contains("meshstore cluster replace"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_with_a_damaged_disk_does_not_start_and_gives_advice() {
+async fn a_member_with_a_corrupt_disk_does_not_start_and_gives_advice() {
     for (part, ending) in [("log", "journal"), ("state/db-1", "log")] {
         let dir = filled().await;
         let file = largest(&dir.path().join("data").join(part), ending);
         flip(&file, 5000);
-        let error = start(dir.path().join("data")).await.expect_err("it is damaged");
+        let error = start(dir.path().join("data")).await.expect_err("it is corrupt");
         expect_advice(&error, &file);
         let again = start(dir.path().join("data")).await.expect_err("nothing was cut or skipped");
         expect_advice(&again, &file);
@@ -224,14 +224,14 @@ async fn a_member_with_a_damaged_disk_does_not_start_and_gives_advice() {
     start(dir.path().join("data")).await.expect("it starts").shutdown().await.expect("it stops");
     let file = largest(&dir.path().join("data/state/db-1"), "sst");
     flip(&file, 200);
-    let error = start(dir.path().join("data")).await.expect_err("it is damaged");
+    let error = start(dir.path().join("data")).await.expect_err("it is corrupt");
     expect_advice(&error, &file);
     flip(&file, 200);
     start(dir.path().join("data")).await.expect("it is intact again").shutdown().await.expect("it stops");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_of_damaged_data_stops_the_member() {
+async fn a_read_of_corrupt_data_stops_the_member() {
     let dir = filled().await;
     let mut config = Config { data_dir: dir.path().join("data"), ..Config::default() };
     // Reads must go to the disk.
@@ -266,7 +266,7 @@ async fn a_read_of_damaged_data_stops_the_member() {
     })
     .await;
     let fatal = with_timeout("the member reports why it stops", member.fatal()).await;
-    assert!(matches!(fatal, ServerError::Damaged(_)), "{fatal}");
+    assert!(matches!(fatal, ServerError::Corrupt(_)), "{fatal}");
     assert!(fatal.to_string().contains(".sst") && fatal.to_string().contains("meshstore cluster replace"), "{fatal}");
     let _stopped_before = member.shutdown().await.is_err();
 }

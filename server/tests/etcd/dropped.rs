@@ -15,7 +15,7 @@ fn a_process_with_a_dropped_member_exits_cleanly() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     for round in 0..TRIES {
         let test = ["dropped::child_process_drops_a_member", "--exact", "--nocapture"];
-        let program = env::current_exe().expect("this program");
+        let program = env::current_exe().expect("this binary");
         let output = Command::new(program).args(test).env(DATA, dir.path()).output().expect("it runs");
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "round {round}: {}: {stderr}", output.status);

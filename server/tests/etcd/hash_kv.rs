@@ -74,7 +74,7 @@ fn free_port() -> String {
     listener.local_addr().expect("it is bound").to_string()
 }
 
-/// One operation. Both servers must accept it, or refuse it with the same error.
+/// One operation. Both servers must accept it, or reject it with the same error.
 #[derive(Clone, Debug)]
 enum Step {
     Put(pb::PutRequest),

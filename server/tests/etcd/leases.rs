@@ -13,7 +13,7 @@ use tonic::service::Routes;
 
 const LEASES: i64 = 5000;
 const TTL: Duration = Duration::from_secs(5);
-/// Most time for each wait. The accuracy of lease expiry is measured in `benches/scale`.
+/// Timeout of each wait. The accuracy of lease expiry is measured in `benches/scale`.
 const DEADLINE: Duration = Duration::from_mins(2);
 
 async fn start() -> (TempDir, Member) {
@@ -180,7 +180,7 @@ async fn a_long_lease_continues_from_its_checkpoint_after_a_restart() {
     member.shutdown().await.expect("stopped");
 }
 
-/// The remaining time of a lease in seconds, once it is as expected.
+/// The remaining TTL of a lease in seconds, once it is as expected.
 async fn left(member: &Member, id: i64, expected: impl Fn(i64) -> bool) -> i64 {
     let requested = async {
         loop {

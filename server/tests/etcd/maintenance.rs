@@ -67,7 +67,7 @@ impl Server {
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 fn error_of<T: std::fmt::Debug>(outcome: Result<T, Status>) -> (Code, String) {
-    let status = outcome.expect_err("refused");
+    let status = outcome.expect_err("rejected");
     (status.code(), status.message().to_owned())
 }
 
@@ -91,8 +91,8 @@ async fn a_full_store_recovers_after_deletes_without_defragmentation() {
     assert!(status.db_size >= status.db_size_in_use && status.db_size_in_use > 4 << 20, "{status:?}");
 
     let grant = pb::LeaseGrantRequest { ttl: 10, id: 1 };
-    let refused = LeaseClient::new(server.member.routes()).lease_grant(grant).await;
-    assert_eq!(error_of(refused), (Code::ResourceExhausted, NO_SPACE.to_owned()));
+    let rejected = LeaseClient::new(server.member.routes()).lease_grant(grant).await;
+    assert_eq!(error_of(rejected), (Code::ResourceExhausted, NO_SPACE.to_owned()));
     let put = pb::PutRequest { key: "n".into(), ..Default::default() };
     let nested = pb::TxnRequest { success: vec![op(request_op::Request::RequestPut(put))], ..Default::default() };
     let txn = pb::TxnRequest { failure: vec![op(request_op::Request::RequestTxn(nested))], ..Default::default() };
@@ -172,14 +172,14 @@ async fn a_corrupt_cluster_can_be_read_but_not_written() {
 }
 
 #[tokio::test]
-async fn a_single_member_leads_and_refuses_downgrades() {
+async fn a_single_member_leads_and_rejects_downgrades() {
     let server = Server::start(-1).await;
     let status = server.status().await;
     assert_eq!((status.leader, status.db_size_quota), (status.header.expect("a header").member_id, -1));
     let move_to = |target_id| pb::MoveLeaderRequest { target_id };
     server.maintenance().move_leader(move_to(status.leader)).await.expect("it leads already");
-    let refused = error_of(server.maintenance().move_leader(move_to(5)).await);
-    assert_eq!(refused, (Code::FailedPrecondition, "etcdserver: bad leader transferee".to_owned()));
+    let rejected = error_of(server.maintenance().move_leader(move_to(5)).await);
+    assert_eq!(rejected, (Code::FailedPrecondition, "etcdserver: bad leader transferee".to_owned()));
 
     let downgrade = |action: DowngradeAction, version: &str| {
         let request = pb::DowngradeRequest { action: action.into(), version: version.to_owned() };
@@ -187,10 +187,10 @@ async fn a_single_member_leads_and_refuses_downgrades() {
         async move { client.downgrade(request).await.map(|response| response.into_inner().version) }
     };
     assert_eq!(downgrade(DowngradeAction::Validate, "3.5").await.expect("the one before"), "3.6");
-    let refused = error_of(downgrade(DowngradeAction::Validate, "3.4").await);
-    assert_eq!(refused, (Code::InvalidArgument, "etcdserver: invalid downgrade target version".to_owned()));
-    let refused = error_of(downgrade(DowngradeAction::Cancel, "").await);
-    assert_eq!(refused, (Code::FailedPrecondition, "etcdserver: no inflight downgrade job".to_owned()));
+    let rejected = error_of(downgrade(DowngradeAction::Validate, "3.4").await);
+    assert_eq!(rejected, (Code::InvalidArgument, "etcdserver: invalid downgrade target version".to_owned()));
+    let rejected = error_of(downgrade(DowngradeAction::Cancel, "").await);
+    assert_eq!(rejected, (Code::FailedPrecondition, "etcdserver: no inflight downgrade job".to_owned()));
     assert_eq!(error_of(downgrade(DowngradeAction::Enable, "3.5").await).0, Code::FailedPrecondition);
     server.stop().await;
 }

@@ -121,7 +121,7 @@ async fn all_pages_have_one_revision_even_if_it_is_compacted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ranges_that_cannot_be_streamed_are_refused() {
+async fn ranges_that_cannot_be_streamed_are_rejected() {
     let server = Server::start().await;
     let rejections = [
         (pb::RangeRequest::default(), Code::InvalidArgument),
@@ -130,7 +130,7 @@ async fn ranges_that_cannot_be_streamed_are_refused() {
         (pb::RangeRequest { revision: 9999, ..all() }, Code::OutOfRange),
     ];
     for (request, code) in rejections {
-        assert_eq!(server.stream(request.clone()).await.expect_err("refused").code(), code, "{request:?}");
+        assert_eq!(server.stream(request.clone()).await.expect_err("rejected").code(), code, "{request:?}");
     }
     server.stop().await;
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{Bucket, Content, Database, Error, Source, error::damaged};
+use crate::{Bucket, Content, Database, Error, Source, error::corrupt};
 
 /// Deepest nesting of buckets. etcd does not nest buckets.
 const NESTING_MAX: usize = 32;
@@ -34,7 +34,7 @@ pub fn check(source: impl Source) -> Result<Summary, Error> {
                 check_unique(&bucket, &mut pages)?;
                 let entries = bucket.entries()?;
                 if open.len() == NESTING_MAX {
-                    return Err(damaged(bucket.first_page().unwrap_or(0), "buckets are nested too deeply"));
+                    return Err(corrupt(bucket.first_page().unwrap_or(0), "buckets are nested too deeply"));
                 }
                 open.push(entries);
             }
@@ -46,7 +46,7 @@ pub fn check(source: impl Source) -> Result<Summary, Error> {
 /// Two buckets that start at the same page could contain themselves.
 fn check_unique<S: Source>(bucket: &Bucket<'_, S>, pages: &mut BTreeSet<u64>) -> Result<(), Error> {
     match bucket.first_page() {
-        Some(page) if !pages.insert(page) => Err(damaged(page, "two buckets start at this page")),
+        Some(page) if !pages.insert(page) => Err(corrupt(page, "two buckets start at this page")),
         _ => Ok(()),
     }
 }

@@ -11,9 +11,9 @@ pub enum Error {
     /// Neither of the first two pages is a valid meta page of bbolt.
     #[error("not a bbolt database: neither of its meta pages is valid")]
     NotADatabase,
-    /// A page is damaged.
+    /// A page is corrupt.
     #[error("page {page}: {what}")]
-    Damaged {
+    Corrupt {
         /// The page's number.
         page: u64,
         /// What is wrong.
@@ -24,6 +24,6 @@ pub enum Error {
     Unwritable(&'static str),
 }
 
-pub(crate) fn damaged(page: u64, what: &'static str) -> Error {
-    Error::Damaged { page, what }
+pub(crate) fn corrupt(page: u64, what: &'static str) -> Error {
+    Error::Corrupt { page, what }
 }

@@ -112,7 +112,7 @@ impl Meta {
 /// Valid page sizes. bbolt uses the page size of its machine unless it is configured.
 const PAGE_SIZES: std::ops::RangeInclusive<u32> = 512..=16 << 20;
 
-/// Possible offsets of the second meta page, for a file whose first meta page is damaged.
+/// Possible offsets of the second meta page, for a file whose first meta page is corrupt.
 pub(crate) fn second_meta_offsets() -> impl Iterator<Item = u64> {
     (0..)
         .map(|shift| u64::from(*PAGE_SIZES.start()) << shift)
@@ -159,9 +159,9 @@ mod tests {
         assert_eq!(Meta::decode(&bytes), Some(meta));
         assert_eq!(Header::decode(&bytes), Some(Header { page: 1, kind: META, count: 0, overflow: 0 }));
         for at in HEADER_BYTES..bytes.len() {
-            let mut damaged = bytes.clone();
-            damaged[at] ^= 1;
-            assert_eq!(Meta::decode(&damaged), None, "byte {at}");
+            let mut corrupted = bytes.clone();
+            corrupted[at] ^= 1;
+            assert_eq!(Meta::decode(&corrupted), None, "byte {at}");
         }
     }
 }

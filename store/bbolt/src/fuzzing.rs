@@ -22,13 +22,13 @@ static SAMPLE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     writer.finish().expect("memory does not fail").0.into_inner()
 });
 
-/// Bytes of one change of [`damaged`].
+/// Bytes of one change of [`corrupt`].
 const CHANGE_BYTES: usize = 4;
 
 /// The smallest page size.
 const SMALL_PAGE_BYTES: u32 = 512;
 
-/// Reads `bytes` as a file. Then reads them as pages behind two valid meta pages; the first two bytes are the root page
+/// Parses `bytes` as a file. Then parses them as pages behind two valid meta pages; the first two bytes are the root page
 /// and the freelist page.
 pub fn file(bytes: &[u8]) {
     // Errors are fine.
@@ -50,20 +50,20 @@ pub fn file(bytes: &[u8]) {
 
 /// Reads a valid file after changing it as `bytes` says. Each change is four bytes: a page, a position in it, and the
 /// new value. The checksums of the meta pages are corrected, so that the reader continues.
-pub fn damaged(bytes: &[u8]) {
-    let mut damaged = SAMPLE.clone();
-    let pages = damaged.len() / PAGE_BYTES;
+pub fn corrupt(bytes: &[u8]) {
+    let mut corrupted = SAMPLE.clone();
+    let pages = corrupted.len() / PAGE_BYTES;
     for change in bytes.chunks_exact(CHANGE_BYTES) {
         let page = usize::from(change[0]) % pages;
         let field = usize::from(u16::from_be_bytes([change[1], change[2]])) % PAGE_BYTES;
-        damaged[page * PAGE_BYTES + field] = change[3];
+        corrupted[page * PAGE_BYTES + field] = change[3];
     }
-    for meta in damaged.chunks_exact_mut(PAGE_BYTES).take(2) {
+    for meta in corrupted.chunks_exact_mut(PAGE_BYTES).take(2) {
         let checked = HEADER_BYTES..HEADER_BYTES + META_BYTES - size_of::<u64>();
         let checksum = fnv1a(&meta[checked.clone()]).to_le_bytes();
         meta[checked.end..checked.end + checksum.len()].copy_from_slice(&checksum);
     }
-    let _summary = check(&damaged[..]);
+    let _summary = check(&corrupted[..]);
 }
 
 #[cfg(test)]
@@ -76,7 +76,7 @@ mod tests {
     fn the_unchanged_sample_is_intact() {
         let summary = check(&SAMPLE[..]).expect("whole");
         assert_eq!((summary.buckets, summary.values), (3, 5_003));
-        damaged(&[]);
+        corrupt(&[]);
     }
 
     /// Changes of headers and element tables are more likely than changes of data.
@@ -95,8 +95,8 @@ mod tests {
         }
 
         #[test]
-        fn a_damaged_file_is_read_or_refused(changes in vec(change(), 0..12)) {
-            damaged(&changes.concat());
+        fn a_corrupt_file_is_parsed_or_rejected(changes in vec(change(), 0..12)) {
+            corrupt(&changes.concat());
         }
     }
 }

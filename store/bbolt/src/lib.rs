@@ -4,9 +4,9 @@
 //! In:   a bbolt file, valid or not; sorted keys and values.
 //! Out:  keys and values in order; a file that bbolt can read.
 //!
-//! - Damaged files never cause panics or endless loops, and reading takes no more memory than the largest item needs.
-//!   Keys must ascend, so a cycle of pages is found as damage.
-//! - An error names the damaged page.
+//! - Corrupt files never cause panics or endless loops, and reading takes no more memory than the largest item needs.
+//!   Keys must ascend, so a cycle of pages is found as corruption.
+//! - An error names the corrupt page.
 //! - The writer holds one page for each tree level in memory, whatever the size of the file.
 //!
 //! Source: bbolt's `internal/common/{page,meta,bucket}.go`. The files written here pass bbolt's `Tx.Check`.

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use crate::{
     Error,
-    error::damaged,
+    error::corrupt,
     format::{BRANCH, ELEMENT_BYTES, HEADER_BYTES, Header, LEAF, u32_at, u64_at},
 };
 
@@ -36,15 +36,15 @@ pub(crate) struct LeafElement<'a> {
 impl Page {
     /// `number` is the page's number, for errors. For an inline page, it is the page that contains it.
     pub(crate) fn parse(number: u64, bytes: Vec<u8>) -> Result<Self, Error> {
-        let header = Header::decode(&bytes).ok_or_else(|| damaged(number, "the page is truncated"))?;
+        let header = Header::decode(&bytes).ok_or_else(|| corrupt(number, "the page is truncated"))?;
         let kind = match header.kind {
             BRANCH => PageKind::Branch,
             LEAF => PageKind::Leaf,
-            _ => return Err(damaged(number, "neither a branch nor a leaf page")),
+            _ => return Err(corrupt(number, "neither a branch nor a leaf page")),
         };
         let count = usize::from(header.count);
         if HEADER_BYTES + count * ELEMENT_BYTES > bytes.len() {
-            return Err(damaged(number, "more elements than fit into the page"));
+            return Err(corrupt(number, "more elements than fit into the page"));
         }
         Ok(Self { number, kind, count, bytes })
     }
@@ -101,10 +101,10 @@ impl Page {
     }
 
     fn outside(&self) -> Error {
-        damaged(self.number, "an element points outside the page")
+        corrupt(self.number, "an element points outside the page")
     }
 
     fn key<'a>(&self, key: &'a [u8]) -> Result<&'a [u8], Error> {
-        if key.is_empty() { Err(damaged(self.number, "a key is empty")) } else { Ok(key) }
+        if key.is_empty() { Err(corrupt(self.number, "a key is empty")) } else { Ok(key) }
     }
 }

@@ -7,7 +7,7 @@ use std::{fs::File, io, os::unix::fs::FileExt};
 
 use crate::{
     Error,
-    error::damaged,
+    error::corrupt,
     format::{BUCKET, BUCKET_BYTES, FIRST_PAGE, HEADER_BYTES, Header, Meta, second_meta_offsets, u64_at},
     page::{Page, PageKind},
 };
@@ -76,13 +76,13 @@ impl<S: Source> Database<S> {
     /// Opens a file at the newer of its valid meta pages. Bytes behind the last page are ignored.
     ///
     /// # Errors
-    /// [`Error::NotADatabase`] if no meta page is valid; [`Error::Damaged`] if the file is truncated.
+    /// [`Error::NotADatabase`] if no meta page is valid; [`Error::Corrupt`] if the file is truncated.
     pub fn open(source: S) -> Result<Self, Error> {
         let file_bytes = source.len()?;
         let meta = meta(&source, file_bytes)?;
         let page_bytes = u64::from(meta.page_bytes);
         if meta.pages.checked_mul(page_bytes).is_none_or(|bytes| bytes > file_bytes) {
-            return Err(damaged(meta.transaction % 2, "the file is truncated"));
+            return Err(corrupt(meta.transaction % 2, "the file is truncated"));
         }
         Ok(Self { source, page_bytes, root: meta.root, pages: meta.pages })
     }
@@ -100,7 +100,7 @@ impl<S: Source> Database<S> {
     /// Finds a bucket by its name.
     ///
     /// # Errors
-    /// [`Error::Damaged`].
+    /// [`Error::Corrupt`].
     pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket<'_, S>>, Error> {
         let mut entries = self.root().entries()?;
         while let Some(entry) = entries.next()? {
@@ -114,16 +114,16 @@ impl<S: Source> Database<S> {
 
     fn page(&self, number: u64) -> Result<Page, Error> {
         if !(FIRST_PAGE..self.pages).contains(&number) {
-            return Err(damaged(number, "the page does not exist"));
+            return Err(corrupt(number, "the page does not exist"));
         }
         let mut bytes = self.read(number, self.page_bytes)?;
-        let header = Header::decode(&bytes).ok_or_else(|| damaged(number, "the page is truncated"))?;
+        let header = Header::decode(&bytes).ok_or_else(|| corrupt(number, "the page is truncated"))?;
         if header.page != number {
-            return Err(damaged(number, "the header has another page number"));
+            return Err(corrupt(number, "the header has another page number"));
         }
         let run = u64::from(header.overflow) + 1;
         if run > self.pages - number || run * self.page_bytes > PAGE_AND_OVERFLOW_BYTES_MAX {
-            return Err(damaged(number, "the page overflows past the end of the file"));
+            return Err(corrupt(number, "the page overflows past the end of the file"));
         }
         if run > 1 {
             bytes = self.read(number, run * self.page_bytes)?;
@@ -132,7 +132,7 @@ impl<S: Source> Database<S> {
     }
 
     fn read(&self, number: u64, length: u64) -> Result<Vec<u8>, Error> {
-        let mut bytes = vec![0; usize::try_from(length).map_err(|_| damaged(number, "the page is too long"))?];
+        let mut bytes = vec![0; usize::try_from(length).map_err(|_| corrupt(number, "the page is too long"))?];
         self.source.read_exact_at(&mut bytes, number * self.page_bytes)?;
         Ok(bytes)
     }
@@ -178,7 +178,7 @@ impl<'db, S: Source> Bucket<'db, S> {
     /// Iterates over all entries.
     ///
     /// # Errors
-    /// [`Error::Damaged`] if the first page is invalid.
+    /// [`Error::Corrupt`] if the first page is invalid.
     pub fn entries(&self) -> Result<Entries<'db, S>, Error> {
         let page = match &self.location {
             Location::Page(number) => self.database.page(*number)?,
@@ -198,7 +198,7 @@ impl<'db, S: Source> Bucket<'db, S> {
     /// Decodes a bucket from the value of its element.
     fn parse(database: &'db Database<S>, page: u64, value: &[u8]) -> Result<Self, Error> {
         let root = u64_at(value, 0).filter(|_| value.len() >= BUCKET_BYTES);
-        let location = match root.ok_or_else(|| damaged(page, "the bucket is truncated"))? {
+        let location = match root.ok_or_else(|| corrupt(page, "the bucket is truncated"))? {
             0 => Location::Inline(page, value[BUCKET_BYTES..].to_vec()),
             root => Location::Page(root),
         };
@@ -245,7 +245,7 @@ impl<'db, S: Source> Entries<'db, S> {
     /// Returns the next entry; `None` after the last.
     ///
     /// # Errors
-    /// [`Error::Damaged`]. The iterator then ends.
+    /// [`Error::Corrupt`]. The iterator then ends.
     #[expect(clippy::should_implement_trait, reason = "an entry borrows from the walk, which no iterator allows")]
     pub fn next(&mut self) -> Result<Option<Entry<'_, 'db, S>>, Error> {
         let at = self.advance().inspect_err(|_| self.path.clear())?;
@@ -277,7 +277,7 @@ impl<'db, S: Source> Entries<'db, S> {
                 None => step.page.leaf(index)?.key,
             };
             if *key < self.last[..] || (*key == self.last[..] && !self.may_repeat) {
-                return Err(damaged(step.page.number(), "keys are out of order"));
+                return Err(corrupt(step.page.number(), "keys are out of order"));
             }
             self.last.clear();
             self.last.extend_from_slice(key);
@@ -293,10 +293,10 @@ impl<'db, S: Source> Entries<'db, S> {
     fn descend(&mut self, child: u64) -> Result<(), Error> {
         let page = self.database.page(child)?;
         if page.len() == 0 {
-            return Err(damaged(child, "the page is empty"));
+            return Err(corrupt(child, "the page is empty"));
         }
         if self.path.len() == DEPTH_MAX {
-            return Err(damaged(child, "the tree is too deep"));
+            return Err(corrupt(child, "the tree is too deep"));
         }
         self.path.push(Step { page, next: 0 });
         Ok(())

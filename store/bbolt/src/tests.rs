@@ -1,4 +1,4 @@
-//! Written files can be read, and corrupt files cause no panic.
+//! Files round-trip, and corrupt files cause no panic.
 
 use std::{collections::BTreeMap, io::Cursor};
 
@@ -66,10 +66,10 @@ proptest! {
 
     #[test]
     fn corruption_gives_an_error_or_other_values_and_no_panic(
-        buckets in any_buckets(), damage in vec((any::<Index>(), any::<u8>()), 1..8), cut in proptest::option::of(any::<Index>()),
+        buckets in any_buckets(), corruption in vec((any::<Index>(), any::<u8>()), 1..8), cut in proptest::option::of(any::<Index>()),
     ) {
         let mut file = write(&buckets);
-        for (at, byte) in damage {
+        for (at, byte) in corruption {
             let at = at.index(file.len());
             file[at] = byte;
         }
@@ -81,10 +81,10 @@ proptest! {
 
     #[test]
     fn corrupt_page_headers_cause_no_panic(
-        buckets in any_buckets(), damage in vec((any::<Index>(), 0..64_usize, any::<u8>()), 1..8),
+        buckets in any_buckets(), corruption in vec((any::<Index>(), 0..64_usize, any::<u8>()), 1..8),
     ) {
         let mut file = write(&buckets);
-        for (page, at, byte) in damage {
+        for (page, at, byte) in corruption {
             let page = 2 + page.index(file.len() / format::PAGE_BYTES - 2);
             file[page * format::PAGE_BYTES + at] = byte;
         }
@@ -105,16 +105,16 @@ fn the_newer_meta_page_counts_and_one_is_enough() {
     let file = write(&Buckets::from([(b"key".to_vec(), BTreeMap::from([(b"a".to_vec(), b"b".to_vec())]))]));
     let expected = read(&file).expect("whole");
     for meta in [0, 1] {
-        let mut damaged = file.clone();
-        damaged[meta * format::PAGE_BYTES + 60] ^= 1;
-        assert_eq!(read(&damaged).expect("the other one is intact"), expected);
-        damaged[(1 - meta) * format::PAGE_BYTES + 60] ^= 1;
-        assert!(matches!(read(&damaged), Err(Error::NotADatabase)));
+        let mut corrupted = file.clone();
+        corrupted[meta * format::PAGE_BYTES + 60] ^= 1;
+        assert_eq!(read(&corrupted).expect("the other one is intact"), expected);
+        corrupted[(1 - meta) * format::PAGE_BYTES + 60] ^= 1;
+        assert!(matches!(read(&corrupted), Err(Error::NotADatabase)));
     }
     let mut newer = file.clone();
     let nowhere = format::Meta { page_bytes: 4096, root: 99, freelist: 3, pages: 4, transaction: 7 };
     newer[format::PAGE_BYTES..][..format::Meta::ENCODED_BYTES].copy_from_slice(&nowhere.encode());
-    assert!(matches!(read(&newer), Err(Error::Damaged { page: 99, .. })));
+    assert!(matches!(read(&newer), Err(Error::Corrupt { page: 99, .. })));
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn a_cycle_in_the_tree_is_corruption() {
     let root = usize::try_from(bucket.first_page().expect("not inline")).expect("few pages");
     let first_child = root * format::PAGE_BYTES + format::HEADER_BYTES + 8;
     file[first_child..][..8].copy_from_slice(&(root as u64).to_le_bytes());
-    assert!(matches!(check(&file[..]), Err(Error::Damaged { .. })));
+    assert!(matches!(check(&file[..]), Err(Error::Corrupt { .. })));
 }
 
 #[test]

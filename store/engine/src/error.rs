@@ -17,8 +17,8 @@ const NO_SPACE: &str = "No space left on device";
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
     /// Data on the disk is corrupt. Nothing was repaired or skipped. The text names the file.
-    #[error("data is damaged: {0}")]
-    Damaged(String),
+    #[error("data is corrupt: {0}")]
+    Corrupt(String),
     /// The disk is full.
     #[error("the disk is full: {0}")]
     Full(String),
@@ -42,7 +42,7 @@ pub enum EngineError {
     /// The key space was not named when the engine was opened. This is a bug.
     #[error("key space {:?} was not opened", .0.name())]
     UnknownSpace(Space),
-    /// A received checkpoint is incomplete or damaged.
+    /// A received checkpoint is incomplete or corrupt.
     #[error("invalid checkpoint, part {part:?}: {what}")]
     Checkpoint {
         /// The part; empty for the whole checkpoint.
@@ -54,8 +54,8 @@ pub enum EngineError {
 
 impl EngineError {
     /// Whether data on the disk is corrupt. The member must then be rebuilt from the others.
-    pub fn is_damage(&self) -> bool {
-        matches!(self, Self::Damaged(_))
+    pub fn is_corruption(&self) -> bool {
+        matches!(self, Self::Corrupt(_))
     }
 
     pub(crate) fn checkpoint(part: &str, what: impl Into<String>) -> Self {
@@ -69,7 +69,7 @@ pub(crate) fn rocksdb_error(error: rocksdb::Error) -> EngineError {
     let text = error.into_string();
     match kind {
         _ if text.contains(NO_SPACE) => EngineError::Full(text),
-        ErrorKind::Corruption => EngineError::Damaged(text),
+        ErrorKind::Corruption => EngineError::Corrupt(text),
         _ => EngineError::Storage(text),
     }
 }

@@ -4,8 +4,8 @@
 //!       one arrives.
 //!
 //! - Receiving does not touch the current engine.
-//! - Received bytes survive a restart, so that the sender can continue. If a power loss damages them, the checksums
-//!   find it at the end, and only the damaged part is sent again.
+//! - Received bytes survive a restart, so that the sender can continue. If a power loss corrupts them, the checksums
+//!   find it at the end, and only the corrupt part is sent again.
 //! - Part names come from another member: only plain file names are accepted.
 
 use std::{
@@ -102,8 +102,8 @@ impl IncomingCheckpoint {
     /// [`Checkpoint::parts`](crate::Checkpoint::parts). Reads everything, and blocks for that long.
     ///
     /// # Errors
-    /// [`EngineError::Checkpoint`] if a part is missing or damaged. The named part was deleted and must be sent again.
-    /// If no part is named, the checkpoint was damaged at the sender and all parts were deleted. I/O errors.
+    /// [`EngineError::Checkpoint`] if a part is missing or corrupt. The named part was deleted and must be sent again.
+    /// If no part is named, the checkpoint was corrupt at the sender and all parts were deleted. I/O errors.
     pub fn finish(&mut self, parts: &[Part]) -> Result<(), EngineError> {
         if let Some(part) = parts.iter().find(|part| self.held(part) != part.bytes) {
             return Err(EngineError::checkpoint(&part.name, "the part is incomplete"));
@@ -131,8 +131,8 @@ impl IncomingCheckpoint {
             sync_parts(dir, parts)?;
             if let Err(error) = Rocks::verify(dir, &self.spaces, &self.options) {
                 parts.iter().filter(|part| part.name != CHECKSUMS).try_for_each(|part| self.delete(part))?;
-                // The sender's disk is damaged, not this member's.
-                return Err(if let EngineError::Damaged(what) = error {
+                // The sender's disk is corrupt, not this member's.
+                return Err(if let EngineError::Corrupt(what) = error {
                     EngineError::checkpoint("", what)
                 } else {
                     error

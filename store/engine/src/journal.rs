@@ -197,7 +197,7 @@ impl Writer {
         for (position, &number) in numbers.iter().enumerate() {
             let (segment, mut frames) = Segment::open(dir, number)?;
             if position > 0 && segment.first() != writer.sequence {
-                return Err(segment.damaged(format!(
+                return Err(segment.corrupt(format!(
                     "it starts with frame {}, but frame {} is expected",
                     segment.first(),
                     writer.sequence
@@ -234,7 +234,7 @@ impl Writer {
     }
 
     fn replay(&mut self, segment: &Arc<Segment>, frame: &Frame, spaces: &mut Spaces) -> Result<(), EngineError> {
-        let rows = frame.rows().ok_or_else(|| segment.damaged(format!("frame {} cannot be decoded", self.sequence)))?;
+        let rows = frame.rows().ok_or_else(|| segment.corrupt(format!("frame {} cannot be decoded", self.sequence)))?;
         for row in rows {
             // Rows of unknown key spaces are dropped.
             let Some(space) = spaces.keys().find(|space| space.name().as_bytes() == row.space()).copied() else {

@@ -106,7 +106,7 @@ impl Engine {
     /// open.
     ///
     /// # Errors
-    /// [`EngineError::Damaged`]; [`EngineError::Storage`] if the directory cannot be used or is in use.
+    /// [`EngineError::Corrupt`]; [`EngineError::Storage`] if the directory cannot be used or is in use.
     pub fn open(dir: &Path, spaces: &[Space], options: &Options) -> Result<Self, EngineError> {
         Rocks::open(dir, spaces, options).map(|rocks| Self(Kind::Rocks(rocks)))
     }
@@ -115,7 +115,7 @@ impl Engine {
     /// soon deleted from the oldest on. Every write is synced. Only one process can have it open.
     ///
     /// # Errors
-    /// [`EngineError::Damaged`]; [`EngineError::Layout`] if the directory holds a RocksDB database;
+    /// [`EngineError::Corrupt`]; [`EngineError::Layout`] if the directory holds a RocksDB database;
     /// [`EngineError::InUse`] if another process has it open; I/O errors.
     pub fn journal(dir: &Path, spaces: &[Space]) -> Result<Self, EngineError> {
         Journal::open(dir, spaces).map(|journal| Self(Kind::Journal(journal)))

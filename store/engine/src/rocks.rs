@@ -226,17 +226,17 @@ impl RocksSnapshot<'_> {
     }
 }
 
-/// Adds the file names to an error of the write-ahead log. RocksDB names the damaged file in all other cases.
+/// Adds the file names to an error of the write-ahead log. RocksDB names the corrupt file in all other cases.
 fn with_wal_files(error: EngineError, dir: &Path) -> EngineError {
     match error {
-        EngineError::Damaged(text) if !text.contains('/') => {
+        EngineError::Corrupt(text) if !text.contains('/') => {
             let names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
             let mut logs: Vec<String> = names
                 .filter(|path| path.extension().is_some_and(|extension| extension == "log"))
                 .map(|path| path.display().to_string())
                 .collect();
             logs.sort();
-            EngineError::Damaged(format!("{text}, in the write-ahead log: {}", logs.join(", ")))
+            EngineError::Corrupt(format!("{text}, in the write-ahead log: {}", logs.join(", ")))
         }
         other => other,
     }
@@ -258,7 +258,7 @@ fn database_options(engine: &Options) -> rocksdb::Options {
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_max_background_jobs(BACKGROUND_JOBS);
-    // Truncates an incomplete record at the end of the log. Damage before it is an error.
+    // Truncates an incomplete record at the end of the log. Corruption before it is an error.
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     options.set_max_total_wal_size((WAL_BUFFERS_MAX * engine.write_buffer_bytes) as u64);
     options.set_keep_log_file_num(4);

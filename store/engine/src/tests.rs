@@ -1,7 +1,7 @@
 //! All engines behave alike, and those on disk keep their data.
 
 mod checkpoints;
-mod damage;
+mod corruption;
 
 use proptest::{collection::vec, prelude::*};
 

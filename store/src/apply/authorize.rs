@@ -8,31 +8,31 @@ use engine::Batch;
 use types::LeaseId;
 
 use super::Store;
-use crate::{Actor, AuthCommand, AuthResponse, Command, Failure, auth::Edit, key_set::KeySet, layout};
+use crate::{AuthCommand, AuthResponse, Command, Failure, Principal, auth::Edit, key_set::KeySet, layout};
 
 impl Store {
-    /// Refuses a command that its actor may not run, according to the users and roles at this point of the log.
-    pub(super) fn authorize(&self, actor: &Actor, command: &Command) -> Result<(), Failure> {
-        if !self.auth.is_enabled() || *actor == Actor::Trusted {
+    /// Rejects a command that its principal may not run, according to the users and roles at this point of the log.
+    pub(super) fn authorize(&self, principal: &Principal, command: &Command) -> Result<(), Failure> {
+        if !self.auth.is_enabled() || *principal == Principal::Trusted {
             return Ok(());
         }
         let within = |id: LeaseId, set: &KeySet| self.lease_within(id, set);
         match command {
-            Command::Put(put) => self.auth.access(actor)?.put(put, &within),
-            Command::DeleteRange(delete) => self.auth.access(actor)?.delete_range(delete),
-            Command::Txn(txn) => self.auth.access(actor)?.txn(txn, &within),
+            Command::Put(put) => self.auth.access(principal)?.put(put, &within),
+            Command::DeleteRange(delete) => self.auth.access(principal)?.delete_range(delete),
+            Command::Txn(txn) => self.auth.access(principal)?.txn(txn, &within),
             Command::LeaseRevoke(revoke) => {
-                let access = self.auth.access(actor)?;
+                let access = self.auth.access(principal)?;
                 revoke.ids.iter().try_for_each(|&id| access.lease(id, &within))
             }
-            Command::LeaseGrant(_) => Ok(self.auth.require_user(actor)?),
+            Command::LeaseGrant(_) => Ok(self.auth.require_user(principal)?),
             // A login has proven its password and has no user yet.
             Command::Auth(AuthCommand::Authenticate { .. }) => Ok(()),
             Command::Auth(_)
             | Command::Compact(_)
             | Command::LeaseCheckpoint(_)
             | Command::Alarm(_)
-            | Command::CleanUpLeases => Ok(self.auth.require_root(actor)?),
+            | Command::CleanUpLeases => Ok(self.auth.require_root(principal)?),
         }
     }
 

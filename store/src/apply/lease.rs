@@ -5,7 +5,7 @@
 //! - A revocation deletes the lease's keys in key order at one revision. A lease without keys takes no revision. If
 //!   there are many keys, later commands delete the rows: see [`super::lease_cleanup`].
 //! - No command reads or deletes many more than [`KEYS_PER_CLEANUP`] keys of leases.
-//! - Deadlines are not stored here: the leader's [`Lessor`](crate::Lessor) has them. Checkpoints store remaining times
+//! - Deadlines are not stored here: the leader's [`Lessor`](crate::Lessor) has them. Checkpoints store remaining TTLs
 //!   for the next leader.
 
 use bytes::Bytes;

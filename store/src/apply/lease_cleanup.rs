@@ -2,7 +2,7 @@
 //!
 //! Owns: the command that revokes such a lease, and the commands that delete its keys afterwards.
 //!
-//! - All deletes are written at the revision that revoked the lease. The final rows are the same as if one command had
+//! - All tombstones are written at the revision that revoked the lease. The final rows are the same as if one command had
 //!   written them.
 //! - A lease id can only be granted again after all keys of the old lease are deleted.
 
@@ -61,13 +61,18 @@ impl Store {
         let mut keys = self.first_keys_of(lease, &cleanup.from, KEYS_PER_CLEANUP + 1)?;
         let rest = keys.split_off(keys.len().min(KEYS_PER_CLEANUP));
         let before = revision.previous().unwrap_or(Revision::FIRST);
-        for (key, replaced) in self.versions_at(before, keys)? {
+        for (key, previous_version) in self.versions_at(before, keys)? {
             let position = HistoryPosition { revision, sub_revision: cleanup.sub_revision };
             let version_key = EncodedWrite::version_key(&key, revision, 0);
             // The key may have been written again since the lease was revoked.
             let newest = self.newest(layout::prefix_of(&version_key));
             let newest = newest.filter(|newest| newest.modified > revision);
-            self.write(batch, (&key, version_key, position), (Row::Tombstone, newest), Some(replaced.position()));
+            self.write(
+                batch,
+                (&key, version_key, position),
+                (Row::Tombstone, newest),
+                Some(previous_version.position()),
+            );
             batch.delete(layout::ATTACHED, layout::attached_key(lease, &key));
             self.overlay.detach(lease, key);
             cleanup.sub_revision += 1;

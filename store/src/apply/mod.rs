@@ -5,7 +5,7 @@
 //! Out:  rows for the caller's batch, one response for each command, and at `publish` the new state for readers and
 //!       watchers.
 //!
-//! - A command is refused before it writes anything, or it is applied completely.
+//! - A command is rejected before it writes anything, or it is applied completely.
 //! - A command sees the effects of all earlier commands, even if they are not on the engine yet.
 //! - The effects depend only on the log: not on limits, clocks, map order, or the progress of a sweep.
 
@@ -76,11 +76,11 @@ impl Store {
         batch: &mut Batch,
         entry: impl Into<Entry>,
     ) -> Result<Result<CommandResponse, Rejection>, StoreError> {
-        let Entry { actor, command } = entry.into();
-        if let Some(rejection) = self.alarms.rejection(&actor, &command) {
+        let Entry { principal, command } = entry.into();
+        if let Some(rejection) = self.alarms.rejection(&principal, &command) {
             return Ok(Err(rejection));
         }
-        match self.authorize(&actor, &command).and_then(|()| self.run(batch, command)) {
+        match self.authorize(&principal, &command).and_then(|()| self.run(batch, command)) {
             Ok(response) => Ok(Ok(response)),
             Err(Failure::Rejected(rejection)) => Ok(Err(rejection)),
             Err(Failure::Storage(error)) => Err(error),
@@ -119,14 +119,14 @@ impl Store {
         if !Arc::ptr_eq(&self.auth, &self.shared.auth.load()) {
             self.shared.auth.store(Arc::clone(&self.auth));
         }
-        let replaced = self.overlay.update_row_cache(&self.shared.row_cache);
+        let stale = self.overlay.update_row_cache(&self.shared.row_cache);
         {
             let mut head = self.shared.head.write();
             head.published = published;
             head.key_index_is_exact = self.lease_cleanups.is_empty();
             self.overlay.update_key_index(&mut head.key_index);
         }
-        for position in replaced {
+        for position in stale {
             self.shared.row_cache.remove(position);
         }
         self.overlay.clear();

@@ -95,18 +95,18 @@ impl Overlay {
         }
     }
 
-    /// Caches new versions of cached keys. Returns the positions of the replaced versions, to remove them from the
+    /// Caches new versions of cached keys. Returns the positions of the superseded versions, to remove them from the
     /// cache after publishing.
     pub(super) fn update_row_cache(&self, cache: &RowCache) -> Vec<HistoryPosition> {
-        let mut replaced = Vec::new();
+        let mut stale = Vec::new();
         for Version { revision, row, newest, superseded, .. } in &self.written {
             let Some(superseded) = superseded.filter(|position| cache.has(*position)) else { continue };
-            replaced.push(superseded);
+            stale.push(superseded);
             if let Some(newest) = newest.filter(|newest| newest.modified == *revision) {
                 cache.insert(newest.position(), Bytes::copy_from_slice(&row.1));
             }
         }
-        replaced
+        stale
     }
 
     /// A lease. `before` finds the one before the batch.

@@ -3,7 +3,7 @@
 //! Owns: the choice of the branches, the checks before the first write, and the execution of the operations.
 //!
 //! - All compares, including nested ones, see the state before the transaction.
-//! - Everything that can be refused is refused before the first write.
+//! - Everything that can be rejected is rejected before the first write.
 
 use std::slice;
 

@@ -73,7 +73,7 @@ impl Store {
         Ok(response)
     }
 
-    /// Refuses a put with an unknown lease, or one that keeps the value or lease of a missing key.
+    /// Rejects a put with an unknown lease, or one that keeps the value or lease of a missing key.
     pub(super) fn check_put(&self, put: &Put) -> Result<(), Failure> {
         match put.lease {
             PutLease::Set(Some(id)) if !self.has_lease(id) => return Err(Rejection::LeaseNotFound(id).into()),
@@ -204,7 +204,7 @@ impl<'a> RevisionWriter<'a> {
         Ok(keys_found)
     }
 
-    /// Deletes a key. Returns the deleted version if its value was read.
+    /// Deletes a key. Returns the deleted key-value if its value was read.
     fn delete_one(&mut self, key: &Bytes, current: CurrentVersion) -> Option<KeyValue> {
         self.attach(key, current.meta.lease, None);
         let version_key = EncodedWrite::version_key(key, self.main, 0);
@@ -249,12 +249,12 @@ impl<'a> RevisionWriter<'a> {
         }
     }
 
-    /// Adds the event for watchers. Returns the replaced version if its value was read.
-    fn event(&mut self, change: Change, replaced: Option<CurrentVersion>) -> Option<KeyValue> {
-        let previous = replaced.as_ref().and_then(|current| current.key_value(change.key()));
+    /// Adds the event for watchers. Returns the previous key-value if its value was read.
+    fn event(&mut self, change: Change, previous_version: Option<CurrentVersion>) -> Option<KeyValue> {
+        let previous = previous_version.as_ref().and_then(|current| current.key_value(change.key()));
         self.events.push(match &previous {
             Some(previous) => Event::with_previous(change, previous.clone()),
-            None => Event::new(change, replaced.map(|current| current.modified)),
+            None => Event::new(change, previous_version.map(|current| current.modified)),
         });
         previous
     }

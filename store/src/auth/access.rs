@@ -1,9 +1,9 @@
-//! Permissions of an actor for keys.
+//! Permissions of a principal for keys.
 //!
 //! Owns: which permissions each request needs.
 //!
 //! - A put needs write permission for its key, a delete for its range. A read needs read permission for its range, and
-//!   so does a request for replaced versions.
+//!   so does a request for previous key-values.
 //! - A transaction needs the permissions of its compares and of both branches, at any depth.
 //! - Revoking a lease deletes its keys. So any change of a lease needs write permission for all of its keys.
 
@@ -11,7 +11,7 @@ use types::{KeyRange, LeaseId};
 
 use crate::{AuthRejection, Compare, DeleteRange, Failure, Op, Put, PutLease, ReadOnlyTxn, Txn, key_set::KeySet};
 
-/// The permissions of one actor at one auth revision. Created by [`Auth::access`](super::Auth::access).
+/// The permissions of one principal at one auth revision. Created by [`Auth::access`](super::Auth::access).
 #[derive(Clone, Copy, Debug)]
 pub struct Access<'a>(pub(super) Scope<'a>);
 

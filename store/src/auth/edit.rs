@@ -2,7 +2,7 @@
 //!
 //! Owns: the effect of each [`AuthCommand`], in memory and on the engine.
 //!
-//! - A change is refused before it has any effect, or it is applied completely and takes one auth revision.
+//! - A change is rejected before it has any effect, or it is applied completely and takes one auth revision.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ pub(crate) struct Edit<'a> {
 }
 
 impl Edit<'_> {
-    /// Applies a command. The caller has checked the actor's permissions.
+    /// Applies a command. The caller has checked the principal's permissions.
     pub(crate) fn run(&mut self, command: &AuthCommand) -> Result {
         match command {
             AuthCommand::Enable => self.enable(),

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    Access, Actor,
+    Access, Principal,
     access::{Grants, Scope},
 };
 use crate::{AuthRejection, Role, User, key_set::KeySet};
@@ -88,63 +88,63 @@ impl Auth {
         self.roles.get(name).map(AsRef::as_ref)
     }
 
-    /// The actor's permissions for keys. All keys if authentication is disabled.
+    /// The principal's permissions for keys. All keys if authentication is disabled.
     ///
     /// # Errors
-    /// [`AuthRejection::UserEmpty`] if the actor is not authenticated, [`AuthRejection::OldRevision`] if users or roles
+    /// [`AuthRejection::UserEmpty`] if the principal is not authenticated, [`AuthRejection::OldRevision`] if users or roles
     /// changed since, [`AuthRejection::PermissionDenied`] if the user does not exist.
-    pub fn access(&self, actor: &Actor) -> Result<Access<'_>, AuthRejection> {
-        let Some((name, revision)) = self.user_to_check(actor)? else { return Ok(Access(Scope::All)) };
+    pub fn access(&self, principal: &Principal) -> Result<Access<'_>, AuthRejection> {
+        let Some((name, revision)) = self.user_to_check(principal)? else { return Ok(Access(Scope::All)) };
         if revision < self.revision {
             return Err(AuthRejection::OldRevision);
         }
         Ok(self.accounts.get(name).ok_or(AuthRejection::PermissionDenied)?.access())
     }
 
-    /// Like [`Auth::access`], for an actor who was authenticated when a long stream began. Later changes of other users
+    /// Like [`Auth::access`], for a principal who was authenticated when a long stream began. Later changes of other users
     /// and roles do not matter.
     ///
     /// # Errors
-    /// [`AuthRejection::UserEmpty`] if the actor is not authenticated, [`AuthRejection::OldRevision`] if the password
+    /// [`AuthRejection::UserEmpty`] if the principal is not authenticated, [`AuthRejection::OldRevision`] if the password
     /// changed since, [`AuthRejection::PermissionDenied`] if the user does not exist.
-    pub fn access_now(&self, actor: &Actor) -> Result<Access<'_>, AuthRejection> {
-        let Some(named) = self.user_to_check(actor)? else { return Ok(Access(Scope::All)) };
+    pub fn access_now(&self, principal: &Principal) -> Result<Access<'_>, AuthRejection> {
+        let Some(named) = self.user_to_check(principal)? else { return Ok(Access(Scope::All)) };
         self.authenticated_account(named, AuthRejection::PermissionDenied).map(Account::access)
     }
 
-    /// Requires an existing user. Passes every actor if authentication is disabled.
+    /// Requires an existing user. Passes every principal if authentication is disabled.
     ///
     /// # Errors
-    /// [`AuthRejection::UserEmpty`] if the actor is not authenticated, [`AuthRejection::PermissionDenied`] if the user does
+    /// [`AuthRejection::UserEmpty`] if the principal is not authenticated, [`AuthRejection::PermissionDenied`] if the user does
     /// not exist, [`AuthRejection::OldRevision`] if the password changed since.
-    pub fn require_user(&self, actor: &Actor) -> Result<(), AuthRejection> {
-        let Some(named) = self.user_to_check(actor)? else { return Ok(()) };
+    pub fn require_user(&self, principal: &Principal) -> Result<(), AuthRejection> {
+        let Some(named) = self.user_to_check(principal)? else { return Ok(()) };
         self.authenticated_account(named, AuthRejection::PermissionDenied).map(drop)
     }
 
-    /// Requires the role `root`. Passes every actor if authentication is disabled.
+    /// Requires the role `root`. Passes every principal if authentication is disabled.
     ///
     /// An administrator's token stays valid after changes of users and roles, as in etcd, but not after a change of the
     /// administrator's password.
     ///
     /// # Errors
-    /// [`AuthRejection::UserEmpty`] if the actor is not authenticated, [`AuthRejection::UserNotFound`],
+    /// [`AuthRejection::UserEmpty`] if the principal is not authenticated, [`AuthRejection::UserNotFound`],
     /// [`AuthRejection::PermissionDenied`] if the user lacks the role `root`, [`AuthRejection::OldRevision`] if the
     /// password changed since.
-    pub fn require_root(&self, actor: &Actor) -> Result<(), AuthRejection> {
-        let Some(named) = self.user_to_check(actor)? else { return Ok(()) };
+    pub fn require_root(&self, principal: &Principal) -> Result<(), AuthRejection> {
+        let Some(named) = self.user_to_check(principal)? else { return Ok(()) };
         let account = self.authenticated_account(named, AuthRejection::UserNotFound)?;
         if account.user.is_root() { Ok(()) } else { Err(AuthRejection::PermissionDenied) }
     }
 
-    /// The name and auth revision of an actor whose permissions must be checked. `None` if the actor has all
+    /// The name and auth revision of a principal whose permissions must be checked. `None` if the principal has all
     /// permissions.
-    fn user_to_check<'a>(&self, actor: &'a Actor) -> Result<Option<(&'a str, u64)>, AuthRejection> {
-        match actor {
+    fn user_to_check<'a>(&self, principal: &'a Principal) -> Result<Option<(&'a str, u64)>, AuthRejection> {
+        match principal {
             _ if !self.enabled => Ok(None),
-            Actor::Trusted => Ok(None),
-            Actor::Anonymous => Err(AuthRejection::UserEmpty),
-            Actor::User { name, revision } => Ok(Some((name, *revision))),
+            Principal::Trusted => Ok(None),
+            Principal::Anonymous => Err(AuthRejection::UserEmpty),
+            Principal::User { name, revision } => Ok(Some((name, *revision))),
         }
     }
 

@@ -37,27 +37,29 @@ fn authenticate(user: &str, checked_at: u64) -> AuthCommand {
 
 impl Fixture {
     fn auth(&mut self, command: AuthCommand) -> Result<u64, AuthRejection> {
-        match self.run_as(&Actor::Trusted, Command::Auth(command)) {
+        match self.run_as(&Principal::Trusted, Command::Auth(command)) {
             Ok(CommandResponse::Auth(response)) => Ok(response.auth_revision),
             Err(Rejection::Auth(rejection)) => Err(rejection),
             other => panic!("{other:?}"),
         }
     }
 
-    /// The user as an actor that is authenticated now.
-    fn actor(&self, user: &str) -> Actor {
-        Actor::User { name: user.into(), revision: self.view().auth_revision() }
+    /// The user as a principal that is authenticated now.
+    fn principal(&self, user: &str) -> Principal {
+        Principal::User { name: user.into(), revision: self.view().auth_revision() }
     }
 
     fn run_by(&mut self, user: &str, command: Command) -> Outcome {
-        let actor = self.actor(user);
-        self.run_as(&actor, command)
+        let principal = self.principal(user);
+        self.run_as(&principal, command)
     }
 
     fn read_by(&self, user: &str, keys: KeyRange) -> Result<usize, Failure> {
         let range = Range::new(keys);
         let authorize = |access: &Access<'_>| Ok(access.read(&range.keys)?);
-        self.view().read_as(&self.actor(user), authorize, |view| view.range(&range)).map(|response| response.kvs.len())
+        self.view()
+            .read_as(&self.principal(user), authorize, |view| view.range(&range))
+            .map(|response| response.kvs.len())
     }
 }
 
@@ -105,7 +107,7 @@ fn nested(op: Op) -> Command {
 }
 
 #[test]
-fn changes_are_refused_as_etcd_refuses_them() {
+fn changes_are_rejected_as_etcd_rejects_them() {
     use AuthCommand as C;
     use AuthRejection as R;
     let u = || name("u");
@@ -197,24 +199,24 @@ fn users_and_roles_survive_a_restart() {
 fn everything_is_permitted_while_auth_is_disabled() {
     let mut fixture = with_auth();
     fixture.auth(AuthCommand::Disable).expect("enabled");
-    for actor in [Actor::Anonymous, Actor::User { name: "?".into(), revision: 0 }] {
-        allowed(&fixture.run_as(&actor, put("x", "v")));
-        fixture.view().auth().require_root(&actor).expect("disabled");
+    for principal in [Principal::Anonymous, Principal::User { name: "?".into(), revision: 0 }] {
+        allowed(&fixture.run_as(&principal, put("x", "v")));
+        fixture.view().auth().require_root(&principal).expect("disabled");
     }
 }
 
 #[test]
 fn permissions_are_checked_against_the_applied_state() {
     let mut fixture = with_auth();
-    let early = fixture.actor("user");
+    let early = fixture.principal("user");
     let revoke = AuthCommand::UserRevokeRole { user: name("user"), role: name("role") };
     // All in one batch. The put was permitted when it was proposed.
     let outcomes = fixture.apply_as(vec![
         (early.clone(), put("w1", "v")),
-        (Actor::Trusted, Command::Auth(revoke)),
+        (Principal::Trusted, Command::Auth(revoke)),
         (early, put("w2", "v")),
-        (Actor::Anonymous, put("w3", "v")),
-        (Actor::Trusted, put("w4", "v")),
+        (Principal::Anonymous, put("w3", "v")),
+        (Principal::Trusted, put("w4", "v")),
     ]);
     let rejections: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
     assert_eq!(rejections, [AuthRejection::OldRevision.into(), AuthRejection::UserEmpty.into()]);
@@ -274,7 +276,7 @@ fn only_root_administers() {
     assert_eq!(fixture.run(Command::Auth(user_add("x"))), Err(AuthRejection::UserEmpty.into()));
     allowed(&fixture.run_by(ROOT, compact()));
     // The administrator can also propose these commands together.
-    let root = fixture.actor(ROOT);
+    let root = fixture.principal(ROOT);
     for outcome in fixture
         .apply_as(vec![(root.clone(), Command::Auth(user_add("x"))), (root.clone(), Command::Auth(user_add("y")))])
     {
@@ -285,7 +287,7 @@ fn only_root_administers() {
 #[test]
 fn an_administrators_token_does_not_outlive_its_password() {
     let mut fixture = with_auth();
-    let stolen = fixture.actor(ROOT);
+    let stolen = fixture.principal(ROOT);
     fixture
         .auth(AuthCommand::UserChangePassword { name: name(ROOT), password: PasswordHash::new("new") })
         .expect("there");
@@ -298,7 +300,7 @@ fn an_administrators_token_does_not_outlive_its_password() {
 #[test]
 fn a_nested_transaction_is_checked_in_all_its_branches() {
     let mut fixture = with_auth();
-    fixture.apply_as(vec![(Actor::Trusted, put("secret", "v"))]);
+    fixture.apply_as(vec![(Principal::Trusted, put("secret", "v"))]);
     for op in [
         range_op(one("secret")),
         Op::Put(put_op("secret", "mine")),
@@ -319,13 +321,13 @@ fn a_nested_transaction_is_checked_in_all_its_branches() {
     allowed(&fixture.run_by("user", nested(Op::Put(put_op("w", "v")))));
     let read_only = txn(vec![range_op(one("r"))], vec![range_op(one("secret"))]).read_only().expect("it only reads");
     let auth = fixture.view().auth();
-    let access = auth.access(&fixture.actor("user")).expect("a user");
+    let access = auth.access(&fixture.principal("user")).expect("a user");
     assert_eq!(access.read_only(&read_only), Err(AuthRejection::PermissionDenied));
     assert_eq!(fixture.pairs(one("secret")), ["secret=v"]);
 }
 
 #[test]
-fn previous_versions_require_read_permission() {
+fn previous_key_values_require_read_permission() {
     let mut fixture = with_auth();
     allowed(&fixture.run_by("user", put("w1", "v")));
     denied(&fixture.run_by("user", Command::Put(Put { prev_kv: true, ..put_op("w1", "v") })));
@@ -335,16 +337,16 @@ fn previous_versions_require_read_permission() {
 #[test]
 fn attaching_a_lease_requires_write_permission_on_all_its_keys() {
     let mut fixture = with_auth();
-    fixture.apply_as(vec![(Actor::Trusted, grant(1)), (Actor::Trusted, put_with_lease("secret", 1))]);
+    fixture.apply_as(vec![(Principal::Trusted, grant(1)), (Principal::Trusted, put_with_lease("secret", 1))]);
     let attach = Put { lease: PutLease::Set(Some(lease(1))), ..put_op("w1", "v") };
     denied(&fixture.run_by("user", Command::Put(attach.clone())));
     denied(&fixture.run_by("user", nested(Op::Put(attach))));
     // Attachments and detachments of the same batch count.
-    let user = fixture.actor("user");
+    let user = fixture.principal("user");
     let outcomes = fixture.apply_as(vec![
         (user.clone(), grant(2)),
         (user.clone(), put_with_lease("w1", 2)),
-        (Actor::Trusted, put_with_lease("secret", 2)),
+        (Principal::Trusted, put_with_lease("secret", 2)),
         (user.clone(), put_with_lease("w2", 2)),
         (user.clone(), put_with_lease("w2", 1)),
     ]);
@@ -357,18 +359,18 @@ fn attaching_a_lease_requires_write_permission_on_all_its_keys() {
 fn revoking_or_renewing_a_lease_requires_write_permission_on_all_its_keys() {
     let mut fixture = with_auth();
     fixture.apply_as(vec![
-        (Actor::Trusted, grant(1)),
-        (Actor::Trusted, put_with_lease("b1", 1)),
-        (Actor::Trusted, put_with_lease("w1", 1)),
-        (Actor::Trusted, grant(2)),
-        (Actor::Trusted, put_with_lease("b2", 2)),
-        (Actor::Trusted, put_with_lease("r1", 2)),
+        (Principal::Trusted, grant(1)),
+        (Principal::Trusted, put_with_lease("b1", 1)),
+        (Principal::Trusted, put_with_lease("w1", 1)),
+        (Principal::Trusted, grant(2)),
+        (Principal::Trusted, put_with_lease("b2", 2)),
+        (Principal::Trusted, put_with_lease("r1", 2)),
     ]);
-    let touch = |fixture: &Fixture, id| fixture.view().check_lease_write(&fixture.actor("user"), lease(id)).is_ok();
+    let touch = |fixture: &Fixture, id| fixture.view().check_lease_write(&fixture.principal("user"), lease(id)).is_ok();
     assert!(touch(&fixture, 1) && !touch(&fixture, 2) && touch(&fixture, 9));
     let may_read = |fixture: &Fixture, id| {
         let auth = fixture.view().auth();
-        let access = auth.access(&fixture.actor("user")).expect("a user");
+        let access = auth.access(&fixture.principal("user")).expect("a user");
         fixture.view().check_lease_read(&access, lease(id)).is_ok()
     };
     assert!(!may_read(&fixture, 1) && may_read(&fixture, 2));
@@ -376,7 +378,7 @@ fn revoking_or_renewing_a_lease_requires_write_permission_on_all_its_keys() {
     denied(&fixture.run_by("user", revoke(&[1, 2])));
     assert_eq!(fixture.run(revoke(&[1])), Err(AuthRejection::UserEmpty.into()));
     allowed(&fixture.run_by("user", revoke(&[1])));
-    allowed(&fixture.run_as(&Actor::Trusted, revoke(&[2])));
+    allowed(&fixture.run_as(&Principal::Trusted, revoke(&[2])));
     assert_eq!(fixture.run_by("user", revoke(&[1])), Err(Rejection::LeaseNotFound(lease(1))));
 }
 
@@ -407,18 +409,18 @@ proptest::proptest! {
     ) {
         let mut fixture = with_auth();
         for (key, end) in &ranges {
-            // A range whose end is before its start is refused, and grants nothing.
+            // A range whose end is before its start is rejected, and grants nothing.
             let _ = fixture.auth(permit("role", PermissionKind::Write, key, end));
         }
-        let mut entries = vec![(Actor::Trusted, grant(1))];
-        entries.extend(attached.iter().map(|key| (Actor::Trusted, put_with_lease(key, 1))));
+        let mut entries = vec![(Principal::Trusted, grant(1))];
+        entries.extend(attached.iter().map(|key| (Principal::Trusted, put_with_lease(key, 1))));
         if !in_one_batch {
             fixture.apply_as(std::mem::take(&mut entries));
         }
-        entries.push((fixture.actor("user"), revoke(&[1])));
+        entries.push((fixture.principal("user"), revoke(&[1])));
         let outcome = fixture.apply_as(entries).pop().expect("one each");
         let auth = fixture.view().auth();
-        let access = auth.access(&fixture.actor("user")).expect("a user");
+        let access = auth.access(&fixture.principal("user")).expect("a user");
         let expected = attached.iter().all(|key| access.write(&one(key)).is_ok());
         proptest::prop_assert_eq!(outcome.is_ok(), expected);
     }

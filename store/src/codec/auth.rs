@@ -1,9 +1,9 @@
-//! Encodes and decodes actors and commands about users and roles.
+//! Encodes and decodes principals and commands about users and roles.
 
 use types::KeyRange;
 
 use super::{Write, reader::Reader, tag};
-use crate::{Actor, AuthCommand, DecodeError, PasswordHash, Permission, PermissionKind};
+use crate::{AuthCommand, DecodeError, PasswordHash, Permission, PermissionKind, Principal};
 
 type Result<T> = std::result::Result<T, DecodeError>;
 
@@ -26,12 +26,12 @@ mod auth_tag {
     pub(super) const USER: u8 = 2;
 }
 
-/// Appends an actor. `Anonymous` is expressed by the entry's format instead.
-pub(super) fn put_actor(out: &mut Vec<u8>, actor: &Actor) {
-    match actor {
-        Actor::Anonymous => {}
-        Actor::Trusted => out.push(auth_tag::TRUSTED),
-        Actor::User { name, revision } => {
+/// Appends a principal. `Anonymous` is expressed by the entry's format instead.
+pub(super) fn put_principal(out: &mut Vec<u8>, principal: &Principal) {
+    match principal {
+        Principal::Anonymous => {}
+        Principal::Trusted => out.push(auth_tag::TRUSTED),
+        Principal::User { name, revision } => {
             out.tagged(auth_tag::USER).bytes(name.as_bytes());
             out.number(*revision);
         }
@@ -91,11 +91,11 @@ fn put_two(out: &mut Vec<u8>, tag: u8, one: &[u8], other: &[u8]) {
 }
 
 impl Reader<'_> {
-    pub(super) fn actor(&mut self) -> Result<Actor> {
+    pub(super) fn principal(&mut self) -> Result<Principal> {
         match self.byte()? {
-            auth_tag::TRUSTED => Ok(Actor::Trusted),
-            auth_tag::USER => Ok(Actor::User { name: self.text()?.into(), revision: self.number()? }),
-            _ => Err(DecodeError::Malformed("unknown actor")),
+            auth_tag::TRUSTED => Ok(Principal::Trusted),
+            auth_tag::USER => Ok(Principal::User { name: self.text()?.into(), revision: self.number()? }),
+            _ => Err(DecodeError::Malformed("unknown principal")),
         }
     }
 

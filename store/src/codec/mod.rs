@@ -14,15 +14,15 @@ use types::{KeyRange, Release};
 
 use self::reader::Reader;
 use crate::{
-    Actor, Alarm, AlarmChange, Bounds, Command, Compact, Compare, CompareResult, CompareTarget, DecodeError,
-    DeleteRange, Entry, LeaseCheckpoint, LeaseGrant, LeaseRevoke, Op, Order, OrderBy, Projection, Put, PutLease,
+    Alarm, AlarmChange, Bounds, Command, Compact, Compare, CompareResult, CompareTarget, DecodeError, DeleteRange,
+    Entry, LeaseCheckpoint, LeaseGrant, LeaseRevoke, Op, Order, OrderBy, Principal, Projection, Put, PutLease,
     PutValue, Range, Txn, validate::TXN_DEPTH_MAX, varint,
 };
 
-/// A command without an actor.
+/// A command without a principal.
 const FORMAT: u8 = 1;
-/// An actor, followed by a command as in [`FORMAT`].
-const FORMAT_WITH_ACTOR: u8 = 2;
+/// A principal, followed by a command as in [`FORMAT`].
+const FORMAT_WITH_PRINCIPAL: u8 = 2;
 
 /// The number of each variant, one byte. Numbers are never reused.
 mod tag {
@@ -50,7 +50,7 @@ mod tag {
 impl Entry {
     /// Encodes the entry.
     pub fn encode(&self) -> Bytes {
-        self.command.encode_as(&self.actor)
+        self.command.encode_as(&self.principal)
     }
 
     /// Decodes an entry. Its keys and values share the memory of `bytes`.
@@ -59,14 +59,14 @@ impl Entry {
     /// [`DecodeError`] if this version or an earlier one of [`Entry::encode`] cannot have written the bytes.
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        let actor = match reader.byte()? {
-            FORMAT => Actor::Anonymous,
-            FORMAT_WITH_ACTOR => reader.actor()?,
+        let principal = match reader.byte()? {
+            FORMAT => Principal::Anonymous,
+            FORMAT_WITH_PRINCIPAL => reader.principal()?,
             format => return Err(DecodeError::Format(format)),
         };
         let command = reader.command()?;
         reader.end()?;
-        Ok(Self { actor, command })
+        Ok(Self { principal, command })
     }
 }
 
@@ -88,10 +88,10 @@ impl Command {
         }
     }
 
-    /// Encodes the command as an entry of this actor: see [`Entry::encode`].
-    pub fn encode_as(&self, actor: &Actor) -> Bytes {
-        let mut out = vec![if *actor == Actor::Anonymous { FORMAT } else { FORMAT_WITH_ACTOR }];
-        auth::put_actor(&mut out, actor);
+    /// Encodes the command as an entry of this principal: see [`Entry::encode`].
+    pub fn encode_as(&self, principal: &Principal) -> Bytes {
+        let mut out = vec![if *principal == Principal::Anonymous { FORMAT } else { FORMAT_WITH_PRINCIPAL }];
+        auth::put_principal(&mut out, principal);
         self.put(&mut out);
         out.into()
     }

@@ -120,7 +120,7 @@ impl<'a> Reader<'a> {
         match self.byte()? {
             tag::ABSENT => Ok((id, None)),
             tag::PRESENT => Ok((id, Some(self.seconds()?))),
-            _ => malformed("invalid remaining time"),
+            _ => malformed("invalid remaining TTL"),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Decoding reverses encoding, and never panics.
+//! Entries round-trip, and decoding never panics.
 
 use std::{num::NonZeroU64, time::Duration};
 
@@ -136,13 +136,14 @@ fn auth() -> impl Strategy<Value = AuthCommand> {
     ]
 }
 
-fn actor() -> impl Strategy<Value = Actor> {
-    let user = ("[a-zé]{0,3}", any::<u64>()).prop_map(|(name, revision)| Actor::User { name: name.into(), revision });
-    prop_oneof![Just(Actor::Anonymous), Just(Actor::Trusted), user]
+fn principal() -> impl Strategy<Value = Principal> {
+    let user =
+        ("[a-zé]{0,3}", any::<u64>()).prop_map(|(name, revision)| Principal::User { name: name.into(), revision });
+    prop_oneof![Just(Principal::Anonymous), Just(Principal::Trusted), user]
 }
 
 fn entry() -> impl Strategy<Value = Entry> {
-    (actor(), command()).prop_map(|(actor, command)| Entry { actor, command })
+    (principal(), command()).prop_map(|(principal, command)| Entry { principal, command })
 }
 
 proptest! {
@@ -152,7 +153,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_never_panic(mut bytes: Vec<u8>, known in option::of(super::FORMAT..=super::FORMAT_WITH_ACTOR)) {
+    fn arbitrary_bytes_never_panic(mut bytes: Vec<u8>, known in option::of(super::FORMAT..=super::FORMAT_WITH_PRINCIPAL)) {
         if let (Some(format), Some(known)) = (bytes.first_mut(), known) {
             *format = known;
         }
@@ -160,7 +161,7 @@ proptest! {
     }
 
     #[test]
-    fn a_corrupt_entry_is_refused_or_decodes_to_another(entry in entry(), at: prop::sample::Index, byte: u8) {
+    fn a_corrupt_entry_is_rejected_or_decodes_to_another(entry in entry(), at: prop::sample::Index, byte: u8) {
         let mut bytes = entry.encode().to_vec();
         let at = at.index(bytes.len());
         bytes[at] = byte;
@@ -171,7 +172,7 @@ proptest! {
     }
 
     #[test]
-    fn a_truncated_entry_is_refused(entry in entry(), at: prop::sample::Index) {
+    fn a_truncated_entry_is_rejected(entry in entry(), at: prop::sample::Index) {
         let bytes = entry.encode();
         prop_assert!(Entry::decode(&bytes.slice(..at.index(bytes.len()))).is_err());
     }
@@ -186,11 +187,11 @@ fn the_log_of_this_version_stays_readable() {
         prev_kv: true,
     };
     let written: &[u8] = b"\x01\x01\x01k\x01\x02vv\x01\0\0\0\0\0\0\0\x07\x01";
-    let anonymous = Entry { actor: Actor::Anonymous, command: Command::Put(put) };
+    let anonymous = Entry { principal: Principal::Anonymous, command: Command::Put(put) };
     assert_eq!(&anonymous.encode()[..], written);
     assert_eq!(Entry::decode(&Bytes::from_static(written)), Ok(anonymous.clone()));
     let written: &[u8] = b"\x02\x02\x02me\x05\x01\x01k\x01\x02vv\x01\0\0\0\0\0\0\0\x07\x01";
-    let mine = Entry { actor: Actor::User { name: "me".into(), revision: 5 }, ..anonymous };
+    let mine = Entry { principal: Principal::User { name: "me".into(), revision: 5 }, ..anonymous };
     assert_eq!(&mine.encode()[..], written);
     assert_eq!(Entry::decode(&Bytes::from_static(written)), Ok(mine));
     assert_eq!(Entry::decode(&Bytes::from_static(b"\x03\x01")), Err(DecodeError::Format(3)));

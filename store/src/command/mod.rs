@@ -31,7 +31,7 @@ pub enum Command {
     LeaseGrant(LeaseGrant),
     /// Revokes leases and deletes their keys.
     LeaseRevoke(LeaseRevoke),
-    /// Stores the remaining times of leases for the next leader.
+    /// Stores the remaining TTLs of leases for the next leader.
     LeaseCheckpoint(LeaseCheckpoint),
     /// Raises or clears an alarm.
     Alarm(AlarmChange),
@@ -50,7 +50,7 @@ pub struct Put {
     pub value: PutValue,
     /// The new lease.
     pub lease: PutLease,
-    /// Whether to return the replaced version.
+    /// Whether to return the previous key-value.
     pub prev_kv: bool,
 }
 
@@ -105,7 +105,7 @@ impl PutLease {
 pub struct DeleteRange {
     /// The keys to delete.
     pub keys: KeyRange,
-    /// Whether to return the deleted versions.
+    /// Whether to return the deleted key-values.
     pub prev_kv: bool,
 }
 
@@ -196,7 +196,7 @@ pub struct LeaseGrant {
 /// Revokes leases: one on a client's request, or all that have expired.
 ///
 /// Each lease with keys takes its own revision, in the given order. Unknown leases are skipped; if all are unknown, the
-/// command is refused with [`Rejection::LeaseNotFound`]. The first lease is always revoked. Others are left for another
+/// command is rejected with [`Rejection::LeaseNotFound`]. The first lease is always revoked. Others are left for another
 /// command if they have too many keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseRevoke {
@@ -204,10 +204,10 @@ pub struct LeaseRevoke {
     pub ids: Vec<LeaseId>,
 }
 
-/// Stores the remaining times of leases. Unknown leases are skipped. Source: etcd `LeaseCheckpointRequest`.
+/// Stores the remaining TTLs of leases. Unknown leases are skipped. Source: etcd `LeaseCheckpointRequest`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseCheckpoint {
-    /// The leases with their remaining times in whole seconds. `None` means the full TTL.
+    /// The leases with their remaining TTLs in whole seconds. `None` means the full TTL.
     pub remaining: Vec<(LeaseId, Option<Duration>)>,
 }
 

@@ -11,7 +11,7 @@ use types::{LeaseId, Revision};
 
 pub use auth::AuthRejection;
 
-/// Why the store refused a request. Nothing was written.
+/// Why the store rejected a request. Nothing was written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
     /// A key is empty.
@@ -66,7 +66,7 @@ pub enum Rejection {
     /// A member's space quota is used up. Delete keys, compact, and clear the alarm.
     #[error("database space exceeded")]
     NoSpace,
-    /// A member's keys differ from those of the others. Writes are refused until an operator clears the alarm.
+    /// A member's keys differ from those of the others. Writes are rejected until an operator clears the alarm.
     #[error("corrupt cluster")]
     Corrupt,
     /// The user lacks permission, or a change of users and roles is invalid.
@@ -80,7 +80,7 @@ pub enum StoreError {
     /// The storage engine failed.
     #[error("storage engine failed")]
     Engine(#[from] engine::EngineError),
-    /// A row cannot be decoded. The disk is damaged, or a newer version wrote the row.
+    /// A row cannot be decoded. The disk is corrupt, or a newer version wrote the row.
     #[error("invalid row in key space {space}: {what}")]
     Corrupt {
         /// The key space.
@@ -99,7 +99,7 @@ pub enum StoreError {
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// The request was refused.
+    /// The request was rejected.
     #[error(transparent)]
     Rejected(#[from] Rejection),
     /// This member's storage failed.
@@ -122,13 +122,13 @@ impl From<engine::EngineError> for Failure {
 /// Why bytes cannot be decoded as a command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// A newer version of the program wrote the command.
+    /// A newer version of meshstore wrote the command.
     #[error("unknown command format {0}")]
     Format(u8),
-    /// The kind of command is unknown: a newer version of the program wrote it.
+    /// The kind of command is unknown: a newer version of meshstore wrote it.
     #[error("unknown command kind {0}")]
     Kind(u8),
-    /// The bytes are truncated or damaged.
+    /// The bytes are truncated or corrupt.
     #[error("malformed command: {0}")]
     Malformed(&'static str),
 }

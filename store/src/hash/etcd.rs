@@ -45,7 +45,7 @@ pub(super) fn put(position: HistoryPosition, key: &[u8], meta: Meta, value: &[u8
     out
 }
 
-/// The bucket key of a delete, followed by its value.
+/// The bucket key of a tombstone, followed by its value.
 pub(super) fn deleted(position: HistoryPosition, key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(key.len() + 32);
     bucket_key(&mut out, position);

@@ -166,7 +166,7 @@ impl<'a> HistoryHasher<'a> {
                 return Ok(writes);
             }
             let HistoryRow { key, deleted, .. } = HistoryRow::decode(row)?;
-            // A delete at the compacted revision is kept for watchers, but not hashed.
+            // A tombstone at the compacted revision is kept for watchers, but not hashed.
             if !deleted || position.revision.get() > self.compacted.0 {
                 writes.push(Write { key: key.to_vec(), position, deleted, entry: Entry::Nothing });
             }

@@ -5,8 +5,8 @@
 //! | space | key | value |
 //! |---|---|---|
 //! | keys | escaped user key; revision, descending | metadata and value: see [`Row`] |
-//! | history | revision; position within it | the written key and the replaced version: see [`HistoryRow`] |
-//! | leases | lease id | TTL in seconds; remaining time at the last checkpoint, if it is less |
+//! | history | revision; position within it | the written key and the superseded version: see [`HistoryRow`] |
+//! | leases | lease id | TTL in seconds; remaining TTL at the last checkpoint, if it is less |
 //! | attached | lease id; user key | – |
 //! | alarms | kind; member | – |
 //! | endings | revision; lease id | progress of deleting the keys of a revoked lease: see [`LeaseCleanup`] |
@@ -192,7 +192,7 @@ pub(crate) fn attached_from(
     Ok(keys)
 }
 
-/// The latest version of a key before a revision. `None` if there is none, or if it was swept or is a delete.
+/// The latest version of a key before a revision. `None` if there is none, or if it was swept or is a tombstone.
 pub(crate) fn version_before(engine: &Engine, key: &Bytes, before: Revision) -> Result<Option<KeyValue>, StoreError> {
     let Some(at) = before.previous() else { return Ok(None) };
     let versions = key_prefix(key);
@@ -229,7 +229,7 @@ pub(crate) fn attached_within(
     Ok(true)
 }
 
-/// The version of a key at exactly this revision. `None` if there is none, or if it was swept or is a delete.
+/// The version of a key at exactly this revision. `None` if there is none, or if it was swept or is a tombstone.
 pub(crate) fn version(engine: &Engine, key: &Bytes, revision: Revision) -> Result<Option<KeyValue>, StoreError> {
     let Some(row) = engine.get(KEYS, &version_key(key, revision))? else { return Ok(None) };
     let Row::Put(meta, value) = Row::decode(&row)? else { return Ok(None) };

@@ -3,7 +3,7 @@
 //! Owns: the binary format of these values.
 //!
 //! - A version has everything that `HashKV` and watches need, except for key and revision, which are in the row's key.
-//! - A history row names the version that it replaced, so that a sweep needs no other lookup.
+//! - A history row names the version that it superseded, so that a sweep needs no other lookup.
 
 use bytes::{Buf, Bytes};
 use types::{LeaseId, Revision};
@@ -109,7 +109,7 @@ impl<'a> Row<'a> {
 pub(crate) struct HistoryRow<'a> {
     pub(crate) key: &'a [u8],
     pub(crate) deleted: bool,
-    /// The version that this write replaced; `None` if the key did not exist.
+    /// The version that this write superseded; `None` if the key did not exist.
     pub(crate) superseded: Option<HistoryPosition>,
 }
 

@@ -36,7 +36,7 @@ fn a_transaction_may_write_each_key_once() {
         assert_eq!(validate(&command, &Limits::default()), Ok(()), "{command:?}");
         assert!(Fixture::in_memory().run(command).is_ok());
     }
-    let refused = [
+    let rejected = [
         vec![put_in("a"), put_in("a")],
         vec![put_in("a"), delete_in(one("a"))],
         vec![delete_in(one("a")), put_in("a")],
@@ -48,7 +48,7 @@ fn a_transaction_may_write_each_key_once() {
         vec![nested(vec![delete_in(one("a"))], vec![]), put_in("a")],
         vec![nested(vec![nested(vec![], vec![put_in("a")])], vec![]), put_in("a")],
     ];
-    for ops in refused {
+    for ops in rejected {
         let command = Command::Txn(txn(ops));
         assert_eq!(validate(&command, &Limits::default()), Err(Rejection::DuplicateKey), "{command:?}");
         assert_eq!(Fixture::in_memory().run(command), Err(Rejection::DuplicateKey));
@@ -84,12 +84,12 @@ fn a_rejected_command_writes_nothing() {
     let mut fixture = Fixture::in_memory();
     let keep = Put { value: PutValue::Keep, ..put_op("missing", "") };
     let future = Range { revision: Some(revision(2)), ..Range::new(one("a")) };
-    let refused = [
+    let rejected = [
         (Op::Put(keep), Rejection::KeyNotFound),
         (Op::Put(Put { lease: PutLease::Set(Some(lease(9))), ..put_op("b", "v") }), Rejection::LeaseNotFound(lease(9))),
         (Op::Range(future), Rejection::FutureRevision { requested: 2, current: revision(1) }),
     ];
-    for (op, rejection) in refused {
+    for (op, rejection) in rejected {
         assert_eq!(fixture.run(Command::Txn(txn(vec![put_in("a"), op]))), Err(rejection));
     }
     assert_eq!(fixture.view().revision(), revision(1));

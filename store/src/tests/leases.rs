@@ -54,7 +54,7 @@ fn a_checkpoint_is_kept_until_the_lease_has_its_full_ttl_again() {
     let mut record = |remaining: Option<u64>| {
         let remaining = [1, 2].map(|id| (lease(id), remaining.map(Duration::from_secs))).to_vec();
         let response =
-            fixture.run(Command::LeaseCheckpoint(LeaseCheckpoint { remaining })).expect("it is never refused");
+            fixture.run(Command::LeaseCheckpoint(LeaseCheckpoint { remaining })).expect("it is never rejected");
         let CommandResponse::LeaseCheckpoint(response) = response else { panic!("{response:?}") };
         assert_eq!(response.remaining.len(), 1, "there is no lease 2");
         fixture.reopen();

@@ -6,14 +6,14 @@ mod alarms;
 mod commands;
 pub(crate) mod differential;
 #[cfg(test)]
+mod install_snapshot;
+#[cfg(test)]
 mod leases;
 pub(crate) mod model;
 #[cfg(test)]
 pub(crate) mod properties;
 #[cfg(test)]
 mod ranges;
-#[cfg(test)]
-mod replacement;
 #[cfg(test)]
 pub(crate) mod strategy;
 #[cfg(test)]
@@ -101,7 +101,7 @@ impl Fixture {
     /// Deletes all keys of revoked leases.
     pub(crate) fn clean_up_leases(&mut self) {
         while !self.view().shared().lease_cleanups.borrow().is_empty() {
-            self.apply_entries(vec![Entry { actor: Actor::Trusted, command: Command::CleanUpLeases }]);
+            self.apply_entries(vec![Entry { principal: Principal::Trusted, command: Command::CleanUpLeases }]);
         }
     }
 
@@ -110,9 +110,9 @@ impl Fixture {
         self.apply_entries(commands.into_iter().map(Entry::from).collect())
     }
 
-    /// Like [`Fixture::apply`], on behalf of actors.
-    pub(crate) fn apply_as(&mut self, entries: Vec<(Actor, Command)>) -> Vec<Result<CommandResponse, Rejection>> {
-        let entries = entries.into_iter().map(|(actor, command)| Entry { actor, command });
+    /// Like [`Fixture::apply`], on behalf of principals.
+    pub(crate) fn apply_as(&mut self, entries: Vec<(Principal, Command)>) -> Vec<Result<CommandResponse, Rejection>> {
+        let entries = entries.into_iter().map(|(principal, command)| Entry { principal, command });
         let responses = self.apply_entries(entries.collect());
         self.clean_up_leases();
         responses
@@ -128,8 +128,8 @@ impl Fixture {
         responses
     }
 
-    pub(crate) fn run_as(&mut self, actor: &Actor, command: Command) -> Result<CommandResponse, Rejection> {
-        self.apply_as(vec![(actor.clone(), command)]).remove(0)
+    pub(crate) fn run_as(&mut self, principal: &Principal, command: Command) -> Result<CommandResponse, Rejection> {
+        self.apply_as(vec![(principal.clone(), command)]).remove(0)
     }
 
     /// Writes users and roles like an import. They take effect after [`Fixture::reopen`].

@@ -17,10 +17,10 @@ fn only_unreachable_rows_are_deleted() {
     assert_eq!(sizes(&mut fixture), (5, 5), "a@2 is dead");
     fixture.run(compact(6)).expect("a compaction");
     fixture.sweep_all();
-    assert_eq!(sizes(&mut fixture), (4, 4), "b@3 is unreachable, its delete at 6 is not");
+    assert_eq!(sizes(&mut fixture), (4, 4), "b@3 is unreachable, its tombstone at 6 is not");
     fixture.run(compact(7)).expect("a compaction");
     fixture.sweep_all();
-    assert_eq!(sizes(&mut fixture), (2, 2), "a@4 and the delete are unreachable");
+    assert_eq!(sizes(&mut fixture), (2, 2), "a@4 and the tombstone are unreachable");
     assert_eq!(fixture.pairs(KeyRange::all()), ["a=3", "c=1"]);
 }
 

@@ -1,6 +1,6 @@
 //! Loads an exported store into an empty engine.
 //!
-//! - Writes are loaded in the order of history. The replaced version of each write is looked up, as apply does it.
+//! - Writes are loaded in the order of history. The superseded version of each write is looked up, as apply does it.
 //! - Only what the store relies on is checked. Everything else was already agreed on by the cluster that wrote it.
 
 use std::collections::{BTreeSet, HashMap};

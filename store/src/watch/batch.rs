@@ -62,7 +62,7 @@ impl EventBatch {
         }
     }
 
-    /// Reads the replaced versions, if the watchers requested them.
+    /// Reads the previous key-values, if the watchers requested them.
     pub(super) fn read_previous(&self, shared: &StoreState) -> Result<(), StoreError> {
         if self.prev_kv { self.events.iter().try_for_each(|event| event.event().read_previous(shared)) } else { Ok(()) }
     }
@@ -79,7 +79,7 @@ impl Events {
         self.batch.events.last().expect("a batch has an event").revision()
     }
 
-    /// The changes in order. Each comes with the version that it replaced, if the watcher requested it, and if it
+    /// The changes in order. Each comes with its previous key-value, if the watcher requested it, and if it
     /// exists and is not compacted.
     pub fn iter(&self) -> impl Iterator<Item = (&Change, Option<&KeyValue>)> {
         let events = self.batch.events.iter().map(EventRef::event);

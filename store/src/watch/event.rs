@@ -56,9 +56,9 @@ impl Change {
     }
 }
 
-/// Where to find the replaced version.
+/// Where to find the previous key-value.
 #[derive(Clone, Copy, Debug)]
-enum Replaced {
+enum Superseded {
     Nothing,
     /// At this revision.
     By(Revision),
@@ -66,11 +66,11 @@ enum Replaced {
     Newest,
 }
 
-/// A change with the version that it replaced.
+/// A change with its previous key-value.
 #[derive(Debug)]
 pub struct Event {
     change: Change,
-    replaced: Replaced,
+    superseded: Superseded,
     previous: OnceLock<Option<KeyValue>>,
 }
 
@@ -80,18 +80,18 @@ impl Event {
         if superseded.is_none() {
             previous.get_or_init(|| None);
         }
-        Self { change, replaced: superseded.map_or(Replaced::Nothing, Replaced::By), previous }
+        Self { change, superseded: superseded.map_or(Superseded::Nothing, Superseded::By), previous }
     }
 
     /// Creates an event for an existing key whose previous revision is unknown.
-    pub(crate) fn replacing_newest(change: Change) -> Self {
-        Self { change, replaced: Replaced::Newest, previous: OnceLock::new() }
+    pub(crate) fn superseding_newest(change: Change) -> Self {
+        Self { change, superseded: Superseded::Newest, previous: OnceLock::new() }
     }
 
-    /// Creates an event whose replaced version is already known.
+    /// Creates an event whose previous key-value is already known.
     pub(crate) fn with_previous(change: Change, previous: KeyValue) -> Self {
-        let replaced = Replaced::By(previous.mod_revision);
-        Self { change, replaced, previous: OnceLock::from(Some(previous)) }
+        let superseded = Superseded::By(previous.mod_revision);
+        Self { change, superseded, previous: OnceLock::from(Some(previous)) }
     }
 
     /// The change.
@@ -99,24 +99,24 @@ impl Event {
         &self.change
     }
 
-    /// The replaced version. `None` if the key was created, if the version is compacted, or if no watcher requested it.
+    /// The previous key-value. `None` if the key was created, if the version is compacted, or if no watcher requested it.
     pub fn previous(&self) -> Option<&KeyValue> {
         self.previous.get()?.as_ref()
     }
 
-    /// Reads the replaced version, once for all watchers.
+    /// Reads the previous key-value, once for all watchers.
     pub(crate) fn read_previous(&self, shared: &StoreState) -> Result<(), StoreError> {
         if self.previous.get().is_some() {
             return Ok(());
         }
         let key = self.change.key();
         let is_compacted = shared.published().compacted.0 >= self.change.revision().get();
-        let read = match self.replaced {
+        let read = match self.superseded {
             // etcd reads it at the previous revision, which fails if this revision is compacted.
             _ if is_compacted => None,
-            Replaced::Nothing => None,
-            Replaced::By(revision) => layout::version(&shared.engine, key, revision)?,
-            Replaced::Newest => layout::version_before(&shared.engine, key, self.change.revision())?,
+            Superseded::Nothing => None,
+            Superseded::By(revision) => layout::version(&shared.engine, key, revision)?,
+            Superseded::Newest => layout::version_before(&shared.engine, key, self.change.revision())?,
         };
         self.previous.get_or_init(|| read);
         Ok(())

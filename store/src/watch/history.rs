@@ -91,10 +91,10 @@ pub(super) fn deletes_of_lease(
         cursor.next();
     }
     cursor.status()?;
-    // Keys without a delete are still attached to the lease. The lease id cannot have been granted again.
+    // Keys without a tombstone are still attached to the lease. The lease id cannot have been granted again.
     if layout::lease_cleanups(&pinned)?.iter().any(|cleanup| cleanup.revision == revision) {
         let keys = layout::attached(&pinned, lease)?;
-        events.extend(keys.into_iter().map(|key| Event::replacing_newest(Change::Delete { key, revision })));
+        events.extend(keys.into_iter().map(|key| Event::superseding_newest(Change::Delete { key, revision })));
     }
     let is_whole = shared.published().compacted.0 < revision.get();
     Ok(is_whole.then(|| RevisionEvents::new(revision, events)))

@@ -46,7 +46,7 @@ struct Core {
     registry: Mutex<Registry>,
     /// A copy of `Registry::dispatched`, for tasks that wait for it.
     dispatched: watch::Sender<Revision>,
-    /// Number of watchers that requested replaced versions.
+    /// Number of watchers that requested previous key-values.
     with_previous: AtomicUsize,
     streams_started: AtomicU64,
 }
@@ -158,7 +158,7 @@ impl WatchHub {
         load
     }
 
-    /// Whether any watcher requested replaced versions.
+    /// Whether any watcher requested previous key-values.
     pub(crate) fn wants_previous(&self) -> bool {
         self.core.with_previous.load(Ordering::Relaxed) > 0
     }

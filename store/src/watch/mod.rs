@@ -47,7 +47,7 @@ pub struct WatchRequest {
     pub start: WatchStart,
     /// Changes to leave out.
     pub filter: Filter,
-    /// Whether events include the replaced versions.
+    /// Whether events include the previous key-values.
     pub prev_kv: bool,
 }
 

@@ -47,7 +47,7 @@ pub struct WatchStream {
 /// Identifies a group on its stream.
 type GroupId = u64;
 
-/// The request of a group's watchers: range, filter, and whether replaced versions are included.
+/// The request of a group's watchers: range, filter, and whether previous key-values are included.
 type GroupKey = (KeyRange, Filter, bool);
 
 /// Watchers with the same request. They share batches as long as they are equally far.

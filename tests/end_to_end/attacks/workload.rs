@@ -75,7 +75,7 @@ async fn register(mesh: &Mesh, account: &str, workloads: usize, labels: usize) -
 async fn a_workload_cannot_fill_the_store() {
     let mesh = Mesh::start_with(&["noisy", "quiet"], &["--limit", "account-registration-bytes-max=1MiB"]).await;
     let (written, rejection) = register(&mesh, "noisy", 100, 100).await;
-    let rejection = rejection.expect("refused");
+    let rejection = rejection.expect("rejected");
     assert_eq!(rejection.code(), Code::ResourceExhausted, "{rejection}");
     assert!(rejection.message().contains("/sa/noisy has changed too many registrations: try again in"), "{rejection}");
     assert!((10..100).contains(&written), "{written} were written");

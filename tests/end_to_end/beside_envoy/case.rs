@@ -13,8 +13,8 @@
 //!
 //! Before `=>`: `50x` repeats the request. `gateway` sends it to the gateway's port 80, `gateway:8080` to another; otherwise it
 //! goes through the sidecar of a client. `NAME:VALUE` is a header, and `body:N` sends N bytes. Quotes hold a value with spaces.
-//! `text:TEXT` sends this body, and `http:2` speaks HTTP/2. A URL with `https://` speaks TLS: `sni:NAME` requests
-//! another name than the host, and `cert:alice` presents a certificate. `tls:1.2`, `cipher:AES_128` and `curve:X25519`
+//! `text:TEXT` sends this body, and `http:2` speaks HTTP/2. A URL with `https://` speaks TLS: `sni:NAME` sends
+//! another SNI than the host, and `cert:alice` presents a certificate. `tls:1.2`, `cipher:AES_128` and `curve:X25519`
 //! offer only what has this in its name. `connect:HOST:PORT` sends the request through a tunnel. There and in the URL,
 //! `{v1}` is a backend's port.
 //!

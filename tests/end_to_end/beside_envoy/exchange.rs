@@ -21,7 +21,7 @@ use super::{case::Case, outcome::headers, tls_client};
 pub(super) const ID: &str = "x-case";
 /// The outcome of a connection that the proxy closes before a response, for example in the TLS handshake.
 pub(super) const CLOSED: &str = "closed";
-/// Longest wait for a response.
+/// Timeout for a response.
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// The response to one request.

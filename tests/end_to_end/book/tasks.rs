@@ -56,7 +56,7 @@ async fn follow(task: &str) {
 pub(super) async fn run_with_sample(host: &Host, commands: &str) -> String {
     let sample = text_of(&page("tasks/setup.md"), "sh");
     host.write("task.sh", &format!("{{\n{sample}}} > /dev/null\n{commands}"));
-    // The programs in the background would keep a pipe open.
+    // Background processes would keep a pipe open.
     let run = "timeout 240 sh -ex task.sh > output 2> errors && cat output || ! tail -n 30 output errors *.log >&2";
     host.run(run).await.unwrap_or_else(|logs| panic!("{logs}"))
 }

@@ -1,4 +1,4 @@
-//! `--discovery-srv`: the first members of a cluster find each other by SRV records.
+//! `--discovery-srv`: the initial members of a cluster find each other by SRV records.
 
 use std::net::{Ipv4Addr, SocketAddr};
 

@@ -1,6 +1,6 @@
 //! Rolling upgrades under load.
 //!
-//! The previous release is this program with `--as-release`, or the program that `MESHSTORE_PREVIOUS_RELEASE` names.
+//! The previous release is this binary with `--as-release`, or the binary that `MESHSTORE_PREVIOUS_RELEASE` names.
 
 use harness::{Cluster, Process, eventually, peer_certificates};
 use types::Release;
@@ -23,7 +23,7 @@ async fn versions(cluster: &Cluster) -> Vec<Option<String>> {
     versions
 }
 
-/// Waits until all members report this program's release as the cluster's version.
+/// Waits until all members report this binary's release as the cluster's version.
 async fn upgraded(cluster: &Cluster) {
     let this = Some(Release::THIS.to_string());
     let all = || async { versions(cluster).await.iter().all(|version| *version == this).then_some(()) };

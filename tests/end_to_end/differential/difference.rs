@@ -47,10 +47,10 @@ impl Difference {
     /// Its heading in the document.
     pub(crate) fn heading(self) -> &'static str {
         match self {
-            Self::NestedDuplicateKey => "A key written twice by nested transactions is refused",
-            Self::UnknownSort => "An unknown sort order or target is refused",
-            Self::UnknownCompare => "An unknown compare result or target is refused",
-            Self::NegativeRevision => "A range at a negative revision inside a transaction is refused",
+            Self::NestedDuplicateKey => "A key written twice by nested transactions is rejected",
+            Self::UnknownSort => "An unknown sort order or target is rejected",
+            Self::UnknownCompare => "An unknown compare result or target is rejected",
+            Self::NegativeRevision => "A range at a negative revision inside a transaction is rejected",
             Self::SeveralErrors => "A request with several errors gets any one of them",
             Self::Ties => "Equal keys of a sorted range are in key order",
             Self::EndedWatch => "A watch ends when its revision is compacted",

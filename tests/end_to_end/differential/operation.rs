@@ -1,6 +1,6 @@
 //! Random operations for both servers.
 //!
-//! - An operation follows from a number and the state of the store. So a shortened sequence still uses revisions around
+//! - An operation follows from a number and the state of the store. So a shrunk sequence still uses revisions around
 //!   the current one.
 //! - There are few keys, leases and watches, so that operations conflict.
 
@@ -78,7 +78,7 @@ const LEASE_STEP: i64 = 1_000;
 const WATCHES_MAX: usize = 20;
 /// One in this many fields has an invalid value.
 const INVALID_ONE_IN: u32 = 120;
-/// Most operations in a transaction. Source: etcd `--max-txn-ops`.
+/// Maximum number of operations in a transaction. Source: etcd `--max-txn-ops`.
 const TXN_OPS_MAX: usize = 128;
 
 impl Operation {

@@ -21,7 +21,7 @@ use super::{
     watches::{Violation, Watches},
 };
 
-/// Accepted difference in the remaining time of a lease, in seconds.
+/// Accepted difference in the remaining TTL of a lease, in seconds.
 const TTL_SLACK: i64 = 30;
 
 /// A response without IDs, terms and elapsed seconds.

@@ -1,10 +1,10 @@
-//! Shortens a failing sequence, so that a person can read it.
+//! Shrinks a failing sequence, so that a person can read it.
 
 use std::time::{Duration, Instant};
 
 use super::{KnownDifferences, Mismatch, run};
 
-/// Longest time for shortening.
+/// Longest time for shrinking.
 const BUDGET: Duration = Duration::from_secs(90);
 
 /// The shortest failing sequence found, and its failure. `numbers` fails at its last operation.

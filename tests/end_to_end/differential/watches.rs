@@ -12,9 +12,9 @@ use tonic::{Streaming, transport::Channel};
 
 use super::server::comparable_header;
 
-/// Longest wait for a response.
+/// Timeout for a response.
 const DEADLINE: Duration = Duration::from_secs(20);
-/// Time between two progress requests: etcd ignores them while a watch catches up.
+/// Interval between two progress requests: etcd ignores them while a watch catches up.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(20);
 
 const QUEUE: usize = 64;

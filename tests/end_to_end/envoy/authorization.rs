@@ -16,7 +16,7 @@ use super::{
 
 /// A policy for both workloads, and the requests that it is tried with.
 struct Case {
-    /// The settings of the mesh.
+    /// The `MeshConfig`.
     mesh: &'static str,
     action: &'static str,
     /// The items of `rules`.

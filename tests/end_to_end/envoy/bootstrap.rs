@@ -9,7 +9,7 @@ use super::{
     identity::{SERVER, Svid},
 };
 
-/// The two forms of xDS.
+/// The two xDS protocol variants.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Protocol {
     Delta,

@@ -123,7 +123,7 @@ async fn status(stream: &mut TlsStream<TcpStream>, host: &str) -> Option<u16> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_server_name_selects_the_certificate() {
+async fn the_sni_selects_the_certificate() {
     let mut mesh = Mesh::start(&["ours", "envoy"]).await;
     let [shop, common, staff] = ["shop.example.com", "*.example.com", "staff.example.com"].map(Certificate::of_server);
     let ((ca, alice), (_, untrusted)) = (client(), client());

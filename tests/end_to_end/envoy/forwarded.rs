@@ -1,4 +1,4 @@
-//! How gateways determine a client's address and protocol: our proxy and Envoy follow the mesh's settings in the same
+//! How gateways determine a client's address and protocol: our proxy and Envoy follow the `MeshConfig` in the same
 //! way.
 
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use super::{headers::start_proxy, program};
 /// `x-forwarded-for`, `x-forwarded-proto`, and the expected status.
 type Probe = (&'static str, &'static str, u16);
 
-/// The settings of the mesh, and the status for `x-forwarded-for` and `x-forwarded-proto` of a request.
+/// The `MeshConfig`, and the status for `x-forwarded-for` and `x-forwarded-proto` of a request.
 const CASES: [(&str, [Probe; 3]); 2] = [
     ("", [("203.0.113.9", "https", 301), ("198.51.100.1", "https", 301), ("198.51.100.1", "http", 301)]),
     (

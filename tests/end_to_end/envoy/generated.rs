@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 
 use super::{ACCOUNT, Envoy, Protocol, get};
 
-/// Hosts of one call. Each has three resources.
+/// Hosts in one `apply`. Each has three resources.
 const HOSTS: usize = 25;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -149,7 +149,7 @@ impl Random {
         Value::Object(chosen.map(|(_, (name, value))| (name.to_owned(), value)).collect::<Map<_, _>>())
     }
 
-    /// A host with its endpoints, the rule for its clients, and its routes.
+    /// A host with its endpoints, its `DestinationRule`, and its `VirtualService`.
     fn resources(&mut self, host: &str) -> [String; 3] {
         let name = host.split('.').next().unwrap();
         let entry = json!({

@@ -101,7 +101,7 @@ async fn only_the_revoked_workload_is_rejected() {
             connections.push(eventually(&format!("a connection to {name}"), connected).await);
         }
     }
-    let [stolen_at_ours, mut honest_at_ours, _stolen_at_envoy, mut honest_at_envoy] =
+    let [stolen_at_ours, mut unrevoked_at_ours, _stolen_at_envoy, mut unrevoked_at_envoy] =
         <[Connection; 4]>::try_from(connections).ok().unwrap();
 
     let load = {
@@ -124,7 +124,7 @@ async fn only_the_revoked_workload_is_rejected() {
         })
         .await;
     }
-    for connection in [&mut honest_at_ours, &mut honest_at_envoy] {
+    for connection in [&mut unrevoked_at_ours, &mut unrevoked_at_envoy] {
         assert_eq!(connection.get().await, Some(200), "the connection of another workload stays");
     }
     let sent = load.sent.load(Ordering::Relaxed);

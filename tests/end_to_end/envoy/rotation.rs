@@ -1,4 +1,4 @@
-//! The CA is replaced under constant load, between our proxies and an Envoy. No request fails.
+//! The CA is rotated under constant load, between our proxies and an Envoy. No request fails.
 
 use std::{
     net::SocketAddr,

@@ -1,4 +1,4 @@
-//! JWT authentication: our proxy and Envoy accept the same ones, and policies decide the same by their claims.
+//! JWT authentication: our proxy and Envoy accept the same JWTs, and policies decide the same by their claims.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -92,7 +92,7 @@ fn tokens() -> BTreeMap<&'static str, String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn our_proxy_and_envoy_accept_the_same_tokens() {
+async fn our_proxy_and_envoy_accept_the_same_jwts() {
     let mut mesh = Mesh::start(&[]).await;
     let app = start_echo().await;
     let proxies = [("ours", None), ("envoy", Some(program()))].map(|(name, program)| (name, program, free_port()));
@@ -153,7 +153,7 @@ spec:
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn gateways_route_by_the_claims_of_tokens() {
+async fn gateways_route_by_jwt_claims() {
     let mut mesh = Mesh::start(&[]).await;
     let gateways = [("ours", None), ("envoy", Some(program()))].map(|(name, program)| (name, program, free_port()));
     let gateway = |name: &str, port: u16| {
@@ -207,7 +207,7 @@ async fn start_issuer() -> (String, JoinHandle<()>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_are_fetched_once_and_outlive_their_issuer() {
+async fn a_jwks_is_fetched_once_and_outlives_its_issuer() {
     let limits = ["--limit=jwks-local-addresses=true", "--limit=jwks-refresh-interval=1s"];
     let mut mesh = Mesh::start_with(&[], &limits).await;
     let app = start_echo().await;
@@ -232,13 +232,13 @@ async fn keys_are_fetched_once_and_outlive_their_issuer() {
 
     serving.abort();
     start_proxy(&mut mesh, "sidecar", "late", None, &flags(late)).await;
-    eventually("the keys without the issuer", || async { (verdicts(late).await == expected).then_some(()) }).await;
+    eventually("the JWKS without the issuer", || async { (verdicts(late).await == expected).then_some(()) }).await;
 
     let service = "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{name: http, port: 80}]}}";
     mesh.apply_text("service.yaml", service).await;
     for (token, is_allowed) in [(good, true), (forged, false)] {
         let verdict = mesh.mesh(&["check", "--to=web", "GET /", "-H", &format!("authorization: Bearer {token}")]).await;
-        assert_eq!(verdict.is_ok(), is_allowed, "`mesh check` uses the fetched keys too: {verdict:?}");
+        assert_eq!(verdict.is_ok(), is_allowed, "`mesh check` uses the fetched JWKS too: {verdict:?}");
     }
 }
 

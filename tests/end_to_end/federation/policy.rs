@@ -159,7 +159,7 @@ async fn a_hostile_peer_reaches_none_of_our_apis() {
     };
     // Our own servers may make both calls. For the peer's, the handshake succeeds and the services do not exist.
     let server = client("hostile.example", "server");
-    let is_unknown = |error: &ClientError| matches!(error, ClientError::Refused { code: Code::Unimplemented, .. });
+    let is_unknown = |error: &ClientError| matches!(error, ClientError::Rejected { code: Code::Unimplemented, .. });
     eventually("the peer's roots", || async { server.mesh_proxies().await.err().filter(is_unknown) }).await;
     assert!(is_unknown(&server.trust_bundle().await.unwrap_err()));
 

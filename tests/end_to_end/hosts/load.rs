@@ -1,4 +1,4 @@
-//! Requests from a host without a pause, each recorded.
+//! Closed-loop requests from a host, each recorded.
 
 use std::{
     io::{Read, Write},
@@ -16,7 +16,7 @@ use harness::eventually;
 
 /// A request without a response fails after this time.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// Time between two requests of a client.
+/// Interval between two requests of a client.
 const INTERVAL: Duration = Duration::from_millis(2);
 
 /// Clients of one host that request the same URL until the load is dropped.

@@ -15,10 +15,10 @@ use harness::{Namespaces, Process, eventually, search_path};
 use tempfile::TempDir;
 use tokio::process::Command;
 
-/// Longest wait for a command to succeed.
+/// Timeout for a command to succeed.
 const TIMEOUT: Duration = Duration::from_secs(50);
 
-/// A program, and the command that started it.
+/// A process, and the command that started it.
 struct Program {
     host: Ipv4Addr,
     command: String,
@@ -27,7 +27,7 @@ struct Program {
 
 /// Hosts that only reach each other.
 pub(super) struct Site {
-    /// The programs by name. Dropped first: they exit before their network.
+    /// The processes by name. Dropped first: they exit before their network.
     programs: BTreeMap<String, Program>,
     hosts: Vec<Ipv4Addr>,
     network: Arc<Namespaces>,
@@ -72,7 +72,7 @@ impl Site {
         self.programs.insert(name.to_owned(), Program { host, command: command.to_owned(), process });
     }
 
-    /// Kills a program.
+    /// Kills a process.
     pub(super) fn kill(&mut self, name: &str) {
         self.programs.get_mut(name).unwrap_or_else(|| panic!("{name} was not started")).process.kill();
     }
@@ -88,7 +88,7 @@ impl Site {
         self.programs.contains_key(name)
     }
 
-    /// Cuts a host off from all others.
+    /// Partitions a host from all others.
     pub(super) fn unplug(&self, host: Ipv4Addr) {
         self.network.unplug(self.index(host));
     }
@@ -119,7 +119,7 @@ impl Site {
         fs::copy(&from, self.dir(to).join(from.file_name().expect("a file"))).unwrap();
     }
 
-    /// Runs a command on a host. Returns its output, or its error output if it fails.
+    /// Runs a command on a host. Returns its output, or its stderr if it fails.
     pub(super) async fn run(&self, host: Ipv4Addr, command: &str) -> Result<String, String> {
         let argv = self.argv(host, command);
         harness::outcome(Command::new(&argv[0]).args(&argv[1..])).await

@@ -1,4 +1,4 @@
-//! HTTP over TLS, with certificates that are replaced while the server runs.
+//! HTTP over TLS, with certificates that are rotated while the server runs.
 
 use std::{fs, net::SocketAddr, path::Path, process::Command, time::Duration};
 
@@ -45,7 +45,7 @@ fn health() -> Request<Empty<Bytes>> {
 }
 
 #[tokio::test]
-async fn http_1_and_2_work_over_tls_and_use_a_replaced_certificate() {
+async fn http_1_and_2_work_over_tls_and_use_a_rotated_certificate() {
     let issuer = test_ca();
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();

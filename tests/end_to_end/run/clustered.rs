@@ -88,7 +88,7 @@ async fn redis_sentinel_promotes_a_replica() {
     hosts[0].serve("sentinel", "--protocol tcp --port 26379 -- ./redis-server sentinel.conf --sentinel").await;
     let sentinel = |command: &str| as_shop(&format!("redis-cli -h sentinel -p 26379 sentinel {command}"));
     hosts[0].expect(&format!("{} | grep -A1 -x master-link-status | tail -n 1", sentinel("replicas main")), "ok").await;
-    hosts[0].run("redis-cli -h 10.0.0.2 ping | grep PONG").await.expect_err("plain text is refused");
+    hosts[0].run("redis-cli -h 10.0.0.2 ping | grep PONG").await.expect_err("plain text is rejected");
 
     hosts[1].terminate("redis").await;
     hosts[0].expect(&sentinel("get-master-addr-by-name main"), "10.0.0.3\n6379").await;

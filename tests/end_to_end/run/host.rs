@@ -18,7 +18,7 @@ pub(crate) enum User {
 
 pub(crate) const USERS: [User; 2] = [User::Root, User::Anonymous];
 
-/// The number of the user `nobody`.
+/// The UID of the user `nobody`.
 const NOBODY: u32 = 65_534;
 
 impl User {
@@ -36,7 +36,7 @@ pub(crate) struct Host {
     dir: TempDir,
     network: Arc<Namespaces>,
     index: usize,
-    /// Variables of all commands.
+    /// Environment variables of all commands.
     environment: Vec<String>,
 }
 
@@ -134,7 +134,7 @@ impl Host {
         self.processes.insert(name.to_owned(), process);
     }
 
-    /// Runs a command, and returns its output, or its error output if it fails.
+    /// Runs a command, and returns its output, or its stderr if it fails.
     pub(crate) async fn run(&self, command: &str) -> Result<String, String> {
         let argv = self.argv(command);
         harness::outcome(Command::new(&argv[0]).args(&argv[1..])).await
@@ -157,7 +157,7 @@ impl Host {
         tokio::task::spawn_blocking(move || process.wait()).await.unwrap();
     }
 
-    /// The processes that a process has started.
+    /// The children of a process.
     pub(crate) fn children(&mut self, name: &str) -> Vec<u32> {
         children_of(self.process(name).id())
     }

@@ -1,10 +1,10 @@
-//! Programs in Go, Node, Java and Python, and a database, on two hosts. No protocol is declared.
+//! Applications in Go, Node, Java and Python, and a database, on two hosts. No protocol is declared.
 
 use super::host::{Host, User};
 use harness::eventually;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn programs_of_all_kinds_call_each_other_across_hosts() {
+async fn applications_of_all_kinds_call_each_other_across_hosts() {
     let Some([mut first, mut second]) = Host::several(User::Root) else { return };
     first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
     let invite = "meshstore host invite second --service-accounts go,java";

@@ -108,7 +108,7 @@ const ONE_NAME: &str = "{apiVersion: networking.istio.io/v1, kind: ServiceEntry,
 {apiVersion: networking.istio.io/v1, kind: Sidecar, metadata: {name: default}, spec: {outboundTrafficPolicy: {mode: REGISTRY_ONLY}}}";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_name_does_not_open_another_address() {
+async fn an_sni_does_not_open_another_address() {
     let Some(mut host) = Host::new(User::Root) else { return };
     host.start("server", "meshstore server");
     host.run("openssl req -x509 -newkey ed25519 -nodes -subj /CN=test -keyout key -out crt").await.unwrap();

@@ -99,7 +99,7 @@ print(listener.recv(100).decode(), flush=True)
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_start_is_announced_or_times_out() {
+async fn readiness_is_notified_or_times_out() {
     let Some(mut host) = Host::new(User::Anonymous) else { return };
     host.write("systemd.py", SYSTEMD);
     host.start("systemd", "python3 systemd.py");
@@ -118,7 +118,7 @@ async fn a_start_is_announced_or_times_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_inherits_an_ignored_hangup() {
+async fn a_program_inherits_an_ignored_sighup() {
     let Some(mut host) = Host::new(User::Anonymous) else { return };
     host.start("server", "meshstore server");
     host.expect("nohup meshstore run --service shop -- sh -c 'kill -HUP $$; echo alive'", "alive").await;

@@ -203,7 +203,7 @@ except TimeoutError:
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_egress_policy_ends_a_flow_of_datagrams() {
+async fn the_egress_policy_ends_a_udp_flow() {
     let Some(mut host) = Host::new(User::Anonymous) else { return };
     host.start("server", "meshstore server");
     host.start("outside", "python3 transparency.py serve");

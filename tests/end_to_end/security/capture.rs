@@ -1,4 +1,4 @@
-//! A program is no more exposed in the mesh than outside it, and gets nothing but its own identity.
+//! A workload is no more exposed in the mesh than outside it, and gets nothing but its own identity.
 
 mod databases;
 mod fail_closed;

@@ -1,4 +1,4 @@
-"""Fetches a certificate and a token from the Workload API by the SPIFFE client of PyPI, and waits for the next certificate."""
+"""Fetches a certificate and a token from the Workload API by the SPIFFE client of PyPI, and waits for a rotation."""
 
 import os
 import time

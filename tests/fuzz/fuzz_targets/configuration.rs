@@ -1,5 +1,5 @@
 //! xDS resources of a whole mesh with changed fields, as a server sends them and as the proxy stores them. The proxy
-//! accepts or refuses them, and routes requests with them.
+//! accepts or rejects them, and routes requests with them.
 #![no_main]
 
 use std::sync::LazyLock;

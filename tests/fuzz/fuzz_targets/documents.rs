@@ -1,4 +1,4 @@
-//! Mesh resources in YAML: read, checked, stored, compiled.
+//! Mesh resources in YAML: parsed, validated, stored, compiled.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {

@@ -361,7 +361,7 @@ impl Cluster {
         self.dir.path().join(name).to_str().unwrap().to_owned()
     }
 
-    /// Runs `meshstore` with these arguments. Returns its output, or its error output if it fails.
+    /// Runs `meshstore` with these arguments. Returns its output, or its stderr if it fails.
     pub async fn run(&self, args: &[&str]) -> Result<String, String> {
         super::outcome(Command::new(meshstore()).args(args).current_dir(self.dir.path())).await
     }

@@ -45,9 +45,9 @@ pub use self::{
     server::Server,
 };
 
-/// Longest wait for a condition.
+/// Timeout for a condition.
 const DEADLINE: Duration = Duration::from_mins(1);
-/// Time between two checks of a condition.
+/// Interval between two checks of a condition.
 const INTERVAL: Duration = Duration::from_millis(20);
 
 /// The binary under test.

@@ -27,11 +27,11 @@ pub struct Mesh {
 
 /// An app behind our sidecar.
 pub struct Pod {
-    /// The proxy for outgoing requests of the app.
+    /// The outbound listener of the app's proxy.
     pub outbound: SocketAddr,
-    /// The port for readiness and metrics.
+    /// The admin port, for readiness and metrics.
     pub admin: SocketAddr,
-    /// The port for requests to the app.
+    /// The inbound port.
     pub inbound: SocketAddr,
 }
 
@@ -157,12 +157,12 @@ impl Mesh {
         path
     }
 
-    /// Runs `meshstore mesh` as the administrator. Returns its output, or its error output if it fails.
+    /// Runs `meshstore mesh` as the administrator. Returns its output, or its stderr if it fails.
     pub async fn mesh(&self, args: &[&str]) -> Result<String, String> {
         self.command("mesh", args).await
     }
 
-    /// Runs a command of a group, such as `identity`, as the administrator. Returns its output, or its error output if it fails.
+    /// Runs a command of a group, such as `identity`, as the administrator. Returns its output, or its stderr if it fails.
     pub async fn command(&self, group: &str, args: &[&str]) -> Result<String, String> {
         let flags = [
             "--credentials".to_owned(),

@@ -22,7 +22,7 @@ use super::{
 const PREFIX: u8 = 24;
 /// A host's only interface.
 const INTERFACE: &str = "eth0";
-/// A hardware address that no interface has.
+/// A MAC address that no interface has.
 const NO_INTERFACE: &str = "02:00:00:00:00:01";
 
 /// A network of hosts. A host is known by its index.
@@ -104,7 +104,7 @@ impl Namespaces {
         move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
     }
 
-    /// Cuts a host off from all others.
+    /// Partitions a host from all others.
     pub fn unplug(&self, at: usize) {
         self.change(&["-n", &self.hub(), "link", "set", &port(at), "down"]);
     }

@@ -102,7 +102,7 @@ impl Drop for Process {
     }
 }
 
-/// The children of a process, their children, and so on.
+/// The descendants of a process.
 pub(crate) fn descendants(id: u32) -> Vec<Pid> {
     let with_descendants = |child: Pid| [child].into_iter().chain(descendants(child.as_raw_pid().cast_unsigned()));
     children(id).into_iter().flat_map(with_descendants).collect()

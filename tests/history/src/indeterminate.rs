@@ -158,7 +158,7 @@ fn unrequested(operations: &[Operation], found: &BTreeMap<usize, i64>, revision:
         return Violation::new(Rule::Requested, format!("no client requested revision {revision}: {events:?}"));
     };
     let rule = match &operation.outcome {
-        Outcome::Failed(_) => Rule::Refused,
+        Outcome::Failed(_) => Rule::Rejected,
         Outcome::Succeeded(_) => Rule::AtMostOnce,
         Outcome::Unknown(_) if found.contains_key(&operation.id) => Rule::AtMostOnce,
         Outcome::Unknown(_) => Rule::Requested,

@@ -41,8 +41,8 @@ pub enum Rule {
     Durable,
     /// No two operations made the same change.
     AtMostOnce,
-    /// A refused operation changes nothing.
-    Refused,
+    /// A rejected operation changes nothing.
+    Rejected,
     /// Every change was requested by a client, and not before the request.
     Requested,
     /// A response matches the state at its revision. This includes serializable reads.

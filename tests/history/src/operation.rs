@@ -54,7 +54,7 @@ pub enum Request {
         revision: i64,
         /// Whether the member may respond from its local state.
         serializable: bool,
-        /// Most keys in the response. 0 means all.
+        /// Maximum number of keys in the response. 0 means all.
         limit: i64,
     },
     Put {

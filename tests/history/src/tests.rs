@@ -31,7 +31,7 @@ fn sample() -> History {
     store.lost(Request::put("a3", "never happened"));
     store.issue(&Request::put("a4", "sixth"));
     store.issue(&Request::Delete { keys: Keys::Prefix("a".into()), prev: true });
-    store.refused(Request::put("a5", "refused"));
+    store.rejected(Request::put("a5", "rejected"));
     store.issue(&Request::Range { keys: Keys::All, revision: 4, serializable: false, limit: 1 });
     store.issue(&Request::put("a6", "last"));
     store.issue(&Request::read(Keys::Prefix("a".into())));
@@ -130,7 +130,7 @@ const MUTATIONS: &[(Rule, &str, Mutation)] = &[
         let notifications = history.watches.iter_mut().flat_map(|watch| &mut watch.notifications);
         notifications.for_each(|(_, notification)| rewrite_sixth(notification));
     }),
-    (Rule::Refused, "a refused write that was applied", |history| {
+    (Rule::Rejected, "a rejected write that was applied", |history| {
         writer(history, "sixth").outcome = Outcome::Failed("etcdserver: no".into());
     }),
     (Rule::Requested, "a change without a request", |history| {
@@ -339,7 +339,7 @@ fn the_search_finds_violations_by_itself() {
 }
 
 #[test]
-fn a_saved_history_is_the_same_when_it_is_loaded() {
+fn a_saved_history_round_trips() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("history.jsonl");
     let history = sample();

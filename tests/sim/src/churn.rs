@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use crate::{clients::TaskResult, context::RunContext, machine::peer_urls};
 
-/// Most members that are added in one run.
+/// Maximum number of members that are added in one run.
 const ADDED_MAX: usize = 2;
 
 /// Adds and removes members until the faults end.

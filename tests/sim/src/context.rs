@@ -113,7 +113,7 @@ impl RunContext {
         self.0.machines.replace(machines.to_vec());
     }
 
-    /// Whether a member on one of these hosts reports an unfinished change of voters.
+    /// Whether a member on one of these hosts reports an unfinished voter change.
     pub(crate) fn is_changing_voters(&self, hosts: &[String]) -> bool {
         self.0
             .machines

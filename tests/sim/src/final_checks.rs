@@ -96,10 +96,10 @@ async fn check_same_data(context: &RunContext, members: &[String], client_id: u3
     Ok(last)
 }
 
-/// Checks that no change of voters is unfinished, and that all members list the same members.
+/// Checks that no voter change is unfinished, and that all members list the same members.
 async fn same_membership(context: &RunContext, members: &[String]) -> Result<(), String> {
     if context.is_changing_voters(members) {
-        return Err("a change of voters is unfinished".to_owned());
+        return Err("a voter change is unfinished".to_owned());
     }
     let mut first = None;
     for host in members {

@@ -60,7 +60,7 @@ impl LeaseTracker {
         early
     }
 
-    /// The longest time that a lease may remain without renewals and changes of leaders. A new leader gives each lease
+    /// The longest time that a lease may remain without renewals and leader changes. A new leader gives each lease
     /// its full TTL again, and an election timeout more.
     pub(crate) fn lifetime_max(&self, lease: LeaseId, election_timeout: Duration) -> Option<Duration> {
         Some(*self.requested.get(&lease)? + election_timeout + LATE_MAX)

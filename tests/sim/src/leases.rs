@@ -13,7 +13,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub(crate) const KEYS: &str = "l";
 
 /// Waits until no lease is left. Called after all clients have stopped renewing. Each lease must expire within its
-/// limit, counted from now or from the last change of leaders, and its keys must disappear with it.
+/// limit, counted from now or from the last leader change, and its keys must disappear with it.
 ///
 /// # Errors
 /// Describes the lease or key that did not disappear, or why no member could be reached by `deadline`.

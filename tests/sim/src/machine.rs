@@ -63,7 +63,7 @@ impl Speed {
 }
 
 impl Machine {
-    /// The machine of one of the first members, which are named `m1`, `m2` and so on.
+    /// The machine of one of the initial members, which are named `m1`, `m2` and so on.
     pub(crate) fn initial_member(number: usize, plan: &Plan) -> Self {
         let others =
             (1..=plan.members).map(|number| InitialMember { name: name(number), peer_urls: peer_urls(number) });
@@ -195,7 +195,7 @@ impl Machine {
         self.0.removed.load(Ordering::Relaxed)
     }
 
-    /// Whether the member recently reported an unfinished change of voters.
+    /// Whether the member recently reported an unfinished voter change.
     pub(crate) fn is_changing_voters(&self) -> bool {
         self.0.is_changing_voters.load(Ordering::Relaxed)
     }

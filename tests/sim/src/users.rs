@@ -2,7 +2,7 @@
 //!
 //! - If the outcome of a change is unknown, its range is replaced by a new one. So most of the user's operations can be
 //!   checked.
-//! - The user's operations are part of the history, and `history` checks that refused ones changed nothing.
+//! - The user's operations are part of the history, and `history` checks that rejected ones changed nothing.
 
 use std::time::Duration;
 
@@ -198,11 +198,11 @@ pub(crate) async fn write_revoked(context: RunContext, client_id: u32) -> TaskRe
     Ok(())
 }
 
-/// After the recovery: checks that every member permits what is granted. Whether they refuse what is revoked is checked
+/// After the recovery: checks that every member permits what is granted. Whether they reject what is revoked is checked
 /// with the history.
 ///
 /// # Errors
-/// Describes the member that refuses, or why no member could be reached by `deadline`.
+/// Describes the member that rejects, or why no member could be reached by `deadline`.
 pub(crate) async fn check_permissions(
     context: &RunContext,
     members: &[String],
@@ -269,7 +269,7 @@ impl PermissionChecker<'_> {
             let request = request(self.puts);
             match call(self.context, client, PERMISSION_CHECKER, request.clone()).await {
                 Err(error @ ClientError::Denied { .. }) if is_granted => {
-                    return Err(format!("{host} refuses a permitted request: {request:?}: {error}"));
+                    return Err(format!("{host} rejects a permitted request: {request:?}: {error}"));
                 }
                 Ok(_) | Err(ClientError::Denied { .. }) => return Ok(()),
                 Err(error) => retry_until(self.deadline, &error).await?,

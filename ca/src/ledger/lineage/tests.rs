@@ -39,10 +39,10 @@ impl Fixture {
         self.issue(Caller::Certificate(id.clone(), *serial), id.clone(), number)
     }
 
-    fn sponsor(&self, (proxy, serial): &TestCertificate, number: u8) -> Result<TestCertificate, Rejection> {
-        let program =
+    fn delegator(&self, (proxy, serial): &TestCertificate, number: u8) -> Result<TestCertificate, Rejection> {
+        let workload =
             AttestedWorkload { proxy: proxy.clone(), serial: *serial, entry: String::new(), selectors: Vec::new() };
-        self.issue(Caller::AttestedWorkload(program), id("default", "web"), number)
+        self.issue(Caller::AttestedWorkload(workload), id("default", "web"), number)
     }
 
     fn revoke(&self, target: RevocationTarget) -> Outcome {
@@ -82,15 +82,15 @@ fn descendants_are_revoked_after_their_ancestor_is_pruned() {
 }
 
 #[test]
-fn a_host_is_revoked_with_its_programs_and_no_others() {
+fn a_host_is_revoked_with_its_workloads_and_no_others() {
     let ca = Fixture::new();
     let host = ca.issue(Caller::Admin, id("meshstore-hosts", "one"), 1).unwrap();
     let other = ca.issue(Caller::Admin, id("meshstore-hosts", "two"), 2).unwrap();
-    let earlier = ca.sponsor(&host, 3).unwrap();
+    let earlier = ca.delegator(&host, 3).unwrap();
     let renewed_host = ca.renew(&host, 4).unwrap();
-    let later = ca.renew(&ca.sponsor(&renewed_host, 5).unwrap(), 6).unwrap();
-    let nested = ca.sponsor(&later, 7).unwrap();
-    let elsewhere = ca.sponsor(&other, 8).unwrap();
+    let later = ca.renew(&ca.delegator(&renewed_host, 5).unwrap(), 6).unwrap();
+    let nested = ca.delegator(&later, 7).unwrap();
+    let elsewhere = ca.delegator(&other, 8).unwrap();
     assert_eq!(ca.view.record(&nested.1).unwrap().unwrap().host(), Some(&host.0));
 
     let revoked = |certificates| Ok(LedgerResponse::Revoked { certificates, tokens: 0 });
@@ -98,7 +98,7 @@ fn a_host_is_revoked_with_its_programs_and_no_others() {
     assert!(ca.is_revoked(&nested) && !ca.is_revoked(&earlier));
     assert_eq!(ca.revoke(RevocationTarget::Identity(host.0.clone())), revoked(2));
     assert!(ca.is_revoked(&earlier) && !ca.is_revoked(&elsewhere));
-    assert_eq!(ca.sponsor(&host, 9), Err(Rejection::CertificateRevoked));
+    assert_eq!(ca.delegator(&host, 9), Err(Rejection::CertificateRevoked));
 }
 
 #[test]
@@ -107,6 +107,6 @@ fn a_delegated_certificate_does_not_renew_itself() {
     let admin = || Caller::Administrator(id("meshstore-system", "admin"));
     let issued = ca.issue(admin(), id("default", "web"), 1).unwrap();
     assert_eq!(ca.renew(&issued, 2), Err(Rejection::NotRenewable));
-    assert_eq!(ca.renew(&ca.sponsor(&issued, 3).unwrap(), 4), Err(Rejection::NotRenewable));
+    assert_eq!(ca.renew(&ca.delegator(&issued, 3).unwrap(), 4), Err(Rejection::NotRenewable));
     ca.renew(&ca.issue(admin(), id("meshstore-system", "admin-ann"), 5).unwrap(), 6).unwrap();
 }

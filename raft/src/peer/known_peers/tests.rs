@@ -75,8 +75,8 @@ impl TestMember {
     }
 }
 
-fn data_lost(refused: Result<u64, Rejection>) -> String {
-    match refused {
+fn data_lost(rejected: Result<u64, Rejection>) -> String {
+    match rejected {
         Err(Rejection::LostData(reason)) => reason,
         other => panic!("{other:?}"),
     }
@@ -95,7 +95,7 @@ async fn one_and_a_copy() -> (TestMember, TestMember, Engine) {
 }
 
 #[tokio::test]
-async fn a_caller_on_an_older_copy_is_refused() {
+async fn a_caller_on_an_older_copy_is_rejected() {
     let (one, copied, _) = one_and_a_copy().await;
     let reason = data_lost(copied.call(&one).await);
     assert_eq!(
@@ -138,7 +138,7 @@ async fn a_called_member_on_another_disk_stops() {
 }
 
 #[tokio::test]
-async fn a_caller_without_an_incarnation_is_refused() {
+async fn a_caller_without_an_incarnation_is_rejected() {
     let (one, two) = (TestMember::start(1, &disk()), TestMember::start(2, &disk()));
     let header = pb::Header { sender_incarnation: 0, ..two.header(&one) };
     assert_eq!(one.check_caller(header).await, Err(Rejection::Invalid(InvalidMessage::Missing("incarnation"))));
@@ -156,7 +156,7 @@ async fn a_session_that_is_sent_later_is_remembered() {
 }
 
 #[tokio::test]
-async fn a_member_that_lost_entries_is_refused_until_its_next_start() {
+async fn a_member_that_lost_entries_is_rejected_until_its_next_start() {
     let one = TestMember::start(1, &disk());
     let right = disk();
     let two = TestMember::start(2, &right);

@@ -25,7 +25,7 @@ fn consecutive_entries_round_trip() {
 }
 
 #[test]
-fn entries_that_are_not_consecutive_are_refused() {
+fn entries_that_are_not_consecutive_are_rejected() {
     let cases = [
         ("a gap", request(Some(log_id(2, 7)), vec![blank(2, 9)])),
         ("a gap at the start", request(None, vec![blank(0, 1)])),
@@ -41,16 +41,16 @@ fn entries_that_are_not_consecutive_are_refused() {
     for (case, bad) in cases {
         assert!(matches!(append_from_wire(append_to_wire(None, &bad)), Err(InvalidMessage::Inconsistent(_))), "{case}");
     }
-    let damaged = pb::AppendRequest {
+    let corrupted = pb::AppendRequest {
         entries: vec![Bytes::from_static(&[1, 2])],
         ..append_to_wire(None, &request(None, vec![]))
     };
-    assert!(matches!(append_from_wire(damaged), Err(InvalidMessage::Damaged("entry", _))));
+    assert!(matches!(append_from_wire(corrupted), Err(InvalidMessage::Corrupt("entry", _))));
     assert_eq!(append_from_wire(pb::AppendRequest::default()).unwrap_err(), InvalidMessage::Missing("vote"));
 }
 
 #[test]
-fn impossibly_large_numbers_are_refused() {
+fn impossibly_large_numbers_are_rejected() {
     let at = |term, index| Some(pb::LogId { term, index });
     let vote = |term| Some(pb::Vote { term, member: 1, committed: true });
     for far in [COUNT_MAX + 1, u64::MAX] {

@@ -42,8 +42,8 @@ fn load(method: SignMethod, private: Option<&Path>, public: Option<&Path>) -> Re
     Jwt::load(&config)
 }
 
-fn actor(name: &str, revision: u64) -> Actor {
-    Actor::User { name: name.into(), revision }
+fn principal(name: &str, revision: u64) -> Principal {
+    Principal::User { name: name.into(), revision }
 }
 
 #[test]
@@ -59,18 +59,18 @@ fn only_the_signing_key_verifies_a_token() {
             let (private, public) = pair(&dir, method, name);
             let (_, foreign) = pair(&dir, method, "foreign");
             let verify_only = load(method, None, Some(&public)).expect(name);
-            let refused = verify_only.sign_at("u", 7, NOW).expect_err("no private key");
-            assert_eq!(refused.message(), "auth: token signing attempted with verify-only key");
+            let rejected = verify_only.sign_at("u", 7, NOW).expect_err("no private key");
+            assert_eq!(rejected.message(), "auth: token signing attempted with verify-only key");
             let mismatch = load(method, Some(&private), Some(&foreign));
             assert!(matches!(mismatch, Err(KeyError::Mismatch)), "{name}");
             let private_only = load(method, Some(&private), None).expect(name);
             let token = private_only.sign_at("u", 7, NOW).expect("signed");
-            assert_eq!(verify_only.verify_at(&token, NOW), Some(actor("u", 7)), "{name}");
+            assert_eq!(verify_only.verify_at(&token, NOW), Some(principal("u", 7)), "{name}");
             let both = load(method, Some(&private), Some(&public)).expect(name);
             (both, load(method, None, Some(&foreign)).expect(name))
         };
         let token = jwt.sign_at("u", 7, NOW).expect("signed");
-        assert_eq!(jwt.verify_at(&token, NOW), Some(actor("u", 7)), "{name}");
+        assert_eq!(jwt.verify_at(&token, NOW), Some(principal("u", 7)), "{name}");
         assert_eq!(other.verify_at(&token, NOW), None, "{name}");
         assert!(jwt.verify_at(&token, NOW + Duration::from_millis(299_999)).is_some());
         assert!(jwt.verify_at(&token, NOW + Duration::from_mins(5)).is_none());
@@ -92,11 +92,11 @@ fn only_the_configured_signature_method_is_accepted() {
     let hs256 = r#"{"alg":"HS256","typ":"JWT"}"#;
     let claims = r#"{"username":"u","revision":3,"exp":1700000001}"#;
     let valid = token(hs256, claims);
-    assert_eq!(jwt.verify_at(&valid, NOW), Some(actor("u", 3)));
+    assert_eq!(jwt.verify_at(&valid, NOW), Some(principal("u", 3)));
     // The order of the claims in golang-jwt, which etcd uses.
     assert_eq!(
         jwt.verify_at(&token(hs256, r#"{"exp":1700000001,"revision":3,"username":"u"}"#), NOW),
-        Some(actor("u", 3))
+        Some(principal("u", 3))
     );
     let (unsigned, _) = valid.rsplit_once('.').expect("three parts");
     let none = URL_SAFE_NO_PAD.encode(r#"{"alg":"none","typ":"JWT"}"#);
@@ -121,7 +121,7 @@ fn only_the_configured_signature_method_is_accepted() {
 }
 
 #[test]
-fn unsuitable_keys_are_refused_and_never_printed() {
+fn unsuitable_keys_are_rejected_and_never_printed() {
     let dir = tempfile::tempdir().expect("a directory");
     let (private, public) = pair(&dir, SignMethod::ES256, "es256");
     assert!(matches!(load(SignMethod::RS256, Some(&private), None), Err(KeyError::Unusable { .. })));

@@ -47,7 +47,7 @@ async fn clients_cannot_use_the_lease_of_a_workload() {
     let renewed = renew(1).await.map(drop);
     let time_to_live = |id| LeaseTimeToLiveRequest { id, keys: true };
     leases.lease_time_to_live(time_to_live(2)).await.expect("its own");
-    let refused: [(&str, Result<(), Status>); 7] = [
+    let rejected: [(&str, Result<(), Status>); 7] = [
         ("renew", renewed),
         ("revoke", leases.lease_revoke(LeaseRevokeRequest { id: 1 }).await.map(drop)),
         ("time to live", leases.lease_time_to_live(time_to_live(1)).await.map(drop)),
@@ -61,7 +61,7 @@ async fn clients_cannot_use_the_lease_of_a_workload() {
                 .map(drop),
         ),
     ];
-    for (what, outcome) in refused {
+    for (what, outcome) in rejected {
         assert_eq!(outcome.expect_err(what).code(), Code::PermissionDenied, "{what}");
     }
     leases.lease_revoke(LeaseRevokeRequest { id: 2 }).await.expect("its own");

@@ -68,14 +68,14 @@ impl TestCredential {
     }
 }
 
-fn refused<T>(outcome: Result<T, Status>) -> (Code, String) {
-    let status = outcome.err().expect("it is refused");
+fn rejected<T>(outcome: Result<T, Status>) -> (Code, String) {
+    let status = outcome.err().expect("it is rejected");
     (status.code(), status.message().to_owned())
 }
 
 #[track_caller]
-fn assert_refused<T>(outcome: Result<T, Status>, (code, message): (Code, &str)) {
-    assert_eq!(refused(outcome), (code, message.to_owned()));
+fn assert_rejected<T>(outcome: Result<T, Status>, (code, message): (Code, &str)) {
+    assert_eq!(rejected(outcome), (code, message.to_owned()));
 }
 
 impl Server {
@@ -184,10 +184,10 @@ async fn a_failed_login_does_not_reveal_the_reason() {
     };
     server.auth().user_add(server.as_user("root").await.with(add)).await.expect("new");
     for (name, password) in [("user", "wrong"), ("user", ""), ("nobody", "user"), ("", ""), ("certified", "")] {
-        assert_refused(server.log_in(name, password).await, AUTH_FAILED);
+        assert_rejected(server.log_in(name, password).await, AUTH_FAILED);
     }
     let long = "x".repeat(100);
-    assert_refused(server.log_in("user", &long).await, AUTH_FAILED);
+    assert_rejected(server.log_in("user", &long).await, AUTH_FAILED);
     server.stop().await;
 }
 
@@ -195,7 +195,7 @@ async fn a_failed_login_does_not_reveal_the_reason() {
 async fn tokens_are_ignored_while_auth_is_disabled() {
     let server = Server::with(AuthConfig::default()).await;
     let disabled = (Code::FailedPrecondition, "etcdserver: authentication is not enabled");
-    assert_refused(server.log_in("root", "root").await, disabled);
+    assert_rejected(server.log_in("root", "root").await, disabled);
     server.put(&TestCredential::Token("bad.1".into()), "x", 0).await.expect("any caller may");
     let status = server.auth().auth_status(pb::AuthStatusRequest {}).await.expect("public").into_inner();
     assert_eq!((status.enabled, status.auth_revision), (false, 7));
@@ -210,16 +210,16 @@ async fn tokens_are_invalidated_by_a_new_password_a_deleted_user_or_disabled_aut
     let change =
         pb::AuthUserChangePasswordRequest { name: "user".into(), password: "user".into(), ..Default::default() };
     server.auth().user_change_password(root.with(change)).await.expect("there");
-    assert_refused(server.get(&user, "b").await, INVALID_TOKEN);
+    assert_rejected(server.get(&user, "b").await, INVALID_TOKEN);
     let user = server.as_user("user").await;
     assert!(server.get(&user, "b").await.is_ok());
     server.auth().user_delete(root.with(pb::AuthUserDeleteRequest { name: "user".into() })).await.expect("there");
-    assert_refused(server.get(&user, "b").await, INVALID_TOKEN);
-    assert_refused(server.log_in("user", "user").await, AUTH_FAILED);
+    assert_rejected(server.get(&user, "b").await, INVALID_TOKEN);
+    assert_rejected(server.log_in("user", "user").await, AUTH_FAILED);
     server.auth().auth_disable(root.with(pb::AuthDisableRequest {})).await.expect("enabled");
     assert!(server.get(&user, "anything").await.is_ok());
     server.enable().await;
-    assert_refused(server.get(&root, "b").await, INVALID_TOKEN);
+    assert_rejected(server.get(&root, "b").await, INVALID_TOKEN);
     server.stop().await;
 }
 
@@ -230,13 +230,13 @@ async fn a_simple_token_has_its_users_current_permissions() {
     server.put(&user, "b1", 0).await.expect("permitted");
     let revoke = pb::AuthUserRevokeRoleRequest { name: "user".into(), role: "role".into() };
     server.auth().user_revoke_role(root.with(revoke)).await.expect("granted");
-    assert_refused(server.put(&user, "b1", 0).await, DENIED);
-    assert_refused(server.get(&user, "b1").await, DENIED);
+    assert_rejected(server.put(&user, "b1", 0).await, DENIED);
+    assert_rejected(server.get(&user, "b1").await, DENIED);
     server.stop().await;
 }
 
 #[tokio::test]
-async fn a_jwt_is_refused_after_a_change_of_users() {
+async fn a_jwt_is_rejected_after_a_change_of_users() {
     let keys = tempfile::tempdir().expect("a directory");
     let key = Ed25519KeyPair::generate().expect("a key").to_pkcs8().expect("encoded");
     let path = keys.path().join("key");
@@ -251,11 +251,11 @@ async fn a_jwt_is_refused_after_a_change_of_users() {
         let add = pb::AuthRoleAddRequest { name: name.into() };
         server.auth().role_add(root.with(add)).await.expect("an administrator stays authenticated");
     }
-    assert_refused(server.put(&user, "b1", 0).await, OLD_REVISION);
-    assert_refused(server.get(&user, "b1").await, OLD_REVISION);
+    assert_rejected(server.put(&user, "b1", 0).await, OLD_REVISION);
+    assert_rejected(server.get(&user, "b1").await, OLD_REVISION);
     assert!(server.get(&server.as_user("user").await, "b1").await.is_ok());
     let forged = TestCredential::Token("eyJhbGciOiJub25lIn0.eyJ1c2VybmFtZSI6InJvb3QiLCJyZXZpc2lvbiI6OX0.".into());
-    assert_refused(server.get(&forged, "b1").await, INVALID_TOKEN);
+    assert_rejected(server.get(&forged, "b1").await, INVALID_TOKEN);
     server.stop().await;
 }
 
@@ -265,20 +265,20 @@ async fn common_names_are_users_if_configured() {
     let server = Server::with(AuthConfig { client_cert_auth: true, ..AuthConfig::default() }).await;
     server.enable().await;
     server.put(&named, "b1", 0).await.expect("permitted");
-    assert_refused(server.put(&named, "a", 0).await, DENIED);
-    assert_refused(server.put(&TestCredential::Certificate("unknown"), "b1", 0).await, DENIED);
-    assert_refused(server.put(&TestCredential::Nothing, "b1", 0).await, USER_EMPTY);
+    assert_rejected(server.put(&named, "a", 0).await, DENIED);
+    assert_rejected(server.put(&TestCredential::Certificate("unknown"), "b1", 0).await, DENIED);
+    assert_rejected(server.put(&TestCredential::Nothing, "b1", 0).await, USER_EMPTY);
     // A token takes precedence over a certificate, and a gateway's certificate does not authenticate its users.
     let mut both =
         TestCredential::Token("bad.1".into()).with(pb::RangeRequest { key: "b1".into(), ..Default::default() });
     *both.extensions_mut() = named.with(()).into_parts().1;
-    assert_refused(server.kv().range(both).await, INVALID_TOKEN);
+    assert_rejected(server.kv().range(both).await, INVALID_TOKEN);
     let mut gateway = named.with(pb::RangeRequest { key: "b1".into(), ..Default::default() });
     gateway.metadata_mut().insert("grpcgateway-accept", "*/*".parse().expect("text"));
-    assert_refused(server.kv().range(gateway).await, USER_EMPTY);
+    assert_rejected(server.kv().range(gateway).await, USER_EMPTY);
 
     let elsewhere = Server::start().await;
-    assert_refused(elsewhere.put(&named, "b1", 0).await, USER_EMPTY);
+    assert_rejected(elsewhere.put(&named, "b1", 0).await, USER_EMPTY);
     elsewhere.stop().await;
     server.stop().await;
 }
@@ -291,13 +291,13 @@ async fn users_read_their_own_roles_and_root_reads_all() {
     let get_role = |role: &str| pb::AuthRoleGetRequest { role: role.into() };
     let mut auth = server.auth();
     assert_eq!(auth.user_get(user.with(get_user("user"))).await.expect("own").into_inner().roles, ["role"]);
-    assert_refused(auth.user_get(user.with(get_user("root"))).await, DENIED);
+    assert_rejected(auth.user_get(user.with(get_user("root"))).await, DENIED);
     let role = auth.role_get(user.with(get_role("role"))).await.expect("own").into_inner();
     assert_eq!((role.perm[0].key.as_ref(), role.perm[0].range_end.as_ref()), (&b"b"[..], &b"c"[..]));
-    assert_refused(auth.role_get(user.with(get_role("root"))).await, DENIED);
-    assert_refused(auth.role_get(user.with(get_role("unknown"))).await, DENIED);
+    assert_rejected(auth.role_get(user.with(get_role("root"))).await, DENIED);
+    assert_rejected(auth.role_get(user.with(get_role("unknown"))).await, DENIED);
     let not_found = (Code::FailedPrecondition, "etcdserver: role name not found");
-    assert_refused(auth.role_get(root.with(get_role("unknown"))).await, not_found);
+    assert_rejected(auth.role_get(root.with(get_role("unknown"))).await, not_found);
     assert_eq!(auth.user_get(root.with(get_user("user"))).await.expect("root").into_inner().roles, ["role"]);
     let users = auth.user_list(root.with(pb::AuthUserListRequest {})).await.expect("root").into_inner().users;
     let roles = auth.role_list(root.with(pb::AuthRoleListRequest {})).await.expect("root").into_inner().roles;
@@ -318,12 +318,12 @@ async fn any_user_reads_alarms_and_only_root_changes_them() {
         MaintenanceClient::new(server.member.routes()).alarm(credential.with(request)).await
     };
     for action in [AlarmAction::Activate, AlarmAction::Deactivate] {
-        assert_refused(change(&user, action).await, DENIED);
-        assert_refused(change(&TestCredential::Nothing, action).await, USER_EMPTY);
+        assert_rejected(change(&user, action).await, DENIED);
+        assert_rejected(change(&TestCredential::Nothing, action).await, USER_EMPTY);
     }
     change(&root, AlarmAction::Activate).await.expect("root");
     assert_eq!(change(&user, AlarmAction::Get).await.expect("any user").into_inner().alarms.len(), 1);
-    assert_refused(change(&TestCredential::Nothing, AlarmAction::Get).await, USER_EMPTY);
+    assert_rejected(change(&TestCredential::Nothing, AlarmAction::Get).await, USER_EMPTY);
     change(&root, AlarmAction::Deactivate).await.expect("root");
     server.stop().await;
 }
@@ -343,7 +343,7 @@ async fn a_client_can_send_a_hash_instead_of_a_password() {
         match hash {
             // Without password and hash the user has an empty password, as in etcd.
             "" => drop(outcome.expect("an empty password")),
-            _ => assert_refused(outcome, malformed),
+            _ => assert_rejected(outcome, malformed),
         }
         if hash.is_empty() {
             server.log_in("hashed", "").await.expect("an empty password");
@@ -353,7 +353,7 @@ async fn a_client_can_send_a_hash_instead_of_a_password() {
     }
     server.auth().user_add(root.with(add(&bcrypt_hash("secret")))).await.expect("a hash");
     server.log_in("hashed", "secret").await.expect("the password is right");
-    assert_refused(server.log_in("hashed", "").await, AUTH_FAILED);
+    assert_rejected(server.log_in("hashed", "").await, AUTH_FAILED);
     server.stop().await;
 }
 
@@ -371,7 +371,7 @@ async fn watch(
     (requests, client.watch(credential.with(ReceiverStream::new(stream))).await.expect("open").into_inner())
 }
 
-/// The cancel reason of a refused watch.
+/// The cancel reason of a rejected watch.
 fn reason((code, message): (Code, &str)) -> String {
     format!("rpc error: code = {code:?} desc = {message}")
 }
@@ -400,9 +400,9 @@ async fn permission_for_one_key_allows_no_wider_watch() {
     let (requests, mut responses) = watch(&server, &server.as_user("user").await).await;
     for (key, end) in [("k", "\0"), ("k", "l"), ("k\0", ""), ("l", ""), ("", ""), ("\0", "\0")] {
         requests.send(create(key, end)).await.expect("open");
-        let refused = next(&mut responses).await;
-        assert!(refused.created && refused.canceled && refused.watch_id == -1, "{key:?} {end:?}");
-        assert_eq!(refused.cancel_reason, "rpc error: code = PermissionDenied desc = etcdserver: permission denied");
+        let rejected = next(&mut responses).await;
+        assert!(rejected.created && rejected.canceled && rejected.watch_id == -1, "{key:?} {end:?}");
+        assert_eq!(rejected.cancel_reason, "rpc error: code = PermissionDenied desc = etcdserver: permission denied");
     }
     requests.send(create("k", "")).await.expect("open");
     let created = next(&mut responses).await;
@@ -524,19 +524,19 @@ async fn renewing_a_lease_needs_write_permission_for_all_its_keys() {
     assert_eq!(renew(&user, 1).await.expect("own keys"), 600);
     assert_eq!(renew(&user, 99).await.expect("no keys"), 0);
     server.put(&root, "secret", 1).await.expect("root");
-    assert_refused(renew(&user, 1).await, DENIED);
-    assert_refused(renew(&TestCredential::Nothing, 1).await, USER_EMPTY);
-    assert_refused(renew(&TestCredential::Nothing, 99).await, USER_EMPTY);
-    assert_refused(renew(&TestCredential::Token("bad.1".into()), 1).await, INVALID_TOKEN);
+    assert_rejected(renew(&user, 1).await, DENIED);
+    assert_rejected(renew(&TestCredential::Nothing, 1).await, USER_EMPTY);
+    assert_rejected(renew(&TestCredential::Nothing, 99).await, USER_EMPTY);
+    assert_rejected(renew(&TestCredential::Token("bad.1".into()), 1).await, INVALID_TOKEN);
     assert_eq!(renew(&root, 1).await.expect("root"), 600);
 
-    assert_refused(server.put(&user, "b2", 1).await, DENIED);
-    assert_refused(server.lease().lease_revoke(user.with(pb::LeaseRevokeRequest { id: 1 })).await, DENIED);
+    assert_rejected(server.put(&user, "b2", 1).await, DENIED);
+    assert_rejected(server.lease().lease_revoke(user.with(pb::LeaseRevokeRequest { id: 1 })).await, DENIED);
     let time_to_live = |keys| pb::LeaseTimeToLiveRequest { id: 1, keys };
-    assert_refused(server.lease().lease_time_to_live(user.with(time_to_live(true))).await, DENIED);
+    assert_rejected(server.lease().lease_time_to_live(user.with(time_to_live(true))).await, DENIED);
     let without_keys = server.lease().lease_time_to_live(user.with(time_to_live(false))).await.expect("any user");
     assert_eq!(without_keys.into_inner().granted_ttl, 600);
-    assert_refused(server.lease().lease_leases(user.with(pb::LeaseLeasesRequest {})).await, DENIED);
+    assert_rejected(server.lease().lease_leases(user.with(pb::LeaseLeasesRequest {})).await, DENIED);
     server.stop().await;
 }
 
@@ -548,7 +548,7 @@ async fn users_survive_a_restart() {
     member.shutdown().await.expect("it stops");
     let config = Config { data_dir: dir.path().join("data"), ..Config::default() };
     let server = Server { member: Member::start(config).await.expect("the member starts"), dir };
-    assert_refused(server.get(&TestCredential::Nothing, "b").await, USER_EMPTY);
+    assert_rejected(server.get(&TestCredential::Nothing, "b").await, USER_EMPTY);
     assert!(server.get(&server.as_user("user").await, "b").await.is_ok());
     server.stop().await;
 }

@@ -78,7 +78,7 @@ impl Service<Request<Body>> for KvFastPath {
             Some("Range") => Box::pin(handle(request, bytes_max, |request| async move {
                 match service.range_of_any_length(request).await? {
                     RangeResult::Whole(response) => respond(tonic::Response::new(response)),
-                    RangeResult::TooLong(actor, range) => long_range::handle(&service.core, actor, range).await,
+                    RangeResult::TooLong(principal, range) => long_range::handle(&service.core, principal, range).await,
                 }
             })),
             Some("Put") => {

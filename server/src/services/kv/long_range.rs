@@ -15,7 +15,7 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use prost::Message;
 use proto::etcdserverpb as pb;
-use store::{Actor, Order, PagedRange, Range};
+use store::{Order, PagedRange, Principal, Range};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, body::Body};
 
@@ -25,7 +25,7 @@ use crate::{
     wire::convert,
 };
 
-/// Most bytes of keys in memory for a response that is sorted by key.
+/// Maximum number of bytes of keys in memory for a response that is sorted by key.
 pub(crate) const IN_MEMORY_BYTES_MAX: usize = 4 << 20;
 /// Pages in the queue of a slow client.
 const QUEUE_MAX: usize = 1;
@@ -33,10 +33,10 @@ const QUEUE_MAX: usize = 1;
 type Frames = response_stream::ResponseSender<Frame<Bytes>>;
 
 /// Measures the response and starts to send it.
-pub(crate) async fn handle(core: &Arc<Core>, actor: Actor, range: Range) -> Result<Response<Body>, Status> {
+pub(crate) async fn handle(core: &Arc<Core>, principal: Principal, range: Range) -> Result<Response<Body>, Status> {
     // The length does not depend on the order, and reading in key order takes one pass.
     let order = if range.limit.is_none() { Order::default() } else { range.order };
-    let mut measured = range_pages::begin(core, actor, Range { order, ..range.clone() }).await?;
+    let mut measured = range_pages::begin(core, principal, Range { order, ..range.clone() }).await?;
     let unread = measured.at_same_revision(range);
     let mut length = 0;
     while !measured.is_finished() {

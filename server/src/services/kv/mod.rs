@@ -9,7 +9,7 @@ pub(crate) mod range_stream;
 use std::sync::Arc;
 
 use proto::etcdserverpb::{self as pb, kv_server::Kv, request_op};
-use store::{Actor, Command, CommandResponse, Compact, Range, RangeResponse};
+use store::{Command, CommandResponse, Compact, Principal, Range, RangeResponse};
 use tonic::{Request, Response, Status};
 
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
     services::kv::range_stream::AnyRange,
     wire::{
         convert,
-        status::{not_for_learners, refused, unexpected_response},
+        status::{not_for_learners, rejected, unexpected_response},
     },
 };
 
@@ -32,8 +32,8 @@ pub(crate) struct KvService {
 #[tonic::async_trait]
 impl Kv for KvService {
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
-        let (actor, range) = self.check_range(request).await?;
-        let response = self.core.read_range(&actor, &range, usize::MAX).await?;
+        let (principal, range) = self.check_range(request).await?;
+        let response = self.core.read_range(&principal, &range, usize::MAX).await?;
         Ok(Response::new(self.range_response(response.expect("no response is longer"))))
     }
 
@@ -44,9 +44,9 @@ impl Kv for KvService {
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         let may_be_any = request.extensions().get::<AnyRange>().is_some();
-        let (actor, range) = self.check_range(request).await?;
+        let (principal, range) = self.check_range(request).await?;
         let range = if may_be_any { range } else { range_stream::check(range)? };
-        Ok(Response::new(range_stream::start(&self.core, actor, range)))
+        Ok(Response::new(range_stream::start(&self.core, principal, range)))
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
@@ -81,13 +81,13 @@ impl Kv for KvService {
         let txn = convert::txn(request)?;
         let response = match txn.read_only() {
             Some(reads) => {
-                store::validate_read_only(&reads, &self.limits).map_err(|rejection| refused(&rejection))?;
+                store::validate_read_only(&reads, &self.limits).map_err(|rejection| rejected(&rejection))?;
                 if !serializable {
                     self.core.wait_for_read_index_with_deadline(caller.deadline()).await?;
                 }
-                let actor = caller.actor();
+                let principal = caller.principal();
                 let read = self.core.read(true, move |view| {
-                    view.read_as(&actor, |access| Ok(access.read_only(&reads)?), |view| view.txn_read_only(&reads))
+                    view.read_as(&principal, |access| Ok(access.read_only(&reads)?), |view| view.txn_read_only(&reads))
                 });
                 read.await?
             }
@@ -122,36 +122,36 @@ impl Kv for KvService {
 pub(crate) enum RangeResult {
     Whole(pb::RangeResponse),
     /// The response needs too much memory. Read it in pages.
-    TooLong(Actor, Range),
+    TooLong(Principal, Range),
 }
 
 impl KvService {
     /// Like `Range`, for a response of any length.
     pub(crate) async fn range_of_any_length(&self, request: Request<pb::RangeRequest>) -> Result<RangeResult, Status> {
-        let (actor, range) = self.check_range(request).await?;
+        let (principal, range) = self.check_range(request).await?;
         let bytes_max =
             if range.is_in_key_order() { long_range::IN_MEMORY_BYTES_MAX } else { self.limits.sorted_bytes_max };
-        let response = self.core.read_range(&actor, &range, bytes_max).await?;
+        let response = self.core.read_range(&principal, &range, bytes_max).await?;
         Ok(response.map_or_else(
-            || RangeResult::TooLong(actor, range),
+            || RangeResult::TooLong(principal, range),
             |response| RangeResult::Whole(self.range_response(response)),
         ))
     }
 
     /// Checks a request, and waits until the read is linearizable.
-    async fn check_range(&self, request: Request<pb::RangeRequest>) -> Result<(Actor, Range), Status> {
+    async fn check_range(&self, request: Request<pb::RangeRequest>) -> Result<(Principal, Range), Status> {
         let caller = Caller::of(&request);
         let request = request.into_inner();
         let serializable = request.serializable;
         let range = convert::range(request)?;
-        store::validate_range(&range).map_err(|rejection| refused(&rejection))?;
+        store::validate_range(&range).map_err(|rejection| rejected(&rejection))?;
         if !serializable && self.core.raft.is_learner() {
             return Err(not_for_learners());
         }
         if !serializable {
             self.core.wait_for_read_index_with_deadline(caller.deadline()).await?;
         }
-        Ok((caller.actor(), range))
+        Ok((caller.principal(), range))
     }
 
     fn range_response(&self, response: RangeResponse) -> pb::RangeResponse {

@@ -4,17 +4,17 @@
 //!   compacted, unless the client takes several minutes.
 //! - Permissions are checked at the beginning only, as in etcd.
 
-use store::{Access, Actor, KeyValue, PagedRange, Range};
+use store::{Access, KeyValue, PagedRange, Principal, Range};
 use tonic::Status;
 
 use crate::core::Core;
 
-/// Starts to read a range as `actor`.
-pub(crate) async fn begin(core: &Core, actor: Actor, range: Range) -> Result<PagedRange, Status> {
+/// Starts to read a range as `principal`.
+pub(crate) async fn begin(core: &Core, principal: Principal, range: Range) -> Result<PagedRange, Status> {
     let begin = move |view: &store::View| {
         let keys = range.keys.clone();
         let authorize_read = |access: &Access<'_>| Ok(access.read(&keys)?);
-        view.read_as(&actor, authorize_read, |view| Ok(view.paged_range(range)?))
+        view.read_as(&principal, authorize_read, |view| Ok(view.paged_range(range)?))
     };
     core.read(false, begin).await
 }

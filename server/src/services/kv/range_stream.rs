@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use proto::etcdserverpb as pb;
-use store::{Actor, Range};
+use store::{Principal, Range};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -28,14 +28,14 @@ pub(crate) type Pages = ReceiverStream<Result<pb::RangeStreamResponse, Status>>;
 
 /// Pages in the queue of a slow client.
 const QUEUE_MAX: usize = 1;
-/// Most keys in the first page, so that it is sent quickly. Later pages are limited by their bytes alone.
+/// Maximum number of keys in the first page, so that it is sent quickly. Later pages are limited by their bytes alone.
 const FIRST_KEYS: usize = 10;
 
 /// Marks a request of the JSON gateway, which may stream any range.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AnyRange;
 
-/// Refuses ranges that etcd does not stream.
+/// Rejects ranges that etcd does not stream.
 pub(crate) fn check(range: Range) -> Result<Range, Status> {
     if !range.is_in_key_order() {
         return Err(stream_in_key_order_only());
@@ -47,14 +47,14 @@ pub(crate) fn check(range: Range) -> Result<Range, Status> {
 }
 
 /// Starts the stream.
-pub(crate) fn start(core: &Arc<Core>, actor: Actor, range: Range) -> Pages {
+pub(crate) fn start(core: &Arc<Core>, principal: Principal, range: Range) -> Pages {
     let core_for_task = Arc::clone(core);
-    let response = |stream| async move { send(&core_for_task, actor, range, &stream).await };
+    let response = |stream| async move { send(&core_for_task, principal, range, &stream).await };
     ReceiverStream::new(response_stream::start(core, QUEUE_MAX, response))
 }
 
-async fn send(core: &Core, actor: Actor, range: Range, stream: &Stream) -> Result<(), Status> {
-    let mut pages = range_pages::begin(core, actor, range).await?;
+async fn send(core: &Core, principal: Principal, range: Range, stream: &Stream) -> Result<(), Status> {
+    let mut pages = range_pages::begin(core, principal, range).await?;
     let mut keys_max = FIRST_KEYS;
     loop {
         let kvs;

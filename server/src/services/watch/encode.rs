@@ -95,7 +95,7 @@ impl Stream for WatchMessages {
     }
 }
 
-/// Reads requests as usual, and writes [`WatchMessage`]s.
+/// Decodes requests as usual, and encodes [`WatchMessage`]s.
 pub(crate) struct WatchCodec;
 
 impl Codec for WatchCodec {

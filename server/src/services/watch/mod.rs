@@ -135,19 +135,19 @@ impl Session {
     async fn create(&mut self, request: pb::WatchCreateRequest) -> Result<(), Disconnected> {
         let keys = watched_keys(&request);
         if request.start_revision < 0 {
-            return self.refuse(COMPACTED).await;
+            return self.reject(COMPACTED).await;
         }
-        if let Err(refused) = self.check_permission(&keys).await {
-            return self.refuse(&go_error_string(&refused)).await;
+        if let Err(rejected) = self.check_permission(&keys).await {
+            return self.reject(&go_error_string(&rejected)).await;
         }
         if keys.is_empty() {
-            return self.refuse("mvcc: watcher range is empty").await;
+            return self.reject("mvcc: watcher range is empty").await;
         }
         if self.watches.len() >= self.core.config.watches_per_stream_max {
-            return self.refuse("etcdserver: too many watches on this stream").await;
+            return self.reject("etcdserver: too many watches on this stream").await;
         }
         let Some(id) = self.free_id(request.watch_id) else {
-            return self.refuse("mvcc: duplicate watch ID provided on the WatchStream").await;
+            return self.reject("mvcc: duplicate watch ID provided on the WatchStream").await;
         };
         let has = |filter: FilterType| request.filters.contains(&i32::from(filter));
         let started = self.stream.watch(WatchRequest {
@@ -169,10 +169,10 @@ impl Session {
         if !self.core.view.auth_is_enabled() {
             return Ok(());
         }
-        let actor = self.core.reauthenticate(&self.caller).await?;
+        let principal = self.core.reauthenticate(&self.caller).await?;
         let auth = self.core.view.auth();
-        auth.access(&actor).and_then(|access| access.read(keys)).map_err(auth_rejected)?;
-        self.caller.set_user(actor);
+        auth.access(&principal).and_then(|access| access.read(keys)).map_err(auth_rejected)?;
+        self.caller.set_user(principal);
         Ok(())
     }
 
@@ -184,10 +184,10 @@ impl Session {
         if std::mem::replace(&mut self.checked_at, revision) == revision || revision.is_none() {
             return;
         }
-        let refused = |(id, options): (&WatchId, &Options)| {
+        let rejected = |(id, options): (&WatchId, &Options)| {
             Some((*id, self.core.check_still_readable(&self.caller, &options.keys).err()?))
         };
-        for (id, status) in self.watches.iter().filter_map(refused).collect::<Vec<_>>() {
+        for (id, status) in self.watches.iter().filter_map(rejected).collect::<Vec<_>>() {
             self.watches.remove(&id);
             self.stream.cancel(id);
             batch.push(WatchMessage::Whole(WatchResponse {
@@ -212,7 +212,7 @@ impl Session {
         Some(WatchId(self.next_id - 1))
     }
 
-    async fn refuse(&mut self, reason: &str) -> Result<(), Disconnected> {
+    async fn reject(&mut self, reason: &str) -> Result<(), Disconnected> {
         let header = Some(self.core.header(self.core.view.revision()));
         self.send(WatchResponse {
             header,

@@ -92,7 +92,7 @@ impl Header {
 }
 
 /// Decodes the frame at the start of `from`, which is at `offset` in its file. Returns `None` if it is incomplete or
-/// damaged.
+/// corrupt.
 pub(super) fn read(from: &[u8], offset: u64) -> Option<(Header, Frame<'_>)> {
     let header = Header::read(from)?;
     let rows = from.get(HEADER_BYTES..)?.get(..usize::try_from(header.bytes).ok()?)?;

@@ -1,4 +1,4 @@
-//! Fuzzing of damaged journals whose checksums are right.
+//! Fuzzing of corrupt journals whose checksums are right.
 
 use std::{fs, sync::LazyLock};
 
@@ -45,7 +45,7 @@ fn open(dir: &Path) -> Result<Journal, EngineError> {
 }
 
 /// Opens a valid journal after changing it as `bytes` says. The first byte says whether to correct the checksums, each
-/// three further bytes are one change. The journal must either be refused as damaged, or be readable and writable, and
+/// three further bytes are one change. The journal must either be rejected as corrupt, or be readable and writable, and
 /// have the same rows when it is opened again.
 ///
 /// # Panics
@@ -75,7 +75,7 @@ pub fn journal(bytes: &[u8]) {
     }
     let journal = match open(dir.path()) {
         Ok(journal) => journal,
-        Err(error) => return assert!(error.is_damage(), "{error}"),
+        Err(error) => return assert!(error.is_corruption(), "{error}"),
     };
     let mut batch = Batch::new();
     batch.put(META, b"after".to_vec(), b"all".to_vec());
@@ -125,7 +125,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(400))]
 
         #[test]
-        fn a_changed_journal_is_opened_or_damaged(repair: u8, changes in vec(any::<[u8; CHANGE_BYTES]>(), 0..6)) {
+        fn a_changed_journal_is_opened_or_corrupt(repair: u8, changes in vec(any::<[u8; CHANGE_BYTES]>(), 0..6)) {
             journal(&[&[repair][..], &changes.concat()].concat());
         }
     }

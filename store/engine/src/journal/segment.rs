@@ -11,9 +11,9 @@
 //! ```
 //! Numbers are little-endian.
 //!
-//! - A segment gets its name after its header is synced. So a segment without a header is damaged.
+//! - A segment gets its name after its header is synced. So a segment without a header is corrupt.
 //! - Frames are written into zeros, and a disk writes each sector of 512 bytes atomically. So a frame that a power loss
-//!   interrupted is the last one, and at least one of its sectors is still zero. Any other incomplete frame is damage.
+//!   interrupted is the last one, and at least one of its sectors is still zero. Any other incomplete frame is corrupt.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -43,14 +43,14 @@ const SECTOR_BYTES: usize = 512;
 /// Why a value cannot be read.
 #[derive(Clone, Debug)]
 pub(super) enum ReadError {
-    Damaged(String),
+    Corrupt(String),
     Storage(String),
 }
 
 impl From<ReadError> for EngineError {
     fn from(error: ReadError) -> Self {
         match error {
-            ReadError::Damaged(text) => Self::Damaged(text),
+            ReadError::Corrupt(text) => Self::Corrupt(text),
             ReadError::Storage(text) => Self::Storage(text),
         }
     }
@@ -79,7 +79,7 @@ impl Segment {
             let path = entry.map_err(io_error(dir))?.path();
             if path.extension().is_some_and(|extension| extension == EXTENSION) {
                 let number = path.file_stem().and_then(|stem| u64::from_str_radix(stem.to_str()?, 16).ok());
-                numbers.push(number.ok_or_else(|| damaged(&path, "the file name is not a number"))?);
+                numbers.push(number.ok_or_else(|| corrupt(&path, "the file name is not a number"))?);
             }
         }
         numbers.sort_unstable();
@@ -112,10 +112,10 @@ impl Segment {
         let file = OpenOptions::new().read(true).write(true).open(&path).map_err(io_error(&path))?;
         let bytes = fs::read(&path).map_err(io_error(&path))?;
         let Some((first, salt)) = header(&bytes, number) else {
-            return Err(damaged(&path, "the header is missing or damaged"));
+            return Err(corrupt(&path, "the header is missing or corrupt"));
         };
         if number.max(first) > NUMBER_MAX {
-            return Err(damaged(&path, "the header has an impossible number"));
+            return Err(corrupt(&path, "the header has an impossible number"));
         }
         let reader = FrameReader { path: path.clone(), bytes, salt, at: HEADER_BYTES };
         Ok((Self { path, file, number, first, salt }, reader))
@@ -155,12 +155,12 @@ impl Segment {
         if crc32c::crc32c(&value) == sum {
             Ok(value.into())
         } else {
-            Err(ReadError::Damaged(format!("{}: checksum mismatch of the value at byte {offset}", self.path.display())))
+            Err(ReadError::Corrupt(format!("{}: checksum mismatch of the value at byte {offset}", self.path.display())))
         }
     }
 
-    pub(super) fn damaged(&self, what: impl AsRef<str>) -> EngineError {
-        damaged(&self.path, what)
+    pub(super) fn corrupt(&self, what: impl AsRef<str>) -> EngineError {
+        corrupt(&self.path, what)
     }
 }
 
@@ -168,8 +168,8 @@ fn path_of(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:016x}.{EXTENSION}"))
 }
 
-fn damaged(path: &Path, what: impl AsRef<str>) -> EngineError {
-    EngineError::Damaged(format!("{}: {}", path.display(), what.as_ref()))
+fn corrupt(path: &Path, what: impl AsRef<str>) -> EngineError {
+    EngineError::Corrupt(format!("{}: {}", path.display(), what.as_ref()))
 }
 
 /// Corrects the checksum of a segment's header.
@@ -224,7 +224,7 @@ impl FrameReader {
         };
         if header.sequence != sequence {
             let what = format!("found frame {} at byte {at}, expected frame {sequence}", header.sequence);
-            return Err(damaged(&self.path, what));
+            return Err(corrupt(&self.path, what));
         }
         self.at += frame::length(header.bytes);
         Ok(Some(frame))
@@ -233,17 +233,17 @@ impl FrameReader {
     /// Checks that the bytes after the last complete frame can be the rest of an interrupted write.
     ///
     /// # Errors
-    /// They cannot: the segment is damaged.
+    /// They cannot: the segment is corrupt.
     pub(super) fn check_incomplete_write(&self, sequence: u64) -> Result<(), EngineError> {
         let rest = self.bytes.get(self.at..).unwrap_or_default();
         if !self.may_be_incomplete_write(rest, sequence) {
-            return Err(damaged(&self.path, format!("frame {sequence} at byte {} is damaged", self.at)));
+            return Err(corrupt(&self.path, format!("frame {sequence} at byte {} is corrupt", self.at)));
         }
         for at in (ALIGNMENT..rest.len()).step_by(ALIGNMENT) {
             let follows = |header: Header| header.mark == self.salt && frame::read(&rest[at..], 0).is_some();
             if Header::read(&rest[at..]).is_some_and(follows) {
                 let what = format!("frame {sequence} at byte {} is missing, but later frames exist", self.at);
-                return Err(damaged(&self.path, what));
+                return Err(corrupt(&self.path, what));
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Tests with small segments and with damaged files.
+//! Tests with small segments and with corrupt files.
 
 use std::{
     fs::{self, OpenOptions},
@@ -178,7 +178,7 @@ fn any_bit_flip_is_reported_as_corruption_with_the_file_name() {
         fs::write(&path, &corrupted).expect("written");
         match Journal::open(dir.path(), &[LOG, META]) {
             Err(error) => {
-                assert!(error.is_damage(), "byte {at}: {error}");
+                assert!(error.is_corruption(), "byte {at}: {error}");
                 assert!(error.to_string().contains(&path.display().to_string()), "byte {at}: {error}");
             }
             // Padding between frames and within headers is not checked.
@@ -194,12 +194,12 @@ fn a_value_corrupted_while_the_journal_is_open_is_not_returned() {
     let file = segments(dir.path()).pop().expect("a segment");
     let file = OpenOptions::new().write(true).open(&file).expect("there");
     file.write_all_at(b"x", 1000).expect("corrupted");
-    let error = journal.get(LOG, &0_u64.to_be_bytes()).expect_err("damaged");
-    assert!(error.is_damage(), "{error}");
+    let error = journal.get(LOG, &0_u64.to_be_bytes()).expect_err("corrupt");
+    assert!(error.is_corruption(), "{error}");
     let mut cursor = journal.cursor(LOG).expect("the space exists");
     cursor.seek(&[]);
     assert_eq!(cursor.entry(), None);
-    assert!(cursor.status().expect_err("damaged").is_damage());
+    assert!(cursor.status().expect_err("corrupt").is_corruption());
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn a_missing_segment_is_detected_unless_it_is_the_oldest() {
     let middle = segments(dir.path()).swap_remove(1);
     fs::remove_file(middle).expect("removed");
     let error = open(dir.path()).expect_err("a gap");
-    assert!(error.is_damage(), "{error}");
+    assert!(error.is_corruption(), "{error}");
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn a_segment_with_an_out_of_range_sequence_number_is_corrupt() {
         frame::encode(&mut frame, segment.salt(), first, &[row]).expect("small");
         segment.write(&frame, segment::HEADER_BYTES as u64).expect("written");
         let written = open(dir.path()).map(|journal| put(&journal, LOG, 1, b"v"));
-        assert!(written.as_ref().is_err_and(EngineError::is_damage), "{number} {first}: {written:?}");
+        assert!(written.as_ref().is_err_and(EngineError::is_corruption), "{number} {first}: {written:?}");
     }
 }
 
@@ -238,7 +238,7 @@ fn a_directory_of_another_engine_is_not_modified() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn no_file_makes_the_reader_panic(content in vec(any::<u8>(), 0..2000), at in 0_usize..2000) {
+    fn no_file_makes_the_parser_panic(content in vec(any::<u8>(), 0..2000), at in 0_usize..2000) {
         let (dir, _) = ten(10);
         let file = segments(dir.path()).pop().expect("a segment");
         let mut bytes = fs::read(&file).expect("readable");

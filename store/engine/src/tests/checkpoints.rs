@@ -204,7 +204,7 @@ fn an_incomplete_checkpoint_is_not_installed_and_a_corrupt_part_is_requested_aga
     assert!(copy(&checkpoint, &mut incoming, usize::MAX));
     let table = table(&checkpoint);
     flip(&to.path().join("incoming").join(checkpoint.id()).join(&table.name), table.bytes / 2);
-    let error = incoming.finish(checkpoint.parts()).expect_err("damaged");
+    let error = incoming.finish(checkpoint.parts()).expect_err("corrupt");
     assert!(matches!(&error, EngineError::Checkpoint { part, .. } if *part == table.name), "{error}");
     assert_eq!(incoming.held(table), 0);
     assert!(to.dir.install_checkpoint(&incoming).is_err());
@@ -222,7 +222,7 @@ fn a_checkpoint_corrupted_at_its_source_is_not_installed() {
     flip(&from.path().join("images").join(checkpoint.id()).join(&table.name), 10);
     let mut incoming = to.dir.receive_checkpoint(checkpoint.id()).expect("an id");
     copy(&checkpoint, &mut incoming, usize::MAX);
-    let error = incoming.finish(checkpoint.parts()).expect_err("damaged");
+    let error = incoming.finish(checkpoint.parts()).expect_err("corrupt");
     assert!(matches!(&error, EngineError::Checkpoint { .. }), "{error}");
     assert!(error.to_string().contains(&table.name), "{error}");
     assert!(to.dir.install_checkpoint(&incoming).is_err());
@@ -264,7 +264,7 @@ fn an_engine_dir_is_locked_by_one_process_and_is_not_itself_a_database() {
 }
 
 #[test]
-fn a_checkpoint_of_a_newer_version_is_refused_and_one_of_an_older_is_not() {
+fn a_checkpoint_of_a_newer_version_is_rejected_and_one_of_an_older_is_not() {
     let (dir, older) = (tempfile::tempdir().expect("a temporary directory"), tempfile::tempdir().expect("another"));
     let newer = EngineDir::open(dir.path(), &[A, B, Space::new("c")], &Options::default()).expect("a free directory");
     let older = EngineDir::open(older.path(), &[A], &Options::default()).expect("a free directory");

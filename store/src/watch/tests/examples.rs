@@ -62,7 +62,7 @@ async fn a_revision_is_delivered_whole_and_filtered() {
 }
 
 #[tokio::test]
-async fn the_previous_version_is_sent_while_it_exists() {
+async fn the_previous_key_value_is_sent_while_it_exists() {
     let mut fixture = Fixture::in_memory();
     fixture.apply(vec![put("a", "1"), put("a", "2"), delete(one("a")), put("a", "3")]);
     let mut stream = Reader::new(&fixture);

@@ -176,7 +176,7 @@ impl Watching {
         assert_eq!(events.revision().get(), self.watchers[&id].next - 1);
     }
 
-    /// The replaced version must be there if it was requested, unless it is compacted.
+    /// The previous key-value must be there if it was requested, unless it is compacted.
     fn check_previous(&self, watcher: &Expected, revision: i64, key: &bytes::Bytes, delivered: Option<&KeyValue>) {
         let before = usize::try_from(revision - 2).expect("the first revision has no events");
         let expected = self.model.states[before].get(key).filter(|_| watcher.request.prev_kv);

@@ -37,7 +37,7 @@ requests:
   difference: If no certificate has the name, Envoy tries only the first.
 - gateway:7443 GET https://mesh.tls.test/ cert:alice => closed
 - gateway:7443 GET https://passed.tls.test/ => 200 secure cert:secure >x-forwarded-proto
-- gateway:7443 GET https://ended.tls.test/ => 200 v2 cert:shop >x-forwarded-proto
+- gateway:7443 GET https://terminated.tls.test/ => 200 v2 cert:shop >x-forwarded-proto
 - gateway:7081 GET simple.tls.test/a?b => 301 location:https://simple.tls.test/a?b
 - gateway:7081 GET plain.tls.test/ http:2 => 200 v1
 - gateway:7081 GET foreign.tls.test/ => 404
@@ -120,7 +120,7 @@ spec:
     tls: {mode: PASSTHROUGH}
   - port: {number: {port:7443}, protocol: TLS}
     bind: 127.0.0.1
-    hosts: [ended.tls.test]
+    hosts: [terminated.tls.test]
     tls: {mode: SIMPLE, credentialName: tls-shop}
   - port: {number: {port:7081}, protocol: HTTP}
     bind: 127.0.0.1

@@ -1,4 +1,4 @@
-# Hosts by wildcard, by address and by another name. With REGISTRY_ONLY, no request succeeds by accident.
+# Hosts by wildcard, by address and by alias. With REGISTRY_ONLY, no request succeeds by accident.
 alone: true
 ready:
 - GET plain.localhost/ => 200 v1
@@ -12,7 +12,7 @@ requests:
 - GET dynamic.localhost:{v3}/ => 502
 - GET inner/ connect:a.dynamic.localhost:{v3} => 200 v3
 - gateway GET a.dynamic.localhost:{v3}/ => 200 v3
-- request: GET secure.tls.localhost:{secure}/sidecar-starts-tls => 200 secure
+- request: GET secure.tls.localhost:{secure}/sidecar-originates-tls => 200 secure
   difference: Envoy also checks the fixed name of the cluster, so it needs a wildcard certificate or subjectAltNames.
 - GET other.tls.localhost:{secure}/not-its-certificate => 503
 - GET a.wild.test/ => 200 v1 >host:a.wild.test

@@ -18,14 +18,14 @@ const MESH: u16 = 15012;
 const PORTS: [u16; 3] = [CLIENTS, PEERS, MESH];
 /// The text uses at most this many hosts.
 const HOSTS: usize = 4;
-/// Longest wait for a command to succeed.
+/// Timeout for a command to succeed.
 const TIMEOUT: Duration = Duration::from_secs(50);
 
 /// Hosts 10.0.0.1, 10.0.0.2 and so on, each with a directory and an environment.
 pub(super) struct Site {
     dir: TempDir,
     ports: RefCell<HashMap<(usize, u16), u16>>,
-    /// Variables of all hosts, in addition to those that the text sets.
+    /// Environment variables of all hosts, in addition to those that the text sets.
     variables: RefCell<BTreeMap<String, String>>,
     /// The `export` commands of each host.
     exports: RefCell<HashMap<usize, String>>,
@@ -129,7 +129,7 @@ impl Site {
         self.with_real_addresses(&format!("cd '{}'\n{peers}{exports}{command}", self.dir(host).display()))
     }
 
-    /// Runs a command on a host. Returns its output, or its error output if it fails.
+    /// Runs a command on a host. Returns its output, or its stderr if it fails.
     pub(super) async fn run(&self, host: usize, command: &str) -> Result<String, String> {
         let mut shell = Command::new("sh");
         shell.args(["-e", "-c", &self.script(host, command)]).envs(self.variables.borrow().iter());

@@ -1,4 +1,4 @@
-//! A program reaches neither the keys nor the loopback of its host, and other users do not get its identity.
+//! A workload reaches neither the keys nor the loopback of its host, and other users do not get its identity.
 
 use harness::eventually;
 
@@ -23,7 +23,7 @@ done
 echo searched"#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_reads_no_key_and_no_token() {
+async fn a_workload_reads_no_key_and_no_token() {
     for user in USERS {
         let Some(mut host) = Host::new(user) else { return };
         host.start("server", "meshstore server");
@@ -53,7 +53,7 @@ const ENTRY: &str = "{apiVersion: networking.istio.io/v1, kind: ServiceEntry, me
  spec: {hosts: [local.test], ports: [{number: 8001, name: http, protocol: HTTP}], resolution: STATIC, endpoints: [{address: 127.0.0.1}]}}";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_does_not_reach_the_loopback_of_its_host() {
+async fn a_workload_does_not_reach_the_loopback_of_its_host() {
     let Some(mut host) = Host::new(User::Anonymous) else { return };
     host.start("server", "meshstore server");
     host.write("peer.py", PEER);

@@ -65,9 +65,9 @@ impl CorrectStore {
         self.recorder.returned(call, Outcome::Unknown("the call is lost".into()));
     }
 
-    pub(crate) fn refused(&self, request: Request) {
+    pub(crate) fn rejected(&self, request: Request) {
         let call = self.recorder.call(1, MEMBER, request);
-        self.recorder.returned(call, Outcome::Failed("refused".into()));
+        self.recorder.returned(call, Outcome::Failed("rejected".into()));
     }
 
     /// Applies a request and notifies the watchers, without a recorded call.

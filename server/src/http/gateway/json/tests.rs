@@ -110,7 +110,7 @@ fn an_invalid_object_ends_the_stream() {
 
 proptest! {
     #[test]
-    fn written_json_is_read_back(
+    fn json_round_trips(
         key in vec(any::<u8>(), 0..20),
         value in vec(any::<u8>(), 0..20),
         lease in any::<i64>(),
@@ -124,7 +124,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_read_or_refused(bytes in vec(any::<u8>(), 0..200)) {
+    fn any_bytes_are_parsed_or_rejected(bytes in vec(any::<u8>(), 0..200)) {
         let _either = read(&message("etcdserverpb.TxnRequest"), &bytes);
     }
 

@@ -1,4 +1,4 @@
-//! The actor on whose behalf a command or a read runs.
+//! The principal on whose behalf a command or a read runs.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use crate::Command;
 
 /// The origin of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Actor {
+pub enum Principal {
     /// An unauthenticated client. Also used for log entries that were written before there were users.
     #[default]
     Anonymous,
@@ -21,11 +21,11 @@ pub enum Actor {
     },
 }
 
-/// A log entry: a command and its actor. See [`Entry::encode`] and [`Entry::decode`].
+/// A log entry: a command and its principal. See [`Entry::encode`] and [`Entry::decode`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The actor.
-    pub actor: Actor,
+    /// The principal.
+    pub principal: Principal,
     /// The command.
     pub command: Command,
 }
@@ -33,6 +33,6 @@ pub struct Entry {
 /// An entry of an unauthenticated client.
 impl From<Command> for Entry {
     fn from(command: Command) -> Self {
-        Self { actor: Actor::Anonymous, command }
+        Self { principal: Principal::Anonymous, command }
     }
 }

@@ -11,7 +11,7 @@ impl Issuer {
     /// Issues a certificate to a workload on the host of a proxy. The caller has checked that the registration entry in
     /// `evidence` allows it. The certificate counts against the rate limit of the proxy or its host. `csr`: PEM; `ttl`: the longest
     /// allowed if `None`.
-    pub(crate) async fn issue_to_program(
+    pub(crate) async fn issue_to_workload(
         &self,
         identity: SpiffeId,
         evidence: AttestedWorkload,

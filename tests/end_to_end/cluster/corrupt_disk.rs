@@ -1,4 +1,4 @@
-//! A member with a damaged disk is rebuilt from the others.
+//! A member with a corrupt disk is rebuilt from the others.
 
 use std::{
     fs::{self, File},
@@ -29,8 +29,8 @@ async fn hash(cluster: &Cluster, at: usize) -> Option<(u32, i64)> {
     Some((hash.hash, hash.revision.get()))
 }
 
-/// Damages the file and offset that `choose` returns, and rebuilds the member as `docs/operations/members.md` says.
-async fn damage_and_rebuild(cluster: &mut Cluster, at: usize, choose: impl FnOnce(&Path) -> (PathBuf, u64)) -> usize {
+/// Corrupts the file and offset that `choose` returns, and rebuilds the member as `docs/operations/members.md` says.
+async fn corrupt_and_rebuild(cluster: &mut Cluster, at: usize, choose: impl FnOnce(&Path) -> (PathBuf, u64)) -> usize {
     let (file, position) = choose(&cluster.member(at).data);
     flip(&file, position);
     cluster.spawn(at);
@@ -50,19 +50,19 @@ async fn damage_and_rebuild(cluster: &mut Cluster, at: usize, choose: impl FnOnc
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_member_is_rebuilt_by_one_command() {
+async fn a_corrupt_member_is_rebuilt_by_one_command() {
     let mut cluster = Cluster::of_three().await;
     for number in 0..50 {
         cluster.client().put(Put::new(format!("k{number:03}"), "v".repeat(2_000))).await.unwrap();
     }
     cluster.stop(2).await;
-    let third = damage_and_rebuild(&mut cluster, 2, |data| (largest(&data.join("log"), "journal"), 5_000)).await;
+    let third = corrupt_and_rebuild(&mut cluster, 2, |data| (largest(&data.join("log"), "journal"), 5_000)).await;
 
     cluster.stop(1).await;
     // At a start RocksDB writes the contents of its log to table files.
     cluster.start(1).await;
     cluster.stop(1).await;
-    let second = damage_and_rebuild(&mut cluster, 1, |data| (largest(&data.join("state/db-1"), "sst"), 200)).await;
+    let second = corrupt_and_rebuild(&mut cluster, 1, |data| (largest(&data.join("state/db-1"), "sst"), 200)).await;
 
     let hashes = || async {
         let (first, second, third) =

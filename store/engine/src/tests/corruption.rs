@@ -1,4 +1,4 @@
-//! Damage to real files is reported with the file's name, and never ignored.
+//! Corruption of real files is reported with the file's name, and never ignored.
 
 use std::{
     fs,
@@ -52,11 +52,11 @@ fn read_all(engine: &Engine) -> Result<u32, EngineError> {
     Ok(keys)
 }
 
-fn expect_damage(dir: &tempfile::TempDir, file: &Path, what: &str) {
+fn expect_corruption(dir: &tempfile::TempDir, file: &Path, what: &str) {
     let name = file.file_name().and_then(|name| name.to_str()).expect("text");
     match open(dir).and_then(|engine| read_all(&engine)) {
         Err(error) => {
-            assert!(error.is_damage(), "{what}: {error}");
+            assert!(error.is_corruption(), "{what}: {error}");
             assert!(error.to_string().contains(name), "{what} does not name {name}: {error}");
         }
         Ok(keys) => panic!("{what}: nothing was noticed, {keys} keys"),
@@ -76,7 +76,7 @@ fn a_flipped_byte_anywhere_in_a_table_is_detected() {
         flip(&table, at);
         let outcome = open(&dir).and_then(|engine| read_all(&engine));
         match outcome {
-            Err(error) => assert!(error.is_damage(), "byte {at} of {bytes}: {error}"),
+            Err(error) => assert!(error.is_corruption(), "byte {at} of {bytes}: {error}"),
             // The statistics of a table file are not needed to read it.
             Ok(keys) => assert_eq!(keys, KEYS, "byte {at} of {bytes}"),
         }
@@ -88,7 +88,7 @@ fn a_corrupt_data_block_is_reported_with_its_file_name() {
     let dir = filled(true);
     let table = files(&dir, "", ".sst").pop().expect("a table");
     flip(&table, 50);
-    expect_damage(&dir, &table, "a data block");
+    expect_corruption(&dir, &table, "a data block");
 }
 
 #[test]
@@ -97,9 +97,9 @@ fn a_missing_or_truncated_table_is_detected() {
     let table = files(&dir, "", ".sst").pop().expect("a table");
     let whole = fs::read(&table).expect("readable");
     fs::write(&table, &whole[..whole.len() / 2]).expect("cut");
-    expect_damage(&dir, &table, "a table cut short");
+    expect_corruption(&dir, &table, "a truncated table");
     fs::remove_file(&table).expect("removed");
-    expect_damage(&dir, &table, "a table that is gone");
+    expect_corruption(&dir, &table, "a table that is gone");
 }
 
 #[test]
@@ -107,8 +107,8 @@ fn a_flipped_byte_in_the_manifest_is_detected() {
     let dir = filled(true);
     let manifest = files(&dir, "MANIFEST", "").pop().expect("a manifest");
     flip(&manifest, 30);
-    let error = open(&dir).expect_err("damaged");
-    assert!(error.is_damage(), "{error}");
+    let error = open(&dir).expect_err("corrupt");
+    assert!(error.is_corruption(), "{error}");
 }
 
 #[test]
@@ -131,8 +131,8 @@ fn a_torn_tail_of_the_log_is_truncated_and_earlier_corruption_is_not() {
         let log = files(&dir, "", ".log").pop().expect("a log");
         let at = whole * part / 10 + 3;
         flip(&log, at);
-        let error = open(&dir).and_then(|engine| read_all(&engine)).expect_err("damaged");
-        assert!(error.is_damage(), "byte {at} of {whole}: {error}");
+        let error = open(&dir).and_then(|engine| read_all(&engine)).expect_err("corrupt");
+        assert!(error.is_corruption(), "byte {at} of {whole}: {error}");
         let name = log.file_name().and_then(|name| name.to_str()).expect("text");
         assert!(error.to_string().contains(name), "byte {at} of {whole}: {error}");
     }

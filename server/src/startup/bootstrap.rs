@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use raft::{ClusterId, Formation, MemberId, Node};
+use raft::{ClusterId, InitialClusterState, MemberId, Node};
 use tracing::info;
 
 use crate::{
@@ -47,18 +47,18 @@ pub(crate) async fn load_or_create(config: &Config) -> Result<KnownMember, Serve
 }
 
 /// How the member starts if its log is empty. That is possible only while its state is new.
-pub(crate) async fn formation(
+pub(crate) async fn initial_state(
     config: &Config,
     initial_cluster: InitialCluster,
     identity: &Identity,
     is_new: bool,
-) -> Result<Formation, ServerError> {
+) -> Result<InitialClusterState, ServerError> {
     // The member was stopped after it had saved its identity and before it wrote its log.
     let initial_cluster = if is_new { with_dns(config, initial_cluster).await? } else { initial_cluster };
-    Ok(formation_for(config, &initial_cluster, identity))
+    Ok(initial_state_for(config, &initial_cluster, identity))
 }
 
-/// Looks up the first members in DNS, if configured.
+/// Looks up the initial members in DNS, if configured.
 async fn with_dns(config: &Config, initial_cluster: InitialCluster) -> Result<InitialCluster, ServerError> {
     Ok(match initial_cluster {
         InitialCluster::Dns(discovery) => {
@@ -68,8 +68,11 @@ async fn with_dns(config: &Config, initial_cluster: InitialCluster) -> Result<In
     })
 }
 
-/// The identity of a member in a simulation: a first member, unless it has the ids of one that was added.
-pub(crate) fn simulated_identity(config: &Config, joined: Option<(ClusterId, MemberId)>) -> (Identity, Formation) {
+/// The identity of a member in a simulation: an initial member, unless it has the ids of one that was added.
+pub(crate) fn simulated_identity(
+    config: &Config,
+    joined: Option<(ClusterId, MemberId)>,
+) -> (Identity, InitialClusterState) {
     let (name, urls) = (config.name.clone(), config.advertise_peer_urls.clone());
     let identity = if let Some((cluster, member)) = joined {
         Identity::joined_member(cluster, member, name, urls)
@@ -77,8 +80,8 @@ pub(crate) fn simulated_identity(config: &Config, joined: Option<(ClusterId, Mem
         let NewCluster { cluster, member, .. } = NewCluster::of(config, &config.initial_cluster);
         Identity::first_member(cluster, member, name, urls)
     };
-    let formation = formation_for(config, &config.initial_cluster, &identity);
-    (identity, formation)
+    let initial_state = initial_state_for(config, &config.initial_cluster, &identity);
+    (identity, initial_state)
 }
 
 async fn create_identity(config: &Config, initial_cluster: &InitialCluster) -> Result<Identity, ServerError> {
@@ -109,11 +112,11 @@ fn others<'a>(members: &'a [InitialMember], name: &'a str) -> impl Iterator<Item
 }
 
 /// A log that exists knows its cluster. A member with an empty log forms the cluster that it was created for. If the
-/// flags describe another cluster, the member has lost its log: it joins, and the other members refuse it.
-fn formation_for(config: &Config, initial_cluster: &InitialCluster, identity: &Identity) -> Formation {
+/// flags describe another cluster, the member has lost its log: it joins, and the other members reject it.
+fn initial_state_for(config: &Config, initial_cluster: &InitialCluster, identity: &Identity) -> InitialClusterState {
     let NewCluster { cluster, member, voters } = NewCluster::of(config, initial_cluster);
     let is_same = (cluster, member) == (identity.cluster(), identity.member());
-    if identity.joined || !is_same { Formation::Join } else { Formation::NewCluster(voters) }
+    if identity.joined || !is_same { InitialClusterState::Join } else { InitialClusterState::NewCluster(voters) }
 }
 
 /// A new cluster, and this member in it.
@@ -145,7 +148,7 @@ impl NewCluster {
     }
 }
 
-/// All first members write the same record, so it has only what all of them know.
+/// All initial members write the same record, so it has only what all of them know.
 fn node(initial_member: &InitialMember) -> Node {
     let InitialMember { name, peer_urls } = initial_member.clone();
     Node { name, peer_urls, ..Node::default() }
@@ -180,12 +183,12 @@ mod tests {
     fn a_member_that_has_lost_its_log_forms_no_new_cluster() {
         let all = config("a", InitialCluster::Members(["a", "b"].map(initial_member).to_vec()));
         let NewCluster { cluster, member, .. } = NewCluster::of(&all, &all.initial_cluster);
-        let formation = |config: &Config, identity| formation_for(config, &config.initial_cluster, identity);
+        let initial_state = |config: &Config, identity| initial_state_for(config, &config.initial_cluster, identity);
         let identity = Identity::first_member(cluster, member, "a".to_owned(), all.advertise_peer_urls.clone());
-        assert!(matches!(formation(&all, &identity), Formation::NewCluster(voters) if voters.len() == 2));
-        assert_eq!(formation(&config("a", InitialCluster::Single), &identity), Formation::Join);
+        assert!(matches!(initial_state(&all, &identity), InitialClusterState::NewCluster(voters) if voters.len() == 2));
+        assert_eq!(initial_state(&config("a", InitialCluster::Single), &identity), InitialClusterState::Join);
         let joined = Identity::joined_member(cluster, member, "a".to_owned(), all.advertise_peer_urls.clone());
-        assert_eq!(formation(&all, &joined), Formation::Join);
+        assert_eq!(initial_state(&all, &joined), InitialClusterState::Join);
     }
 
     #[tokio::test]
@@ -196,7 +199,7 @@ mod tests {
             InitialCluster::Existing(vec![initial_member("b")]),
         ] {
             let config = Config { data_dir: dir.path().to_owned(), ..config("a", initial_cluster) };
-            let error = load_or_create(&config).await.expect_err("refused");
+            let error = load_or_create(&config).await.expect_err("rejected");
             assert!(matches!(error, ServerError::NoPeerCertificates), "{error}");
             assert_eq!(Identity::load(dir.path()).expect("readable"), None);
         }

@@ -87,7 +87,7 @@ fn leases_alarms_and_users_are_those_of_the_new_state() {
 }
 
 #[test]
-fn an_earlier_state_is_refused() {
+fn an_earlier_state_is_rejected() {
     let (mut fixture, other) = (Fixture::in_memory(), Fixture::in_memory());
     fixture.apply(vec![put("a", "1")]);
     let copy = other.copy_engine();

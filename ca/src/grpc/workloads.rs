@@ -18,30 +18,30 @@ const SELECTORS_MAX: usize = 16;
 const SELECTOR_BYTES_MAX: usize = 4200;
 
 /// A request for the identity of a workload.
-pub(super) struct ProgramRequest {
+pub(super) struct WorkloadRequest {
     pub(super) identity: SpiffeId,
     selectors: Vec<String>,
 }
 
 /// The workload in the metadata of a request for a certificate. `None` if the caller requests its own identity.
-pub(super) fn requested(metadata: &Struct) -> Option<Result<ProgramRequest, Status>> {
+pub(super) fn requested(metadata: &Struct) -> Option<Result<WorkloadRequest, Status>> {
     let identity = text(metadata.fields.get(IDENTITY)?);
     let selectors = match metadata.fields.get(SELECTORS).and_then(|value| value.kind.as_ref()) {
         Some(Kind::ListValue(list)) => list.values.iter().map(|value| text(value).to_owned()).collect(),
         _ => Vec::new(),
     };
-    Some(ProgramRequest::new(identity, selectors))
+    Some(WorkloadRequest::new(identity, selectors))
 }
 
 fn text(value: &Value) -> &str {
     if let Some(Kind::StringValue(text)) = &value.kind { text } else { "" }
 }
 
-impl ProgramRequest {
+impl WorkloadRequest {
     pub(super) fn new(identity: &str, selectors: Vec<String>) -> Result<Self, Status> {
         let identity = SpiffeId::parse(identity).map_err(super::invalid)?;
         if selectors.len() > SELECTORS_MAX || selectors.iter().any(|one| one.len() > SELECTOR_BYTES_MAX) {
-            return Err(Status::invalid_argument("the program has too many selectors, or too long ones"));
+            return Err(Status::invalid_argument("the workload has too many selectors, or too long ones"));
         }
         Ok(Self { identity, selectors })
     }
@@ -76,7 +76,7 @@ pub(super) fn allowing(
         debug!(%proxy, spiffe_id = %identity, "denied: no RegistrationEntry or HostGrant allows this identity");
         Status::permission_denied(match proxy.host() {
             Some(host) => format!("no HostGrant lets the host {host} run {identity}: see 'meshstore host list'"),
-            None => format!("no RegistrationEntry lets the proxy {proxy} give {identity} to this program"),
+            None => format!("no RegistrationEntry lets the proxy {proxy} give {identity} to this workload"),
         })
     })
 }
