@@ -12,7 +12,7 @@ pub(crate) fn open(url: &str) {
     if desktop {
         let mut opener = Command::new("xdg-open");
         opener.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        // There may be no such program.
+        // The command may not be installed.
         drop(opener.spawn());
     }
 }

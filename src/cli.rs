@@ -139,7 +139,7 @@ fn parse<T: Into<OsString> + Clone>(line: impl IntoIterator<Item = T>) -> Result
     Cli::from_arg_matches(&matches.map_err(|error| with_kubectl_hint(with_suggestion(error, &name), &words))?)
 }
 
-/// Commands that other programs have, and what they are called here.
+/// Commands of other CLIs, and what they are called here.
 const FOREIGN_COMMANDS: [(&str, &str); 14] = [
     ("analyze", "mesh analyze"),
     ("apply", "mesh apply"),
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_of_other_programs_are_translated() {
+    fn commands_of_other_clis_are_translated() {
         for (name, here) in FOREIGN_COMMANDS {
             let error = parse(["meshstore", name]).unwrap_err().to_string();
             assert!(error.contains(&format!("'{here}'")), "{name}: {error}");
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn former_spellings_still_work() {
+    fn deprecated_aliases_still_work() {
         let hash = "5f".repeat(32);
         for line in [
             "invite vm --service-accounts web --server a:1 --mesh-endpoint b:2",

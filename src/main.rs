@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    capture::open_files::allow_as_many_as_possible();
+    capture::open_files::raise_limit();
     tasks::exit_with_parent::watch();
     cli::run().await
 }

@@ -92,12 +92,12 @@ pub struct RoleGetResponse {
 type Acknowledged = Result<(Header, Revision), ClientError>;
 
 /// etcd's `Auth` service. Changes return the responding member and the store's revision. They fail with
-/// [`ClientError::Refused`] if a name is taken or unknown, and with [`ClientError::Denied`] without the role `root`.
+/// [`ClientError::Rejected`] if a name is taken or unknown, and with [`ClientError::Denied`] without the role `root`.
 impl Client {
     /// Enables authentication. The user `root` must have the role `root`.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if it has not.
+    /// [`ClientError::Rejected`] if it has not.
     pub async fn auth_enable(&self) -> Acknowledged {
         let response = rpc!(self, Retry::IfUnsent, AuthClient::auth_enable(pb::AuthEnableRequest {}))?;
         Header::with_revision(response.header, None)

@@ -74,7 +74,7 @@ impl Client {
         // A member that does not know roles issues an administrator's certificate.
         if SpiffeId::parse(&made.spiffe_id).ok().and_then(|id| Some(id.user()?.0)) != Some(role) {
             let text = format!("the server issued {} instead: revoke it, and upgrade all members", made.spiffe_id);
-            return Err(ClientError::Refused { code: tonic::Code::FailedPrecondition, text });
+            return Err(ClientError::Rejected { code: tonic::Code::FailedPrecondition, text });
         }
         Ok(made.cert_chain)
     }

@@ -59,7 +59,7 @@ pub struct MemberAddResponse {
 }
 
 impl Client {
-    /// Lists the members, confirmed by a quorum. Source: etcd v3 `Cluster.MemberList`.
+    /// Lists the members by a linearizable read. Source: etcd v3 `Cluster.MemberList`.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -67,7 +67,7 @@ impl Client {
         self.list_members(true).await
     }
 
-    /// Lists the members as one member knows them, without a quorum.
+    /// Lists the members by a serializable read, without a quorum.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -84,7 +84,7 @@ impl Client {
     /// Adds a member, which must then be started with these peer URLs. Source: etcd v3 `Cluster.MemberAdd`.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if a URL is taken or invalid, or the cluster might lose its quorum.
+    /// [`ClientError::Rejected`] if a URL is taken or invalid, or the cluster might lose its quorum.
     pub async fn member_add(&self, peer_urls: Vec<String>, learner: bool) -> Result<MemberAddResponse, ClientError> {
         let request = pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner: learner };
         let response = rpc!(self, Retry::IfUnsent, ClusterClient::member_add(request))?;
@@ -98,7 +98,7 @@ impl Client {
     /// Removes a member permanently: its id can never join again. Source: etcd v3 `Cluster.MemberRemove`.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if there is no such member, or the cluster might lose its quorum.
+    /// [`ClientError::Rejected`] if there is no such member, or the cluster might lose its quorum.
     pub async fn member_remove(&self, id: u64) -> Result<MemberListResponse, ClientError> {
         let request = pb::MemberRemoveRequest { id };
         let response = rpc!(self, Retry::IfUnsent, ClusterClient::member_remove(request))?;
@@ -108,7 +108,7 @@ impl Client {
     /// Changes the peer URLs of a member. Source: etcd v3 `Cluster.MemberUpdate`.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] with `NotFound` if there is no such member.
+    /// [`ClientError::Rejected`] with `NotFound` if there is no such member.
     pub async fn member_update(&self, id: u64, peer_urls: Vec<String>) -> Result<MemberListResponse, ClientError> {
         let request = pb::MemberUpdateRequest { id, peer_ur_ls: peer_urls };
         let response = rpc!(self, Retry::IfUnsent, ClusterClient::member_update(request))?;
@@ -118,7 +118,7 @@ impl Client {
     /// Promotes a learner to a voting member. Source: etcd v3 `Cluster.MemberPromote`.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if it has not caught up with the leader, or is a voting member already.
+    /// [`ClientError::Rejected`] if it has not caught up with the leader, or is a voting member already.
     pub async fn member_promote(&self, id: u64) -> Result<MemberListResponse, ClientError> {
         let request = pb::MemberPromoteRequest { id };
         let response = rpc!(self, Retry::IfUnsent, ClusterClient::member_promote(request))?;

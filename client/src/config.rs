@@ -11,7 +11,7 @@ pub struct Config {
     /// Default `127.0.0.1:2379`.
     pub endpoints: Vec<String>,
     /// TLS for endpoints without `http://`. `tls::client_config` verifies SPIFFE IDs of servers in the mesh,
-    /// `tls::web::client_config` host names of other servers. Default: plain text.
+    /// `tls::web::client_config` host names of other servers. Default: plaintext.
     pub tls: Option<Arc<ClientConfig>>,
     /// The user to log in as. Default: none.
     pub user: Option<User>,

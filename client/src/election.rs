@@ -21,7 +21,7 @@ impl Session {
     /// session.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if the session ended meanwhile.
+    /// [`ClientError::Rejected`] if the session ended meanwhile.
     pub async fn campaign(
         &self,
         name: impl AsRef<[u8]>,
@@ -49,7 +49,7 @@ impl Leadership {
     /// Publishes another value to all observers.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if the leadership is lost.
+    /// [`ClientError::Rejected`] if the leadership is lost.
     pub async fn proclaim(&self, proposal: impl Into<Bytes>) -> Result<(), ClientError> {
         let put = Put { lease: Some(self.lease), ..Put::new(self.key.clone(), proposal) };
         self.while_leading(Op::Put(put)).await
@@ -61,10 +61,10 @@ impl Leadership {
         if found.kvs.first().is_some_and(|kv| kv.value != proposal) { self.proclaim(proposal).await } else { Ok(()) }
     }
 
-    /// Gives up the leadership.
+    /// Resigns the leadership.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if the leadership was lost already.
+    /// [`ClientError::Rejected`] if the leadership was lost already.
     pub async fn resign(self) -> Result<(), ClientError> {
         self.while_leading(Op::delete(self.key.clone())).await
     }
@@ -75,7 +75,7 @@ impl Leadership {
         if done.succeeded {
             return Ok(());
         }
-        Err(ClientError::Refused { code: tonic::Code::Unknown, text: "election: not leader".to_owned() })
+        Err(ClientError::Rejected { code: tonic::Code::Unknown, text: "election: not leader".to_owned() })
     }
 }
 

@@ -42,9 +42,9 @@ pub enum ClientError {
         /// The server's message.
         text: String,
     },
-    /// The server refused the request, and did nothing. It will refuse it again.
+    /// The server rejected the request, and did nothing. It will reject it again.
     #[error("{text}")]
-    Refused {
+    Rejected {
         /// The gRPC status code.
         code: Code,
         /// The server's message.
@@ -64,7 +64,7 @@ pub(crate) const COMPACTED: &str = "etcdserver: mvcc: required revision has been
 const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
 
 impl ClientError {
-    /// The text of an error if the server speaks TLS only.
+    /// The error message if the server speaks TLS only.
     pub const TLS_SERVER: &'static str = "the server speaks TLS, not plain text";
 
     /// The gRPC status code. `None` without a valid response.
@@ -72,7 +72,7 @@ impl ClientError {
         match self {
             Self::Compacted { .. } => Some(Code::OutOfRange),
             Self::Busy { .. } => Some(Code::ResourceExhausted),
-            Self::Denied { code, .. } | Self::Refused { code, .. } => Some(*code),
+            Self::Denied { code, .. } | Self::Rejected { code, .. } => Some(*code),
             Self::Unavailable { .. } | Self::Uncertain { .. } | Self::Protocol(_) | Self::Config(_) => None,
         }
     }
@@ -89,7 +89,7 @@ impl ClientError {
             Code::OutOfRange if text == COMPACTED => Self::Compacted { oldest: None, text },
             Code::ResourceExhausted if text == TOO_MANY_REQUESTS => Self::Busy { text },
             code @ (Code::PermissionDenied | Code::Unauthenticated) => Self::Denied { code, text },
-            code => Self::Refused { code, text },
+            code => Self::Rejected { code, text },
         }
     }
 
@@ -147,7 +147,7 @@ fn cause(status: &Status) -> String {
         text = error.to_string();
         link = error.source();
     }
-    // A TLS alert, read as HTTP/2.
+    // A TLS alert, parsed as HTTP/2.
     if text.contains("frame with invalid size") { ClientError::TLS_SERVER.to_owned() } else { text }
 }
 
@@ -161,17 +161,17 @@ mod tests {
         let cases: [(Code, &str, bool, Is); 6] = [
             (Code::OutOfRange, COMPACTED, false, |e| matches!(e, ClientError::Compacted { .. })),
             (Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision", false, |e| {
-                matches!(e, ClientError::Refused { .. })
+                matches!(e, ClientError::Rejected { .. })
             }),
             (Code::ResourceExhausted, TOO_MANY_REQUESTS, true, |e| matches!(e, ClientError::Busy { .. })),
             (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded", false, |e| {
-                matches!(e, ClientError::Refused { .. })
+                matches!(e, ClientError::Rejected { .. })
             }),
             (Code::PermissionDenied, "etcdserver: permission denied", false, |e| {
                 matches!(e, ClientError::Denied { .. })
             }),
             (Code::NotFound, "etcdserver: requested lease not found", false, |e| {
-                matches!(e, ClientError::Refused { .. })
+                matches!(e, ClientError::Rejected { .. })
             }),
         ];
         for (code, text, retryable, is) in cases {

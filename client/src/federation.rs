@@ -17,7 +17,7 @@ impl Client {
     /// Invites another cluster. Returns the secret token for [`Client::federation_join`].
     ///
     /// # Errors
-    /// [`ClientError::Refused`] for an invalid name or address.
+    /// [`ClientError::Rejected`] for an invalid name or address.
     pub async fn federation_invite(&self, request: InviteRequest) -> Result<String, ClientError> {
         Ok(rpc!(self, Retry::IfUnsent, FederationClient::invite(request))?.line)
     }
@@ -25,7 +25,7 @@ impl Client {
     /// Lets this cluster use the invitation of another.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if the other cluster cannot be reached, or either side refuses the other.
+    /// [`ClientError::Rejected`] if the other cluster cannot be reached, or either side rejects the other.
     pub async fn federation_join(&self, request: JoinRequest) -> Result<JoinResponse, ClientError> {
         rpc!(self, Retry::IfUnsent, FederationClient::join(request))
     }
@@ -49,7 +49,7 @@ impl Client {
     /// Verifies that the ledger of a peer contains a certificate.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if the certificate is not valid, or the peer does not prove it.
+    /// [`ClientError::Rejected`] if the certificate is not valid, or the peer does not prove it.
     pub async fn federation_verify(&self, request: VerifyRequest) -> Result<VerifyResponse, ClientError> {
         rpc!(self, Retry::Always, FederationClient::verify(request))
     }

@@ -22,7 +22,7 @@ impl Client {
     /// Takes the workloads of a host out of all endpoints, and returns them. `undo`: lets them register again.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if the host has no grant.
+    /// [`ClientError::Rejected`] if the host has no grant.
     pub async fn drain_host(&self, name: &str, undo: bool) -> Result<Vec<String>, ClientError> {
         let request = DrainHostRequest { name: name.to_owned(), undo };
         Ok(rpc!(self, Retry::Always, HostsClient::drain_host(request))?.workloads)
@@ -31,7 +31,7 @@ impl Client {
     /// Revokes the certificate of a host and all that descend from it, and deletes its grants. The ledger records `reason`.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if there is no such host.
+    /// [`ClientError::Rejected`] if there is no such host.
     pub async fn remove_host(&self, name: &str, reason: &str) -> Result<RemoveHostResponse, ClientError> {
         let request = RemoveHostRequest { name: name.to_owned(), reason: reason.to_owned() };
         rpc!(self, Retry::IfUnsent, HostsClient::remove_host(request))

@@ -26,7 +26,7 @@ impl Client {
         rpc!(self, Retry::Always, CertificateAuthorityClient::list_issued(request))
     }
 
-    /// Issues a certificate to a program without a proxy, on the administrator's request.
+    /// Issues a certificate to an application without a proxy, on the administrator's request.
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is an administrator, and for the identities of servers and
@@ -35,14 +35,14 @@ impl Client {
         &self,
         request: IssueCertificateRequest,
     ) -> Result<IssueCertificateResponse, ClientError> {
-        // A repeated request gets the same certificate.
+        // A retried request gets the same certificate.
         rpc!(self, Retry::Always, CertificateAuthorityClient::issue_certificate(request))
     }
 
     /// Proves that the ledger contains a certificate, and that it still begins with an earlier tree.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if the ledger has no such certificate, or no longer the hashes for the proof.
+    /// [`ClientError::Rejected`] if the ledger has no such certificate, or no longer the hashes for the proof.
     pub async fn prove(&self, request: ProveRequest) -> Result<ProveResponse, ClientError> {
         rpc!(self, Retry::Always, CertificateAuthorityClient::prove(request))
     }
@@ -68,7 +68,7 @@ impl Client {
     /// Deletes an unused join token. `id`: as it is listed.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if there is no such token, or if it was used.
+    /// [`ClientError::Rejected`] if there is no such token, or if it was used.
     pub async fn delete_join_token(&self, id: &str) -> Result<DeleteJoinTokenResponse, ClientError> {
         let request = DeleteJoinTokenRequest { id: id.to_owned() };
         rpc!(self, Retry::IfUnsent, CertificateAuthorityClient::delete_join_token(request))

@@ -43,7 +43,7 @@ impl Client {
     /// Invites a new member.
     ///
     /// # Errors
-    /// [`ClientError::Denied`] unless the caller is the administrator; [`ClientError::Refused`] if the name is taken.
+    /// [`ClientError::Denied`] unless the caller is the administrator; [`ClientError::Rejected`] if the name is taken.
     pub async fn invite_member(&self, invite: Invite) -> Result<Invitation, ClientError> {
         let Invite { name, ttl, learner, replaces } = invite;
         let request = proto::member::InviteRequest {
@@ -60,7 +60,7 @@ impl Client {
     /// sent again, and gets the same response.
     ///
     /// # Errors
-    /// [`ClientError::Denied`] if the invitation is not accepted; [`ClientError::Refused`] if name or addresses are
+    /// [`ClientError::Denied`] if the invitation is not accepted; [`ClientError::Rejected`] if name or addresses are
     /// taken.
     pub async fn join_cluster(&self, request: JoinRequest) -> Result<JoinResponse, ClientError> {
         rpc!(self, Retry::Always, MembershipClient::join(request))

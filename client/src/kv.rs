@@ -142,7 +142,7 @@ pub struct Put {
     pub value: Bytes,
     /// The lease to attach the key to. `None` detaches it.
     pub lease: Option<LeaseId>,
-    /// Returns the previous key and value.
+    /// Returns the previous key-value.
     pub prev_kv: bool,
     /// Keeps the current value. `value` must be empty, and the key must exist.
     pub ignore_value: bool,
@@ -320,7 +320,7 @@ pub struct PutResponse {
     pub header: Header,
     /// The revision of the change.
     pub revision: Revision,
-    /// The previous key and value, if requested.
+    /// The previous key-value, if requested.
     pub prev_kv: Option<KeyValue>,
 }
 
@@ -361,7 +361,7 @@ pub struct CompactResponse {
     pub revision: Revision,
 }
 
-/// A range as `key` and `range_end`. etcd refuses an empty `key`, so it becomes the lowest possible key, `\0`.
+/// A range as `key` and `range_end`. etcd rejects an empty `key`, so it becomes the lowest possible key, `\0`.
 pub(crate) fn range_to_wire(range: &KeyRange) -> (Bytes, Bytes) {
     let (key, range_end) = range.to_wire();
     let from_lowest = key.is_empty() && !range_end.is_empty();
@@ -376,7 +376,7 @@ impl Client {
     /// Reads a range. Source: etcd v3 `KV.Range`.
     ///
     /// # Errors
-    /// [`ClientError::Compacted`] if `get.revision` is compacted, `Refused` if it is in the future.
+    /// [`ClientError::Compacted`] if `get.revision` is compacted, `Rejected` if it is in the future.
     pub async fn get(&self, get: Get) -> Result<GetResponse, ClientError> {
         let request = get.into_wire();
         GetResponse::from_wire(rpc!(self, Retry::Always, KvClient::range(request))?, None)
@@ -385,7 +385,7 @@ impl Client {
     /// Writes a key. Source: etcd v3 `KV.Put`.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] with `NotFound` if the lease does not exist.
+    /// [`ClientError::Rejected`] with `NotFound` if the lease does not exist.
     pub async fn put(&self, put: Put) -> Result<PutResponse, ClientError> {
         let request = put.into_wire();
         PutResponse::from_wire(rpc!(self, Retry::IfUnsent, KvClient::put(request))?, None)
@@ -404,7 +404,7 @@ impl Client {
     /// `KV.Compact`.
     ///
     /// # Errors
-    /// [`ClientError::Compacted`] if it is compacted already, `Refused` if it is in the future.
+    /// [`ClientError::Compacted`] if it is compacted already, `Rejected` if it is in the future.
     pub async fn compact(&self, revision: Revision, physical: bool) -> Result<CompactResponse, ClientError> {
         let request = pb::CompactionRequest { revision: revision.get(), physical };
         let response = rpc!(self, Retry::IfUnsent, KvClient::compact(request))?;

@@ -1,8 +1,8 @@
-//! Work that only one member of a cluster does at a time.
+//! Leader election for singleton tasks of a cluster.
 //!
 //! - The leader of the work holds a [`Lock`](crate::Lock). It need not be Raft's leader.
 //! - A leader may lose the lock without noticing in time. So each of its writes carries a fence: the condition that it
-//!   still holds the lock. The store refuses the writes of a deposed leader.
+//!   still holds the lock. The store rejects the writes of a deposed leader.
 
 use crate::{Client, ClientError, Code, Comparison, Op, Txn};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tasks::Backoff;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
-/// The delays after a failure of the store or of the work.
+/// The backoff after a failure of the store or of the work.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(4));
 
 impl Client {
@@ -59,12 +59,12 @@ impl Client {
     /// Runs `ops` in one transaction, if `fence` still holds.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] with [`Code::FailedPrecondition`] if the caller was deposed. Else see [`Client::txn`].
+    /// [`ClientError::Rejected`] with [`Code::FailedPrecondition`] if the caller was deposed. Else see [`Client::txn`].
     pub async fn write_fenced(&self, fence: &Comparison, ops: Vec<Op>) -> Result<(), ClientError> {
         let txn = ops.into_iter().fold(Txn::new().when(fence.clone()), Txn::then);
         if self.txn(txn).await?.succeeded {
             return Ok(());
         }
-        Err(ClientError::Refused { code: Code::FailedPrecondition, text: "another member took over".to_owned() })
+        Err(ClientError::Rejected { code: Code::FailedPrecondition, text: "another member took over".to_owned() })
     }
 }

@@ -76,7 +76,7 @@ impl Client {
     /// the server choose. Source: etcd v3 `Lease.LeaseGrant`.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if the id is taken or the TTL is too long.
+    /// [`ClientError::Rejected`] if the id is taken or the TTL is too long.
     pub async fn lease_grant(&self, ttl: Duration, id: Option<LeaseId>) -> Result<LeaseResponse, ClientError> {
         let ttl = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
         let request = pb::LeaseGrantRequest { ttl, id: id.map_or(0, LeaseId::get) };
@@ -89,7 +89,7 @@ impl Client {
     /// `Lease.LeaseRevoke`.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] with `NotFound` if there is no such lease.
+    /// [`ClientError::Rejected`] with `NotFound` if there is no such lease.
     pub async fn lease_revoke(&self, id: LeaseId) -> Result<(Header, Revision), ClientError> {
         let request = pb::LeaseRevokeRequest { id: id.get() };
         let response = rpc!(self, Retry::IfUnsent, LeaseClient::lease_revoke(request))?;
@@ -99,12 +99,12 @@ impl Client {
     /// Renews a lease once. Source: etcd v3 `Lease.LeaseKeepAlive`.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] with `NotFound` if there is no such lease.
+    /// [`ClientError::Rejected`] with `NotFound` if there is no such lease.
     pub async fn lease_keep_alive_once(&self, id: LeaseId) -> Result<LeaseResponse, ClientError> {
         let response = self.transport.call(Retry::Always, |link| renew(link, id)).await?;
         let (header, revision) = Header::with_revision(response.header, None)?;
         if response.ttl <= 0 {
-            return Err(ClientError::Refused { code: Code::NotFound, text: NOT_FOUND.to_owned() });
+            return Err(ClientError::Rejected { code: Code::NotFound, text: NOT_FOUND.to_owned() });
         }
         Ok(LeaseResponse { header, revision, id: lease_id(response.id)?, ttl: seconds(response.ttl) })
     }
@@ -169,9 +169,9 @@ pub enum LeaseLost {
     /// No renewal succeeded within the TTL. The lease may have expired.
     #[error("the lease could not be renewed within its TTL: {0}")]
     Unconfirmed(ClientError),
-    /// The server refused to renew it.
+    /// The server rejected the renewal.
     #[error("the server refused to renew the lease: {0}")]
-    Refused(ClientError),
+    Rejected(ClientError),
 }
 
 #[derive(Clone, Debug)]
@@ -251,9 +251,9 @@ async fn renew_within(client: &Client, id: LeaseId, deadline: Instant) -> Result
         let sent = Instant::now();
         match timeout_at(deadline, client.lease_keep_alive_once(id)).await {
             Ok(Ok(response)) => return Ok((sent, response)),
-            Ok(Err(ClientError::Refused { code: Code::NotFound, .. })) => return Err(LeaseLost::Gone),
+            Ok(Err(ClientError::Rejected { code: Code::NotFound, .. })) => return Err(LeaseLost::Gone),
             Ok(Err(error)) if error.is_retryable() => last = error,
-            Ok(Err(error)) => return Err(LeaseLost::Refused(error)),
+            Ok(Err(error)) => return Err(LeaseLost::Rejected(error)),
             Err(_elapsed) => return Err(LeaseLost::Unconfirmed(last)),
         }
         sleep_until((Instant::now() + backoff.next_delay()).min(deadline)).await;

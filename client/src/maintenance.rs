@@ -161,7 +161,7 @@ impl Client {
     /// `Maintenance.HashKV`.
     ///
     /// # Errors
-    /// [`ClientError::Compacted`] if `revision` is compacted, `Refused` if it is in the future.
+    /// [`ClientError::Compacted`] if `revision` is compacted, `Rejected` if it is in the future.
     pub async fn hash_kv(&self, revision: Option<Revision>) -> Result<HashKvResponse, ClientError> {
         let request = pb::HashKvRequest { revision: revision.map_or(0, Revision::get) };
         let response = rpc!(self, Retry::Always, MaintenanceClient::hash_kv(request))?;
@@ -173,7 +173,7 @@ impl Client {
     /// Transfers leadership to another member. Only the leader can do that. Source: etcd v3 `Maintenance.MoveLeader`.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if the endpoint is not the leader, or `target` is no voting member.
+    /// [`ClientError::Rejected`] if the endpoint is not the leader, or `target` is no voting member.
     pub async fn move_leader(&self, target: u64) -> Result<(), ClientError> {
         let request = pb::MoveLeaderRequest { target_id: target };
         rpc!(self, Retry::IfUnsent, MaintenanceClient::move_leader(request))?;

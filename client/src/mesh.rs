@@ -30,7 +30,7 @@ impl Client {
     /// Reads resources at one revision.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if the kind is unknown.
+    /// [`ClientError::Rejected`] if the kind is unknown.
     pub async fn mesh_get(&self, request: GetRequest) -> Result<GetResponse, ClientError> {
         rpc!(self, Retry::Always, MeshClient::get(request))
     }
@@ -46,7 +46,7 @@ impl Client {
     /// Reports whether the policies allow a request, and which rule decides.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if the service does not exist, or the request is malformed.
+    /// [`ClientError::Rejected`] if the service does not exist, or the request is malformed.
     pub async fn mesh_check(&self, request: CheckRequest) -> Result<CheckResponse, ClientError> {
         rpc!(self, Retry::Always, MeshClient::check(request))
     }

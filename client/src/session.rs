@@ -115,7 +115,9 @@ impl Session {
         let own = self.client.get(Get::key(entry.key.clone())).await?;
         match own.kvs.first() {
             Some(kv) if kv.create_revision == entry.created => Ok(own.revision),
-            _ => Err(ClientError::Refused { code: tonic::Code::Unknown, text: "mutex: session is expired".to_owned() }),
+            _ => {
+                Err(ClientError::Rejected { code: tonic::Code::Unknown, text: "mutex: session is expired".to_owned() })
+            }
         }
     }
 }

@@ -35,7 +35,7 @@ use tonic::{
 };
 use tower::{Service, ServiceExt};
 
-/// The delays between attempts to reach a member.
+/// The backoff between attempts to reach a member.
 pub(crate) const RETRY: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(1));
 /// HTTP/2 flow control window of a stream.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;

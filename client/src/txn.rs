@@ -266,7 +266,7 @@ impl Client {
     /// Runs a transaction. It is retried like a read if it only reads. Source: etcd v3 `KV.Txn`.
     ///
     /// # Errors
-    /// See [`ClientError`]. If the server refuses one operation, it executes none.
+    /// See [`ClientError`]. If the server rejects one operation, it executes none.
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse, ClientError> {
         let retry = if txn.is_read_only() { Retry::Always } else { Retry::IfUnsent };
         let request = txn.into_wire();

@@ -44,7 +44,7 @@ impl Client {
                 let members = known.map(|member| (member.id, member.release)).collect();
                 Ok(Some(Versions { version, cluster_version, members }))
             }
-            Err(ClientError::Refused { code: Code::Unimplemented, .. }) => Ok(None),
+            Err(ClientError::Rejected { code: Code::Unimplemented, .. }) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -52,7 +52,7 @@ impl Client {
     /// Commits an entry without effect. If this succeeds, the cluster can write.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if a member runs a release that does not support this.
+    /// [`ClientError::Rejected`] if a member runs a release that does not support this.
     pub async fn probe(&self) -> Result<Probed, ClientError> {
         let pb::ProbeResponse { index, cluster_version } =
             rpc!(self, Retry::Always, UpgradeClient::probe(pb::ProbeRequest {}))?;

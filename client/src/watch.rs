@@ -44,7 +44,7 @@ use types::{KeyRange, Revision};
 pub struct WatchOptions {
     /// The first revision, in the past or the future. `None`: changes from now on.
     pub start: Option<Revision>,
-    /// Returns the previous key and value with each event.
+    /// Returns the previous key-value with each event.
     pub prev_kv: bool,
     /// Events to skip.
     pub without: Option<EventFilter>,
@@ -68,7 +68,7 @@ pub enum Event {
     Put {
         /// The new key and value.
         kv: KeyValue,
-        /// The previous key and value, if requested. `None` if the key is new, or the previous revision is compacted.
+        /// The previous key-value, if requested. `None` if the key is new, or the previous revision is compacted.
         prev: Option<KeyValue>,
     },
     /// The key was deleted, by a request or with its lease.
@@ -77,7 +77,7 @@ pub enum Event {
         key: Bytes,
         /// The revision that deleted it.
         revision: Revision,
-        /// The previous key and value, if requested. `None` if the previous revision is compacted.
+        /// The previous key-value, if requested. `None` if the previous revision is compacted.
         prev: Option<KeyValue>,
     },
 }
@@ -198,7 +198,7 @@ impl Client {
     /// v3 `Watch.Watch`.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] if no endpoint responds within the request timeout, `Denied` and `Refused` as for a
+    /// [`ClientError::Unavailable`] if no endpoint responds within the request timeout, `Denied` and `Rejected` as for a
     /// read. If `options.start` is compacted, the stream returns the error.
     pub async fn watch(&self, range: KeyRange, options: WatchOptions) -> Result<Watch, ClientError> {
         let mut cursor = Cursor {
@@ -460,10 +460,10 @@ fn canceled(response: &pb::WatchResponse) -> WatchFailure {
             WatchFailure::Watch(ClientError::Denied { code: Code::Unauthenticated, text })
         }
         "etcdserver: no leader" | "etcdserver: server stopped" => WatchFailure::Connection(Status::unavailable(text)),
-        "" => WatchFailure::Watch(ClientError::Refused {
+        "" => WatchFailure::Watch(ClientError::Rejected {
             code: Code::Cancelled,
             text: "the server canceled the watch".into(),
         }),
-        _ => WatchFailure::Watch(ClientError::Refused { code: Code::InvalidArgument, text }),
+        _ => WatchFailure::Watch(ClientError::Rejected { code: Code::InvalidArgument, text }),
     }
 }

@@ -39,7 +39,7 @@ async fn the_same_calls_work_in_process_and_over_a_socket() {
 
         let all = client.get(Get::key("")).await;
         assert!(
-            matches!(&all, Err(ClientError::Refused { code: Code::InvalidArgument, text })
+            matches!(&all, Err(ClientError::Rejected { code: Code::InvalidArgument, text })
             if text == "etcdserver: key is not provided"),
             "{all:?}"
         );
@@ -47,7 +47,7 @@ async fn the_same_calls_work_in_process_and_over_a_socket() {
         let old = client.get(Get { revision: Revision::new(2), ..Get::key("a") }).await;
         assert!(matches!(old, Err(ClientError::Compacted { .. })));
         let missing = client.delete(meshstore_client::Delete::key("a")).await;
-        assert!(matches!(missing, Err(ClientError::Refused { code: Code::Unimplemented, .. })));
+        assert!(matches!(missing, Err(ClientError::Rejected { code: Code::Unimplemented, .. })));
     }
 }
 
@@ -80,7 +80,7 @@ async fn a_read_waits_for_a_restarting_server() {
 }
 
 #[tokio::test]
-async fn a_read_does_not_wait_long_for_a_silent_endpoint() {
+async fn a_read_does_not_wait_long_for_an_unresponsive_endpoint() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let fake = Fake::new();
     let node = Node::start(&fake);
@@ -159,6 +159,6 @@ async fn leases_are_granted_renewed_and_revoked() {
     client.lease_revoke(id).await.unwrap();
     assert_eq!(client.lease_time_to_live(id, false).await.unwrap().remaining, None);
     for gone in [client.lease_revoke(id).await.map(drop), client.lease_keep_alive_once(id).await.map(drop)] {
-        assert!(matches!(gone, Err(ClientError::Refused { code: Code::NotFound, .. })), "{gone:?}");
+        assert!(matches!(gone, Err(ClientError::Rejected { code: Code::NotFound, .. })), "{gone:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Logins, and new logins after a refused token.
+//! Logins, and new logins after a rejected token.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -128,7 +128,7 @@ async fn a_client_logs_in_once_and_again_after_a_rejected_token() {
     assert_eq!(auth.logins(), 2, "the first rejected call logs in for all");
     auth.set_token("three");
     client.put(Put::new("b", "2")).await.unwrap();
-    assert_eq!((auth.logins(), fake.state().revision), (3, 3), "a refused write is made once");
+    assert_eq!((auth.logins(), fake.state().revision), (3, 3), "a rejected write is made once");
 }
 
 #[tokio::test]
@@ -150,9 +150,9 @@ async fn a_login_with_a_wrong_password_is_not_retried() {
     let auth = FakeAuth::default();
     auth.set_token("one");
     let client = client(serve(&fake, &auth).await, "wrong");
-    let refused = client.put(Put::new("a", "1")).await;
+    let rejected = client.put(Put::new("a", "1")).await;
     let text = "etcdserver: authentication failed, invalid user ID or password";
-    assert!(matches!(&refused, Err(ClientError::Refused { text: reported, .. }) if reported == text), "{refused:?}");
+    assert!(matches!(&rejected, Err(ClientError::Rejected { text: reported, .. }) if reported == text), "{rejected:?}");
     assert_eq!((auth.logins(), fake.state().revision), (1, 1));
 }
 

@@ -56,7 +56,7 @@ async fn a_watch_without_a_start_revision_sees_later_events() {
 #[tokio::test]
 async fn a_watch_from_now_that_breaks_before_any_event_still_misses_none() {
     let fake = Fake::new();
-    fake.state().watch_faults.extend([WatchFault::CutAfter(0), WatchFault::Refuse]);
+    fake.state().watch_faults.extend([WatchFault::ResetAfter(0), WatchFault::Reject]);
     let mut watch = watch_from(&Client::in_process(fake.routes()), None).await;
     fake.write(&["a"]);
     assert_eq!(read_until(&mut watch, 2).await, [(2, vec!["a".into()])]);
@@ -113,7 +113,7 @@ async fn a_watch_resumes_from_a_progress_notification() {
     let fake = Fake::new();
     fake.state().progress = true;
     // The second connection is lost before the second event. By then, everything before it is compacted.
-    fake.state().watch_faults.push_back(WatchFault::CutAfter(1));
+    fake.state().watch_faults.push_back(WatchFault::ResetAfter(1));
     let client = Client::in_process(fake.routes());
     let options = WatchOptions { start: Revision::new(2), progress: true, ..WatchOptions::default() };
     for _ in 0..5 {
@@ -133,7 +133,7 @@ async fn an_error_that_any_endpoint_would_return_ends_a_watch() {
     type Is = fn(&ClientError) -> bool;
     let cases: [(&str, Is); 3] = [
         ("etcdserver: permission denied", |error| matches!(error, ClientError::Denied { .. })),
-        ("mvcc: watcher range is empty", |error| matches!(error, ClientError::Refused { .. })),
+        ("mvcc: watcher range is empty", |error| matches!(error, ClientError::Rejected { .. })),
         ("etcdserver: mvcc: required revision has been compacted", |error| {
             matches!(error, ClientError::Compacted { oldest: None, .. })
         }),
@@ -203,7 +203,7 @@ async fn without_a_server_a_watch_fails_in_time() {
 }
 
 fn any_fault() -> impl Strategy<Value = WatchFault> {
-    prop_oneof![4 => (0_usize..6).prop_map(WatchFault::CutAfter), 1 => Just(WatchFault::Refuse)]
+    prop_oneof![4 => (0_usize..6).prop_map(WatchFault::ResetAfter), 1 => Just(WatchFault::Reject)]
 }
 
 proptest! {

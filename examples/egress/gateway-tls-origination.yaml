@@ -1,4 +1,4 @@
-# The program sends plain HTTP, and the egress gateway makes the HTTPS connection.
+# The application sends plain HTTP, and the egress gateway originates TLS.
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata:

@@ -1,4 +1,4 @@
-# The program's own TLS connections leave the mesh through a gateway, which routes them by SNI.
+# The application's own TLS connections leave the mesh through a gateway, which routes them by SNI.
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata:

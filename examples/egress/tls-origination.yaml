@@ -1,4 +1,4 @@
-# The program calls http://payments.example.com, and its sidecar makes the HTTPS connection.
+# The application calls http://payments.example.com, and its sidecar originates TLS.
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata:

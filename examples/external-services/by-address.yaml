@@ -1,4 +1,4 @@
-# Databases that programs call by their IP addresses. Each connection goes to the address that the program requested.
+# Databases that applications call by their IP addresses. Each connection goes to the address that the application requested.
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata:

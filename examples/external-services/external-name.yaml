@@ -1,4 +1,4 @@
-# A short name for a host outside the mesh: programs call mail:587.
+# An alias of a host outside the mesh: applications call mail:587.
 apiVersion: v1
 kind: Service
 metadata:

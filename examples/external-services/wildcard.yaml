@@ -1,4 +1,4 @@
-# All hosts of a domain. The sidecar looks up each name when a program calls it.
+# All hosts of a domain. The sidecar looks up each name when an application calls it.
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata:

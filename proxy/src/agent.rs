@@ -88,7 +88,7 @@ impl Agent {
         Ok(Self { config: config.clone(), dir: dir.clone(), servers, connections, serving, registration: None, cause })
     }
 
-    /// Keeps a workload that others call registered while it is healthy and its listeners are `open`. `refused` announces that a
+    /// Keeps a workload with inbound ports registered while it is healthy and its listeners are `open`. `refused` signals that a
     /// request found a port of the workload closed.
     pub(crate) fn register(
         &mut self,

@@ -1,8 +1,8 @@
 //! Connections to the workload's own ports.
 //!
-//! - No connection comes from 127.0.0.1, which many databases trust. In its own network namespace, a program sees the real address
+//! - No connection comes from 127.0.0.1, which many databases trust. In its own network namespace, an application sees the real address
 //!   of its caller.
-//! - With an [`AppRoute`], a port that the program has bound to loopback is refused, unless it is published.
+//! - With an [`AppRoute`], a port that the application has bound to loopback is refused, unless it is published.
 
 use std::{
     io,
@@ -20,7 +20,7 @@ use types::names::INBOUND_SOURCE;
 
 use crate::settings::{AppRoute, Config, SocketRequest};
 
-/// A port is open, but the program has not offered it to the network.
+/// A port is open, but the application has bound it to loopback only.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error(
     "port {0} is bound to loopback only, so it is not published: let the program listen on 0.0.0.0, or give --publish-loopback"
@@ -45,7 +45,7 @@ impl AppNetwork {
         Self(Some(Arc::new(Workload { sockets, route: config.app_route.clone() })))
     }
 
-    /// The address by which the workload can know this caller, if it can. A caller on the same host has that of the host.
+    /// The original source address that the workload sees, if it can be preserved. A caller on the same host has that of the host.
     pub(crate) fn source_for(&self, caller: IpAddr) -> Option<Ipv4Addr> {
         let route = self.0.as_ref().filter(|workload| workload.sockets.is_some())?.route.as_ref()?;
         match caller.to_canonical() {
@@ -70,7 +70,7 @@ impl AppNetwork {
         workload.connect(address, None, true).await
     }
 
-    /// Whether this port would be refused if the program bound it to loopback.
+    /// Whether this port would be refused if the application bound it to loopback.
     pub(crate) fn hides_loopback(&self, port: u16) -> bool {
         let route = self.0.as_ref().and_then(|workload| workload.route_to(port));
         route.is_some_and(|route| !route.publishes_loopback)
@@ -108,7 +108,7 @@ impl Workload {
         if route.publishes_loopback || is_probe {
             return Ok(on_loopback);
         }
-        // The program may have opened its port between the two attempts.
+        // The application may have opened its port between the two attempts.
         let connected = self.connect_to_any(&public, port, route.mark).await;
         connected.map_err(|error| io::Error::new(error.kind(), LoopbackOnly(port)))
     }
@@ -129,7 +129,7 @@ impl Workload {
     async fn socket(&self, source: IpAddr, mark: Option<u32>) -> io::Result<TcpSocket> {
         let socket = if let Some(sockets) = &self.sockets {
             let closed =
-                || io::Error::new(io::ErrorKind::NotConnected, "the program's network namespace no longer exists");
+                || io::Error::new(io::ErrorKind::NotConnected, "the application's network namespace no longer exists");
             let (response, socket) = oneshot::channel();
             sockets.send(SocketRequest { is_ipv6: source.is_ipv6(), response }).await.map_err(|_| closed())?;
             // A socket belongs to the network namespace in which it was created. It can have any source address there.

@@ -18,23 +18,23 @@ pub(crate) struct Downstream {
     /// Whether the client is a gateway of the mesh.
     pub(crate) is_gateway: bool,
     pub(crate) labels: PeerLabelsId,
-    /// The workload that the client's sidecar announced last, and its labels.
-    pub(crate) announced: Arc<Mutex<Option<(HeaderValue, PeerLabelsId)>>>,
+    /// The workload that the client's sidecar last sent as peer metadata, and its labels.
+    pub(crate) peer_metadata: Arc<Mutex<Option<(HeaderValue, PeerLabelsId)>>>,
     /// The original destination, if the connection was captured.
     pub(crate) destination: Option<Destination>,
 }
 
 impl Downstream {
-    /// The labels of the client that sent a request with this announcement.
+    /// The labels of the client that sent a request with this peer metadata.
     pub(crate) fn labels_of(&self, metadata: Option<HeaderValue>, telemetry: &Telemetry) -> PeerLabelsId {
         let Some(metadata) = metadata else { return self.labels };
-        let mut last = self.announced.lock();
+        let mut last = self.peer_metadata.lock();
         if let Some((known, labels)) = &*last
             && *known == metadata
         {
             return *labels;
         }
-        let labels = telemetry.announced(self.labels, &metadata).unwrap_or(self.labels);
+        let labels = telemetry.labels_from_metadata(self.labels, &metadata).unwrap_or(self.labels);
         *last = Some((metadata, labels));
         labels
     }
@@ -48,11 +48,11 @@ pub(crate) struct Destination {
     pub(crate) port: u16,
     /// Where the connection goes if it passes through. `None` for a virtual address.
     pub(crate) address: Option<SocketAddr>,
-    /// Only if the program has called one instance of the host, with the xDS cluster of all instances.
+    /// Only if the application has called one instance of the host, with the xDS cluster of all instances.
     instance: Option<(Arc<str>, Instance)>,
 }
 
-/// How a program has called one endpoint of an xDS cluster.
+/// How an application has called one endpoint of an xDS cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Instance {
     Named(Arc<str>),
@@ -89,7 +89,7 @@ impl Destination {
         if routed_host.map(namespace) == Some(namespace(self.host())) { cluster } else { routed }
     }
 
-    /// The instance that the program has called, unless a route has chosen another cluster.
+    /// The instance that the application has called, unless a route has chosen another cluster.
     pub(crate) fn instance_in(&self, cluster: &str) -> Option<&Instance> {
         self.instance.as_ref().filter(|(own, _)| **own == *cluster).map(|(_, instance)| instance)
     }

@@ -1,4 +1,4 @@
-//! Checks whether the workload serves, so that other proxies send it requests only then.
+//! Checks whether the workload is healthy, so that other proxies send it requests only then.
 //!
 //! - The workload counts as healthy after its first successful check, and again after the next one that succeeds.
 //! - A refused connection is enough to be unhealthy. Other failures must repeat, since a busy workload may be slow.
@@ -31,7 +31,7 @@ use crate::{
 
 /// Least time between two checks.
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
-/// A program that the proxy's caller starts is checked at the shortest interval for this time, until it is healthy.
+/// An application that the proxy's caller starts is checked at the shortest interval for this time, until it is healthy.
 const STARTUP_PERIOD: Duration = Duration::from_secs(30);
 
 /// Why a check failed.
@@ -91,12 +91,12 @@ impl HealthChecker {
         }
     }
 
-    /// Whether the workload serves.
+    /// Whether the workload is healthy.
     pub(crate) fn healthy(&self) -> watch::Receiver<bool> {
         self.healthy.subscribe()
     }
 
-    /// Checks forever. `refused` announces that a request found a port closed.
+    /// Checks forever. `refused` signals that a request found a port closed.
     pub(crate) async fn run(self, refused: &Notify) {
         if self.check == HealthCheck::None {
             return std::future::pending().await;

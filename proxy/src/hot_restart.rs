@@ -15,7 +15,7 @@ pub type NamedFiles = BTreeMap<String, Vec<OwnedFd>>;
 #[derive(Clone, Debug, Default)]
 pub struct HotRestart {
     files: Option<Arc<Mutex<NamedFiles>>>,
-    /// The proxy's caller cancels it when a child process serves. The proxy then drains and exits.
+    /// The proxy's caller cancels it when a child process is ready. The proxy then drains and exits.
     pub replaced: CancellationToken,
 }
 
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_successor_accepts_what_waited_for_its_predecessor() {
+    fn a_child_accepts_the_backlog_of_its_parent() {
         let first = HotRestart::new(NamedFiles::new());
         let bind = || TcpListener::bind("127.0.0.1:0");
         let address = first.open("port", bind).expect("a port").local_addr().expect("bound");

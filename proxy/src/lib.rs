@@ -23,7 +23,7 @@
 //! Beside it, `agent` keeps the proxy's `identity`, its connection to the control plane's `servers`, its registration and the `workload_api`.
 //! `envoy` runs an Envoy with the same agent in place of our data plane.
 //!
-//! `capture` handles the redirected connections of an unmodified program, `resolve` looks up DNS names, and `hot_restart`
+//! `capture` handles the redirected connections of an unmodified application, `resolve` looks up DNS names, and `hot_restart`
 //! keeps the sockets for a hot restart.
 
 mod admin;

@@ -1,4 +1,4 @@
-//! One health check over one connection, of the proxy's own workload or of an endpoint; and what a series of them says.
+//! One health check over one connection, of the proxy's own workload or of an endpoint; and the streak of their results.
 
 use std::{io, pin::pin, time::Duration};
 
@@ -18,7 +18,7 @@ const USER_AGENT: HeaderValue = HeaderValue::from_static("meshstore-health-check
 /// The longest response that is read.
 const RESPONSE_BYTES_MAX: u16 = 16 << 10;
 
-/// Why a check failed. Each text follows the name of what was checked.
+/// Why a check failed. Each message follows the name of what was checked.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     #[error("cannot be reached: {0}")]

@@ -27,7 +27,7 @@ use crate::{
     telemetry::{ProblemSource, Problems},
 };
 
-/// The wait before the same member is tried again.
+/// The delay before a retry on the same member.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The readiness of one workload.

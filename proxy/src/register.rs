@@ -4,9 +4,9 @@
 //! In:   the connection to the mesh, the open listeners, and the workload's health.
 //! Out:  the workload's entry in the mesh.
 //!
-//! - The workload is registered while it serves: its inbound listeners are open, it is healthy, and its group's probe passes.
+//! - The workload is registered while it is ready: its inbound listeners are open, it is healthy, and its group's probe passes.
 //! - The registration belongs to the workload. It moves to another member without a gap.
-//! - A workload that stops serving is deregistered at once. Its entry does not have to expire.
+//! - A workload that stops being ready is deregistered at once. Its entry does not have to expire.
 //! - A gateway registers too, so that a Service can select it. If the server rejects that, the gateway serves traffic
 //!   anyway.
 
@@ -37,7 +37,7 @@ use crate::{
     telemetry::{ProblemSource, Problems},
 };
 
-/// First and longest wait after a rejected registration.
+/// Initial and maximum backoff after a rejected registration.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
 /// A new workload waits this long for the name of one that has stopped. Then the name is in use, and the proxy exits.
 const NAME_WAIT: Duration = Duration::from_secs(30);
@@ -65,7 +65,7 @@ enum StreamOutcome {
 }
 
 impl Registration {
-    /// Keeps the workload registered while it serves. After `stop`, returns when the workload is deregistered: the
+    /// Keeps the workload registered while it is ready. After `stop`, returns when the workload is deregistered: the
     /// revision of the store since when it has no entry, or 0.
     ///
     /// # Errors
@@ -94,7 +94,7 @@ impl Registration {
         let mut was_registered = false;
         let mut name_taken = None::<Instant>;
         loop {
-            if !may_be_registered && stop.run_until_cancelled(self.until_serving(ready, true)).await.is_none() {
+            if !may_be_registered && stop.run_until_cancelled(self.until_ready(ready, true)).await.is_none() {
                 return Ok(deregistered_at);
             }
             let connection = self.connections.next().await;
@@ -127,8 +127,8 @@ impl Registration {
         }
     }
 
-    /// Waits until the workload serves, or until it does not.
-    async fn until_serving(&self, ready: &watch::Receiver<bool>, wanted: bool) {
+    /// Waits until the workload is ready, or until it is not.
+    async fn until_ready(&self, ready: &watch::Receiver<bool>, wanted: bool) {
         let mut open = self.open.clone();
         let mut healthy = self.healthy.clone();
         let mut ready = ready.clone();
@@ -152,7 +152,7 @@ impl Registration {
         }
     }
 
-    /// Registers the workload on this connection and keeps it alive, until it stops serving.
+    /// Registers the workload on this connection and keeps it alive, until it stops being ready.
     async fn keep_alive(
         &self,
         connection: &ServerConnection,
@@ -186,7 +186,7 @@ impl Registration {
                 response = next(&mut responses) => drop(response?),
                 () = sleep(ttl / KEEP_ALIVES) => send(Request::KeepAlive(KeepAlive {})).await?,
                 () = connection.lost.cancelled() => return Ok(StreamOutcome::Moved),
-                () = self.until_serving(ready, false) => break,
+                () = self.until_ready(ready, false) => break,
                 () = stop.cancelled() => break,
             }
         }
@@ -203,7 +203,7 @@ impl Registration {
     }
 }
 
-/// Returns only if the server refuses the proxy's labels or role. It then gets no configuration either, so it would
+/// Returns only if the server rejects the proxy's labels or role. It then gets no configuration either, so it would
 /// wait forever.
 pub(crate) async fn wait_for_denial(config: Config, mut connections: ServerConnections) -> Status {
     let mut backoff = BACKOFF;

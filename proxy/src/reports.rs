@@ -1,6 +1,6 @@
 //! Reports to the server: the proxy's state, and its traffic by caller and callee.
 //!
-//! - A report has the traffic since the last one. A lost report is not repeated.
+//! - A report has the traffic since the last one. A lost report is not resent.
 
 use std::{
     collections::{BTreeMap, VecDeque},

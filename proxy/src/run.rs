@@ -39,7 +39,7 @@ use crate::{
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// A proxy without inbound ports stops after this time, in which its last report is sent.
 const LAST_REPORT_DELAY: Duration = Duration::from_millis(100);
-/// Time for what a program has sent before it exited, and the proxy has not forwarded yet.
+/// Time for what an application has sent before it exited, and the proxy has not forwarded yet.
 const LAST_BYTES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a proxy until `stop` or until it is replaced, then drains connections for the time that [`Limits`](crate::Limits) allow.
@@ -98,7 +98,7 @@ pub async fn run_captured(
         tasks.stop_token().cancel();
     } else {
         ready.set(false);
-        announce_shutdown(failure.as_ref(), &mut agent, &config).await;
+        deregister_and_wait(failure.as_ref(), &mut agent, &config).await;
     }
     accepting.shutdown().await;
     let aborted = drain(workers, &upload_backlogs, &config).await;
@@ -108,7 +108,7 @@ pub async fn run_captured(
     failure.or_else(|| agent.failure().now_or_never()).map_or(Ok(()), Err)
 }
 
-/// What carries traffic. It has no listeners until the ADS client applies a configuration.
+/// The data plane. It has no listeners until the ADS client applies a configuration.
 struct DataPlane {
     shared: Arc<ProxyShared>,
     workers: Arc<Workers>,
@@ -181,7 +181,7 @@ impl DataPlane {
 }
 
 /// Deregisters the workload, and continues serving until the callers have the update.
-async fn announce_shutdown(failure: Option<&ProxyError>, agent: &mut Agent, config: &Config) {
+async fn deregister_and_wait(failure: Option<&ProxyError>, agent: &mut Agent, config: &Config) {
     if let Some(error) = failure {
         tracing::error!(%error, "stopping");
     }
@@ -209,12 +209,12 @@ fn bind_admin(config: &Config) -> Result<Option<(Admin, SocketAddr)>, ProxyError
     Ok(Some((admin, bound)))
 }
 
-/// Waits for the open connections, and for the caller's program to exit. Returns how many were aborted.
+/// Waits for the open connections, and for the caller's application to exit. Returns how many were aborted.
 async fn drain(workers: Arc<Workers>, upload_backlogs: &TaskTracker, config: &Config) -> usize {
     let Some(workers) = Arc::into_inner(workers) else { return 0 };
     let limits = &config.limits;
     let aborted = if let Some(program) = &config.program {
-        // A stream ends only when the program ends it, so the program gets its signal while the streams are open.
+        // A stream ends only when the application ends it, so the application gets its signal while the streams are open.
         program.exited.run_until_cancelled(workers.finish(limits.program_signal_delay)).await;
         program.should_exit.cancel();
         program.exited.cancelled().await;

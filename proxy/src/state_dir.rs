@@ -54,7 +54,7 @@ impl StateDir {
         &self.path
     }
 
-    /// A random text that stays the same as long as the directory exists. It distinguishes workloads with the same name.
+    /// A random string that stays the same as long as the directory exists. It distinguishes workloads with the same name.
     pub(crate) fn instance(&self) -> io::Result<String> {
         if let Some(saved) = self.read(INSTANCE_FILE)?.and_then(|saved| String::from_utf8(saved).ok()) {
             return Ok(saved);

@@ -79,7 +79,7 @@ pub(crate) struct Worker {
 /// All workers.
 pub(crate) struct Workers {
     pub(crate) all: Vec<Worker>,
-    /// The outbound connections of a program that the proxy's caller runs. They outlast all others.
+    /// The outbound connections of an application that the proxy's caller runs. They outlast all others.
     pub(crate) program_connections: TaskTracker,
     stop: CancellationToken,
 }

@@ -25,7 +25,7 @@ pub(crate) struct ConnectionFlags {
     /// etcdctl's name for --server [env: `ETCDCTL_ENDPOINTS`]
     #[arg(long, value_name = "URL,…", value_delimiter = ',')]
     pub(crate) endpoints: Option<Vec<String>>,
-    /// PEM file of the trusted CAs; enables TLS [env: `ETCDCTL_CACERT`] [default: the CAs of this machine]
+    /// PEM file of the trusted CAs; enables TLS [env: `ETCDCTL_CACERT`] [default: the system trust store]
     #[arg(long, value_name = "FILE")]
     pub(crate) cacert: Option<PathBuf>,
     /// PEM file of the client certificate; enables TLS [env: `ETCDCTL_CERT`]

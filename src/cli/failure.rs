@@ -131,12 +131,12 @@ impl From<ClientError> for Failure {
             // The text says what to do.
             ClientError::Denied { text, .. } if text.contains("use 'meshstore") => None,
             ClientError::Denied { .. } => Some("log in by --user, or use another client certificate"),
-            ClientError::Refused { text, .. } if text == LOGIN_FAILED => Some("check --user and its password"),
-            ClientError::Refused { text, .. } if text == "etcdserver: user name is empty" => Some("log in by --user"),
-            ClientError::Refused { text, .. } if text == NO_SPACE => {
+            ClientError::Rejected { text, .. } if text == LOGIN_FAILED => Some("check --user and its password"),
+            ClientError::Rejected { text, .. } if text == "etcdserver: user name is empty" => Some("log in by --user"),
+            ClientError::Rejected { text, .. } if text == NO_SPACE => {
                 Some("delete keys, run 'meshstore store compaction', then 'meshstore store alarm disarm'")
             }
-            ClientError::Refused { .. } | ClientError::Protocol(_) | ClientError::Config(_) => None,
+            ClientError::Rejected { .. } | ClientError::Protocol(_) | ClientError::Config(_) => None,
         };
         let text = error.to_string();
         let exit = if text == LOGIN_FAILED { Exit::BadConnection } else { Exit::Error };

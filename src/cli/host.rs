@@ -1,4 +1,4 @@
-//! `host invite` and `host join`: a host joins the mesh once, and then runs any number of programs.
+//! `host invite` and `host join`: a host joins the mesh once, and then runs any number of workloads.
 
 mod manage;
 
@@ -28,7 +28,7 @@ use super::{
 const PREFIX: &str = "meshstore-host-";
 /// The file in the host's directory that says which mesh it has joined.
 const FILE: &str = "host.json";
-/// How often a running program checks whether the host's certificate has to be renewed.
+/// How often a running workload checks whether the host's certificate has to be renewed.
 const RENEWAL_INTERVAL: Duration = Duration::from_hours(1);
 const INVITE_HINT: &str = "run 'meshstore host invite' where the administrator's credentials are, and its output here";
 
@@ -42,7 +42,7 @@ pub(crate) enum Host {
     Remove(manage::RemoveArgs),
 }
 
-/// Invites a host to run programs in the mesh, and prints the command to run there
+/// Invites a host to run workloads in the mesh, and prints the command to run there
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: a host for two services; one for all of a namespace; one for a gateway
   meshstore host invite vm-1 --service-accounts reviews,shop --server 10.0.0.1:15012
@@ -52,10 +52,10 @@ pub(crate) struct InviteArgs {
     /// Name of the host
     #[arg(value_parser = ServiceAccount::parse)]
     host: ServiceAccount,
-    /// Identities that its programs may have, usually the names of their services; '*' for all of the namespace
+    /// Identities that its workloads may have, usually the names of their services; '*' for all of the namespace
     #[arg(long, value_name = "NAME,…", value_delimiter = ',', required = true)]
     service_accounts: Vec<String>,
-    /// Labels that its programs may have, besides app=ACCOUNT, version and their locality
+    /// Labels that its workloads may have, besides app=ACCOUNT, version and their locality
     #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',', value_parser = label)]
     labels: Vec<(String, String)>,
     /// Namespace of these service accounts
@@ -196,7 +196,7 @@ impl JoinArgs {
         tls::write_private(&file, json!(membership).to_string().as_bytes())
             .map_err(|error| unwritable(&file, &error))?;
         writeln!(io::stdout(), "{} has joined the mesh {mesh}; its identity is in {}", membership.host, dir.display())?;
-        Ok(writeln!(io::stderr(), "Start a program with: meshstore run --service NAME --port PORT -- PROGRAM")?)
+        Ok(writeln!(io::stderr(), "Start a workload with: meshstore run --service NAME --port PORT -- PROGRAM")?)
     }
 }
 
@@ -265,7 +265,7 @@ pub(super) async fn renewing<T>(host: Option<JoinedHost>, work: impl Future<Outp
             let renewed = proxy::host_credentials(&host.config).await;
             let shared = renewed.and_then(|new| Ok(host.credentials.replace(new.bundle(), new.svid().as_ref())?));
             if let Err(error) = shared {
-                tracing::error!(%error, "no more programs can start on this host");
+                tracing::error!(%error, "no more workloads can start on this host");
             }
         }
     };

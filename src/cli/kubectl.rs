@@ -13,7 +13,7 @@ const OTHER_KINDS: &str = "clusterrole clusterroles clusterrolebinding clusterro
     replicaset replicasets rs role roles rolebinding rolebindings serviceaccount serviceaccounts sa \
     statefulset statefulsets sts wasmplugin wasmplugins";
 
-/// Whether kubectl would read a word as a kind: `KIND`, `KIND.GROUP`, `KIND,KIND` or `KIND/NAME`.
+/// Whether kubectl would parse a word as a kind: `KIND`, `KIND.GROUP`, `KIND,KIND` or `KIND/NAME`.
 pub(crate) fn names_kind(word: &[u8]) -> bool {
     let word = String::from_utf8_lossy(word).to_ascii_lowercase();
     let kind = word.split(['/', ',', '.']).next().unwrap_or_default();
@@ -31,7 +31,7 @@ pub(crate) fn is_unambiguous_range(start: &[u8], end: &[u8]) -> bool {
     !is_word(start) || !is_word(end) || start.len().max(end.len()) <= common + 1 || start[..common].contains(&b'/')
 }
 
-/// What to run instead. `verb`: that of `meshstore mesh`. `words`: the arguments that were read as keys.
+/// What to run instead. `verb`: that of `meshstore mesh`. `words`: the arguments that were parsed as keys.
 pub(crate) fn hint<'a>(verb: &str, words: impl IntoIterator<Item = &'a [u8]>) -> String {
     let words: Vec<_> = words.into_iter().map(String::from_utf8_lossy).collect();
     let line = types::printable(&words.join(" ")).into_owned();
@@ -44,7 +44,7 @@ pub(crate) fn hint<'a>(verb: &str, words: impl IntoIterator<Item = &'a [u8]>) ->
         return format!("the mesh has no kind {unknown}: 'meshstore mesh get all -A' lists its resources{delete}");
     }
     let line = match verb {
-        // Only `mesh delete` reads KIND/NAME.
+        // Only `mesh delete` parses KIND/NAME.
         "get" if first.contains('/') => line.replacen('/', " ", 1),
         "delete" if line == first && !first.contains('/') => format!("{line} NAME"),
         _ => line,

@@ -5,7 +5,7 @@ use types::Limits;
 use super::failure::Failure;
 use crate::member::ServerLimits;
 
-/// Former names of limits, which still work.
+/// Deprecated aliases of limits, which still work.
 const RENAMED: &[(&str, &str)] = &[
     ("answer-max", "member-query-timeout"),
     ("authority-ttl", "ca-ttl"),
@@ -93,7 +93,7 @@ as `100`, a size such as `64KiB`, or a duration such as `1m30s`.
     }
 
     #[test]
-    fn a_former_name_means_a_limit_that_exists() {
+    fn a_deprecated_alias_names_a_limit_that_exists() {
         let mut server = ServerLimits::default();
         let mut limits = proxy::Limits::default().list();
         limits.extend(server.sets().iter().flat_map(|set| set.list()));

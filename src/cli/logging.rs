@@ -1,7 +1,7 @@
 //! Logging of the long-running commands.
 //!
 //! - Values may come from clients. They are escaped, so that no client can forge a line or control a terminal.
-//! - Clients decide how often some lines are written, and how long these are. So each statement in the code has a budget of bytes.
+//! - Clients decide how often some lines are written, and how long these are. So each call site has a budget of bytes.
 
 use super::failure::Failure;
 use std::{
@@ -32,7 +32,7 @@ use types::RateLimiter;
 /// Filters noisy messages of libraries. `--log-level` overrides it.
 const LIBRARIES: &str = "openraft=warn,openraft::core::heartbeat=error";
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
-/// Bytes that one statement in the code may log in an hour, at the levels up to `info`.
+/// Bytes that one call site may log in an hour, at the levels up to `info`.
 const CALLSITE_BYTES_MAX: u64 = 8 << 20;
 /// More than the binary has.
 const CALLSITES_MAX: usize = 10_000;
@@ -168,7 +168,7 @@ impl Logging {
     }
 }
 
-/// Drops the lines of a statement that has used up its budget, and says so once a minute.
+/// Drops the lines of a call site that has used up its budget, and says so once a minute.
 struct LimitedLog {
     outputs: BoxMakeWriter,
     bytes: parking_lot::Mutex<RateLimiter<Identifier>>,
@@ -198,7 +198,7 @@ impl<'a> MakeWriter<'a> for LimitedLog {
 /// Gets one whole line in one write.
 struct LogLine<'a> {
     log: &'a LimitedLog,
-    /// The statement, with its file and line. `None` if it has no limit.
+    /// The call site, with its file and line. `None` if it has no limit.
     callsite: Option<(Identifier, &'static str)>,
 }
 

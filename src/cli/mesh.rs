@@ -340,7 +340,7 @@ pub(crate) fn failed(error: ClientError) -> Failure {
     let hint = match &error {
         ClientError::Unavailable { .. } => "is the server running? use --server for another address",
         ClientError::Uncertain { .. } => "run the same command again: it is safe to repeat",
-        ClientError::Refused { code: Code::OutOfRange, text } if text.contains("message length too large") => {
+        ClientError::Rejected { code: Code::OutOfRange, text } if text.contains("message length too large") => {
             let failure = Failure::error("the files are larger than the server accepts in one call");
             return failure.hint("send them in several calls, or raise the server's --limit apply-bytes-max");
         }
@@ -485,7 +485,7 @@ fn add_version(resource: &mut Resource) {
     }
 }
 
-/// Reads `KIND NAME…` or `KIND/NAME…`.
+/// Parses `KIND NAME…` or `KIND/NAME…`.
 fn named_resources(words: &[String], namespace: &str) -> Result<Vec<ResourceName>, Failure> {
     let resource = |kind: &str, name: &str| ResourceName {
         kind: kind.to_owned(),

@@ -44,7 +44,7 @@ pub(crate) enum Proxy {
   meshstore proxy gateway --trust-bundle ca.crt --token-file token --name ingress \\
       --service-account gateway --labels istio=ingressgateway")]
     Gateway(GatewayArgs),
-    /// Removes the rules that keep a captured service closed after its sidecar was killed or has failed
+    /// Removes the rules that block a captured service after its sidecar was killed or has failed
     #[command(after_help = "Example: the service is then open to plaintext, without any policy
   meshstore proxy release reviews-vm-1")]
     Release(ReleaseArgs),
@@ -161,7 +161,7 @@ pub(crate) struct ProxyArgs {
     /// IP address where other proxies reach this one [default: this host's address on the route to the mesh]
     #[arg(long, value_name = "IP")]
     address: Option<IpAddr>,
-    /// Unix socket where programs of this host get certificates, by the SPIFFE Workload API or Envoy's SDS
+    /// Unix socket where workloads of this host get certificates, by the SPIFFE Workload API or Envoy's SDS
     #[arg(long, value_name = "FILE")]
     workload_api: Option<PathBuf>,
     /// DNS server for endpoints with host names [default: those of resolv.conf]
@@ -213,7 +213,7 @@ async fn serve_until_stopped(
     host::renewing(host, served).await
 }
 
-/// Runs the proxy. As soon as it serves, the rules redirect connections to it, and it can be replaced.
+/// Runs the proxy. As soon as it is ready, the rules redirect connections to it, and it can be replaced.
 async fn serve(
     config: Config,
     rules: Option<Rules>,

@@ -358,7 +358,7 @@ async fn address_towards(servers: &[ServerAddress]) -> Option<IpAddr> {
     net::own_address(addresses.find(SocketAddr::is_ipv4)?).ok()
 }
 
-/// Reads `FIRST-LAST`, or one port.
+/// Parses `FIRST-LAST`, or one port.
 fn port_range(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let range = first.parse().ok().zip(last.parse().ok()).map(|(first, last)| first..=last);

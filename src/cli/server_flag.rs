@@ -15,7 +15,7 @@ const CLIENT_PORT: u16 = 2379;
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct ServerFlag {
     /// Address of one or more servers [env: `MESHSTORE_SERVER`] [default: 127.0.0.1:15012]
-    // Global and a text, as the top-level flag with this name, so that it may also come before the command.
+    // Global and a string, as the top-level flag with this name, so that it may also come before the command.
     #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',', global = true)]
     server: Vec<String>,
 }

@@ -39,7 +39,7 @@ impl WebSite for DashboardSite {
     }
 
     fn handle(&self, request: Request<Body>, secure: bool) -> BoxFuture<'static, Response<Body>> {
-        // Programs that look at `/` expect etcd, which has nothing there.
+        // Clients that request `/` expect etcd, which has nothing there.
         if request.uri().path() == "/" && !is_browser(&request) {
             return std::future::ready(text(StatusCode::NOT_FOUND, "404 page not found\n")).boxed();
         }

@@ -1,7 +1,7 @@
 //! Dispatches the requests of a connection to gRPC or HTTP services.
 //!
 //! - A request is gRPC if it comes by HTTP/2 with gRPC's content type. All other requests go to the HTTP service, and so
-//!   do gRPC requests of web pages that may not use this port: it rejects them.
+//!   do gRPC requests from origins that are not allowed: it rejects them.
 //! - Services find the identity and address of the peer as a [`PeerInfo`] in the request's extensions.
 //! - A connection counts as idle when all its responses have ended.
 
@@ -95,10 +95,10 @@ pub(super) struct Dispatcher {
 }
 
 impl Dispatcher {
-    /// Whether a web page sent the request that may not use this port. Without an HTTP service, no page may.
-    fn refuses_origin<B>(&self, request: &Request<B>) -> bool {
-        let refuses = |http: &HttpService| http.refuses_origin(request.headers());
-        request.headers().contains_key(header::ORIGIN) && self.services.http.as_ref().is_none_or(refuses)
+    /// Whether the request's origin is not allowed on this port (CORS). Without an HTTP service, none is.
+    fn rejects_origin<B>(&self, request: &Request<B>) -> bool {
+        let rejects = |http: &HttpService| http.rejects_origin(request.headers());
+        request.headers().contains_key(header::ORIGIN) && self.services.http.as_ref().is_none_or(rejects)
     }
 }
 
@@ -113,7 +113,7 @@ impl Service<Request<Incoming>> for Dispatcher {
         let decoding = self.services.decoded_bytes_max.map(limit);
         let request = RequestBody::wrap(request, self.budget.as_ref(), body_kind, decoding);
         let response = match (&self.services.grpc, &self.services.http) {
-            (Some(grpc), _) if is_grpc(&request) && !self.refuses_origin(&request) => {
+            (Some(grpc), _) if is_grpc(&request) && !self.rejects_origin(&request) => {
                 match self.services.authorize.map_or(Ok(()), |authorize| authorize(request.uri().path(), &self.peer)) {
                     Ok(()) => ServiceFuture::Grpc(grpc.handle(request)),
                     Err(denied) => ServiceFuture::Http(Box::pin(std::future::ready(denied.into_http()))),
@@ -242,7 +242,7 @@ mod tests {
         }
     }
 
-    /// A method that is missing in [`STREAMS`] would be cut after a minute.
+    /// A method that is missing in [`STREAMS`] would time out after a minute.
     #[test]
     fn the_list_of_streams_is_that_of_the_protocols() {
         const PROTOS: [&str; 3] = [

@@ -36,9 +36,9 @@ use types::KeyRange;
 #[derive(Clone, Debug)]
 pub enum WatchFault {
     /// The stream fails after this many responses, not counting `created`.
-    CutAfter(usize),
+    ResetAfter(usize),
     /// The watch is not created.
-    Refuse,
+    Reject,
     /// The watch is created, then canceled with this reason.
     Cancel(String),
 }
@@ -285,7 +285,7 @@ impl Watch for Fake {
             return Err(Status::invalid_argument("not a create request"));
         };
         let fault = self.state().watch_faults.pop_front();
-        if matches!(fault, Some(WatchFault::Refuse)) {
+        if matches!(fault, Some(WatchFault::Reject)) {
             return Err(Status::unavailable("etcdserver: no leader"));
         }
         let (sender, responses) = mpsc::channel(1);
@@ -319,8 +319,8 @@ async fn serve_watch(
             let response = pb::WatchResponse { canceled: true, cancel_reason, ..Default::default() };
             return sender.send(Ok(response)).await.ok();
         }
-        Some(WatchFault::CutAfter(responses)) => responses,
-        Some(WatchFault::Refuse) | None => usize::MAX,
+        Some(WatchFault::ResetAfter(responses)) => responses,
+        Some(WatchFault::Reject) | None => usize::MAX,
     };
     let compact_revision = fake.state().compacted;
     if next < compact_revision {

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_on_this_host_is_reached_by_loopback() {
+    fn a_server_on_this_host_is_reached_by_loopback() {
         let loopback = IpAddr::V4(Ipv4Addr::LOCALHOST);
         assert_eq!(own_address((loopback, 15012).into()).expect("a route"), loopback);
     }

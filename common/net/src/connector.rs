@@ -133,7 +133,7 @@ impl Connector {
         Self { credentials: Some(credentials.clone()), ..Self::tls(tls::client_config(credentials, expect, H2)) }
     }
 
-    /// For a server outside the mesh: plain text for `http`, else TLS with the CAs that this machine trusts.
+    /// For a server outside the mesh: plaintext for `http`, else TLS with the CAs of the system trust store.
     ///
     /// # Errors
     /// The machine has no usable CA certificates.

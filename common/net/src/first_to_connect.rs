@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_silent_server_delays_the_next() {
+    async fn only_an_unresponsive_server_delays_the_next() {
         let started = Instant::now();
         assert_eq!(first_to_connect(vec!["down", "silent", "down", "up"], connect).await, Ok("up"));
         assert_eq!(started.elapsed(), ATTEMPT_DELAY);

@@ -101,7 +101,7 @@ pub trait Router: Clone + Send + 'static {
 /// The settings of a port that serves HTTP.
 #[derive(Clone)]
 pub struct HttpServer {
-    /// Plain text or TLS.
+    /// Plaintext or TLS.
     pub security: Security,
     /// Those of a port for the mesh. They report which clients' certificates are revoked.
     pub credentials: Option<Credentials>,
@@ -175,7 +175,7 @@ impl HttpServer {
 
 struct Worker {
     server: HttpServer,
-    /// For requests that have not arrived completely. `None` if the callers are trusted.
+    /// For requests that have not arrived completely. `None` if the clients are trusted.
     budget: Option<Budget>,
     /// What the threads share that accept from the same socket.
     thread: Option<(AcceptThread, PortConnections)>,

@@ -42,9 +42,9 @@ const ACCEPT_RETRY: Backoff = Backoff::new(Duration::from_millis(10), Duration::
 /// The transport security of a listener.
 #[derive(Clone)]
 pub enum Security {
-    /// Plain text.
+    /// Plaintext.
     Plain,
-    /// TLS inside the mesh, with a [`tls::server_config`]. Client certificates prove SPIFFE IDs.
+    /// TLS inside the mesh, with a [`tls::server_config`]. Client certificates carry SPIFFE IDs.
     Mesh(Arc<ServerConfig>),
     /// TLS outside the mesh, with a [`tls::web::server_config`]. SPIFFE IDs in client certificates are ignored.
     Web(Arc<ServerConfig>),

@@ -11,7 +11,7 @@ use types::TrustDomain;
 
 use crate::{CredentialsError, Revocations, peer, pem, provider};
 
-/// The roots of one trust domain: one, or several while one replaces another. A clone shares them.
+/// The roots of one trust domain: one, or several during a rotation. A clone shares them.
 #[derive(Clone)]
 pub struct TrustBundle {
     trust_domain: TrustDomain,
@@ -37,12 +37,12 @@ impl TrustBundle {
         Ok(Self { trust_domain, roots, anchors, clients, revocations: Revocations::default() })
     }
 
-    /// Reads PEM roots. Each root states its trust domain as URI, `spiffe://TRUST_DOMAIN`; it must be the same for all.
+    /// Parses PEM roots. Each root states its trust domain as URI, `spiffe://TRUST_DOMAIN`; it must be the same for all.
     pub fn from_pem(text: &[u8]) -> Result<Self, CredentialsError> {
         Self::of_roots(pem::certificates(text, "trust bundle")?)
     }
 
-    /// Reads the roots and the revocation lists of a federated trust domain, both PEM. The lists count for that domain only.
+    /// Parses the roots and the CRLs of a federated trust domain, both PEM. The lists count for that domain only.
     ///
     /// # Errors
     /// [`CredentialsError::TrustDomain`] if a root states another trust domain.
@@ -80,7 +80,7 @@ impl TrustBundle {
         &self.trust_domain
     }
 
-    /// The roots as PEM, as [`TrustBundle::from_pem`] reads them.
+    /// The roots as PEM, as [`TrustBundle::from_pem`] parses them.
     pub fn to_pem(&self) -> String {
         self.roots.iter().map(|root| pem::certificate_pem(root)).collect()
     }

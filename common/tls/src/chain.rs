@@ -11,8 +11,8 @@ use types::SpiffeId;
 use crate::{CredentialsError, TrustBundle, peer};
 
 impl TrustBundle {
-    /// Checks a certificate by these roots, as that of a peer. `chain`: the certificate first, then those between it and the
-    /// root. Returns its identity.
+    /// Checks a certificate by these roots, as that of a peer. `chain`: the leaf first, then the
+    /// intermediates. Returns its identity.
     ///
     /// # Errors
     /// [`CredentialsError`] says why a peer would not accept it at the time `now`.
@@ -53,7 +53,7 @@ mod tests {
     use crate::testing::TestCa;
 
     #[test]
-    fn a_certificate_is_valid_by_its_own_roots_and_in_its_time() {
+    fn a_certificate_is_valid_only_under_its_own_roots_and_within_its_validity() {
         let ours = TestCa::new("cluster.local");
         let others = TestCa::new("cluster.local");
         let (chain, _) = ours.issue("a", |_| ()).der();

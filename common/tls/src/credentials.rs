@@ -1,4 +1,4 @@
-//! Our certificate and the roots that we trust, replaceable while in use.
+//! Our certificate and the roots that we trust, which can be rotated while in use.
 
 use std::{fmt, path::Path, sync::Arc, time::SystemTime};
 
@@ -14,25 +14,25 @@ use crate::{
     revocation_watch::RevocationWatches,
 };
 
-/// Our certificate, if we have one yet, and the roots that we trust. Clones share them: a replacement through one clone
+/// Our certificate, if we have one yet, and the roots that we trust. Clones share them: a rotation through one clone
 /// applies to all, and to every configuration made from them, from the next handshake on.
 #[derive(Clone)]
 pub struct Credentials(Arc<CredentialsInner>);
 
 struct CredentialsInner {
     state: ArcSwap<State>,
-    /// Notified after each replacement.
+    /// Notified after each rotation.
     subscribers: Mutex<Vec<mpsc::Sender<()>>>,
     /// The peers of open connections.
     watches: RevocationWatches,
 }
 
-/// A subscription to the replacements of [`Credentials`]. Several that happen between two waits count as one.
+/// A subscription to the rotations of [`Credentials`]. Several that happen between two waits count as one.
 #[derive(Debug)]
-pub struct Replacements(mpsc::Receiver<()>);
+pub struct Rotations(mpsc::Receiver<()>);
 
-impl Replacements {
-    /// Waits for a replacement that this subscription has not seen yet. Cancel-safe.
+impl Rotations {
+    /// Waits for a rotation that this subscription has not seen yet. Cancel-safe.
     pub async fn changed(&mut self) {
         if self.0.next().await.is_none() {
             std::future::pending::<()>().await;
@@ -99,14 +99,14 @@ impl Credentials {
         self.change(|state| State::new(bundles.clone(), svid.cloned(), state.revocations.clone()))
     }
 
-    /// Subscribes to each replacement from now on.
-    pub fn replacements(&self) -> Replacements {
+    /// Subscribes to each rotation from now on.
+    pub fn rotations(&self) -> Rotations {
         // The channel has capacity for one message of its only sender.
         let (sender, receiver) = mpsc::channel(0);
         let mut subscribers = self.0.subscribers.lock();
         subscribers.retain(|subscriber| !subscriber.is_closed());
         subscribers.push(sender);
-        Replacements(receiver)
+        Rotations(receiver)
     }
 
     /// Replaces our certificate, and leaves the roots.

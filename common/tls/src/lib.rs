@@ -6,7 +6,7 @@
 //!
 //! - Inside the mesh a peer's identity is the one SPIFFE ID of its certificate; host names mean nothing.
 //! - A peer's certificate is checked by the roots of the trust domain that it names, never by another domain's.
-//! - Credentials are read at each handshake. Replacing them needs no new configuration and no restart.
+//! - Credentials are read at each handshake. Rotating them needs no new configuration and no restart.
 //! - A revoked certificate is rejected, and connections that use it are closed: see [`Revocations`] and [`RevocationWatch`].
 //! - Sessions are never resumed: each connection is checked against the current roots.
 //! - Inside the mesh TLS 1.3 only. The aws-lc provider is passed explicitly; rustls's process-wide default is not used.
@@ -33,7 +33,7 @@ pub mod web;
 
 pub use bundle::{TrustBundle, TrustBundles};
 pub use config::{H2, H2_AND_HTTP1, client_config, server_config};
-pub use credentials::{Credentials, Replacements};
+pub use credentials::{Credentials, Rotations};
 pub use error::CredentialsError;
 pub use handshake_error::{
     CERTIFICATE_REQUIRED, PLAIN_TEXT_SERVER, UNKNOWN_CA, handshake_error, is_rejected_as_revoked,

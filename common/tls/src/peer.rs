@@ -98,14 +98,14 @@ pub(crate) fn serial(chain: &[CertificateDer<'_>]) -> Option<[u8; 16]> {
     parse(chain.first()?).ok()?.raw_serial().try_into().ok()
 }
 
-/// When the leaf expires. `None` without a readable one.
+/// When the leaf expires. `None` without a parsable one.
 pub fn not_after(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
     let (_, leaf) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
     let seconds = u64::try_from(leaf.validity().not_after.timestamp()).ok()?;
     SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds))
 }
 
-/// Reads one certificate. Trailing bytes are an error.
+/// Parses one certificate. Trailing bytes are an error.
 pub(crate) fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, PeerError> {
     match X509Certificate::from_der(der) {
         Ok(([], certificate)) => Ok(certificate),
@@ -141,9 +141,9 @@ fn check_key_usage(leaf: &X509Certificate<'_>) -> Result<(), PeerError> {
 }
 
 fn one_uri<'a>(certificate: &'a X509Certificate<'_>) -> Result<&'a str, PeerError> {
-    // x509-parser keeps unreadable extensions as errors. They must not count as absent.
-    let unreadable = |extension: &ParsedExtension<'_>| matches!(extension, ParsedExtension::ParseError { .. });
-    if certificate.iter_extensions().any(|extension| unreadable(extension.parsed_extension())) {
+    // x509-parser keeps unparsable extensions as errors. They must not count as absent.
+    let unparsable = |extension: &ParsedExtension<'_>| matches!(extension, ParsedExtension::ParseError { .. });
+    if certificate.iter_extensions().any(|extension| unparsable(extension.parsed_extension())) {
         return Err(PeerError::Malformed);
     }
     let names = certificate.subject_alternative_name().map_err(|_| PeerError::Malformed)?;
@@ -189,7 +189,7 @@ mod tests {
         }
 
         #[test]
-        fn a_damaged_certificate_never_panics(at in any::<prop::sample::Index>(), byte: u8) {
+        fn a_corrupt_certificate_never_panics(at in any::<prop::sample::Index>(), byte: u8) {
             let (chain, _) = TestCa::new("cluster.local").issue("a", |_| ()).der();
             let mut bytes = chain[0].to_vec();
             let at = at.index(bytes.len());

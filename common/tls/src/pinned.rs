@@ -32,7 +32,7 @@ impl CaCertHash {
         Self(digest(&SHA256, certificate).as_ref().try_into().expect("SHA-256 has 32 bytes"))
     }
 
-    /// Reads 64 hexadecimal digits.
+    /// Parses 64 hexadecimal digits.
     pub fn parse(text: &str) -> Option<Self> {
         const_hex::decode_to_array(text).ok().map(Self)
     }

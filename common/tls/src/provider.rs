@@ -1,4 +1,4 @@
-//! The cryptography of all TLS connections.
+//! The crypto provider of all TLS connections.
 
 use std::sync::{Arc, LazyLock};
 

@@ -22,7 +22,7 @@ use crate::{CredentialsError, peer};
 pub struct Revocations(Arc<HashMap<[u8; 16], AtomicBool>>);
 
 impl Revocations {
-    /// Reads the revocation lists of some CAs, PEM. Empty text has none.
+    /// Parses the CRLs of some CAs, PEM. Empty text has none.
     ///
     /// # Errors
     /// [`CredentialsError::Pem`] if some list is malformed.

@@ -65,7 +65,7 @@ impl Svid {
         Ok(Self { id, validity, certified: certified_key(chain, key)?, key: der })
     }
 
-    /// Reads a PEM chain and a PEM key.
+    /// Parses a PEM chain and a PEM key.
     pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, CredentialsError> {
         Self::new(pem::certificates(chain, "certificate")?, pem::private_key(key, "private key")?)
     }
@@ -103,8 +103,8 @@ impl Svid {
         &self.certified.cert
     }
 
-    /// The private key, for programs that make their own TLS connections: DER in the format in which it was given, PKCS#8
-    /// for all keys that this program generates.
+    /// The private key, for workloads that terminate TLS themselves: DER in the format in which it was given, PKCS#8
+    /// for all keys that meshstore generates.
     pub fn private_key(&self) -> &[u8] {
         &self.key
     }

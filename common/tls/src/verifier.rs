@@ -1,6 +1,6 @@
 //! The verifier of peers, for both directions.
 //!
-//! - [`crate::peer`] reads the identity. It decides whose roots check the certificate: those of its own trust domain.
+//! - [`crate::peer`] parses the identity. It decides whose roots check the certificate: those of its own trust domain.
 //! - webpki checks chain, validity and extended key usage.
 //! - A revoked certificate is rejected with the alert `certificate_revoked`.
 //! - Roots and revocations are those that the credentials hold at the moment of the handshake.
@@ -134,7 +134,7 @@ impl ClientCertVerifier for Verifier {
         self.client_auth == ClientAuth::Required
     }
 
-    /// None: the roots may be replaced while a configuration lives, and mesh clients have one certificate.
+    /// None: the roots may be rotated while a configuration lives, and mesh clients have one certificate.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

@@ -5,7 +5,7 @@
 //! - A server reads its files again when they change, at the next handshake. It keeps the last good certificates while
 //!   the files are unusable.
 //! - A server may have several certificates; the client's SNI chooses one.
-//! - Clients check host names. A server may demand client certificates of a given CA; they prove no SPIFFE ID.
+//! - Clients check host names. A server may demand client certificates of a given CA; they carry no trusted SPIFFE ID.
 
 mod certificates;
 mod client;
@@ -58,7 +58,7 @@ fn certified(cert: &Path, key: &Path) -> Result<Arc<CertifiedKey>, CredentialsEr
 /// Checks that a server can present a certificate. `chain` and `key`: PEM.
 ///
 /// # Errors
-/// They cannot be read, do not belong together, or the certificate has expired.
+/// They cannot be parsed, do not belong together, or the certificate has expired.
 pub fn check_certificate(chain: &[u8], key: &[u8]) -> Result<(), CredentialsError> {
     let chain = pem::certificates(chain, "the certificate")?;
     let not_after = peer::parse(&chain[0])?.validity.not_after;

@@ -7,7 +7,7 @@ const NANOS_MAX: u128 = 315_576_000_000 * 1_000_000_000;
 /// Most digits before and after a decimal point. With so few, no product overflows.
 const DIGITS_MAX: usize = 18;
 
-/// Why a text is not a duration.
+/// Why a string is not a duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DurationError {
     /// It is not a sequence of numbers with units.
@@ -80,7 +80,7 @@ pub fn rounded_duration(duration: Duration) -> String {
     }
 }
 
-/// Formats a duration in its largest whole unit, such as `90s` or `2h`, as [`parse_duration`] reads it.
+/// Formats a duration in its largest whole unit, such as `90s` or `2h`, as [`parse_duration`] parses it.
 pub fn show_duration(duration: Duration) -> String {
     let milliseconds = duration.as_millis();
     let units = [("h", 3_600_000), ("m", 60_000), ("s", 1_000)];

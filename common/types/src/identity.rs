@@ -24,7 +24,7 @@ const SERVICE_ACCOUNT_BYTES_MAX: usize = 253;
 /// Longest label of a DNS name. Source: RFC 1035.
 const DNS_LABEL_BYTES_MAX: usize = 63;
 
-/// Why a text is not a valid name or identity.
+/// Why a string is not a valid name or identity.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
     /// Empty, too long, or with other characters.
@@ -145,7 +145,7 @@ pub struct SpiffeId {
     path: Path,
 }
 
-/// A path is an `Account` whenever it can be read as one, so that equal URIs are equal values.
+/// A path is an `Account` whenever it can be parsed as one, so that equal URIs are equal values.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Path {
     /// `/ns/NAMESPACE/sa/ACCOUNT`.
@@ -160,7 +160,7 @@ impl SpiffeId {
         Self { trust_domain, path: Path::Account(namespace, service_account) }
     }
 
-    /// Reads the URI form. An identity has one spelling only.
+    /// Parses the URI form. An identity has one canonical form.
     pub fn parse(uri: &str) -> Result<Self, IdentityError> {
         let malformed = || IdentityError::SpiffeId(uri.chars().take(SPIFFE_ID_BYTES_MAX).collect());
         if uri.len() > SPIFFE_ID_BYTES_MAX {
@@ -172,7 +172,7 @@ impl SpiffeId {
         if !path.split('/').all(is_path_segment) {
             return Err(malformed());
         }
-        let path = read_account(path).unwrap_or_else(|| Path::Other(path.to_owned()));
+        let path = parse_account(path).unwrap_or_else(|| Path::Other(path.to_owned()));
         Ok(Self { trust_domain, path })
     }
 
@@ -283,7 +283,7 @@ impl FromStr for SpiffeId {
     }
 }
 
-fn read_account(path: &str) -> Option<Path> {
+fn parse_account(path: &str) -> Option<Path> {
     let (namespace, account) = path.strip_prefix("ns/")?.split_once("/sa/")?;
     Some(Path::Account(Namespace::parse(namespace).ok()?, ServiceAccount::parse(account).ok()?))
 }

@@ -40,7 +40,7 @@ pub const RESPONSE_FLAGS: &str = "response_flags";
 /// The value of a label that is not known.
 pub const UNKNOWN: &str = "unknown";
 
-/// The value of a label, for which an empty text means that it is not known.
+/// The value of a label, for which an empty string means that it is not known.
 pub fn or_unknown(text: &str) -> String {
     if text.is_empty() { UNKNOWN } else { text }.to_owned()
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::duration::{DurationError, parse_duration, show_duration};
 
-/// Why a text is not a value of a limit.
+/// Why a string is not a value of a limit.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LimitError {
     /// The limit is a number or a size, and the text is malformed or out of range.
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_declared_limit_has_a_name_a_default_and_a_text() {
+    fn a_declared_limit_has_a_name_a_default_and_a_description() {
         let found: Vec<_> = Example::default().list().into_iter().map(|one| (one.name, one.value, one.about)).collect();
         let expected = [
             ("connections-max", "100", "Open connections, of all clients together."),

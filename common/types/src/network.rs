@@ -1,4 +1,4 @@
-//! Which addresses belong to one host.
+//! Groups client addresses by prefix.
 
 use std::net::{IpAddr, Ipv6Addr};
 

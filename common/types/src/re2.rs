@@ -1,7 +1,7 @@
 //! Regular expressions of Envoy and Istio, which are written for the RE2 library.
 //!
 //! - The control plane and the proxy use the same functions. So both accept and reject the same expressions.
-//! - An expression means what it means in RE2, or it is rejected: `\d`, `\w`, `\s` and `\b` know ASCII only, and what
+//! - An expression means what it means in RE2, or it is rejected: `\d`, `\w`, `\s` and `\b` match ASCII only, and what
 //!   only the `regex` crate understands is an error.
 //! - One search takes linear time, and the compiled size is limited.
 

@@ -1,11 +1,11 @@
-//! Releases of this program, for rolling upgrades.
+//! Releases of meshstore, for rolling upgrades.
 //!
 //! - Patch releases are compatible: only the major and minor numbers count.
 //! - The members of a cluster may run two consecutive releases; see [`Release::before`].
 
 use std::str::FromStr;
 
-/// A release of this program, `MAJOR.MINOR`. Later releases are greater.
+/// A release of meshstore, `MAJOR.MINOR`. Later releases are greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 #[display("{major}.{minor}")]
 pub struct Release {
@@ -18,7 +18,7 @@ impl Release {
     pub const FIRST: Self = Self { major: 0, minor: 1 };
     /// The first release with a cluster version.
     pub const WITH_CLUSTER_VERSION: Self = Self { major: 0, minor: 2 };
-    /// This program's release. Formats that the previous release cannot read are used once the cluster version is this one.
+    /// This binary's release. Formats that the previous release cannot read are used once the cluster version is this one.
     pub const THIS: Self = Self::WITH_CLUSTER_VERSION;
     /// All releases up to this one, ascending. Add a new release at the end.
     const ALL: [Self; 2] = [Self::FIRST, Self::THIS];
@@ -41,7 +41,7 @@ impl Release {
     }
 }
 
-/// The text names neither this release nor an earlier one.
+/// The string names neither this release nor an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown release: the releases up to this one are {}", Release::ALL.map(|known| known.to_string()).join(", "))]
 pub struct UnknownRelease;

@@ -1,4 +1,4 @@
-//! Reads access log configuration: filters, formats and sinks.
+//! Parses access log configuration: filters, formats and sinks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -38,11 +38,11 @@ const OWN_LOG: &str = "meshstore";
 #[derive(Clone, Debug)]
 pub struct LogConfig {
     filter: Option<Filter>,
-    /// Where its entries go.
+    /// Its sink.
     pub target: LogTarget,
 }
 
-/// Where entries go.
+/// The sink of an access log.
 #[derive(Clone, Debug)]
 pub enum LogTarget {
     /// A file by its path, and the format of its lines.
@@ -69,7 +69,7 @@ enum Filter {
 #[derive(Clone, Copy, Debug)]
 struct Comparison(Op, u32);
 
-/// Reads the logs of a listener.
+/// Parses the logs of a listener.
 pub(super) fn compile(wire: Vec<Wire>) -> Result<Arc<[LogConfig]>, XdsError> {
     let logs = wire.into_iter().filter_map(|wire| {
         let name = wire.name.clone();

@@ -208,7 +208,7 @@ impl Redirect {
     }
 }
 
-/// Reads a forwarding action. `outer_retry` is the virtual host's retry policy.
+/// Parses a forwarding action. `outer_retry` is the virtual host's retry policy.
 pub(crate) fn forward(
     mut wire: RouteAction,
     matched: &PathMatch,
@@ -329,7 +329,7 @@ fn regex_rewrite(wire: RegexMatchAndSubstitute) -> Result<PathRewrite, XdsError>
     substitution.map(PathRewrite::Regex).map_err(|error| XdsError::bad("regex_rewrite", error))
 }
 
-/// Reads a redirect.
+/// Parses a redirect.
 pub(crate) fn redirect(mut wire: RedirectAction, matched: &PathMatch) -> Result<Action, XdsError> {
     let status = match mem::take(&mut wire.response_code) {
         0 => StatusCode::MOVED_PERMANENTLY,
@@ -368,7 +368,7 @@ pub(crate) fn redirect(mut wire: RedirectAction, matched: &PathMatch) -> Result<
     Ok(Action::Redirect(redirect))
 }
 
-/// Reads a direct response, whose body has at most `body_bytes_max` bytes.
+/// Parses a direct response, whose body has at most `body_bytes_max` bytes.
 pub(crate) fn direct(mut wire: DirectResponseAction, body_bytes_max: usize) -> Result<Action, XdsError> {
     let status = u16::try_from(mem::take(&mut wire.status)).map_err(|error| XdsError::bad("status", error))?;
     let status = StatusCode::from_u16(status).map_err(|error| XdsError::bad("status", error))?;

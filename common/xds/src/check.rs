@@ -1,6 +1,6 @@
 //! Checks log formats and CEL expressions before the control plane stores them.
 //!
-//! A proxy rejects a whole listener for one error in either. What passes here is accepted by our reader, and by Envoy,
+//! A proxy rejects a whole listener for one error in either. What passes here is accepted by our parser, and by Envoy,
 //! which is stricter in places. This module is the one place with Envoy's additional rules.
 
 use cel::Env;
@@ -88,7 +88,7 @@ fn check_command(text: &str) -> Result<&str, CheckError> {
     let example = if needs_name { "(NAME)" } else { "" };
     let unterminated =
         || CheckError::new(format!("%{name} is not terminated"), format!("for example %{name}{example}%"));
-    let (command, rest) = Command::read(text).ok_or_else(unterminated)?;
+    let (command, rest) = Command::parse(text).ok_or_else(unterminated)?;
     match (argument, command.arguments) {
         (Argument::None, Some(_)) => {
             Err(CheckError::new(format!("%{name}% takes no argument"), format!("write %{name}%")))
@@ -119,7 +119,7 @@ pub fn check_expression(text: &str) -> Result<(), CheckError> {
             CheckError::new(format!("{text:?} is not valid CEL{reason}"), "")
         })
     };
-    // The reader's macros have rules of their own, such as that `has` takes a field.
+    // The parser's macros have rules of their own, such as that `has` takes a field.
     compile(Env::stdlib())?;
     // Without macros, `exists` and the like are functions, which an Envoy does not have.
     let program = compile(Env::default().with_optional_support(false))?;

@@ -1,4 +1,4 @@
-//! Reads xDS clusters and their endpoints.
+//! Parses xDS clusters and their endpoints.
 
 mod balancing;
 mod dns;
@@ -154,7 +154,7 @@ pub struct EndpointConfig<A = SocketAddr> {
     pub server_name: Option<String>,
 }
 
-/// What tells the endpoints of a cluster apart.
+/// The identity of an endpoint within its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct EndpointId {
     /// Where the proxy connects.
@@ -203,7 +203,7 @@ pub struct Workload {
 }
 
 impl ClusterConfig {
-    /// Reads a CDS resource.
+    /// Parses a CDS resource.
     pub fn compile(mut wire: Cluster) -> Result<Self, XdsError> {
         let name: Arc<str> = mem::take(&mut wire.name).into();
         let discovery = discovery(&name, &mut wire)?;
@@ -248,7 +248,7 @@ impl ClusterConfig {
     }
 
     /// The port of the proxy's own workload, if this is its cluster and no service uses it.
-    pub fn unserved_port(&self) -> Option<u16> {
+    pub fn unselected_port(&self) -> Option<u16> {
         let ClusterName::Inbound(port) = ClusterName::parse(&self.name)? else { return None };
         self.service.host.is_empty().then_some(port)
     }
@@ -314,7 +314,7 @@ fn discovery(name: &Arc<str>, wire: &mut Cluster) -> Result<Discovery, XdsError>
     }
 }
 
-/// Reads the cluster type of a dynamic forward proxy.
+/// Parses the cluster type of a dynamic forward proxy.
 fn requested(custom: CustomClusterType) -> Result<Discovery, XdsError> {
     let config = custom.typed_config.ok_or(XdsError::Missing("cluster_type.typed_config"))?;
     if config.type_url != ForwardProxy::type_url() {
@@ -379,15 +379,15 @@ fn services(metadata: Option<&Metadata>) -> Vec<Service> {
     list.values.iter().filter_map(service).collect()
 }
 
-/// Reads a load assignment whose endpoints are IP addresses.
+/// Parses a load assignment whose endpoints are IP addresses.
 pub fn endpoints(wire: ClusterLoadAssignment) -> Result<Vec<EndpointConfig>, XdsError> {
     endpoints_at(wire, socket_address)
 }
 
-/// Reads a load assignment. `read_address` reads the address of an endpoint.
+/// Parses a load assignment. `parse_address` parses the address of an endpoint.
 fn endpoints_at<A>(
     mut wire: ClusterLoadAssignment,
-    read_address: impl Fn(Option<Address>) -> Result<A, XdsError>,
+    parse_address: impl Fn(Option<Address>) -> Result<A, XdsError>,
 ) -> Result<Vec<EndpointConfig<A>>, XdsError> {
     let mut endpoints = Vec::new();
     for (index, locality) in mem::take(&mut wire.endpoints).into_iter().enumerate() {
@@ -400,7 +400,7 @@ fn endpoints_at<A>(
             weight: number(locality.load_balancing_weight).unwrap_or(0),
         };
         for endpoint in locality.lb_endpoints {
-            endpoints.push(endpoint_config(endpoint, group, &read_address)?);
+            endpoints.push(endpoint_config(endpoint, group, &parse_address)?);
         }
     }
     wire.cluster_name.clear();
@@ -415,7 +415,7 @@ fn endpoints_at<A>(
 fn endpoint_config<A>(
     wire: LbEndpoint,
     locality: Locality,
-    read_address: impl Fn(Option<Address>) -> Result<A, XdsError>,
+    parse_address: impl Fn(Option<Address>) -> Result<A, XdsError>,
 ) -> Result<EndpointConfig<A>, XdsError> {
     let Some(HostIdentifier::Endpoint(endpoint)) = wire.host_identifier else {
         return Err(XdsError::Missing("endpoint"));
@@ -424,7 +424,7 @@ fn endpoint_config<A>(
     let metadata = wire.metadata.as_ref();
     let mut discovery = metadata_strings(metadata, DISCOVERY_METADATA);
     Ok(EndpointConfig {
-        address: read_address(endpoint.address)?,
+        address: parse_address(endpoint.address)?,
         weight: number(wire.load_balancing_weight).unwrap_or(1).max(1),
         locality,
         healthy: matches!(health, HealthStatus::Unknown | HealthStatus::Healthy | HealthStatus::Degraded),
@@ -436,7 +436,7 @@ fn endpoint_config<A>(
 }
 
 impl EndpointConfig {
-    /// What tells it from the other endpoints of its cluster.
+    /// Its identity within its cluster.
     pub fn id(&self) -> EndpointId {
         EndpointId { address: self.address, instance: self.server_name.as_ref().map(|name| xxhash(0, name.as_bytes())) }
     }
@@ -478,7 +478,7 @@ impl<A> EndpointConfig<A> {
 }
 
 impl Workload {
-    /// Reads Istio's `NAME;NAMESPACE;APP;VERSION;CLUSTER`.
+    /// Parses Istio's `NAME;NAMESPACE;APP;VERSION;CLUSTER`.
     fn parse(text: Option<&str>) -> Self {
         let mut parts = text.unwrap_or_default().split(';').map(str::to_owned);
         let mut next = || parts.next().unwrap_or_default();

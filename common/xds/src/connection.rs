@@ -20,7 +20,7 @@ pub struct ConnectionInfo {
     pub peer_address: SocketAddr,
     /// The proxy's own address, to which the peer connected.
     pub local_address: SocketAddr,
-    /// The SPIFFE ID that the peer proved by mutual TLS.
+    /// The SPIFFE ID of the peer, verified by mutual TLS.
     pub peer_identity: Option<Arc<str>>,
     /// The peer's certificate chain, whether the mesh CA issued it or another CA.
     pub certificate: Option<ClientCertificate>,

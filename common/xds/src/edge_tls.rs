@@ -18,7 +18,7 @@ use super::{
     wire::{XdsError, file, reject_unread_fields},
 };
 
-/// A TLS context whose certificates prove no identity in the mesh.
+/// A TLS context whose certificates carry no mesh identity.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct EdgeTls {
     /// At least one.

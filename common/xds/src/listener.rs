@@ -55,7 +55,7 @@ pub struct ListenerConfig {
     /// How long the proxy waits for a connection's first byte, which decides the filter chain. `None`: the proxy's
     /// default.
     pub protocol_detection_timeout: Option<Duration>,
-    /// After that time a silent connection counts as plaintext. Otherwise it is closed.
+    /// After that time a connection without data counts as plaintext. Otherwise it is closed.
     pub continue_on_timeout: bool,
     /// Connections begin with a header of the PROXY protocol.
     pub proxy_protocol: bool,
@@ -90,7 +90,7 @@ struct ChainMatch {
 /// What the listener's inspectors read from a connection's first bytes, for filter chain matching.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InspectedConnection {
-    /// What its first byte shows.
+    /// The detected transport protocol.
     pub protocol: TransportProtocol,
     /// The SNI, in lower case; `None` if no chain depends on it.
     pub server_name: Option<String>,
@@ -98,7 +98,7 @@ pub struct InspectedConnection {
     pub application_protocols: Vec<String>,
 }
 
-/// What a connection's first byte shows.
+/// The transport protocol, detected from the first byte.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TransportProtocol {
     /// A TLS handshake.
@@ -126,14 +126,14 @@ pub struct HttpConfig {
     pub filters: HttpFilters,
     /// The HTTP versions that clients may speak.
     pub codec: Codec,
-    /// The protocols to which clients may switch.
+    /// The allowed protocol upgrades.
     pub upgrades: Upgrades,
     /// The headers that the proxy adds.
     pub headers: ProxyHeaders,
     /// Envoy's `use_remote_address`: requests come from outside the mesh, so the proxy appends its peer to
     /// `x-forwarded-for`.
     pub edge: bool,
-    /// The number of proxies in front of this one whose `x-forwarded-for` entries are true.
+    /// The number of proxies in front of this one whose `x-forwarded-for` entries are trusted.
     pub trusted_proxies: u32,
     /// How paths are normalized.
     pub paths: PathRules,
@@ -185,7 +185,7 @@ pub struct TcpConfig {
 }
 
 impl ListenerConfig {
-    /// Reads an LDS resource.
+    /// Parses an LDS resource.
     pub fn compile(mut wire: Listener) -> Result<Self, XdsError> {
         let direction = match TrafficDirection::try_from(mem::take(&mut wire.traffic_direction)) {
             Ok(TrafficDirection::Inbound) => Direction::Inbound,
@@ -306,7 +306,7 @@ impl ListenerConfig {
     }
 }
 
-/// Reads a listener filter. Inspectors have no effect: the proxy detects protocols where the filter chains need it.
+/// Parses a listener filter. Inspectors have no effect: the proxy detects protocols where the filter chains need it.
 fn is_proxy_protocol(name: &str, config: Option<ListenerFilterConfig>) -> Result<bool, XdsError> {
     match config {
         Some(ListenerFilterConfig::TypedConfig(any)) if any.type_url == ProxyProtocol::type_url() => {
@@ -419,7 +419,7 @@ fn terminal_filter(
     }
 }
 
-/// The protocols to which clients may switch.
+/// The allowed protocol upgrades.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Upgrades {
     /// By `Upgrade`, or by extended CONNECT.
@@ -491,7 +491,7 @@ fn routes(wire: Option<RouteSpecifier>) -> Result<Routes, XdsError> {
         }
         Some(RouteSpecifier::RouteConfig(table)) => {
             let mut table = RouteTable::compile(table, None)?;
-            // The listener's last version keeps serving, with all its virtual hosts.
+            // The listener's last version stays active, with all its virtual hosts.
             if let Some(reason) = table.rejected.pop() { Err(reason) } else { Ok(Routes::Inline(Arc::new(table))) }
         }
         Some(RouteSpecifier::ScopedRoutes(_)) => Err(XdsError::Unsupported("scoped_routes".to_owned())),

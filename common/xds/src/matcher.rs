@@ -1,7 +1,7 @@
 //! String, header, query parameter and path matchers.
 //!
 //! - A matcher is compiled once, when its resource arrives.
-//! - Regular expressions match the whole text. Their syntax is RE2's.
+//! - Regular expressions match the whole string. Their syntax is RE2's.
 //! - A header with several values matches if one of them does. Values are never joined.
 
 use std::sync::Arc;
@@ -79,7 +79,7 @@ impl<'a> RequestView<'a> {
     }
 }
 
-/// Matches text.
+/// Matches a string.
 #[derive(Clone, Debug)]
 pub(crate) struct StringMatcher {
     pattern: Pattern,
@@ -113,7 +113,7 @@ impl StringMatcher {
         Ok(Self { pattern, ignore_case })
     }
 
-    /// The most steps that a text of this length takes.
+    /// The most steps that a string of this length takes.
     fn steps(&self, bytes: usize) -> usize {
         match &self.pattern {
             Pattern::Exact(text) | Pattern::Prefix(text) | Pattern::Suffix(text) => bytes.min(text.len()),
@@ -137,7 +137,7 @@ impl StringMatcher {
     }
 }
 
-/// Compiles a regular expression that must match the whole text.
+/// Compiles a regular expression that must match the whole string.
 pub(crate) fn whole_regex(matcher: &RegexMatcher) -> Result<Regex, XdsError> {
     types::whole_regex(&matcher.regex).map_err(|error| XdsError::bad("regex", error))
 }
@@ -298,7 +298,7 @@ impl Fraction {
         Ok(Self(percent.numerator.saturating_mul(unit).min(Self::WHOLE)))
     }
 
-    /// Reads a fraction that means all requests if it is absent.
+    /// Parses a fraction that means all requests if it is absent.
     pub(crate) fn or_all(wire: Option<RuntimeFractionalPercent>) -> Result<Self, XdsError> {
         wire.map_or(Ok(Self(Self::WHOLE)), |fraction| Self::compile(fraction.default_value.unwrap_or_default()))
     }

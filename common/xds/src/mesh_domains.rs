@@ -22,7 +22,7 @@ pub struct MeshDomains {
 }
 
 impl MeshDomains {
-    /// Reads the metadata of a route table. `None` if the table is complete.
+    /// Parses the metadata of a route table. `None` if the table is complete.
     pub(super) fn compile(metadata: Option<&Metadata>) -> Result<Option<Self>, XdsError> {
         let Some(settings) = metadata.and_then(|metadata| metadata.filter_metadata.get(METADATA)) else {
             return Ok(None);

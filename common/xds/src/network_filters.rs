@@ -3,7 +3,7 @@
 //!
 //! - Filters run in the order of the chain's `filters`, after the TLS handshake.
 //!
-//! To add a filter, write a module that reads its configuration and implements [`NetworkFilter`], and add one line to
+//! To add a filter, write a module that parses its configuration and implements [`NetworkFilter`], and add one line to
 //! [`FILTERS`].
 
 use std::{fmt::Debug, mem, sync::Arc};
@@ -20,7 +20,7 @@ use super::{
     wire::{Within, XdsError, reject_unread_fields, unpack},
 };
 
-/// Reads the configuration of one filter.
+/// Parses the configuration of one filter.
 type Compile = fn(&Any) -> Result<Arc<dyn NetworkFilter>, XdsError>;
 
 /// The supported filters, by the type of their configuration.
@@ -34,7 +34,7 @@ const RBAC_FILTER: &str = "envoy.filters.network.rbac";
 
 /// One filter with its configuration.
 pub trait NetworkFilter: Debug + Send + Sync {
-    /// Decides about a connection.
+    /// Admits or denies a connection.
     fn admits(&self, connection: &ConnectionInfo, filter_state: &mut FilterState) -> Admission;
 
     /// The cluster that it calls.
@@ -74,7 +74,7 @@ impl FilterState {
     }
 }
 
-/// Reads a filter that does not end its chain.
+/// Parses a filter that does not end its chain.
 pub(super) fn compile(config: &Any) -> Result<Arc<dyn NetworkFilter>, XdsError> {
     let found = FILTERS.iter().find(|(type_url, _)| *type_url == config.type_url);
     let (_, compile) = found.ok_or_else(|| XdsError::Unsupported(format!("type {:?}", config.type_url)))?;
@@ -119,7 +119,7 @@ impl NetworkFilter for Authorization {
 /// The `ext_authz` network filter.
 #[derive(Debug)]
 struct ExternalAuthorization {
-    /// The connections about which the service decides. `None` means all.
+    /// The connections that the service checks. `None` means all.
     enabled_by: Option<MetadataMatcher>,
     authorizer: Arc<ConnectionAuthorizer>,
 }

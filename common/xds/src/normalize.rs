@@ -243,7 +243,7 @@ fn push_escape(text: &mut String, byte: u8) {
     text.extend([byte >> 4, byte & 0xf].map(|digit| char::from(DIGITS[usize::from(digit)])));
 }
 
-/// Reads the two hexadecimal digits at `at`. `None` if they are not there.
+/// Parses the two hexadecimal digits at `at`. `None` if they are not there.
 fn escape(path: &[u8], at: usize) -> Option<u8> {
     let digit = |at: usize| path.get(at).and_then(|byte| char::from(*byte).to_digit(16));
     u8::try_from(digit(at)? * 16 + digit(at + 1)?).ok()
@@ -337,7 +337,7 @@ mod tests {
             ("/a;x/b", "/a;x/b"),
             ("/a/..;/b", "/b"),
             ("/a/.;x/b", "/a/b"),
-            // Envoy decodes these to what the next Envoy reads in another way.
+            // Envoy decodes these to what the next Envoy parses differently.
             ("/a/%2e%2e;/b", "/b"),
             ("/%%34%31", "/%%341"),
         ] {

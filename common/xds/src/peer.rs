@@ -11,9 +11,9 @@ pub struct PeerLabels {
     pub workload: Workload,
     /// The service, for an endpoint.
     pub service: Service,
-    /// The proven SPIFFE ID, or empty.
+    /// The verified SPIFFE ID, or empty.
     pub principal: String,
-    /// Whether it proved its identity.
+    /// Whether it authenticated by mutual TLS.
     pub mutual_tls: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Reads and changes the query of a request's target.
+//! Parses and changes the query of a request's target.
 
 use http::Uri;
 

@@ -134,7 +134,7 @@ impl Rules {
         Ok(Self { action, policies })
     }
 
-    /// Decides about a request or connection.
+    /// Allows or denies a request or connection.
     pub(crate) fn check(&self, subject: RbacInput<'_>) -> Result<Admitted, Denied> {
         let matched = self.matched(subject);
         match (self.action, matched) {
@@ -177,7 +177,7 @@ pub(crate) struct Authorization {
 }
 
 impl Authorization {
-    /// Reads the fields that the HTTP filter and the network filter share.
+    /// Parses the fields that the HTTP filter and the network filter share.
     pub(crate) fn compile(rules: Option<Rbac>, shadow_rules: Option<Rbac>, prefix: &str) -> Result<Self, XdsError> {
         let enforced = rules.map(Rules::compile).transpose().within(|| "rules".to_owned())?;
         let shadow_rules = shadow_rules.map(|rules| ShadowRules::compile(rules, prefix)).transpose();
@@ -186,7 +186,7 @@ impl Authorization {
 }
 
 impl MetadataMatcher {
-    /// Reads a condition on the results of `filter`.
+    /// Parses a condition on the results of `filter`.
     pub(crate) fn compile(mut matcher: WireMetadataMatcher, filter: &str) -> Result<Self, XdsError> {
         let unsupported =
             || XdsError::Unsupported(format!("a condition on other than the {EFFECTIVE_POLICY} of {filter}"));

@@ -46,7 +46,7 @@ pub struct Record {
 /// What only requests have.
 #[derive(Clone, Debug, Default)]
 pub struct HttpRecord {
-    /// Empty if it could not be read.
+    /// Empty if it could not be parsed.
     pub method: String,
     /// With the query string, as the client sent it.
     pub path: String,
@@ -121,7 +121,7 @@ impl Record {
         })
     }
 
-    /// Whether client and server have proved their identities to each other.
+    /// Whether client and server have authenticated each other by mutual TLS.
     pub fn mutual_tls(&self) -> bool {
         match self.direction {
             Direction::Inbound => self.source.mutual_tls,

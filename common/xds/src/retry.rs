@@ -96,7 +96,7 @@ impl RetryPolicy {
         Ok(policy)
     }
 
-    /// The longest wait before a retry. `retry` counts from 1. The actual wait is random.
+    /// The maximum backoff before a retry. `retry` counts from 1. The actual delay is random.
     pub fn back_off(&self, retry: u32) -> Duration {
         let factor = 1_u32.checked_shl(retry.saturating_sub(1).min(16)).unwrap_or(u32::MAX);
         self.base_interval.saturating_mul(factor).min(self.max_interval)
@@ -131,7 +131,7 @@ impl RetryPolicy {
 }
 
 impl RetryOn {
-    /// Reads the comma-separated list. As in Istio, a number is a retriable status code.
+    /// Parses the comma-separated list. As in Istio, a number is a retriable status code.
     fn parse(list: &str) -> Result<(Self, Vec<StatusCode>), XdsError> {
         let mut on = Self::default();
         let mut statuses = Vec::new();

@@ -1,8 +1,8 @@
 //! Route tables: they map a request to a virtual host, and there to a route.
 //!
 //! - A table is immutable, and finding a route allocates nothing.
-//! - A virtual host with a setting that the proxy does not support is rejected alone. Its last accepted version keeps
-//!   serving. If there is none, its requests get status 503. All other virtual hosts change.
+//! - A virtual host with a setting that the proxy does not support is rejected alone. Its last accepted version stays
+//!   active. If there is none, its requests get status 503. All other virtual hosts change.
 //! - The first route that matches wins, as in Envoy.
 //! - Matching is bounded: a request that would take too long with its host's routes gets status 400.
 
@@ -101,7 +101,7 @@ struct RouteMatch {
 }
 
 impl RouteTable {
-    /// Reads a table. `earlier` is the last accepted one with the same name.
+    /// Parses a table. `earlier` is the last accepted one with the same name.
     pub fn compile(mut wire: RouteConfiguration, earlier: Option<&Self>) -> Result<Self, XdsError> {
         let virtual_hosts = mem::take(&mut wire.virtual_hosts);
         let hasher = earlier.map_or_else(RandomState::new, |earlier| earlier.by_content.hasher().clone());
@@ -135,7 +135,7 @@ impl RouteTable {
         Ok(table)
     }
 
-    /// Adds a virtual host, or what serves in its place if it is rejected.
+    /// Adds a virtual host, or its fallback if it is rejected.
     fn add(&mut self, mut wire: WireHost, content: u64, outer: &Inherited, earlier: Option<&Self>) {
         let name = wire.name.clone();
         let mut free = Ok(());
@@ -170,7 +170,7 @@ impl RouteTable {
         if let Some(redirect) = host.https_redirect.as_ref().filter(|_| request.scheme != "https") {
             return Some(redirect);
         }
-        // As in Envoy, a request has one random value for all routes. So growing fractions divide the requests among them.
+        // As in Envoy, a request has one random value for all routes. So growing fractions split the requests among them.
         let mut random_value = None;
         let mut steps = 0;
         for (matcher, route) in &host.routes {
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn only_changed_virtual_hosts_are_read_again() {
+    fn only_changed_virtual_hosts_are_parsed_again() {
         let first = RouteTable::compile(table(&["a", "b"]), None).expect("valid");
         let kept = |wire| {
             let next = RouteTable::compile(wire, Some(&first)).expect("valid");

@@ -30,7 +30,7 @@ pub struct MeshRoots {
 }
 
 impl MeshRoots {
-    /// Reads an SDS resource.
+    /// Parses an SDS resource.
     pub fn compile(mut wire: WireSecret) -> Result<Self, XdsError> {
         let Some(Type::ValidationContext(mut context)) = wire.r#type.take() else {
             return Err(XdsError::Unsupported("roots without a validation context".to_owned()));
@@ -65,7 +65,7 @@ pub enum SecretContent {
 }
 
 impl Secret {
-    /// Reads an SDS resource.
+    /// Parses an SDS resource.
     pub fn compile(mut wire: WireSecret) -> Result<Self, XdsError> {
         if let Some(domain) = federated_domain(&wire.name) {
             let domain = TrustDomain::parse(domain).map_err(|error| XdsError::bad("name", error))?;
@@ -121,7 +121,7 @@ impl SecretContent {
         Self::certificate_of_pem(&chain, &key)
     }
 
-    /// Reads a certificate chain and its private key.
+    /// Parses a certificate chain and its private key.
     pub fn certificate_of_pem(chain: &[u8], key: &[u8]) -> Result<Self, XdsError> {
         let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>();
         let chain = chain.ok().filter(|chain| !chain.is_empty());

@@ -3,7 +3,7 @@
 //! - A context refers to certificates by name. `default` is the proxy's own certificate and `ROOTCA` the roots of the
 //!   mesh. The proxy always has both.
 //! - A downstream context may name any other certificate, which then comes by SDS or from a file, as do the CA
-//!   certificates that verify its clients. These certificates prove no identity in the mesh.
+//!   certificates that verify its clients. These certificates carry no mesh identity.
 
 use std::{
     mem,
@@ -97,12 +97,12 @@ pub enum DownstreamTls {
         /// The protocols that the proxy accepts.
         alpn: Vec<Vec<u8>>,
     },
-    /// With a certificate that proves no identity in the mesh.
+    /// With a certificate that carries no mesh identity.
     Edge(Box<EdgeTls>),
 }
 
 impl DownstreamTls {
-    /// The identities that clients may have. `None` if their certificates prove no identity in the mesh.
+    /// The identities that clients may have. `None` if their certificates carry no mesh identity.
     pub fn peers(&self) -> Option<&Peers> {
         if let Self::Mesh { peers, .. } = self { Some(peers) } else { None }
     }
@@ -111,7 +111,7 @@ impl DownstreamTls {
 /// The certificate that the proxy presents.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Certificate {
-    /// The proxy's own, which proves its identity in the mesh.
+    /// The proxy's own, which carries its mesh identity.
     Own,
     /// The secret of this name.
     Secret(Arc<str>),
@@ -173,7 +173,7 @@ fn tls_context<M: Message + Default + Name>(socket: TransportSocket) -> Result<O
     }
 }
 
-/// Reads an upstream transport socket.
+/// Parses an upstream transport socket.
 pub(crate) fn upstream(socket: TransportSocket) -> Result<Transport, XdsError> {
     let Some(mut context) = tls_context::<UpstreamTlsContext>(socket)? else { return Ok(Transport::Plain) };
     if context.common_tls_context.as_ref().is_some_and(is_web) {
@@ -273,7 +273,7 @@ fn server_name(name: SubjectAltNameMatcher) -> Result<String, XdsError> {
     }
 }
 
-/// Reads a downstream transport socket. `None` is plaintext.
+/// Parses a downstream transport socket. `None` is plaintext.
 pub(crate) fn downstream(socket: Option<TransportSocket>) -> Result<Option<DownstreamTls>, XdsError> {
     let Some(mut context) = socket.map(tls_context::<DownstreamTlsContext>).transpose()?.flatten() else {
         return Ok(None);

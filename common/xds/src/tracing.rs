@@ -1,4 +1,4 @@
-//! Reads tracing configuration: sampling, span names and custom tags.
+//! Parses tracing configuration: sampling, span names and custom tags.
 
 use std::{mem, sync::Arc};
 
@@ -38,14 +38,14 @@ pub struct Tracing {
     overall: Fraction,
     /// A longer path is truncated in spans.
     pub path_bytes_max: usize,
-    /// Spans for the request that arrives and for each that is sent, whatever the direction.
+    /// A server span, and a client span for each upstream request, whatever the direction.
     pub spawns_upstream_span: bool,
     /// Whether the trace context is propagated upstream.
     pub propagates: bool,
     operation: Option<Format>,
     upstream_operation: Option<Format>,
     tags: Vec<(String, Format)>,
-    /// Where spans go.
+    /// The collector of spans.
     pub target: Arc<SpanTarget>,
 }
 

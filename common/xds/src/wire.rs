@@ -1,6 +1,6 @@
-//! Helpers for reading Envoy's messages.
+//! Helpers for parsing Envoy's messages.
 //!
-//! - A reader takes the supported fields out of a message. If anything is left, the resource has an unsupported setting
+//! - A parser takes the supported fields out of a message. If anything is left, the resource has an unsupported setting
 //!   and is rejected.
 
 use std::{
@@ -22,7 +22,7 @@ use proto::{
     google::protobuf::{Any, BoolValue, Duration as WireDuration, Struct, UInt32Value, value::Kind},
 };
 
-/// Why a resource is rejected. The server gets this text.
+/// Why a resource is rejected. The server gets this message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum XdsError {
     /// A setting that the proxy does not support.
@@ -109,7 +109,7 @@ pub fn unpack<M: Message + Default + Name>(any: &Any) -> Result<M, XdsError> {
 /// Longest duration, seconds. Source: `google.protobuf.Duration`.
 const SECONDS_MAX: u64 = 315_576_000_000;
 
-/// Reads a duration, which must not be negative.
+/// Parses a duration, which must not be negative.
 pub(crate) fn duration(field: &'static str, wire: WireDuration) -> Result<Duration, XdsError> {
     let negative = || XdsError::bad(field, "is negative or out of range");
     let seconds = u64::try_from(wire.seconds).map_err(|_| negative())?;
@@ -120,7 +120,7 @@ pub(crate) fn duration(field: &'static str, wire: WireDuration) -> Result<Durati
     Ok(Duration::new(seconds, nanos))
 }
 
-/// Reads a duration for which 0 means "off".
+/// Parses a duration for which 0 means "off".
 pub(crate) fn optional_duration(field: &'static str, wire: Option<WireDuration>) -> Result<Option<Duration>, XdsError> {
     Ok(wire.map(|wire| duration(field, wire)).transpose()?.filter(|duration| !duration.is_zero()))
 }
@@ -138,14 +138,14 @@ pub(crate) fn enabled(wire: Option<BoolValue>) -> bool {
     wire.is_none() || flag(wire)
 }
 
-/// Reads an IP address and a TCP port.
+/// Parses an IP address and a TCP port.
 pub(crate) fn socket_address(wire: Option<Address>) -> Result<SocketAddr, XdsError> {
     let (host, port) = host_port(wire)?;
     let ip = host.parse().map_err(|_| XdsError::bad("address", format!("{host:?} is not an IP address")))?;
     Ok(SocketAddr::new(ip, port))
 }
 
-/// Reads an IP address or host name, and a TCP port.
+/// Parses an IP address or host name, and a TCP port.
 pub(crate) fn host_port(wire: Option<Address>) -> Result<(String, u16), XdsError> {
     let Some(AddressKind::SocketAddress(address)) = wire.and_then(|address| address.address) else {
         return Err(XdsError::Unsupported("an address other than socket_address".to_owned()));
@@ -177,7 +177,7 @@ pub(crate) fn struct_strings(fields: &Struct) -> BTreeMap<String, String> {
     fields.fields.iter().filter_map(|(key, value)| Some((key.clone(), text(value.kind.as_ref())?))).collect()
 }
 
-/// Reads bytes that are part of the resource. They are empty if the field is absent.
+/// Parses bytes that are part of the resource. They are empty if the field is absent.
 pub(crate) fn inline(field: &'static str, source: Option<DataSource>) -> Result<Bytes, XdsError> {
     match source.and_then(|source| source.specifier) {
         None => Ok(Bytes::new()),
@@ -193,7 +193,7 @@ pub(crate) fn optional_header_value(field: &'static str, text: &mut String) -> R
     Ok(Some(value).filter(|value| !value.is_empty()))
 }
 
-/// Reads name, value, action and `keep_empty_value` of a header change.
+/// Parses name, value, action and `keep_empty_value` of a header change.
 pub(crate) fn header_option(mut option: HeaderValueOption) -> Result<(String, String, i32, bool), XdsError> {
     let mut header = option.header.take().ok_or(XdsError::Missing("header"))?;
     let name = std::mem::take(&mut header.key);
@@ -205,7 +205,7 @@ pub(crate) fn header_option(mut option: HeaderValueOption) -> Result<(String, St
     Ok((name, value, action, keep_empty))
 }
 
-/// Reads a data source that must name a file.
+/// Parses a data source that must name a file.
 pub(crate) fn file(field: &'static str, source: Option<DataSource>) -> Result<PathBuf, XdsError> {
     match source.and_then(|source| source.specifier) {
         Some(Specifier::Filename(path)) => Ok(path.into()),

@@ -19,7 +19,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tasks::exit_with_parent;
 use tokio::process::{Child, ChildStdin, Command};
 
-/// Longest orderly stop.
+/// Timeout of a graceful shutdown.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 /// How much of the log of a failed process is printed.
 const TAIL_BYTES: u64 = 2_000;

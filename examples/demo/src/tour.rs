@@ -38,7 +38,7 @@ pub(crate) async fn run(bookinfo: &mut Bookinfo, terminal: Terminal) -> anyhow::
     report.add(routes::abort(bookinfo, &visitors, &jason).await?);
     report.add(routes::delay(bookinfo, &visitors, &jason).await?);
     report.add(mutual_tls::identities(bookinfo).await?);
-    report.add(mutual_tls::plain_text_rejected(bookinfo).await?);
+    report.add(mutual_tls::plaintext_rejected(bookinfo).await?);
     report.add(authorization::unauthorized_denied(bookinfo).await?);
     report.add(edge::token_required(bookinfo).await?);
     report.add(edge::https(bookinfo).await?);

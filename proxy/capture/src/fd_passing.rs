@@ -16,10 +16,10 @@ use rustix::{
 
 /// Maximum number of file descriptors in a message. Linux allows 253.
 pub(crate) const FILES_MAX: usize = 128;
-/// Bytes of a text; longer ones are truncated.
+/// Bytes of a message; longer ones are truncated.
 const TEXT_BYTES_MAX: usize = 4_096;
 
-/// Sends a text, which is not empty, and files.
+/// Sends a non-empty message and file descriptors.
 pub(crate) fn send(socket: impl AsFd, text: &str, files: &[BorrowedFd<'_>]) -> std::io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FILES_MAX))];
     let mut control = SendAncillaryBuffer::new(&mut space);
@@ -31,7 +31,7 @@ pub(crate) fn send(socket: impl AsFd, text: &str, files: &[BorrowedFd<'_>]) -> s
     Ok(())
 }
 
-/// Receives a text and files. The text is empty when the other process has exited.
+/// Receives a message and file descriptors. The message is empty when the other process has exited.
 pub(crate) fn receive(socket: impl AsFd) -> std::io::Result<(String, Vec<OwnedFd>)> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FILES_MAX))];
     let mut control = RecvAncillaryBuffer::new(&mut space);

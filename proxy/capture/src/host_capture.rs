@@ -124,11 +124,11 @@ fn inbound_port(config: &mut Config, app_port: u16) -> u16 {
     if let Some(given) = config.inbound.iter().find(|port| port.app_port == app_port) {
         return given.bind.port();
     }
-    let own = app_port.checked_add(PORT_OFFSET).unwrap_or_else(|| app_port - PORT_OFFSET);
+    let proxy_port = app_port.checked_add(PORT_OFFSET).unwrap_or_else(|| app_port - PORT_OFFSET);
     let name = format!("auto-{app_port}");
-    let bind = (Ipv4Addr::UNSPECIFIED, own).into();
+    let bind = (Ipv4Addr::UNSPECIFIED, proxy_port).into();
     config.inbound.push(InboundPort { name, protocol: "auto".to_owned(), bind, app_port });
-    own
+    proxy_port
 }
 
 /// The UID of the user to capture.
@@ -167,13 +167,16 @@ fn open_outbound(config: &mut Config, uid: u32) -> anyhow::Result<Outbound> {
 
 /// The chains of the table. `inbound`: each port of the service with that of the proxy.
 fn chains(inbound: &[(u16, u16)], outbound: Option<&Outbound>) -> String {
-    let redirect = |(port, own): &(u16, u16)| format!("fib daddr type local tcp dport {port} redirect to :{own};");
+    let redirect =
+        |(port, proxy_port): &(u16, u16)| format!("fib daddr type local tcp dport {port} redirect to :{proxy_port};");
     let inbound_rules: String = inbound.iter().map(redirect).collect();
     let [dns, outbound_rules, datagrams] =
         outbound.map_or_else(Default::default, |Outbound { uid, port, dns_udp, dns_tcp }| {
-            let own = format!("meta skuid {uid} meta nfproto ipv4");
+            let of_user = format!("meta skuid {uid} meta nfproto ipv4");
             [
-                format!("{own} udp dport 53 redirect to :{dns_udp}; {own} tcp dport 53 redirect to :{dns_tcp};"),
+                format!(
+                    "{of_user} udp dport 53 redirect to :{dns_udp}; {of_user} tcp dport 53 redirect to :{dns_tcp};"
+                ),
                 format!("meta skuid {uid} meta l4proto tcp redirect to :{port};"),
                 format!("meta skuid {uid} meta l4proto {{ udp, icmp, ipv6-icmp }} meta mark set {MARK};"),
             ]

@@ -1,4 +1,4 @@
-//! Programs that share the host's network namespace with their proxy.
+//! Applications that share the host's network namespace with their proxy.
 
 use std::{
     net::{IpAddr, Ipv4Addr, UdpSocket},
@@ -8,7 +8,7 @@ use std::{
 use proxy::AppRoute;
 use types::names::INBOUND_SOURCE;
 
-/// The route to such a program: from and to the first of `candidates` that is an IPv4 address of this host, other than loopback.
+/// The route to such an application: from and to the first of `candidates` that is an IPv4 address of this host, other than loopback.
 pub fn host_route(candidates: impl IntoIterator<Item = IpAddr>, publishes_loopback: bool) -> AppRoute {
     let own = |ip| match ip {
         // Behind NAT, the address that others use is not the host's.

@@ -1,10 +1,10 @@
-//! Traffic capture: redirects the connections of unmodified programs to the proxy, on Linux.
+//! Traffic capture: redirects the connections of unmodified applications to the proxy, on Linux.
 //!
 //! Owns: network namespaces, nftables rules, and the sockets that pass from one process to another.
-//! In:   the proxy's configuration, and a program or the ports of a running service.
+//! In:   the proxy's configuration, and an application or the ports of a running service.
 //! Out:  listening sockets for the proxy.
 //!
-//! - [`run()`] starts a program in a network namespace. [`Rules`] captures a service in the host's network namespace.
+//! - [`run()`] starts an application in a network namespace. [`Rules`] captures a service in the host's network namespace.
 //! - [`Upgrades`] hands the sockets of a running proxy over to its child process.
 //! - Namespaces and redirects are removed by the kernel when their processes exit, even after SIGKILL. A [`Guard`] stays, so that
 //!   the service fails closed.

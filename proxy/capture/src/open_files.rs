@@ -7,9 +7,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// The limit that the process started with.
 static INITIAL: OnceLock<Option<u64>> = OnceLock::new();
 
-/// Raises the soft limit to the hard limit. Many systems start a program with 1024, for the sake of programs that use
+/// Raises the soft limit to the hard limit. Many systems start an application with 1024, for the sake of applications that use
 /// `select`, and let it raise the limit.
-pub fn allow_as_many_as_possible() {
+pub fn raise_limit() {
     let limit = getrlimit(Resource::Nofile);
     INITIAL.get_or_init(|| limit.current);
     // If it fails, the old limit stays.

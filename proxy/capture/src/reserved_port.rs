@@ -1,4 +1,4 @@
-//! Free ports for the proxies of programs that may start at the same time.
+//! Free ports for the proxies of applications that may start at the same time.
 
 use std::{
     io,

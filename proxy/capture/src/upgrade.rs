@@ -1,7 +1,7 @@
 //! Hot restart: replaces a running proxy by a new process of the installed binary, on SIGUSR2.
 //!
 //! The proxy starts its own command line again, and sends its open files to the new process, one message for each name. Both
-//! accept connections until the new one says that it serves.
+//! accept connections until the new one reports that it is ready.
 //!
 //! - If the new process fails or takes too long, the old one continues as before.
 
@@ -32,7 +32,7 @@ const VARIABLE: &str = "MESHSTORE_UPGRADE";
 /// The parent process's last message, and the child process's only one.
 const END: &str = "end";
 const READY: &str = "ready";
-/// How long a child process may take until it serves.
+/// How long a child process may take to become ready.
 const READY_DEADLINE: Duration = Duration::from_secs(30);
 
 /// This process between its parent process and its child process.
@@ -64,7 +64,7 @@ impl Upgrades {
         }
     }
 
-    /// Announces that the proxy serves. Then follows the signal, until it is replaced.
+    /// Reports that the proxy is ready. Then handles the signal, until it is replaced.
     pub async fn run(mut self) {
         if !self.has_parent {
             systemd::notify(NotifyState::Ready);
@@ -72,7 +72,7 @@ impl Upgrades {
             tracing::warn!(%error, "the old process has exited");
         }
         while self.requests.recv().await.is_some() {
-            match start_successor(&self.binary, &self.hot_restart).await {
+            match start_child(&self.binary, &self.hot_restart).await {
                 Ok(pid) => {
                     tracing::info!(pid, "replaced by a new process, finishing open connections");
                     systemd::notify(NotifyState::MainPid(pid));
@@ -97,7 +97,7 @@ fn inherit() -> anyhow::Result<NamedFiles> {
     }
 }
 
-/// Kills a process unless it was taken out.
+/// Kills a process when dropped, unless it is `None`.
 struct KillOnDrop(Option<Child>);
 
 impl Drop for KillOnDrop {
@@ -107,8 +107,8 @@ impl Drop for KillOnDrop {
     }
 }
 
-/// Starts the new process, and returns its ID when it serves.
-async fn start_successor(binary: &Path, hot_restart: &HotRestart) -> anyhow::Result<u32> {
+/// Starts the new process, and returns its ID when it is ready.
+async fn start_child(binary: &Path, hot_restart: &HotRestart) -> anyhow::Result<u32> {
     let (socket, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
     let files = hot_restart.files()?;
     let started = Command::new(binary)
@@ -117,12 +117,12 @@ async fn start_successor(binary: &Path, hot_restart: &HotRestart) -> anyhow::Res
         .env_remove(exit_with_parent::VARIABLE)
         .stdin(theirs)
         .spawn();
-    let mut successor = KillOnDrop(Some(started.with_context(|| format!("cannot run {}", binary.display()))?));
+    let mut child = KillOnDrop(Some(started.with_context(|| format!("cannot run {}", binary.display()))?));
     let response = timeout(READY_DEADLINE, tokio::task::spawn_blocking(move || hand_over(&socket, &files))).await;
     if !response.context("the new process did not become ready in time")??.is_ok_and(|response| response == READY) {
         bail!("the new process has exited: see its log");
     }
-    successor.0.take().and_then(|process| process.id()).context("the new process has exited")
+    child.0.take().and_then(|process| process.id()).context("the new process has exited")
 }
 
 /// Sends the files, and waits for the response.

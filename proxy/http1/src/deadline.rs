@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_limit_moves() {
+    async fn the_deadline_moves() {
         let start = Instant::now();
         let mut timer = DeadlineTimer::after(Duration::from_secs(10));
         timer.set(Duration::from_secs(20));

@@ -1,14 +1,14 @@
-//! Reads a body out of the bytes of a connection.
+//! Decodes a body from the bytes of a connection.
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::HeaderMap;
 
 use super::{
     framing::{BodyLength, Malformed},
-    head::{head_length, read_trailers},
+    head::{head_length, parse_trailers},
 };
 
-/// Bytes of the line that begins a chunk, with its extensions.
+/// Bytes of the chunk-size line, with its extensions.
 const CHUNK_LINE_MAX: usize = 4 << 10;
 /// Bytes of all trailers.
 const TRAILERS_MAX: usize = 16 << 10;
@@ -124,7 +124,7 @@ impl Decoder {
                             Ok(Decoded::Incomplete)
                         };
                     };
-                    let trailers = read_trailers(&input.split_to(length).freeze())?;
+                    let trailers = parse_trailers(&input.split_to(length).freeze())?;
                     *self = Self::Exact(0);
                     return Ok(Decoded::Trailers(trailers));
                 }
@@ -142,7 +142,7 @@ fn take(input: &mut BytesMut, left: &mut u64) -> Decoded {
     Decoded::Data(input.split_to(bytes).freeze())
 }
 
-/// Reads the line that begins a chunk: the length in hexadecimal digits, then perhaps extensions.
+/// Parses a chunk-size line: the length in hexadecimal digits, then perhaps extensions.
 fn chunk_line(input: &mut BytesMut) -> Result<Option<u64>, Malformed> {
     let Some(end) = memchr::memchr(b'\n', input) else {
         return if input.len() > CHUNK_LINE_MAX { Err(Malformed::Chunk) } else { Ok(None) };

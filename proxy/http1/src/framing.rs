@@ -63,7 +63,7 @@ impl Malformed {
     }
 }
 
-/// How a reader finds the end of a body.
+/// How a recipient finds the end of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BodyLength {
     /// It has this many bytes.

@@ -1,4 +1,4 @@
-//! Reads message heads and trailers.
+//! Parses message heads and trailers.
 
 use std::mem::MaybeUninit;
 
@@ -12,7 +12,7 @@ use httparse::{Header, ParserConfig, Status};
 
 use super::{
     framing::{BodyLength, Malformed},
-    spelling::{OriginalHead, escape, with_utf8_target},
+    preserved_case::{OriginalHead, escape, with_utf8_target},
 };
 
 /// Maximum number of headers of one message, whatever the settings say.
@@ -36,7 +36,7 @@ pub struct RequestHead {
     pub parts: request::Parts,
     /// The framing of its body.
     pub length: BodyLength,
-    /// Whether the client wants to use the connection again.
+    /// Whether the client wants keep-alive.
     pub keep_alive: bool,
     /// Whether the client waits for `100 Continue` before it sends the body.
     pub expects_continue: bool,
@@ -58,7 +58,7 @@ pub struct ResponseHead {
     pub parts: response::Parts,
     /// The framing of its body.
     pub length: BodyLength,
-    /// Whether the endpoint lets us use the connection again.
+    /// Whether the endpoint allows keep-alive.
     pub keep_alive: bool,
 }
 
@@ -102,7 +102,7 @@ pub fn take_request(
         Err(why) => return Err(MalformedHead { why, head: input.split().freeze() }),
     };
     *searched = 0;
-    read_request(&head, limits).map(Some).map_err(|why| MalformedHead { why, head })
+    parse_request(&head, limits).map(Some).map_err(|why| MalformedHead { why, head })
 }
 
 /// Whether the first bytes of a head cannot become a request, so that the client need not wait for a response.
@@ -128,7 +128,7 @@ fn too_long(input: &[u8], limits: HeadLimits) -> Malformed {
     if line > limits.target_bytes { Malformed::TargetTooLong } else { Malformed::HeadTooLong }
 }
 
-fn read_request(original: &Bytes, limits: HeadLimits) -> Result<RequestHead, Malformed> {
+fn parse_request(original: &Bytes, limits: HeadLimits) -> Result<RequestHead, Malformed> {
     let escaped = with_utf8_target(original);
     let head = escaped.as_ref().unwrap_or(original);
     let mut slots = [const { MaybeUninit::uninit() }; HEADERS_MAX];
@@ -162,7 +162,7 @@ fn read_request(original: &Bytes, limits: HeadLimits) -> Result<RequestHead, Mal
     })
 }
 
-/// Reads a request target: a path, a URL, or `*`. For CONNECT it is a host and a port.
+/// Parses a request target: a path, a URL, or `*`. For CONNECT it is a host and a port.
 fn uri(method: &Method, target: &Bytes) -> Result<Uri, Malformed> {
     let lower = |start: &[u8]| target.get(..start.len()).is_some_and(|found| found.eq_ignore_ascii_case(start));
     let known = match target.first() {
@@ -191,10 +191,10 @@ pub fn take_response(
     }
     let Some(length) = length else { return Ok(None) };
     *searched = 0;
-    read_response(&input.split_to(length).freeze(), method, limits).map(Some)
+    parse_response(&input.split_to(length).freeze(), method, limits).map(Some)
 }
 
-fn read_response(head: &Bytes, method: &Method, limits: HeadLimits) -> Result<ResponseHead, Malformed> {
+fn parse_response(head: &Bytes, method: &Method, limits: HeadLimits) -> Result<ResponseHead, Malformed> {
     let mut slots = [const { MaybeUninit::uninit() }; HEADERS_MAX];
     let mut read = httparse::Response::new(&mut []);
     let slots = &mut slots[..limits.headers.min(HEADERS_MAX)];
@@ -218,8 +218,8 @@ fn read_response(head: &Bytes, method: &Method, limits: HeadLimits) -> Result<Re
     Ok(ResponseHead { parts, length, keep_alive })
 }
 
-/// Reads trailers. Those that would change a message's framing, routing or authentication are dropped.
-pub(crate) fn read_trailers(block: &Bytes) -> Result<HeaderMap, Malformed> {
+/// Parses trailers. Those that would change a message's framing, routing or authentication are dropped.
+pub(crate) fn parse_trailers(block: &Bytes) -> Result<HeaderMap, Malformed> {
     let mut slots = [httparse::EMPTY_HEADER; 64];
     let Status::Complete((_, read)) = httparse::parse_headers(block, &mut slots).map_err(parse_error)? else {
         return Err(Malformed::Syntax);
@@ -271,7 +271,7 @@ fn headers(head: &Bytes, read: &[Header<'_>]) -> Result<HeaderMap, Malformed> {
     Ok(headers)
 }
 
-/// Whether a message lets its connection serve another.
+/// Whether a message keeps its connection alive.
 fn keeps_alive(version: Version, headers: &HeaderMap) -> bool {
     let has = |wanted: &[u8]| {
         let mut options =
@@ -281,7 +281,7 @@ fn keeps_alive(version: Version, headers: &HeaderMap) -> bool {
     !has(b"close") && (version == Version::HTTP_11 || has(b"keep-alive"))
 }
 
-/// What can be read of a malformed request, for the access log: its method and target.
+/// What can be parsed of a malformed request, for the access log: its method and target.
 pub fn first_line(input: &[u8]) -> (String, String) {
     const SHOWN_MAX: usize = 1 << 10;
     let line = input.split(|byte| matches!(byte, b'\r' | b'\n')).next().unwrap_or_default();
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_is_read_once_complete() {
+    fn a_head_is_parsed_once_complete() {
         let text = "\r\nPOST /a?b HTTP/1.1\r\nHost: h\r\nContent-Length: 3\r\n\r\nabc";
         let mut input = BytesMut::new();
         let mut searched = 0;
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_shows_what_could_be_read() {
+    fn the_log_shows_what_could_be_parsed() {
         assert_eq!(first_line(b"GET /a\x01b HTTP/1.1\r\nx"), ("GET".to_owned(), "/ab".to_owned()));
         assert_eq!(first_line(b"\xff"), ("\u{fffd}".to_owned(), String::new()));
     }

@@ -1,12 +1,12 @@
 //! HTTP/1.1 on the wire (RFC 9112), towards clients and endpoints.
 //!
-//! Owns: reading and writing message heads, and the framing of bodies.
+//! Owns: parsing and serializing message heads, and the framing of bodies.
 //! In:   byte streams, responses for clients, requests for endpoints.
 //! Out:  requests of clients, responses of endpoints.
 //!
-//! - A message has one length that every reader agrees on, or it is rejected.
+//! - A message has one length that every recipient agrees on, or it is rejected.
 //! - A connection holds one head and one part of a body for each direction. It reads more only after that was sent on.
-//! - A connection is used again only if both messages of the last exchange were complete.
+//! - A connection is reused only if both messages of the last exchange were complete.
 
 mod buffered_socket;
 mod deadline;
@@ -14,7 +14,7 @@ mod decoder;
 mod framing;
 mod head;
 mod outgoing;
-mod spelling;
+mod preserved_case;
 
 pub use buffered_socket::BufferedSocket;
 pub use deadline::DeadlineTimer;
@@ -22,4 +22,4 @@ pub use decoder::{Decoded, Decoder};
 pub use framing::{BodyLength, Malformed};
 pub use head::{HeadLimits, MalformedHead, RequestHead, ResponseHead, first_line, take_request, take_response};
 pub use outgoing::{Outgoing, ResponseContext, date};
-pub use spelling::OriginalHead;
+pub use preserved_case::OriginalHead;

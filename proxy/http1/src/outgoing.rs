@@ -16,13 +16,13 @@ use http::{
 };
 use tokio::io::AsyncWrite;
 
-use super::{framing::BodyLength, spelling::Spelling};
+use super::{framing::BodyLength, preserved_case::PreservedCase};
 use net::Io;
 
 /// One message on its way out: its head and the part of the body that is written now.
 #[derive(Default)]
 pub struct Outgoing {
-    /// The head, and the line that begins a chunk.
+    /// The head, and the chunk-size line.
     head: BytesMut,
     data: Bytes,
     /// What ends a chunk, or the whole body.
@@ -31,7 +31,7 @@ pub struct Outgoing {
     until_close: bool,
     /// The bytes that a body of known length still needs.
     left: Option<u64>,
-    spelling: Spelling,
+    preserved_case: PreservedCase,
     /// Whether any byte of the message was written.
     pub begun: bool,
 }
@@ -40,11 +40,11 @@ impl Outgoing {
     /// Begins a request.
     pub fn request(&mut self, head: &request::Parts, length: BodyLength) {
         self.begin(length);
-        self.spelling.load(&head.extensions);
+        self.preserved_case.load(&head.extensions);
         let path = head.uri.path_and_query().map_or("/", |target| target.path());
         put(&mut self.head, &[head.method.as_str().as_bytes(), b" ", path.as_bytes()]);
         if let Some(query) = head.uri.query() {
-            put(&mut self.head, &[b"?", self.spelling.query(query)]);
+            put(&mut self.head, &[b"?", self.preserved_case.query(query)]);
         }
         self.head.put_slice(b" HTTP/1.1\r\n");
         if let Some(host) = head.headers.get(HOST) {
@@ -67,7 +67,7 @@ impl Outgoing {
         message.head
     }
 
-    /// Begins a response. Returns whether the connection can be used again.
+    /// Begins a response. Returns whether the connection can be reused.
     pub fn response(
         &mut self,
         head: &response::Parts,
@@ -76,7 +76,7 @@ impl Outgoing {
         keep_alive: bool,
     ) -> bool {
         let empty = !to.has_body(head.status);
-        // A client of HTTP/1.0 cannot read chunks.
+        // A client of HTTP/1.0 cannot parse chunked encoding.
         let until_close = !empty
             && (length == BodyLength::UntilClose || (length == BodyLength::Chunked && to.version == Version::HTTP_10));
         let length = if until_close { BodyLength::UntilClose } else { length };
@@ -113,19 +113,19 @@ impl Outgoing {
     }
 
     fn status_and_headers(&mut self, head: &response::Parts) {
-        self.spelling.load(&head.extensions);
-        let reason = self.spelling.reason(head.status);
+        self.preserved_case.load(&head.extensions);
+        let reason = self.preserved_case.reason(head.status);
         put(&mut self.head, &[b"HTTP/1.1 ", head.status.as_str().as_bytes(), b" ", reason, b"\r\n"]);
         self.headers(&head.headers, &[&CONNECTION]);
     }
 
     fn end_head(&mut self) {
         self.head.put_slice(b"\r\n");
-        self.spelling.clear();
+        self.preserved_case.clear();
     }
 
     fn header(&mut self, name: &HeaderName, value: &[u8]) {
-        put(&mut self.head, &[self.spelling.name(name), b": ", value, b"\r\n"]);
+        put(&mut self.head, &[self.preserved_case.name(name), b": ", value, b"\r\n"]);
     }
 
     /// Writes all headers but those that describe the framing, which are our own.
@@ -140,7 +140,7 @@ impl Outgoing {
     fn length(&mut self, length: BodyLength) {
         match length {
             BodyLength::Exact(length) => {
-                self.head.put_slice(self.spelling.name(&CONTENT_LENGTH));
+                self.head.put_slice(self.preserved_case.name(&CONTENT_LENGTH));
                 self.line(format_args!(": {length}"));
             }
             BodyLength::Chunked => self.header(&TRANSFER_ENCODING, b"chunked"),

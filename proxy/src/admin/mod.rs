@@ -1,7 +1,7 @@
 //! The admin server: readiness, metrics, configuration and certificates, for administrators and Prometheus.
 //!
 //! - It changes nothing, and shows neither keys nor tokens.
-//! - Web pages get no response: see [`web_pages`].
+//! - Cross-origin browser requests are rejected: see [`web_pages`].
 //! - Idle connections do not keep others waiting.
 
 mod web_pages;
@@ -32,7 +32,7 @@ use crate::{ads::Resources, hot_restart::HotRestart, telemetry::SharedFlag, work
 const CONNECTIONS_MAX: usize = 64;
 /// Time for a request's head to arrive, also for the next one on a connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Wait after an accept that failed, for example for lack of file descriptors.
+/// Backoff after an accept that failed, for example for lack of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
 /// The state that the admin server shows.
@@ -120,7 +120,7 @@ impl AdminState {
         }
     }
 
-    /// Not ready before the configuration serves, while the proxy stops, and while one of its tasks is down.
+    /// Not ready before the configuration is applied, while the proxy stops, and while one of its tasks is down.
     fn readiness(&self) -> Reply {
         let down = self.shared.telemetry.supervisor.down();
         let reason = match (down.is_empty(), self.ready.get()) {
@@ -131,7 +131,7 @@ impl AdminState {
         text(StatusCode::SERVICE_UNAVAILABLE, "text/plain", reason)
     }
 
-    /// Prometheus requests `OpenMetrics`. Programs that do not say what they accept get it, too.
+    /// Prometheus requests `OpenMetrics`. Clients without an `Accept` header get it, too.
     fn metrics(&self, headers: &HeaderMap) -> Reply {
         let is_open_metrics = |accepted: &HeaderValue| {
             memchr::memmem::find(accepted.as_bytes(), b"application/openmetrics-text").is_some()

@@ -1,4 +1,4 @@
-//! Recognizes requests of web pages. A page in a browser on this host or in its network can send them to the admin server.
+//! Detects cross-origin browser requests. A page in a browser on this host or in its network can send them to the admin server.
 //!
 //! - For a request to another site, a browser names the page's own site in `Origin`.
 //! - A page can let its own name point to this server (DNS rebinding). Then `Host` has a name of the public DNS. No
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn web_pages_are_distinguished_from_programs() {
+    fn browser_requests_are_distinguished_from_other_clients() {
         let loopback = "127.0.0.1";
         let reachable = "10.0.0.7";
         for (own, lines, expected) in [

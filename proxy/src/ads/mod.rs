@@ -7,7 +7,7 @@
 //! - Resources of one response are accepted one by one: an invalid one is rejected (NACK) by name, and the valid ones
 //!   apply. The same holds for the virtual hosts of a route table.
 //! - A resource that arrives again unchanged changes nothing; connections stay open.
-//! - Without the server, the last accepted configuration serves, also after a restart.
+//! - Without the server, the last accepted configuration stays active, also after a restart.
 
 mod disk;
 mod resources;
@@ -36,7 +36,7 @@ use crate::{
 pub(crate) use disk::persist;
 pub(crate) use resources::{NamedResource, Resources};
 
-/// The xDS client. Nothing else changes the serving configuration.
+/// The xDS client. Nothing else changes the active configuration.
 pub(crate) struct Client {
     config: Config,
     builder: SnapshotBuilder,
@@ -50,7 +50,7 @@ pub(crate) struct Client {
     /// When to apply the configuration again without a message from the server.
     apply_again: Option<Instant>,
     /// Whether it was logged that no Service uses a port.
-    was_unserved: bool,
+    was_unselected: bool,
 }
 
 impl Client {
@@ -74,7 +74,7 @@ impl Client {
             ready,
             open: watch::Sender::default(),
             apply_again: None,
-            was_unserved: false,
+            was_unselected: false,
         }
     }
 
@@ -170,16 +170,19 @@ impl Client {
         self.shared.snapshot.store(built.snapshot);
         self.shared.awaited_hosts.snapshot_replaced.notify_waiters();
         let unused = |port| format!("no Service uses inbound port {port}: check its selector, --labels and --inbound");
-        let unserved: Vec<_> = self.builder.unserved_ports().map(|port| port.to_string()).collect();
+        let unselected: Vec<_> = self.builder.unselected_ports().map(|port| port.to_string()).collect();
         // A Service that the server creates comes with the registration.
-        if !unserved.is_empty() && !self.config.requests_service() && !std::mem::replace(&mut self.was_unserved, true) {
+        if !unselected.is_empty()
+            && !self.config.requests_service()
+            && !std::mem::replace(&mut self.was_unselected, true)
+        {
             tracing::warn!(
-                port = unserved.join(", "),
+                port = unselected.join(", "),
                 "no Service sends requests to this port of the workload: a Service needs the workload's labels as its \
                  selector, and the name or number of an --inbound port as a targetPort"
             );
         }
-        self.shared.telemetry.problems.set(ProblemSource::Service, unserved.into_iter().map(unused));
+        self.shared.telemetry.problems.set(ProblemSource::Service, unselected.into_iter().map(unused));
         let bind_again = self.listeners.apply(&self.workers, &built.listeners);
         self.apply_again = built.build_again.into_iter().chain(bind_again).min();
         let has_listeners = !built.listeners.is_empty() || !self.config.has_ports();

@@ -6,7 +6,7 @@ use http_body::Frame;
 
 use super::BodyError;
 
-/// Decodes a request body in Base64. It may consist of several texts, each with its padding.
+/// Decodes a request body in Base64. It may consist of several chunks, each with its padding.
 #[derive(Debug, Default)]
 pub(crate) struct Base64Decoder {
     /// The beginning of a group of four characters.
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_decoded_however_it_is_divided() {
+    fn a_request_is_decoded_however_it_is_split() {
         for size in 1..=12 {
             assert_eq!(decoded("YQ==YmM=ZGVm", size).as_deref(), Some(&b"abcdef"[..]), "{size}");
             for malformed in ["YWJ", "YW*j", "=YWJ"] {

@@ -41,7 +41,7 @@ impl SharedSocketState {
         self.socket.as_mut().ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 
-    /// Adds an interim response, unless the client has not taken those before.
+    /// Adds an interim response, unless the client has not read the earlier ones.
     pub(crate) fn add_interim(&mut self, response: &[u8]) {
         if self.interim.len() < INTERIM_BYTES_MAX {
             self.interim.extend_from_slice(response);

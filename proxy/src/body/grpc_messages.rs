@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_counted_however_they_are_divided() {
+    fn messages_are_counted_however_they_are_split() {
         let stream = [&[0, 0, 0, 0, 3][..], b"abc", &[0, 0, 0, 0, 0], &[1, 0, 0, 1, 0], &[7; 256]].concat();
         for size in [1, 2, 5, 7, 1_000] {
             let mut messages = GrpcMessages::default();

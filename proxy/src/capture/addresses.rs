@@ -1,4 +1,4 @@
-//! Virtual IP addresses for mesh hosts, allocated for a captured program. Istio calls this address auto-allocation.
+//! Virtual IP addresses for mesh hosts, allocated for a captured application. Istio calls this address auto-allocation.
 //!
 //! - An address follows from the host's name. So it stays valid when another proxy process takes over.
 

@@ -22,15 +22,15 @@ const HTTP_PORT: u16 = 80;
 /// How often a host without endpoints is checked.
 const ENDPOINT_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The name of its server that a connection begins with.
+/// The server name that a client requests: `Host` or SNI.
 #[derive(Clone, Copy)]
-pub(crate) enum Claim<'a> {
+pub(crate) enum RequestedName<'a> {
     /// A reverse proxy may have it from an untrusted client.
     Host(&'a str),
     ServerName(&'a str),
 }
 
-/// The routes of one connection of a captured program.
+/// The routes of one connection of a captured application.
 #[derive(Clone, Copy)]
 pub(crate) struct CapturedRoutes<'a> {
     pub(crate) shared: &'a ProxyShared,
@@ -41,10 +41,10 @@ pub(crate) struct CapturedRoutes<'a> {
 
 impl CapturedRoutes<'_> {
     /// Gives an address outside the mesh the first of its [possible names](possible_names) that the mesh has routes for.
-    pub(crate) async fn named(self, destination: &Destination, claim: Option<Claim<'_>>) -> Destination {
+    pub(crate) async fn named(self, destination: &Destination, requested: Option<RequestedName<'_>>) -> Destination {
         let Some(address) = destination.address else { return destination.clone() };
         let resolved = self.state.resolved.get(&address.ip()).unwrap_or_default();
-        let candidates = possible_names(&resolved, claim);
+        let candidates = possible_names(&resolved, requested);
         if candidates.is_empty() || self.is_known(&destination.authority).await {
             return destination.clone();
         }
@@ -52,7 +52,7 @@ impl CapturedRoutes<'_> {
             let named = Destination::of_named_address(name, address);
             if self.is_known(&named.authority).await
                 && !self.is_service(name)
-                // The program may have the address from `/etc/hosts`, or from before this proxy started.
+                // The application may have the address from `/etc/hosts`, or from before this proxy started.
                 && (resolved.iter().any(|known| **known == *name) || Box::pin(self.state.resolver.resolves_to(name, address.ip())).await)
             {
                 return named;
@@ -77,7 +77,7 @@ impl CapturedRoutes<'_> {
         false
     }
 
-    /// Whether the proxy must not read requests in a connection: its port is declared as TCP, or it only passes through.
+    /// Whether the proxy must not parse HTTP in a connection: its port is declared as TCP, or it only passes through.
     pub(crate) async fn is_opaque(self, destination: &Destination) -> bool {
         let Ok(snapshot) = self.shared.load_host(&destination.authority).await else { return false };
         let table = snapshot.route_table(self.routes, &destination.authority);
@@ -90,18 +90,18 @@ impl CapturedRoutes<'_> {
             && !self.is_known(&destination.authority).await
     }
 
-    /// Waits for a while if a mesh host has no endpoint yet. Its programs may have been started together with this one.
+    /// Waits for a while if a mesh host has no endpoint yet. Its workloads may have been started together with this one.
     pub(crate) async fn await_endpoint(self, destination: &Destination) {
         if destination.address.is_some() || self.shared.load_host(&destination.authority).await.is_err() {
             return;
         }
-        let is_unserved = || {
+        let has_no_endpoints = || {
             let snapshot = self.shared.snapshot.load();
             let declared = snapshot.directory().port(destination.host(), destination.port);
             declared.is_some_and(|port| port.cluster.config.requested().is_none() && port.cluster.endpoints.is_empty())
         };
         let served = async {
-            while is_unserved() {
+            while has_no_endpoints() {
                 sleep(ENDPOINT_INTERVAL).await;
             }
         };
@@ -143,13 +143,13 @@ impl CapturedRoutes<'_> {
     }
 }
 
-/// The claimed name, else those that the program has looked up for the address. The latest prevails over a `Host` that is none of them.
-fn possible_names<'a>(looked_up: &'a [Arc<str>], claim: Option<Claim<'a>>) -> Vec<&'a str> {
+/// The requested name, else those that the application has looked up for the address. The latest prevails over a `Host` that is none of them.
+fn possible_names<'a>(looked_up: &'a [Arc<str>], requested: Option<RequestedName<'a>>) -> Vec<&'a str> {
     let looked_up: Vec<_> = looked_up.iter().map(|name| &**name).collect();
-    match claim {
-        Some(Claim::ServerName(name)) => vec![name],
-        Some(Claim::Host(name)) if looked_up.is_empty() || looked_up.contains(&name) => vec![name],
-        Some(Claim::Host(_)) => looked_up.into_iter().take(1).collect(),
+    match requested {
+        Some(RequestedName::ServerName(name)) => vec![name],
+        Some(RequestedName::Host(name)) if looked_up.is_empty() || looked_up.contains(&name) => vec![name],
+        Some(RequestedName::Host(_)) => looked_up.into_iter().take(1).collect(),
         None => looked_up,
     }
 }
@@ -165,13 +165,13 @@ pub(crate) async fn original_cluster(
 ) -> Result<Arc<Cluster>, HostFailure> {
     let Some(family) = cluster.config.requested() else { return Ok(cluster) };
     // TLS needs the host's name, and has its own default port.
-    let starts_tls = cluster.config.http.auto_sni || cluster.config.http.auto_san_validation;
+    let originates_tls = cluster.config.http.auto_sni || cluster.config.http.auto_san_validation;
     let authority = match destination.address {
-        _ if starts_tls && destination.port == HTTP_PORT => destination.host().to_owned(),
-        Some(address) if !starts_tls => address.to_string(),
+        _ if originates_tls && destination.port == HTTP_PORT => destination.host().to_owned(),
+        Some(address) if !originates_tls => address.to_string(),
         _ => destination.authority.to_string(),
     };
-    // The program's own listener is on loopback, which it cannot reach this way.
+    // The application's own listener is on loopback, which it cannot reach this way.
     shared.requested_hosts.cluster(&cluster.config, family, &authority, (Ipv4Addr::UNSPECIFIED, 0).into()).await
 }
 
@@ -180,12 +180,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_header_only_chooses_among_the_programs_own_lookups() {
+    fn a_host_header_only_chooses_among_the_applications_own_lookups() {
         let looked_up = ["a.bank.test".into(), "www.test".into()];
-        assert_eq!(possible_names(&looked_up, Some(Claim::Host("www.test"))), ["www.test"]);
-        assert_eq!(possible_names(&looked_up, Some(Claim::Host("admin.bank.test"))), ["a.bank.test"]);
-        assert_eq!(possible_names(&[], Some(Claim::Host("admin.bank.test"))), ["admin.bank.test"]);
+        assert_eq!(possible_names(&looked_up, Some(RequestedName::Host("www.test"))), ["www.test"]);
+        assert_eq!(possible_names(&looked_up, Some(RequestedName::Host("admin.bank.test"))), ["a.bank.test"]);
+        assert_eq!(possible_names(&[], Some(RequestedName::Host("admin.bank.test"))), ["admin.bank.test"]);
         // The egress policy has to allow the name that the server selects its site by.
-        assert_eq!(possible_names(&looked_up, Some(Claim::ServerName("other.test"))), ["other.test"]);
+        assert_eq!(possible_names(&looked_up, Some(RequestedName::ServerName("other.test"))), ["other.test"]);
     }
 }

@@ -1,7 +1,7 @@
-//! The DNS proxy of a captured program: the system's DNS, and the names of the mesh.
+//! The DNS proxy of a captured application: the system's DNS, and the names of the mesh.
 //!
 //! - It has the addresses of the mesh's names, for all queries by UDP, and for those by TCP to the system's servers.
-//! - All other queries are forwarded unchanged to the server that the program queried, and so are their responses. The program's
+//! - All other queries are forwarded unchanged to the server that the application queried, and so are their responses. The application's
 //!   own resolver fails over to the next server.
 //! - A server other than the system's has to be allowed by the egress policy.
 
@@ -34,7 +34,7 @@ use super::{
 const TASKS_MAX: usize = 256;
 /// How long a DNS server is awaited. Source: resolv.conf's default.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Where the program cannot fail over itself, the next server is tried after this time.
+/// Where the application cannot fail over itself, the next server is tried after this time.
 const FAILOVER_DELAY: Duration = Duration::from_millis(500);
 /// The search path tries every short name in the cluster domain first, which a server seldom has. It must not wait long there.
 const CLUSTER_DOMAIN_TIMEOUT: Duration = Duration::from_millis(750);
@@ -79,7 +79,7 @@ pub(crate) async fn serve_dns(egress: Egress) -> io::Result<()> {
 async fn serve_datagram(egress: Egress, socket: Arc<UdpSocket>, query: Vec<u8>, client: SocketAddr) {
     // The redirect has lost the server's address.
     if let Some(response) = respond(&egress, &query, None, DnsTransport::Udp).await {
-        // If it is lost, the program retries.
+        // If it is lost, the application retries.
         let _lost = socket.send_to(&response, client).await;
     }
 }
@@ -94,7 +94,7 @@ async fn serve_connection(egress: Egress, mut stream: TcpStream) {
     }
 }
 
-/// The response to a query that the program has sent to `server`. `None` for a malformed query, and if the server is silent.
+/// The response to a query that the application has sent to `server`. `None` for a malformed query, and if the server is silent.
 pub(super) async fn respond(
     egress: &Egress,
     bytes: &[u8],
@@ -105,7 +105,7 @@ pub(super) async fn respond(
     let message = Message::from_vec(bytes).ok()?;
     let query = message.queries.first()?;
     let name = name_of(query);
-    let own = |code, records| own_response(&message, code, records, transport);
+    let own = |code, records| local_response(&message, code, records, transport);
     // An instance's name has one label more than its host, and an SRV record's has two.
     let host = port_and_host(&name).map_or(&*name, |(_, host)| host);
     let parent = host.split_once('.').map(|(_, parent)| parent).filter(|parent| service_of_host(parent).is_some());
@@ -135,8 +135,13 @@ pub(super) async fn respond(
     }
 }
 
-/// If the records do not fit into a datagram, the response says so, and the program retries by TCP.
-fn own_response(query: &Message, code: ResponseCode, records: Vec<Record>, transport: DnsTransport) -> Option<Vec<u8>> {
+/// If the records do not fit into a datagram, the response says so, and the application retries by TCP.
+fn local_response(
+    query: &Message,
+    code: ResponseCode,
+    records: Vec<Record>,
+    transport: DnsTransport,
+) -> Option<Vec<u8>> {
     let mut response = query.clone().into_response();
     response.metadata.authoritative = true;
     response.metadata.recursion_available = true;
@@ -152,7 +157,7 @@ fn own_response(query: &Message, code: ResponseCode, records: Vec<Record>, trans
     response.to_vec().ok()
 }
 
-/// Sends a query to `server`. Without one, or for an address of the program's own namespace, to the system's servers.
+/// Sends a query to `server`. Without one, or for an address of the application's own namespace, to the system's servers.
 async fn forward(
     egress: &Egress,
     query: &[u8],
@@ -181,7 +186,7 @@ async fn forward(
     };
     let attempts = (0..).zip(servers).map(|(position, server)| Box::pin(send_to(server, FAILOVER_DELAY * position)));
     let (response, _) = select_ok(attempts).await?;
-    // Only the system's servers are trusted: with a server of its choice, a program could give an allowed name any address.
+    // Only the system's servers are trusted: with a server of its choice, an application could give an allowed name any address.
     if let Ok(message) = Message::from_vec(&response)
         && let Some(name) = message.queries.first().map(name_of)
     {

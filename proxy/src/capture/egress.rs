@@ -1,4 +1,4 @@
-//! Decides about the packets of a program in its own network namespace: handshakes, datagrams and DNS queries.
+//! Applies the egress policy to the packets of an application in its own network namespace: handshakes, datagrams and DNS queries.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Instant};
 
@@ -15,7 +15,7 @@ use crate::{
     worker::ProxyShared,
 };
 
-/// What the program learns of a connection that it opens.
+/// The outcome of an outbound `connect` of the application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Handshake {
     /// The proxy accepts it.
@@ -24,11 +24,11 @@ pub enum Handshake {
     Refuse,
     /// The host has no route to the server, or has got an ICMP error.
     Unreachable(Unreachable),
-    /// The server has not responded. The program tries again, until its own timeout.
+    /// The server has not responded. The application tries again, until its own timeout.
     Ignore,
 }
 
-/// What an ICMP error calls unreachable.
+/// The code of an ICMP Destination Unreachable error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unreachable {
     /// `ENETUNREACH`.
@@ -40,7 +40,7 @@ pub enum Unreachable {
 }
 
 impl Unreachable {
-    /// The ICMP error that gives a program the same error as the proxy's socket has got.
+    /// The ICMP error that gives an application the same error as the proxy's socket has got.
     pub fn of(error: &io::Error) -> Option<Self> {
         match error.kind() {
             io::ErrorKind::NetworkUnreachable => Some(Self::Network),
@@ -51,7 +51,7 @@ impl Unreachable {
     }
 }
 
-/// The proxy's decisions about the traffic that leaves a program's network namespace. Clones share them.
+/// The proxy's decisions about the traffic that leaves an application's network namespace. Clones share them.
 #[derive(Clone)]
 pub struct Egress {
     pub(crate) shared: Arc<ProxyShared>,
@@ -59,11 +59,11 @@ pub struct Egress {
 }
 
 impl Egress {
-    /// Connects to the server before the program's `connect` returns, so that it fails where it would without the mesh. A port that
+    /// Connects to the server before the application's `connect` returns, so that it fails where it would without the mesh. A port that
     /// may carry HTTP always accepts, since each request has its own route.
     pub async fn handshake(&self, client: SocketAddr, server: SocketAddr) -> Handshake {
         let Self { shared, state } = self;
-        // The program does not listen there yet. On the host, its own sidecar does.
+        // The application does not listen there yet. On the host, its own sidecar does.
         if state.own_ports.contains(&server) {
             return Handshake::Refuse;
         }
@@ -102,15 +102,15 @@ impl Egress {
             client_cert: None,
             is_gateway: false,
             labels: shared.telemetry.peer_labels(PeerLabels::client(None)),
-            announced: Arc::default(),
+            peer_metadata: Arc::default(),
             destination: Some(destination),
         };
         tcp::report_refusal(shared, &TcpConfig::from_http(&listener), &downstream, &attempt);
         handshake
     }
 
-    /// Where the program's datagrams to `server` go: where a plain TCP connection would. `None` if the egress policy forbids that,
-    /// or if the connection would use TLS or another proxy, unless the program has written an instance's real address. `current` stays
+    /// Where the application's datagrams to `server` go: where a plain TCP connection would. `None` if the egress policy forbids that,
+    /// or if the connection would use TLS or another proxy, unless the application has written an instance's real address. `current` stays
     /// while it is allowed.
     pub async fn datagram_target(
         &self,
@@ -139,7 +139,7 @@ impl Egress {
         is_plain.then_some(endpoint.address)
     }
 
-    /// The response to a DNS query that the program has sent to `server` by UDP. `None` if there is none in time.
+    /// The response to a DNS query that the application has sent to `server` by UDP. `None` if there is none in time.
     pub async fn resolve(&self, query: &[u8], server: SocketAddr) -> Option<Vec<u8>> {
         dns::respond(self, query, Some(server), DnsTransport::Udp).await
     }

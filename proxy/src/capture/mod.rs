@@ -1,12 +1,12 @@
-//! Transparent proxying: handles the redirected traffic of an unmodified program.
+//! Transparent proxying: handles the redirected traffic of an unmodified application.
 //!
-//! Owns: the addresses that names of the mesh have for the program, its DNS server, and the connections that were opened before
-//!       the program's handshake ended.
-//! In:   connections that the kernel redirects to the proxy, and the program's DNS queries.
+//! Owns: the addresses that names of the mesh have for the application, its DNS server, and the connections that were opened before
+//!       the application's handshake ended.
+//! In:   connections that the kernel redirects to the proxy, and the application's DNS queries.
 //! Out:  the original destination of each connection and datagram.
 //!
-//! - The proxy stays in the host's network namespace. If the program has its own, the sockets were created there.
-//! - The address that the program has connected to chooses the service. `Host` and SNI only choose among the names that DNS
+//! - The proxy stays in the host's network namespace. If the application has its own, the sockets were created there.
+//! - The address that the application has connected to chooses the service. `Host` and SNI only choose among the names that DNS
 //!   gives that address.
 //! - A name of the mesh gets an address of 240.0.0.0/4, which no host has. All other names keep theirs.
 //! - A connection to an address outside the mesh is passed through as it is, unless the mesh forbids it.
@@ -44,31 +44,31 @@ use crate::{
 
 pub use self::egress::{Egress, Handshake, Unreachable};
 pub(crate) use self::{
-    destination::{CapturedRoutes, Claim, original_cluster},
+    destination::{CapturedRoutes, RequestedName, original_cluster},
     dns::serve_dns,
 };
 
 /// Addresses outside the mesh whose names are kept, and the names of each.
 const RESOLVED_ADDRESSES_MAX: usize = 4_096;
 const RESOLVED_NAMES_MAX: usize = 8;
-/// A connection that was opened for a handshake is closed if the program's does not arrive in this time.
+/// A connection that was opened for a handshake is closed if the application's does not arrive in this time.
 const PRECONNECTED_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the proxy knows of a captured program.
+/// What the proxy knows of a captured application.
 pub(crate) struct CaptureState {
     sockets: Arc<Capture>,
     names: MeshNames,
     resolver: Resolver,
-    /// The program's own addresses, each with the ports that it serves.
+    /// The application's own addresses, each with the ports that it serves.
     own_ports: Vec<SocketAddr>,
-    /// The address at which the program knows its host.
+    /// The address at which the application knows its host.
     host_address: Option<IpAddr>,
-    /// The names that the system's DNS servers have resolved to an address, the latest first. Programs keep addresses beyond their
+    /// The names that the system's DNS servers have resolved to an address, the latest first. Applications keep addresses beyond their
     /// TTL, so an entry does not expire.
     resolved: Cache<IpAddr, Vec<Arc<str>>>,
-    /// That of the listener for the program's connections.
+    /// That of the listener for the application's connections.
     listener: ArcSwapOption<HttpConfig>,
-    /// By the address of the program's socket, and its destination.
+    /// By the address of the application's socket, and its destination.
     preconnected: Mutex<HashMap<(SocketAddr, SocketAddr), (Instant, Attempt)>>,
 }
 
@@ -89,7 +89,7 @@ impl CaptureState {
         }))
     }
 
-    /// The listeners of the program's outgoing connections.
+    /// The listeners of the application's outgoing connections.
     pub(crate) fn listeners(&self) -> io::Result<Vec<StdListener>> {
         self.sockets.connections.iter().map(StdListener::try_clone).collect()
     }
@@ -99,12 +99,12 @@ impl CaptureState {
         self.listener.store(listener.only_chain().and_then(|chain| chain.http().cloned()));
     }
 
-    /// Whether the listeners are in the program's own network namespace, which no other program uses.
+    /// Whether the listeners are in the application's own network namespace, which no other application uses.
     pub(crate) fn has_network_namespace(&self) -> bool {
         self.sockets.sockets.is_some()
     }
 
-    /// The address that the program has connected to. `None` if that is the proxy's own port on the host.
+    /// The address that the application has connected to. `None` if that is the proxy's own port on the host.
     pub(crate) fn original_address(&self, stream: &TcpStream) -> Option<SocketAddr> {
         let local = stream.local_addr().ok()?;
         // There the kernel redirects connections by TPROXY, which keeps their address.
@@ -130,7 +130,7 @@ impl CaptureState {
             (Some(address.ip()) == self.host_address).then(|| (Ipv4Addr::LOCALHOST, address.port()).into());
         let mut instances =
             [address].into_iter().chain(on_loopback).flat_map(|address| directory.instances_at(address));
-        // A workload may register any address. That must not divert the connections of programs that never call its namespace.
+        // A workload may register any address. That must not divert the connections of applications that never call its namespace.
         match instances.find(|(_, endpoint)| self.names.knows_namespace(&endpoint.workload.namespace)) {
             Some((port, endpoint)) => Destination::of_instance(Instance::At(endpoint.address), &port.host, port.number),
             None => Destination::of_address(address),
@@ -142,13 +142,13 @@ impl CaptureState {
         self.resolved.insert(address, [name.into()].into_iter().chain(earlier).take(RESOLVED_NAMES_MAX).collect());
     }
 
-    /// The connection to the server that was opened during the handshake of the program's.
+    /// The connection to the server that was opened during the handshake of the application's.
     pub(crate) fn take_preconnected(&self, client: SocketAddr, server: SocketAddr) -> Option<Attempt> {
         let (_, attempt) = self.preconnected.lock().remove(&(client, server))?;
         Some(attempt.adopt())
     }
 
-    /// Closes the connections that the program has not taken. Loads the workload's own services, whose instances it may call by
+    /// Closes the connections that the application has not taken. Loads the workload's own services, whose instances it may call by
     /// address without ever looking up their name.
     pub(crate) fn sweep(&self, shared: &ProxyShared, now: Instant) {
         self.preconnected.lock().retain(|_, (opened, _)| now.duration_since(*opened) < PRECONNECTED_TIMEOUT);

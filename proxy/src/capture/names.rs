@@ -1,8 +1,8 @@
-//! The names of the mesh, as a captured program knows them.
+//! The names of the mesh, as a captured application knows them.
 //!
 //! - A host has one virtual address. A headless Service has those of its instances.
-//! - `INSTANCE.SERVICE` is one instance of a Service. The program's own name has its real address, on which it can listen.
-//! - A name below a wildcard has a virtual address only if the mesh has endpoints for it.
+//! - `INSTANCE.SERVICE` is one instance of a Service. The application's own name has its real address, on which it can listen.
+//! - A name that matches a wildcard has a virtual address only if the mesh has endpoints for it.
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
@@ -45,9 +45,9 @@ impl MeshName {
     }
 }
 
-/// The names and virtual addresses of one program.
+/// The names and virtual addresses of one application.
 pub(super) struct MeshNames {
-    /// The program's namespace, whose Services have names without a dot.
+    /// The application's namespace, whose Services have names without a dot.
     pub(super) namespace: Namespace,
     pub(super) domain: ClusterDomain,
     own_name: String,
@@ -98,12 +98,12 @@ impl MeshNames {
         MeshName { host: host.to_owned(), instance: None, is_service }
     }
 
-    /// A program may need its own name before it is ready, and so before it is an endpoint.
+    /// An application may need its own name before it is ready, and so before it is an endpoint.
     fn is_own(&self, directory: &Directory, name: &MeshName) -> bool {
         name.instance.as_ref() == Some(&self.own_name) && directory.own_hosts().any(|host| host == name.host)
     }
 
-    /// The names that stand behind a name on these of its ports: the instances of a headless Service, or else the name itself.
+    /// The targets of a name on these of its ports: the instances of a headless Service, or else the name itself.
     pub(super) fn targets(name: &MeshName, ports: &[HostPort]) -> Vec<MeshName> {
         if name.instance.is_some() || !ports.iter().any(|port| port.cluster.config.is_headless) {
             return vec![name.clone()];
@@ -116,7 +116,7 @@ impl MeshNames {
         self.own_address.filter(|_| self.is_own(directory, name)).unwrap_or_else(|| self.addresses.of(&name.key()))
     }
 
-    /// The name with this virtual address. The program may have it from a proxy before this one.
+    /// The name with this virtual address. The application may have it from a proxy before this one.
     pub(super) fn at(&self, directory: &Directory, address: Ipv4Addr) -> Option<MeshName> {
         let known = directory.hosts().flat_map(|host| {
             let instances = instance_names(directory.ports(host)).into_iter();
@@ -129,7 +129,7 @@ impl MeshNames {
         })
     }
 
-    /// Whether the program has looked up a Service of this namespace, or is in it.
+    /// Whether the application has looked up a Service of this namespace, or is in it.
     pub(super) fn knows_namespace(&self, namespace: &str) -> bool {
         namespace == self.namespace.as_str()
             || self.addresses.any(|key| service_of_host(key).is_some_and(|(_, known)| known == namespace))

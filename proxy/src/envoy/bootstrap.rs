@@ -13,7 +13,7 @@ use crate::{identity, settings::ServerAddress};
 /// The secret with the certificate, as the mesh's configuration names it.
 const CERTIFICATE: &str = "default";
 
-/// The paths of the admin port that only read. By the others, any program or web page on this host could stop Envoy.
+/// The read-only paths of the admin port. By the others, any process or web page on this host could stop Envoy.
 const ADMIN_PATHS: [&str; 9] =
     ["/certs", "/clusters", "/config_dump", "/init_dump", "/listeners", "/memory", "/ready", "/server_info", "/stats"];
 
@@ -24,7 +24,7 @@ pub(super) struct Bootstrap<'a> {
     pub(super) metadata: Value,
     pub(super) admin: Option<SocketAddr>,
     pub(super) servers: &'a [ServerAddress],
-    /// The identity that the servers prove.
+    /// The SPIFFE ID of the servers.
     pub(super) server_id: &'a SpiffeId,
     /// The state directory, as an absolute path.
     pub(super) dir: &'a Path,
@@ -50,7 +50,7 @@ impl Bootstrap<'_> {
         let trust = json!({
             "trusted_ca": roots,
             "crl": file(identity::REVOCATIONS_FILE),
-            // Otherwise Envoy also needs a list of each root.
+            // Otherwise Envoy also needs a CRL for each root.
             "only_verify_leaf_cert_crl": true,
             "watched_directory": watched,
         });
@@ -91,7 +91,7 @@ impl Bootstrap<'_> {
         json!({ "id": self.node.id, "cluster": self.node.cluster, "metadata": metadata })
     }
 
-    /// The mesh servers, by mutual TLS. Envoy checks their SPIFFE ID, and continues with another if one is silent.
+    /// The mesh servers, by mutual TLS. Envoy checks their SPIFFE ID, and fails over if one is unresponsive.
     fn servers(&self) -> Value {
         let endpoint = |server: &ServerAddress| json!({ "endpoint": { "address": socket(&server.host, server.port) } });
         let endpoints: Vec<_> = self.servers.iter().map(endpoint).collect();

@@ -36,7 +36,7 @@ use crate::{
 const LISTENERS_CHECK: Duration = Duration::from_millis(250);
 
 /// Runs Envoy until `stop`.
-pub(crate) async fn run(config: Config, program: &Path, stop: CancellationToken) -> Result<(), ProxyError> {
+pub(crate) async fn run(config: Config, binary: &Path, stop: CancellationToken) -> Result<(), ProxyError> {
     let dir = StateDir::open(&config.state_dir, &config.hot_restart).map_err(cannot("open the state directory"))?;
     let identity = Identity::load(&config, dir.clone())?;
     let credentials = identity.credentials();
@@ -66,7 +66,7 @@ pub(crate) async fn run(config: Config, program: &Path, stop: CancellationToken)
     for (name, content) in bootstrap.files() {
         dir.write(&name, content.to_string().as_bytes()).map_err(cannot("write the state directory"))?;
     }
-    let mut envoy = start(program, &path.join("envoy.json"))?;
+    let mut envoy = start(binary, &path.join("envoy.json"))?;
 
     tasks.spawn("envoy-roots", roots::watch(node, trust, connections));
     let (publish, open) = watch::channel(BTreeSet::new());
@@ -89,8 +89,8 @@ pub(crate) async fn run(config: Config, program: &Path, stop: CancellationToken)
     outcome
 }
 
-fn start(program: &Path, bootstrap: &Path) -> Result<Child, ProxyError> {
-    let mut command = Command::new(program);
+fn start(binary: &Path, bootstrap: &Path) -> Result<Child, ProxyError> {
+    let mut command = Command::new(binary);
     // By default, callers would continue using connections of a replaced listener, with its old policies, for minutes.
     // Streams and TCP connections keep those policies until the drain ends. Source of its length: Istio's `drainDuration`.
     command.args(["--drain-strategy", "immediate", "--drain-time-s", "45"]);
@@ -98,7 +98,7 @@ fn start(program: &Path, bootstrap: &Path) -> Result<Child, ProxyError> {
     command.args(["--disable-hot-restart", "--allow-unknown-static-fields", "--config-path"]).arg(bootstrap);
     let started = command.kill_on_drop(true).spawn();
     started.map_err(|error| {
-        let text = format!("{}: {error}", program.display());
+        let text = format!("{}: {error}", binary.display());
         cannot("start Envoy")(io::Error::new(error.kind(), text))
     })
 }

@@ -1,4 +1,4 @@
-//! Changes fields of encoded messages without knowing their types. The result is a valid message again.
+//! Mutates fields of encoded messages without knowing their types. The result is a valid message again.
 
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
 use proto::envoy::service::discovery::v3::Resource;
@@ -9,7 +9,7 @@ pub(super) const EDIT_BYTES: usize = 5;
 /// Numbers that have a special meaning somewhere, or are at the end of a range.
 const NUMBERS: [u64; 12] = [0, 1, 2, 3, 80, 100, 65_535, 65_536, u32::MAX as u64, i64::MAX as u64, 1 << 63, u64::MAX];
 
-/// Texts that have a special meaning somewhere.
+/// Strings that have a special meaning somewhere.
 const TEXTS: [&str; 20] = [
     "",
     "*",
@@ -49,15 +49,15 @@ struct Field {
     value: Value,
 }
 
-/// Changes resources as `edits` say.
+/// Mutates resources as `edits` say.
 pub(super) fn apply(resources: &mut [Resource], edits: &[u8]) {
     for edit in edits.chunks_exact(EDIT_BYTES) {
         let index = usize::from(edit[0]) % resources.len().max(1);
         let Some(any) = resources.get_mut(index).and_then(|resource| resource.resource.as_mut()) else { continue };
-        let Some(mut message) = read(&any.value) else { continue };
+        let Some(mut message) = decode(&any.value) else { continue };
         let mut field = usize::from(u16::from_be_bytes([edit[1], edit[2]])) % count(&message).max(1);
-        change(&mut message, &mut field, (edit[3], edit[4]));
-        any.value = write(&message);
+        mutate(&mut message, &mut field, (edit[3], edit[4]));
+        any.value = encode(&message);
     }
 }
 
@@ -66,24 +66,24 @@ fn count(message: &[Field]) -> usize {
     message.iter().map(|field| 1 + inner(field)).sum()
 }
 
-/// Changes field number `at`, counted depth first.
-fn change(message: &mut Vec<Field>, at: &mut usize, (what, number): (u8, u8)) {
+/// Mutates field number `at`, counted depth first.
+fn mutate(message: &mut Vec<Field>, at: &mut usize, (what, number): (u8, u8)) {
     for index in 0..message.len() {
         if *at == 0 {
-            return changed(message, index, what, number.into());
+            return mutate_field(message, index, what, number.into());
         }
         *at -= 1;
         if let Value::Message(fields) = &mut message[index].value {
             let inside = count(fields);
             if *at < inside {
-                return change(fields, at, (what, number));
+                return mutate(fields, at, (what, number));
             }
             *at -= inside;
         }
     }
 }
 
-fn changed(message: &mut Vec<Field>, index: usize, what: u8, number: usize) {
+fn mutate_field(message: &mut Vec<Field>, index: usize, what: u8, number: usize) {
     let text = || TEXTS[number % TEXTS.len()].as_bytes().to_vec();
     match what % 7 {
         0 => drop(message.remove(index)),
@@ -98,7 +98,7 @@ fn changed(message: &mut Vec<Field>, index: usize, what: u8, number: usize) {
 }
 
 /// Decodes a message. `None` if the bytes are not one.
-fn read(mut from: &[u8]) -> Option<Vec<Field>> {
+fn decode(mut from: &[u8]) -> Option<Vec<Field>> {
     let mut message = Vec::new();
     while !from.is_empty() {
         let (number, kind) = decode_key(&mut from).ok()?;
@@ -109,8 +109,8 @@ fn read(mut from: &[u8]) -> Option<Vec<Field>> {
             WireType::LengthDelimited => {
                 let length = usize::try_from(decode_varint(&mut from).ok()?).ok()?;
                 let bytes = take(&mut from, length)?;
-                match read(&bytes) {
-                    Some(fields) if write(&fields) == bytes => Value::Message(fields),
+                match decode(&bytes) {
+                    Some(fields) if encode(&fields) == bytes => Value::Message(fields),
                     _ => Value::Bytes(bytes),
                 }
             }
@@ -127,7 +127,7 @@ fn take(from: &mut &[u8], length: usize) -> Option<Vec<u8>> {
     Some(taken.to_vec())
 }
 
-fn write(message: &[Field]) -> Vec<u8> {
+fn encode(message: &[Field]) -> Vec<u8> {
     let mut out = Vec::new();
     let delimited = |number: u32, bytes: &[u8], out: &mut Vec<u8>| {
         encode_key(number, WireType::LengthDelimited, out);
@@ -145,7 +145,7 @@ fn write(message: &[Field]) -> Vec<u8> {
                 out.extend_from_slice(bytes);
             }
             Value::Bytes(bytes) => delimited(*number, bytes, &mut out),
-            Value::Message(fields) => delimited(*number, &write(fields), &mut out),
+            Value::Message(fields) => delimited(*number, &encode(fields), &mut out),
         }
     }
     out
@@ -158,14 +158,14 @@ mod tests {
     #[test]
     fn a_changed_message_is_a_valid_message() {
         let bytes = [&[8, 1, 18, 4, 10, 2][..], b"ab", &[26, 1, 255]].concat();
-        let message = read(&bytes).expect("a message");
-        assert_eq!((write(&message), count(&message)), (bytes, 4));
+        let message = decode(&bytes).expect("a message");
+        assert_eq!((encode(&message), count(&message)), (bytes, 4));
         for field in 0..4 {
             for what in 0..7 {
                 let mut message = message.clone();
                 let mut field = field;
-                change(&mut message, &mut field, (what, 4));
-                assert_eq!(read(&write(&message)), Some(message), "{field} {what}");
+                mutate(&mut message, &mut field, (what, 4));
+                assert_eq!(decode(&encode(&message)), Some(message), "{field} {what}");
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Entry points for the fuzz targets in `tests/fuzz/`, which tests call as well.
 //!
-//! - No input may cause a panic. A panic is a bug in the code that reads the input.
+//! - No input may cause a panic. A panic is a bug in the code that parses the input.
 
 mod edit;
 mod request;
@@ -97,7 +97,7 @@ fn builder() -> SnapshotBuilder {
     SnapshotBuilder::new(clusters, names, limits.warming_timeout)
 }
 
-/// Sends requests to the route table, if it serves, for each of its domains.
+/// Sends requests to the route table, if it is active, for each of its domains.
 fn request_routes(snapshot: &Snapshot, wire: &RouteConfiguration) {
     let Some(table) = snapshot.routes.get(&*wire.name) else { return };
     let hosts = wire.virtual_hosts.iter();

@@ -1,4 +1,4 @@
-//! Reads and normalizes requests from arbitrary bytes.
+//! Parses and normalizes requests from arbitrary bytes.
 
 use bytes::BytesMut;
 use http::{Method, Request, Uri, Version, header::HOST, request::Parts};
@@ -15,7 +15,7 @@ pub fn request(bytes: &[u8]) {
     let escaped_slashes = if kind & 4 == 0 { EscapedSlashes::Keep } else { EscapedSlashes::Decode };
     let paths = PathRules { normalize: true, merge_slashes: kind & 8 != 0, escaped_slashes };
     let rules = RequestRules { uri_bytes_max: 8 << 10, paths, upper_case_methods: true };
-    if let Some(parts) = read_any(rest) {
+    if let Some(parts) = parse_any(rest) {
         return check(parts, rules);
     }
     let (host, target) = match rest.iter().position(|byte| *byte == 0) {
@@ -34,8 +34,8 @@ pub fn request(bytes: &[u8]) {
     check(request.into_parts().0, rules);
 }
 
-/// Reads arbitrary bytes as a request or a response, with its body.
-fn read_any(bytes: &[u8]) -> Option<Parts> {
+/// Parses arbitrary bytes as a request or a response, with its body.
+fn parse_any(bytes: &[u8]) -> Option<Parts> {
     let limits = HeadLimits { bytes: 16 << 10, headers: 100, target_bytes: 8 << 10 };
     let body = |length: BodyLength, mut input: BytesMut| {
         let mut decoder = Decoder::from(length);

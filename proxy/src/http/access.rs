@@ -1,8 +1,8 @@
-//! Keeps a request in flight under the policies that are current.
+//! Re-authorizes an in-flight request when policies change.
 //!
 //! - When the listener changes, the request's original head passes the new filters that control access. The request pauses
 //!   meanwhile, and ends if they deny it. The other requests of its connection are not affected.
-//! - An external authorization service is called again only if it did not decide about the request before, or if its
+//! - An external authorization service is called again only if it did not check the request before, or if its
 //!   settings have changed. It then gets no body.
 
 use std::{pin::Pin, sync::Arc, time::Instant};

@@ -57,7 +57,7 @@ pub(crate) struct AttemptStats {
     pub(crate) labels: Option<PeerLabelsId>,
     /// From the start of the last attempt to its response's head.
     pub(crate) upstream_time: Option<Duration>,
-    /// Only of a request whose trace is recorded.
+    /// Only of a request whose trace is sampled.
     pub(crate) spans: Option<ClientSpans>,
 }
 

@@ -68,7 +68,7 @@ pub(super) async fn handle(
     let active = connection.activity.begin();
     let mut report = Report::begin(&connection, &request, active);
     let grpc = is_grpc(request.headers());
-    let allowed = grpc.then(|| grpc_timeout::read(request.headers())).flatten();
+    let allowed = grpc.then(|| grpc_timeout::parse(request.headers())).flatten();
     let outcome = match receive(&connection, request, interim, &mut report) {
         // The deadline is the client's choice, so outlier detection does not learn of it.
         Ok(received) => tokio::select! {
@@ -82,7 +82,7 @@ pub(super) async fn handle(
     finish_response(response, report)
 }
 
-/// Sends a local reply to a request whose head could not be read. `line` is what could be read of its method and
+/// Sends a local reply to a request whose head could not be parsed. `line` is what was parsed of its method and
 /// target.
 pub(crate) fn reject_malformed(
     connection: &Arc<HttpConnection>,
@@ -92,7 +92,7 @@ pub(crate) fn reject_malformed(
 ) -> Response<ResponseBody> {
     let active = connection.activity.begin();
     let mut report = Report::begin(connection, &Request::new(()), active);
-    report.unreadable(line);
+    report.malformed(line);
     report.flag(ResponseFlags::PROTOCOL);
     finish_response(plain(status, format!("bad request: {why}").into()), report)
 }
@@ -120,7 +120,7 @@ fn receive(
     report: &mut Report,
 ) -> Result<NormalizedRequest, Failure> {
     let (mut head, body) = request.into_parts();
-    // HTTP/1.0 needs no `Host`. The address that a captured program has connected to names the service.
+    // HTTP/1.0 needs no `Host`. The address that a captured application has connected to names the service.
     if let Some(to) = connection.downstream.destination.as_ref().filter(|_| head.version == Version::HTTP_10)
         && head.uri.authority().is_none()
         && let Ok(host) = HeaderValue::try_from(&*to.authority)
@@ -169,7 +169,7 @@ async fn serve(
     }
     let routes = &connection.config.routes;
     let request = RequestView::new(&received.head, &connection.downstream.info);
-    // The address that a captured program has connected to chooses the service. Its `Host` may be untrusted input.
+    // The address that a captured application has connected to chooses the service. Its `Host` may be untrusted input.
     let authority = connection.downstream.destination.as_ref().map_or(request.authority, |to| &to.authority);
     let snapshot = match routes {
         Routes::Inline(_) => connection.shared.snapshot.load_full(),
@@ -268,7 +268,7 @@ async fn run_action(
     }
 }
 
-/// The body of a direct response. Istio's route for hosts that may not be reached has none: it gets a text.
+/// The body of a direct response. Istio's route for hosts that may not be reached has none: it gets a message.
 fn text_response(route: &Route, direct: &DirectResponse, head: &Parts) -> bytes::Bytes {
     if !direct.body.is_empty() || &*route.name != BLOCK_ALL_ROUTE {
         return direct.body.clone();

@@ -2,7 +2,7 @@
 //!
 //! - One request at a time: the next one is read after the response was written.
 //! - The task that forwards a request reads its body from the connection. Nothing reads ahead of it.
-//! - A client that sends what cannot be read gets a response, and time to read it, before the connection closes.
+//! - A client that sends a malformed request gets a response, and time to read it, before the connection closes.
 //! - A client cannot be signalled to disconnect between two requests. When its connection drains, it gets a moment for one
 //!   more request, whose response has `Connection: close`.
 
@@ -248,7 +248,7 @@ impl Server {
         }
     }
 
-    /// Sends a local reply to a request whose head cannot be read.
+    /// Sends a local reply to a request whose head cannot be parsed.
     async fn reject_head(
         &mut self,
         malformed: &MalformedHead,

@@ -48,7 +48,7 @@ use crate::{
     upstream::InterimResponses,
 };
 
-/// How often a silent client of the mesh is pinged, and how long it has to respond. TCP keepalive finds other dead clients.
+/// How often an idle mesh client is pinged, and how long it has to respond. TCP keepalive finds other dead clients.
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_mins(1), Duration::from_secs(30));
 /// Streams that the proxy has reset and remembers for a second. Trailers that are in flight on a forgotten one would close
 /// the connection.
@@ -220,7 +220,7 @@ async fn send_body(access: &mut RequestAuthorization, mut outgoing: Outgoing, mu
     }
 }
 
-/// Reads the body of a request that gets a local reply, if the client has announced a short one.
+/// Reads the body of a request that gets a local reply, if the client has declared a short one.
 ///
 /// A response before the request's end resets the stream. RFC 9113 allows that, but curl 7 then drops the response.
 pub(super) async fn discard_short_body(body: &mut RequestBody) {

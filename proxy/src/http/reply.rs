@@ -1,4 +1,4 @@
-//! Local replies: responses from the proxy itself, with Envoy's texts.
+//! Local replies: responses from the proxy itself, with Envoy's messages.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ pub(crate) enum Failure {
     BrokenResponse,
     /// The route's timeout has expired.
     Timeout,
-    /// The timeout of one attempt has expired.
+    /// The per-try timeout has expired.
     TryTimeout,
     /// The deadline of a gRPC client is exceeded.
     DeadlineExceeded,
@@ -44,7 +44,7 @@ pub(crate) enum Failure {
     UpgradeRejected,
     /// The client did not send the whole body.
     Body(ClientBodyError),
-    /// The endpoint's response cannot be read.
+    /// The endpoint's response cannot be parsed.
     BadResponse,
     /// The request names a host that the mesh does not know, and cannot be sent there.
     Host(HostFailure),
@@ -164,7 +164,7 @@ fn replace(headers: &mut HeaderMap, with: &HeaderMap, grpc: bool) {
     }
 }
 
-/// A response with a text or without a body.
+/// A response with a plain-text body or without a body.
 pub(crate) fn plain(status: StatusCode, text: Bytes) -> Response<ResponseBody> {
     let typed = !text.is_empty();
     let mut response = Response::new(ResponseBody::full(text));

@@ -100,7 +100,7 @@ impl Report {
         self.record.as_mut()?.http.as_mut()
     }
 
-    /// Records the client as its sidecar announced it.
+    /// Records the client from its peer metadata.
     pub(crate) fn sent_by(&mut self, client: PeerLabelsId) {
         self.source = client;
     }
@@ -160,13 +160,13 @@ impl Report {
         }
     }
 
-    /// The spans of the requests that are sent for this one, if it is traced.
+    /// The client spans of this request, if it is traced.
     pub(crate) fn client_spans(&self) -> Option<ClientSpans> {
         self.trace.as_ref()?.sent()
     }
 
-    /// Records what could be read of a malformed request: its method and target.
-    pub(crate) fn unreadable(&mut self, (method, path): (String, String)) {
+    /// Records what could be parsed of a malformed request: its method and target.
+    pub(crate) fn malformed(&mut self, (method, path): (String, String)) {
         if let Some(http) = self.http() {
             (http.method, http.path) = (method, path);
         }
@@ -252,7 +252,7 @@ impl Report {
         }
     }
 
-    /// Records the bytes from and to the client after a switch of protocols.
+    /// Records the bytes from and to the client after a protocol upgrade.
     pub(crate) fn tunnelled(&mut self, received: u64, sent: u64) {
         self.bytes_tunnelled = received;
         self.bytes_sent += sent;

@@ -32,8 +32,8 @@ impl Rewrite<'_> {
     }
 
     fn set_expected_timeout(&self, headers: &mut HeaderMap) {
-        let of_attempt = self.forward.retry.as_ref().and_then(|policy| policy.per_try_timeout);
-        if let Some(timeout) = of_attempt.into_iter().chain(self.forward.timeout).min().filter(|_| self.envoy_headers) {
+        let per_try = self.forward.retry.as_ref().and_then(|policy| policy.per_try_timeout);
+        if let Some(timeout) = per_try.into_iter().chain(self.forward.timeout).min().filter(|_| self.envoy_headers) {
             headers.insert(&EXPECTED_TIMEOUT, u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).into());
         }
     }

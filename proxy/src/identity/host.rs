@@ -1,6 +1,6 @@
-//! The identity of a host that has joined the mesh. By it, the host's programs get their first certificates.
+//! The identity of a host that has joined the mesh. By it, the host's workloads get their first certificates.
 //!
-//! - No process belongs to the host. Its certificate lasts for weeks, and each of its programs renews it when it is due.
+//! - No process belongs to the host. Its certificate lasts for weeks, and each of its workloads renews it when it is due.
 
 use std::{
     io,
@@ -15,7 +15,7 @@ use crate::{servers::Servers, settings::Config, state_dir::StateDir};
 
 /// A certificate of this age is renewed.
 const RENEWAL_AGE: Duration = Duration::from_hours(24);
-/// How often, and how long, a program waits for another one that uses the host's directory.
+/// How often, and how long, a workload waits for another one that uses the host's directory.
 const LOCK_ATTEMPTS: usize = 1_000;
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -51,7 +51,7 @@ async fn lock(config: &Config) -> io::Result<StateDir> {
             opened => return opened,
         }
     }
-    Err(io::Error::new(io::ErrorKind::ResourceBusy, "another program keeps the host's directory locked"))
+    Err(io::Error::new(io::ErrorKind::ResourceBusy, "another workload keeps the host's directory locked"))
 }
 
 async fn obtain(identity: &Identity, key: &rcgen::KeyPair, attestation: Attestation<'_>) -> Result<(), IdentityError> {

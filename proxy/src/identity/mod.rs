@@ -12,7 +12,7 @@
 //! - With a valid certificate on disk, the proxy starts without a token and without the server.
 //! - The state directory of another workload or of another mesh is rejected, and not changed.
 //! - A proxy whose token is rejected exits, since no further attempt can succeed. It keeps its first key until it has a
-//!   certificate: for a repeated request, the server returns the certificate of the first.
+//!   certificate: for a retried request, the server returns the certificate of the first.
 
 mod host;
 mod request;
@@ -33,7 +33,7 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use tonic::Code;
 use types::SpiffeId;
 
-use self::request::{IssuedCertificate, request_replacement};
+use self::request::{IssuedCertificate, request_reissue};
 use crate::{
     servers::{Servers, ServersUnreachable},
     settings::{Config, JoinToken},
@@ -52,11 +52,11 @@ pub(crate) use self::{
 pub(crate) const IDENTITY_FILE: &str = "identity.pem";
 /// The key of the first certificate, PEM, until that has arrived.
 const FIRST_KEY_FILE: &str = "first.key";
-/// The longest wait between attempts.
-const WAIT_MAX: Duration = Duration::from_secs(15);
-/// The waits between attempts.
-pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), WAIT_MAX);
-/// Within this time, all workloads replace the certificates of a previous CA.
+/// The longest backoff between attempts.
+const BACKOFF_MAX: Duration = Duration::from_secs(15);
+/// The backoff between attempts.
+pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), BACKOFF_MAX);
+/// Within this time, all workloads rotate the certificates of a previous CA.
 const ROTATION_WINDOW: Duration = Duration::from_secs(10);
 
 /// Why the proxy cannot get a certificate.
@@ -101,7 +101,7 @@ pub enum IdentityError {
     /// The key or the certificate request could not be generated.
     #[error("cannot generate a certificate request: {0}")]
     Request(#[from] rcgen::Error),
-    /// No server is reachable, or they proved another identity. Another attempt may succeed.
+    /// No server is reachable, or they presented another identity. Another attempt may succeed.
     #[error(transparent)]
     Connect(#[from] ServersUnreachable),
     /// The server rejected the request; its message says what to do.
@@ -120,9 +120,9 @@ pub enum IdentityError {
         id: Box<SpiffeId>,
     },
     /// The certificate was revoked while the proxy ran.
-    #[error("the certificate of this program was revoked")]
+    #[error("the certificate of this workload was revoked")]
     Revoked,
-    /// The certificate has expired, and nothing else proves the identity.
+    /// The certificate has expired, and no other credential attests the identity.
     #[error("the certificate of this proxy expired at {}, and it cannot get another: {cause}", types::rfc3339(*.at))]
     Expired {
         /// When it expired.
@@ -134,7 +134,7 @@ pub enum IdentityError {
     #[error("this host was removed from the mesh: it needs a new invitation, by 'meshstore host invite'")]
     HostRemoved,
     /// The host's certificate was not renewed in time.
-    #[error("the certificate of this host has expired, because no program has run here for weeks")]
+    #[error("the certificate of this host has expired, because no workload has run here for weeks")]
     HostExpired,
     /// The token has characters that no token has.
     #[error("the join token is malformed")]
@@ -187,7 +187,7 @@ impl Identity {
     pub(crate) fn load(config: &Config, dir: StateDir) -> Result<Self, IdentityError> {
         let bundle = trust::load(&config.trust_bundle, &dir)?;
         let expected = config.spiffe_id(bundle.trust_domain());
-        let saved = dir.read(IDENTITY_FILE)?.as_deref().and_then(readable_certificate);
+        let saved = dir.read(IDENTITY_FILE)?.as_deref().and_then(parse_certificate);
         if let Some(found) = saved.as_ref().map(Svid::id).filter(|found| **found != expected) {
             let dir = dir.path().to_owned();
             let found = Box::new(found.clone());
@@ -216,7 +216,7 @@ impl Identity {
         self.config.spiffe_id(&self.credentials.trust_domain())
     }
 
-    /// Requests the first certificate unless there is one, and repeats that until it succeeds.
+    /// Requests the first certificate unless there is one, and retries until it succeeds.
     ///
     /// # Errors
     /// [`IdentityError`] if no further attempt can succeed.
@@ -246,7 +246,7 @@ impl Identity {
     pub(crate) async fn renew(self, servers: &Servers, gauges: &Gauges) -> Result<Infallible, IdentityError> {
         let mut schedule = RenewalSchedule::saved(self.validity()?, SystemTime::now());
         let mut is_warned = false;
-        let mut replaced_for = None;
+        let mut rotated_for = None;
         loop {
             tokio::select! {
                 () = self.revoked() => {
@@ -255,7 +255,7 @@ impl Identity {
                     continue;
                 }
                 () = schedule.due() => {}
-                root = self.ca_rotated(replaced_for.as_ref()) => replaced_for = Some(root),
+                root = self.ca_rotated(rotated_for.as_ref()) => rotated_for = Some(root),
             }
             match self.obtain(servers, &new_key()?, gauges).await {
                 Ok(()) => {}
@@ -281,7 +281,7 @@ impl Identity {
     /// Waits until another CA issues than that of this certificate, and then for a random time, so that not all
     /// workloads renew at once. `known`: the root for which this has happened already.
     async fn ca_rotated(&self, known: Option<&CertificateDer<'static>>) -> CertificateDer<'static> {
-        let mut replacements = self.credentials.replacements();
+        let mut replacements = self.credentials.rotations();
         loop {
             if let Some(root) = self.newer_ca().filter(|root| Some(root) != known) {
                 tokio::time::sleep(ROTATION_WINDOW.mul_f64(rand::random())).await;
@@ -293,13 +293,13 @@ impl Identity {
 
     /// Waits until the certificate is revoked.
     async fn revoked(&self) {
-        let mut replacements = self.credentials.replacements();
+        let mut replacements = self.credentials.rotations();
         while !self.credentials.is_revoked() {
             replacements.changed().await;
         }
     }
 
-    /// Replaces the revoked certificate. That takes a new join token.
+    /// Rotates the revoked certificate. That takes a new join token.
     async fn rejoin(&self, servers: &Servers, gauges: &Gauges) -> Result<(), IdentityError> {
         tracing::error!("the certificate of this proxy was revoked, so it needs a new join token");
         // The servers reject a connection that presents it.
@@ -361,19 +361,13 @@ impl Identity {
         if let Some(host) = &self.config.host {
             let own = host.svid().filter(|svid| !has_expired(svid)).ok_or(IdentityError::HostExpired)?;
             let (servers, host) = presenting(Some(own))?;
-            let issued = request_replacement(expired.as_ref(), &servers, &id, key, Attestation::Program(&[])).await;
+            let issued = request_reissue(expired.as_ref(), &servers, &id, key, Attestation::Workload(&[])).await;
             return if host.is_revoked() { Err(IdentityError::HostRemoved) } else { issued };
         }
         let (servers, _) = presenting(None)?;
         if let (Some(source), Some(_)) = (&self.config.token_source, &expired) {
-            return request_replacement(
-                expired.as_ref(),
-                &servers,
-                &id,
-                key,
-                Attestation::Token(&source.create().await?),
-            )
-            .await;
+            return request_reissue(expired.as_ref(), &servers, &id, key, Attestation::Token(&source.create().await?))
+                .await;
         }
         let Some(given) = &self.config.token else {
             return Err(IdentityError::NoToken { dir: self.dir.path().to_owned(), id: Box::new(id) });
@@ -420,7 +414,7 @@ pub(crate) fn new_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
-fn readable_certificate(saved: &[u8]) -> Option<Svid> {
+fn parse_certificate(saved: &[u8]) -> Option<Svid> {
     let read = Svid::from_pem(saved, saved);
     read.inspect_err(|error| tracing::warn!(%error, "ignoring the saved certificate: it is unreadable")).ok()
 }

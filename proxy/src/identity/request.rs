@@ -26,8 +26,8 @@ pub(crate) enum Attestation<'a> {
     Token(&'a JoinToken),
     /// The proxy has a certificate with the identity.
     Certificate,
-    /// A program on this host gets the identity. Holds its selectors.
-    Program(&'a [String]),
+    /// A workload on this host gets the identity. Holds its selectors.
+    Workload(&'a [String]),
 }
 
 /// Requests a certificate with the identity `id` for a key.
@@ -37,11 +37,11 @@ pub(crate) async fn request(
     key: &KeyPair,
     attestation: Attestation<'_>,
 ) -> Result<IssuedCertificate, IdentityError> {
-    request_replacement(None, servers, id, key, attestation).await
+    request_reissue(None, servers, id, key, attestation).await
 }
 
 /// The same in place of an `expired` certificate. The CA refuses if that was revoked.
-pub(super) async fn request_replacement(
+pub(super) async fn request_reissue(
     expired: Option<&Svid>,
     servers: &Servers,
     id: &SpiffeId,
@@ -54,7 +54,7 @@ pub(super) async fn request_replacement(
     let csr = params.serialize_request(key)?.pem()?;
     let channel = servers.connect().await?.channel;
     let mut metadata =
-        if let Attestation::Program(selectors) = attestation { Some(program(id, selectors)) } else { None };
+        if let Attestation::Workload(selectors) = attestation { Some(impersonation(id, selectors)) } else { None };
     if let Some(serial) = expired.and_then(Svid::serial) {
         let serial = text(format!("{:032x}", u128::from_be_bytes(serial)));
         metadata.get_or_insert_default().fields.insert("ReplacesSerial".to_owned(), serial);
@@ -80,8 +80,8 @@ pub(super) async fn request_replacement(
     Ok(IssuedCertificate { svid, pem, root: root.clone() })
 }
 
-/// Requests the identity of a program, in Istio's field for that.
-fn program(id: &SpiffeId, selectors: &[String]) -> Struct {
+/// Requests the identity of a workload, in Istio's field for that.
+fn impersonation(id: &SpiffeId, selectors: &[String]) -> Struct {
     let selectors = ListValue { values: selectors.iter().cloned().map(text).collect() };
     let fields = [
         ("ImpersonatedIdentity".to_owned(), text(id.to_string())),

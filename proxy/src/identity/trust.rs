@@ -17,7 +17,7 @@ use crate::state_dir::StateDir;
 
 /// The roots, PEM. An Envoy beside the proxy reads them, too.
 pub(crate) const ROOTS_FILE: &str = "roots.pem";
-/// The lists of revoked certificates, PEM. Empty if there are none.
+/// The CRLs, PEM. Empty if there are none.
 pub(crate) const REVOCATIONS_FILE: &str = "revocations.pem";
 /// The administrator's bundle when the roots were saved. It shows whether the roots are those of the same mesh.
 const CONFIGURED_FILE: &str = "trust-bundle.pem";
@@ -78,7 +78,7 @@ impl TrustStore {
         Ok(self.save()?)
     }
 
-    /// Also trusts the root above a new certificate, PEM. The mesh sends the others as soon as the proxy is connected.
+    /// Also trusts the root of a new certificate's chain, PEM. The mesh sends the others as soon as the proxy is connected.
     pub(super) fn add(&self, root: &[u8]) -> Result<(), CredentialsError> {
         let credentials = &self.0.credentials;
         credentials.replace_bundle(&union(&credentials.bundle(), &TrustBundle::from_pem(root)?)?)

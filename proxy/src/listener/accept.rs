@@ -33,7 +33,7 @@ use super::{
 };
 use crate::{capture::CaptureState, downstream::Downstream, worker::ProxyShared};
 
-/// Wait after an accept that failed, for example for lack of file descriptors.
+/// Backoff after an accept that failed, for example for lack of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
 /// The accept loop of one worker and listener.
@@ -45,7 +45,7 @@ pub(crate) struct AcceptLoop {
     pub(crate) connections: TaskTracker,
     /// Cancelled when the listener accepts no more connections.
     pub(crate) closed: CancellationToken,
-    /// Only if the kernel redirects a program's connections to this listener.
+    /// Only if the kernel redirects an application's connections to this listener.
     pub(crate) captured: Option<Arc<CaptureState>>,
     /// Only if the listener is for some users of this host.
     pub(super) users: Option<LocalUsers>,
@@ -187,7 +187,7 @@ impl AcceptLoop {
         let limits = &self.shared.limits;
         let protocol = match config.only_chain() {
             None => return detect(stream, config, limits.protocol_detection_timeout).await,
-            // A silent client waits for the server's greeting, which a TLS client never does.
+            // A client of a server-first protocol waits for the server's greeting, which a TLS client never does.
             Some(_) if has_mtls(config) => {
                 let first = timeout(limits.tls_handshake_timeout, transport_protocol(stream)).await;
                 first.unwrap_or(Ok(TransportProtocol::Raw))?
@@ -274,7 +274,7 @@ impl AcceptLoop {
             client_cert: None,
             is_gateway: false,
             labels: self.shared.telemetry.peer_labels(PeerLabels::client(identity)),
-            announced: Arc::default(),
+            peer_metadata: Arc::default(),
             destination: None,
             info,
         }

@@ -1,9 +1,9 @@
-//! Protocol detection for a program's outbound connections.
+//! Protocol detection for an application's outbound connections.
 //!
 //! - The side that speaks first decides. While the client is silent, the proxy connects to the server and listens to both.
-//!   So a slow HTTP client is never mistaken for the client of a server that speaks first.
+//!   So a slow HTTP client is never mistaken for the client of a server-first protocol.
 //! - On a port that is declared as TCP, the proxy skips detection.
-//! - A connection that only passes through is never read as HTTP.
+//! - A connection that only passes through is never parsed as HTTP.
 
 use std::{io, task::Poll};
 
@@ -15,7 +15,7 @@ use xds::{TransportProtocol, without_port};
 
 use super::detect::{LINE_TIMEOUT, START_BYTES_MAX, peek_until, read_start, transport_protocol};
 use crate::{
-    capture::{CapturedRoutes, Claim},
+    capture::{CapturedRoutes, RequestedName},
     downstream::Destination,
     tcp::Attempt,
 };
@@ -44,13 +44,13 @@ pub(super) async fn detect(
     // A real address may have several names.
     let is_inspected = called.address.is_some() || !routes.is_opaque(&assumed).await;
     let first = if is_inspected { client_speaks_first(routes, &assumed, stream, &mut early).await } else { None };
-    let (is_http, claimed) = match first {
+    let (is_http, requested) = match first {
         Some(protocol) => inspect(routes, called, stream, protocol).await?,
         None => (false, None),
     };
-    let destination = match claimed {
-        Some(name) if is_http => routes.named(called, Some(Claim::Host(&name))).await,
-        Some(name) => routes.named(called, Some(Claim::ServerName(&name))).await,
+    let destination = match requested {
+        Some(name) if is_http => routes.named(called, Some(RequestedName::Host(&name))).await,
+        Some(name) => routes.named(called, Some(RequestedName::ServerName(&name))).await,
         None => assumed.clone(),
     };
     if is_http && !routes.is_opaque(&destination).await {
@@ -92,7 +92,7 @@ async fn client_speaks_first(
     }
 }
 
-/// Whether the client speaks HTTP, and the name that it claims for a real address.
+/// Whether the client speaks HTTP, and the name that it requests for a real address.
 async fn inspect(
     routes: CapturedRoutes<'_>,
     called: &Destination,
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_host_is_read_once_its_line_is_complete() {
+    fn the_host_is_parsed_once_its_line_is_complete() {
         for (start, expected) in [
             ("GET / HTTP/1.1\r\nA: b\r\nHOST: Web.Example.:80\r\n", Poll::Ready(Some("web.example"))),
             ("GET / HTTP/1.1\r\nHost: web.exam", Poll::Pending),

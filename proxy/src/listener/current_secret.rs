@@ -1,6 +1,6 @@
-//! What a secret of a listener holds at the time of a handshake.
+//! The content of a listener's secret at the time of a handshake.
 //!
-//! - Files are read again by a handshake, at most once a second. While they are unusable, their last good content serves.
+//! - Files are read again by a handshake, at most once a second. While they are unusable, their last valid content is used.
 
 use std::{
     fmt, fs, io,
@@ -30,7 +30,7 @@ pub(super) enum CurrentSecret {
 pub(super) struct LoadedFiles {
     content: Option<SecretContent>,
     checked: Option<Instant>,
-    /// The time and length of each file when they were last read.
+    /// The mtime and size of each file when they were last read.
     versions: Vec<Option<(SystemTime, u64)>>,
 }
 

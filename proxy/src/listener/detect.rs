@@ -94,25 +94,25 @@ pub(super) async fn peek_until<T>(stream: &TcpStream, read: impl Fn(&[u8]) -> Po
         if length == start.len() {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        // While these bytes are not taken, nothing announces the next ones.
+        // While these bytes are not taken, no readiness event signals the next ones.
         backoff.sleep().await;
     }
 }
 
-/// The SNI and ALPN of a TLS client. An unreadable `ClientHello` has neither: its server may still understand it.
+/// The SNI and ALPN of a TLS client. An unparsable `ClientHello` has neither: its server may still understand it.
 fn client_hello(mut start: &[u8]) -> Poll<InspectedConnection> {
-    let unreadable = InspectedConnection { protocol: TransportProtocol::Tls, ..InspectedConnection::default() };
+    let unparsable = InspectedConnection { protocol: TransportProtocol::Tls, ..InspectedConnection::default() };
     let mut acceptor = Acceptor::default();
     while !start.is_empty() {
         let accepted = acceptor.read_tls(&mut start).ok().and_then(|_| acceptor.accept().ok());
-        let Some(accepted) = accepted else { return Poll::Ready(unreadable) };
+        let Some(accepted) = accepted else { return Poll::Ready(unparsable) };
         if let Some(accepted) = accepted {
             let hello = accepted.client_hello();
             let offered = hello.alpn().into_iter().flatten();
             return Poll::Ready(InspectedConnection {
                 server_name: hello.server_name().map(str::to_ascii_lowercase),
                 application_protocols: offered.map(|name| String::from_utf8_lossy(name).into_owned()).collect(),
-                ..unreadable
+                ..unparsable
             });
         }
     }

@@ -4,9 +4,9 @@
 //! In:   the configured listeners, from `ads`.
 //! Out:  connections, to `http` and `tcp`.
 //!
-//! - A port that cannot be opened is tried again, less and less often. The failure is logged once and reported.
+//! - A port that cannot be opened is retried with exponential backoff. The failure is logged once and reported.
 //! - A listener with unchanged configuration is not touched. A listener with the same address keeps its sockets.
-//! - The listener of a program that the proxy's caller runs stays open until the program has exited.
+//! - The listener of an application that the proxy's caller runs stays open until the application has exited.
 //! - New configuration also applies to open connections, at once: see [`serve`].
 
 mod accept;
@@ -50,7 +50,7 @@ use crate::{
 const BACKLOG: i32 = 1_024;
 /// With its address, the name under which the sockets of a listener are handed over.
 const HOT_RESTART_PREFIX: &str = "listener ";
-/// First and longest wait before the next attempt to open a port.
+/// Initial and maximum backoff before the next attempt to open a port.
 const BIND_RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 
 /// One version of a listener's configuration, ready for use.

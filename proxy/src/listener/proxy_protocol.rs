@@ -1,4 +1,4 @@
-//! Reads the header of the PROXY protocol, by which a load balancer names the client of a connection. Versions 1 and 2.
+//! Parses the header of the PROXY protocol, by which a load balancer names the client of a connection. Versions 1 and 2.
 
 use std::{io, net::SocketAddr, task::Poll};
 

@@ -1,7 +1,7 @@
 //! Recognizes HTTP on an inbound port without a declared protocol.
 //!
 //! Servers accept far more than the RFC allows. A request that passed as TCP would keep the identity headers that its client has
-//! forged. So whatever a server might read as a request line counts as one, and gets the proxy's strict parser.
+//! forged. So whatever a server might parse as a request line counts as one, and gets the proxy's strict parser.
 //!
 //! - A connection is HTTP if its first bytes say so, however late they come.
 //! - A connection that is forwarded as TCP already is closed before a request line reaches the workload.
@@ -151,7 +151,7 @@ mod tests {
     use super::{FirstLine::*, *};
 
     #[test]
-    fn whatever_a_server_may_read_as_a_request_is_one() {
+    fn whatever_a_server_may_parse_as_a_request_is_one() {
         let long = |start: &str, filler: &str| format!("{start}{}", filler.repeat(START_BYTES_MAX));
         for (start, expected) in [
             ("GET / HTTP/1.1\r\n", Request),

@@ -153,7 +153,7 @@ impl ActiveConnection<'_> {
     }
 
     async fn serve_tcp(&mut self, config: &TcpConfig, client: TcpClient, attempt: Attempt) -> Result<(), CloseReason> {
-        // The proxy cannot tell whether a silent connection is in use.
+        // The proxy cannot tell whether an idle connection is in use.
         let _active = self.slot.activity().begin();
         let listener = self.listener;
         let downstream = self.downstream.clone();
@@ -223,7 +223,7 @@ impl ActiveConnection<'_> {
     /// Runs a chain's network filters. An external authorization service that has admitted the connection is not called again.
     async fn admit(&mut self, chain: &FilterChain) -> Result<(), CloseReason> {
         let AcceptLoop { shared, worker, rejections, .. } = self.listener;
-        // It stays one: a gateway deregisters before it drains.
+        // It remains a gateway: a gateway deregisters before it drains.
         self.downstream.is_gateway |= self.generation.config.is_gateway(&self.downstream.info);
         let connection = &self.downstream.info;
         let earlier = std::mem::take(&mut self.authorizers);
@@ -258,7 +258,7 @@ impl ActiveConnection<'_> {
     }
 }
 
-/// The same connection, if it had announced HTTP.
+/// The same connection, if it had been detected as HTTP.
 fn as_http(start: &InspectedConnection) -> InspectedConnection {
     InspectedConnection { application_protocols: vec!["http/1.1".to_owned()], ..start.clone() }
 }

@@ -1,14 +1,14 @@
-//! The waits between the lookups of a DNS name.
+//! The refresh interval of a DNS name.
 
 use std::time::Duration;
 
 use tasks::Backoff;
 use xds::Refresh;
 
-/// The waits between the lookups of one name.
+/// The refresh interval of one name.
 pub(super) struct LookupInterval {
     refresh: Refresh,
-    /// After failures. `None`: the usual rate.
+    /// After failures. `None`: the refresh rate.
     backoff: Option<Backoff>,
 }
 
@@ -17,14 +17,14 @@ impl LookupInterval {
         Self { refresh, backoff: refresh.failure.map(|(base, max)| Backoff::new(base, max)) }
     }
 
-    /// The wait after a successful lookup. A time to live of 0 has no influence on it.
+    /// The interval after a successful lookup. A TTL of 0 has no influence on it.
     pub(super) fn responded(&mut self, ttl: Duration) -> Duration {
         self.backoff.iter_mut().for_each(Backoff::reset);
         let use_ttl = self.refresh.respect_ttl && !ttl.is_zero();
         self.jittered(if use_ttl { ttl } else { self.refresh.rate })
     }
 
-    /// The wait after a failed lookup. Its bound doubles with each failure, and the wait is random in the upper half.
+    /// The backoff after a failed lookup. Its bound doubles with each failure, and the delay is random in the upper half.
     pub(super) fn failed(&mut self) -> Duration {
         let wait = self.backoff.as_mut().map_or(self.refresh.rate, Backoff::next_delay);
         self.jittered(wait)
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_grow_with_each_failure_and_start_again_after_a_success() {
+    fn the_backoff_grows_with_each_failure_and_resets_after_a_success() {
         let mut interval = LookupInterval::new(refresh());
         for ceiling in [1, 2, 4, 6, 6] {
             let wait = interval.failed();
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_failure_rate_the_usual_rate_applies() {
+    fn without_a_failure_rate_the_refresh_rate_applies() {
         let mut interval = LookupInterval::new(Refresh { failure: None, ..refresh() });
         assert_eq!([interval.failed(), interval.failed()], [5 * SECOND; 2]);
     }

@@ -44,7 +44,7 @@ struct LookupContext {
     telemetry: Arc<Telemetry>,
     /// Maximum number of endpoints of one cluster; more are ignored.
     endpoints_max: usize,
-    /// Whether any name may resolve to loopback. Otherwise only `localhost` does, which an editor cannot declare.
+    /// Whether any name may resolve to loopback. Otherwise only `localhost` does, which a namespace editor cannot declare.
     allows_loopback: bool,
     changed: Arc<Notify>,
 }

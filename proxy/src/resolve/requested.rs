@@ -3,7 +3,7 @@
 //! - Each host has a cluster of its own, with the settings of the xDS cluster that its requests were routed to.
 //! - The first request for a host waits for DNS. When the response's TTL has expired, the next request looks the
 //!   host up again, and the others use the known addresses meanwhile.
-//! - Neither a captured program nor another host reaches this host's loopback that way.
+//! - Neither a captured application nor another host reaches this host's loopback that way.
 //!   The addresses are checked, not the name.
 //! - The number of hosts is bounded. A new one evicts one that is rarely used.
 

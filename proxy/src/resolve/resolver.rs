@@ -1,7 +1,7 @@
 //! The DNS resolver.
 //!
 //! - Only a response can say that a name has no address. Every other problem is a failure.
-//! - Short names are completed as the system does it, by `search` and `ndots` of resolv.conf.
+//! - Short names are expanded as the system does it, by `search` and `ndots` of resolv.conf.
 //! - Nothing is cached here. The caller decides how long it uses a response.
 
 use std::{
@@ -188,11 +188,11 @@ fn candidates(host: &str, search: &[Name], ndots: usize) -> Result<Vec<Name>, Pr
         return Ok(vec![name]);
     }
     let dots = usize::from(name.num_labels()).saturating_sub(1);
-    // Completed names that are too long are skipped.
-    let completed = search.iter().filter_map(|domain| name.clone().append_domain(domain).ok());
+    // Expanded names that are too long are skipped.
+    let expanded = search.iter().filter_map(|domain| name.clone().append_domain(domain).ok());
     let mut absolute = name.clone();
     absolute.set_fqdn(true);
-    let mut names: Vec<Name> = completed.collect();
+    let mut names: Vec<Name> = expanded.collect();
     names.insert(if dots >= ndots { 0 } else { names.len() }, absolute);
     Ok(names)
 }
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_completed_as_resolv_conf_says() {
+    fn names_are_expanded_as_resolv_conf_says() {
         let search = ["corp.example", "example"].map(|domain| Name::from_utf8(domain).expect("a name"));
         for (host, ndots, expected) in [
             ("db", 1, vec!["db.corp.example.", "db.example.", "db."]),

@@ -2,7 +2,7 @@
 //!
 //! - The member sends the list of all members on this connection. If that stream ends, the member is down or delivers
 //!   no changes, and the proxy continues with another one.
-//! - After a connection that lasted, the next member is tried at once. Only repeated failures wait, and not for long: the
+//! - After a connection that lasted, the next member is tried at once. Only repeated failures back off, and not for long: the
 //!   proxy reconnects soon after an outage of the whole cluster.
 
 use std::{
@@ -18,11 +18,11 @@ use tonic::{Status, transport::Channel};
 
 use super::{Connection, Servers};
 
-/// First and longest wait between attempts.
+/// Initial and maximum backoff between attempts.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 /// After a connection of this length, the next attempt does not wait.
 const STABLE: Duration = Duration::from_secs(2);
-/// How often a lasting failure is logged.
+/// How often a persistent failure is logged.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A connection to one of the servers.

@@ -5,7 +5,7 @@
 //! Out:  [`Servers::connect`] for single requests, and [`ServerConnections`] for streams.
 //!
 //! - One address is enough to find all members.
-//! - If a member does not respond at once, the next one is tried at the same time. The first response counts.
+//! - If a member does not respond at once, the next one is tried in parallel. The first response counts.
 //! - The member whose connection failed last is tried last.
 //! - A host name is resolved again for each attempt.
 
@@ -42,7 +42,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// No server can be reached. The text has the reason for each address.
+/// No server can be reached. The message has the reason for each address.
 #[derive(Debug, thiserror::Error)]
 #[error("no mesh server responds: {}", .0.join("; "))]
 pub struct ServersUnreachable(Vec<String>);

@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use http::Uri;
 
-/// How the proxy finds out whether the workload serves. Connections go to 127.0.0.1.
+/// How the proxy finds out whether the workload is healthy. Connections go to 127.0.0.1.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HealthCheck {
     /// The workload always counts as healthy.
@@ -30,7 +30,7 @@ pub enum HealthCheck {
     },
 }
 
-/// The text is not a [`HealthCheck`].
+/// The string is not a [`HealthCheck`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not one of none, tcp, tcp:PORT, http:/PATH, http:PORT/PATH, grpc and grpc:PORT/SERVICE")]
 pub struct InvalidHealthCheck(String);

@@ -67,7 +67,7 @@ pub struct TcpOutbound {
     pub service_port: u16,
 }
 
-/// A single-use secret that proves the identity of the workload when it joins. It is never printed.
+/// A single-use secret that attests the identity of the workload when it joins. It is never printed.
 #[derive(Clone, derive_more::Debug)]
 #[debug("JoinToken([redacted])")]
 pub struct JoinToken {
@@ -126,7 +126,7 @@ pub enum AccessLogTarget {
     File(PathBuf),
 }
 
-/// A program that the proxy's caller runs. They signal each other by cancellation tokens.
+/// The program that `meshstore run` starts. They signal each other by cancellation tokens.
 #[derive(Clone, Debug, Default)]
 pub struct Program {
     /// Other proxies can find the program.
@@ -137,7 +137,7 @@ pub struct Program {
     pub exited: CancellationToken,
 }
 
-/// A request for a TCP socket that was created in the program's network namespace.
+/// A request for a TCP socket that was created in the application's network namespace.
 #[derive(Debug)]
 pub struct SocketRequest {
     /// Its address family.
@@ -146,34 +146,34 @@ pub struct SocketRequest {
     pub response: oneshot::Sender<OwnedFd>,
 }
 
-/// The sockets by which a proxy serves a captured program. They do not block.
+/// The sockets by which a proxy serves a captured application. They do not block.
 #[derive(Debug)]
 pub struct Capture {
-    /// Listeners to which the kernel redirects the program's outgoing connections. They have the configuration of the port
+    /// Listeners to which the kernel redirects the application's outgoing connections. They have the configuration of the port
     /// [`Config::http_outbound`].
     pub connections: Vec<StdListener>,
-    /// Gets the program's DNS queries by UDP, unless the caller passes them to [`Egress`](crate::Egress).
+    /// Gets the application's DNS queries by UDP, unless the caller passes them to [`Egress`](crate::Egress).
     pub dns_udp: Option<StdUdpSocket>,
     /// Gets those by TCP.
     pub dns_tcp: StdListener,
-    /// Gives sockets for connections to a program that has its own network namespace.
+    /// Gives sockets for connections to an application that has its own network namespace.
     pub sockets: Option<mpsc::Sender<SocketRequest>>,
 }
 
-/// How the proxy reaches a program that does not know of it, so that callers look as remote as they are.
+/// How the proxy reaches an application that does not know of it, so that callers look as remote as they are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppRoute {
-    /// The address that the program sees as its caller's. In a network namespace of its own, only if the caller has no IPv4 address.
+    /// The address that the application sees as its caller's. In a network namespace of its own, only if the caller has no IPv4 address.
     pub source: Ipv4Addr,
-    /// An address of the program's network namespace, other than 127.0.0.1.
+    /// An address of the application's network namespace, other than 127.0.0.1.
     pub destination: Ipv4Addr,
-    /// More addresses on which the program may listen instead.
+    /// More addresses on which the application may listen instead.
     pub other_destinations: Vec<Ipv4Addr>,
-    /// For a program that listens on IPv6 only.
+    /// For an application that listens on IPv6 only.
     pub ipv6: Option<AppRouteV6>,
     /// The packet mark by which capture rules recognize these connections.
     pub mark: Option<u32>,
-    /// Callers also reach the ports that the program has bound to 127.0.0.1.
+    /// Callers also reach the ports that the application has bound to 127.0.0.1.
     pub publishes_loopback: bool,
     /// Ports that the operator has published one by one. They are reached as without a route.
     pub explicit_ports: Vec<u16>,
@@ -182,9 +182,9 @@ pub struct AppRoute {
 /// The addresses of an [`AppRoute`] over IPv6.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppRouteV6 {
-    /// The address that the program sees as its caller's.
+    /// The address that the application sees as its caller's.
     pub source: Ipv6Addr,
-    /// An address of the program's network namespace, other than `::1`.
+    /// An address of the application's network namespace, other than `::1`.
     pub destination: Ipv6Addr,
 }
 
@@ -217,7 +217,7 @@ pub struct Config {
     pub name: String,
     /// Namespace. Default `default`.
     pub namespace: Namespace,
-    /// The DNS domain of Services, by which a captured program's short names are completed. Default `cluster.local`.
+    /// The DNS domain of Services, by which a captured application's short names are expanded. Default `cluster.local`.
     pub cluster_domain: ClusterDomain,
     /// Service account. Default `default`.
     pub service_account: ServiceAccount,
@@ -228,7 +228,7 @@ pub struct Config {
     pub address: Option<IpAddr>,
     /// Inbound listeners. Default none.
     pub inbound: Vec<InboundPort>,
-    /// How the proxy finds out whether the workload serves. Other proxies send it no requests while it does not. Default
+    /// How the proxy finds out whether the workload is healthy. Other proxies send it no requests while it is not. Default
     /// TCP.
     pub health: HealthCheck,
     /// Port on 127.0.0.1 for the workload's outgoing HTTP requests, sent as to an HTTP proxy or with the service's
@@ -245,7 +245,7 @@ pub struct Config {
     pub capture: Option<Arc<Capture>>,
     /// The workload, if the caller runs it together with the proxy. Default none.
     pub program: Option<Program>,
-    /// The proxy cancels it as soon as it serves.
+    /// The proxy cancels it as soon as it is ready.
     pub ready: CancellationToken,
     /// Watches the proxy's long-running tasks. The caller may add its own: they count for `/ready` and the metrics, and a fatal
     /// failure stops the proxy. Default a new one.
@@ -267,7 +267,7 @@ pub struct Config {
     pub dns_resolver: Option<SocketAddr>,
     /// Target of the access log; `None` disables it. Default none.
     pub access_log: Option<AccessLogTarget>,
-    /// An Envoy program that runs in place of our data plane; `None` for ours. Default none.
+    /// An Envoy binary that runs in place of our data plane; `None` for ours. Default none.
     pub envoy: Option<PathBuf>,
     /// Limits.
     pub limits: Limits,
@@ -394,10 +394,10 @@ types::limits! {
         pub tls_handshake_timeout: Duration = Duration::from_secs(5),
         /// Timeout for protocol detection, on listeners where it selects the filter chain.
         pub protocol_detection_timeout: Duration = Duration::from_secs(10),
-        /// If a program sends nothing on a new outbound connection for this time, the proxy checks for a server-first
+        /// If an application sends nothing on a new outbound connection for this time, the proxy checks for a server-first
         /// protocol.
         pub captured_protocol_detection_timeout: Duration = Duration::from_millis(100),
-        /// How long a program's outbound connection waits for a service that has no endpoints yet.
+        /// How long an application's outbound connection waits for a service that has no endpoints yet.
         pub captured_endpoint_timeout: Duration = Duration::from_secs(2),
         /// Mesh hosts that get a virtual IP address from the DNS proxy.
         pub captured_hosts_max: usize = 65_536,
@@ -461,7 +461,7 @@ types::limits! {
         pub deregister_timeout: Duration = Duration::from_secs(5),
         /// After deregistration, the proxy still accepts connections for this time, until its callers have the change.
         pub drain_delay: Duration = Duration::from_secs(1),
-        /// After `drain-delay`, a program of `meshstore run` gets SIGTERM when its requests have finished, or after this time.
+        /// After `drain-delay`, the program of `meshstore run` gets SIGTERM when its requests have finished, or after this time.
         pub program_signal_delay: Duration = Duration::from_secs(3),
         /// After `drain-delay`, and when a listener closes, requests in flight have this time to finish.
         pub drain_timeout: Duration = Duration::from_secs(30),

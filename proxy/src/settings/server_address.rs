@@ -26,7 +26,7 @@ impl From<SocketAddr> for ServerAddress {
     }
 }
 
-/// The text is not a [`ServerAddress`].
+/// The string is not a [`ServerAddress`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not HOST:PORT, for example 10.0.0.1:15012 or mesh-1.example:15012")]
 pub struct InvalidServerAddress(String);

@@ -1,4 +1,4 @@
-//! The hosts and instances of a snapshot, by name and by address. Only the sidecar of a captured program builds this index.
+//! The hosts and instances of a snapshot, by name and by address. Only the sidecar of a captured application builds this index.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -82,7 +82,7 @@ impl Directory {
         self.ports(host).iter().find(|port| port.number == number)
     }
 
-    /// The ports of the most specific wildcard that covers a name.
+    /// The ports of the most specific wildcard that matches a name.
     pub(crate) fn wildcard_ports(&self, name: &str) -> &[HostPort] {
         let mut wildcards = name.match_indices('.').map(|(dot, _)| self.ports(&format!("*{}", &name[dot..])));
         wildcards.find(|ports| !ports.is_empty()).unwrap_or_default()

@@ -1,7 +1,7 @@
 //! The accepted resources, and the configuration that they make up.
 //!
 //! - A snapshot is never changed, only replaced. A request uses one snapshot from start to end.
-//! - Make before break: a new route table waits for the endpoints of the clusters that it names, and the old table serves
+//! - Make before break: a new route table waits for the endpoints of the clusters that it names, and the old table stays active
 //!   meanwhile, with its clusters even if they were removed. So does a listener for its route tables and secrets.
 //! - As xDS demands, the control plane sends clusters before the routes that name them, and removes them after these. So a
 //!   cluster that has not arrived does not exist, and its requests get 503.
@@ -65,7 +65,7 @@ pub(crate) enum ResourceError {
     /// The version accepted before stays.
     #[error(transparent)]
     Whole(#[from] XdsError),
-    /// The other parts serve.
+    /// The other parts apply.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     Parts(Vec<XdsError>),
 }
@@ -138,8 +138,8 @@ impl SnapshotBuilder {
     }
 
     /// The inbound ports of the workload that no Service uses.
-    pub(crate) fn unserved_ports(&self) -> impl Iterator<Item = u16> {
-        self.clusters.values().filter_map(|(config, _)| config.unserved_port())
+    pub(crate) fn unselected_ports(&self) -> impl Iterator<Item = u16> {
+        self.clusters.values().filter_map(|(config, _)| config.unselected_port())
     }
 
     fn accept_endpoints(&mut self, name: &str, any: &Any, _now: Instant) -> Result<(), ResourceError> {
@@ -207,7 +207,7 @@ impl SnapshotBuilder {
         self.names.changed()
     }
 
-    /// Builds the snapshot that serves from now on.
+    /// Builds the next active snapshot.
     pub(crate) fn build(&mut self, now: Instant) -> BuiltSnapshot {
         let mut build_again: Option<Instant> = None;
         let mut may_wait = |since: Instant| {
@@ -238,7 +238,7 @@ impl SnapshotBuilder {
         };
         let listeners: BTreeMap<_, _> =
             choose(&self.listeners, complete, |name| self.current_listeners.get(name), &mut may_wait);
-        // A removed cluster stays for an old route table or listener, which serves until its successor is ready.
+        // A removed cluster stays for an old route table or listener, which stays active until its replacement has warmed.
         let old_routes = routes.iter().filter(|(name, table)| is_resuming || !is_accepted(&self.routes, name, table));
         let old_listeners =
             listeners.iter().filter(|(name, listener)| is_resuming || !is_accepted(&self.listeners, name, listener));

@@ -24,7 +24,7 @@ use xds::{RouteTable, Routes, without_port};
 
 use super::Snapshot;
 
-/// Names that are kept although the mesh has no such host. A program may request any number of them.
+/// Names that are kept although the mesh has no such host. An application may request any number of them.
 const UNKNOWN_NAMES_MAX: usize = 32;
 
 /// The host whose routes a table has, if it is loaded on demand.

@@ -64,7 +64,7 @@ pub(crate) fn cluster(shared: &ProxyShared, name: &Arc<str>) -> Result<Arc<Clust
     shared.snapshot.load().clusters.get(name).cloned().ok_or_else(|| Failure::NoCluster(name.clone()))
 }
 
-/// An attempt to connect to an endpoint, and how far it came. Only [`serve`] reports it.
+/// An attempt to connect to an endpoint, and its outcome. Only [`serve`] reports it.
 pub(crate) struct Attempt {
     cluster: Option<Arc<Cluster>>,
     endpoint: Option<SocketAddr>,
@@ -176,7 +176,7 @@ pub(crate) async fn serve(
             timeouts.idle = timeouts.idle.or(config.idle_timeout);
             relay(shared, client, socket, timeouts, &report.counters).await;
         }
-        // A captured program takes its connection for one to the server, so the failure reaches it as an error.
+        // A captured application takes its connection for one to the server, so the failure reaches it as an error.
         Err(_) => client.reset_on_close(downstream.destination.is_some()),
     }
 }

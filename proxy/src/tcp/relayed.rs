@@ -18,7 +18,7 @@ use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 /// longer, since their reader may be blocked in a write itself.
 const LAST_BYTES_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A stream whose peer sees an orderly end only if the other side had one. Whatever else closes it, also a crash of this
+/// A stream whose peer sees a graceful close (FIN) only if the other side had one. Whatever else closes it, also a crash of this
 /// process, is a reset.
 pub(super) struct Relayed<'a, S> {
     pub(super) stream: S,

@@ -9,7 +9,7 @@ use xds::{Direction, PeerLabels, ResponseFlags};
 
 use super::{PeerLabelsId, Telemetry, metrics::RequestProtocol};
 
-/// The direction, source and destination of an edge, by the numbers of their labels.
+/// The direction, source and destination of an edge, by the IDs of their labels.
 type EdgeKey = (Direction, PeerLabelsId, PeerLabelsId);
 /// The properties by which the responses of an edge are distinguished.
 type ResponseKey = (RequestProtocol, u16, Option<u32>, ResponseFlags);

@@ -7,9 +7,9 @@ use tokio::{sync::Notify, time::sleep};
 
 use super::Counter;
 
-/// Wait after the first item, for more that go with it.
+/// Delay after the first item, to batch more.
 const BATCH_DELAY: Duration = Duration::from_millis(100);
-/// The most that goes into one message.
+/// The limits of one batch.
 const BATCH_ITEMS: usize = 1_000;
 const BATCH_BYTES: usize = 512 << 10;
 

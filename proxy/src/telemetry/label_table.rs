@@ -1,41 +1,41 @@
-//! Interns sets of labels as numbers.
+//! Interns label sets as IDs.
 
 use std::{collections::HashMap, hash::Hash, sync::Arc};
 
-/// Sets of labels with their numbers. Equal ones share a number.
+/// Label sets with their IDs. Equal ones share an ID.
 pub(super) struct LabelTable<T> {
-    numbers: HashMap<Arc<T>, u32>,
+    ids: HashMap<Arc<T>, u32>,
     all: Vec<Arc<T>>,
     max: usize,
 }
 
 impl<T: Eq + Hash> LabelTable<T> {
-    /// A table with a first set, whose number is 0.
+    /// A table with a first set, whose ID is 0.
     pub(super) fn new(first: T, max: usize) -> Self {
         let first = Arc::new(first);
-        Self { numbers: HashMap::from([(first.clone(), 0)]), all: vec![first], max }
+        Self { ids: HashMap::from([(first.clone(), 0)]), all: vec![first], max }
     }
 
     /// `None` if the table is full.
     pub(super) fn intern(&mut self, labels: T) -> Option<u32> {
         let has_capacity = self.all.len() < self.max;
-        self.numbers.get(&labels).copied().or_else(|| has_capacity.then(|| self.intern_unbounded(labels)))
+        self.ids.get(&labels).copied().or_else(|| has_capacity.then(|| self.intern_unbounded(labels)))
     }
 
-    /// For the few sets that must have a number.
+    /// For the few sets that must have an ID.
     pub(super) fn intern_unbounded(&mut self, labels: T) -> u32 {
-        if let Some(number) = self.numbers.get(&labels) {
-            return *number;
+        if let Some(id) = self.ids.get(&labels) {
+            return *id;
         }
-        let number = u32::try_from(self.all.len()).unwrap_or(u32::MAX);
+        let id = u32::try_from(self.all.len()).unwrap_or(u32::MAX);
         let labels = Arc::new(labels);
         self.all.push(labels.clone());
-        self.numbers.insert(labels, number);
-        number
+        self.ids.insert(labels, id);
+        id
     }
 
-    pub(super) fn get(&self, number: u32) -> Arc<T> {
-        self.all.get(number as usize).unwrap_or(&self.all[0]).clone()
+    pub(super) fn get(&self, id: u32) -> Arc<T> {
+        self.all.get(id as usize).unwrap_or(&self.all[0]).clone()
     }
 }
 
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_labels_share_a_number_and_numbers_are_bounded() {
+    fn equal_labels_share_an_id_and_ids_are_bounded() {
         let mut table = LabelTable::new("", 2);
         assert_eq!((table.intern("one"), table.intern("one")), (Some(1), Some(1)));
         assert_eq!((table.intern("two"), table.intern("")), (None, Some(0)));

@@ -109,8 +109,8 @@ impl Telemetry {
         self.own_metadata.as_ref()
     }
 
-    /// The labels of a client with the workload that its sidecar announced. `None` if the client proved no identity.
-    pub(crate) fn announced(&self, client: PeerLabelsId, metadata: &HeaderValue) -> Option<PeerLabelsId> {
+    /// The labels of a client with the workload from its peer metadata. `None` if the client is unauthenticated.
+    pub(crate) fn labels_from_metadata(&self, client: PeerLabelsId, metadata: &HeaderValue) -> Option<PeerLabelsId> {
         let mut labels = PeerLabels::clone(&self.peer(client));
         let workload = peer_metadata::decode(metadata).filter(|_| labels.mutual_tls)?;
         let namespace = std::mem::take(&mut labels.workload.namespace);

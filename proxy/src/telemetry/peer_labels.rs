@@ -14,12 +14,12 @@ pub(crate) struct OwnWorkload {
 }
 
 impl Telemetry {
-    /// The number of a peer's labels. Called for each connection and cluster, not for each request.
+    /// The interned ID of a peer's labels. Called for each connection and cluster, not for each request.
     pub(crate) fn peer_labels(&self, labels: PeerLabels) -> PeerLabelsId {
         self.peers.lock().intern(labels).map_or(PeerLabelsId::UNKNOWN, PeerLabelsId)
     }
 
-    /// The labels with this number.
+    /// The labels with this ID.
     pub(super) fn peer(&self, id: PeerLabelsId) -> Arc<PeerLabels> {
         self.peers.lock().get(id.0)
     }
@@ -46,7 +46,7 @@ impl Telemetry {
     }
 }
 
-/// The number of a [`PeerLabels`]. The default is [`Self::UNKNOWN`].
+/// The interned ID of a [`PeerLabels`]. The default is [`Self::UNKNOWN`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct PeerLabelsId(u32);
 

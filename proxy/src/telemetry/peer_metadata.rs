@@ -1,4 +1,4 @@
-//! Metadata exchange: the header by which a sidecar announces its workload to another sidecar. Its form is that of
+//! Metadata exchange: the header by which a sidecar describes its workload to another sidecar. Its form is that of
 //! Istio's sidecars.
 //!
 //! - A proxy sends the header only by mutual TLS, and removes it before the workload sees the request.
@@ -13,7 +13,7 @@ use xds::Workload;
 static METADATA: HeaderName = HeaderName::from_static("x-envoy-peer-metadata");
 /// Istio's sidecars also send their node ID.
 static METADATA_ID: HeaderName = HeaderName::from_static("x-envoy-peer-metadata-id");
-/// Longest header that is read, bytes.
+/// Longest header that is parsed, bytes.
 const BYTES_MAX: usize = 8 << 10;
 
 /// Removes the header from a request and returns it.
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_workload_reads_back_as_it_was_written() {
+    fn a_workload_round_trips() {
         let text = str::to_owned;
         let workload = Workload {
             name: text("web-v1"),
@@ -87,9 +87,9 @@ mod tests {
         };
         let header = encode(&workload).expect("text");
         assert_eq!(decode(&header), Some(workload));
-        for damaged in ["", "?", "AAAA"] {
-            let workload = decode(&HeaderValue::from_static(damaged));
-            assert!(workload.is_none_or(|workload| workload == Workload::default()), "{damaged}");
+        for corrupt in ["", "?", "AAAA"] {
+            let workload = decode(&HeaderValue::from_static(corrupt));
+            assert!(workload.is_none_or(|workload| workload == Workload::default()), "{corrupt}");
         }
         assert_eq!(decode(&HeaderValue::try_from("A".repeat(10_000)).expect("text")), None);
     }

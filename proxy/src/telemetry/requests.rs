@@ -17,7 +17,7 @@ use crate::{
     settings::Config,
 };
 
-/// Wait after a stream that ended.
+/// Backoff after a stream that ended.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Telemetry {

@@ -13,7 +13,7 @@ pub(super) struct Tags {
     pub(super) values: Vec<String>,
 }
 
-/// The number of a [`Tags`]. By default, metrics are unchanged.
+/// The interned ID of a [`Tags`]. By default, metrics are unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct TagsId(u32);
 

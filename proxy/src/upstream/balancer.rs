@@ -25,7 +25,7 @@ use xds::{Balancing, EndpointId, Locality};
 use self::picker::Picker;
 use super::{
     Endpoint,
-    health_check::{EndpointHealthChecker, HealthVerdict},
+    health_check::{EndpointHealthChecker, HealthStatus},
 };
 
 /// The endpoints of one cluster, and how one is chosen.
@@ -51,11 +51,11 @@ pub(super) struct Slot {
     pub(super) checker: Option<Arc<EndpointHealthChecker>>,
 }
 
-/// Announces that the health of an endpoint has changed. All versions of a cluster share it, as they share endpoints.
+/// Signals that the health of an endpoint has changed. All versions of a cluster share it, as they share endpoints.
 #[derive(Debug, Default)]
 pub(super) struct HealthChanges {
     count: AtomicU64,
-    announced: Notify,
+    changed: Notify,
 }
 
 /// What a request or connection prefers in its endpoint.
@@ -72,25 +72,25 @@ pub(crate) struct Preference<'a> {
 impl HealthChanges {
     pub(super) fn notify(&self) {
         self.count.fetch_add(1, Ordering::Release);
-        self.announced.notify_waiters();
+        self.changed.notify_waiters();
     }
 }
 
 impl Slot {
-    /// Since when the endpoint serves, which is where its slow start begins. `None` if it is unhealthy.
+    /// Since when the endpoint is healthy, which is where its slow start begins. `None` if it is unhealthy.
     fn healthy_since(&self, now: Instant) -> Option<Instant> {
-        let since = match self.checker.as_ref().map(|checker| checker.verdict()) {
+        let since = match self.checker.as_ref().map(|checker| checker.status()) {
             None => self.joined,
-            Some(HealthVerdict::Healthy { recovered }) => recovered.unwrap_or(self.joined),
-            Some(HealthVerdict::Pending | HealthVerdict::Unhealthy(_)) => return None,
+            Some(HealthStatus::Healthy { recovered }) => recovered.unwrap_or(self.joined),
+            Some(HealthStatus::Pending | HealthStatus::Unhealthy(_)) => return None,
         };
         (self.healthy && !self.endpoint.health.is_ejected(now)).then_some(since)
     }
 
     /// Why the endpoint is unhealthy at the moment, if it is.
     pub(super) fn reason(&self, now: Instant) -> Option<String> {
-        match self.checker.as_ref().map(|checker| checker.verdict()) {
-            Some(HealthVerdict::Unhealthy(failure)) => Some(format!("fails its health check: it {failure}")),
+        match self.checker.as_ref().map(|checker| checker.status()) {
+            Some(HealthStatus::Unhealthy(failure)) => Some(format!("fails its health check: it {failure}")),
             _ => self.endpoint.health.reason(now),
         }
     }
@@ -112,7 +112,7 @@ impl Balancer {
             return Some(endpoint);
         }
         loop {
-            let changed = self.changes.announced.notified();
+            let changed = self.changes.changed.notified();
             let is_pending = self.has_pending();
             match self.pick(Instant::now(), preference) {
                 None if is_pending => changed.await,
@@ -125,7 +125,7 @@ impl Balancer {
         self.slots
             .iter()
             .flat_map(|slot| &slot.checker)
-            .any(|checker| matches!(checker.verdict(), HealthVerdict::Pending))
+            .any(|checker| matches!(checker.status(), HealthStatus::Pending))
     }
 
     /// Chooses an endpoint. `None` if none is healthy.

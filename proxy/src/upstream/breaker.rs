@@ -51,13 +51,13 @@ pub(crate) struct Permit {
 }
 
 impl Breakers {
-    /// Takes one unit, unless `limit` units are taken already.
+    /// Acquires one unit, unless `limit` units are taken already.
     pub(crate) fn acquire(self: &Arc<Self>, resource: Resource, limit: u32) -> Option<Permit> {
         let permit = self.acquire_unchecked(resource);
         (self.active(resource) <= limit).then_some(permit)
     }
 
-    /// Takes one unit, whatever the limit.
+    /// Acquires one unit, whatever the limit.
     pub(crate) fn acquire_unchecked(self: &Arc<Self>, resource: Resource) -> Permit {
         self.active[resource as usize].fetch_add(1, Relaxed);
         Permit { breakers: self.clone(), resource }
@@ -72,7 +72,7 @@ impl Breakers {
         }
     }
 
-    /// Takes one retry, if the limit or the budget allows it.
+    /// Acquires one retry, if the limit or the budget allows it.
     pub(crate) fn acquire_retry(self: &Arc<Self>, thresholds: &Thresholds) -> Option<Permit> {
         let Some(budget) = thresholds.retry_budget else { return self.acquire(Resource::Retries, thresholds.retries) };
         let requests = match budget.interval {

@@ -31,7 +31,7 @@ use crate::{
     telemetry::{PeerLabelsId, Telemetry},
 };
 
-/// One xDS cluster that serves.
+/// One active xDS cluster.
 pub(crate) struct Cluster {
     pub(crate) config: Arc<ClusterConfig>,
     pub(crate) endpoints: Arc<Vec<EndpointConfig>>,

@@ -35,7 +35,7 @@ pub(crate) enum ConnectFailure {
     Timeout,
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// A port of this host is closed: the workload does not serve.
+    /// A port of this host is closed: the workload is down.
     #[error("{0}")]
     WorkloadClosed(io::Error),
     #[error("TLS handshake: {0}")]
@@ -48,7 +48,7 @@ pub(crate) enum ConnectFailure {
     Tunnel(String),
 }
 
-/// A new connection, and the identity that the endpoint proved.
+/// A new connection, and the endpoint's verified identity.
 pub(crate) struct Connected {
     pub(crate) io: Io,
     pub(crate) peer: Option<SpiffeId>,

@@ -18,13 +18,13 @@ use crate::probe::{self, Failure, ResultStreak};
 #[derive(Debug)]
 pub(super) struct EndpointHealthChecker {
     pub(super) settings: Arc<HealthCheckConfig>,
-    verdict: Arc<Mutex<HealthVerdict>>,
+    status: Arc<Mutex<HealthStatus>>,
     _task: DropGuard,
 }
 
-/// What the checks so far say.
+/// The health status from the checks so far.
 #[derive(Clone, Debug)]
-pub(super) enum HealthVerdict {
+pub(super) enum HealthStatus {
     /// The first check is in flight.
     Pending,
     /// `recovered`: when it stopped being unhealthy, if it ever was.
@@ -40,25 +40,25 @@ impl EndpointHealthChecker {
         endpoint: Arc<Endpoint>,
         changes: Arc<HealthChanges>,
     ) -> Self {
-        let verdict = Arc::new(Mutex::new(HealthVerdict::Pending));
+        let status = Arc::new(Mutex::new(HealthStatus::Pending));
         let supervisor = endpoint.telemetry.supervisor.clone();
         let task = supervisor.spawn_guarded("endpoint-health-check", {
             let settings = settings.clone();
-            let verdict = verdict.clone();
-            move || check_loop(settings.clone(), endpoint.clone(), verdict.clone(), changes.clone())
+            let status = status.clone();
+            move || check_loop(settings.clone(), endpoint.clone(), status.clone(), changes.clone())
         });
-        Self { settings, verdict, _task: task }
+        Self { settings, status, _task: task }
     }
 
-    pub(super) fn verdict(&self) -> HealthVerdict {
-        self.verdict.lock().clone()
+    pub(super) fn status(&self) -> HealthStatus {
+        self.status.lock().clone()
     }
 }
 
 async fn check_loop(
     settings: Arc<HealthCheckConfig>,
     endpoint: Arc<Endpoint>,
-    verdict: Arc<Mutex<HealthVerdict>>,
+    status: Arc<Mutex<HealthStatus>>,
     changes: Arc<HealthChanges>,
 ) {
     let mut is_healthy = None;
@@ -74,12 +74,12 @@ async fn check_loop(
                 let error = outcome.as_ref().err().map(ToString::to_string);
                 tracing::info!(service, endpoint = %endpoint.address, healthy = passes, error, "endpoint's health changed");
             }
-            let mut verdict = verdict.lock();
-            *verdict = match outcome {
-                Ok(()) => HealthVerdict::Healthy { recovered: is_healthy.map(|_| Instant::now()) },
-                Err(failure) => HealthVerdict::Unhealthy(Arc::new(failure)),
+            let mut status = status.lock();
+            *status = match outcome {
+                Ok(()) => HealthStatus::Healthy { recovered: is_healthy.map(|_| Instant::now()) },
+                Err(failure) => HealthStatus::Unhealthy(Arc::new(failure)),
             };
-            // Under the lock, so that a request which sees the verdict also gets a new picker.
+            // Under the lock, so that a request which sees the status also gets a new picker.
             changes.notify();
             is_healthy = Some(passes);
         }

@@ -3,7 +3,7 @@
 //! - The request's body is sent while the response is awaited and read, by the task that polls the response.
 //! - An endpoint may respond and close before it has read the request. Its response is still read.
 //! - An endpoint may close an idle connection just when a request is sent. The request is returned if nothing of it was
-//!   written, or if its method is idempotent. If the endpoint announces its timeout, the connection is retired before.
+//!   written, or if its method is idempotent. If the endpoint advertises a keep-alive timeout, the connection is retired before.
 
 use std::{
     future::poll_fn,
@@ -24,7 +24,7 @@ use net::Io;
 use super::InterimResponses;
 use crate::body::{BodyError, RequestBody};
 
-/// A connection is retired this long before the timeout that its endpoint has announced.
+/// A connection is retired this long before the keep-alive timeout that its endpoint has advertised.
 const CLOSE_MARGIN: Duration = Duration::from_millis(500);
 static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
@@ -89,7 +89,7 @@ impl Client {
         self.reused
     }
 
-    /// Whether the last exchange was complete, and the endpoint lets us use the connection again.
+    /// Whether the last exchange was complete, and the endpoint allows keep-alive.
     pub(crate) fn is_complete(&self) -> bool {
         self.keep_alive && self.decoder.is_done() && self.upload.is_none() && self.outgoing.is_empty()
     }
@@ -125,7 +125,7 @@ impl Client {
         match read {
             Ok(response) => {
                 (self.decoder, self.keep_alive) = (response.length.into(), response.keep_alive);
-                self.closes_at = announced_timeout(&response.parts.headers)
+                self.closes_at = keep_alive_timeout(&response.parts.headers)
                     .map(|idle| Instant::now() + idle.saturating_sub(CLOSE_MARGIN));
                 Ok(response.parts)
             }
@@ -260,8 +260,8 @@ fn length_of(body: &RequestBody) -> BodyLength {
     body.size_hint().exact().map_or(BodyLength::Chunked, BodyLength::Exact)
 }
 
-/// Reads `Keep-Alive: timeout=5, max=100`, as Node.js, Apache and Tomcat send it.
-fn announced_timeout(headers: &HeaderMap) -> Option<Duration> {
+/// Parses `Keep-Alive: timeout=5, max=100`, as Node.js, Apache and Tomcat send it.
+fn keep_alive_timeout(headers: &HeaderMap) -> Option<Duration> {
     let mut parameters = headers.get(&KEEP_ALIVE)?.to_str().ok()?.split(',');
     let seconds: u16 = parameters.find_map(|parameter| parameter.trim().strip_prefix("timeout="))?.parse().ok()?;
     Some(Duration::from_secs(seconds.into()))
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_is_retired_before_its_announced_timeout() {
+    async fn a_connection_is_retired_before_its_keep_alive_timeout() {
         for (header, expected) in [("max=5, timeout=0", false), ("timeout=600", true), ("timeout=soon", true)] {
             let (mut client, _endpoint) = used(&format!("keep-alive: {header}\r\n")).await;
             assert_eq!(client.is_reusable(), expected, "{header}");

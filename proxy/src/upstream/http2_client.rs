@@ -38,7 +38,7 @@ use crate::{
     websocket::ExtendedConnect,
 };
 
-/// A silent proxy of the mesh is pinged after this time. If it takes as long to respond, it gets no new requests.
+/// An idle mesh proxy is pinged after this time. If it takes as long to respond, it gets no new requests.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// After this time without a response, its streams fail. They outlast a network outage of 25 s, with TCP's backoff.
 const PING_TIMEOUT: Duration = Duration::from_secs(30);

@@ -250,7 +250,7 @@ impl Endpoint {
         }
     }
 
-    /// Opens a connection that is never used again.
+    /// Opens a connection that is never reused.
     pub(crate) async fn tunnel(
         self: &Arc<Self>,
         worker: usize,

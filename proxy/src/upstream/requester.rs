@@ -1,4 +1,4 @@
-//! The client for which a request is sent.
+//! The downstream client of a request.
 
 use std::sync::Arc;
 

@@ -38,7 +38,7 @@ pub(crate) enum SendFailure {
     Unsent(Request<RequestBody>),
     /// The endpoint refused the stream, which means that it did not process the request.
     Refused,
-    /// The response cannot be read.
+    /// The response cannot be parsed.
     Malformed(Malformed),
     /// The connection or stream was closed. The endpoint may have processed the request.
     Reset(BodyError),

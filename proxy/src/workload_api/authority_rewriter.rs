@@ -2,10 +2,10 @@
 //!
 //! Clients in C, C++, Python and Java send the path of the socket there, as `tmp%2Fspiffe.sock` or `/tmp/spiffe.sock`.
 //! `h2` rejects such requests, since no host has that name. So the characters that a host cannot have are replaced
-//! before it reads them. All lengths stay the same, and with them the frames (RFC 9113) and the compression of headers
+//! before it parses them. All lengths stay the same, and with them the frames (RFC 9113) and header compression
 //! (RFC 7541).
 //!
-//! - Text in Huffman code is left alone. Those clients do not use it here.
+//! - Huffman-encoded strings are left alone. Those clients do not use it here.
 
 /// The client's side of one HTTP/2 connection, byte by byte.
 pub(super) struct AuthorityRewriter {
@@ -87,7 +87,7 @@ impl AuthorityRewriter {
     }
 }
 
-/// The name of the field. Some clients send it as text, others by its number.
+/// The name of the field. Some clients send it as a literal, others by its index.
 const AUTHORITY: &[u8] = b":authority";
 
 /// What the next byte of the header fields is.
@@ -95,11 +95,11 @@ const AUTHORITY: &[u8] = b":authority";
 enum FieldState {
     /// The first byte of a field.
     Field,
-    /// The first byte of a text's length.
+    /// The first byte of a string's length.
     Length(StringKind),
-    /// A further byte of a number.
+    /// A further byte of an integer.
     Number { value: usize, shift: u32, of: Number },
-    /// A byte of a text.
+    /// A byte of a string literal.
     String { left: usize, text: StringKind },
 }
 
@@ -153,12 +153,12 @@ impl FieldState {
                     }
                     StringKind::Value | StringKind::Authority => text,
                 };
-                if left > 1 { Self::String { left: left - 1, text } } else { Self::after_text(text) }
+                if left > 1 { Self::String { left: left - 1, text } } else { Self::after_string(text) }
             }
         }
     }
 
-    /// Reads the first byte of a number, which has the bits of `mask`.
+    /// Reads the first byte of an integer, which has the bits of `mask`.
     fn number(byte: u8, mask: u8, of: Number) -> Self {
         let value = (byte & mask).into();
         if byte & mask == mask { Self::Number { value, shift: 0, of } } else { Self::after_number(value, of) }
@@ -172,12 +172,12 @@ impl FieldState {
             (Number::Name, 0) => Self::Length(StringKind::Name(Some(0))),
             (Number::Name, AUTHORITY_INDEX) => Self::Length(StringKind::Authority),
             (Number::Name, _) => Self::Length(StringKind::Value),
-            (Number::Length(text), 0) => Self::after_text(text),
+            (Number::Length(text), 0) => Self::after_string(text),
             (Number::Length(text), left) => Self::String { left, text },
         }
     }
 
-    fn after_text(text: StringKind) -> Self {
+    fn after_string(text: StringKind) -> Self {
         match text {
             StringKind::Name(Some(read)) if read == AUTHORITY.len() => Self::Length(StringKind::Authority),
             StringKind::Name(_) => Self::Length(StringKind::Value),
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_may_be_text() {
+    fn the_name_may_be_a_literal() {
         let fields = |name: &str, value: &str| {
             let length = |text: &str| u8::try_from(text.len()).expect("short");
             let bytes = [&[0x40, length(name)], name.as_bytes(), &[length(value)], value.as_bytes()].concat();

@@ -1,21 +1,21 @@
-//! Workload attestation: identifies the program at the other end of a Unix socket by its peer credentials.
+//! Workload attestation: identifies the workload at the other end of a Unix socket by its peer credentials.
 //!
 //! - User and group are those of the process that connected. The kernel recorded them then, so they are certain.
-//! - The path is that of the process's executable file. A user can make any program of its own do something else, so a path
+//! - The path is that of the process's executable file. A user can make any executable of its own do something else, so a path
 //!   counts only together with the user.
 
 use std::{fs, io, path::Path, sync::Arc};
 
 use tokio::net::UnixStream;
 
-/// A program that connected.
+/// A workload that connected.
 #[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 #[display("{}", selectors.join(", "))]
 pub(super) struct Caller {
     /// The effective user.
     pub(super) uid: u32,
     /// What is known of it, in the form of SPIRE's selectors: `unix:uid:70`. The path is missing if this proxy may not know
-    /// it, as with other users' programs unless it runs as root.
+    /// it, as with other users' workloads unless it runs as root.
     pub(super) selectors: Arc<[String]>,
 }
 
@@ -36,7 +36,7 @@ impl Caller {
         Ok(Self { uid, selectors: selectors.into_iter().flatten().collect() })
     }
 
-    /// Whether all of these hold for the program.
+    /// Whether all of these hold for the workload.
     pub(super) fn has(&self, selectors: &[String]) -> bool {
         selectors.iter().all(|selector| self.selectors.contains(selector))
     }

@@ -1,4 +1,4 @@
-//! The registration entries for this proxy: which programs of its host get which identity from it.
+//! The registration entries for this proxy: which workloads of its host get which identity from it.
 //!
 //! Owns: the entries, in memory and on disk.
 //! In:   the server's list, again after each change.
@@ -20,13 +20,13 @@ use crate::{
 
 const FILE: &str = "registration-entries";
 
-/// An identity for programs.
+/// An identity for workloads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     /// `NAMESPACE/NAME`.
     pub(super) name: String,
     pub(super) identity: SpiffeId,
-    /// A program needs all of them.
+    /// A workload needs all of them.
     pub(super) selectors: Vec<String>,
 }
 
@@ -81,7 +81,7 @@ impl Entries {
     }
 }
 
-/// An entry of a newer release may have an identity that this one cannot read. It counts as missing.
+/// An entry of a newer release may have an identity that this one cannot parse. It counts as missing.
 fn read(list: RegistrationEntriesResponse) -> Arc<[Entry]> {
     let entries = list.entries.into_iter().filter_map(|entry| {
         let identity = SpiffeId::parse(&entry.spiffe_id).ok()?;

@@ -1,6 +1,6 @@
 //! Decides which identities a caller gets.
 //!
-//! - A program that matches registration entries gets their identities.
+//! - A workload that matches registration entries gets their identities.
 //! - Others get the proxy's own identity, if they run as its user or as root: they could read it from the disk as well.
 //! - All other callers are denied, and the log says what to do.
 
@@ -31,7 +31,7 @@ const USERS_MAX: usize = 1_000;
 /// Why streams close when the proxy stops.
 pub(super) const STOPPING: &str = "the proxy is stopping";
 
-/// The identities that this proxy can give to programs.
+/// The identities that this proxy can give to workloads.
 pub(super) struct Identities {
     own: Credentials,
     /// The user of this process.
@@ -73,7 +73,7 @@ impl Identities {
 
     /// Watches the identities of a caller.
     pub(super) fn subscribe(self: &Arc<Self>, caller: Caller) -> IdentityWatch {
-        let replaced = self.own.replacements();
+        let replaced = self.own.rotations();
         let mut issued = self.issued.changes();
         issued.mark_changed();
         let entries = self.entries.clone();
@@ -98,12 +98,12 @@ impl Identities {
         if self.log.lock().take(&caller.uid, 1, Instant::now()).is_ok() {
             tracing::warn!(
                 %caller,
-                "denied an identity to a program: to give it one, apply a RegistrationEntry with some of its selectors and \
+                "denied an identity to a workload: to give it one, apply a RegistrationEntry with some of its selectors and \
                  'proxies: [{}]'",
                 self.own.id().as_ref().map(account).unwrap_or_default()
             );
         }
-        Status::permission_denied(format!("this program has no identity ({caller}): see the proxy's log"))
+        Status::permission_denied(format!("this workload has no identity ({caller}): see the proxy's log"))
     }
 }
 
@@ -111,7 +111,7 @@ impl Identities {
 pub(super) struct IdentityWatch {
     identities: Arc<Identities>,
     caller: Caller,
-    replaced: tls::Replacements,
+    replaced: tls::Rotations,
     entries: watch::Receiver<KnownEntries>,
     issued: watch::Receiver<()>,
     /// The certificates in use, which are renewed as long as they are here.

@@ -1,9 +1,9 @@
-//! The certificates of programs that have an identity of their own.
+//! The certificates of workloads that have an identity of their own.
 //!
 //! Owns: one certificate for each registration entry in use, and its renewal.
-//! In:   the server, which checks the entry again and records the program.
+//! In:   the server, which checks the entry again and records the workload.
 //!
-//! - A certificate is requested for the first program that needs it, and renewed as long as one uses it.
+//! - A certificate is requested for the first workload that needs it, and renewed as long as one uses it.
 //! - The keys are in memory only.
 
 use std::{
@@ -25,7 +25,7 @@ use crate::{
     servers::Servers,
 };
 
-/// Attempts to get a certificate that no program waits for any more. They take about a minute.
+/// Attempts to get a certificate that no workload waits for any more. They take about a minute.
 const UNUSED_ATTEMPTS: u32 = 7;
 
 /// The certificates.
@@ -38,7 +38,7 @@ pub(super) struct SvidCache {
     changed: watch::Sender<()>,
 }
 
-/// The certificate of one entry. It is renewed while a program's stream has a clone.
+/// The certificate of one entry. It is renewed while a workload's stream has a clone.
 pub(super) struct CachedSvid {
     entry: Entry,
     state: Arc<Mutex<SvidState>>,
@@ -89,13 +89,13 @@ impl SvidCache {
             selectors: caller.selectors.clone(),
             state: state.clone(),
         };
-        let renewing = self.supervisor.spawn_guarded("program-certificate", move || renewal.clone().run());
+        let renewing = self.supervisor.spawn_guarded("workload-certificate", move || renewal.clone().run());
         let new = Arc::new(CachedSvid { entry: entry.clone(), state, _renewing: renewing });
         cached.insert(entry.name.clone(), new.clone());
         new
     }
 
-    /// Evicts the certificate if no program uses it.
+    /// Evicts the certificate if no workload uses it.
     fn evict_unused(&self, name: &str) -> bool {
         let mut cached = self.cached.lock();
         let is_unused = cached.get(name).is_none_or(|cached| Arc::strong_count(cached) == 1);
@@ -124,7 +124,7 @@ impl Renewal {
         loop {
             match self.request().await {
                 Ok(svid) => {
-                    tracing::info!(spiffe_id = %self.entry.identity, entry = self.entry.name, "certificate issued for a program");
+                    tracing::info!(spiffe_id = %self.entry.identity, entry = self.entry.name, "certificate issued for a workload");
                     let validity = svid.validity();
                     let now = SystemTime::now();
                     let next = RenewalSchedule::arrived(validity, now, Instant::now(), schedule.as_ref());
@@ -135,7 +135,7 @@ impl Renewal {
                     backoff.reset();
                 }
                 Err(error) => {
-                    tracing::warn!(%error, entry = self.entry.name, "no certificate for a program, trying again");
+                    tracing::warn!(%error, entry = self.entry.name, "no certificate for a workload, trying again");
                     let is_valid = matches!(&*self.state.lock(), SvidState::Ready(svid) if !has_expired(svid));
                     // The first member that is tried may not know a new entry yet.
                     if !is_valid && failures > 0 {
@@ -157,7 +157,7 @@ impl Renewal {
 
     async fn request(&self) -> Result<Svid, IdentityError> {
         let key = new_key()?;
-        Ok(request(&self.servers, &self.entry.identity, &key, Attestation::Program(&self.selectors)).await?.svid)
+        Ok(request(&self.servers, &self.entry.identity, &key, Attestation::Workload(&self.selectors)).await?.svid)
     }
 
     fn publish(&self, state: SvidState) {

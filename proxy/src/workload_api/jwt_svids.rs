@@ -3,7 +3,7 @@
 //! Owns: the keys of the trust domain, in memory.
 //! In:   the server, which signs each token and has the keys.
 //!
-//! - The keys are read again when the roots change, since both are replaced together, and every few minutes.
+//! - The keys are fetched again when the roots change, since both are replaced together, and every few minutes.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -27,13 +27,13 @@ use types::{SpiffeId, TrustDomain};
 use super::caller::Caller;
 use crate::{servers::ServerConnections, telemetry::Counter};
 
-/// How often the keys are read.
+/// How often the keys are fetched.
 const REFRESH: Duration = Duration::from_mins(5);
-/// Wait after a failed read.
+/// Backoff after a failed fetch.
 const RETRY: Duration = Duration::from_secs(1);
 /// Timeout for the server's response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// By how many seconds the clocks of two hosts may differ.
+/// The allowed clock skew, in seconds.
 const LEEWAY: u64 = 30;
 
 /// The JWT-SVIDs of the trust domain.
@@ -56,7 +56,7 @@ impl JwtSvids {
 
     /// Keeps the keys up to date forever.
     pub(super) async fn subscribe(&self, connections: ServerConnections, credentials: &Credentials) {
-        let mut replaced = credentials.replacements();
+        let mut replaced = credentials.rotations();
         let connections = self.connections.get_or_init(|| connections);
         loop {
             let read = self.read(connections.clone().next().await.channel).await;
@@ -84,7 +84,7 @@ impl JwtSvids {
         Ok(keys)
     }
 
-    /// Requests a token for a program.
+    /// Requests a token for a workload.
     pub(super) async fn issue(
         &self,
         identity: &SpiffeId,

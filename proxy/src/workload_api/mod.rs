@@ -1,11 +1,11 @@
-//! Certificates for programs on this host that make their own TLS connections: the SPIFFE Workload API, and Envoy's SDS.
+//! Certificates for workloads on this host that terminate TLS themselves: the SPIFFE Workload API, and Envoy's SDS.
 //!
 //! Owns: the Unix socket, and the mapping from callers to identities.
-//! In:   the proxy's credentials; registration entries; connections of programs, which the kernel identifies.
+//! In:   the proxy's credentials; registration entries; connections of workloads, which the kernel identifies.
 //! Out:  certificates with their keys and the roots, again at each change.
 //!
 //! - Callers present no credentials: the kernel's peer credentials identify them.
-//! - Keys go to programs only by the Unix socket.
+//! - Keys go to workloads only by the Unix socket.
 
 mod authority_rewriter;
 mod caller;
@@ -111,7 +111,7 @@ async fn serve(socket: Socket, service: WorkloadApi, connections_max: usize, sto
     }
 }
 
-/// The program that sent a request.
+/// The workload that sent a request.
 fn caller_of<T>(request: &Request<T>) -> Result<Caller, Status> {
     request.extensions().get::<Caller>().cloned().ok_or_else(|| Status::internal("the caller is not known"))
 }

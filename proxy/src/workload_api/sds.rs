@@ -85,11 +85,11 @@ struct Session<P: Protocol> {
     requests: Streaming<P::Request>,
     identity_watch: IdentityWatch,
     current: Option<CurrentIdentities>,
-    /// The number of `current`.
+    /// The version of `current`.
     version: u64,
     /// The secrets that the client wants.
     names: BTreeSet<String>,
-    /// The number of the last response.
+    /// The nonce of the last response.
     nonce: u64,
 }
 
@@ -121,7 +121,7 @@ impl<P: Protocol> Session<P> {
         let (nonce, error) = P::acknowledgement(request);
         let is_last = nonce == self.nonce.to_string();
         if let Some(error) = error.filter(|_| is_last) {
-            tracing::warn!(error, "a program rejected its certificate or its roots");
+            tracing::warn!(error, "a workload rejected its certificate or its roots");
         }
         let wanted = P::change(request, nonce.is_empty() || is_last, &mut self.names);
         if self.names.len() > NAMES_MAX {

@@ -84,7 +84,7 @@ impl SpiffeWorkloadApi for WorkloadApi {
             svids.push(Jwtsvid { spiffe_id: id.to_string(), svid, hint: String::new() });
         }
         if svids.is_empty() {
-            return Err(Status::permission_denied(format!("this program does not have the identity {spiffe_id}")));
+            return Err(Status::permission_denied(format!("this workload does not have the identity {spiffe_id}")));
         }
         Ok(Response::new(JwtsvidResponse { svids }))
     }

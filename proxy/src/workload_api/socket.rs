@@ -30,7 +30,7 @@ use tonic::transport::server::Connected;
 use super::{authority_rewriter::AuthorityRewriter, caller::Caller};
 use crate::hot_restart::HotRestart;
 
-/// Wait after an accept that failed, for example for lack of file descriptors.
+/// Backoff after an accept that failed, for example for lack of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
 /// The socket. Its file is removed with it, unless a child process serves on it.
@@ -61,7 +61,7 @@ impl Socket {
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the file exists and is not a socket"));
             }
             if BlockingStream::connect(path).is_ok() {
-                return Err(io::Error::new(io::ErrorKind::AddrInUse, "another program serves on it"));
+                return Err(io::Error::new(io::ErrorKind::AddrInUse, "another process listens on it"));
             }
             fs::remove_file(path)?;
         }

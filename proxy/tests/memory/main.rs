@@ -121,7 +121,7 @@ async fn clients_that_do_not_read_cost_little() {
     mesh.state.put("http", &http_listener("http", port, &manager("routes")));
     mesh.state.put("routes", &table("routes", vec![route_to("a")]));
     let proxy = Proxy::ready(mesh.config("client", &dir)).await;
-    eventually("the route serves", async || get(local(port), "/", &[]).await.is_ok_and(|reply| reply.status == 200))
+    eventually("the route is active", async || get(local(port), "/", &[]).await.is_ok_and(|reply| reply.status == 200))
         .await;
     let before = memory();
 

@@ -124,7 +124,7 @@ fn any_policies() -> impl Strategy<Value = Policies> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn everything_that_is_open_gets_the_verdict_of_the_current_policies() {
+async fn everything_that_is_open_gets_the_decision_of_the_current_policies() {
     let changes = vec(any_policies(), 40).new_tree(&mut TestRunner::default()).unwrap().current();
     let mut workload = ProtectedWorkload::start(Mesh::start()).await;
     let mut callers = CALLERS.map(Caller::new);
@@ -186,7 +186,8 @@ async fn only_a_new_external_authorizer_checks_an_open_stream() {
     // A route table applies when its clusters have their endpoints.
     let routes = vec![on_prefix("/yes", forward("allowing")), on_prefix("/no", forward("denying")), route_to("http")];
     workload.mesh.state.put("in", &table("in", routes));
-    eventually("the clusters serve", async || get(local(workload.port), "/no", &[]).await.unwrap().status == 403).await;
+    eventually("the clusters are active", async || get(local(workload.port), "/no", &[]).await.unwrap().status == 403)
+        .await;
     let client = H2Client::new(workload.connect("shop", &[b"h2"]).await.unwrap()).await;
     let mut call = client.call("/a").await;
     workload.apply(&with_ext_authz("allowing")).await;

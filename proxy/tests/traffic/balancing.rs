@@ -81,7 +81,7 @@ async fn a_slow_or_broken_upload_ejects_no_endpoint() {
         .mesh
         .state
         .put("routes", &table("routes", vec![short_timeout, on_prefix("/a", forward("a")), route_to("c")]));
-    eventually("the routes serve", async || get(local(fixture.port), "/a", &[]).await.unwrap().app() == "a").await;
+    eventually("the routes are active", async || get(local(fixture.port), "/a", &[]).await.unwrap().app() == "a").await;
     for (request, status) in [
         ("POST /upload HTTP/1.1\r\nhost: app\r\ncontent-length: 9\r\n\r\nhalf", b"HTTP/1.1 504"),
         ("POST / HTTP/1.1\r\nhost: app\r\ntransfer-encoding: chunked\r\n\r\nno chunk\r\n", b"HTTP/1.1 400"),

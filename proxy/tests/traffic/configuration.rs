@@ -23,7 +23,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bad_resource_is_rejected_by_name_and_the_rest_serves() {
+async fn a_bad_resource_is_rejected_by_name_and_the_rest_applies() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let custom = Cluster { lb_policy: LbPolicy::LoadBalancingPolicyConfig.into(), ..cluster("custom") };
     fixture.mesh.state.put("custom", &custom);
@@ -33,10 +33,10 @@ async fn a_bad_resource_is_rejected_by_name_and_the_rest_serves() {
     eventually("the NACK arrives", async || !fixture.mesh.state.rejections.lock().unwrap().is_empty()).await;
     let reason = fixture.mesh.state.rejections.lock().unwrap()[0].clone();
     assert!(reason.starts_with("custom: ") && reason.contains("lb_policy"), "{reason}");
-    eventually("the good cluster serves", async || get(local(fixture.port), "/", &[]).await.unwrap().app() == "b")
+    eventually("the good cluster is active", async || get(local(fixture.port), "/", &[]).await.unwrap().app() == "b")
         .await;
 
-    // After a bad update, the good version still serves.
+    // After a bad update, the good version is still active.
     let bad = Route { r#match: None, ..route_to("a") };
     fixture.mesh.state.put("routes", &table("routes", vec![bad]));
     eventually("the second NACK", async || fixture.mesh.state.rejections.lock().unwrap().len() >= 2).await;
@@ -48,7 +48,7 @@ async fn a_bad_resource_is_rejected_by_name_and_the_rest_serves() {
 async fn the_last_configuration_outlives_the_server_and_a_restart() {
     let mut fixture = Fixture::start(vec![route_to("a")]).await;
     fixture.mesh.state.put("routes", &table("routes", vec![route_to("b")]));
-    eventually("the change serves", async || get(local(fixture.port), "/", &[]).await.unwrap().app() == "b").await;
+    eventually("the change is active", async || get(local(fixture.port), "/", &[]).await.unwrap().app() == "b").await;
     fixture.mesh.kill();
     assert_eq!(get(local(fixture.port), "/", &[]).await.unwrap().app(), "b");
     fixture.proxy.stop().await;
@@ -61,7 +61,8 @@ async fn the_last_configuration_outlives_the_server_and_a_restart() {
     // When the server is back, changes apply again.
     fixture.mesh.state.put("routes", &table("routes", vec![route_to("a")]));
     fixture.mesh.resume();
-    eventually("the new change serves", async || get(local(fixture.port), "/", &[]).await.unwrap().app() == "a").await;
+    eventually("the new change is active", async || get(local(fixture.port), "/", &[]).await.unwrap().app() == "a")
+        .await;
     proxy.stop().await;
 }
 
@@ -98,7 +99,7 @@ async fn no_request_fails_while_routes_and_clusters_change() {
         fixture.mesh.state.delete::<ClusterLoadAssignment>(&old);
         tokio::time::sleep(Duration::from_millis(20)).await;
         fixture.mesh.state.put(&name, &assignment(&name, &[fixture.b.address]));
-        eventually("the new cluster serves alone", async || {
+        eventually("the new cluster is active alone", async || {
             let dump = get(fixture.proxy.admin, "/config_dump", &[]).await.unwrap().body;
             dump.contains(&format!("\"{name}\"")) && !dump.contains(&format!("\"name\": \"{old}\""))
         })
@@ -115,7 +116,7 @@ async fn no_request_fails_while_routes_and_clusters_change() {
     eventually("the cluster is accepted", async || dump().await.contains("\"last\"")).await;
     assert_eq!(get(local(port), "/", &[]).await.unwrap().app(), "b");
     fixture.mesh.state.put("last", &assignment("last", &[fixture.a.address]));
-    eventually("it serves", async || get(local(port), "/", &[]).await.unwrap().app() == "a").await;
+    eventually("it is active", async || get(local(port), "/", &[]).await.unwrap().app() == "a").await;
     stop.store(true, SeqCst);
     assert!(traffic.await.unwrap() > 20);
     assert_eq!(failures.load(SeqCst), 0);
@@ -128,7 +129,8 @@ async fn a_route_to_a_missing_or_removed_cluster_fails_alone() {
     let routes = vec![on_prefix("/gone", forward("never")), route_to("b")];
     fixture.mesh.state.put("routes", &table("routes", routes.clone()));
     assert_eq!(get(local(fixture.port), "/", &[]).await.unwrap().status, 200);
-    eventually("the new table serves", async || get(local(fixture.port), "/", &[]).await.unwrap().app() == "b").await;
+    eventually("the new table is active", async || get(local(fixture.port), "/", &[]).await.unwrap().app() == "b")
+        .await;
     assert_eq!(get(local(fixture.port), "/gone", &[]).await.unwrap().status, 503);
     fixture.mesh.state.delete::<Cluster>("b");
     eventually("it is gone", async || get(local(fixture.port), "/", &[]).await.unwrap().status == 503).await;
@@ -140,7 +142,7 @@ async fn listeners_open_and_close() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let port = free_port();
     fixture.mesh.state.put("other", &http_listener("other", port, &manager("routes")));
-    eventually("the new listener serves", async || get(local(port), "/", &[]).await.is_ok()).await;
+    eventually("the new listener is active", async || get(local(port), "/", &[]).await.is_ok()).await;
     fixture.mesh.state.delete::<proto::envoy::config::listener::v3::Listener>("other");
     eventually("the listener is gone", async || get(local(port), "/", &[]).await.is_err()).await;
     assert_eq!(get(local(fixture.port), "/", &[]).await.unwrap().status, 200);

@@ -1,4 +1,4 @@
-//! Where messages end (RFC 9112). The tests check what arrives at the other side of the proxy, byte by byte.
+//! Message framing (RFC 9112). The tests check what arrives at the other side of the proxy, byte by byte.
 
 use std::{
     net::SocketAddr,
@@ -67,7 +67,7 @@ impl Endpoint {
     }
 }
 
-/// Reads one request as a strict server does, and returns what matters of it.
+/// Parses one request as a strict server does, and returns what matters of it.
 async fn read_request(stream: &mut BufReader<TcpStream>) -> Option<String> {
     let mut seen = String::new();
     let mut length = 0;
@@ -171,7 +171,7 @@ const REQUESTS: &[(&str, &str, Result<&str, u16>)] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_means_the_same_behind_the_proxy() {
+async fn the_framing_of_a_request_is_preserved() {
     let (fixture, endpoint) = fixture("HTTP/1.1 204 No Content\r\n\r\n").await;
     for (line, rest, expected) in REQUESTS {
         endpoint.seen.lock().unwrap().clear();
@@ -218,7 +218,7 @@ const RESPONSES: &[(&str, Result<&str, u16>)] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_response_means_the_same_before_the_proxy() {
+async fn the_framing_of_a_response_is_preserved() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     for (response, expected) in RESPONSES {
         let endpoint = Endpoint::start(response).await;
@@ -289,7 +289,7 @@ async fn a_stalled_request_times_out() {
     let mut config = mesh.config("client", &dir);
     (config.limits.body_timeout, config.limits.head_timeout) = (Duration::from_millis(200), Duration::from_millis(200));
     let proxy = Proxy::ready(config).await;
-    eventually("the route serves", async || {
+    eventually("the route is active", async || {
         TcpStream::connect(local(port)).await.is_ok()
             && statuses(&round_trip(port, "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await) == [204]
     })
@@ -307,7 +307,7 @@ async fn a_stalled_request_times_out() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_fails_when_the_endpoint_closes_a_persistent_connection() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
-    // It serves one request on each connection, and closes it without having announced that.
+    // It serves one request on each connection, and closes it without `Connection: close`.
     let listener = TcpListener::bind(local(0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     let closed = Arc::new(AtomicUsize::new(0));

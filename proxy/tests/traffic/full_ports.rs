@@ -1,4 +1,4 @@
-//! Ports with more connections than they serve at once.
+//! Ports at their connection limit.
 
 use std::{net::SocketAddr, time::Duration};
 

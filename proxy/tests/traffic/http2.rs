@@ -1,4 +1,4 @@
-//! HTTP/2 frames that break a rule. The proxy ends the stream or the connection, as RFC 9113 says.
+//! HTTP/2 protocol violations. The proxy ends the stream or the connection, as RFC 9113 says.
 //!
 //! `h2` often sends `PROTOCOL_ERROR` in place of a more specific code, which section 5.4 allows.
 
@@ -63,7 +63,7 @@ async fn next_error(stream: &mut (impl AsyncRead + Unpin)) -> Option<(u8, u8)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broken_rule_ends_the_stream_or_the_connection() {
+async fn a_protocol_violation_ends_the_stream_or_the_connection() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let mut wrong = Vec::new();
     let most = [0x7f, 0xff, 0xff, 0xff];

@@ -43,7 +43,7 @@ async fn without_token_or_certificate_the_proxy_does_not_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_mesh_replaces_the_roots() {
+async fn the_mesh_rotates_the_roots() {
     let mesh = Mesh::start();
     let other = Mesh::start();
     let dir = tempdir().unwrap();
@@ -99,7 +99,7 @@ async fn a_sidecar_registers_its_workload_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_workload_is_registered_only_while_it_serves() {
+async fn a_workload_is_registered_only_while_it_is_ready() {
     let mesh = Mesh::start();
     let dir = tempdir().unwrap();
     let address = local(free_port());

@@ -184,7 +184,7 @@ async fn a_failing_dns_server_removes_no_endpoint_and_is_shown() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_name_that_fails_at_first_serves_after_it_resolves() {
+async fn a_name_that_fails_at_first_gets_requests_after_it_resolves() {
     // The proxy is ready without it.
     let fixture = DnsFixture::strict(ZoneEntry::ServFail).await;
     assert_eq!(fixture.call().await, "503");
@@ -262,7 +262,7 @@ async fn new_tcp_connections_of_a_logical_endpoint_use_the_current_address() {
     let _one = greeter(*b"one", SocketAddr::from((ONE, db))).await;
     let _two = greeter(*b"two", SocketAddr::from((TWO, db))).await;
     fixture.mesh.state.put("db", &dns_cluster("db", DiscoveryType::LogicalDns, NAME, db));
-    eventually("its cluster serves", async || {
+    eventually("its cluster is active", async || {
         get(fixture.proxy.admin, "/config_dump", &[]).await.unwrap().body.contains("\"name\": \"db\"")
     })
     .await;

@@ -34,7 +34,7 @@ pub(crate) struct Observed {
     pub(crate) taps: watch::Sender<TapConfig>,
 }
 
-/// The text of an attribute, or the number as a text.
+/// The value of an attribute, as a string.
 pub(crate) fn attribute(attributes: &[KeyValue], name: &str) -> String {
     let found = attributes.iter().find(|attribute| attribute.key == name);
     match found.and_then(|attribute| attribute.value.clone()?.value) {

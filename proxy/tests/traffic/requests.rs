@@ -83,7 +83,7 @@ async fn requests_that_may_have_been_processed_are_not_retried_by_default() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_body_too_long_to_keep_is_sent_once() {
+async fn a_body_too_long_to_buffer_is_sent_once() {
     let action = RouteAction { retry_policy: Some(retry("5xx", 3)), ..forward("a") };
     let fixture = Fixture::with(vec![on_prefix("/", action)], flaky(1).await, flaky(0).await).await;
     let body = Bytes::from(vec![b'x'; 200_000]);
@@ -199,13 +199,13 @@ async fn redirects_and_direct_responses_pass_the_filters() {
     let port = free_port();
     fixture.mesh.state.put("none", &table("none", vec![]));
     fixture.mesh.state.put("other", &http_listener("other", port, &manager));
-    eventually("the other listener serves", async || get(local(port), "/", &[]).await.is_ok()).await;
+    eventually("the other listener is active", async || get(local(port), "/", &[]).await.is_ok()).await;
     assert_eq!(get(local(port), "/", &[]).await.unwrap().status, 557);
     fixture.proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_cluster_rejects() {
+async fn an_open_circuit_breaker_rejects() {
     let running = Arc::new(AtomicUsize::new(0));
     let counter = running.clone();
     let busy = App::start(move |_, _| {
@@ -222,7 +222,7 @@ async fn a_full_cluster_rejects() {
     fixture.mesh.state.put("limited", &Cluster { circuit_breakers: Some(breakers), ..cluster("limited") });
     fixture.mesh.state.put("limited", &assignment("limited", &[fixture.a.address]));
     fixture.mesh.state.put("routes", &table("routes", vec![route_to("limited")]));
-    eventually("the limited cluster serves", async || {
+    eventually("the limited cluster is active", async || {
         let dump = get(fixture.proxy.admin, "/config_dump", &[]).await.unwrap().body;
         dump.contains("\"limited\"") && dump.matches("\"endpoints\": 1").count() == 3
     })
@@ -247,7 +247,7 @@ async fn requests_wait_for_the_only_connection() {
     let breakers = CircuitBreakers { thresholds: vec![thresholds], ..Default::default() };
     fixture.mesh.state.put("one", &Cluster { circuit_breakers: Some(breakers), ..cluster("one") });
     fixture.mesh.state.put("one", &assignment("one", &[fixture.a.address]));
-    eventually("the cluster serves", async || get(local(fixture.port), "/", &[]).await.unwrap().status == 200).await;
+    eventually("the cluster is active", async || get(local(fixture.port), "/", &[]).await.unwrap().status == 200).await;
     let port = fixture.port;
     let calls: Vec<_> =
         (0..20).map(|_| tokio::spawn(async move { get(local(port), "/", &[]).await.unwrap() })).collect();

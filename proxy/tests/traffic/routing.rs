@@ -117,7 +117,7 @@ async fn requests_are_matched_by_header_query_path_and_host() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn weights_divide_traffic() {
+async fn weights_split_traffic() {
     let weight =
         |name: &str, weight| ClusterWeight { name: name.to_owned(), weight: number(weight), ..Default::default() };
     let weighted = WeightedCluster { clusters: vec![weight("a", 90), weight("b", 10)], ..Default::default() };

@@ -82,7 +82,7 @@ async fn a_client_whose_ca_is_removed_loses_its_connection() {
     trust(&(kept.cert.pem() + &removed.cert.pem()));
     state.put("shop", &secret("shop", &server.cert.pem(), &server.signing_key.serialize_pem()));
     state.put("https", &https_listener("https", port, "routes", "shop", Some("clients")));
-    eventually("the listener serves", async || presents(port, &server).await).await;
+    eventually("the listener is active", async || presents(port, &server).await).await;
     let request = b"GET / HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\nping";
     let open = async |client: &CertifiedKey<KeyPair>| {
         let mut roots = RootCertStore::empty();

@@ -1,4 +1,4 @@
-//! On connections that clients share, one never ends or stalls the streams of another, or gets another's login.
+//! On connections that clients share, one never ends or stalls the streams of another, or gets another's NTLM session.
 
 use std::{future::poll_fn, time::Duration};
 
@@ -95,7 +95,7 @@ async fn unread_uploads_stall_no_other_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_connection_with_a_login_serves_only_its_client() {
+async fn a_connection_with_ntlm_auth_serves_only_its_client() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let listener = TcpListener::bind(local(0)).await.unwrap();
     let state = &fixture.mesh.state;

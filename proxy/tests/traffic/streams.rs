@@ -190,7 +190,7 @@ async fn idle_http2_connections_end() {
     config.limits.downstream_idle_timeout = Duration::from_millis(300);
     config.limits.upstream_idle_timeout = Duration::from_millis(300);
     let proxy = Proxy::ready(config).await;
-    eventually("the route serves", async || get(local(port), "/", &[]).await.is_ok_and(|r| r.status == 200)).await;
+    eventually("the route is active", async || get(local(port), "/", &[]).await.is_ok_and(|r| r.status == 200)).await;
     let stream = TcpStream::connect(local(port)).await.unwrap();
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
@@ -242,7 +242,7 @@ async fn connect_opens_a_tunnel() {
     route.r#match.as_mut().unwrap().path_specifier = Some(PathSpecifier::ConnectMatcher(ConnectMatcher::default()));
     fixture.mesh.state.put("tunnels", &hosts_table("tunnels", vec![("a:80", vec![route]), ("*", vec![route_to("b")])]));
     fixture.mesh.state.put("tunnels", &http_listener("tunnels", port, &manager));
-    eventually("the listener serves", async || TcpStream::connect(local(port)).await.is_ok()).await;
+    eventually("the listener is active", async || TcpStream::connect(local(port)).await.is_ok()).await;
     let responses = connect(port, "A:80").await;
     assert!(responses.starts_with("HTTP/1.1 200 OK\r\n"), "{responses}");
     assert!(responses.contains("\r\n\r\nHTTP/1.1 200 OK\r\n") && responses.contains("a GET /in\n"), "{responses}");

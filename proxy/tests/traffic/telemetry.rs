@@ -52,7 +52,7 @@ fn members() -> GrpcService {
     GrpcService { target_specifier: Some(TargetSpecifier::EnvoyGrpc(grpc)), initial_metadata, ..Default::default() }
 }
 
-/// A connection manager that records this percentage of new traces.
+/// A connection manager that samples this percentage of new traces.
 fn traced(routes: &str, percent: f64) -> HttpConnectionManager {
     let config = OpenTelemetryConfig { grpc_service: Some(members()), ..Default::default() };
     let provider = Http { name: "otel".to_owned(), config_type: Some(ConfigType::TypedConfig(any(&config))) };
@@ -165,7 +165,7 @@ async fn unsampled_requests_say_so_and_others_keep_their_headers() {
     };
     assert_eq!(sent("traceparent").await, None, "without tracing, headers pass as they are");
     state.put("http", &http_listener("http", fixture.port, &traced("routes", 0.0)));
-    eventually("no trace is recorded", async || sent("traceparent").await.is_some_and(|text| text.ends_with("-00")))
+    eventually("no trace is sampled", async || sent("traceparent").await.is_some_and(|text| text.ends_with("-00")))
         .await;
     assert_eq!(sent("b3").await.as_deref(), Some("0"));
     fixture.proxy.stop().await;
@@ -211,14 +211,14 @@ async fn requests_are_logged_where_the_configuration_says() {
         std::fs::read_to_string(&path).is_ok_and(|text| text == line)
     })
     .await;
-    eventually("the back end gets all", async || logged().iter().any(|request| request.path == "/loud")).await;
+    eventually("the backend gets all", async || logged().iter().any(|request| request.path == "/loud")).await;
     let request = logged().pop().unwrap();
     assert_eq!((request.providers, request.trace_id.as_str()), (vec!["loki".to_owned()], trace));
     fixture.proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_watched_data_is_sent() {
+async fn only_tapped_requests_are_sent() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let state = &fixture.mesh.state;
     let filters = vec![TapFilter { path_prefix: "/seen".to_owned(), ..Default::default() }];

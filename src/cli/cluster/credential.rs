@@ -121,7 +121,7 @@ fn recovery(data_dir: &Path) -> Result<Credentials, Failure> {
     Credentials::new(roots, Some(svid)).map_err(|error| Failure::bad_args(format!("--data-dir: {error}")))
 }
 
-/// Refuses an expired certificate, with which no server accepts a connection.
+/// Rejects an expired certificate, with which no server accepts a connection.
 pub(crate) fn check_expiry(credentials: &Credentials, directory: &Path) -> Result<(), Failure> {
     let expires_at = credentials.svid().map(|svid| svid.validity().not_after);
     let Some(expires_at) = expires_at.filter(|expires_at| *expires_at <= SystemTime::now()) else { return Ok(()) };
@@ -160,7 +160,7 @@ pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, dir
     }
 }
 
-/// Replaces the certificate in `directory`, and the roots beside it. The key stays.
+/// Rotates the certificate in `directory`, and the roots beside it. The key stays.
 pub(crate) async fn renew(client: &Client, current: &Svid, directory: &Path) -> Result<(), Failure> {
     let [certificate, key_file, roots_file] = ["admin.crt", "admin.key", "ca.crt"].map(|name| directory.join(name));
     let key = fs::read_to_string(&key_file)?;

@@ -91,7 +91,7 @@ impl ClusterStatus {
         (voters().count(), voters().filter(|report| report.response.is_ok() && !self.is_diverged(report)).count())
     }
 
-    /// Whether a member follows another leader than the others, or none.
+    /// Whether a member disagrees with the others about the leader.
     pub(super) fn is_diverged(&self, report: &MemberReport) -> bool {
         let followed = report.status().map(|status| status.leader);
         self.leader().is_some_and(|leader| followed.is_some_and(|followed| followed != leader))

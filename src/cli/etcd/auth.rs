@@ -45,9 +45,9 @@ impl Auth {
 /// Enables authentication. Like etcdctl, it first gives the user root its role if necessary.
 async fn enable(client: &Client) -> Result<(), ClientError> {
     match client.auth_enable().await {
-        Err(ClientError::Refused { text, .. }) if text == NO_ROOT_ROLE => {
+        Err(ClientError::Rejected { text, .. }) if text == NO_ROOT_ROLE => {
             match client.role_add("root").await {
-                Err(ClientError::Refused { text, .. }) if text == "etcdserver: role name already exists" => {}
+                Err(ClientError::Rejected { text, .. }) if text == "etcdserver: role name already exists" => {}
                 outcome => drop(outcome?),
             }
             client.user_grant_role("root", "root").await?;

@@ -101,7 +101,7 @@ pub(crate) fn revision(value: i64) -> Result<Option<Revision>, Failure> {
 }
 
 impl GetRequest {
-    pub(crate) fn read(&self) -> Result<Get, Failure> {
+    pub(crate) fn parse(&self) -> Result<Get, Failure> {
         let sort_by = self.sort_by.map(|target| match target {
             SortTarget::Create => SortBy::CreateRevision,
             SortTarget::Key => SortBy::Key,
@@ -153,7 +153,7 @@ impl GetArgs {
     }
 
     pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
-        let request = self.request.read()?;
+        let request = self.request.parse()?;
         let shown = self.shown(context.format())?;
         let keys = &self.request.keys;
         let hint = keys.kubectl_hint("get").filter(|_| context.is_top_level);
@@ -204,7 +204,7 @@ fn lease_flag(text: &str) -> Result<LeaseFlag, String> {
 
 impl PutArgs {
     /// `read_value` is called if the value is missing.
-    pub(crate) fn read(self, read_value: impl FnOnce() -> Result<Vec<u8>, Failure>) -> Result<Put, Failure> {
+    pub(crate) fn parse(self, read_value: impl FnOnce() -> Result<Vec<u8>, Failure>) -> Result<Put, Failure> {
         let value = match self.value {
             Some(value) => value,
             None if self.ignore_value => Bytes::new(),
@@ -220,11 +220,11 @@ impl PutArgs {
     }
 
     pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
-        let put = self.read(|| {
+        let put = self.parse(|| {
             let mut value = Vec::new();
             std::io::stdin().lock().read_to_end(&mut value)?;
             if value.is_empty() {
-                // Probably the program that should have written it failed.
+                // Probably the command that should have written it failed.
                 let failure = Failure::bad_args("no value: neither an argument nor on standard input");
                 return Err(failure.hint("for an empty value, use: put KEY ''"));
             }
@@ -263,7 +263,7 @@ pub(crate) struct DelRequest {
 }
 
 impl DelRequest {
-    pub(crate) fn read(&self) -> Result<Delete, Failure> {
+    pub(crate) fn parse(&self) -> Result<Delete, Failure> {
         if self.range && self.keys.range_end.is_none() {
             return Err(Failure::bad_args("`--range` needs a range end after the key"));
         }
@@ -280,7 +280,7 @@ impl DelArgs {
             let text = "this may be a resource's kind and name, and would delete every key between the two words";
             return Err(Failure::bad_args(text).hint(format!("{hint}; to delete that range of keys, add --range")));
         }
-        let response = context.client()?.delete(self.request.read()?).await?;
+        let response = context.client()?.delete(self.request.parse()?).await?;
         context.print(&Response::Delete(&response))?;
         print_hint(hint.filter(|_| response.deleted == 0).as_deref())
     }

@@ -23,7 +23,7 @@ use types::Revision;
 
 /// Interval at which the number of keys is printed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
-/// The delays after a lost connection to one of the clusters.
+/// The backoff after a lost connection to one of the clusters.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 
 /// Mirrors keys to another cluster until Ctrl-C

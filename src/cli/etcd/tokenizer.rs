@@ -14,7 +14,7 @@ pub(crate) enum Operator {
     Less,
 }
 
-/// Reads the tokens of a line.
+/// Splits a line into tokens.
 pub(crate) struct Tokenizer<'a> {
     rest: Peekable<Chars<'a>>,
 }

@@ -44,13 +44,13 @@ impl TxnArgs {
     pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let mut prompts = std::io::stdout();
         let prompt = |block: &str| if self.interactive { writeln!(prompts, "{block}") } else { Ok(()) };
-        let txn = read(&mut std::io::stdin().lock(), prompt)?;
+        let txn = parse(&mut std::io::stdin().lock(), prompt)?;
         context.print(&Response::Txn(&context.client()?.txn(txn).await?))
     }
 }
 
 /// Parses a transaction.
-fn read(input: &mut dyn BufRead, mut prompt: impl FnMut(&str) -> std::io::Result<()>) -> Result<Txn, Failure> {
+fn parse(input: &mut dyn BufRead, mut prompt: impl FnMut(&str) -> std::io::Result<()>) -> Result<Txn, Failure> {
     let mut txn = Txn::new();
     prompt("compares:")?;
     for line in block(input)? {
@@ -142,9 +142,9 @@ fn request(line: &str) -> Result<Op, Failure> {
     let words = words.iter().map(|word| OsStr::from_bytes(word));
     let first_line = |error: clap::Error| malformed(error.to_string().lines().next().unwrap_or_default());
     match Request::try_parse_from(words).map_err(first_line)? {
-        Request::Get(get) => Ok(Op::Get(get.read()?)),
-        Request::Del(del) => Ok(Op::Delete(del.read()?)),
-        Request::Put(put) => Ok(Op::Put(put.read(|| Err(malformed("no value")))?)),
+        Request::Get(get) => Ok(Op::Get(get.parse()?)),
+        Request::Del(del) => Ok(Op::Delete(del.parse()?)),
+        Request::Put(put) => Ok(Op::Put(put.parse(|| Err(malformed("no value")))?)),
     }
 }
 
@@ -154,7 +154,7 @@ mod tests {
     use client::{Delete, Get};
 
     fn parsed(text: &str) -> Result<Txn, Failure> {
-        read(&mut text.as_bytes(), |_| Ok(()))
+        parse(&mut text.as_bytes(), |_| Ok(()))
     }
 
     #[test]
@@ -195,9 +195,9 @@ mod tests {
             (r#"mod("a) > 0"#, None),
         ];
         for (line, expected) in cases {
-            let read = comparison(line);
-            assert_eq!(read.as_ref().ok(), expected.as_ref(), "{line}");
-            assert!(read.is_ok() || read.is_err_and(|failure| failure.exit == Exit::InvalidInput));
+            let result = comparison(line);
+            assert_eq!(result.as_ref().ok(), expected.as_ref(), "{line}");
+            assert!(result.is_ok() || result.is_err_and(|failure| failure.exit == Exit::InvalidInput));
         }
     }
 

@@ -28,7 +28,7 @@ pub(crate) struct ListArgs {
 
 /// Takes the workloads of a host out of all endpoints, and lets no new one register
 ///
-/// Its programs keep running, and can still call others.
+/// Its workloads keep running, and can still call others.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: before maintenance; after it
   meshstore host drain vm-1
@@ -46,7 +46,7 @@ pub(crate) struct DrainArgs {
     admin: AdminFlags,
 }
 
-/// Removes a host: revokes its certificate and those of its programs, and deletes its grants
+/// Removes a host: revokes its certificate and those of its workloads, and deletes its grants
 ///
 /// The same services on other hosts are not affected. To rejoin, the host needs a new invitation.
 #[derive(Debug, clap::Args)]

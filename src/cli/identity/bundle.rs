@@ -15,7 +15,7 @@ use crate::cli::{
 
 const FORMATS: [(&str, Output); 3] = [("pem", Output::Table), ("yaml", Output::Yaml), ("json", Output::Json)];
 
-/// Prints the root certificates that the mesh trusts now, for programs that verify its certificates
+/// Prints the root certificates that the mesh trusts now, for applications that verify its certificates
 ///
 /// During a CA rotation, there are several.
 #[derive(Debug, clap::Args)]

@@ -1,4 +1,4 @@
-//! `identity issue`: a certificate for a program that has no proxy, and handles TLS itself.
+//! `identity issue`: a certificate for an application that has no proxy, and handles TLS itself.
 //!
 //! - The private key is made here and never sent.
 //! - If the directory has a key, it stays, so that a renewal replaces a single file.
@@ -25,12 +25,12 @@ use crate::cli::{
     token,
 };
 
-/// Issues a certificate to a program that handles TLS itself, without a proxy
+/// Issues a certificate to an application that handles TLS itself, without a proxy
 ///
 /// Writes tls.crt, tls.key and ca.crt. Run the command again to renew the certificate: it keeps the key, and replaces the
 /// certificate after half of its lifetime.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example: for a program of the service account batch, and a day
+#[command(after_help = "Example: for an application of the service account batch, and a day
   meshstore identity issue default/batch --out batch-tls --ttl 24h")]
 pub(crate) struct IssueArgs {
     /// Identity in the certificate
@@ -79,7 +79,7 @@ impl IssueArgs {
     }
 }
 
-/// Refuses the certificate of another identity, whose program would get a new one, and a revoked one: others may know its key,
+/// Rejects the certificate of another identity, whose application would get a new one, and a revoked one: others may know its key,
 /// which stays in the directory.
 async fn check_renewable(client: &Client, certificate: &Path, account: &str) -> Result<(), Failure> {
     let chain = tls::certificates_in_file(certificate).map_err(Failure::bad_args)?;
@@ -95,7 +95,7 @@ async fn check_renewable(client: &Client, certificate: &Path, account: &str) -> 
         None => Ok(()),
         Some(one) => {
             let text = format!("{} was revoked {}, and its key may be compromised", certificate.display(), one.revoked);
-            Err(Failure::bad_args(text).hint("give another --out, so that the program gets a new key"))
+            Err(Failure::bad_args(text).hint("give another --out, so that the application gets a new key"))
         }
     }
 }

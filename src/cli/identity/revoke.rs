@@ -18,7 +18,7 @@ use crate::cli::{
 
 /// Revokes certificates: all proxies and servers reject them, and close connections with them
 ///
-/// All that descends from them is revoked, too: renewals, and the certificates that a host or proxy obtained for programs.
+/// All that descends from them is revoked, too: renewals, and the certificates that a host or proxy obtained for workloads.
 /// This takes less than a second. Other workloads do not notice it. In a federation, the command waits for all peers.
 #[derive(Debug, clap::Args)]
 #[command(
@@ -120,7 +120,7 @@ fn token(text: &str) -> Result<TokenId, String> {
     Ok(token.id())
 }
 
-/// Reads as many bytes in hexadecimal, with or without colons between them.
+/// Parses as many bytes in hexadecimal, with or without colons between them.
 fn hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     const_hex::decode_to_array(text.replace(':', "")).ok()
 }
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_read_as_programs_print_them() {
+    fn hex_is_parsed_with_or_without_colons() {
         assert_eq!(hex("4A:0b"), Some([0x4a, 0x0b]));
         assert_eq!(hex("4a0b"), Some([0x4a, 0x0b]));
         for wrong in ["", "4a0", "4a0b0c", "4a0g", "é"] {

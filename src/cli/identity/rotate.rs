@@ -155,7 +155,7 @@ fn describe_phase(phase: CaPhase) -> &'static str {
     match phase {
         CaPhase::Published => "is published: all proxies learn its root",
         CaPhase::Active => "is active: it issues the certificates",
-        CaPhase::Draining => "is draining: its certificates are valid until they are replaced",
+        CaPhase::Draining => "is draining: its certificates are valid until they are rotated",
     }
 }
 

@@ -71,7 +71,7 @@ fn subject(text: &str) -> Result<Subject, String> {
 #[derive(Debug)]
 struct CertificateDetails {
     certificate: IssuedCertificate,
-    /// The certificates that it replaced, newest first.
+    /// The certificates that it renewed, newest first.
     renewed: Vec<IssuedCertificate>,
     /// The proof, or why there is none.
     proof: Result<ProofFile, String>,
@@ -89,7 +89,7 @@ impl ShowArgs {
         let renewed = earlier(&client, &certificate).await?;
         let proof = match client.prove(ProveRequest { serial: certificate.serial.clone(), first_tree_size: 0 }).await {
             Ok(response) => Ok(ProofFile::from(response)),
-            Err(ClientError::Refused { text, .. }) => Err(text),
+            Err(ClientError::Rejected { text, .. }) => Err(text),
             Err(error) => return Err(failed(error)),
         };
         if let Ok(proof) = &proof {
@@ -112,7 +112,7 @@ pub(super) async fn with_serial(client: &Client, serial: String) -> Result<Optio
     Ok(client.list_issued(request).await.map_err(failed)?.certificates.pop())
 }
 
-/// The certificates that `newest` replaced, as far as the ledger still has them.
+/// The certificates that `newest` renewed, as far as the ledger still has them.
 async fn earlier(client: &Client, newest: &IssuedCertificate) -> Result<Vec<IssuedCertificate>, Failure> {
     let mut found = Vec::new();
     let mut next = renews(newest);
@@ -124,7 +124,7 @@ async fn earlier(client: &Client, newest: &IssuedCertificate) -> Result<Vec<Issu
     Ok(found)
 }
 
-/// The serial number of the certificate that this one replaced.
+/// The serial number of the certificate that this one renewed.
 fn renews(one: &IssuedCertificate) -> Option<String> {
     match &one.evidence {
         Some(Evidence { kind: Some(Kind::Certificate(serial)) }) if !serial.is_empty() => Some(serial.clone()),

@@ -64,7 +64,7 @@ pub(super) fn expiry(seconds: i64, now: Time) -> String {
     }
 }
 
-/// Joins texts by commas; `-` for none.
+/// Joins strings by commas; `-` for none.
 pub(super) fn joined(texts: impl IntoIterator<Item = String>) -> String {
     let texts: Vec<_> = texts.into_iter().collect();
     if texts.is_empty() { "-".to_owned() } else { texts.join(",") }
@@ -76,7 +76,7 @@ pub(super) fn labels<'a>(labels: impl IntoIterator<Item = (&'a String, &'a Strin
     joined(labels.into_iter().map(|(key, value)| format!("{key}={value}")))
 }
 
-/// How the certificate's caller proved its identity, in few words.
+/// The attestation method of the certificate, in few words.
 pub(super) fn evidence(evidence: Option<&Evidence>) -> String {
     match evidence.and_then(|evidence| evidence.kind.as_ref()) {
         None => "-".to_owned(),

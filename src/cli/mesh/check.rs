@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_has_several_spellings_and_a_request_one() {
+    fn a_service_has_several_forms_and_a_request_one() {
         for text in ["shop/orders", "orders.shop", "orders.shop.svc.cluster.local"] {
             assert_eq!(service(text), ("shop", "orders"));
         }

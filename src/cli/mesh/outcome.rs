@@ -36,7 +36,7 @@ impl ChangeResult {
         output.print(&self.document(), &mut io::stdout().lock(), |out| self.print_lines(out))?;
         match self.problems.len() {
             0 if self.changes.is_empty() && self.warnings.is_empty() && !self.may_be_empty => {
-                // Empty input is an error: probably the program that should have written it failed.
+                // Empty input is an error: probably the command that should have written it failed.
                 Err(Failure::new(Exit::InvalidInput, format!("-f: the files have no resources to {verb}")))
             }
             0 => Ok(()),

@@ -14,8 +14,8 @@ use super::status::proxy_name;
 const SECURITY_KINDS: [&str; 3] = ["AuthorizationPolicy", "PeerAuthentication", "RequestAuthentication"];
 /// How long the proxies get to respond to the change.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The first pause between two queries. It doubles each time.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// The initial backoff between queries. It doubles each time.
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// Proxies that are named.
 const WARNINGS_MAX: usize = 5;
 
@@ -24,7 +24,7 @@ pub(super) async fn of(client: &Client, changes: &[Change], revision: i64) -> Ve
     let mut kinds = changes.iter().filter_map(|change| change.resource.as_ref()).map(|resource| &*resource.kind);
     let mut proxies = Vec::new();
     if revision > 0 && kinds.any(|kind| SECURITY_KINDS.contains(&kind)) {
-        // The change is stored, so neither a failed query nor a silent proxy is an error of the command.
+        // The change is stored, so neither a failed query nor an unresponsive proxy is an error of the command.
         let _elapsed = timeout(RESPONSE_TIMEOUT, query_until_responded(client, revision, &mut proxies)).await;
     }
     proxies.iter().filter_map(|proxy| warning(proxy, revision)).take(WARNINGS_MAX).collect()
@@ -36,14 +36,14 @@ async fn query_until_responded(client: &Client, revision: i64, proxies: &mut Vec
         ConfigState::of(proxy, &[]) != ConfigState::Starting
             && types.any(|one| one.acknowledged.max(one.rejected) < revision)
     };
-    let mut pause = PAUSE_MIN;
+    let mut backoff = BACKOFF_MIN;
     while let Ok(response) = client.mesh_proxies().await {
         *proxies = response.proxies;
         if !proxies.iter().any(is_pending) {
             return;
         }
-        sleep(pause).await;
-        pause *= 2;
+        sleep(backoff).await;
+        backoff *= 2;
     }
 }
 

@@ -1,4 +1,4 @@
-//! Output about a window of time, which is printed once or each second.
+//! Output for a time window, which is printed once or each second.
 
 use std::{
     io::{self, IsTerminal, Write},

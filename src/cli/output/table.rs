@@ -1,6 +1,6 @@
 //! Format table, and plain columns for meshstore's own commands.
 //!
-//! - Cells may have text from other programs. It is escaped, so that it cannot forge a row or control a terminal.
+//! - Cells may have untrusted text. It is escaped, so that it cannot forge a row or control a terminal.
 
 use super::{EndpointHealth, GetOutput, Response, quote, simple};
 use client::{KeyValue, MemberInfo};

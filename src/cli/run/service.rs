@@ -60,7 +60,7 @@ pub(super) fn default_ports(numbers: &[u16], protocol: &str) -> Vec<Port> {
 /// The ports of a program, as the Service `name` names them. Creates the Service if there is none.
 ///
 /// # Errors
-/// The Service selects other programs or ports.
+/// The Service selects other workloads or ports.
 pub(super) async fn service_ports(
     client: &Client,
     (namespace, name): (&str, &str),
@@ -99,7 +99,7 @@ impl Spec {
     ) -> Result<Vec<Port>, Failure> {
         if let Some((key, value)) = self.selector.iter().find(|(key, value)| labels.get(*key) != Some(value)) {
             let failure =
-                Failure::bad_args(format!("Service {service} only selects programs with the label {key}={value}"));
+                Failure::bad_args(format!("Service {service} only selects workloads with the label {key}={value}"));
             return Err(failure.hint(format!("give --labels {key}={value}, or another --service")));
         }
         let named = |number: &u16| {
@@ -168,8 +168,8 @@ mod tests {
         let other_port = json!({"selector": {"app": "reviews"}, "ports": [{"name": "http", "port": 80}]});
         let failure = ports(other_port, 9080).unwrap_err().to_string();
         assert!(failure.contains("has port 80, not 9080") && failure.contains("--port 80"), "{failure}");
-        let other_program = json!({"selector": {"app": "ratings"}, "ports": [{"name": "http", "port": 9080}]});
-        let failure = ports(other_program, 9080).unwrap_err().to_string();
+        let other_workload = json!({"selector": {"app": "ratings"}, "ports": [{"name": "http", "port": 9080}]});
+        let failure = ports(other_workload, 9080).unwrap_err().to_string();
         assert!(failure.contains("--labels app=ratings"), "{failure}");
     }
 }

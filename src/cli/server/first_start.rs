@@ -70,7 +70,7 @@ fn skip_reason(settings: &Settings, credentials: &Path) -> Option<String> {
     if let Err(error) = TcpListener::bind(address) {
         return Some(format!("cannot listen on {address}: {}", net::listen_error(&error)));
     }
-    // A service manager starts programs there.
+    // A service manager starts processes there.
     if std::env::current_dir().is_ok_and(|directory| directory == Path::new("/")) {
         return Some("it was started in the directory /, where no credentials belong".to_owned());
     }

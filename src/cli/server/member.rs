@@ -47,7 +47,7 @@ pub(crate) struct MemberFlags {
     /// Largest request in bytes [default: 1572864]
     #[arg(long, value_name = "BYTES", env = "ETCD_MAX_REQUEST_BYTES")]
     max_request_bytes: Option<usize>,
-    /// Bytes of keys and history until writes are refused; 0 for 2 GiB, negative for no limit [default: 0]
+    /// Bytes of keys and history until writes are rejected; 0 for 2 GiB, negative for no limit [default: 0]
     #[arg(long, value_name = "BYTES", env = "ETCD_QUOTA_BACKEND_BYTES", allow_negative_numbers = true)]
     quota_backend_bytes: Option<i64>,
     /// Unit of --auto-compaction-retention: time or revisions [default: periodic]

@@ -54,9 +54,9 @@ impl Received {
         }
     }
 
-    /// `h2` announces window only when some is released. After the window has shrunk, a stream that was read to its end would wait
+    /// `h2` sends `WINDOW_UPDATE` only when some is released. After the window has shrunk, a stream that was read to its end would wait
     /// forever for what it has released before.
-    pub(super) fn announce_window(&mut self) {
+    pub(super) fn send_window_update(&mut self) {
         let _closed = self.stream.flow_control().release_capacity(0);
     }
 

@@ -120,7 +120,7 @@ impl FrameMeter {
         windows.apply(set_windows);
         if counters.acknowledgement == Acknowledgement::Processed {
             counters.acknowledgement = Acknowledgement::None;
-            counters.bodies.iter().filter_map(Weak::upgrade).for_each(|body| body.lock().announce_window());
+            counters.bodies.iter().filter_map(Weak::upgrade).for_each(|body| body.lock().send_window_update());
         }
         counters.frames_in_poll = 0;
         if counters.small_frames >= SMALL_FRAMES_MAX {
@@ -153,7 +153,7 @@ impl FrameMeter {
         self.0.lock().pinged.is_some_and(|pinged| pinged.elapsed() > limit)
     }
 
-    /// Pings a peer that has been silent for `interval`, if `is_wanted`. Returns when it does not respond within `limit`.
+    /// Pings a peer that has been idle for `interval`, if `is_wanted`. Returns when it does not respond within `limit`.
     pub async fn keep_alive(
         &self,
         pings: Option<PingPong>,
@@ -301,7 +301,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_are_found_however_they_are_divided() {
+    fn frames_are_found_however_they_are_split() {
         let frame = |kind, length: u8| [&[0, 0, length, kind, 0, 0, 0, 0, 1][..], &vec![7; length.into()]].concat();
         let bytes = [vec![7; PREFACE_BYTES], frame(4, 0), frame(0, 200), frame(6, 8)].concat();
         for size in [1, 2, 9, 10, 1_000] {

@@ -42,7 +42,7 @@ pub struct Windows {
     pub connection: u32,
 }
 
-/// Decides about the windows of one connection.
+/// Sizes the windows of one connection.
 pub(super) struct WindowSizer {
     initial: Windows,
     wanted: Windows,

@@ -100,7 +100,7 @@ impl ConnectionBudget {
     }
 }
 
-/// How a request's body is divided.
+/// The framing of a request's body.
 #[derive(Clone, Copy, Debug)]
 pub enum BodyKind {
     /// It is one request.

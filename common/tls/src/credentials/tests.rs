@@ -70,7 +70,7 @@ fn roots_of_two_trust_domains_make_no_bundle() {
 }
 
 #[test]
-fn a_rejected_replacement_changes_nothing() {
+fn a_rejected_rotation_changes_nothing() {
     let ours = TestCa::new("ours");
     let foreign = TestCa::new("foreign");
     let credentials = ours.credentials("a");

@@ -43,7 +43,7 @@ fn both_sides_get_the_peer_identity() {
 }
 
 #[test]
-fn a_certificate_of_the_wrong_form_is_rejected_in_both_directions() {
+fn an_invalid_svid_is_rejected_in_both_directions() {
     type Change = fn(&mut CertificateParams);
     let cases: [(&str, Change, &str); 13] = [
         ("another trust domain", |p| p.subject_alt_names = vec![uri("spiffe://other/ns/a/sa/b")], "TrustDomain"),
@@ -103,7 +103,7 @@ fn only_the_expected_server_is_accepted() {
 }
 
 #[test]
-fn client_auth_decides_about_a_client_without_a_certificate() {
+fn client_auth_applies_to_a_client_without_a_certificate() {
     let test_ca = TestCa::new("cluster.local");
     let ours = test_ca.credentials("server");
     let anonymous = any_client(&Credentials::new(test_ca.bundle(), None).unwrap());
@@ -146,7 +146,7 @@ fn new_credentials_apply_from_the_next_handshake() {
 }
 
 #[test]
-fn two_roots_are_trusted_at_once_while_one_replaces_the_other() {
+fn two_roots_are_trusted_at_once_during_a_rotation() {
     let old = TestCa::new("cluster.local");
     let new = TestCa::new("cluster.local");
     let both = TrustBundle::from_pem((old.pem() + &new.pem()).as_bytes()).unwrap();
@@ -206,7 +206,7 @@ fn a_certificate_is_checked_by_the_roots_of_the_trust_domain_that_it_names() {
 }
 
 #[test]
-fn a_federated_trust_domain_may_replace_its_root() {
+fn a_federated_trust_domain_may_rotate_its_root() {
     let ours = TestCa::new("a");
     let old = TestCa::new("b");
     let new = TestCa::new("b");

@@ -32,7 +32,7 @@ pub enum ServerVerification {
         /// Revocation lists. If there are any, one must be of the issuer of the server's certificate.
         revocations: Vec<u8>,
     },
-    /// By the CAs that this machine trusts. The host name must match.
+    /// By the system trust store. The host name must match.
     System,
     /// Not at all. An attacker on the network path can read and change the traffic.
     Unchecked,
@@ -96,7 +96,7 @@ fn trusted(
     Ok(CaFileVerifier { certificates, ca_verifier })
 }
 
-/// Checks by the CAs that this machine trusts. Unreadable ones are skipped, unless all are.
+/// Checks by the system trust store. Unparsable ones are skipped, unless all are.
 fn system() -> Result<Arc<WebPkiServerVerifier>, CredentialsError> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();

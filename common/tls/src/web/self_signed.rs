@@ -1,7 +1,7 @@
 //! Self-signed certificates, for servers that shall speak TLS without a CA.
 //!
 //! - Clients must trust the certificate's file, or skip the check.
-//! - The certificate is kept, so that clients can continue trusting its file. It is replaced in its last month, or when
+//! - The certificate is kept, so that clients can continue trusting its file. It is rotated in its last month, or when
 //!   the server has a host name that it does not cover.
 //! - The key is written before the certificate: a certificate without its key is regenerated.
 
@@ -25,7 +25,7 @@ use zeroize::Zeroizing;
 use super::{CertificateFiles, ServerFiles, certified, trusted::check_time};
 use crate::{CredentialsError, pem};
 
-/// The certificate is replaced this long before it expires.
+/// The certificate is rotated this long before it expires.
 const RENEWED_BEFORE: Duration = Duration::from_hours(30 * 24);
 
 /// The files of a self-signed certificate, `cert.pem` and `key.pem` in `directory`. Makes them if they are missing or no

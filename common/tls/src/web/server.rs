@@ -40,7 +40,7 @@ pub struct ServerFiles {
     pub certificates: Vec<CertificateFiles>,
     /// The CAs of clients. If given, a client must present a certificate that one of them issued.
     pub client_ca: Option<PathBuf>,
-    /// The list of revoked client certificates, signed by their CAs.
+    /// The CRL for client certificates, signed by their CAs.
     pub client_crl: Option<PathBuf>,
     /// A client's certificate must be valid for one of these host names or addresses; empty: any is accepted.
     pub client_hosts: Vec<String>,

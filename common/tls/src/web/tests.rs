@@ -41,7 +41,7 @@ impl Ca {
         files
     }
 
-    /// A list of one revoked certificate.
+    /// A CRL with one certificate.
     fn revoke(&self, serial: u64) -> String {
         let now = SystemTime::now();
         let revoked = rcgen::RevokedCertParams {
@@ -113,7 +113,7 @@ fn a_server_is_checked_by_its_host_name() {
 }
 
 #[test]
-fn a_self_signed_certificate_that_is_trusted_proves_its_host_name() {
+fn a_self_signed_certificate_that_is_trusted_must_match_the_host_name() {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, host: &str, change: fn(&mut CertificateParams)| {
         let key = KeyPair::generate().unwrap();

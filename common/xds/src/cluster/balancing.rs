@@ -1,4 +1,4 @@
-//! Reads the load balancer of a cluster.
+//! Parses the load balancer of a cluster.
 
 use std::{mem, time::Duration};
 
@@ -25,7 +25,7 @@ pub struct Balancing {
     pub algorithm: Algorithm,
     /// `None`: a new endpoint has its full weight at once.
     pub slow_start: Option<SlowStart>,
-    /// Whether the weights of localities divide the requests of a priority.
+    /// Whether the weights of localities split the requests of a priority.
     pub by_locality: bool,
     /// With a smaller share of healthy endpoints, in percent, health is ignored.
     pub panic_percent: usize,

@@ -1,4 +1,4 @@
-//! Reads the DNS settings of clusters. The proxy does the lookups.
+//! Parses the DNS settings of clusters. The proxy does the lookups.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,11 +10,11 @@ use proto::envoy::config::cluster::v3::{
 use super::{EndpointConfig, endpoints_at};
 use crate::wire::{XdsError, host_port, optional_duration, reject_unread_fields};
 
-/// The default wait between lookups. Source: Envoy's `dns_refresh_rate`.
+/// The default interval between lookups. Source: Envoy's `dns_refresh_rate`.
 const RATE: Duration = Duration::from_secs(5);
-/// The shortest wait. Source: Envoy.
+/// The shortest interval. Source: Envoy.
 const RATE_MIN: Duration = Duration::from_millis(1);
-/// The default of the longest wait after failures, as a multiple of the first. Source: Envoy's `RefreshRate`.
+/// The default of the maximum backoff after failures, as a multiple of the first. Source: Envoy's `RefreshRate`.
 const FAILURE_FACTOR: u32 = 10;
 /// Longest DNS name, bytes.
 const NAME_BYTES_MAX: usize = 253;
@@ -63,9 +63,9 @@ pub struct Refresh {
     pub rate: Duration,
     /// The response's time to live replaces `rate`.
     pub respect_ttl: bool,
-    /// The largest random time that is added to each wait.
+    /// The largest random time that is added to each interval.
     pub jitter: Duration,
-    /// First and longest wait after a failure. `None`: `rate`.
+    /// Initial and maximum backoff after a failure. `None`: `rate`.
     pub failure: Option<(Duration, Duration)>,
 }
 
@@ -79,7 +79,7 @@ pub struct HostPort {
 }
 
 impl Dns {
-    /// Reads the DNS fields of a cluster.
+    /// Parses the DNS fields of a cluster.
     pub(super) fn compile(kind: DnsType, wire: &mut Cluster) -> Result<Self, XdsError> {
         let endpoints = endpoints_at(wire.load_assignment.take().unwrap_or_default(), |address| {
             let (host, port) = host_port(address)?;
@@ -96,7 +96,7 @@ impl Dns {
     }
 }
 
-/// Reads `dns_lookup_family`.
+/// Parses `dns_lookup_family`.
 pub(super) fn family(wire: i32) -> Result<Family, XdsError> {
     match DnsLookupFamily::try_from(wire) {
         Ok(DnsLookupFamily::Auto) => Ok(Family::V6Preferred),
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     #[expect(deprecated, reason = "control planes still send the old forms")]
-    fn refresh_rates_are_read_and_checked() {
+    fn refresh_rates_are_parsed_and_checked() {
         let seconds = |seconds| Some(WireDuration { seconds, nanos: 0 });
         let failing = |base, max| Cluster {
             dns_failure_refresh_rate: Some(RefreshRate { base_interval: base, max_interval: max }),
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_keepalive_is_read_and_limited_to_what_linux_accepts() {
+    fn a_keepalive_is_parsed_and_limited_to_what_linux_accepts() {
         let with = |probes, time, interval| {
             let number = |value: Option<u32>| value.map(|value| UInt32Value { value });
             let tcp_keepalive = Some(TcpKeepalive {

@@ -1,4 +1,4 @@
-//! Reads the active health check of a cluster.
+//! Parses the active health check of a cluster.
 
 use std::{mem, ops::Range, time::Duration};
 
@@ -23,7 +23,7 @@ pub struct HealthCheckConfig {
     pub method: CheckMethod,
     /// Time between two checks.
     pub interval: Duration,
-    /// Each wait is up to this much longer.
+    /// Each interval is up to this much longer.
     pub jitter: Duration,
     /// A check fails after this time.
     pub timeout: Duration,

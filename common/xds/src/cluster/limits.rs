@@ -1,4 +1,4 @@
-//! Reads the circuit breakers and the outlier detection of a cluster.
+//! Parses the circuit breakers and the outlier detection of a cluster.
 
 use std::{mem, time::Duration};
 

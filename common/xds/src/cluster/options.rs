@@ -1,4 +1,4 @@
-//! Reads a cluster's HTTP protocol options and TCP proxy options.
+//! Parses a cluster's HTTP protocol options and TCP proxy options.
 
 use std::{mem, time::Duration};
 

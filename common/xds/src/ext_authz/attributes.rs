@@ -68,7 +68,7 @@ impl AllowedHeaders {
     }
 }
 
-/// Reads a list of matchers.
+/// Parses a list of matchers.
 pub(super) fn matchers(mut list: ListStringMatcher) -> Result<Vec<StringMatcher>, XdsError> {
     let matchers = std::mem::take(&mut list.patterns).into_iter().map(StringMatcher::compile).collect();
     reject_unread_fields(&list)?;

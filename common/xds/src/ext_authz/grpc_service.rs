@@ -68,7 +68,7 @@ impl GrpcService {
     }
 }
 
-/// Reads a reply.
+/// Parses a reply.
 pub(super) fn check_result(reply: &AuthzResponse) -> Result<CheckResult, AuthzError> {
     let status = reply.trailers.get("grpc-status").or_else(|| reply.headers.get("grpc-status"));
     if reply.status != StatusCode::OK || status.is_none_or(|status| status != "0") {

@@ -105,7 +105,7 @@ impl HttpService {
         Ok(request)
     }
 
-    /// Reads a reply.
+    /// Parses a reply.
     pub(super) fn check_result(&self, reply: AuthzResponse) -> Result<CheckResult, AuthzError> {
         let AuthzResponse { status, mut headers, body, .. } = reply;
         if status.is_server_error() {

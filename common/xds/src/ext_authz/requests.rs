@@ -67,7 +67,7 @@ pub struct BodyRules {
 pub(crate) struct ResponseChanges(pub(crate) Mutations);
 
 impl Authorizer {
-    /// Reads the settings of the filter, without the condition on which it is active.
+    /// Parses the settings of the filter, without the condition on which it is active.
     pub(crate) fn compile(mut wire: ExtAuthz) -> Result<Self, XdsError> {
         let settings = Box::new(wire.clone());
         api_version(mem::take(&mut wire.transport_api_version))?;

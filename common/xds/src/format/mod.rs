@@ -59,7 +59,7 @@ impl Format {
                 continue;
             }
             let malformed = || format!("%{after:?} is not a command operator; write %% for a percent sign");
-            let (command, after) = Command::read(after).ok_or_else(|| XdsError::bad("format", malformed()))?;
+            let (command, after) = Command::parse(after).ok_or_else(|| XdsError::bad("format", malformed()))?;
             parts.push(Part::Operator(Operator::compile(command.name, command.arguments)?, command.length));
             rest = after;
         }
@@ -131,7 +131,7 @@ fn push_text(parts: &mut Vec<Part>, more: &str) {
     }
 }
 
-/// A command operator as it is written.
+/// A command operator as parsed.
 pub(crate) struct Command<'a> {
     name: &'a str,
     pub(crate) arguments: Option<&'a str>,
@@ -139,8 +139,8 @@ pub(crate) struct Command<'a> {
 }
 
 impl<'a> Command<'a> {
-    /// Reads `NAME%`, `NAME(ARGUMENTS)%` or `NAME(ARGUMENTS):LENGTH%`. Returns what follows, too. `None` if it is malformed.
-    pub(crate) fn read(text: &'a str) -> Option<(Self, &'a str)> {
+    /// Parses `NAME%`, `NAME(ARGUMENTS)%` or `NAME(ARGUMENTS):LENGTH%`. Returns what follows, too. `None` if it is malformed.
+    pub(crate) fn parse(text: &'a str) -> Option<(Self, &'a str)> {
         let end = text.find(|c: char| !c.is_ascii_uppercase() && !c.is_ascii_digit() && c != '_')?;
         let (name, mut rest) = text.split_at(end);
         let mut arguments = None;

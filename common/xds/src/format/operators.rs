@@ -8,7 +8,7 @@ use types::names::GRPC_CODES;
 use super::{OperatorValue, time::TimeFormat};
 use crate::{ClientCertificate, Direction, HttpRecord, Record, wire::XdsError};
 
-/// The name of the machine.
+/// The hostname.
 static HOSTNAME: LazyLock<String> =
     LazyLock::new(|| std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default());
 
@@ -102,7 +102,7 @@ const FIELDS: &[Field] = &[
     ("RESPONSE_HEADERS_BYTES", |record| header_bytes(record, |http| &http.response_headers)),
 ];
 
-/// What an operator has in brackets.
+/// The argument of a command operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Argument {
     None,
@@ -113,7 +113,7 @@ pub(crate) enum Argument {
     Name,
 }
 
-/// Reads the argument of an operator.
+/// Parses the argument of an operator.
 type Compile = fn(&str) -> Result<Operator, XdsError>;
 /// The operators with an argument.
 const WITH_ARGUMENT: &[(&str, Argument, Compile)] = &[
@@ -186,7 +186,7 @@ impl OperatorValue {
     }
 }
 
-/// Reads `HEADER` or `HEADER?OTHER`.
+/// Parses `HEADER` or `HEADER?OTHER`.
 fn names(given: &str) -> Result<Vec<Name>, XdsError> {
     let name = |name: &str| {
         Ok(match name.to_ascii_lowercase().as_str() {

@@ -1,4 +1,4 @@
-//! The times of `%START_TIME(…)%`.
+//! The time format of `%START_TIME(…)%`.
 
 use std::{fmt::Write, time::SystemTime};
 

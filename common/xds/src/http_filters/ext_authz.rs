@@ -16,7 +16,7 @@ const RBAC_FILTER: &str = "envoy.filters.http.rbac";
 
 #[derive(Debug)]
 struct ExternalAuthorization {
-    /// The requests about which the service decides. `None` means all.
+    /// The requests that the service checks. `None` means all.
     enabled_by: Option<MetadataMatcher>,
     authorizer: Arc<Authorizer>,
 }

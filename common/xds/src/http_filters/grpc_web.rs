@@ -12,7 +12,7 @@ use super::{Decision, FilterRequest, HttpFilter};
 #[derive(Debug)]
 pub(super) struct GrpcWeb;
 
-/// How the body of a gRPC-Web message is written.
+/// The encoding of a gRPC-Web body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WebEncoding {
     /// As in gRPC.
@@ -24,9 +24,9 @@ pub enum WebEncoding {
 /// Marks a request that came as gRPC-Web.
 #[derive(Clone, Copy, Debug)]
 pub struct GrpcWebCall {
-    /// How the client writes.
+    /// The encoding of the request.
     pub request: WebEncoding,
-    /// What the client accepts.
+    /// The encoding that the client accepts.
     pub response: WebEncoding,
 }
 

@@ -54,7 +54,7 @@ struct JwtAuthn {
     /// The locations of JWTs, each with the providers that expect one there. Headers come first.
     locations: BTreeMap<JwtLocation, Vec<usize>>,
     /// The headers that only this filter sets, with `-` for `_`.
-    own_headers: BTreeSet<String>,
+    claim_header_names: BTreeSet<String>,
     allows_missing: bool,
     bypasses_preflight: bool,
 }
@@ -89,7 +89,7 @@ struct Key {
     validation: Validation,
 }
 
-/// Why a JWT is rejected. The texts are Envoy's, since clients see them.
+/// Why a JWT is rejected. The messages are Envoy's, since clients see them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum JwtError {
     Missing,
@@ -130,7 +130,7 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
     let mut tokens = JwtAuthn {
         issuers: Vec::new(),
         locations: BTreeMap::new(),
-        own_headers: BTreeSet::new(),
+        claim_header_names: BTreeSet::new(),
         allows_missing: required.iter().any(Option::is_none),
         bypasses_preflight,
     };
@@ -167,15 +167,15 @@ impl JwtAuthn {
         }
         let issuer = Provider::compile(wire)?;
         let headers = issuer.payload_header.iter().chain(issuer.claim_headers.iter().map(|(name, _)| name));
-        self.own_headers.extend(headers.map(|name| name.as_str().replace('_', "-")));
+        self.claim_header_names.extend(headers.map(|name| name.as_str().replace('_', "-")));
         self.issuers.push(issuer);
         Ok(())
     }
 
-    fn remove_own_headers(&self, headers: &mut HeaderMap) {
+    fn remove_claim_headers(&self, headers: &mut HeaderMap) {
         let is_own = |name: &&HeaderName| {
             let dashed = || name.as_str().bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
-            self.own_headers.iter().any(|own| own.bytes().eq(dashed()))
+            self.claim_header_names.iter().any(|own| own.bytes().eq(dashed()))
         };
         let forged: Vec<_> = headers.keys().filter(is_own).cloned().collect();
         for name in forged {
@@ -225,7 +225,7 @@ impl JwtAuthn {
 
 impl HttpFilter for JwtAuthn {
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
-        self.remove_own_headers(&mut request.head.headers);
+        self.remove_claim_headers(&mut request.head.headers);
         if self.bypasses_preflight && is_preflight(request.head) {
             return Decision::Continue;
         }
@@ -390,7 +390,7 @@ impl Provider {
             match find(claims, path) {
                 Some(Value::String(text)) => set(name, text),
                 Some(value @ (Value::Number(_) | Value::Bool(_))) => set(name, &value.to_string()),
-                // Those that were divided at their spaces.
+                // Those that were split at their spaces.
                 Some(Value::Array(parts)) if path.len() == 1 && self.space_delimited.contains(&path[0]) => {
                     let parts: Vec<_> = parts.iter().filter_map(Value::as_str).collect();
                     set(name, &parts.join(" "));

@@ -5,7 +5,7 @@
 //! - A route's `typed_per_filter_config` replaces the listener's configuration of the filter with the same name.
 //! - A filter decides and does no I/O. The proxy carries the decision out.
 //!
-//! To add a filter, write a module that reads its configuration and implements [`HttpFilter`], and add one line to
+//! To add a filter, write a module that parses its configuration and implements [`HttpFilter`], and add one line to
 //! [`FILTERS`]. `fault.rs` is an example.
 
 mod cors;
@@ -43,7 +43,7 @@ pub use jwt_authn::RequestAge;
 pub use rbac::AuditedRules;
 pub(crate) use rbac::MatchedRules;
 
-/// Reads the configuration of one filter.
+/// Parses the configuration of one filter.
 type Compile = fn(&Any) -> Result<Arc<dyn HttpFilter>, XdsError>;
 
 /// The supported filters, by the type of their configuration in a listener or a route.
@@ -59,7 +59,7 @@ const FILTERS: &[(&str, Compile)] = &[
 
 /// One filter with its configuration.
 pub trait HttpFilter: Debug + Send + Sync {
-    /// Decides about a request. It may change the request's head for all that follows.
+    /// Processes a request. It may change the request's head for all that follows.
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision;
 
     /// Changes the headers of the response, whether an endpoint, the proxy or a filter gave it. Filters see it in
@@ -126,7 +126,7 @@ pub struct HttpFilters {
 pub struct RouteFilters(BTreeMap<String, Arc<dyn HttpFilter>>);
 
 impl HttpFilters {
-    /// Reads `http_filters`, which must end with the router.
+    /// Parses `http_filters`, which must end with the router.
     pub(crate) fn compile(mut wire: Vec<WireFilter>) -> Result<Self, XdsError> {
         let router = wire.pop().and_then(|last| typed_config(last).ok()?);
         let Some(Ok(router)) = router.as_ref().map(unpack::<Router>) else {
@@ -163,7 +163,7 @@ impl HttpFilters {
 }
 
 impl RouteFilters {
-    /// Reads `typed_per_filter_config`; filters that it does not name keep the configuration of `outer`.
+    /// Parses `typed_per_filter_config`; filters that it does not name keep the configuration of `outer`.
     pub(crate) fn compile(wire: HashMap<String, Any>, outer: &Self) -> Result<Self, XdsError> {
         let mut filters = outer.clone();
         for (name, config) in wire {

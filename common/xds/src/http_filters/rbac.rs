@@ -16,7 +16,7 @@ use crate::{
 #[derive(Clone, Debug, Default)]
 pub struct AuditedRules(pub Vec<Arc<str>>);
 
-/// The rules that decided about a request. Filters add theirs if it is among the request's extensions.
+/// The rules that matched a request. Filters add theirs if it is among the request's extensions.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MatchedRules(pub Vec<String>);
 

@@ -125,8 +125,8 @@ async fn a_signed_in_user_is_known_to_every_service() {
     assert_eq!(seen.len(), 3);
     assert!(seen.iter().all(|(_, user)| user.as_deref() == Some("jason")), "{seen:?}");
 
-    let refused = shop.client.post_form(call("/login"), "username=%0D%0Ax&passwd=x").await.unwrap();
-    assert_eq!(refused.status, StatusCode::BAD_REQUEST);
+    let rejected = shop.client.post_form(call("/login"), "username=%0D%0Ax&passwd=x").await.unwrap();
+    assert_eq!(rejected.status, StatusCode::BAD_REQUEST);
 }
 
 #[tokio::test]

@@ -30,7 +30,7 @@ pub(super) async fn unauthorized_denied(bookinfo: &Bookinfo) -> anyhow::Result<R
             denied.text(),
             allowed.status
         ),
-        effect: None,
+        propagation: None,
         passed: !reason.is_empty() && denied.status == StatusCode::FORBIDDEN && allowed.status == StatusCode::OK,
     })
 }

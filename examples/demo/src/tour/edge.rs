@@ -67,7 +67,7 @@ pub(super) async fn token_required(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
             with.as_u16(),
             page.as_u16()
         ),
-        effect: None,
+        propagation: None,
         passed: [without, forged, with, page]
             == [StatusCode::FORBIDDEN, StatusCode::UNAUTHORIZED, StatusCode::OK, StatusCode::OK],
     })
@@ -112,7 +112,7 @@ pub(super) async fn https(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
         step: "the page over HTTPS",
         expected: format!("the certificate of {HOST}, and the page"),
         measured: format!("the client accepts the certificate; {status}"),
-        effect: None,
+        propagation: None,
         passed: status == StatusCode::OK,
     })
 }

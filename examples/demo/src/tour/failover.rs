@@ -52,7 +52,7 @@ fn row(step: &'static str, expected: &str, visits: &Visits, is_as_expected: bool
         step,
         expected: format!("{expected}; no failed visit"),
         measured: format!("{} visits, {} with reviews of the west; {failed}", visits.total(), remote(visits)),
-        effect: None,
+        propagation: None,
         passed: is_as_expected && visits.failed() == 0,
     }
 }

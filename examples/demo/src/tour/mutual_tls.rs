@@ -1,4 +1,4 @@
-//! Checks mutual TLS: the identities of all callers, and that plain text is rejected.
+//! Checks mutual TLS: the identities of all callers, and that plaintext is rejected.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -41,7 +41,7 @@ pub(super) async fn identities(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
         step: "mutual TLS on every hop",
         expected: "sidecars are called by mutual TLS only, and by the expected SPIFFE ID only".to_owned(),
         measured: if wrong.is_empty() { right.join(", ") } else { wrong.join("; ") },
-        effect: None,
+        propagation: None,
         passed: wrong.is_empty(),
     })
 }
@@ -102,7 +102,7 @@ async fn received(client: &Client, admin: SocketAddr) -> anyhow::Result<Vec<(Hop
 }
 
 /// Checks that sidecars reject requests without TLS.
-pub(super) async fn plain_text_rejected(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
+pub(super) async fn plaintext_rejected(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
     let client = Client::new();
     let mut accepted = Vec::new();
     for pod in &bookinfo.topology.pods {
@@ -118,7 +118,7 @@ pub(super) async fn plain_text_rejected(bookinfo: &Bookinfo) -> anyhow::Result<R
         step: "plain text to a sidecar",
         expected: format!("refused by all {pods}"),
         measured: if accepted.is_empty() { format!("refused by all {pods}") } else { accepted.join("; ") },
-        effect: None,
+        propagation: None,
         passed: accepted.is_empty(),
     })
 }

@@ -1,6 +1,6 @@
-//! Measures how long a change of configuration takes to reach the traffic.
+//! Measures the propagation delay of a configuration change.
 //!
-//! - The time starts with the apply call, and ends with the first response that only the new route can give. It includes
+//! - The delay starts with the apply call, and ends with the first response that only the new route can give. It includes
 //!   validation, commit, the proxy's update and one request.
 
 use std::{
@@ -52,7 +52,7 @@ impl Sample {
         self.response.text()
     }
 
-    pub(super) fn time(&self) -> Duration {
+    pub(super) fn latency(&self) -> Duration {
         self.received - self.sent
     }
 }
@@ -86,10 +86,10 @@ impl Probe<'_> {
     }
 }
 
-/// Applies a change while probing, and returns the time until it had an effect.
+/// Applies a change while probing, and returns its propagation delay.
 ///
 /// `streak`: how many consecutive responses must be `new` to rule out chance.
-pub(super) async fn time_to_effect(
+pub(super) async fn measure(
     apply: impl Future<Output = anyhow::Result<()>>,
     probe: &Probe<'_>,
     streak: usize,

@@ -12,8 +12,8 @@ pub(super) struct Row {
     pub(super) step: &'static str,
     pub(super) expected: String,
     pub(super) measured: String,
-    /// Time until the change had an effect, if the step changed a route.
-    pub(super) effect: Option<Duration>,
+    /// The propagation delay, if the step changed a route.
+    pub(super) propagation: Option<Duration>,
     pub(super) passed: bool,
 }
 
@@ -51,7 +51,7 @@ impl Report {
     /// Prints the table.
     pub(super) fn print(&self) {
         self.terminal.line(&format!("\n{}", self.table()));
-        self.terminal.line("  change live: time from the apply call to the first response by the new route");
+        self.terminal.line("  propagation: time from the apply call to the first response by the new route");
     }
 
     fn table(&self) -> Table {
@@ -60,7 +60,7 @@ impl Report {
         if !self.terminal.is_coloured() {
             table.force_no_tty().set_width(TABLE_WIDTH);
         }
-        table.set_header(["", "step", "expected", "measured", "change live", "result"]);
+        table.set_header(["", "step", "expected", "measured", "propagation", "result"]);
         for (index, row) in self.rows.iter().enumerate() {
             let (result, color) = if row.passed { ("ok", Color::Green) } else { ("FAILED", Color::Red) };
             table.add_row([
@@ -68,7 +68,7 @@ impl Report {
                 Cell::new(row.step),
                 Cell::new(&row.expected),
                 Cell::new(&row.measured),
-                Cell::new(row.effect.map(types::rounded_duration).unwrap_or_default()),
+                Cell::new(row.propagation.map(types::rounded_duration).unwrap_or_default()),
                 Cell::new(result).fg(color),
             ]);
         }
@@ -89,7 +89,7 @@ mod tests {
             step: "a step",
             expected: "this".to_owned(),
             measured: "that".to_owned(),
-            effect: Some(Duration::from_micros(3_200)),
+            propagation: Some(Duration::from_micros(3_200)),
             passed,
         };
         let mut report = Report::new(Terminal::stdout());

@@ -15,7 +15,7 @@ use crate::{bookinfo::Bookinfo, examples};
 struct Restart {
     while_down: usize,
     back: Duration,
-    effect: Duration,
+    propagation: Duration,
 }
 
 /// Kills the server, restarts it, and changes a route. No visit may fail meanwhile.
@@ -32,9 +32,9 @@ async fn kill_and_restart(bookinfo: &mut Bookinfo, mut visited: Visited) -> anyh
     let since = Instant::now();
     bookinfo.restart_server().await?;
     let back = since.elapsed();
-    let effect = reviews_change(bookinfo, examples::REVIEWS_V3, None, 1, "reviews-v3").await?;
+    let propagation = reviews_change(bookinfo, examples::REVIEWS_V3, None, 1, "reviews-v3").await?;
     visited.more().await?;
-    Ok(Restart { while_down, back, effect })
+    Ok(Restart { while_down, back, propagation })
 }
 
 fn row(visits: &Visits, restart: Restart) -> Row {
@@ -49,7 +49,7 @@ fn row(visits: &Visits, restart: Restart) -> Row {
             if visits.failed() == 0 { "0 failed".to_owned() } else { visits.summary() },
             types::rounded_duration(restart.back)
         ),
-        effect: Some(restart.effect),
+        propagation: Some(restart.propagation),
         passed: visits.failed() == 0 && after > 0,
     }
 }

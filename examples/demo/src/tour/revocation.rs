@@ -92,7 +92,7 @@ fn row(visits: &Visits, closed_after: Duration) -> Row {
             visits.total(),
             visits.failed()
         ),
-        effect: None,
+        propagation: None,
         passed: visits.failed() == 0,
     }
 }

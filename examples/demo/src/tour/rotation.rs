@@ -36,7 +36,7 @@ fn row(visits: &Visits, printed: &str, took: Duration) -> Row {
             visits.failed(),
             types::rounded_duration(took)
         ),
-        effect: None,
+        propagation: None,
         passed: is_removed && visits.failed() == 0,
     }
 }

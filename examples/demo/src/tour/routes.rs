@@ -32,20 +32,20 @@ const STREAK_OF_ALL: usize = 20;
 
 /// Routes all requests to version 1.
 pub(super) async fn all_v1(bookinfo: &mut Bookinfo, visitors: &Visitors) -> anyhow::Result<Row> {
-    let effect = reviews_change(bookinfo, examples::ALL_V1, None, STREAK_OF_ALL, V1).await?;
+    let propagation = reviews_change(bookinfo, examples::ALL_V1, None, STREAK_OF_ALL, V1).await?;
     let visits = visitors.visit(SAME_VISITS, None).await;
     Ok(Row {
         step: "all to v1",
         expected: format!("{SAME_VISITS} of {SAME_VISITS} pages by {V1}, no stars"),
         measured: visits.summary(),
-        effect: Some(effect),
+        propagation: Some(propagation),
         passed: visits.all_saw(V1, Stars::None) && visits.total() == SAME_VISITS,
     })
 }
 
 /// Routes 90 % of the requests to version 1, and 10 % to version 3.
 pub(super) async fn split(bookinfo: &mut Bookinfo, visitors: &Visitors) -> anyhow::Result<Row> {
-    let effect = reviews_change(bookinfo, examples::REVIEWS_90_10, None, 1, V3).await?;
+    let propagation = reviews_change(bookinfo, examples::REVIEWS_90_10, None, 1, V3).await?;
     let visits = visitors.visit(SPLIT_VISITS, None).await;
     let (low, high) = four_sigma(SPLIT_VISITS, 10);
     let stable = visits.by(V1);
@@ -54,49 +54,47 @@ pub(super) async fn split(bookinfo: &mut Bookinfo, visitors: &Visitors) -> anyho
         step: "90/10 between v1 and v3",
         expected: format!("{low} to {high} of {SPLIT_VISITS} by {V3} (4 sigma), the others by {V1}"),
         measured: visits.summary(),
-        effect: Some(effect),
+        propagation: Some(propagation),
         passed: visits.failed() == 0 && stable + canary == SPLIT_VISITS && (low..=high).contains(&canary),
     })
 }
 
 /// Routes user jason to version 2, and all others to version 1.
 pub(super) async fn by_user(bookinfo: &mut Bookinfo, visitors: &Visitors, jason: &Session) -> anyhow::Result<Row> {
-    let effect = reviews_change(bookinfo, examples::REVIEWS_JASON_V2, Some("jason"), 1, V2).await?;
+    let propagation = reviews_change(bookinfo, examples::REVIEWS_JASON_V2, Some("jason"), 1, V2).await?;
     let (his, others) = tokio::join!(visitors.visit(SAME_VISITS, Some(jason)), visitors.visit(SAME_VISITS, None));
     Ok(Row {
         step: "user jason to v2",
         expected: format!("jason: {SAME_VISITS} by {V2}, black stars; others: {SAME_VISITS} by {V1}"),
         measured: format!("jason: {}; others: {}", his.summary(), others.summary()),
-        effect: Some(effect),
+        propagation: Some(propagation),
         passed: his.all_saw(V2, Stars::Black) && others.all_saw(V1, Stars::None),
     })
 }
 
 /// Injects errors into jason's requests for ratings.
 pub(super) async fn abort(bookinfo: &mut Bookinfo, visitors: &Visitors, jason: &Session) -> anyhow::Result<Row> {
-    let refused = |sample: &Sample| sample.status == StatusCode::INTERNAL_SERVER_ERROR;
-    let effect =
-        propagation::time_to_effect(bookinfo.apply(examples::RATINGS_ABORT), &ratings(bookinfo, "jason"), 1, refused)
-            .await?;
+    let aborted = |sample: &Sample| sample.status == StatusCode::INTERNAL_SERVER_ERROR;
+    let propagation =
+        propagation::measure(bookinfo.apply(examples::RATINGS_ABORT), &ratings(bookinfo, "jason"), 1, aborted).await?;
     let (his, others) = tokio::join!(visitors.visit(SAME_VISITS, Some(jason)), visitors.visit(SAME_VISITS, None));
     let another = ratings(bookinfo, "robin").send().await?.status;
     Ok(Row {
         step: "ratings abort with 500 for jason",
         expected: "jason's page shows an error for the stars; other users see no change".to_owned(),
         measured: format!("jason: {}; others: {}; ratings for robin: {another}", his.summary(), others.summary()),
-        effect: Some(effect),
+        propagation: Some(propagation),
         passed: his.all_saw(V2, Stars::Missing) && others.all_saw(V1, Stars::None) && another == StatusCode::OK,
     })
 }
 
 /// Injects a delay into jason's requests for ratings.
 pub(super) async fn delay(bookinfo: &mut Bookinfo, visitors: &Visitors, jason: &Session) -> anyhow::Result<Row> {
-    let delayed = |sample: &Sample| sample.time() >= DELAY;
+    let delayed = |sample: &Sample| sample.latency() >= DELAY;
     let shown =
-        propagation::time_to_effect(bookinfo.apply(examples::RATINGS_DELAY), &ratings(bookinfo, "jason"), 1, delayed)
-            .await?;
+        propagation::measure(bookinfo.apply(examples::RATINGS_DELAY), &ratings(bookinfo, "jason"), 1, delayed).await?;
     let (his, others) = tokio::join!(visitors.visit(DELAYED_VISITS, Some(jason)), visitors.visit(SAME_VISITS, None));
-    let another = ratings(bookinfo, "robin").send().await?.time();
+    let another = ratings(bookinfo, "robin").send().await?.latency();
     Ok(Row {
         step: "ratings delayed for jason",
         expected: format!("jason's p50 at least {}, with stars; others not delayed", types::rounded_duration(DELAY)),
@@ -107,7 +105,7 @@ pub(super) async fn delay(bookinfo: &mut Bookinfo, visitors: &Visitors, jason: &
             types::rounded_duration(another)
         ),
         // The first delayed response comes this much later than the new route.
-        effect: Some(shown.saturating_sub(DELAY)),
+        propagation: Some(shown.saturating_sub(DELAY)),
         passed: his.all_saw(V2, Stars::Black)
             && his.median() >= DELAY
             && others.all_saw(V1, Stars::None)
@@ -131,8 +129,7 @@ pub(super) async fn reviews_change(
         user,
         client: Client::new(),
     };
-    propagation::time_to_effect(bookinfo.apply(example), &probe, streak, |sample| sample.pod().as_deref() == Some(pod))
-        .await
+    propagation::measure(bookinfo.apply(example), &probe, streak, |sample| sample.pod().as_deref() == Some(pod)).await
 }
 
 /// Requests for ratings by reviews v2.

@@ -47,16 +47,16 @@ pub(super) struct Visit {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Visits {
     seen: BTreeMap<(String, Stars), usize>,
-    times: Vec<Duration>,
+    latencies: Vec<Duration>,
     failures: Vec<String>,
     failed: usize,
 }
 
 impl Visits {
-    fn add(&mut self, time: Duration, outcome: Result<Visit, String>) {
+    fn add(&mut self, latency: Duration, outcome: Result<Visit, String>) {
         match outcome {
             Ok(visit) => {
-                self.times.push(time);
+                self.latencies.push(latency);
                 *self.seen.entry((visit.reviews, visit.stars)).or_default() += 1;
             }
             Err(failure) => {
@@ -73,7 +73,7 @@ impl Visits {
         for (what, count) in other.seen {
             *self.seen.entry(what).or_default() += count;
         }
-        self.times.extend(other.times);
+        self.latencies.extend(other.latencies);
         self.failed += other.failed;
         self.failures.extend(other.failures);
         self.failures.truncate(FAILURES_SHOWN);
@@ -81,7 +81,7 @@ impl Visits {
 
     /// All visits, failed ones too.
     pub(super) fn total(&self) -> usize {
-        self.times.len() + self.failed
+        self.latencies.len() + self.failed
     }
 
     pub(super) fn failed(&self) -> usize {
@@ -98,11 +98,11 @@ impl Visits {
         self.failed == 0 && self.seen.keys().all(|(seen, seen_stars)| seen == pod && *seen_stars == stars)
     }
 
-    /// The median time of the successful visits.
+    /// The p50 latency of the successful visits.
     pub(super) fn median(&self) -> Duration {
-        let mut times = self.times.clone();
-        times.sort_unstable();
-        times.get(times.len() / 2).copied().unwrap_or_default()
+        let mut latencies = self.latencies.clone();
+        latencies.sort_unstable();
+        latencies.get(latencies.len() / 2).copied().unwrap_or_default()
     }
 
     /// Visits by pod, and failures, for the report.
@@ -146,8 +146,8 @@ impl Visitors {
     pub(super) async fn visit(&self, count: usize, session: Option<&Session>) -> Visits {
         let mut visits = Visits::default();
         let mut outcomes = stream::iter(0..count).map(|_| self.once(session)).buffer_unordered(CONCURRENCY);
-        while let Some((time, outcome)) = outcomes.next().await {
-            visits.add(time, outcome);
+        while let Some((latency, outcome)) = outcomes.next().await {
+            visits.add(latency, outcome);
         }
         visits
     }
@@ -156,8 +156,8 @@ impl Visitors {
     pub(super) async fn keep_visiting(&self, on: impl Fn() -> bool, visited: impl Fn()) -> Visits {
         let mut visits = Visits::default();
         while on() {
-            let (time, outcome) = self.once(None).await;
-            visits.add(time, outcome);
+            let (latency, outcome) = self.once(None).await;
+            visits.add(latency, outcome);
             visited();
         }
         visits

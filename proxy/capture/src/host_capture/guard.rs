@@ -33,13 +33,13 @@ impl Guard {
         Ok(Self { table: format!("{PREFIX}{namespace}.{name}") })
     }
 
-    /// Closes `ports`, and the network for the user `uid`. Replaces an earlier table in the same transaction.
+    /// Blocks `ports`, and the egress of the user `uid`. Replaces an earlier table in the same transaction.
     pub(super) fn install(&self, ports: &[u16], uid: Option<u32>) -> anyhow::Result<()> {
         let script = format!("{}table inet {} {{\n{}}}\n", self.deletion(), self.table, rules(ports, uid));
         run_with_input("nft", &["-f", "-"], &script)
     }
 
-    /// Opens the service's ports and its user's connections again.
+    /// Unblocks the service's ports and its user's egress.
     ///
     /// # Errors
     /// `nft` has failed.
@@ -86,8 +86,8 @@ fn tables() -> anyhow::Result<Vec<String>> {
 
 /// The content of the table.
 ///
-/// An arriving packet has no user. So a port of the user that is not captured shows only when it responds to another host: the
-/// response is dropped, and the port is remembered. Dropping alone would not do, since SYN cookies are sent without a user.
+/// An inbound packet has no UID. So a port of the user that is not captured shows only when it responds to another host: the
+/// response is dropped, and the port is remembered. Dropping alone would not do, since SYN cookies are sent without a UID.
 fn rules(ports: &[u16], uid: Option<u32>) -> String {
     let close = |port| format!("tcp dport {port} jump refuse; iif != lo udp dport {port} ct direction original drop;");
     let captured: Vec<_> = ports.iter().map(close).collect();

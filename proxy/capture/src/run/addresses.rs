@@ -1,18 +1,18 @@
-//! The addresses of a program's network namespace. They are those of the host, so that the program can listen where it would
+//! The addresses of an application's network namespace. They are those of the host, so that the application can listen where it would
 //! without the mesh, and advertise an address that others can reach.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use nix::ifaddrs::getifaddrs;
 
-/// The address of a program whose host has none.
+/// The address of an application whose host has none.
 const FALLBACK: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 1);
-/// A caller without an IPv4 address, such as a probe. It belongs to no interface, so the program does not take it for its own.
+/// A caller without an IPv4 address, such as a probe. It belongs to no interface, so the application does not take it for its own.
 pub(super) const CALLER: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 2);
 /// The same two for IPv6.
 pub(super) const OWN_V6: Ipv6Addr = Ipv6Addr::new(0xfd6d, 0x6573, 0x6873, 0, 0, 0, 0, 1);
 pub(super) const CALLER_V6: Ipv6Addr = Ipv6Addr::new(0xfd6d, 0x6573, 0x6873, 0, 0, 0, 0, 2);
-/// A connection to the program may have to try each address.
+/// A connection to the application may have to try each address.
 const ADDRESSES_MAX: usize = 16;
 
 /// The IPv4 addresses of the host, other than loopback. There is at least one. The first is the first of `preferred` that the host

@@ -1,7 +1,7 @@
-//! Relays the UDP datagrams of a program, as a NAT does. They are not encrypted.
+//! Relays the UDP datagrams of an application, as a NAT does. They are not encrypted.
 //!
 //! In:   datagrams that the kernel redirects by TPROXY.
-//! Out:  DNS queries to the proxy; all others to where the egress policy allows; and the responses to the program.
+//! Out:  DNS queries to the proxy; all others to where the egress policy allows; and the responses to the application.
 //!
 //! - A flow has a socket of its own on the host, which only its server can send to.
 //! - A flow that the policy no longer allows ends within a second.
@@ -117,7 +117,7 @@ fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<Option<(usize, S
     Ok(client.zip(server).map(|(client, server)| (message.bytes, client, server)))
 }
 
-/// The datagrams between one socket of the program and one server.
+/// The datagrams between one socket of the application and one server.
 struct Flow {
     client: SocketAddr,
     server: SocketAddr,
@@ -139,7 +139,7 @@ impl Flow {
         }
     }
 
-    /// Gives the program the ICMP error that the flow's own socket has got.
+    /// Gives the application the ICMP error that the flow's own socket has got.
     fn report(&self, error: &io::Error) {
         if let Some(what) = Unreachable::of(error) {
             self.packets.udp_unreachable(self.client, self.server, what);

@@ -1,4 +1,4 @@
-//! Holds back the SYN of each connection of a program until the proxy has connected to the server. So `connect` succeeds, fails or
+//! Holds back the SYN of each connection of an application until the proxy has connected to the server. So `connect` succeeds, fails or
 //! hangs as it would without the mesh.
 //!
 //! In:   SYN packets, which the kernel delivers by NFLOG and then drops.
@@ -58,7 +58,7 @@ pub(super) fn open_log() -> io::Result<OwnedFd> {
     }
 }
 
-/// Decides about all handshakes.
+/// Accepts, resets or drops each SYN.
 ///
 /// # Errors
 /// The log cannot be read.
@@ -77,7 +77,7 @@ pub(super) async fn serve(log: OwnedFd, packets: Arc<PacketWriter>, egress: Egre
             }
             received = log.recv(&mut buffer) => {
                 let length = match received {
-                    // Packets were lost. The program's kernel sends them again.
+                    // Packets were lost. The application's kernel sends them again.
                     Err(error) if Errno::from_io_error(&error) == Some(Errno::NOBUFS) => continue,
                     received => received?,
                 };

@@ -150,7 +150,7 @@ async fn supervise(
     mut network: Option<&mut NetworkNamespace>,
     (program, stop): (&Program, &CancellationToken),
 ) -> anyhow::Result<ExitStatus> {
-    let mut is_announced = false;
+    let mut is_ready_notified = false;
     let mut is_signalled = false;
     let mut failure = None;
     loop {
@@ -159,8 +159,8 @@ async fn supervise(
                 let status = status.context("cannot wait for the program")?;
                 return failure.map_or(Ok(status), Err);
             }
-            () = program.registered.cancelled(), if !is_announced => {
-                is_announced = true;
+            () = program.registered.cancelled(), if !is_ready_notified => {
+                is_ready_notified = true;
                 systemd::notify(NotifyState::Ready);
             }
             signal = signals.next() => match signal {

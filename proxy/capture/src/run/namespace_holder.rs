@@ -1,9 +1,9 @@
-//! The namespace holder: the first process of a program's network namespace. It configures the namespace and keeps it
+//! The namespace holder: the first process of an application's network namespace. It configures the namespace and keeps it
 //! alive.
 //!
 //! - A socket belongs to the network namespace in which it was created. The holder creates those that the proxy needs,
 //!   and passes them to it.
-//! - The program shares the holder's mount namespace, in which empty mounts cover the mesh's keys and tokens.
+//! - The application shares the holder's mount namespace, in which empty mounts cover the mesh's keys and tokens.
 //! - When the proxy's process has exited, the holder terminates all other processes in the namespace, then exits.
 
 use std::{
@@ -35,14 +35,14 @@ use super::{
 };
 use crate::fd_passing::{receive, send};
 
-/// Sockets that the proxy gets at a time, for connections to the program.
+/// Sockets that the proxy gets at a time, for connections to the application.
 const SOCKETS: usize = 16;
 /// The PATH for `ip` and `nft`. A user's own PATH may lack the `sbin` directories.
 pub(crate) const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin";
 /// The first message of a holder that has succeeded, without and with IPv6 in its namespace.
 pub(super) const READY: &str = "ready";
 pub(super) const READY_WITH_IPV6: &str = "ready with IPv6";
-/// The request for sockets of IPv6. Any other text is one for IPv4.
+/// The request for sockets of IPv6. Any other message is one for IPv4.
 pub(super) const IPV6_SOCKETS: &str = "IPv6 sockets";
 
 /// The settings below `/proc/sys/net` that operators tune for servers. A new network namespace starts with the kernel's defaults.
@@ -68,12 +68,12 @@ pub(super) fn inherited_sysctls() -> impl Iterator<Item = String> {
 /// The arguments of the namespace holder.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The program's namespace in the mesh
+    /// The application's namespace in the mesh
     #[arg(long)]
     namespace: String,
     #[arg(long)]
     cluster_domain: String,
-    /// Listeners for the program's connections
+    /// Listeners for the application's connections
     #[arg(long)]
     listeners: usize,
     /// An address of the namespace; the first is the source of connections
@@ -85,7 +85,7 @@ pub struct Args {
     /// The host has IPv6 connectivity
     #[arg(long)]
     ipv6: bool,
-    /// A file or directory that the program must not read
+    /// A file or directory that the application must not read
     #[arg(long)]
     hide: Vec<PathBuf>,
     /// A setting of the host's network namespace, as PATH=VALUE
@@ -122,7 +122,7 @@ fn hold(proxy: &io::Stdin, args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A TCP socket that may have any address.
+/// A TCP socket that can bind any address (`IP_TRANSPARENT`).
 fn transparent_socket(domain: Domain) -> io::Result<Socket> {
     let socket = Socket::new(domain, Type::STREAM.nonblocking(), None)?;
     // The option holds for both families.
@@ -150,7 +150,7 @@ fn prepare(args: &Args) -> anyhow::Result<(&'static str, Vec<OwnedFd>)> {
     for path in &args.hide {
         hide(path).with_context(|| format!("cannot hide {} from the program", path.display()))?;
     }
-    // Only this program sees the socket, so no other gets its identity.
+    // Only this application sees the socket, so no other gets its identity.
     mount("tmpfs", &args.api_directory, "tmpfs", MountFlags::NOSUID, c"mode=0755").context("cannot mount a tmpfs")?;
     let mut files = vec![
         directory().context("cannot mount a tmpfs")?,
@@ -179,7 +179,7 @@ fn listeners(address: SocketAddr, count: usize) -> anyhow::Result<Vec<OwnedFd>> 
     Ok(listeners.into_iter().map(Into::into).collect())
 }
 
-/// Runs a program with this input.
+/// Runs a command with this input.
 pub(crate) fn run_with_input(program: &str, arguments: &[&str], input: &str) -> anyhow::Result<()> {
     let mut command = Command::new(program);
     command.args(arguments).env("PATH", SYSTEM_PATH).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
@@ -218,7 +218,7 @@ fn hide(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Lets the program's DNS queries pass the proxy, and returns its servers. Only processes in its mount namespace see these files.
+/// Lets the application's DNS queries pass the proxy, and returns its servers. Only processes in its mount namespace see these files.
 fn use_own_dns(namespace: &str, domain: &str) -> io::Result<Vec<Ipv4Addr>> {
     let resolv = Path::new("/etc/resolv.conf");
     let host = fs::read_to_string(resolv).ok();

@@ -1,4 +1,4 @@
-//! The network namespace of one program, as the proxy's process sees it.
+//! The network namespace of one application, as the proxy's process sees it.
 
 use std::{
     io,
@@ -49,18 +49,18 @@ const API_SOCKET: &str = "api.sock";
 /// An IPv6 address that is reserved for documentation.
 const OUTSIDE_V6: &str = "[2001:db8::1]:9";
 
-/// What the namespaces of a program are like.
+/// What the namespaces of an application are like.
 #[derive(Debug)]
 pub struct NetworkSettings<'a> {
-    /// The program's namespace in the mesh.
+    /// The application's namespace in the mesh.
     pub namespace: &'a Namespace,
     /// The DNS domain of Services.
     pub domain: &'a ClusterDomain,
-    /// How many threads accept the program's connections.
+    /// How many threads accept the application's connections.
     pub workers: usize,
-    /// The program's own address is the first of these that the host has.
+    /// The application's own address is the first of these that the host has.
     pub preferred_addresses: &'a [IpAddr],
-    /// Files and directories that appear empty to the program.
+    /// Files and directories that appear empty to the application.
     pub hidden: &'a [PathBuf],
 }
 
@@ -77,7 +77,7 @@ pub struct NetworkNamespace {
     has_user_namespace: bool,
     addresses: Vec<Ipv4Addr>,
     has_ipv6: bool,
-    /// Where the program sees `files.api_directory`. The holder removes it, unless it is killed.
+    /// Where the application sees `files.api_directory`. The holder removes it, unless it is killed.
     api_mount_point: TempDir,
     files: Files,
     udp_ports: Vec<Arc<PublishedPort>>,
@@ -95,7 +95,7 @@ struct Files {
 }
 
 impl NetworkNamespace {
-    /// Creates a network namespace and a mount namespace for a program.
+    /// Creates a network namespace and a mount namespace for an application.
     ///
     /// # Errors
     /// Why this system cannot do it, and what would help.
@@ -132,7 +132,7 @@ impl NetworkNamespace {
         command.args(addresses.iter().map(|address| format!("--address={address}")));
         let api_mount_point = tempfile::Builder::new().prefix("meshstore-run-").tempdir()?;
         command.arg("--api-directory").arg(api_mount_point.path());
-        let has_ipv6_route = reaches_ipv6();
+        let has_ipv6_route = has_ipv6_connectivity();
         if has_ipv6_route {
             command.arg("--ipv6");
         }
@@ -177,7 +177,7 @@ impl NetworkNamespace {
         })
     }
 
-    /// Opens a UDP port on the host, whose datagrams go to the same port of the program.
+    /// Opens a UDP port on the host, whose datagrams go to the same port of the application.
     ///
     /// # Errors
     /// The port is in use, or needs privileges.
@@ -191,7 +191,7 @@ impl NetworkNamespace {
         self.files.capture.clone()
     }
 
-    /// The route from the proxy to the program.
+    /// The route from the proxy to the application.
     pub fn route(&self, publishes_loopback: bool) -> AppRoute {
         AppRoute {
             source: CALLER,
@@ -204,7 +204,7 @@ impl NetworkNamespace {
         }
     }
 
-    /// The port by which the control plane knows the listener of the program's connections. It is Istio's.
+    /// The port by which the control plane knows the listener of the application's connections. It is Istio's.
     pub const PORT: u16 = 15_001;
 
     /// The path of the socket of the Workload API, for the proxy.
@@ -212,12 +212,12 @@ impl NetworkNamespace {
         PathBuf::from(format!("/proc/self/fd/{}/{API_SOCKET}", self.files.api_directory.as_raw_fd()))
     }
 
-    /// The same for the program, as `SPIFFE_ENDPOINT_SOCKET` has it.
+    /// The same for the application, as `SPIFFE_ENDPOINT_SOCKET` has it.
     pub fn workload_api_endpoint(&self) -> String {
         format!("unix://{}/{API_SOCKET}", self.api_mount_point.path().display())
     }
 
-    /// Starts the tasks that handle the program's handshakes and datagrams.
+    /// Starts the tasks that handle the application's handshakes and datagrams.
     pub(super) fn serve_packets(&self, egress: &Egress, tasks: &TaskGroup) -> io::Result<()> {
         let Files { log, packets, datagrams, .. } = &self.files;
         let stop = tasks.stop_token();
@@ -244,7 +244,7 @@ impl NetworkNamespace {
         PathBuf::from(format!("/proc/self/fd/{}/proxy", self.files.directory.as_raw_fd()))
     }
 
-    /// The start of a command that runs in the namespace, without its program.
+    /// The start of a command that runs in the namespace, without its executable.
     pub(super) fn enter(&self) -> Command {
         let mut command = Command::new("nsenter");
         if self.has_user_namespace {
@@ -344,7 +344,7 @@ async fn unshare_error(holder: &mut Child) -> anyhow::Error {
 }
 
 /// Whether this host has a route to other hosts over IPv6.
-fn reaches_ipv6() -> bool {
+fn has_ipv6_connectivity() -> bool {
     let outside = OUTSIDE_V6.parse::<SocketAddr>();
     outside.is_ok_and(|outside| net::own_address(outside).is_ok_and(|own| !own.is_loopback()))
 }

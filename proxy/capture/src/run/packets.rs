@@ -1,4 +1,4 @@
-//! Writes IP packets into a program's network namespace, with any source address.
+//! Writes IP packets into an application's network namespace, with any source address.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -52,7 +52,7 @@ impl PacketWriter {
         }
     }
 
-    /// The kernel finds the program's socket by the `quoted` headers.
+    /// The kernel finds the application's socket by the `quoted` headers.
     fn unreachable(&self, client: IpAddr, server: IpAddr, quoted: &[u8], what: Unreachable) {
         let (v4, v6) = match what {
             Unreachable::Network => (DestUnreachableHeader::Network, DestUnreachableCode::NoRoute),

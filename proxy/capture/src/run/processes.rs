@@ -59,7 +59,7 @@ fn members(netns: &Path) -> Vec<Pid> {
         .collect()
 }
 
-/// The program: the process that was started, and after that has exited, the daemon that it has left behind.
+/// The program: the process that was started, and after that has exited, the daemon that it has forked.
 pub(super) struct ProgramProcess {
     child: Child,
     /// The network namespace, while a daemon there would count as the program.

@@ -1,6 +1,6 @@
-//! The UDP ports of a program that `--udp-port` opens on its host. Their datagrams are neither encrypted nor authenticated.
+//! The UDP ports of an application that `--udp-port` opens on its host. Their datagrams are neither encrypted nor authenticated.
 //!
-//! - The program sees each client's own address. A client on the host's loopback has the host's address, as with TCP.
+//! - The application sees each client's own address. A client on the host's loopback has the host's address, as with TCP.
 //! - A response to a recent client leaves from the same port, whatever the egress policy says.
 
 use std::{
@@ -18,27 +18,27 @@ use super::{
     packets::PacketWriter,
 };
 
-/// Beyond this, a new client evicts a rare one. Responses to that are then ordinary outbound datagrams.
+/// Beyond this, a new client evicts a rarely seen one. Responses to that are then ordinary outbound datagrams.
 const CLIENTS_MAX: usize = 16 << 10;
 
 /// One port.
 #[derive(Debug)]
 pub(super) struct PublishedPort {
     socket: UdpSocket,
-    /// The address of the port in the program's network namespace.
+    /// The address of the port in the application's network namespace.
     program: SocketAddr,
-    /// By the address that the program sees: the real one, and the time of its last datagram.
+    /// By the address that the application sees: the real one, and the time of its last datagram.
     clients: Cache<SocketAddr, (SocketAddr, Instant)>,
 }
 
 impl PublishedPort {
-    /// Opens `port` on all IPv4 addresses of the host. `own`: the program's address.
+    /// Opens `port` on all IPv4 addresses of the host. `own`: the application's address.
     pub(super) async fn open(own: Ipv4Addr, port: u16) -> io::Result<Self> {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
         Ok(Self { socket, program: (own, port).into(), clients: Cache::new(CLIENTS_MAX) })
     }
 
-    /// Passes the datagrams of clients to the program.
+    /// Passes the datagrams of clients to the application.
     ///
     /// # Errors
     /// The socket cannot be read.
@@ -52,7 +52,7 @@ impl PublishedPort {
         }
     }
 
-    /// Sends a datagram of the program if it is a response from this port. Returns whether it is.
+    /// Sends a datagram of the application if it is a response from this port. Returns whether it is.
     pub(super) fn respond(&self, source: SocketAddr, destination: SocketAddr, datagram: &[u8]) -> bool {
         let client = (source.port() == self.program.port()).then(|| self.clients.get(&destination)).flatten();
         let Some((client, _)) = client.filter(|(_, last)| last.elapsed() < IDLE_TIMEOUT) else { return false };

@@ -1,4 +1,4 @@
-//! The interfaces, routes and nftables rules of a program's network namespace.
+//! The interfaces, routes and nftables rules of an application's network namespace.
 //!
 //! The default route points to loopback, so every packet comes back at `prerouting`. There TPROXY gives it to a socket of the proxy,
 //! with its addresses unchanged. Nothing needs connection tracking, whose entries would expire under an idle connection.
@@ -7,11 +7,11 @@ use std::net::Ipv4Addr;
 
 use super::addresses::{CALLER_V6, OWN_V6};
 
-/// The port of the proxy's TCP and UDP sockets, and that of its TCP socket for DNS. IANA has assigned neither, so that the program
-/// can have all ports that programs use.
+/// The port of the proxy's TCP and UDP sockets, and that of its TCP socket for DNS. IANA has assigned neither, so that the application
+/// can have all ports that applications use.
 pub(super) const PROXY_PORT: u16 = 4;
 pub(super) const DNS_LISTENER_PORT: u16 = 6;
-/// The mark of the proxy's connections to the program.
+/// The mark of the proxy's connections to the application.
 pub(super) const INBOUND_MARK: u32 = 1;
 /// The mark of the packets that the proxy writes.
 pub(super) const INJECTED_MARK: u32 = 2;
@@ -27,20 +27,20 @@ pub(super) fn ipv4_commands(addresses: &[Ipv4Addr], has_interface: bool) -> Stri
     commands.join("\n") + "\n"
 }
 
-/// Programs that look for their address skip loopback. The interface carries no packets.
+/// Applications that look for their address skip loopback. The interface carries no packets.
 pub(super) const INTERFACE_COMMANDS: &str =
     "link add eth0 type veth peer name eth0-peer\nlink set eth0 up\nlink set eth0-peer up\n";
 
-/// Commands of `ip -6`. Without `has_route`, the program learns at once that it cannot reach other hosts.
+/// Commands of `ip -6`. Without `has_route`, the application learns at once that it cannot reach other hosts.
 pub(super) fn ipv6_commands(has_route: bool) -> String {
     if has_route {
         return format!("address add {OWN_V6}/128 dev lo nodad\nroute add local default dev lo\n");
     }
-    // Only the proxy needs the address then. If an interface had it, programs such as NATS would advertise it.
+    // Only the proxy needs the address then. If an interface had it, applications such as NATS would advertise it.
     format!("route add local {OWN_V6} dev lo\nroute add local {CALLER_V6} dev lo\n")
 }
 
-/// The table. `name_servers`: those of the program's resolv.conf, at least one.
+/// The table. `name_servers`: those of the application's resolv.conf, at least one.
 ///
 /// The first packet of a connection goes to the proxy by NFLOG, which writes it back once it has reached the server. In a burst,
 /// connections are accepted without that, since the log's buffer would overflow.

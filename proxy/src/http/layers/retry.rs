@@ -1,4 +1,4 @@
-//! Repeats failed attempts, if the route's retry policy and the cluster's circuit breaker allow it.
+//! Retries failed attempts, if the route's retry policy and the cluster's circuit breaker allow it.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ impl<S: Handle> Handle for WithRetry<S> {
     }
 }
 
-/// A random wait up to `bound`. This is Envoy's full jitter, which route policies promise; `tasks::Backoff` waits half at least.
+/// A random backoff up to `bound`. This is Envoy's full jitter, which route policies promise; `tasks::Backoff` waits half at least.
 fn jittered(bound: Duration) -> Duration {
     bound.mul_f64(rand::random())
 }

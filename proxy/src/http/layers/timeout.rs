@@ -1,4 +1,4 @@
-//! Timeouts of the whole request and of one attempt.
+//! The request timeout and the per-try timeout.
 
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -8,7 +8,7 @@ use crate::http::{
     reply::Failure,
 };
 
-/// Covers all attempts, the waits between them, and the whole response.
+/// Covers all attempts, the backoff between them, and the whole response.
 pub(crate) struct WithTimeout<S>(pub(super) S);
 
 impl<S: Handle> Handle for WithTimeout<S> {

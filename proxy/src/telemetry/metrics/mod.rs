@@ -1,6 +1,6 @@
 //! Istio's metrics, with Istio's names and labels.
 //!
-//! - Each worker counts in a [`Shard`] of its own, by numbers that stand for labels. A scrape merges them and finds the labels.
+//! - Each worker counts in a [`Shard`] of its own, by interned label IDs. A scrape merges them and finds the labels.
 
 mod gauges;
 mod histogram;

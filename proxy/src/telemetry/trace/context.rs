@@ -25,9 +25,9 @@ pub(super) struct SpanContext {
 /// What the headers of a request say about its trace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Incoming {
-    /// The span that sent the request.
+    /// The parent span of the request.
     pub(super) context: Option<SpanContext>,
-    /// Whether the trace is recorded. `None`: no sampling decision was made.
+    /// Whether the trace is sampled. `None`: no sampling decision was made.
     pub(super) sampled: Option<bool>,
 }
 
@@ -82,7 +82,7 @@ pub(super) fn write_unsampled(headers: &mut HeaderMap, context: Option<SpanConte
     }
 }
 
-/// What tracing systems have added to the trace.
+/// The vendor-specific `tracestate`.
 pub(super) fn state(headers: &HeaderMap) -> String {
     let values = headers.get_all(&TRACESTATE).iter().filter_map(|value| value.to_str().ok());
     values.collect::<Vec<_>>().join(",")
@@ -107,7 +107,7 @@ fn set(headers: &mut HeaderMap, name: &HeaderName, text: std::fmt::Arguments<'_>
     }
 }
 
-/// Reads `VERSION-TRACE-PARENT-FLAGS`. Later versions may have more fields.
+/// Parses `VERSION-TRACE-PARENT-FLAGS`. Later versions may have more fields.
 fn w3c(text: &str) -> Option<Incoming> {
     let mut fields = text.trim().split('-');
     let version = fields.next()?;
@@ -122,7 +122,7 @@ fn w3c(text: &str) -> Option<Incoming> {
     Some(Incoming { context: Some(SpanContext::parse(trace, span)?), sampled: Some(sampled) })
 }
 
-/// Reads `TRACE-SPAN-SAMPLED-PARENT`, `TRACE-SPAN` or only `SAMPLED`.
+/// Parses `TRACE-SPAN-SAMPLED-PARENT`, `TRACE-SPAN` or only `SAMPLED`.
 fn b3(text: &str) -> Option<Incoming> {
     let mut fields = text.trim().split('-');
     let first = fields.next()?;
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form_of_the_headers_is_read() {
+    fn every_form_of_the_headers_is_parsed() {
         let trace = u128::from_str_radix(TRACE, 16).expect("a number");
         let parent = Some(SpanContext { trace, span: 7 });
         let short = Some(SpanContext { trace: 0xa, span: 7 });
@@ -177,8 +177,8 @@ mod tests {
     #[test]
     fn each_header_format_alone_propagates_the_trace() {
         let context = SpanContext { trace: 0xabc, span: 7 };
-        let mut recorded = headers("x-b3-parentspanid: 1\nx-b3-flags: 0");
-        context.write(&mut recorded);
+        let mut sampled_headers = headers("x-b3-parentspanid: 1\nx-b3-flags: 0");
+        context.write(&mut sampled_headers);
         let mut unsampled = HeaderMap::new();
         write_unsampled(&mut unsampled, None);
         for known in
@@ -188,7 +188,7 @@ mod tests {
                 let pairs = headers.iter().filter(|(name, _)| known.contains(&name.as_str()));
                 pairs.map(|(name, value)| (name.clone(), value.clone())).collect()
             };
-            let read = Incoming::read(&forwarded(&recorded));
+            let read = Incoming::read(&forwarded(&sampled_headers));
             assert_eq!(read, Incoming { context: Some(context), sampled: Some(true) }, "{known:?}");
             assert_eq!(Incoming::read(&forwarded(&unsampled)).sampled, Some(false), "{known:?}");
         }

@@ -1,4 +1,4 @@
-//! The trace of a request, if it is recorded: its spans and their parents.
+//! The trace of a request, if it is sampled: its spans and their parents.
 //!
 //! - A request that arrives at its workload, or at a gateway, is a span of its own. So is each request that a proxy sends to
 //!   another workload, retries included.
@@ -22,22 +22,22 @@ use super::Telemetry;
 /// With this header, a client requests a trace of its request.
 const CLIENT_TRACE_ID: &str = "x-client-trace-id";
 
-/// The recorded trace of one request.
+/// The sampled trace of one request.
 #[derive(Debug)]
 pub(crate) struct Trace {
     pub(crate) id: u128,
-    /// The span that sent the request; 0 at the beginning of a trace.
+    /// The parent span of the request; 0 at the beginning of a trace.
     parent: u64,
-    /// The request's own span. `None`: only sent requests have one.
+    /// The server span. `None`: there are only client spans.
     pub(crate) received: Option<u64>,
-    /// What tracing systems have added to the trace.
+    /// The vendor-specific `tracestate`.
     state: String,
     has_client_spans: bool,
     propagates: bool,
 }
 
 impl Trace {
-    /// Continues or begins the trace of a request, and says so in its headers. `None`: it is not recorded.
+    /// Continues or begins the trace of a request, and says so in its headers. `None`: it is not sampled.
     pub(crate) fn begin(config: &HttpConfig, headers: &mut HeaderMap) -> Option<Self> {
         let tracing = config.tracing.as_ref()?;
         let incoming = Incoming::read(headers);
@@ -69,20 +69,20 @@ impl Trace {
         Some(trace)
     }
 
-    /// The spans of the requests that are sent for this one.
+    /// The client spans of this request.
     pub(crate) fn sent(&self) -> Option<ClientSpans> {
         let trace = self.id;
         let propagates = self.propagates;
         self.has_client_spans.then(|| ClientSpans { trace, propagates, spans: Vec::new() })
     }
 
-    /// The parent of the spans of sent requests.
+    /// The parent of the client spans.
     fn client_span_parent(&self) -> u64 {
         self.received.unwrap_or(self.parent)
     }
 }
 
-/// Whether the request that arrives is a span, and whether those that are sent are.
+/// Whether the request has a server span, and whether it has client spans.
 fn span_kinds(tracing: &Tracing, config: &HttpConfig) -> (bool, bool) {
     let is_inbound = config.direction == Direction::Inbound;
     (is_inbound || config.edge || tracing.spawns_upstream_span, !is_inbound || tracing.spawns_upstream_span)
@@ -98,12 +98,12 @@ impl Telemetry {
     }
 }
 
-/// The trace that the headers name, recorded or not, and the span that sent the request.
+/// The trace that the headers name, sampled or not, and the parent span of the request.
 pub(crate) fn trace_of(headers: &HeaderMap) -> Option<(u128, u64)> {
     Incoming::read(headers).context.map(|context| (context.trace, context.span))
 }
 
-/// The spans of the requests that are sent for another one.
+/// The client spans of one request.
 #[derive(Debug)]
 pub(crate) struct ClientSpans {
     trace: u128,

@@ -19,7 +19,7 @@ pub(super) struct SpanBuilder<'a> {
 }
 
 impl SpanBuilder<'_> {
-    /// The request's own span, and one for each attempt to send it.
+    /// The server span, and a client span for each attempt.
     pub(super) fn spans(&self, sent: Option<&ClientSpans>) -> Vec<Span> {
         let mut spans: Vec<_> = self.trace.received.map(|id| self.received(id)).into_iter().collect();
         let attempts = sent.map_or(&[][..], |sent| &sent.spans);
@@ -217,7 +217,7 @@ impl Attributes {
     }
 }
 
-/// A value, or `None` for an empty text.
+/// A value, or `None` for an empty string.
 pub(super) struct Attribute(Option<Value>);
 
 impl From<String> for Attribute {

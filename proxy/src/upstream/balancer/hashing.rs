@@ -1,6 +1,6 @@
 //! Consistent hashing: a ring (Karger et al., 1997) or a Maglev table (Eisenbud et al., 2016).
 //!
-//! - For the same endpoints, a hash maps to the same one as in Envoy. That fixes the hashed texts and the rounding.
+//! - For the same endpoints, a hash maps to the same one as in Envoy. That fixes the hash keys and the rounding.
 //!   Source: Envoy's `ring_hash` and `maglev` load balancers.
 
 use xds::{HashTable, xxhash};

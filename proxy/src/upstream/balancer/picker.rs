@@ -15,8 +15,8 @@ use super::{
 use crate::upstream::Endpoint;
 
 /// During a slow start, weights grow in this many steps, but not more often than this.
-const WARMING_STEPS: u32 = 50;
-const WARMING_STEP_MIN: Duration = Duration::from_millis(100);
+const SLOW_START_STEPS: u32 = 50;
+const SLOW_START_STEP_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct Picker {
@@ -105,7 +105,7 @@ fn count(candidates: &[Candidate<'_>]) -> Count {
 fn next_change(settings: &Balancing, candidates: &[Candidate<'_>], now: Instant) -> Option<Instant> {
     let youngest = candidates.iter().filter_map(|candidate| candidate.age).min();
     let warming = settings.slow_start.filter(|slow| youngest.is_some_and(|age| age < slow.window));
-    let step = warming.map(|slow| now + (slow.window / WARMING_STEPS).max(WARMING_STEP_MIN));
+    let step = warming.map(|slow| now + (slow.window / SLOW_START_STEPS).max(SLOW_START_STEP_MIN));
     candidates.iter().filter_map(|candidate| candidate.slot.endpoint.health.ejected_until(now)).chain(step).min()
 }
 

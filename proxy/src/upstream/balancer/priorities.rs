@@ -1,4 +1,4 @@
-//! How requests are divided among priorities. Source: Envoy's documentation, "Priority levels" and "Panic threshold".
+//! How requests are distributed among priorities. Source: Envoy's documentation, "Priority levels" and "Panic threshold".
 //!
 //! - A priority takes all that is left while 72 % of its endpoints are healthy. With fewer, the next one gets a growing part.
 //! - If all together lack capacity, a priority with too few healthy endpoints panics: it uses its unhealthy ones, too.

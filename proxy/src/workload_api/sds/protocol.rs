@@ -1,4 +1,4 @@
-//! The messages of both forms of xDS. Source: Envoy's xDS protocol, v3.
+//! The messages of state-of-the-world and delta xDS. Source: Envoy's xDS protocol, v3.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use proto::{
     google::{protobuf::Any, rpc::Status},
 };
 
-/// One form of xDS.
+/// One variant of the xDS protocol.
 pub(super) trait Protocol: 'static {
     type Request: Send + 'static;
     type Response: Send + 'static;

@@ -42,7 +42,7 @@ pub(super) fn secret(current: &CurrentIdentities, name: &str) -> Result<Secret, 
         let own: Vec<_> = current.svids.iter().map(|svid| svid.id().to_string()).collect();
         let own = own.join(", ");
         Status::permission_denied(format!(
-            "no secret {name:?} for this program: it has default, ROOTCA, {trust_domain} and {own}"
+            "no secret {name:?} for this workload: it has default, ROOTCA, {trust_domain} and {own}"
         ))
     })?;
     Ok(Secret { name: name.to_owned(), r#type: Some(content) })

@@ -55,7 +55,7 @@ pub(super) async fn run(context: &Context, flags: &CheckFlags, prefix: &str) -> 
     Err(Failure::already_printed(Exit::Error))
 }
 
-/// Starts `count` writes as fast as the clients make them. Ctrl-C stops it.
+/// Starts `count` writes as fast as the clients complete them. Ctrl-C stops it.
 async fn write_all(count: usize, pacer: &Pacer) {
     let mut progress = ProgressBar::new(count as u64);
     let writing = async {

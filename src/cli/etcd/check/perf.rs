@@ -85,24 +85,24 @@ fn report(outcome: &LoadResult, wanted: u32) -> Result<(), Failure> {
             writeln!(stdout, "FAIL: ERROR({error}) -> {times}")?;
         }
     }
-    let mut print_verdict = |good: bool, verdict: String, failed: String| {
+    let mut print_check = |good: bool, summary: String, failed: String| {
         passed &= good;
-        if good { writeln!(stdout, "PASS: {verdict}") } else { writeln!(stdout, "{failed}") }
+        if good { writeln!(stdout, "PASS: {summary}") } else { writeln!(stdout, "{failed}") }
     };
     let rate = outcome.rate();
     let slowest = outcome.slowest();
     let deviation = outcome.standard_deviation();
     let good = rate > RATE_SHARE_MIN * f64::from(wanted);
     let whole = rate.floor() + 1.0;
-    print_verdict(
+    print_check(
         good,
         format!("Throughput is {whole} writes/s"),
         format!("FAIL: Throughput too low: {whole} writes/s"),
     )?;
     let failed = format!("Slowest request took too long: {slowest:.6}s");
-    print_verdict(slowest <= SLOWEST_MAX, format!("Slowest request took {slowest:.6}s"), failed)?;
+    print_check(slowest <= SLOWEST_MAX, format!("Slowest request took {slowest:.6}s"), failed)?;
     let failed = format!("Stddev too high: {deviation:.6}s");
-    print_verdict(deviation <= DEVIATION_MAX, format!("Stddev is {deviation:.6}s"), failed)?;
+    print_check(deviation <= DEVIATION_MAX, format!("Stddev is {deviation:.6}s"), failed)?;
     writeln!(stdout, "{}", if passed { "PASS" } else { "FAIL" })?;
     if passed { Ok(()) } else { Err(Failure::already_printed(Exit::Error)) }
 }

@@ -69,7 +69,7 @@ fn sign_in(user: Option<&str>) -> String {
     }
 }
 
-/// The part of one service. The `data-` attributes show programs which pod responded.
+/// The part of one service. The `data-` attributes show scripts which pod responded.
 fn section(service: &str, heading: &str, response: &Result<Value, StatusCode>, body: fn(&Value) -> String) -> String {
     match response {
         Ok(response) => {

@@ -10,16 +10,16 @@ use http::{Extensions, HeaderName, StatusCode};
 #[derive(Clone, Debug)]
 pub struct OriginalHead(pub(crate) Bytes);
 
-/// The spelling of the head that is being written.
+/// The original case and text of the head that is being written.
 #[derive(Default)]
-pub(crate) struct Spelling {
+pub(crate) struct PreservedCase {
     head: Bytes,
     /// The header names in `head` that are not in lower case.
     names: Vec<Range<usize>>,
 }
 
-impl Spelling {
-    /// Takes the spelling of the message with these extensions.
+impl PreservedCase {
+    /// Loads the original head of the message with these extensions.
     pub(crate) fn load(&mut self, extensions: &Extensions) {
         let Some(OriginalHead(head)) = extensions.get() else { return };
         for end in memchr::memchr_iter(b'\n', head) {
@@ -40,8 +40,8 @@ impl Spelling {
 
     pub(crate) fn name<'a>(&'a self, name: &'a HeaderName) -> &'a [u8] {
         let name = name.as_str().as_bytes();
-        let mut spelled = self.names.iter().map(|range| &self.head[range.clone()]);
-        spelled.find(|spelled| spelled.eq_ignore_ascii_case(name)).unwrap_or(name)
+        let mut original_case = self.names.iter().map(|range| &self.head[range.clone()]);
+        original_case.find(|original_case| original_case.eq_ignore_ascii_case(name)).unwrap_or(name)
     }
 
     /// The original query, unless the proxy has changed it.
