@@ -31,8 +31,7 @@ pub fn documents(text: &str) {
     let mut after = before.clone();
     for one in &parsed {
         let json = one.resource.to_json();
-        let resource =
-            resources::Resource::from_json(&one.resource.id, json.as_bytes()).expect("stored JSON parses");
+        let resource = resources::Resource::from_json(&one.resource.id, json.as_bytes()).expect("stored JSON parses");
         assert_eq!(resource.to_json(), json);
         after.revision = after.revision.next();
         after.put(Arc::new(Stored::new(resource, after.revision, after.revision)));

@@ -168,7 +168,8 @@ impl Changes {
             return None;
         }
         let parts = self.parts.differences(&earlier.parts, PartialEq::eq).into_iter().map(|changed| changed.key);
-        let patterns = self.patterns.iter().filter(|(_, at)| **at > earlier.generation).map(|(pattern, _)| pattern.clone());
+        let patterns =
+            self.patterns.iter().filter(|(_, at)| **at > earlier.generation).map(|(pattern, _)| pattern.clone());
         Some(ChangeSet { parts: parts.collect(), patterns: patterns.collect() })
     }
 }
