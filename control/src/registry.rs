@@ -85,7 +85,7 @@ impl Registry {
         Entry { registry: self.clone(), key }
     }
 
-    /// Whether all connected proxies have ACKed or NACKed the endpoints of `revision`, or later ones.
+    /// Whether all connected proxies have sent an ACK or NACK for the endpoints of `revision`, or later ones.
     pub(crate) fn have_endpoints(&self, revision: Revision) -> bool {
         self.0.lock().oldest_endpoints().is_none_or(|oldest| oldest >= revision)
     }
