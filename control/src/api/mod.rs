@@ -141,8 +141,13 @@ impl MeshApi {
             if !problems.is_empty() {
                 return Ok(Outcome { problems, ..Outcome::default() });
             }
+            let fetched_bytes = if bytes_max == 0 { 0 } else { self.new_jwks_bytes(&changes).await? };
             let outcome = self.editor.commit(changes, Author::Administrator(author.to_string()), mode).await;
-            outcome.map_err(|error| status(&error))
+            let mut outcome = outcome.map_err(|error| status(&error))?;
+            if outcome.written_bytes > 0 {
+                outcome.written_bytes += fetched_bytes;
+            }
+            Ok(outcome)
         };
         self.budgets.within(&author, bytes_max, commit).await
     }

@@ -10,7 +10,7 @@ use config::Snapshot;
 use parking_lot::Mutex;
 use resources::{
     Problem,
-    kinds::editor_grant::{EditorGrant, EditorScope, Usage},
+    kinds::editor_grant::{EditorGrant, EditorScope, Usage, jwks_urls},
 };
 use tokio::{sync::Semaphore, task::spawn_blocking};
 use tonic::Status;
@@ -30,12 +30,17 @@ pub(crate) struct WriteBudgets {
     bytes: Arc<Mutex<RateLimiter<SpiffeId>>>,
     /// A commit's cost is known only afterwards, so editors commit one at a time. Strict commits do that anyway.
     commit_lock: Arc<Semaphore>,
+    jwks_bytes_max: usize,
 }
 
 impl WriteBudgets {
     pub(crate) fn new(limits: &Limits) -> Self {
         let bytes = RateLimiter::new(limits.editor_written_bytes_max, Duration::from_hours(1), KEYS_MAX);
-        Self { bytes: Arc::new(Mutex::new(bytes)), commit_lock: Arc::new(Semaphore::new(1)) }
+        Self {
+            bytes: Arc::new(Mutex::new(bytes)),
+            commit_lock: Arc::new(Semaphore::new(1)),
+            jwks_bytes_max: limits.jwks_bytes_max,
+        }
     }
 
     /// Runs a commit with `bytes_max` [chargeable bytes](chargeable_bytes), unless its author has used up its budget.
@@ -76,6 +81,16 @@ pub(super) fn chargeable_bytes(author: &SpiffeId, changes: &[Change]) -> usize {
 }
 
 impl MeshApi {
+    /// The most bytes that the control plane stores when it fetches the JWKS that these changes add.
+    pub(super) async fn new_jwks_bytes(&self, changes: &[Change]) -> Result<usize, Status> {
+        let mut urls: BTreeSet<_> = changes.iter().filter_map(Change::resource).flat_map(jwks_urls).collect();
+        if !urls.is_empty() {
+            let compiled = self.editor.newest().await.map_err(|error| status(&error))?;
+            urls.retain(|url| !compiled.snapshot.jwks.contains_key(url));
+        }
+        Ok(urls.len() * self.budgets.jwks_bytes_max)
+    }
+
     /// The changes that `author` may not make.
     pub(super) async fn outside_scope(&self, author: &SpiffeId, changes: &[Change]) -> Result<Vec<Problem>, Status> {
         let Some((UserRole::Editor, name)) = author.user() else { return Ok(Vec::new()) };

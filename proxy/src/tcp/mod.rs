@@ -14,7 +14,7 @@ use futures_util::{FutureExt, future::OptionFuture};
 use http1::BufferedSocket;
 use net::{ByteStream, Io};
 use tokio::{io::AsyncWriteExt, net::TcpStream};
-use xds::{ConnectionInfo, Discovery, EndpointId, ResponseFlags, TcpConfig, TcpTimeouts};
+use xds::{ConnectionInfo, Discovery, EndpointConfig, EndpointId, ResponseFlags, TcpConfig, TcpTimeouts};
 
 use self::{relayed::Relayed, report::Report};
 use crate::{
@@ -27,7 +27,7 @@ use crate::{
 
 pub(crate) use self::byte_counters::ByteCounters;
 
-/// Addresses of a DNS name that one connection tries.
+/// Addresses of a DNS name, or workloads of a service, that one connection tries.
 const ADDRESSES_TRIED_MAX: usize = 4;
 
 /// Why a client was not connected to an endpoint.
@@ -91,7 +91,10 @@ impl Upstream {
         let permit = cluster.breakers.acquire(Resource::Connections, limit).ok_or(Failure::Overflow)?;
         // Without the mesh, the client would try the other addresses of a DNS name itself.
         let has_names = matches!(cluster.config.discovery, Discovery::Dns(_) | Discovery::DynamicForwardProxy(_));
-        let attempts_max = if has_names { cluster.endpoints.len().min(ADDRESSES_TRIED_MAX) } else { 1 };
+        // A crashed workload stays an endpoint until its lease expires.
+        let has_workloads = instance.is_none() && cluster.endpoints.first().is_some_and(EndpointConfig::is_proxy);
+        let attempts_max =
+            if has_names || has_workloads { cluster.endpoints.len().min(ADDRESSES_TRIED_MAX) } else { 1 };
         loop {
             let endpoint = match instance {
                 Some(instance) => cluster.instance(instance),

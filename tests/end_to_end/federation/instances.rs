@@ -16,7 +16,7 @@ http.server.ThreadingHTTPServer(('', 80), Named).serve_forever()
 
 const POLICY: &str = "{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {name: east},
  spec: {host: reviews.default.east.mesh, subsets: [{name: canary, labels: {version: v2}}],
-        trafficPolicy: {outlierDetection: {consecutive5xxErrors: 2, baseEjectionTime: 1h, maxEjectionPercent: 100}}}}
+        trafficPolicy: {outlierDetection: {consecutive5xxErrors: 2, baseEjectionTime: 1h}}}}
 ---
 {apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: east}, spec: {hosts: [reviews.default.east.mesh], http: [
  {match: [{uri: {prefix: /canary}}], route: [{destination: {host: reviews.default.east.mesh, subset: canary}}]},
@@ -41,10 +41,13 @@ async fn subsets_and_outlier_detection_see_the_instances_of_a_peer() {
         start_instance(&mut east, name, version);
     }
     tokio::join!(east.start_gateway(15443), west.start_shop());
+    east.start_gateway(15444).await;
     east.admin("federation export reviews").await;
+    west.expect_peer_status("east", "both gateways", |east| east["reachableGateways"] == 2).await;
     west.expect(&responders("/"), "bad one two").await;
     west.apply(POLICY).await;
     west.expect(&responders("/"), "one two").await;
+    assert_eq!(west.run(&responders("/")).await.unwrap(), "one two\n");
     west.expect(&responders("/canary"), "two").await;
 
     // The west's control plane is down while the east replaces its instances. Only a subset has no substitute.

@@ -59,7 +59,18 @@ pub(super) fn local_assignment(destination: &Destination<'_>) -> ClusterLoadAssi
     }
     let shares = setting.as_ref().and_then(|setting| setting.weights(&caller.labels));
     let mut endpoints = Vec::new();
-    for (priority, localities) in (0..).zip(priorities.into_values()) {
+    add_priorities(&mut endpoints, priorities.into_values(), shares);
+    ClusterLoadAssignment { cluster_name: destination.name(), endpoints, ..Default::default() }
+}
+
+/// Adds priorities after those of `endpoints`, each with its endpoints by locality. `shares`: the percentages of `distribute`.
+pub(super) fn add_priorities<'a>(
+    endpoints: &mut Vec<LocalityLbEndpoints>,
+    priorities: impl Iterator<Item = BTreeMap<Locality<'a>, Vec<LbEndpoint>>>,
+    shares: Option<&BTreeMap<String, u32>>,
+) {
+    for localities in priorities {
+        let priority = endpoints.last().map_or(0, |last| last.priority + 1);
         let weights = locality_weights(&localities, shares);
         endpoints.extend(localities.into_iter().filter_map(|(locality, lb_endpoints)| {
             let [region, zone, sub_zone] = locality.0.map(str::to_owned);
@@ -72,7 +83,6 @@ pub(super) fn local_assignment(destination: &Destination<'_>) -> ClusterLoadAssi
             })
         }));
     }
-    ClusterLoadAssignment { cluster_name: destination.name(), endpoints, ..Default::default() }
 }
 
 /// The workloads that serve a destination. Of several with the same address, the first wins.

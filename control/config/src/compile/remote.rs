@@ -14,7 +14,6 @@ use std::{
 
 use proto::envoy::config::{
     cluster::v3::cluster::TransportSocketMatch,
-    core::v3::Locality as WireLocality,
     endpoint::v3::{LbEndpoint, LocalityLbEndpoints},
 };
 use resources::{
@@ -35,7 +34,7 @@ use super::{
     east_west::Fallback,
     endpoint::{self, SOCKET_MATCH, TLS_MODE},
     tls::{self, SanPolicy},
-    wire::{fields, ip_socket, metadata, number, text},
+    wire::{fields, ip_socket, metadata, text},
 };
 use crate::mesh::{Host, Peer, Snapshot};
 
@@ -43,8 +42,6 @@ use crate::mesh::{Host, Peer, Snapshot};
 const WEIGHT_MAX: u32 = 1000;
 /// Divides a peer's share among its gateways.
 const WEIGHT_SCALE: u32 = 32;
-/// A caller reaches an instance through this many gateways, so that a retry avoids a failed one. Each has its own connections.
-const GATEWAYS_PER_INSTANCE: usize = 2;
 
 /// What one peer has for a destination.
 struct Remote<'a> {
@@ -148,10 +145,10 @@ pub(super) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
             localities.entry(Locality::parse(locality)).or_default().push(compiled);
         }
     }
-    let first = local.last().map_or(0, |last| last.priority + 1);
-    for (priority, localities) in (first..).zip(priorities.into_values()) {
-        local.extend(localities.into_iter().map(|(locality, endpoints)| group(priority, locality, endpoints)));
-    }
+    // The localities of gateways say nothing about the workloads behind them.
+    let setting = setting.as_ref().filter(|_| serving.iter().all(|remote| remote.by_instance));
+    let shares = setting.and_then(|setting| setting.weights(&destination.caller.labels));
+    endpoint::add_priorities(local, priorities.into_values(), shares);
 }
 
 impl Remote<'_> {
@@ -172,26 +169,22 @@ impl Remote<'_> {
             instance.ports.contains(&destination.port.number.into())
                 && destination.subset.is_none_or(|subset| selects(&subset.labels, &instance.labels))
         };
+        let instances: Vec<_> = self.import.instances.iter().filter(serves).collect();
         let mut endpoints = Vec::new();
-        for instance in self.import.instances.iter().filter(serves) {
-            // Rendezvous hashing: instances spread over the gateways, and keep theirs when others come or go.
-            let mut nearest: Vec<_> = gateways.iter().collect();
-            let seed = xds::xxhash(0, instance.id.as_bytes());
-            nearest.sort_by_cached_key(|gateway| {
-                (
-                    gateway.unreachable,
-                    gateway.locality != instance.locality,
-                    xds::xxhash(seed, gateway.address.as_bytes()),
-                )
-            });
-            nearest.truncate(GATEWAYS_PER_INSTANCE);
-            let among = nearest.len();
+        for (index, instance) in instances.iter().copied().enumerate() {
+            let rank = |gateway: &PeerGateway| (gateway.unreachable, gateway.locality != instance.locality);
+            let best = gateways.iter().map(rank).min();
+            let nearest: Vec<_> = gateways.iter().filter(|gateway| Some(rank(gateway)) == best).collect();
+            // An instance is one endpoint, or retries, outlier detection and hash rings would take it for several. Instances are
+            // spread over the gateways, so a retry avoids a failed one. That needs a second endpoint only for a single instance.
+            let among = if instances.len() == 1 { nearest.len().min(2) } else { 1 };
+            let chosen = nearest.into_iter().cycle().skip(index).take(among);
             let through = |gateway| RemoteEndpoint {
                 gateway,
                 instance: Some(instance),
                 weight: share(instance.weight.max(1), among),
             };
-            endpoints.extend(nearest.into_iter().map(through));
+            endpoints.extend(chosen.map(through));
         }
         endpoints
     }
@@ -204,16 +197,4 @@ fn endpoint_of(peer: &Peer, gateway: SocketAddr, server_name: Option<&str>, weig
     let instance = server_name.map(|name| (DISCOVERY_METADATA, fields([(SERVER_NAME_KEY, text(name))])));
     let plain = endpoint::plain(ip_socket(gateway.ip(), gateway.port()), weight);
     LbEndpoint { metadata: Some(metadata([transport].into_iter().chain(instance))), ..plain }
-}
-
-fn group(priority: u32, locality: Locality<'_>, lb_endpoints: Vec<LbEndpoint>) -> LocalityLbEndpoints {
-    let [region, zone, sub_zone] = locality.0.map(str::to_owned);
-    let weights = lb_endpoints.iter().filter_map(|endpoint| endpoint.load_balancing_weight);
-    LocalityLbEndpoints {
-        load_balancing_weight: number(weights.map(|weight| weight.value).fold(0, u32::saturating_add)),
-        locality: Some(WireLocality { region, zone, sub_zone }),
-        lb_endpoints,
-        priority,
-        ..Default::default()
-    }
 }

@@ -11,9 +11,9 @@ use tokio::signal::unix::{Signal as Source, SignalKind, signal};
 
 use super::processes::status_field;
 
-/// The signals that a supervisor or an operator sends. Those of faults, of job control and of this process's own limits are not
+/// The signals that a supervisor or an operator sends. Those of faults, of job control, SIGCHLD and SIGPIPE are not
 /// the program's.
-const FORWARDED: [Signal; 14] = [
+const FORWARDED: [Signal; 20] = [
     Signal::TERM,
     Signal::INT,
     Signal::QUIT,
@@ -28,6 +28,12 @@ const FORWARDED: [Signal; 14] = [
     Signal::URG,
     Signal::VTALARM,
     Signal::PROF,
+    Signal::XCPU,
+    Signal::XFSZ,
+    Signal::IO,
+    Signal::TRAP,
+    Signal::SYS,
+    Signal::STKFLT,
 ];
 
 /// The real-time signals that the C library leaves to programs. systemd in a container stops on `SIGRTMIN+3`.

@@ -10,7 +10,7 @@ use types::{HOSTS_NAMESPACE, SYSTEM_NAMESPACE};
 use super::{ConfigKind, Names, check::Check};
 use crate::{document::field::message, host::ROOT_NAMESPACE};
 
-pub use quota::Usage;
+pub use quota::{Usage, jwks_urls};
 pub use scope::EditorScope;
 
 message! {

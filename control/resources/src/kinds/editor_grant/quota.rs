@@ -3,7 +3,7 @@
 //! A few bytes of YAML can ask for millions of xDS clusters, or for gigabytes of hash tables. Rules for one host are merged, and a
 //! wildcard covers many hosts, so only the sum over a namespace bounds the cost.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use types::{ClusterDomain, Substitution};
@@ -11,8 +11,9 @@ use types::{ClusterDomain, Substitution};
 use crate::{
     host::covers,
     kinds::{
-        Resource, Spec,
+        Kind, Resource, Spec,
         destination_rule::{ConsistentHash, DestinationRule},
+        request_authentication::JwtRule,
         virtual_service::ignoring_case,
     },
 };
@@ -21,6 +22,8 @@ const CLUSTERS_MAX: usize = 5_000;
 /// At most 64 MiB: a ring entry takes 16 bytes.
 const HASH_ENTRIES_MAX: usize = 4 << 20;
 const BYTES_MAX: usize = 32 << 20;
+/// The control plane fetches and stores the JWKS of each.
+const JWKS_URLS_MAX: usize = 8;
 /// The largest compiled regular expression, and the cache of its lazy DFA.
 const COMPLEX_REGEX_BYTES: usize = 3 << 20;
 /// About what an endpoint takes in xDS.
@@ -31,8 +34,9 @@ const ENDPOINT_BYTES: usize = 256;
 pub struct Usage {
     clusters: usize,
     hash_entries: usize,
-    /// Of routes, with their compiled regular expressions, and of listed endpoints. Each port of a host has its own copy.
+    /// Of routes with their compiled regular expressions, of cluster settings, and of listed endpoints. Each port of a host has its own copy.
     bytes: usize,
+    jwks_urls: usize,
     /// Those without a small DFA. Each byte that they match takes long, and proxies do not account for that.
     complex_regexes: Vec<String>,
 }
@@ -41,6 +45,8 @@ pub struct Usage {
 #[derive(Default)]
 struct MergedRules {
     subsets: usize,
+    /// Of their JSON. Each cluster of the host may get a copy of any part.
+    bytes: usize,
     /// Of the largest table.
     hash_entries: usize,
 }
@@ -48,11 +54,23 @@ struct MergedRules {
 impl Usage {
     /// Whether the resource is of a kind that adds to the usage.
     pub fn counts(resource: &Resource) -> bool {
-        use Spec::{DestinationRule, GrpcRoute, HttpRoute, Service, ServiceEntry, VirtualService};
-        matches!(
-            resource.spec,
-            Service(_) | ServiceEntry(_) | DestinationRule(_) | VirtualService(_) | HttpRoute(_) | GrpcRoute(_)
-        )
+        use Kind::{
+            BackendTlsPolicy, ConfigMap, DestinationRule, GrpcRoute, HttpRoute, RequestAuthentication, Secret, Service,
+            ServiceEntry, VirtualService,
+        };
+        [
+            Service,
+            ServiceEntry,
+            DestinationRule,
+            VirtualService,
+            HttpRoute,
+            GrpcRoute,
+            BackendTlsPolicy,
+            Secret,
+            ConfigMap,
+            RequestAuthentication,
+        ]
+        .contains(&resource.id.kind)
     }
 
     /// The usage of `namespace`. `mesh` has the resources of all namespaces, since a rule may name any host. Counting ends soon
@@ -60,7 +78,8 @@ impl Usage {
     pub fn of(namespace: &str, mesh: &[&Resource], domain: &ClusterDomain) -> Self {
         let own = || mesh.iter().filter(|resource| resource.id.namespace == namespace);
         let clusters = own().flat_map(|resource| ports_by_host(resource, domain)).map(|(_, ports)| ports.max(1)).sum();
-        let mut usage = Self { clusters, ..Self::default() };
+        let jwks_urls = own().copied().flat_map(jwks_urls).collect::<BTreeSet<_>>().len();
+        let mut usage = Self { clusters, jwks_urls, ..Self::default() };
         let hosts = Hosts::new(mesh, domain);
         let delegates: Delegates<'_> = mesh
             .iter()
@@ -76,10 +95,13 @@ impl Usage {
                 Spec::DestinationRule(rule) => {
                     let merged = rules.entry(domain.full_name(&rule.host, namespace)).or_default();
                     merged.subsets += rule.subsets.len();
+                    merged.bytes += resource.to_json().len();
                     merged.hash_entries = merged.hash_entries.max(largest_table(rule));
                 }
                 Spec::ServiceEntry(entry) => {
-                    usage.bytes += entry.endpoints.len() * entry.hosts.len() * entry.ports.len() * ENDPOINT_BYTES;
+                    let names: usize = entry.subject_alt_names.iter().map(String::len).sum();
+                    usage.bytes +=
+                        (entry.endpoints.len() * ENDPOINT_BYTES + names) * entry.hosts.len() * entry.ports.len();
                 }
                 Spec::VirtualService(_) | Spec::HttpRoute(_) | Spec::GrpcRoute(_) => {
                     let route = json_of(resource);
@@ -95,12 +117,16 @@ impl Usage {
                 _ => {}
             }
         }
-        for (pattern, MergedRules { subsets, hash_entries }) in rules {
+        for (pattern, MergedRules { subsets, bytes, hash_entries }) in rules {
             let ports = hosts.ports(&pattern);
             usage.clusters = usage.clusters.saturating_add(ports.saturating_mul(subsets));
             let tables = ports.saturating_mul(subsets + 1);
             usage.hash_entries = usage.hash_entries.saturating_add(tables.saturating_mul(hash_entries));
+            usage.bytes = usage.bytes.saturating_add(tables.saturating_mul(bytes));
         }
+        usage.bytes = usage
+            .bytes
+            .saturating_add(usage.clusters.saturating_mul(upstream_tls_bytes(&own().copied().collect::<Vec<_>>())));
         usage
     }
 
@@ -116,12 +142,40 @@ impl Usage {
         let all = [
             (self.clusters, before.clusters, CLUSTERS_MAX, "xDS clusters, one for each port and subset of a host"),
             (self.hash_entries, before.hash_entries, HASH_ENTRIES_MAX, "entries of consistent hashing tables"),
-            (self.bytes, before.bytes, BYTES_MAX, "bytes of routes, regular expressions and endpoints, over all ports"),
+            (
+                self.bytes,
+                before.bytes,
+                BYTES_MAX,
+                "bytes of routes, regular expressions, traffic policies and endpoints, over all ports",
+            ),
+            (self.jwks_urls, before.jwks_urls, JWKS_URLS_MAX, "JWKS URLs"),
         ];
         let (used, _, max, unit) =
             all.into_iter().find(|(used, before, max, _)| used > max && (used > before || *used > 2 * max))?;
         Some(format!("{used} {unit}; the quota for editors is {max}"))
     }
+}
+
+/// The URLs from which the control plane fetches JWKS for a resource.
+pub fn jwks_urls(resource: &Resource) -> Vec<String> {
+    let Spec::RequestAuthentication(policy) = &resource.spec else { return Vec::new() };
+    policy.jwt_rules.iter().filter_map(JwtRule::jwks_url).collect()
+}
+
+/// The most that TLS origination adds to one cluster of a namespace with these resources. Its CA certificates are inline.
+fn upstream_tls_bytes(own: &[&Resource]) -> usize {
+    let sizes = |kinds: &[Kind]| -> Vec<_> {
+        own.iter()
+            .filter(|resource| kinds.contains(&resource.id.kind))
+            .map(|resource| resource.to_json().len())
+            .collect()
+    };
+    let names_secret = |resource: &&Resource| matches!(&resource.spec, Spec::DestinationRule(rule) if rule.credentials().next().is_some());
+    let policy = sizes(&[Kind::BackendTlsPolicy]).into_iter().max();
+    if policy.is_none() && !own.iter().any(names_secret) {
+        return 0;
+    }
+    policy.unwrap_or_default() + sizes(&[Kind::Secret, Kind::ConfigMap]).into_iter().max().unwrap_or_default()
 }
 
 /// The number of ports of each host of the mesh.
@@ -286,7 +340,11 @@ mod tests {
     /// The excess of the namespace `shop` with these resources, each given by its kind and its spec.
     fn excess(resources: &[(&str, String)]) -> Option<String> {
         let document = |(number, (kind, spec)): (usize, &(&str, String))| {
-            let group = if *kind == "Service" { "v1" } else { "networking.istio.io/v1" };
+            let group = match *kind {
+                "Service" => "v1",
+                "RequestAuthentication" => "security.istio.io/v1",
+                _ => "networking.istio.io/v1",
+            };
             format!("{{apiVersion: {group}, kind: {kind}, metadata: {{name: r{number}}}, spec: {spec}}}\n")
         };
         let text = resources.iter().enumerate().map(document).collect::<Vec<_>>().join("---\n");
@@ -328,6 +386,10 @@ mod tests {
         ("VirtualService", format!("{{hosts: [r0], http: [{{match: [{matches}], directResponse: {response}}}]}}"))
     }
 
+    fn issuer(number: usize) -> (&'static str, String) {
+        ("RequestAuthentication", format!("{{jwtRules: [{{issuer: 'https://{number}.example.com'}}]}}"))
+    }
+
     #[test]
     fn an_ordinary_service_is_within_the_quota() {
         assert_eq!(excess(&[large_body(10)]), None);
@@ -336,6 +398,9 @@ mod tests {
 
     #[test]
     fn costs_count_across_resources() {
+        let hash = format!("{{ringHash: {{minimumRingSize: 1}}, httpQueryParameterName: {}}}", "a".repeat(100_000));
+        let large_rule =
+            ("DestinationRule", format!("{{host: r0, trafficPolicy: {{loadBalancer: {{consistentHash: {hash}}}}}}}"));
         for (resources, unit) in [
             (vec![service(100), subsets("r0", 30), subsets("r0", 30)], "xDS clusters"),
             (vec![service(100), subsets("*.cluster.local", 60)], "xDS clusters"),
@@ -345,6 +410,8 @@ mod tests {
             (vec![matches(40, ".{200}")], "regular expressions"),
             (vec![service(100), matches(1, ".{200}")], "regular expressions"),
             (vec![large_body(1000)], "bytes of routes"),
+            (vec![service(800), large_rule], "traffic policies"),
+            ((0..=JWKS_URLS_MAX).map(issuer).collect(), "JWKS URLs"),
             (vec![matches(1, "[ab]*a[ab]{20}c")], "too many states"),
         ] {
             let excess = excess(&resources);
