@@ -25,7 +25,7 @@ use tracing::{info, warn};
 use crate::Limits;
 use fetch::Fetcher;
 
-/// The prefix of all fetched keys in the store. It shares a prefix with the configuration's, so one watch covers both.
+/// The prefix of all fetched keys in the store. It begins like the configuration's, so one watch covers both.
 const KEY_PREFIX: &str = "/mesh/config-issuer-keys/";
 
 /// How often new URLs are looked for.

@@ -6,11 +6,11 @@
  */
 export type Numbers = { requestsPerSecond: number,
 /**
- * Percent of requests without a response, with a status from 500, or with a gRPC status other than OK.
+ * Percent of requests without a response, with a 5xx status, or with a gRPC status other than OK.
  */
 errorPercent: number,
 /**
- * Percent of requests with a status from 400 to 499.
+ * Percent of requests with a 4xx status.
  */
 clientErrorPercent: number,
 /**

@@ -29,8 +29,8 @@ const UPDATE_BYTES_MAX: usize = 256 << 10;
 /// Changed instances that are sent without delay in [`PACING_WINDOW`], bytes. It is a fifth of a peer's default budget.
 const INSTANCES_BYTES_MAX: u64 = 1 << 20;
 const PACING_WINDOW: Duration = Duration::from_mins(5);
-/// Beyond that, changes are debounced for this long.
-const PACING_DELAY: Duration = Duration::from_secs(10);
+/// Beyond that, later changes wait for as long as the bytes take at that rate, but at most this long.
+const PACING_DELAY_MAX: Duration = Duration::from_mins(1);
 
 pub(crate) struct Feed {
     config: Arc<Config>,
@@ -148,7 +148,10 @@ fn fitting(services: &[ExportedService]) -> usize {
 fn pace(budget: &mut RateLimiter<()>, changed: &[ExportedService], now: std::time::Instant) -> Duration {
     let bytes: usize = changed.iter().flat_map(|service| &service.instances).map(Message::encoded_len).sum();
     // They are sent in any case. A debt would slow small changes down long after the large ones.
-    if budget.take(&(), bytes as u64, now).is_ok() { Duration::ZERO } else { PACING_DELAY }
+    if budget.take(&(), bytes as u64, now).is_ok() {
+        return Duration::ZERO;
+    }
+    Duration::from_millis(PACING_WINDOW.as_secs() * 1000 * bytes as u64 / INSTANCES_BYTES_MAX).min(PACING_DELAY_MAX)
 }
 
 /// The peer that `caller` belongs to.

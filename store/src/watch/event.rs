@@ -61,7 +61,7 @@ impl Change {
 enum Superseded {
     Nothing,
     /// At this revision.
-    By(Revision),
+    At(Revision),
     /// It is the key's latest version before the change.
     Newest,
 }
@@ -80,7 +80,7 @@ impl Event {
         if superseded.is_none() {
             previous.get_or_init(|| None);
         }
-        Self { change, superseded: superseded.map_or(Superseded::Nothing, Superseded::By), previous }
+        Self { change, superseded: superseded.map_or(Superseded::Nothing, Superseded::At), previous }
     }
 
     /// Creates an event for an existing key whose previous revision is unknown.
@@ -90,7 +90,7 @@ impl Event {
 
     /// Creates an event whose previous key-value is already known.
     pub(crate) fn with_previous(change: Change, previous: KeyValue) -> Self {
-        let superseded = Superseded::By(previous.mod_revision);
+        let superseded = Superseded::At(previous.mod_revision);
         Self { change, superseded, previous: OnceLock::from(Some(previous)) }
     }
 
@@ -115,7 +115,7 @@ impl Event {
             // etcd reads it at the previous revision, which fails if this revision is compacted.
             _ if is_compacted => None,
             Superseded::Nothing => None,
-            Superseded::By(revision) => layout::version(&shared.engine, key, revision)?,
+            Superseded::At(revision) => layout::version(&shared.engine, key, revision)?,
             Superseded::Newest => layout::version_before(&shared.engine, key, self.change.revision())?,
         };
         self.previous.get_or_init(|| read);

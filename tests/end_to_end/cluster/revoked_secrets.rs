@@ -1,4 +1,4 @@
-//! Join tokens and invitations after the cluster went back to an earlier state: none of them works, since each may have
+//! Join tokens and invitations after a restore or `--force-new-cluster`: none of them works, since each may have
 //! been used already.
 
 use std::{fs, path::Path, process::Command};
@@ -41,7 +41,7 @@ async fn create_secrets(cluster: &Cluster) -> (String, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_secret_works_after_a_restore_or_a_forced_start() {
+async fn no_secret_works_after_a_restore_or_a_forced_new_cluster() {
     let mut cluster = Cluster::bootstrap().await;
     let (line, token) = create_secrets(&cluster).await;
     cluster.stop(0).await;

@@ -18,7 +18,7 @@ use super::{
     wire::{XdsError, inline, reject_unread_fields},
 };
 
-/// The most that one format, one set of header changes or one rewrite copies from a request. A short format can repeat a long header
+/// The most that one format, one set of header mutations or one rewrite copies from a request. A short format can repeat a long header
 /// thousands of times.
 pub(crate) const EXPANDED_BYTES_MAX: usize = 256 << 10;
 
@@ -209,7 +209,7 @@ impl LineFormat {
         Ok(Self { omit_empty, ..line })
     }
 
-    /// The line for a record, with its end.
+    /// The line for a record, with its trailing newline.
     pub fn line(&self, record: &Record) -> Vec<u8> {
         match &self.form {
             Form::Text(format) => format.text(record, if self.omit_empty { "" } else { "-" }).into_bytes(),

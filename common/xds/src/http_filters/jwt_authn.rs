@@ -50,7 +50,7 @@ pub struct RequestAge(pub Duration);
 
 #[derive(Debug)]
 struct JwtAuthn {
-    issuers: Vec<Provider>,
+    providers: Vec<Provider>,
     /// The locations of JWTs, each with the providers that expect one there. Headers come first.
     locations: BTreeMap<JwtLocation, Vec<usize>>,
     /// The headers that only this filter sets, with `-` for `_`.
@@ -68,8 +68,8 @@ enum JwtLocation {
 
 #[derive(Debug)]
 struct Provider {
-    /// Without a name, any.
-    name: Option<String>,
+    /// The required `iss` claim. `None` accepts any.
+    issuer: Option<String>,
     keys: Vec<Key>,
     forward: bool,
     payload_header: Option<HeaderName>,
@@ -127,8 +127,8 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
     let mut wire: JwtAuthentication = unpack(config)?;
     let bypasses_preflight = mem::take(&mut wire.bypass_cors_preflight);
     let required = requirement(&mut wire)?;
-    let mut tokens = JwtAuthn {
-        issuers: Vec::new(),
+    let mut filter = JwtAuthn {
+        providers: Vec::new(),
         locations: BTreeMap::new(),
         claim_header_names: BTreeSet::new(),
         allows_missing: required.iter().any(Option::is_none),
@@ -136,10 +136,10 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
     };
     for name in required.into_iter().flatten() {
         let provider = wire.providers.remove(&name).ok_or_else(|| XdsError::bad("provider_name", &name))?;
-        tokens.add(provider).within(|| format!("provider {name:?}"))?;
+        filter.add(provider).within(|| format!("provider {name:?}"))?;
     }
     reject_unread_fields(&wire)?;
-    Ok(Arc::new(tokens))
+    Ok(Arc::new(filter))
 }
 
 /// The providers of which one must accept the JWT. `None` stands for `allow_missing`.
@@ -161,14 +161,14 @@ fn requirement(wire: &mut JwtAuthentication) -> Result<Vec<Option<String>>, XdsE
 
 impl JwtAuthn {
     fn add(&mut self, mut wire: JwtProvider) -> Result<(), XdsError> {
-        let index = self.issuers.len();
+        let index = self.providers.len();
         for location in locations(&mut wire) {
             self.locations.entry(location).or_default().push(index);
         }
-        let issuer = Provider::compile(wire)?;
-        let headers = issuer.payload_header.iter().chain(issuer.claim_headers.iter().map(|(name, _)| name));
+        let provider = Provider::compile(wire)?;
+        let headers = provider.payload_header.iter().chain(provider.claim_headers.iter().map(|(name, _)| name));
         self.claim_header_names.extend(headers.map(|name| name.as_str().replace('_', "-")));
-        self.issuers.push(issuer);
+        self.providers.push(provider);
         Ok(())
     }
 
@@ -187,20 +187,20 @@ impl JwtAuthn {
     fn verify(&self, head: &mut Parts) -> Result<bool, JwtError> {
         let age = head.extensions.get().copied().unwrap_or_default();
         let mut accepted = Vec::new();
-        for (location, issuers) in &self.locations {
+        for (location, providers) in &self.locations {
             for token in location.tokens(head) {
-                accepted.push((location, self.accept(&token, issuers, age)?, token));
+                accepted.push((location, self.accept(&token, providers, age)?, token));
             }
         }
         if accepted.is_empty() && !self.allows_missing {
             return Err(JwtError::Missing);
         }
-        let clears_route_cache = accepted.iter().any(|(_, (issuer, _), _)| issuer.clears_route_cache);
-        for (location, (issuer, claims), token) in accepted.into_iter().rev() {
-            if !issuer.forward {
+        let clears_route_cache = accepted.iter().any(|(_, (provider, _), _)| provider.clears_route_cache);
+        for (location, (provider, claims), token) in accepted.into_iter().rev() {
+            if !provider.forward {
                 location.remove(head);
             }
-            issuer.set_claim_headers(&claims, &token, &mut head.headers);
+            provider.set_claim_headers(&claims, &token, &mut head.headers);
             head.extensions.insert(Claims(Arc::new(claims)));
         }
         Ok(clears_route_cache)
@@ -209,13 +209,13 @@ impl JwtAuthn {
     /// The provider that accepts a JWT, and its claims.
     fn accept(&self, token: &str, expected: &[usize], age: RequestAge) -> Result<(&Provider, Value), JwtError> {
         let claims: Value = insecure_decode_claims(token).map_err(|_| JwtError::Malformed)?;
-        let name = claims.get("iss").and_then(Value::as_str);
-        let issuers = expected.iter().map(|index| &self.issuers[*index]);
-        let issuers = issuers.filter(|issuer| issuer.name.is_none() || issuer.name.as_deref() == name);
+        let issuer = claims.get("iss").and_then(Value::as_str);
+        let providers = expected.iter().map(|index| &self.providers[*index]);
+        let providers = providers.filter(|provider| provider.issuer.is_none() || provider.issuer.as_deref() == issuer);
         let mut failure = JwtError::UnknownIssuer;
-        for issuer in issuers {
-            match issuer.verify(token, age) {
-                Ok(claims) => return Ok((issuer, claims)),
+        for provider in providers {
+            match provider.verify(token, age) {
+                Ok(claims) => return Ok((provider, claims)),
                 Err(reason) => failure = reason,
             }
         }
@@ -330,8 +330,8 @@ impl Provider {
             Ok((name, path))
         });
         let payload_header = Some(mem::take(&mut wire.forward_payload_header)).filter(|name| !name.is_empty());
-        let issuer = Self {
-            name: Some(mem::take(&mut wire.issuer)).filter(|name| !name.is_empty()),
+        let provider = Self {
+            issuer: Some(mem::take(&mut wire.issuer)).filter(|issuer| !issuer.is_empty()),
             keys: keys.keys.iter().filter_map(|key| Key::new(key, &audiences, leeway)).collect(),
             forward: mem::take(&mut wire.forward),
             payload_header: payload_header.map(header).transpose()?,
@@ -340,7 +340,7 @@ impl Provider {
             space_delimited: wire.normalize_payload_in_metadata.take().unwrap_or_default().space_delimited_claims,
         };
         reject_unread_fields(&wire)?;
-        Ok(issuer)
+        Ok(provider)
     }
 
     /// The claims of a valid JWT.

@@ -148,6 +148,11 @@ pub(super) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
     // The localities of gateways say nothing about the workloads behind them.
     let setting = setting.as_ref().filter(|_| serving.iter().all(|remote| remote.by_instance));
     let shares = setting.and_then(|setting| setting.weights(&destination.caller.labels));
+    // Shares that name only local zones must not rule out failover.
+    let shares = shares.filter(|shares| {
+        let mut localities = priorities.values().flat_map(BTreeMap::keys);
+        localities.any(|locality| shares.iter().any(|(pattern, percent)| *percent > 0 && locality.is_in(pattern)))
+    });
     endpoint::add_priorities(local, priorities.into_values(), shares);
 }
 
@@ -169,22 +174,33 @@ impl Remote<'_> {
             instance.ports.contains(&destination.port.number.into())
                 && destination.subset.is_none_or(|subset| selects(&subset.labels, &instance.labels))
         };
-        let instances: Vec<_> = self.import.instances.iter().filter(serves).collect();
+        // An instance is one endpoint, or retries, outlier detection and hash rings would take it for several. By rendezvous hashing
+        // it keeps its gateway, and with that its state, when other instances come or go.
         let mut endpoints = Vec::new();
-        for (index, instance) in instances.iter().copied().enumerate() {
-            let rank = |gateway: &PeerGateway| (gateway.unreachable, gateway.locality != instance.locality);
-            let best = gateways.iter().map(rank).min();
-            let nearest: Vec<_> = gateways.iter().filter(|gateway| Some(rank(gateway)) == best).collect();
-            // An instance is one endpoint, or retries, outlier detection and hash rings would take it for several. Instances are
-            // spread over the gateways, so a retry avoids a failed one. That needs a second endpoint only for a single instance.
-            let among = if instances.len() == 1 { nearest.len().min(2) } else { 1 };
-            let chosen = nearest.into_iter().cycle().skip(index).take(among);
+        let mut runner_up = None;
+        for instance in self.import.instances.iter().filter(serves) {
+            let seed = xds::xxhash(0, instance.id.as_bytes());
+            let mut nearest: Vec<_> = gateways.iter().collect();
+            nearest.sort_by_cached_key(|gateway| {
+                (
+                    gateway.unreachable,
+                    gateway.locality != instance.locality,
+                    xds::xxhash(seed, gateway.address.as_bytes()),
+                )
+            });
             let through = |gateway| RemoteEndpoint {
                 gateway,
                 instance: Some(instance),
-                weight: share(instance.weight.max(1), among),
+                weight: share(instance.weight.max(1), 1),
             };
-            endpoints.extend(chosen.map(through));
+            endpoints.extend(nearest.first().copied().map(through));
+            runner_up = nearest.get(1).copied().filter(|gateway| !gateway.unreachable).map(through);
+        }
+        // A retry must be able to avoid a failed gateway. So the last instance moves, or if it is the only one, uses two.
+        let has_one_gateway = endpoints.windows(2).all(|pair| pair[0].gateway.address == pair[1].gateway.address);
+        if let Some(other) = runner_up.filter(|_| has_one_gateway) {
+            endpoints.truncate((endpoints.len() - 1).max(1));
+            endpoints.push(other);
         }
         endpoints
     }

@@ -114,7 +114,7 @@ pub(crate) fn draw(
     drawing.nodes_and_edges(&node_keys, &links, seconds)
 }
 
-/// The node that each node is merged into.
+/// The drawn node of each key.
 struct Drawing<'a> {
     catalog: &'a Catalog,
     drawn: BTreeMap<NodeKey, NodeKey>,
@@ -241,7 +241,7 @@ impl<'a> Drawing<'a> {
     }
 }
 
-/// The node that a node is merged into at this level of detail. One version alone is the service.
+/// The drawn node of a key at this level of detail. One version alone is the service.
 fn reduced(catalog: &Catalog, node_key: &NodeKey, detail: Detail) -> NodeKey {
     let node_key = match node_key {
         NodeKey::Version(service, _) if detail < Detail::Versions || catalog.versions(service).len() < 2 => {

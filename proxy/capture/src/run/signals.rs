@@ -11,8 +11,8 @@ use tokio::signal::unix::{Signal as Source, SignalKind, signal};
 
 use super::processes::status_field;
 
-/// The signals that a supervisor or an operator sends. Those of faults, of job control, SIGCHLD and SIGPIPE are not
-/// the program's.
+/// The signals that a supervisor or an operator sends. SIGSEGV, SIGBUS, SIGILL, SIGFPE, SIGCHLD, SIGPIPE and job control
+/// concern only this process.
 const FORWARDED: [Signal; 20] = [
     Signal::TERM,
     Signal::INT,

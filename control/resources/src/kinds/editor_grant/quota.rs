@@ -41,11 +41,11 @@ pub struct Usage {
     complex_regexes: Vec<String>,
 }
 
-/// What the destination rules for one host add up to.
+/// What the destination rules and backend TLS policies for one host add up to.
 #[derive(Default)]
 struct MergedRules {
     subsets: usize,
-    /// Of their JSON. Each cluster of the host may get a copy of any part.
+    /// Of their JSON and their CA certificates. Each cluster of the host may get a copy of any part.
     bytes: usize,
     /// Of the largest table.
     hash_entries: usize,
@@ -86,6 +86,12 @@ impl Usage {
             .filter(|resource| matches!(&resource.spec, Spec::VirtualService(service) if service.is_delegate()))
             .map(|resource| ((resource.id.namespace.as_str(), resource.id.name.as_str()), *resource))
             .collect();
+        // CA certificates are inline in each cluster that originates TLS.
+        let mut object_sizes = BTreeMap::<&str, usize>::new();
+        for object in own().filter(|resource| [Kind::Secret, Kind::ConfigMap].contains(&resource.id.kind)) {
+            *object_sizes.entry(&object.id.name).or_default() += object.to_json().len();
+        }
+        let size_of_object = |name: &str| object_sizes.get(name).copied().unwrap_or_default();
         let mut rules = BTreeMap::<String, MergedRules>::new();
         for resource in own() {
             if usage.clusters > 2 * CLUSTERS_MAX || usage.bytes > 2 * BYTES_MAX {
@@ -95,8 +101,20 @@ impl Usage {
                 Spec::DestinationRule(rule) => {
                     let merged = rules.entry(domain.full_name(&rule.host, namespace)).or_default();
                     merged.subsets += rule.subsets.len();
-                    merged.bytes += resource.to_json().len();
+                    let secrets = rule.credentials().map(|tls| &tls.credential_name);
+                    let ca_bytes =
+                        secrets.map(|name| size_of_object(name).max(size_of_object(&format!("{name}-cacert")))).max();
+                    merged.bytes += resource.to_json().len() + ca_bytes.unwrap_or_default();
                     merged.hash_entries = merged.hash_entries.max(largest_table(rule));
+                }
+                Spec::BackendTlsPolicy(_) => {
+                    let policy = json_of(resource);
+                    let ca_bytes: usize =
+                        names(&policy["spec"]["validation"]["caCertificateRefs"]).map(size_of_object).sum();
+                    let bytes = ca_bytes + resource.to_json().len();
+                    for target in names(&policy["spec"]["targetRefs"]) {
+                        rules.entry(domain.full_name(target, namespace)).or_default().bytes += bytes;
+                    }
                 }
                 Spec::ServiceEntry(entry) => {
                     let names: usize = entry.subject_alt_names.iter().map(String::len).sum();
@@ -124,9 +142,6 @@ impl Usage {
             usage.hash_entries = usage.hash_entries.saturating_add(tables.saturating_mul(hash_entries));
             usage.bytes = usage.bytes.saturating_add(tables.saturating_mul(bytes));
         }
-        usage.bytes = usage
-            .bytes
-            .saturating_add(usage.clusters.saturating_mul(upstream_tls_bytes(&own().copied().collect::<Vec<_>>())));
         usage
     }
 
@@ -139,6 +154,9 @@ impl Usage {
                 "the regular expression {regex:?}, whose DFA has too many states for an editor's route"
             ));
         }
+        if self.jwks_urls > JWKS_URLS_MAX.max(before.jwks_urls) {
+            return Some(format!("{} JWKS URLs; the quota for editors is {JWKS_URLS_MAX}", self.jwks_urls));
+        }
         let all = [
             (self.clusters, before.clusters, CLUSTERS_MAX, "xDS clusters, one for each port and subset of a host"),
             (self.hash_entries, before.hash_entries, HASH_ENTRIES_MAX, "entries of consistent hashing tables"),
@@ -148,7 +166,6 @@ impl Usage {
                 BYTES_MAX,
                 "bytes of routes, regular expressions, traffic policies and endpoints, over all ports",
             ),
-            (self.jwks_urls, before.jwks_urls, JWKS_URLS_MAX, "JWKS URLs"),
         ];
         let (used, _, max, unit) =
             all.into_iter().find(|(used, before, max, _)| used > max && (used > before || *used > 2 * max))?;
@@ -160,22 +177,6 @@ impl Usage {
 pub fn jwks_urls(resource: &Resource) -> Vec<String> {
     let Spec::RequestAuthentication(policy) = &resource.spec else { return Vec::new() };
     policy.jwt_rules.iter().filter_map(JwtRule::jwks_url).collect()
-}
-
-/// The most that TLS origination adds to one cluster of a namespace with these resources. Its CA certificates are inline.
-fn upstream_tls_bytes(own: &[&Resource]) -> usize {
-    let sizes = |kinds: &[Kind]| -> Vec<_> {
-        own.iter()
-            .filter(|resource| kinds.contains(&resource.id.kind))
-            .map(|resource| resource.to_json().len())
-            .collect()
-    };
-    let names_secret = |resource: &&Resource| matches!(&resource.spec, Spec::DestinationRule(rule) if rule.credentials().next().is_some());
-    let policy = sizes(&[Kind::BackendTlsPolicy]).into_iter().max();
-    if policy.is_none() && !own.iter().any(names_secret) {
-        return 0;
-    }
-    policy.unwrap_or_default() + sizes(&[Kind::Secret, Kind::ConfigMap]).into_iter().max().unwrap_or_default()
 }
 
 /// The number of ports of each host of the mesh.
@@ -203,6 +204,11 @@ impl Hosts {
 
 /// By namespace and name.
 type Delegates<'a> = BTreeMap<(&'a str, &'a str), &'a Resource>;
+
+/// The names in a list of references.
+fn names(references: &Value) -> impl Iterator<Item = &str> {
+    references.as_array().into_iter().flatten().filter_map(|reference| reference["name"].as_str())
+}
 
 fn json_of(resource: &Resource) -> Value {
     serde_json::from_str(&resource.to_json()).unwrap_or_default()
