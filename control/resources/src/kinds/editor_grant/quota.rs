@@ -404,7 +404,7 @@ mod tests {
 
     #[test]
     fn costs_count_across_resources() {
-        let hash = format!("{{ringHash: {{minimumRingSize: 1}}, httpQueryParameterName: {}}}", "a".repeat(100_000));
+        let hash = format!("{{maglev: {{tableSize: 7}}, httpQueryParameterName: {}}}", "a".repeat(100_000));
         let large_rule =
             ("DestinationRule", format!("{{host: r0, trafficPolicy: {{loadBalancer: {{consistentHash: {hash}}}}}}}"));
         for (resources, unit) in [
