@@ -21,6 +21,7 @@ mod background;
 mod clock;
 mod config;
 mod core;
+mod durable_file;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;

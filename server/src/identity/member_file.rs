@@ -11,7 +11,7 @@ use std::{
 use raft::{ClusterId, MemberId};
 use serde::{Deserialize, Serialize};
 
-use crate::storage::data_dir::write_durably;
+use crate::durable_file::write_durably;
 
 /// The file's name in a data directory.
 const FILE: &str = "member.json";

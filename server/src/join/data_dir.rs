@@ -13,11 +13,9 @@ use tracing::warn;
 use zeroize::Zeroizing;
 
 use crate::{
+    durable_file::write_durably,
     identity::member_file::{Identity, IdentityError},
-    storage::{
-        ca_keys::{member_ca_keys, workload_ca_keys},
-        data_dir::write_durably,
-    },
+    storage::ca_keys::{member_ca_keys, workload_ca_keys},
 };
 
 /// The file with the nonce of an attempt to join, until the member exists.

@@ -2,7 +2,6 @@
 
 use std::{
     fs,
-    io::{self, Write},
     os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::{Path, PathBuf},
 };
@@ -10,7 +9,6 @@ use std::{
 use ca::Ledger;
 use engine::{Engine, EngineDir, Options};
 use store::Store;
-use tempfile::NamedTempFile;
 use tracing::warn;
 
 use crate::{error::ServerError, state_machine};
@@ -41,13 +39,4 @@ pub(crate) fn make_private(path: &Path) -> Result<(), ServerError> {
         warn!(path = %path.display(), mode = format!("{:03o}", mode & 0o777), "other users may open this directory: set its mode to 700");
     }
     Ok(())
-}
-
-/// Replaces a file of `dir` atomically, and syncs it. Only the owner can read it.
-pub(crate) fn write_durably(dir: &Path, name: &str, content: &[u8]) -> io::Result<()> {
-    let mut file = NamedTempFile::new_in(dir)?;
-    file.write_all(content)?;
-    file.as_file().sync_all()?;
-    file.persist(dir.join(name)).map_err(|error| error.error)?;
-    fs::File::open(dir)?.sync_all()
 }

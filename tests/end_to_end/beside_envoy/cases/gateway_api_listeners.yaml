@@ -72,7 +72,7 @@ spec:
   - {name: granted, port: {port:443}, protocol: HTTPS, hostname: other.test, tls: {certificateRefs: [{name: other, namespace: blue}]}}
   - {name: not-granted, port: {port:443}, protocol: HTTPS, hostname: bob.test, tls: {certificateRefs: [{name: bob, namespace: blue}]}}
   - {name: passed, port: {port:443}, protocol: TLS, tls: {mode: Passthrough}}
-  - {name: terminated, port: {port:443}, protocol: TLS, hostname: alice.test, tls: {mode: Terminate, certificateRefs: [{name: alice}]}}
+  - {name: ended, port: {port:443}, protocol: TLS, hostname: alice.test, tls: {mode: Terminate, certificateRefs: [{name: alice}]}}
   - {name: mutual, port: {port:444}, protocol: HTTPS, tls: {certificateRefs: [{name: shop}]}}
   - {name: fallback, port: {port:445}, protocol: HTTPS, tls: {certificateRefs: [{name: shop}, {name: other, namespace: blue}]}}
   - {name: tcp, port: {port:9000}, protocol: TCP}
@@ -175,7 +175,7 @@ spec:
 ---
 apiVersion: gateway.networking.k8s.io/v1
 kind: TLSRoute
-metadata: {name: terminated}
+metadata: {name: ended}
 spec:
   parentRefs: [{name: ours}, {name: envoy}]
   hostnames: [alice.test]
