@@ -248,11 +248,7 @@ impl KeyStore {
         if self.kek.symlink_metadata().is_err() {
             let kek: Kek = Zeroizing::new(random()?);
             // A crash must not leave an empty file, which every later start would reject.
-            let staging = self.kek.with_extension("new");
-            // If a leftover cannot be removed, `write_new` says why.
-            let _absent = fs::remove_file(&staging);
-            write_new(&staging, &kek[..])?;
-            fs::rename(&staging, &self.kek).map_err(io_error(&self.kek))?;
+            tls::write_private(&self.kek, &kek[..]).map_err(io_error(&self.kek))?;
             sync_parent(&self.kek)?;
         }
         self.read_kek()
