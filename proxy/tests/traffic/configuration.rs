@@ -8,11 +8,13 @@ use std::{
     time::Duration,
 };
 
+use prost::Name;
 use proto::envoy::config::{
     cluster::v3::{Cluster, cluster::LbPolicy},
     endpoint::v3::ClusterLoadAssignment,
-    route::v3::Route,
+    route::v3::{Route, RouteConfiguration},
 };
+use serde_json::Value;
 use tempfile::tempdir;
 
 use crate::{
@@ -87,21 +89,26 @@ async fn no_request_fails_while_routes_and_clusters_change() {
     });
     // In each round, the old cluster is removed while the new one still waits for its endpoints.
     let mut old = "a".to_owned();
+    let admin = fixture.proxy.admin;
+    let dump = async || get(admin, "/config_dump", &[]).await.unwrap().body;
+    let json = async || serde_json::from_str::<Value>(&dump().await).unwrap();
+    let routes_version = async || json().await["accepted"][RouteConfiguration::type_url()]["routes"].clone();
     for round in 0..20 {
         let name = format!("round-{round}");
-        let dump = async || get(fixture.proxy.admin, "/config_dump", &[]).await.unwrap().body;
         fixture.mesh.state.put(&name, &cluster(&name));
         eventually("the cluster is accepted", async || dump().await.contains(&format!("\"{name}\""))).await;
-        let before = dump().await;
+        let before = routes_version().await;
         fixture.mesh.state.put("routes", &table("routes", vec![route_to(&name)]));
-        eventually("the route is accepted", async || dump().await != before).await;
+        // The fake server sends clusters first, so a removal that came sooner would overtake the route.
+        eventually("the route is accepted", async || routes_version().await != before).await;
         fixture.mesh.state.delete::<Cluster>(&old);
         fixture.mesh.state.delete::<ClusterLoadAssignment>(&old);
         tokio::time::sleep(Duration::from_millis(20)).await;
         fixture.mesh.state.put(&name, &assignment(&name, &[fixture.b.address]));
         eventually("the new cluster is active alone", async || {
-            let dump = get(fixture.proxy.admin, "/config_dump", &[]).await.unwrap().body;
-            dump.contains(&format!("\"{name}\"")) && !dump.contains(&format!("\"name\": \"{old}\""))
+            let dump = json().await;
+            let serves = |name: &str| dump["serving"]["clusters"].as_array().unwrap().iter().any(|one| one["name"] == name);
+            serves(&name) && !serves(&old)
         })
         .await;
         old = name;
@@ -112,7 +119,6 @@ async fn no_request_fails_while_routes_and_clusters_change() {
     fixture.mesh.state.put("routes", &table("routes", vec![route_to("last")]));
     fixture.mesh.state.delete::<Cluster>(&old);
     fixture.mesh.resume();
-    let dump = async || get(fixture.proxy.admin, "/config_dump", &[]).await.unwrap().body;
     eventually("the cluster is accepted", async || dump().await.contains("\"last\"")).await;
     assert_eq!(get(local(port), "/", &[]).await.unwrap().app(), "b");
     fixture.mesh.state.put("last", &assignment("last", &[fixture.a.address]));
