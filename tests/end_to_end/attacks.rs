@@ -20,7 +20,7 @@ use proto::etcdserverpb::{
 };
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
 use tls::web::ServerVerification;
-use tokio::{net::TcpStream, time::timeout};
+use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
 use tonic::transport::Endpoint;
 
 use self::caller::{Caller, memory};
@@ -54,6 +54,22 @@ async fn no_request_body_is_read_before_authentication() {
     assert!(sent < 200 << 20, "{} MiB were accepted", sent >> 20);
     let rise = memory(mesh.server_id()).saturating_sub(before);
     assert!(rise < RISE_MAX_BYTES, "memory rose by {} MiB", rise >> 20);
+    mesh.mesh(&["status"]).await.expect("the administrator is served");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flood_of_control_frames_ends_a_connection_to_the_mesh_port() {
+    const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+    const WINDOW_UPDATE: [u8; 13] = [0, 0, 4, 8, 0, 0, 0, 0, 0, 0, 0, 0, 1];
+    let mesh = Mesh::start(&[]).await;
+    for frame in [&SETTINGS[..], &WINDOW_UPDATE] {
+        let (mut reader, mut writer) = tokio::io::split(Caller::tls_socket(mesh.address(), &mesh.roots()).await);
+        let reading = tokio::spawn(async move { tokio::io::copy(&mut reader, &mut tokio::io::sink()).await });
+        writer.write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &SETTINGS[..]].concat()).await.unwrap();
+        // More than the sockets hold.
+        assert!(writer.write_all(&frame.repeat(2 << 20)).await.is_err());
+        reading.abort();
+    }
     mesh.mesh(&["status"]).await.expect("the administrator is served");
 }
 

@@ -7,6 +7,7 @@
 //! - A connection is closed when its client's certificate expires, so that a long-lived stream never outlives its
 //!   authentication. The client connects again with its renewed certificate. After a revocation, the connection is
 //!   closed at once.
+//! - On a port for the mesh, a flood of HTTP/2 control frames closes its connection.
 
 mod preface_timeout;
 mod request_body;
@@ -28,13 +29,14 @@ use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::{either::Either, sync::CancellationToken, task::TaskTracker};
 use tracing::debug;
 
 pub use self::request_body::{BodyKind, ConnectionBudget, RequestBody, RequestLimits};
 use self::{preface_timeout::PrefaceTimeout, request_body::Budget};
 use crate::{
     balance::{AcceptBalance, AcceptThread},
+    http2::FrameMeter,
     incoming::{Incoming, Limits, PortConnections, Security},
     revocable::expiry,
     stream::Connection,
@@ -48,6 +50,8 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// HTTP/2 flow control window of a connection without a certificate, and of its streams.
 const UNAUTHENTICATED_WINDOW_BYTES: u32 = 64 << 10;
+/// Control frames a second on a port for the mesh, besides those that responses call for.
+const CONTROL_FRAMES_MAX: u32 = 1_000;
 /// How long the open requests may take after the client's certificate has expired.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -213,9 +217,9 @@ impl Worker {
             let service = router.service(&connection, is_federated, budget);
             let revocation = authenticated
                 .map(|(own, id)| own.watch_revocation_of(id.trust_domain(), peer.serial.unwrap_or_default()));
-            let lifetime = ConnectionExpiry { age_max, revocation, stop: self.stop.clone() };
-            let serving = serve_connection::<R>(connection, service, protocols.clone(), lifetime);
-            connections.spawn(serving);
+            let control_frames_max = credentials.is_some().then_some(CONTROL_FRAMES_MAX);
+            let lifetime = ConnectionExpiry { age_max, control_frames_max, revocation, stop: self.stop.clone() };
+            connections.spawn(serve_connection::<R>(connection, service, protocols.clone(), lifetime));
         }
         // From now on, the kernel refuses new connections.
         drop(incoming);
@@ -254,6 +258,8 @@ fn unauthenticated_protocols(budget: &Budget) -> auto::Builder<TokioExecutor> {
 struct ConnectionExpiry {
     /// How long it may last; `None`: until the client's certificate expires.
     age_max: Option<Duration>,
+    /// Beyond this many HTTP/2 control frames a second.
+    control_frames_max: Option<u32>,
     /// The client, whose certificate may be revoked.
     revocation: Option<RevocationWatch>,
     /// The server stops. Open requests are finished.
@@ -265,7 +271,7 @@ async fn serve_connection<R: Router>(
     mut connection: Connection,
     service: R::Service,
     protocols: auto::Builder<TokioExecutor>,
-    ConnectionExpiry { age_max, revocation, stop }: ConnectionExpiry,
+    ConnectionExpiry { age_max, control_frames_max, revocation, stop }: ConnectionExpiry,
 ) {
     let peer = connection.peer().clone();
     let evicted = connection.evicted.take().expect("a connection is served once");
@@ -281,8 +287,11 @@ async fn serve_connection<R: Router>(
             None => std::future::pending().await,
         }
     };
-    let io = TokioIo::new(PrefaceTimeout::new(connection, HEADER_TIMEOUT));
-    let served = protocols.serve_connection(io, service);
+    let io = match control_frames_max {
+        Some(frames_max) => Either::Left(FrameMeter::cut_off_floods(connection, frames_max)),
+        None => Either::Right(connection),
+    };
+    let served = protocols.serve_connection(TokioIo::new(PrefaceTimeout::new(io, HEADER_TIMEOUT)), service);
     pin!(served);
     let ended = select! {
         ended = served.as_mut() => ended,

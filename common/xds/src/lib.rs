@@ -73,7 +73,7 @@ pub use listener::{
 pub use matcher::{RequestView, X_FORWARDED_PROTO};
 pub use metrics::{Labels, Metric, MetricOverrides};
 pub use network_filters::{Admission, FilterState};
-pub use normalize::{EscapedSlashes, Malformed, PathRules, RequestRules, URI_BYTES_MAX, normalize};
+pub use normalize::{EscapedSlashes, Malformed, OriginalPath, PathRules, RequestRules, URI_BYTES_MAX, normalize};
 pub use peer::PeerLabels;
 pub use proxy_protocol::ProxyProtocol;
 pub use record::{HttpRecord, Record};

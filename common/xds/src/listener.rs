@@ -32,10 +32,10 @@ use types::names::{DISCOVERY_METADATA, GATEWAYS_KEY};
 use super::{
     ConnectionInfo, Direction, EscapedSlashes, LogConfig, MetricOverrides, PathRules, RequestRules, Tracing,
     access_log,
-    http_filters::HttpFilters,
+    http_filters::{HttpFilter, HttpFilters},
     network_filters::{self, NetworkFilter},
     proxy_headers::ProxyHeaders,
-    route::RouteTable,
+    route::{Route, RouteTable},
     tls_context::{self, DownstreamTls},
     wire::{
         Within, XdsError, enabled, flag, metadata_strings, number, optional_duration, reject_unread_fields,
@@ -137,6 +137,8 @@ pub struct HttpConfig {
     pub trusted_proxies: u32,
     /// How paths are normalized.
     pub paths: PathRules,
+    /// Envoy's empty `forwarding_transformation`: normalization is for routes and filters, not for endpoints.
+    normalizes_internally: bool,
     /// `None`: the proxy's default.
     pub idle_timeout: Option<Duration>,
     /// The listener's traffic direction.
@@ -450,6 +452,7 @@ impl HttpConfig {
                 merge_slashes: mem::take(&mut wire.merge_slashes),
                 escaped_slashes: escaped_slashes(&mut wire)?,
             },
+            normalizes_internally: normalizes_internally(&mut wire)?,
             idle_timeout: optional_duration("idle_timeout", common.idle_timeout)?,
             direction,
             tracing: wire.tracing.take().map(Tracing::compile).transpose().within(|| "tracing".to_owned())?.flatten(),
@@ -460,6 +463,8 @@ impl HttpConfig {
             return Err(XdsError::Unsupported("HttpConnectionManager.stream_idle_timeout other than 0s".to_owned()));
         }
         wire.stat_prefix.clear();
+        // This proxy always leaves `100 Continue` to the endpoint.
+        wire.proxy_100_continue = false;
         (wire.http_protocol_options, wire.http2_protocol_options) = (None, None);
         reject_unread_fields(&wire)?;
         Ok(config)
@@ -471,6 +476,14 @@ impl HttpConfig {
     /// own requests.
     pub fn is_protected(&self) -> bool {
         self.direction == Direction::Inbound || self.edge
+    }
+
+    /// Whether the endpoint of `route` gets the path that the client has sent. If a route or filter decides by the normalized path,
+    /// the endpoint must get that, since it might interpret the original differently.
+    pub fn forwards_original_path(&self, route: &Route) -> bool {
+        self.normalizes_internally
+            && !route.depends_on_path
+            && !self.filters.of_route(Some(&route.filters)).any(HttpFilter::reads_path)
     }
 
     /// How its requests are normalized.
@@ -510,6 +523,13 @@ fn upgrades(wire: &mut HttpConnectionManager) -> Result<Upgrades, XdsError> {
         *kind = enabled(upgrade.enabled);
     }
     Ok(allowed)
+}
+
+fn normalizes_internally(wire: &mut HttpConnectionManager) -> Result<bool, XdsError> {
+    let Some(mut options) = wire.path_normalization_options.take() else { return Ok(false) };
+    let is_empty = options.forwarding_transformation.take_if(|forwarding| forwarding.operations.is_empty()).is_some();
+    reject_unread_fields(&options)?;
+    Ok(is_empty)
 }
 
 fn escaped_slashes(wire: &mut HttpConnectionManager) -> Result<EscapedSlashes, XdsError> {

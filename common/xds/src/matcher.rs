@@ -194,6 +194,10 @@ impl HeaderMatch {
         Ok(Self { of, test, invert: matcher.invert_match, missing_is_empty: matcher.treat_missing_header_as_empty })
     }
 
+    pub(crate) fn reads_path(&self) -> bool {
+        matches!(self.of, Source::Path)
+    }
+
     pub(crate) fn matches(&self, request: &RequestView<'_>) -> bool {
         match &self.of {
             Source::Method => self.test(std::iter::once(request.method.as_str().as_bytes())),

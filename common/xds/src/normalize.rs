@@ -1,4 +1,4 @@
-//! Normalizes the host and path of a request. Routes, filters and endpoints see the normalized form.
+//! Normalizes the host and path of a request. Routes and filters see the normalized form, and so do endpoints if either reads the path.
 //!
 //! - Paths are normalized as Envoy does it with `normalize_path`: dot segments are resolved, and letters, digits and
 //!   `-._~` are not escaped. `%2F` and `//` stay, because they can be a part of a name, unless the mesh's settings say
@@ -66,6 +66,18 @@ pub enum EscapedSlashes {
     Reject,
 }
 
+/// The target of a request as its client has sent it. It is among the request's extensions if normalization has changed the path.
+#[derive(Clone, Debug)]
+pub struct OriginalPath(Uri);
+
+impl OriginalPath {
+    /// `current` with the original path. It keeps its query, which a filter may have changed.
+    pub fn in_place_of(&self, current: &Uri) -> Option<Uri> {
+        let query = current.query().map(|query| format!("?{query}")).unwrap_or_default();
+        format!("{}{query}", self.0.path()).parse().ok()
+    }
+}
+
 /// The configurable rules.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestRules {
@@ -104,6 +116,7 @@ pub fn normalize(parts: &mut Parts, rules: RequestRules) -> Result<(), Malformed
     if origin && matches!(path, Cow::Borrowed(same) if same.len() == parts.uri.path().len()) {
         return Ok(());
     }
+    let is_changed = matches!(&path, Cow::Owned(path) if path != parts.uri.path());
     let target = match parts.uri.query() {
         Some(query) => format!("{path}?{query}"),
         None => path.into_owned(),
@@ -113,7 +126,10 @@ pub fn normalize(parts: &mut Parts, rules: RequestRules) -> Result<(), Malformed
         return Err(Malformed::TooLong);
     }
     let target = PathAndQuery::try_from(target).map_err(|_| Malformed::Target)?;
-    parts.uri = Uri::from(target);
+    let original = std::mem::replace(&mut parts.uri, Uri::from(target));
+    if is_changed {
+        parts.extensions.insert(OriginalPath(original));
+    }
     Ok(())
 }
 

@@ -145,6 +145,11 @@ impl Rules {
         }
     }
 
+    pub(crate) fn reads_path(&self) -> bool {
+        let mut conditions = self.policies.values().flat_map(|one| one.permissions.iter().chain(&one.principals));
+        conditions.any(Condition::reads_path)
+    }
+
     fn matched(&self, subject: RbacInput<'_>) -> Option<Arc<str>> {
         self.policies.iter().find(|(_, policy)| policy.matches(subject)).map(|(name, _)| name.clone())
     }
@@ -288,6 +293,16 @@ fn network(range: &CidrRange) -> Result<IpNet, XdsError> {
 }
 
 impl Condition {
+    fn reads_path(&self) -> bool {
+        match self {
+            Self::All(inner) | Self::Any(inner) => inner.iter().any(Self::reads_path),
+            Self::Not(inner) => inner.reads_path(),
+            Self::Header(matcher) => matcher.reads_path(),
+            Self::Path(_) => true,
+            _ => false,
+        }
+    }
+
     fn matches(&self, subject: RbacInput<'_>) -> bool {
         let RbacInput { connection, request } = subject;
         let within = |net: &IpNet, address: SocketAddr| net.contains(&address.ip().to_canonical());

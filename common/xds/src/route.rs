@@ -87,6 +87,8 @@ pub struct Route {
     pub filters: RouteFilters,
     /// Each attempt carries its number in the `x-envoy-attempt-count` header.
     pub attempt_count: bool,
+    /// Whether it rewrites the path, or any route of its virtual host matches by path.
+    pub(crate) depends_on_path: bool,
 }
 
 #[derive(Debug)]
@@ -226,9 +228,14 @@ impl VirtualHost {
         };
         let mut host = Self { name: mem::take(&mut wire.name).into(), https_redirect, routes: Vec::new() };
         let retry = wire.retry_policy.take();
-        for (at, route) in mem::take(&mut wire.routes).into_iter().enumerate() {
+        let routes = mem::take(&mut wire.routes).into_iter().enumerate().map(|(at, route)| {
             let location = location(at, &route);
-            let (matcher, route) = compile_route(route, &inherited, retry.as_ref()).within(|| location)?;
+            compile_route(route, &inherited, retry.as_ref()).within(|| location)
+        });
+        let routes = routes.collect::<Result<Vec<_>, _>>()?;
+        let matches_paths = routes.iter().any(|(matcher, _)| matcher.reads_path());
+        for (matcher, mut route) in routes {
+            route.depends_on_path |= matches_paths;
             host.routes.push((matcher, Arc::new(route)));
         }
         wire.metadata = None;
@@ -311,6 +318,7 @@ impl Route {
             response: Mutations::default(),
             filters: RouteFilters::default(),
             attempt_count: false,
+            depends_on_path: false,
         }
     }
 }
@@ -333,6 +341,7 @@ fn compile_route(
     let (request, response) = take_mutations!(wire);
     let route = Route {
         name: mem::take(&mut wire.name).into(),
+        depends_on_path: matches!(&action, Action::Forward(forward) if forward.path.is_some()),
         action,
         request: request.then(&outer.request),
         response: response.then(&outer.response),
@@ -369,6 +378,15 @@ impl RouteMatch {
         };
         reject_unread_fields(&wire)?;
         Ok(matcher)
+    }
+
+    fn reads_path(&self) -> bool {
+        let is_any = match &self.path {
+            PathMatch::Prefix(prefix) | PathMatch::Segments(prefix) => matches!(&**prefix, "" | "/"),
+            PathMatch::Exact(_) | PathMatch::Regex(_) => false,
+            PathMatch::Connect => true,
+        };
+        !is_any || self.headers.iter().any(HeaderMatch::reads_path)
     }
 
     /// Adds its work to `steps`. False also if that exceeds [`MATCH_STEPS_MAX`].

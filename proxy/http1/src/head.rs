@@ -38,8 +38,6 @@ pub struct RequestHead {
     pub length: BodyLength,
     /// Whether the client wants keep-alive.
     pub keep_alive: bool,
-    /// Whether the client waits for `100 Continue` before it sends the body.
-    pub expects_continue: bool,
 }
 
 /// A head that was rejected.
@@ -152,14 +150,13 @@ fn parse_request(original: &Bytes, limits: HeadLimits) -> Result<RequestHead, Ma
         // What follows is for the other end of the tunnel.
         return Err(Malformed::Syntax);
     }
-    let expects =
-        parts.headers.get(header::EXPECT).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
-    Ok(RequestHead {
-        length,
-        keep_alive: keeps_alive(parts.version, &parts.headers),
-        expects_continue: expects && parts.version == Version::HTTP_11 && length != BodyLength::Exact(0),
-        parts,
-    })
+    Ok(RequestHead { length, keep_alive: keeps_alive(parts.version, &parts.headers), parts })
+}
+
+/// Whether a client waits for `100 Continue` before it sends a body. One of HTTP/1.0 never does (RFC 9110, section 10.1.1).
+pub fn expects_continue(head: &request::Parts) -> bool {
+    let is_continue = |value: &HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"100-continue");
+    head.version != Version::HTTP_10 && head.headers.get(header::EXPECT).is_some_and(is_continue)
 }
 
 /// Parses a request target: a path, a URL, or `*`. For CONNECT it is a host and a port.
@@ -200,7 +197,7 @@ fn parse_response(head: &Bytes, method: &Method, limits: HeadLimits) -> Result<R
     let slots = &mut slots[..limits.headers.min(HEADERS_MAX)];
     // A proxy removes such spaces from responses (RFC 9112, section 5.1).
     let mut config = ParserConfig::default();
-    config.allow_spaces_after_header_name_in_responses(true);
+    config.allow_spaces_after_header_name_in_responses(true).allow_obsolete_multiline_headers_in_responses(true);
     complete(config.parse_response_with_uninit_headers(&mut read, head, slots))?;
     let (Some(version), Some(code)) = (read.version, read.code) else { return Err(Malformed::Syntax) };
     let (mut parts, ()) = Response::new(()).into_parts();
@@ -265,10 +262,16 @@ fn headers(head: &Bytes, read: &[Header<'_>]) -> Result<HeaderMap, Malformed> {
     for line in read {
         let name = HeaderName::from_bytes(line.name.as_bytes()).map_err(|_| Malformed::Syntax)?;
         let value = if line.value.is_empty() { Bytes::new() } else { head.slice_ref(line.value) };
-        let value = HeaderValue::from_maybe_shared(value).map_err(|_| Malformed::Syntax)?;
+        let value = HeaderValue::from_maybe_shared(value).or_else(|_| unfold(line.value))?;
         headers.try_append(name, value).map_err(|_| Malformed::TooManyHeaders)?;
     }
     Ok(headers)
+}
+
+/// Replaces the line breaks of a folded value by spaces (RFC 9112, section 5.2). The parser allows them only in responses.
+fn unfold(value: &[u8]) -> Result<HeaderValue, Malformed> {
+    let unfolded: Vec<_> = value.iter().map(|byte| if b"\r\n".contains(byte) { b' ' } else { *byte }).collect();
+    HeaderValue::from_bytes(unfolded.trim_ascii()).map_err(|_| Malformed::Syntax)
 }
 
 /// Whether a message keeps its connection alive.
@@ -364,6 +367,8 @@ mod tests {
         let read = |text: &str| take_response(&mut BytesMut::from(text), &mut 0, &Method::GET, LIMITS);
         let head = read("HTTP/1.1 200 OK\nserver : x\n\n").expect("well formed").expect("complete");
         assert_eq!((&head.parts.headers["server"], head.keep_alive), (&HeaderValue::from_static("x"), false));
+        let head = read("HTTP/1.1 200 OK\r\nx: a\r\n b\r\n\r\n").expect("well formed").expect("complete");
+        assert_eq!(head.parts.headers["x"], "a   b");
         let head = read("HTTP/1.1 200\r\ncontent-length: 3\r\ntransfer-encoding: chunked\r\n\r\n");
         let head = head.expect("well formed").expect("complete");
         assert_eq!((head.length, head.keep_alive), (BodyLength::Chunked, false));

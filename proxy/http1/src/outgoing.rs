@@ -87,7 +87,10 @@ impl Outgoing {
         }
         if !empty {
             self.length(length);
-        } else if let Some(length) = head.headers.get(CONTENT_LENGTH).filter(|_| to.method == Method::HEAD) {
+        } else if let Some(length) = head.headers.get(CONTENT_LENGTH)
+            // The length of the body that a plain GET would have got (RFC 9110, section 8.6).
+            && (to.method == Method::HEAD || head.status == StatusCode::NOT_MODIFIED)
+        {
             self.header(&CONTENT_LENGTH, length.as_bytes());
         }
         let keep_alive = keep_alive && !until_close;

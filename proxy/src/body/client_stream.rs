@@ -15,7 +15,6 @@ use tokio::io::AsyncWrite;
 
 use super::{BodyError, ClientBody};
 
-const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 const INTERIM_BYTES_MAX: usize = 16 << 10;
 
 /// The part of a connection that its task shares with the body of the current request.
@@ -28,8 +27,6 @@ pub(crate) struct SharedSocketState {
     decoder: Decoder,
     /// The number of the current request, by which the body of an earlier one knows that it has ended.
     request: u64,
-    /// The client waits for `100 Continue` before it sends the body.
-    expects_continue: bool,
     /// What is left to write of interim responses.
     interim: BytesMut,
     /// Wakes the connection's task when the request was read completely.
@@ -67,17 +64,15 @@ impl SharedSocket {
             socket: Some(socket),
             decoder: Decoder::Exact(0),
             request: 0,
-            expects_continue: false,
             interim: BytesMut::new(),
             watcher: None,
         };
         Arc::new(Self(Mutex::new(state)))
     }
 
-    pub(crate) fn begin(self: &Arc<Self>, length: BodyLength, expects_continue: bool) -> ClientBody {
+    pub(crate) fn begin(self: &Arc<Self>, length: BodyLength) -> ClientBody {
         let mut state = self.0.lock();
         state.decoder = length.into();
-        state.expects_continue = expects_continue;
         if length == BodyLength::Exact(0) {
             return ClientBody::Empty;
         }
@@ -103,13 +98,6 @@ impl SharedSocket {
         }
         let socket = state.socket()?;
         if !socket.input.is_empty() || ready!(socket.poll_fill(cx))? > 0 { Poll::Pending } else { Poll::Ready(Ok(())) }
-    }
-
-    /// Writes what is left of interim responses, and allows no more.
-    pub(crate) fn poll_end_interim(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut state = self.0.lock();
-        state.expects_continue = false;
-        state.poll_interim(cx)
     }
 
     /// Discards what has arrived of the request's body. Returns whether that was all.
@@ -146,10 +134,6 @@ impl Body for ClientStream {
         if state.request != self.request {
             return Poll::Ready(Some(Err(BodyError::Superseded)));
         }
-        if std::mem::take(&mut state.expects_continue) {
-            state.interim.extend_from_slice(CONTINUE);
-        }
-        ready!(state.poll_interim(cx))?;
         let SharedSocketState { socket: Some(socket), decoder, watcher, .. } = &mut *state else {
             return Poll::Ready(Some(Err(BodyError::Superseded)));
         };

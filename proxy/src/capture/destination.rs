@@ -66,6 +66,13 @@ impl CapturedRoutes<'_> {
         self.state.names.find(self.shared.snapshot.load().directory(), name).is_some_and(|name| name.is_service)
     }
 
+    /// Whether the destination is a Service, with a port that neither it nor a route has.
+    pub(super) async fn is_closed_port(self, destination: &Destination) -> bool {
+        destination.address.is_none()
+            && !self.is_known(&destination.authority).await
+            && self.is_service(destination.host())
+    }
+
     /// Whether the mesh has routes of its own for requests or connections to this host and port.
     async fn is_known(self, authority: &str) -> bool {
         for method in [Method::GET, Method::CONNECT] {

@@ -71,7 +71,7 @@ impl Egress {
         let info = ConnectionInfo::plaintext(client, server);
         let routes = CapturedRoutes { shared, state, routes: &listener.routes, client: &info };
         let destination = routes.named(&state.destination(shared, server), None).await;
-        if !routes.is_opaque(&destination).await {
+        if !routes.is_opaque(&destination).await && !routes.is_closed_port(&destination).await {
             return Handshake::Accept;
         }
         routes.await_endpoint(&destination).await;
@@ -110,7 +110,7 @@ impl Egress {
     }
 
     /// Where the application's datagrams to `server` go: where a plain TCP connection would. `None` if the egress policy forbids that,
-    /// or if the connection would use TLS or another proxy, unless the application has written an instance's real address. `current` stays
+    /// or if the connection would use TLS or another proxy, unless the application calls an instance, by its address or by a name. `current` stays
     /// while it is allowed.
     pub async fn datagram_target(
         &self,
@@ -119,6 +119,7 @@ impl Egress {
         current: Option<SocketAddr>,
     ) -> Option<SocketAddr> {
         let Self { shared, state } = self;
+        let server = state.instance_address(shared, server, current).unwrap_or(server);
         let listener = state.listener.load_full()?;
         let info = ConnectionInfo::plaintext(client, server);
         let routes = CapturedRoutes { shared, state, routes: &listener.routes, client: &info };

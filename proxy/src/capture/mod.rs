@@ -31,7 +31,8 @@ use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use socket2::SockRef;
 use tokio::net::TcpStream;
-use xds::{HttpConfig, ListenerConfig};
+use rand::seq::IndexedRandom;
+use xds::{EndpointConfig, HttpConfig, ListenerConfig};
 
 use self::names::MeshNames;
 use crate::{
@@ -135,6 +136,35 @@ impl CaptureState {
             Some((port, endpoint)) => Destination::of_instance(Instance::At(endpoint.address), &port.host, port.number),
             None => Destination::of_address(address),
         }
+    }
+
+    /// The real address of an instance behind the virtual address of a Service, or of one instance. A port of the Service becomes
+    /// the workload's. `current` is preferred.
+    fn instance_address(
+        &self,
+        shared: &ProxyShared,
+        virtual_address: SocketAddr,
+        current: Option<SocketAddr>,
+    ) -> Option<SocketAddr> {
+        let IpAddr::V4(ip) = virtual_address.ip() else { return None };
+        let snapshot = shared.snapshot.load();
+        let name = self.names.at(snapshot.directory(), ip)?;
+        let declared = snapshot.directory().port(&name.host, virtual_address.port());
+        let port = declared.or_else(|| snapshot.directory().ports(&name.host).first())?;
+        let is_called = |endpoint: &&EndpointConfig| {
+            let has_name = name.instance.as_ref().is_none_or(|instance| endpoint.instance_name() == *instance);
+            endpoint.is_proxy() && !endpoint.is_remote_gateway() && has_name
+        };
+        let address = |endpoint: &EndpointConfig| {
+            let ip = endpoint.address.ip();
+            let target_port = declared.map(|_| endpoint.app_port.unwrap_or(endpoint.address.port()));
+            SocketAddr::new(
+                self.host_address.filter(|_| ip.is_loopback()).unwrap_or(ip),
+                target_port.unwrap_or(virtual_address.port()),
+            )
+        };
+        let addresses: Vec<_> = port.cluster.endpoints.iter().filter(is_called).map(address).collect();
+        current.filter(|current| addresses.contains(current)).or_else(|| addresses.choose(&mut rand::rng()).copied())
     }
 
     fn record_resolved(&self, name: &str, address: IpAddr) {

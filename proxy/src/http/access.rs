@@ -8,7 +8,7 @@
 use std::{pin::Pin, sync::Arc, time::Instant};
 
 use bytes::Bytes;
-use http::request::Parts;
+use http::{Uri, request::Parts};
 use xds::{Authorizer, AuthzError, AuthzResponse, BufferedBody, Decision, RequestAge, Route};
 
 use super::{
@@ -28,6 +28,8 @@ pub(super) struct RequestAuthorization {
 pub(super) struct AuthorizedRequest {
     /// Normalized, and not yet changed by a filter.
     pub(super) head: Parts,
+    /// The target that the endpoint has got, if that is not the normalized one. A new policy on paths must allow both.
+    pub(super) original_target: Option<Uri>,
     pub(super) route: Option<Arc<Route>>,
     pub(super) has_body: bool,
     pub(super) started: Instant,
@@ -76,7 +78,15 @@ impl RequestAuthorization {
 
 impl AuthorizedRequest {
     async fn authorize(&mut self, connection: &HttpConnection) -> Result<(), Failure> {
+        if let Some(target) = self.original_target.clone() {
+            self.authorize_target(connection, target).await?;
+        }
+        self.authorize_target(connection, self.head.uri.clone()).await
+    }
+
+    async fn authorize_target(&mut self, connection: &HttpConnection, target: Uri) -> Result<(), Failure> {
         let mut head = self.head.clone();
+        head.uri = target;
         head.extensions.insert(RequestAge(self.started.elapsed()));
         let mut request = connection.filter_request(&mut head);
         let filters = connection.config.filters.of_route(self.route.as_ref().map(|route| &route.filters));

@@ -12,7 +12,7 @@ use super::{
     access::ExtAuthzResult, connection::HttpConnection, ext_authz::check_request, grpc_web, reply::Failure,
     report::Report, response_body::ResponseBody,
 };
-use crate::body::RequestBody;
+use crate::{body::RequestBody, upstream::InterimResponses};
 
 /// Passes the request to each filter until one of them sends a local reply. Returns the route, which filters may have
 /// changed. The replies of external authorization services are added to `checks`.
@@ -23,7 +23,7 @@ pub(super) async fn run(
     connection: &HttpConnection,
     table: Option<&Arc<RouteTable>>,
     mut route: Option<Arc<Route>>,
-    (head, body): (&mut Parts, &mut RequestBody),
+    (head, body, interim): (&mut Parts, &mut RequestBody, &InterimResponses),
     checks: &mut Vec<ExtAuthzResult>,
     report: &mut Report,
 ) -> Result<Option<Arc<Route>>, Failure> {
@@ -42,7 +42,12 @@ pub(super) async fn run(
                     *next
                 }
                 // Even without a route, unlike in Envoy: a later filter may find one, such as a route for JWT claims.
-                Decision::ExtAuthz(authz_check) => decide(connection, &authz_check, &mut request, body, checks).await?,
+                Decision::ExtAuthz(authz_check) => {
+                    if authz_check.authorizer.body.is_some() {
+                        interim.request_body();
+                    }
+                    decide(connection, &authz_check, &mut request, body, checks).await?
+                }
                 Decision::ClearRouteCache => {
                     route = table.and_then(|table| connection.route(table, request.head));
                     break;

@@ -3,12 +3,12 @@
 use std::{pin::pin, sync::Arc, time::Instant};
 
 use futures_util::future::OptionFuture;
-use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header, request::Parts};
 use http_body::Body;
 use tokio::time::sleep;
 use types::names::BLOCK_ALL_ROUTE;
 use xds::{
-    Action, DirectResponse, Forward, GrpcWebCall, Malformed, Protocol, Redirect, RequestView, ResponseFlags, Route,
+    Action, DirectResponse, Forward, GrpcWebCall, Malformed, OriginalPath, Protocol, Redirect, RequestView, ResponseFlags, Route,
     Routes, Target, is_grpc, normalize,
 };
 
@@ -18,7 +18,7 @@ use super::{
     exchange::{AttemptStats, Exchange, Outcome},
     filters, grpc_timeout, grpc_web,
     headers::{
-        client_at_edge, client_behind_proxies, join_cookies, set_forwarded, strip_hop_by_hop, strip_internal, upgrade,
+        HOPS, take_hops, client_at_edge, client_behind_proxies, join_cookies, set_forwarded, strip_hop_by_hop, strip_internal, upgrade,
     },
     http2_server,
     layers::{self, Handle},
@@ -38,6 +38,8 @@ use crate::{
 };
 
 const UPSTREAM_TIME: &str = "x-envoy-upstream-service-time";
+/// A request may pass this many gateways. Without a limit, a route back to its gateway would use up that gateway's connections.
+const HOPS_MAX: u8 = 5;
 
 /// A normalized request.
 struct NormalizedRequest {
@@ -48,6 +50,8 @@ struct NormalizedRequest {
     /// The protocol that the client wants to switch to.
     upgrade: Option<HeaderValue>,
     interim: Arc<InterimResponses>,
+    /// At a gateway, the number of gateways that the request has passed before.
+    hops: Option<u8>,
 }
 
 /// The cluster that was chosen for a request.
@@ -141,8 +145,11 @@ fn receive(
     if head.version == Version::HTTP_2 {
         join_cookies(&mut head.headers);
     }
-    // The client's connection sends `100 Continue` when the body is first read.
-    head.headers.remove(header::EXPECT);
+    interim.begin(!body.is_end_stream() && http1::expects_continue(&head));
+    let hops = take_hops(&mut head.headers, &connection.config);
+    if hops.is_some_and(|hops| hops >= HOPS_MAX) {
+        return Err(Failure::Loop);
+    }
     set_forwarded(&mut head.headers, &connection.config, &connection.downstream);
     let body_stats = (!body.is_end_stream()).then(|| Arc::new(BodyStats::default()));
     report.accepted(&mut head, body_stats.as_ref());
@@ -153,7 +160,7 @@ fn receive(
         }
         None => RequestBody::Empty,
     };
-    Ok(NormalizedRequest { head, body, body_stats, upgrade, interim })
+    Ok(NormalizedRequest { head, body, body_stats, upgrade, interim, hops })
 }
 
 /// Finds the route, runs the filters, and acts on the route unless a filter has sent a local reply.
@@ -186,7 +193,7 @@ async fn serve(
 
     let original = connection.config.is_protected().then(|| received.head.clone());
     let mut checks = Vec::new();
-    let message = (&mut received.head, &mut received.body);
+    let message = (&mut received.head, &mut received.body, &*received.interim);
     let passed = filters::run(connection, table, route.clone(), message, &mut checks, report).await;
     let filter_state = received.head.extensions.clone();
     report.record_filter_state(&filter_state);
@@ -210,8 +217,10 @@ async fn serve(
         (None, Some(last)) => {
             let has_body = received.body_stats.is_some();
             let route = Some(last.clone());
+            let original_target = restore_path(connection, last, &mut received.head);
             access.set(original.map(|head| AuthorizedRequest {
                 head,
+                original_target,
                 route,
                 has_body,
                 started: report.started(),
@@ -226,6 +235,13 @@ async fn serve(
     }
     filters::respond(connection, last.as_deref(), &filter_state, &mut response);
     response
+}
+
+/// Gives a request the path that its client has sent, where the configuration allows that. Returns the target if it has changed.
+fn restore_path(connection: &HttpConnection, route: &Route, head: &mut Parts) -> Option<Uri> {
+    let original = head.extensions.get::<OriginalPath>().filter(|_| connection.config.forwards_original_path(route))?;
+    head.uri = original.in_place_of(&head.uri)?;
+    Some(head.uri.clone())
 }
 
 /// Prepares the report for a route, and chooses its cluster if it forwards.
@@ -286,11 +302,15 @@ async fn forward(
     report: &mut Report,
 ) -> Outcome {
     let Destination { forward, target, cluster } = destination;
-    let NormalizedRequest { head, body, body_stats, upgrade, interim } = received;
+    let NormalizedRequest { head, body, body_stats, upgrade, interim, hops } = received;
     let mut request = Request::from_parts(head, body);
     let envoy_headers = connection.config.filters.envoy_headers;
     let captured = connection.downstream.destination.as_ref();
     Rewrite { route, forward, target, envoy_headers }.apply(&mut request, report)?;
+    if let Some(hops) = hops {
+        // After the route's changes, which must not reset it.
+        request.headers_mut().insert(&HOPS, u16::from(hops + 1).into());
+    }
     grpc_timeout::subtract(request.headers_mut(), report.started().elapsed());
     let cluster = match cluster {
         Ok(cluster) => Ok(requested_host(connection, cluster, &request).await?),

@@ -12,6 +12,8 @@ use crate::downstream::Downstream;
 
 pub(crate) static X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub(crate) static X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+/// The number of gateways that a request has passed.
+pub(crate) static HOPS: HeaderName = HeaderName::from_static("x-meshstore-hops");
 static X_ENVOY_EXTERNAL_ADDRESS: HeaderName = HeaderName::from_static("x-envoy-external-address");
 static X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
@@ -103,6 +105,12 @@ pub(crate) fn strip_internal(headers: &mut HeaderMap, edge: bool) {
     for name in found {
         headers.remove(name);
     }
+}
+
+/// The value of [`HOPS`] at a gateway. A sidecar removes the header before its workload gets the request.
+pub(crate) fn take_hops(headers: &mut HeaderMap, config: &HttpConfig) -> Option<u8> {
+    let header = config.is_protected().then(|| headers.remove(&HOPS))?;
+    config.edge.then(|| header.and_then(|hops| hops.to_str().ok()?.parse().ok()).unwrap_or_default())
 }
 
 /// Sets the `x-forwarded-…` headers. A gateway appends the peer's address to `x-forwarded-for`.

@@ -195,9 +195,9 @@ impl Server {
     }
 
     async fn respond_to(&mut self, head: RequestHead, access: &mut RequestAuthorization) -> io::Result<AfterResponse> {
-        let RequestHead { parts, length, keep_alive, expects_continue } = head;
+        let RequestHead { parts, length, keep_alive } = head;
         let to = ResponseContext { method: parts.method.clone(), version: parts.version };
-        let body = self.shared.begin(length, expects_continue);
+        let body = self.shared.begin(length);
         self.fin = match (self.connection.config.edge, keep_alive) {
             (true, _) => ClientFin::Cancels,
             (false, false) => ClientFin::HalfCloses,
@@ -289,11 +289,12 @@ impl Server {
             self.fin = ClientFin::HalfCloses;
         }
         // The endpoint may continue reading the request while it responds.
-        let readable = body.is_streaming() || self.shared.finish_request();
+        // But a client that gets no `100 Continue` may never send its body.
+        let readable = (body.is_streaming() && !self.interim.awaits_continue()) || self.shared.finish_request();
         let keep_alive = keep_alive && readable && !self.connection.drains();
         let length = body.size_hint().exact().map_or(BodyLength::Chunked, BodyLength::Exact);
         self.timer.set(self.connection.idle_timeout());
-        poll_fn(|cx| match self.shared.poll_end_interim(cx) {
+        poll_fn(|cx| match self.shared.0.lock().poll_interim(cx) {
             Poll::Pending => self.timer.poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into())),
             written @ Poll::Ready(_) => written,
         })

@@ -23,6 +23,8 @@ const OVERLOADED: HeaderName = HeaderName::from_static("x-envoy-overloaded");
 pub(crate) enum Failure {
     Malformed(xds::Malformed),
     NoRoute,
+    /// The request has passed too many gateways.
+    Loop,
     NoCluster(StatusCode),
     NoHealthy,
     Overflow,
@@ -64,7 +66,7 @@ impl Failure {
         match self {
             Self::Malformed(_) | Self::UpgradeRejected | Self::Body(_) => ResponseFlags::PROTOCOL,
             Self::BadResponse => ResponseFlags::UPSTREAM_PROTOCOL,
-            Self::NoRoute => ResponseFlags::NO_ROUTE,
+            Self::NoRoute | Self::Loop => ResponseFlags::NO_ROUTE,
             Self::NoCluster(_) | Self::Host(HostFailure::NotLoaded(_)) => ResponseFlags::NO_CLUSTER,
             Self::Host(_) => ResponseFlags::DNS,
             Self::NoHealthy => ResponseFlags::NO_HEALTHY,
@@ -99,6 +101,7 @@ impl Failure {
         match self {
             Self::Malformed(why) => (StatusCode::BAD_REQUEST, Bytes::from(format!("bad request: {why}"))),
             Self::NoRoute => (StatusCode::NOT_FOUND, Bytes::new()),
+            Self::Loop => (StatusCode::LOOP_DETECTED, Bytes::from_static(b"routing loop: a route leads back to a gateway")),
             Self::NoCluster(status) => (*status, Bytes::new()),
             Self::NoHealthy => unavailable("no healthy upstream".to_owned()),
             Self::Overflow => unavailable(format!("{RESET}overflow")),

@@ -104,8 +104,9 @@ impl ActiveConnection<'_> {
         let _active = self.slot.activity().begin();
         let shared = &self.listener.shared;
         let info = self.downstream.info.clone();
+        let cluster = tcp::cluster(shared, config.target()).and_then(|cluster| tcp::without_loop(cluster, &info));
         let connected = async {
-            let mut attempt = Attempt::connect(tcp::cluster(shared, config.target()), None, &info).await;
+            let mut attempt = Attempt::connect(cluster, None, &info).await;
             let limit = shared.limits.downstream_idle_timeout;
             let is_http =
                 is_undeclared && timeout(limit, client_starts_http(client, &mut attempt)).await.unwrap_or(false);

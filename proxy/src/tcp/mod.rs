@@ -39,6 +39,8 @@ pub(crate) enum Failure {
     NoCluster(Arc<str>),
     #[error(transparent)]
     Host(#[from] HostFailure),
+    #[error("routing loop: the cluster contains the address that the client has connected to")]
+    Loop,
     #[error("no healthy upstream")]
     NoHealthy,
     #[error("too many connections")]
@@ -50,7 +52,7 @@ pub(crate) enum Failure {
 impl Failure {
     fn flags(&self) -> ResponseFlags {
         match self {
-            Self::NoRoute => ResponseFlags::NO_ROUTE,
+            Self::NoRoute | Self::Loop => ResponseFlags::NO_ROUTE,
             Self::NoCluster(_) => ResponseFlags::NO_CLUSTER,
             Self::Host(_) | Self::NoHealthy => ResponseFlags::NO_HEALTHY,
             Self::Overflow => ResponseFlags::OVERFLOW,
@@ -62,6 +64,14 @@ impl Failure {
 /// The cluster of this name.
 pub(crate) fn cluster(shared: &ProxyShared, name: &Arc<str>) -> Result<Arc<Cluster>, Failure> {
     shared.snapshot.load().clusters.get(name).cloned().ok_or_else(|| Failure::NoCluster(name.clone()))
+}
+
+/// Rejects a cluster that leads back to the client's listener. One connection would become as many as the proxy can hold.
+pub(crate) fn without_loop(cluster: Arc<Cluster>, client: &ConnectionInfo) -> Result<Arc<Cluster>, Failure> {
+    let own = SocketAddr::new(client.local_address.ip().to_canonical(), client.local_address.port());
+    // A captured application has its sidecar's address, in another network namespace.
+    let is_loop = !cluster.config.is_inbound() && cluster.endpoints.iter().any(|endpoint| endpoint.address == own);
+    if is_loop { Err(Failure::Loop) } else { Ok(cluster) }
 }
 
 /// An attempt to connect to an endpoint, and its outcome. Only [`serve`] reports it.

@@ -1,8 +1,8 @@
 //! The downstream client of a request.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
-use http::{StatusCode, response};
+use http::{Response, StatusCode, response};
 use parking_lot::Mutex;
 
 use super::{ClientAddresses, PinnedConnections};
@@ -22,18 +22,46 @@ pub(crate) struct Requester {
 /// The 1xx responses of an endpoint on their way to the client (RFC 9110, section 15.2). One task adds and takes them, so
 /// nothing has to be woken.
 #[derive(Default)]
-pub(crate) struct InterimResponses(Mutex<Vec<response::Parts>>);
+pub(crate) struct InterimResponses(Mutex<Interim>);
+
+#[derive(Default)]
+struct Interim {
+    waiting: Vec<response::Parts>,
+    awaits_continue: bool,
+}
 
 impl InterimResponses {
+    /// Begins a request. `expects_continue`: its client waits for `100 Continue` before it sends the body.
+    pub(crate) fn begin(&self, expects_continue: bool) {
+        self.0.lock().awaits_continue = expects_continue;
+    }
+
+    /// Whether the client has not been told to send its body.
+    pub(crate) fn awaits_continue(&self) -> bool {
+        self.0.lock().awaits_continue
+    }
+
+    /// Sends `100 Continue` in the endpoint's place, since the proxy itself needs the body.
+    pub(crate) fn request_body(&self) {
+        let (mut head, ()) = Response::new(()).into_parts();
+        head.status = StatusCode::CONTINUE;
+        self.add(head);
+    }
+
     pub(super) fn add(&self, head: response::Parts) {
-        let mut waiting = self.0.lock();
-        // The proxy sends `100 Continue` itself.
-        if head.status != StatusCode::CONTINUE && waiting.len() < WAITING_MAX {
-            waiting.push(head);
+        let mut interim = self.0.lock();
+        // The client gets one `100 Continue`, however many attempts there are.
+        let is_wanted = if head.status == StatusCode::CONTINUE {
+            mem::take(&mut interim.awaits_continue)
+        } else {
+            interim.waiting.len() < WAITING_MAX
+        };
+        if is_wanted {
+            interim.waiting.push(head);
         }
     }
 
     pub(crate) fn take(&self) -> Vec<response::Parts> {
-        std::mem::take(&mut self.0.lock())
+        mem::take(&mut self.0.lock().waiting)
     }
 }

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use http::Response;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
@@ -16,9 +17,10 @@ use tokio::{
 };
 
 use crate::{
-    app::{free_port, local},
+    app::{App, free_port, full, local},
+    protected::{read_until_closed, receive},
     mesh::{Mesh, Proxy, eventually},
-    resources::{assignment, cluster, http_listener, manager, route_to, table},
+    resources::{assignment, cluster, forward, http_listener, manager, on_prefix, route_to, table},
     routing::Fixture,
 };
 
@@ -257,22 +259,29 @@ async fn each_request_gets_a_complete_response() {
         round_trip(fixture.port, &format!("POST / HTTP/1.1\r\ncontent-length: {}\r\n\r\n{long}", long.len())).await;
     assert_eq!(statuses(&responses), [400], "the host is missing");
 
-    // Persistent connections, an old client, and one that sends `Expect: 100-continue`.
+    // Persistent connections, and an old client.
     endpoint.seen.lock().unwrap().clear();
     let get = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
     let last = "GET /last HTTP/1.0\r\nhost: a\r\n\r\n";
     assert_eq!(statuses(&round_trip(fixture.port, &format!("{get}\r\n{get}{last}")).await), [200; 3]);
     assert_eq!(endpoint.seen.lock().unwrap().len(), 3);
-    let expecting =
-        "POST / HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\nconnection: close\r\ncontent-length: 4\r\n\r\n";
-    let mut stream = BufReader::new(TcpStream::connect(local(fixture.port)).await.unwrap());
-    stream.write_all(expecting.as_bytes()).await.unwrap();
-    let mut line = String::new();
-    stream.read_line(&mut line).await.unwrap();
-    assert_eq!(line, "HTTP/1.1 100 Continue\r\n");
-    stream.write_all(b"body").await.unwrap();
-    stream.read_to_string(&mut line).await.unwrap();
-    assert_eq!(statuses(&line), [200]);
+    fixture.proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_endpoint_decides_whether_a_client_sends_its_body() {
+    let rejecting = App::start(|_, _| Box::pin(async { Response::builder().status(413).body(full("no")).unwrap() }));
+    let routes = vec![on_prefix("/rejected", forward("b")), route_to("a")];
+    let fixture = Fixture::with(routes, App::echo("a").await, rejecting.await).await;
+    let head = |path| format!("POST {path} HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\ncontent-length: 4\r\n\r\n");
+    let mut socket = TcpStream::connect(local(fixture.port)).await.unwrap();
+    socket.write_all(head("/").as_bytes()).await.unwrap();
+    assert_eq!(receive(&mut socket, "\r\n\r\n").await.unwrap(), "HTTP/1.1 100 Continue\r\n\r\n");
+    socket.write_all(b"BODY").await.unwrap();
+    assert_eq!(statuses(&receive(&mut socket, "BODY").await.unwrap()), [200]);
+    socket.write_all(head("/rejected").as_bytes()).await.unwrap();
+    let response = read_until_closed(&mut socket).await;
+    assert!(response.starts_with("HTTP/1.1 413") && response.contains("connection: close"), "{response}");
     fixture.proxy.stop().await;
 }
 

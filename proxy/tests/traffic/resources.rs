@@ -245,6 +245,12 @@ pub(crate) fn manager(routes: &str) -> HttpConnectionManager {
     }
 }
 
+/// As for a sidecar in a mesh without `pathNormalization`.
+pub(crate) fn normalizing_internally(mut manager: HttpConnectionManager) -> HttpConnectionManager {
+    manager.path_normalization_options.get_or_insert_default().forwarding_transformation.get_or_insert_default();
+    manager
+}
+
 pub(crate) fn network(name: &str, config: Any) -> Filter {
     Filter { name: name.to_owned(), config_type: Some(filter::ConfigType::TypedConfig(config)) }
 }

@@ -17,13 +17,16 @@ use proto::envoy::config::{
         weighted_cluster::ClusterWeight,
     },
 };
+use proto::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
 use tempfile::tempdir;
+use tokio::net::TcpStream;
 
 use crate::{
     app::{App, free_port, get, local},
     mesh::{Mesh, Proxy, eventually},
+    protected::read_until_closed,
     resources::{
-        assignment, cluster, forward, hosts_table, http_listener, manager, number, on_prefix, route_to, table,
+        bool_true, normalizing_internally, tcp_listener, assignment, cluster, forward, hosts_table, http_listener, manager, number, on_prefix, route_to, table,
     },
 };
 
@@ -205,4 +208,43 @@ async fn an_endpoint_with_a_closed_port_is_the_last_resort() {
     // It is tried again after a second.
     assert!((1..=3).contains(&failures), "{failures} of 20 requests failed");
     proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_endpoint_gets_the_original_path_unless_a_route_reads_it() {
+    let fixture = Fixture::start(vec![route_to("a")]).await;
+    let gets = async |expected: &str| {
+        let reply = get(local(fixture.port), "//x/../%7Ey?q", &[]).await.unwrap();
+        reply.has_line(&format!("a GET {expected}?q"))
+    };
+    assert!(gets("/~y").await);
+    fixture.mesh.state.put("http", &http_listener("http", fixture.port, &normalizing_internally(manager("routes"))));
+    eventually("the path is forwarded as it was sent", async || gets("//x/../%7Ey").await).await;
+    fixture.mesh.state.put("routes", &table("routes", vec![on_prefix("/x", forward("b")), route_to("a")]));
+    eventually("the path is normalized", async || gets("/~y").await).await;
+    fixture.proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_routing_loop_ends() {
+    let fixture = Fixture::start(vec![route_to("a")]).await;
+    let (http, tcp) = (free_port(), free_port());
+    for (name, port) in [("http-loop", http), ("tcp-loop", tcp)] {
+        fixture.mesh.state.put(name, &cluster(name));
+        fixture.mesh.state.put(name, &assignment(name, &[local(port)]));
+    }
+    let hiding = Route { request_headers_to_remove: vec!["x-meshstore-hops".to_owned()], ..route_to("http-loop") };
+    fixture.mesh.state.put("loop", &table("loop", vec![hiding]));
+    let gateway = HttpConnectionManager { use_remote_address: bool_true(), ..manager("loop") };
+    fixture.mesh.state.put("tcp", &tcp_listener("tcp", tcp, &[("tcp-loop", 1)]));
+    fixture.mesh.state.put("gateway", &http_listener("gateway", http, &gateway));
+    let is_detected = async || get(local(http), "/", &[]).await.is_ok_and(|reply| reply.status == 508);
+    eventually("the loop is detected", is_detected).await;
+    eventually("the TCP port is open", async || TcpStream::connect(local(tcp)).await.is_ok()).await;
+    read_until_closed(&mut TcpStream::connect(local(tcp)).await.unwrap()).await;
+    let metrics = get(fixture.proxy.admin, "/metrics", &[]).await.unwrap().body;
+    let opened = metrics.lines().filter(|line| line.starts_with("istio_tcp_connections_opened_total"));
+    let opened: u32 = opened.map(|line| line.rsplit(' ').next().unwrap().parse::<u32>().unwrap()).sum();
+    assert!((1..=2).contains(&opened), "{metrics}");
+    fixture.proxy.stop().await;
 }

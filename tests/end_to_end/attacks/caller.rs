@@ -33,12 +33,17 @@ impl Caller {
 
     /// By TLS, without a certificate. `roots`: the mesh's.
     pub(crate) async fn tls(address: SocketAddr, roots: &Path) -> Self {
+        Self::over(Self::tls_socket(address, roots).await).await
+    }
+
+    /// The same, before the HTTP/2 preface.
+    pub(crate) async fn tls_socket(address: SocketAddr, roots: &Path) -> TlsStream<TcpStream> {
         let bundle = TrustBundle::from_pem(&fs::read(roots).expect("readable")).expect("roots");
         let credentials = Credentials::new(bundle, None).expect("no certificate is needed");
         let connector = TlsConnector::from(tls::client_config(&credentials, ExpectedPeer::OwnTrustDomain, H2));
         let socket = TcpStream::connect(address).await.expect("connected");
         let name = ServerName::try_from("localhost").expect("a name");
-        Self::over(connector.connect(name, socket).await.expect("a handshake")).await
+        connector.connect(name, socket).await.expect("a handshake")
     }
 
     async fn over(io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Self {

@@ -28,6 +28,8 @@ const IGNORED: &[&str] = &[
     "x-envoy-internal",
     // For a client on the same host, Envoy names the host's own address.
     "x-forwarded-for",
+    // Envoy does not detect routing loops.
+    "x-meshstore-hops",
 ];
 /// Of these headers, only the presence counts. Their value is written as `*`.
 const PRESENT: &[&str] = &["x-envoy-upstream-service-time", "x-request-id"];

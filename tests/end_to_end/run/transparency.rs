@@ -6,7 +6,7 @@ use super::host::{Host, User};
 
 /// The cases of `programs/transparency.py` that hold for any destination.
 const CASES: &str = "addresses server_resets client_resets client_closes half_close refused spelling early_hints \
-                     half_closed_request upgrade latin1 options";
+                     half_closed_request upgrade latin1 options paths not_modified expect_continue";
 
 /// Nothing serves the last port.
 const SERVICES: &str = "{apiVersion: v1, kind: Service, metadata: {name: peer}, spec: {selector: {app: peer},
@@ -48,9 +48,30 @@ async fn both_sides_see_what_they_see_without_the_mesh() {
     second.expect(datagrams, echoed).await;
     second.expect(&in_mesh(datagrams.to_owned()), echoed).await;
     first.expect(&datagrams.replace("10.0.0.1", "127.0.0.1"), &echoed.replace("10.0.0.1", "127.0.0.1")).await;
+    for name in ["peer", "one.peer"] {
+        second.expect(&in_mesh(datagrams.replace("10.0.0.1", name) + " | grep -o '(9000'"), "(9000").await;
+    }
     for host in ["peer", "one.peer", "10.0.0.1"] {
         assert_eq!(second.run(&in_mesh(call(host, ""))).await.unwrap(), direct, "to {host}");
     }
+}
+
+const DENY_ADMIN: &str = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: admin},
+ spec: {action: DENY, rules: [{to: [{operation: {ports: ['7002'], paths: ['/admin*']}}]}]}}";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_policy_on_paths_makes_the_application_get_the_path_that_it_has_checked() {
+    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    host.start("server", "meshstore server");
+    host.serve("peer", "--port 7002 -- python3 transparency.py serve").await;
+    let call = |path| {
+        let curl = format!("meshstore run --service shop -- curl --silent --path-as-is http://peer:7002{path}");
+        format!("{curl} | grep -o 'GET [^ ]*\\|RBAC'")
+    };
+    host.expect(&call("/admin/../public"), "GET /admin/../public").await;
+    host.apply(DENY_ADMIN).await;
+    host.expect(&call("/admin/../public"), "GET /public").await;
+    host.expect(&call("/public/../admin"), "RBAC").await;
 }
 
 const ROUTE_TO_PAYROLL: &str = "{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: alias},

@@ -217,6 +217,17 @@ async fn an_editor_cannot_fill_the_store() {
     run_as(&mesh, "credentials-ed", &["mesh", "delete", "configmap", "a", "-n", "shop"]).await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_jwks_that_an_editor_names_count_as_its_writes() {
+    let mesh = Mesh::start_with(&[], &["--limit", "editor-written-bytes-max=10KiB"]).await;
+    mesh.command("cluster", &["credential", "create", "ed", "--role", "editor", "--namespaces", "shop"]).await.unwrap();
+    let policy = "{apiVersion: security.istio.io/v1, kind: RequestAuthentication, metadata: {name: a},
+                   spec: {jwtRules: [{issuer: a, jwksUri: 'https://a.example/jwks'}]}}";
+    fs::write(mesh.path("jwt.yaml"), policy).unwrap();
+    let applied = run_as(&mesh, "credentials-ed", &["mesh", "apply", "-f", "jwt.yaml", "-n", "shop"]).await;
+    assert!(applied.unwrap_err().contains("editor-written-bytes-max"));
+}
+
 /// A mesh with the viewer `vera`, and `ed`, the editor of `shop`.
 async fn with_users() -> Mesh {
     let mesh = Mesh::start(&[]).await;

@@ -108,7 +108,16 @@ impl FrameMeter {
 
     /// The byte stream for `h2`.
     pub fn wrap<T: AsyncRead + AsyncWrite + Unpin>(&self, io: T) -> impl AsyncRead + AsyncWrite + Unpin + use<T> {
-        Metered { io, meter: self.clone() }
+        Metered { io, meter: self.clone(), is_standalone: false }
+    }
+
+    /// The byte stream for a server that sizes its own windows, as hyper does. Reading it fails when the client floods it.
+    pub(crate) fn cut_off_floods<T: AsyncRead + AsyncWrite + Unpin>(
+        io: T,
+        control_frames_max: u32,
+    ) -> impl AsyncRead + AsyncWrite + Unpin {
+        let unused = Windows { stream: 0, connection: 0 };
+        Metered { io, meter: Self::of_client(control_frames_max, unused, WindowBudget::new(0)), is_standalone: true }
     }
 
     /// Call it whenever the connection's task is about to poll `h2`. If the receive windows should change, it passes them to
@@ -245,6 +254,8 @@ impl FrameScanner {
 struct Metered<T> {
     io: T,
     meter: FrameMeter,
+    /// Nothing else has the meter, to begin a poll or to check for a flood.
+    is_standalone: bool,
 }
 
 impl<T: AsyncRead + Unpin> AsyncRead for Metered<T> {
@@ -255,7 +266,13 @@ impl<T: AsyncRead + Unpin> AsyncRead for Metered<T> {
             counters.acknowledgement = Acknowledgement::Processed;
             cx.waker().wake_by_ref();
         }
+        if this.is_standalone && counters.tokens < 0.0 {
+            return Poll::Ready(Err(io::Error::other("the client has sent too many control frames")));
+        }
         if counters.frames_in_poll >= FRAMES_PER_POLL_MAX {
+            if this.is_standalone {
+                counters.frames_in_poll = 0;
+            }
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }

@@ -252,6 +252,10 @@ impl HttpFilter for JwtAuthn {
     fn controls_access(&self) -> bool {
         true
     }
+
+    fn reads_path(&self) -> bool {
+        false
+    }
 }
 
 /// Takes the token locations out of the message.

@@ -75,6 +75,11 @@ pub trait HttpFilter: Debug + Send + Sync {
     fn controls_access(&self) -> bool {
         false
     }
+
+    /// Whether its decision may depend on the path. The endpoint then gets the normalized path.
+    fn reads_path(&self) -> bool {
+        self.controls_access()
+    }
 }
 
 /// What a filter decides about a request.

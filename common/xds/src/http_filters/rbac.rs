@@ -8,7 +8,7 @@ use proto::{envoy::extensions::filters::http::rbac::v3::Rbac, google::protobuf::
 use super::{Decision, FilterRequest, HttpFilter, LocalReply};
 use crate::{
     DryRun,
-    rbac::{Authorization, Denied, DynamicMetadata, RbacInput},
+    rbac::{Authorization, Denied, DynamicMetadata, RbacInput, Rules},
     wire::{XdsError, reject_unread_fields, unpack},
 };
 
@@ -58,6 +58,11 @@ impl HttpFilter for Authorization {
 
     fn controls_access(&self) -> bool {
         true
+    }
+
+    fn reads_path(&self) -> bool {
+        // Shadow rules either only report, or enable `ext_authz`, which reads the path itself.
+        self.enforced.as_ref().is_some_and(Rules::reads_path)
     }
 }
 

@@ -20,6 +20,7 @@ use proto::{
     },
     google::protobuf::{Any, Duration},
 };
+use proto::envoy::r#type::http::v3::PathTransformation;
 use resources::{
     Protocol,
     kinds::{config_map::Normalization, virtual_service::DIRECT_BODY_BYTES_MAX},
@@ -177,6 +178,14 @@ pub(super) fn connection_manager(
             Side::Inbound { .. } | Side::Outbound => 0,
         },
         normalize_path: boolean(normalization != Normalization::None),
+        // Istio always forwards the normalized path, which breaks signed URLs. So does Envoy, which ignores this field.
+        path_normalization_options: (normalization == Normalization::Default && !matches!(side, Side::Gateway { .. }))
+            .then(|| http_connection_manager::PathNormalizationOptions {
+                forwarding_transformation: Some(PathTransformation::default()),
+                http_filter_transformation: None,
+            }),
+        // As in Istio, the server decides whether the client sends its body.
+        proxy_100_continue: true,
         merge_slashes: decodes || normalization == Normalization::MergeSlashes,
         path_with_escaped_slashes_action: escaped_slashes.into(),
         upgrade_configs: std::iter::once("websocket").chain(tunnels.then_some("CONNECT")).map(upgrade).collect(),

@@ -159,9 +159,6 @@ pub(super) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
 impl Remote<'_> {
     fn endpoints(&self, destination: &Destination<'_>) -> Vec<RemoteEndpoint<'_>> {
         let gateways = self.peer.gateways();
-        let share = |weight: u32, among: usize| {
-            weight.min(WEIGHT_MAX) * WEIGHT_SCALE / u32::try_from(among).unwrap_or(u32::MAX)
-        };
         if !self.by_instance {
             let whole = |gateway| RemoteEndpoint {
                 gateway,
@@ -174,36 +171,52 @@ impl Remote<'_> {
             instance.ports.contains(&destination.port.number.into())
                 && destination.subset.is_none_or(|subset| selects(&subset.labels, &instance.labels))
         };
-        // An instance is one endpoint, or retries, outlier detection and hash rings would take it for several. By rendezvous hashing
-        // it keeps its gateway, and with that its state, when other instances come or go.
-        let mut endpoints = Vec::new();
-        let mut runner_up = None;
-        for instance in self.import.instances.iter().filter(serves) {
-            let seed = xds::xxhash(0, instance.id.as_bytes());
-            let mut nearest: Vec<_> = gateways.iter().collect();
-            nearest.sort_by_cached_key(|gateway| {
-                (
-                    gateway.unreachable,
-                    gateway.locality != instance.locality,
-                    xds::xxhash(seed, gateway.address.as_bytes()),
-                )
-            });
-            let through = |gateway| RemoteEndpoint {
-                gateway,
-                instance: Some(instance),
-                weight: share(instance.weight.max(1), 1),
-            };
-            endpoints.extend(nearest.first().copied().map(through));
-            runner_up = nearest.get(1).copied().filter(|gateway| !gateway.unreachable).map(through);
-        }
-        // A retry must be able to avoid a failed gateway. So the last instance moves, or if it is the only one, uses two.
-        let has_one_gateway = endpoints.windows(2).all(|pair| pair[0].gateway.address == pair[1].gateway.address);
-        if let Some(other) = runner_up.filter(|_| has_one_gateway) {
-            endpoints.truncate((endpoints.len() - 1).max(1));
-            endpoints.push(other);
-        }
-        endpoints
+        through_gateways(self.import.instances.iter().filter(serves), &gateways)
     }
+}
+
+/// A weight, divided `among` gateways.
+fn share(weight: u32, among: usize) -> u32 {
+    weight.min(WEIGHT_MAX) * WEIGHT_SCALE / u32::try_from(among).unwrap_or(u32::MAX)
+}
+
+/// Assigns each instance to the nearest reachable gateway.
+///
+/// An instance is one endpoint, or retries, outlier detection and hash rings would take it for several. By rendezvous hashing it keeps
+/// its gateway, and with that its state, when other instances come or go.
+fn through_gateways<'a>(
+    instances: impl Iterator<Item = &'a ImportedInstance>,
+    gateways: &'a [PeerGateway],
+) -> Vec<RemoteEndpoint<'a>> {
+    let ranked = |instance: &ImportedInstance| {
+        let seed = xds::xxhash(0, instance.id.as_bytes());
+        let mut ranked: Vec<_> = gateways.iter().collect();
+        ranked.sort_by_cached_key(|gateway| {
+            let hash = xds::xxhash(seed, gateway.address.as_bytes());
+            (gateway.unreachable, gateway.locality != instance.locality, hash)
+        });
+        ranked
+    };
+    let through = |instance: &'a ImportedInstance, gateway, among| RemoteEndpoint {
+        gateway,
+        instance: Some(instance),
+        weight: share(instance.weight.max(1), among),
+    };
+    let mut endpoints: Vec<_> =
+        instances.filter_map(|instance| Some(through(instance, *ranked(instance).first()?, 1))).collect();
+    // A retry must be able to avoid a failed gateway, even at the price of one instance's traffic crossing zones. So if all use
+    // the same, that with the lowest ID moves. A sole instance uses two.
+    let has_one_gateway = endpoints.windows(2).all(|pair| pair[0].gateway.address == pair[1].gateway.address);
+    let lowest = endpoints.iter().enumerate().filter_map(|(at, one)| Some((at, one.instance?)));
+    if let Some((at, instance)) = lowest.min_by_key(|(_, instance)| &instance.id).filter(|_| has_one_gateway)
+        && let Some(second) = ranked(instance).get(1).copied().filter(|gateway| !gateway.unreachable)
+    {
+        if let [sole] = &endpoints[..] {
+            return vec![through(instance, sole.gateway, 2), through(instance, second, 2)];
+        }
+        endpoints[at].gateway = second;
+    }
+    endpoints
 }
 
 fn endpoint_of(peer: &Peer, gateway: SocketAddr, server_name: Option<&str>, weight: u32) -> LbEndpoint {
@@ -213,4 +226,35 @@ fn endpoint_of(peer: &Peer, gateway: SocketAddr, server_name: Option<&str>, weig
     let instance = server_name.map(|name| (DISCOVERY_METADATA, fields([(SERVER_NAME_KEY, text(name))])));
     let plain = endpoint::plain(ip_socket(gateway.ip(), gateway.port()), weight);
     LbEndpoint { metadata: Some(metadata([transport].into_iter().chain(instance))), ..plain }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The instance, gateway and weight of each endpoint. All instances are in the zone of the first gateway.
+    fn assigned(ids: &[&str]) -> Vec<(String, String, u32)> {
+        let gateway = |zone: &str| PeerGateway { address: zone.into(), locality: zone.into(), ..Default::default() };
+        let instance = |id: &&str| ImportedInstance { id: (*id).into(), locality: "near".into(), ..Default::default() };
+        let instances: Vec<_> = ids.iter().map(instance).collect();
+        let gateways = ["near", "far"].map(gateway);
+        let row = |one: RemoteEndpoint<'_>| {
+            (one.instance.expect("chosen").id.clone(), one.gateway.address.clone(), one.weight)
+        };
+        through_gateways(instances.iter(), &gateways).into_iter().map(row).collect()
+    }
+
+    #[test]
+    fn a_sole_instance_uses_two_gateways_and_keeps_its_weight() {
+        let half = |gateway: &str| ("a".to_owned(), gateway.to_owned(), WEIGHT_SCALE / 2);
+        assert_eq!(assigned(&["a"]), [half("near"), half("far")]);
+    }
+
+    #[test]
+    fn the_same_instance_uses_the_second_gateway_while_others_come_and_go() {
+        for ids in [&["a", "b"][..], &["b", "a", "c"], &["a", "c", "d"]] {
+            let far: Vec<_> = assigned(ids).into_iter().filter(|(_, gateway, _)| gateway == "far").collect();
+            assert_eq!(far, [("a".to_owned(), "far".to_owned(), WEIGHT_SCALE)], "{ids:?}");
+        }
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use http::StatusCode;
 use xds::{ResponseFlags, RetryPolicy};
 
 use super::Handle;
@@ -60,6 +61,8 @@ fn should_retry(policy: &RetryPolicy, outcome: &Outcome) -> bool {
     let on = policy.on;
     let any_error = on.any_5xx || on.gateway_error;
     match outcome {
+        // Retries at each hop of a routing loop would multiply.
+        Ok(response) if response.status() == StatusCode::LOOP_DETECTED => false,
         Ok(response) => policy.retries_response(response.status(), response.headers()),
         Err(Failure::Connect(_)) => any_error || on.reset || on.reset_before_request || on.connect_failure,
         Err(Failure::Unsent) => any_error || on.reset || on.reset_before_request,

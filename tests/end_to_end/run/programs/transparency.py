@@ -4,9 +4,9 @@
     transparency.py call HOST CASE...   prints one line for each case
 """
 
-import queue, re, socket, struct, sys, threading, time
+import os, queue, re, socket, struct, sys, threading, time
 
-TCP, HTTP, UDP, CLOSED = 7001, 7002, 7003, 7004
+TCP, HTTP, UDP, CLOSED, UNDECLARED = 7001, 7002, 7003, 7004, 7005
 # What proxies add to a message of HTTP.
 ADDED = re.compile(rb"^(x-|date:|connection:)[^\n]*\n", re.I | re.M)
 seen_by_server = queue.Queue()
@@ -67,6 +67,13 @@ def serve_http(connection):
             return serve_tcp(connection)
         if b"/hints" in request[0]:
             connection.sendall(b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\n")
+        if b"/unchanged" in request[0]:
+            return connection.sendall(b"HTTP/1.1 304 Not Modified\r\nContent-Length: 7\r\n\r\n")
+        if b"/too-large" in request[0]:
+            return connection.sendall(b"HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n")
+        if b"/upload" in request[0]:
+            connection.sendall(b"HTTP/1.1 100 Go On\r\n\r\n")
+            request = request, read_through(connection, b"!")
         time.sleep(0.3)
         body = repr(request).encode() + b"\n"
         connection.sendall(b"HTTP/1.1 200 Fine\r\nETag: 1\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
@@ -135,13 +142,29 @@ class Cases:
         return until_end(connection)
 
     def refused(host):
-        try:
-            socket.create_connection((host, CLOSED), 30)
-        except OSError as error:
-            return type(error).__name__
+        def error(port):
+            with socket.socket() as connection:
+                return os.strerror(connection.connect_ex((host, port)))
+
+        return error(CLOSED), error(UNDECLARED)
 
     def spelling(host):
         return response(request(host, b'/?q={"a":"<b>"}', b"SOAPAction: order\r\nProxy-Authorization: Basic YQ==\r\n"))
+
+    def paths(host):
+        return [response(request(host, path)) for path in (b"//bucket/a/../%7Ekey?sig=1", b"/a|b\\c")]
+
+    def not_modified(host):
+        return head(request(host, b"/unchanged"))
+
+    def expect_continue(host):
+        def put(path):
+            return send(host, HTTP, b"PUT %s HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n" % path)
+
+        accepted = put(b"/upload")
+        interim = head(accepted)
+        accepted.sendall(b"a!")
+        return interim, response(accepted), head(put(b"/too-large"))
 
     def latin1(host):
         return response(request(host, b"/?name=J\xfcrgen"))

@@ -116,7 +116,8 @@ choice! {
     /// The levels of path normalization. Each includes the one before. None of them changes `/admin;x`, so prefer
     /// `ALLOW` rules to `DENY` rules on paths.
     Normalization {
-        /// The same as `BASE`.
+        /// As `BASE` for routes and policies. A built-in sidecar forwards the original path if none of them
+        /// matches by path.
         Default = "DEFAULT",
         /// Leaves the path as it is.
         None = "NONE",

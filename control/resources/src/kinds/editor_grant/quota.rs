@@ -3,7 +3,7 @@
 //! A few bytes of YAML can ask for millions of xDS clusters, or for gigabytes of hash tables. Rules for one host are merged, and a
 //! wildcard covers many hosts, so only the sum over a namespace bounds the cost.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{cell::OnceCell, collections::{BTreeMap, BTreeSet}};
 
 use serde_json::Value;
 use types::{ClusterDomain, Substitution};
@@ -41,7 +41,7 @@ pub struct Usage {
     complex_regexes: Vec<String>,
 }
 
-/// What the destination rules and backend TLS policies for one host add up to.
+/// What the destination rules for one host add up to.
 #[derive(Default)]
 struct MergedRules {
     subsets: usize,
@@ -86,12 +86,9 @@ impl Usage {
             .filter(|resource| matches!(&resource.spec, Spec::VirtualService(service) if service.is_delegate()))
             .map(|resource| ((resource.id.namespace.as_str(), resource.id.name.as_str()), *resource))
             .collect();
-        // CA certificates are inline in each cluster that originates TLS.
-        let mut object_sizes = BTreeMap::<&str, usize>::new();
-        for object in own().filter(|resource| [Kind::Secret, Kind::ConfigMap].contains(&resource.id.kind)) {
-            *object_sizes.entry(&object.id.name).or_default() += object.to_json().len();
-        }
-        let size_of_object = |name: &str| object_sizes.get(name).copied().unwrap_or_default();
+        let certificates = CaCertificates::new(mesh);
+        // The bytes that backend TLS policies add to each cluster, by the name of their target.
+        let mut backend_tls = BTreeMap::<String, usize>::new();
         let mut rules = BTreeMap::<String, MergedRules>::new();
         for resource in own() {
             if usage.clusters > 2 * CLUSTERS_MAX || usage.bytes > 2 * BYTES_MAX {
@@ -102,18 +99,20 @@ impl Usage {
                     let merged = rules.entry(domain.full_name(&rule.host, namespace)).or_default();
                     merged.subsets += rule.subsets.len();
                     let secrets = rule.credentials().map(|tls| &tls.credential_name);
-                    let ca_bytes =
-                        secrets.map(|name| size_of_object(name).max(size_of_object(&format!("{name}-cacert")))).max();
+                    let secrets = secrets.flat_map(|name| [name.clone(), format!("{name}-cacert")]);
+                    // Each caller resolves the name in its own namespace.
+                    let ca_bytes = secrets.map(|name| certificates.bytes(&name, None)).max();
                     merged.bytes += resource.to_json().len() + ca_bytes.unwrap_or_default();
                     merged.hash_entries = merged.hash_entries.max(largest_table(rule));
                 }
                 Spec::BackendTlsPolicy(_) => {
                     let policy = json_of(resource);
-                    let ca_bytes: usize =
-                        names(&policy["spec"]["validation"]["caCertificateRefs"]).map(size_of_object).sum();
+                    let references = names(&policy["spec"]["validation"]["caCertificateRefs"]);
+                    let ca_bytes: usize = references.map(|name| certificates.bytes(name, Some(namespace))).sum();
                     let bytes = ca_bytes + resource.to_json().len();
                     for target in names(&policy["spec"]["targetRefs"]) {
-                        rules.entry(domain.full_name(target, namespace)).or_default().bytes += bytes;
+                        let largest = backend_tls.entry(target.to_owned()).or_default();
+                        *largest = bytes.max(*largest);
                     }
                 }
                 Spec::ServiceEntry(entry) => {
@@ -133,6 +132,15 @@ impl Usage {
                     usage.bytes = usage.bytes.saturating_add(bytes.saturating_mul(copies.max(1)));
                 }
                 _ => {}
+            }
+        }
+        let wildcards: Vec<_> = rules.iter().filter(|(pattern, _)| pattern.starts_with('*')).collect();
+        for target in own() {
+            let Some(bytes) = backend_tls.get(&target.id.name) else { continue };
+            for (host, ports) in ports_by_host(target, domain) {
+                let covering = wildcards.iter().filter(|(pattern, _)| covers(pattern, &host)).map(|(_, rule)| *rule);
+                let subsets = covering.chain(rules.get(&host)).map(|rule| rule.subsets).max().unwrap_or_default();
+                usage.bytes = usage.bytes.saturating_add(bytes.saturating_mul(ports).saturating_mul(subsets + 1));
             }
         }
         for (pattern, MergedRules { subsets, bytes, hash_entries }) in rules {
@@ -177,6 +185,26 @@ impl Usage {
 pub fn jwks_urls(resource: &Resource) -> Vec<String> {
     let Spec::RequestAuthentication(policy) = &resource.spec else { return Vec::new() };
     policy.jwt_rules.iter().filter_map(JwtRule::jwks_url).collect()
+}
+
+/// The size of each Secret and config map, by name and namespace. Their CA certificates are inline in each cluster that originates TLS.
+struct CaCertificates<'a>(BTreeMap<&'a str, Vec<(&'a Resource, OnceCell<usize>)>>);
+
+impl<'a> CaCertificates<'a> {
+    fn new(mesh: &[&'a Resource]) -> Self {
+        let mut by_name = BTreeMap::<_, Vec<_>>::new();
+        for object in mesh.iter().filter(|resource| [Kind::Secret, Kind::ConfigMap].contains(&resource.id.kind)) {
+            by_name.entry(object.id.name.as_str()).or_default().push((*object, OnceCell::new()));
+        }
+        Self(by_name)
+    }
+
+    /// The largest with this name: in `namespace`, or else in any.
+    fn bytes(&self, name: &str, namespace: Option<&str>) -> usize {
+        let named = self.0.get(name).into_iter().flatten();
+        let visible = named.filter(|(object, _)| namespace.is_none_or(|namespace| object.id.namespace == namespace));
+        visible.map(|(object, bytes)| *bytes.get_or_init(|| object.to_json().len())).max().unwrap_or_default()
+    }
 }
 
 /// The number of ports of each host of the mesh.
@@ -343,11 +371,17 @@ mod tests {
     use super::*;
     use crate::{Documents, SourceText};
 
-    /// The excess of the namespace `shop` with these resources, each given by its kind and its spec.
+    /// The excess of the namespace `shop` with these resources, each given by its kind and its spec. A Secret is in another namespace.
     fn excess(resources: &[(&str, String)]) -> Option<String> {
         let document = |(number, (kind, spec)): (usize, &(&str, String))| {
             let group = match *kind {
+                "ConfigMap" | "Secret" => {
+                    let (namespace, field) = if *kind == "Secret" { ("edge", "stringData") } else { ("shop", "data") };
+                    let metadata = format!("{{name: ca, namespace: {namespace}}}");
+                    return format!("{{apiVersion: v1, kind: {kind}, metadata: {metadata}, {field}: {spec}}}\n");
+                }
                 "Service" => "v1",
+                "BackendTLSPolicy" => "gateway.networking.k8s.io/v1",
                 "RequestAuthentication" => "security.istio.io/v1",
                 _ => "networking.istio.io/v1",
             };
@@ -422,6 +456,30 @@ mod tests {
         ] {
             let excess = excess(&resources);
             assert!(excess.as_ref().is_some_and(|excess| excess.contains(unit)), "{unit}: {excess:?}");
+        }
+    }
+
+    #[test]
+    fn ca_certificates_count_for_each_cluster() {
+        let ca = |kind| (kind, format!("{{ca.crt: {}}}", "a".repeat(500_000)));
+        let policy = |group: &str, kind: &str| {
+            let validation = "{hostname: a.test, caCertificateRefs: [{group: '', kind: ConfigMap, name: ca}]}";
+            let target = format!("{{group: '{group}', kind: {kind}, name: r0}}");
+            ("BackendTLSPolicy", format!("{{targetRefs: [{target}], validation: {validation}}}"))
+        };
+        let hosts = list(100, |number| format!("h{number}.test"));
+        let entry = format!("{{hosts: [{hosts}], resolution: DNS, ports: [{{number: 1, name: a, protocol: TCP}}]}}");
+        let rule = "{host: r0, trafficPolicy: {tls: {mode: SIMPLE, credentialName: ca}}}".to_owned();
+        assert_eq!(excess(&[service(3), ca("ConfigMap"), policy("", "Service")]), None);
+        for resources in [
+            vec![service(100), ca("ConfigMap"), policy("", "Service")],
+            vec![service(1), ca("ConfigMap"), policy("", "Service"), subsets("r0", 100)],
+            vec![service(1), ca("ConfigMap"), policy("", "Service"), subsets("*.cluster.local", 100)],
+            vec![("ServiceEntry", entry), ca("ConfigMap"), policy("networking.istio.io", "ServiceEntry")],
+            vec![service(100), ca("Secret"), ("DestinationRule", rule)],
+        ] {
+            let kinds: Vec<_> = resources.iter().map(|(kind, _)| kind).collect();
+            assert!(excess(&resources).is_some_and(|excess| excess.contains("traffic policies")), "{kinds:?}");
         }
     }
 
