@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Builds RocksDB once, from the sources that cargo has fetched, and keeps the archive in ~/.cache/meshstore/rocksdb.
 #
-#   scripts/rocksdb.sh dir      prints the folder of the archive; nothing on a system where cargo must build RocksDB itself
+#   scripts/rocksdb.sh dir      prints the directory of the archive; nothing on a system where cargo must build RocksDB itself
 #   scripts/rocksdb.sh build    builds the archive, unless it is there
 #
-# `make` passes that folder to the build script of librocksdb-sys in ROCKSDB_LIB_DIR. Without it cargo compiles RocksDB file by
+# `make` passes that directory to the build script of librocksdb-sys in ROCKSDB_LIB_DIR. Without it cargo compiles RocksDB file by
 # file, which takes six times as long: each of its 342 files parses the same headers. Here a few units include them all.
 #
 # The flags and definitions are those of librocksdb-sys' own build.rs for Linux, and on x86-64 the instructions that make
@@ -23,12 +23,12 @@ case $machine in
 *) exit 0 ;;
 esac
 
-# The folder is named after the version in Cargo.lock and the flags.
+# The directory is named after the version in Cargo.lock and the flags.
 version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/^version = "\(.*\)"$/\1/p}' Cargo.lock)
 dir=${MESHSTORE_CACHE:-$HOME/.cache/meshstore}/rocksdb/$version-$(printf '%s ' "${flags[@]}" "${machine_flags[@]}" | cksum | cut -d ' ' -f 1)
 readonly machine version dir
 
-# source_of CRATE: the folder that cargo has unpacked it to.
+# source_of CRATE: the directory that cargo has unpacked it to.
 source_of() {
   local manifest
   manifest=$(grep -o "\"manifest_path\":\"[^\"]*/$1-[0-9][^\"/]*/Cargo.toml\"" "$metadata" | head -n 1 | cut -d '"' -f 4)

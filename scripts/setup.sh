@@ -185,20 +185,20 @@ python_with() {
   echo "$*" >"$venv/installed"
 }
 
-# node_packages FOLDER: installs what the folder's package-lock.json names into $cache, and links it to FOLDER/node_modules.
+# node_packages DIR: installs what the directory's package-lock.json names into $cache, and links it to DIR/node_modules.
 node_packages() {
-  local folder=$1 installed
-  installed=$cache/node/$(basename "$folder")-$(cksum <"$folder/package-lock.json" | cut -d ' ' -f 1)
+  local directory=$1 installed
+  installed=$cache/node/$(basename "$directory")-$(cksum <"$directory/package-lock.json" | cut -d ' ' -f 1)
   if [ ! -e "$installed/complete" ]; then
-    say "Installing the packages of $folder into $cache ..."
+    say "Installing the packages of $directory into $cache ..."
     mkdir -p "$installed"
-    cp "$folder/package.json" "$folder/package-lock.json" "$installed"
+    cp "$directory/package.json" "$directory/package-lock.json" "$installed"
     (cd "$installed" && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error >/dev/null)
     touch "$installed/complete"
   fi
-  [ "$(readlink "$folder/node_modules")" = "$installed/node_modules" ] && return
-  rm -rf "$folder/node_modules"
-  ln -s "$installed/node_modules" "$folder/node_modules"
+  [ "$(readlink "$directory/node_modules")" = "$installed/node_modules" ] && return
+  rm -rf "$directory/node_modules"
+  ln -s "$installed/node_modules" "$directory/node_modules"
 }
 
 mdbook() {

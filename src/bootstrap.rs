@@ -28,7 +28,7 @@ use types::{Namespace, ServiceAccount, TrustDomain};
 /// Lifetime of the join tokens and invitations: enough to copy them to other machines.
 const TOKEN_TTL: Duration = Duration::from_hours(24);
 
-/// Most keys under `/mesh/` that an error names.
+/// Maximum number of keys under `/mesh/` that an error names.
 const MESH_KEYS_SHOWN: u32 = 10;
 
 /// Whether the workloads of a new mesh accept plaintext.

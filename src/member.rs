@@ -8,7 +8,7 @@
 //! - The peer port serves other members, always by mTLS. It opens if the member has a certificate for it. It closes last,
 //!   because the member needs it to hand over its leadership.
 //! - The member's supervisor is that of the process: every long-running task is spawned in one of its groups.
-//! - All ports are opened before the store starts, so that a taken port is reported at once.
+//! - All ports are opened before the store starts, so that a port in use is reported at once.
 
 mod certificate_ledger;
 mod dashboard;
@@ -308,7 +308,7 @@ fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {
 
 fn bind_error(address: SocketAddr, flag: &str, error: &io::Error) -> String {
     match error.kind() {
-        io::ErrorKind::AddrInUse => format!("{address} is taken by another process: stop it, or give another {flag}"),
+        io::ErrorKind::AddrInUse => format!("{address} is in use by another process: stop it, or give another {flag}"),
         io::ErrorKind::AddrNotAvailable => format!("{} is no address of this host: give another {flag}", address.ip()),
         io::ErrorKind::PermissionDenied => {
             format!("port {} needs root or CAP_NET_BIND_SERVICE: give another {flag}", address.port())
@@ -340,7 +340,7 @@ mod tests {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let listener = TcpListener::bind(taken).unwrap();
         let error = bind(taken, "--listen-mesh-addr").unwrap_err().to_string();
-        assert_eq!(error, format!("{taken} is taken by another process: stop it, or give another --listen-mesh-addr"));
+        assert_eq!(error, format!("{taken} is in use by another process: stop it, or give another --listen-mesh-addr"));
         drop(listener);
         let denied =
             bind_error("0.0.0.0:79".parse().unwrap(), "--listen-mesh-addr", &io::ErrorKind::PermissionDenied.into());

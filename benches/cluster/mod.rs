@@ -1,6 +1,6 @@
 //! A cluster of three members on loopback, of meshstore or etcd, with the same flags and certificates.
 //!
-//! Members connect by mTLS, clients in plain text. All other settings have their defaults. strace can make the disk of
+//! Members connect by mTLS, clients in plaintext. All other settings have their defaults. strace can make the disk of
 //! one member slow.
 
 use std::{
@@ -47,7 +47,7 @@ struct Member {
 }
 
 impl Cluster {
-    /// A cluster of meshstore, or of the program that `MESHSTORE` names.
+    /// A cluster of meshstore, or of the binary that `MESHSTORE` names.
     pub(crate) async fn meshstore(sync_delay: Option<Duration>) -> anyhow::Result<Self> {
         let program = env::var("MESHSTORE").unwrap_or_else(|_| env!("CARGO_BIN_EXE_meshstore").to_owned());
         Self::start("meshstore", program, sync_delay).await

@@ -3,7 +3,7 @@
 //! Load: three members on loopback, connected by mTLS, with default timers. The leader gets SIGKILL. After that, a put
 //! is sent to each other member every five milliseconds. The first acknowledgement ends the measurement. Then the
 //! killed member starts again, and the cluster idles for up to a second, so that kills happen anywhere between two
-//! heartbeats. The two implementations take turns after each kill.
+//! heartbeats. The two implementations alternate after each kill.
 //! Unit: milliseconds from the kill to the acknowledgement.
 //!
 //! `ETCD=/path/to/etcd MESHSTORE=/path/to/meshstore cargo bench --bench failover -- --kills 50`. Without etcd, only

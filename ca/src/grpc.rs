@@ -19,9 +19,9 @@ use proto::{
     ca::{
         CreateCredentialRequest, CreateCredentialResponse, CreateJoinTokenRequest, CreateJoinTokenResponse,
         DeleteJoinTokenRequest, DeleteJoinTokenResponse, IssueCertificateRequest, IssueCertificateResponse,
-        ListAuthoritiesRequest, ListAuthoritiesResponse, ListIssuedRequest, ListIssuedResponse, ListJoinTokensRequest,
-        ListJoinTokensResponse, ProveRequest, ProveResponse, RevokeRequest, RevokeResponse, RotateAuthorityRequest,
-        RotateAuthorityResponse,
+        ListCasRequest, ListCasResponse, ListIssuedRequest, ListIssuedResponse, ListJoinTokensRequest,
+        ListJoinTokensResponse, ProveRequest, ProveResponse, RevokeRequest, RevokeResponse, RotateCaRequest,
+        RotateCaResponse,
         certificate_authority_server::{CertificateAuthority, CertificateAuthorityServer},
     },
     istio_ca::{
@@ -35,7 +35,7 @@ use tracing::info;
 use types::{Namespace, ServiceAccount, SpiffeId, UserRole};
 
 pub use proofs::proof_service;
-pub use tokens::token_service;
+pub use tokens::jwt_svid_service;
 
 use crate::{
     csr::CSR_BYTES_MAX,
@@ -209,19 +209,13 @@ impl CertificateAuthority for CaAdminService {
         identities::delete_join_token(&self.0, request.into_inner()).await.map(Response::new)
     }
 
-    async fn rotate_authority(
-        &self,
-        request: Request<RotateAuthorityRequest>,
-    ) -> Result<Response<RotateAuthorityResponse>, Status> {
+    async fn rotate_ca(&self, request: Request<RotateCaRequest>) -> Result<Response<RotateCaResponse>, Status> {
         let administrator = self.require_admin(&request)?;
         rotation::rotate(&self.0, request.get_ref().step(), &administrator).await.map_err(status)?;
-        Ok(Response::new(RotateAuthorityResponse {}))
+        Ok(Response::new(RotateCaResponse {}))
     }
 
-    async fn list_authorities(
-        &self,
-        request: Request<ListAuthoritiesRequest>,
-    ) -> Result<Response<ListAuthoritiesResponse>, Status> {
+    async fn list_cas(&self, request: Request<ListCasRequest>) -> Result<Response<ListCasResponse>, Status> {
         self.require_admin(&request)?;
         rotation::list(&self.0, &self.1).await.map(Response::new).map_err(status)
     }

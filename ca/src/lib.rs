@@ -39,7 +39,7 @@ mod time;
 mod token;
 
 pub use csr::CsrError;
-pub use grpc::{ca_admin_service, certificate_service, proof_service, token_service};
+pub use grpc::{ca_admin_service, certificate_service, jwt_svid_service, proof_service};
 pub use issuer::{
     CaStatus, Certificate, Credential, IssueError, Issuer, LaggingProxies, LaggingUnknown, Limits, Revoked,
     ServerIdentity, ServerIdentityError, TrustSnapshot, keep_ledger_time, publish_trust, run_rotation,

@@ -28,7 +28,7 @@ use bytes::Bytes;
 use jsonwebtoken::jwk::Jwk;
 use parking_lot::Mutex;
 
-pub(crate) use jwt::TokenKey;
+pub(crate) use jwt::JwtKey;
 pub use key_store::{CaKeys, KeyStore};
 pub use members::{MemberCa, recovery_credential};
 
@@ -44,7 +44,7 @@ const BACKDATE: Duration = Duration::from_mins(3);
 /// Number of recent certificates that are cached for repeated requests.
 const SIGNED_MAX: usize = 1024;
 
-/// Why the CA's keys cannot be used. The text never contains key material.
+/// Why the CA's keys cannot be used. The message never contains key material.
 #[derive(Debug, thiserror::Error)]
 pub enum CaError {
     /// A file cannot be read or written.
@@ -66,7 +66,7 @@ pub enum CaError {
         mode: u32,
     },
     /// The encrypted file is corrupt, or was encrypted with another key-encryption key.
-    #[error("{0} cannot be decrypted: it is corrupt, or authority.kek is not the file that belongs to it")]
+    #[error("{0} cannot be decrypted: it is corrupt, or ca.kek is not the file that belongs to it")]
     Sealed(PathBuf),
     /// The file's content is not of the expected kind.
     #[error("{path} is not {expected}")]
@@ -147,18 +147,18 @@ impl CaSigner {
     }
 
     /// The key that signs JWT-SVIDs.
-    pub(crate) fn token_key(&self) -> Result<TokenKey, CaError> {
+    pub(crate) fn jwt_key(&self) -> Result<JwtKey, CaError> {
         let active = self.active_key().map_err(|_| CaError::Crypto("read the issuing key"))?;
-        TokenKey::derive(&active)
+        JwtKey::derive(&active)
     }
 
     /// The public keys of all valid JWT-SVIDs.
-    pub(crate) fn token_keys(&self) -> Result<Vec<Jwk>, CaError> {
+    pub(crate) fn jwt_keys(&self) -> Result<Vec<Jwk>, CaError> {
         let unreadable = |_| CaError::Crypto("read the issuing keys");
         let trusted = self.ledger.trusted_cas().map_err(unreadable)?;
         // A key that is missing here signs nothing here. Other members publish it.
         let keys = trusted.iter().filter_map(|one| self.key(&one.issuer_key).ok());
-        keys.map(|key| TokenKey::derive(&key).map(|key| key.public)).collect()
+        keys.map(|key| JwtKey::derive(&key).map(|key| key.public)).collect()
     }
 
     /// The key of the CA that issues now.

@@ -7,12 +7,12 @@ use crate::{
     transport::{Retry, rpc},
 };
 pub use proto::ca::{
-    RevokeResponse, TrustedCa, revoke_request::Target as RevocationTarget,
-    rotate_authority_request::Step as RotationStep, trusted_ca::Phase as CaPhase,
+    RevokeResponse, TrustedCa, revoke_request::Target as RevocationTarget, rotate_ca_request::Step as RotationStep,
+    trusted_ca::Phase as CaPhase,
 };
 use proto::{
     ca::{
-        CreateCredentialRequest, CreateJoinTokenRequest, ListAuthoritiesRequest, RevokeRequest, RotateAuthorityRequest,
+        CreateCredentialRequest, CreateJoinTokenRequest, ListCasRequest, RevokeRequest, RotateCaRequest,
         certificate_authority_client::CertificateAuthorityClient,
     },
     istio_ca::{IstioCertificateRequest, istio_certificate_service_client::IstioCertificateServiceClient},
@@ -102,9 +102,9 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is the administrator.
-    pub async fn rotate_authority(&self, step: RotationStep) -> Result<(), ClientError> {
-        let request = RotateAuthorityRequest { step: step.into() };
-        rpc!(self, Retry::IfUnsent, CertificateAuthorityClient::rotate_authority(request)).map(drop)
+    pub async fn rotate_ca(&self, step: RotationStep) -> Result<(), ClientError> {
+        let request = RotateCaRequest { step: step.into() };
+        rpc!(self, Retry::IfUnsent, CertificateAuthorityClient::rotate_ca(request)).map(drop)
     }
 
     /// The CAs that the mesh trusts, oldest first.
@@ -112,7 +112,6 @@ impl Client {
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is the administrator.
     pub async fn trusted_cas(&self) -> Result<Vec<TrustedCa>, ClientError> {
-        Ok(rpc!(self, Retry::Always, CertificateAuthorityClient::list_authorities(ListAuthoritiesRequest {}))?
-            .trusted_cas)
+        Ok(rpc!(self, Retry::Always, CertificateAuthorityClient::list_cas(ListCasRequest {}))?.trusted_cas)
     }
 }

@@ -65,7 +65,7 @@ const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
 
 impl ClientError {
     /// The error message if the server speaks TLS only.
-    pub const TLS_SERVER: &'static str = "the server speaks TLS, not plain text";
+    pub const TLS_SERVER: &'static str = "the server speaks TLS, not plaintext";
 
     /// The gRPC status code. `None` without a valid response.
     pub fn code(&self) -> Option<Code> {

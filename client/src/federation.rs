@@ -19,7 +19,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Rejected`] for an invalid name or address.
     pub async fn federation_invite(&self, request: InviteRequest) -> Result<String, ClientError> {
-        Ok(rpc!(self, Retry::IfUnsent, FederationClient::invite(request))?.line)
+        Ok(rpc!(self, Retry::IfUnsent, FederationClient::invite(request))?.token)
     }
 
     /// Lets this cluster use the invitation of another.

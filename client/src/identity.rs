@@ -4,7 +4,7 @@
 
 use proto::ca::{
     DeleteJoinTokenRequest, GetBundleRequest, ListJoinTokensRequest,
-    certificate_authority_client::CertificateAuthorityClient, workload_tokens_client::WorkloadTokensClient,
+    certificate_authority_client::CertificateAuthorityClient, jwt_svids_client::JwtSvidsClient,
 };
 pub use proto::ca::{
     DeleteJoinTokenResponse, Evidence, IssueCertificateRequest, IssueCertificateResponse, IssuedCertificate,
@@ -47,13 +47,13 @@ impl Client {
         rpc!(self, Retry::Always, CertificateAuthorityClient::prove(request))
     }
 
-    /// The trust domain's bundle: what verifies its certificates and tokens. Returns SPIFFE's format, a JSON Web Key
+    /// The trust domain's bundle: what verifies its certificates and JWT-SVIDs. Returns SPIFFE's format, a JSON Web Key
     /// Set.
     ///
     /// # Errors
     /// See [`ClientError`].
     pub async fn trust_bundle(&self) -> Result<String, ClientError> {
-        Ok(rpc!(self, Retry::Always, WorkloadTokensClient::get_bundle(GetBundleRequest {}))?.bundle)
+        Ok(rpc!(self, Retry::Always, JwtSvidsClient::get_bundle(GetBundleRequest {}))?.bundle)
     }
 
     /// Lists the join tokens that can be used: one page. `after`: `next` of the previous one.

@@ -20,7 +20,7 @@ pub struct Invite {
     pub name: String,
     /// Time until the invitation expires, in whole seconds. `None` is one hour.
     pub ttl: Option<Duration>,
-    /// Keep it a learner until it is promoted by hand.
+    /// Keep it a learner until it is promoted manually.
     pub learner: bool,
     /// A member to remove first.
     pub replaces: Option<u64>,

@@ -35,7 +35,7 @@ pub struct Mirrored {
 
 impl Mirror {
     /// Mirrors the keys with `prefix` from `source` to `destination`, where `destination_prefix` replaces it.
-    /// `txn_ops_max`: most operations in a transaction at the destination. Larger revisions are split.
+    /// `txn_ops_max`: maximum number of operations in a transaction at the destination. Larger revisions are split.
     pub fn new(
         (source, prefix): (Client, impl Into<Bytes>),
         (destination, destination_prefix): (Client, impl Into<Bytes>),

@@ -442,7 +442,7 @@ impl WatchFailure {
     }
 }
 
-/// Why the server canceled the watch. The response has no status code, only etcd's error text.
+/// Why the server canceled the watch. The response has no status code, only etcd's error message.
 fn canceled(response: &pb::WatchResponse) -> WatchFailure {
     // Servers send some reasons as Go prints a status: `rpc error: code = PermissionDenied desc = TEXT`.
     let reason = response.cancel_reason.as_str();

@@ -10,7 +10,7 @@ use proto::{
             discovery::v3::{DeltaDiscoveryRequest, DiscoveryRequest},
         },
     },
-    federation::FollowRequest,
+    federation::WatchUpdatesRequest,
     mesh::{ApplyRequest, DeleteRequest, LoggedRequest, LoggedRequests, ProxyReport, ReportedEdge, ResourceName},
     opentelemetry::{collector::trace::v1::ExportTraceServiceRequest, trace::v1::Span},
 };
@@ -27,7 +27,7 @@ pub fn decode_limit(path: &str, bytes_max: usize) -> DecodeLimit {
         "Report" => DecodeLimit::of::<ProxyReport, ReportedEdge>,
         "Apply" => DecodeLimit::of::<ApplyRequest, ResourceName>,
         "Delete" => DecodeLimit::of::<DeleteRequest, ResourceName>,
-        "Follow" => DecodeLimit::of::<FollowRequest, [String; 2]>,
+        "WatchUpdates" => DecodeLimit::of::<WatchUpdatesRequest, [String; 2]>,
         _ => DecodeLimit::of_any::<[u8; 256]>,
     };
     of(bytes_max)

@@ -261,9 +261,9 @@ impl Registration {
         let ttl = match (request.request, &self.registered) {
             (Some(register_request::Request::Workload(workload)), _) => self.register(workload).await?,
             (Some(register_request::Request::KeepAlive(_)), Some(_)) => self.renew().await?,
-            (Some(register_request::Request::Leave(_)), _) => {
-                let left_revision = self.deregister().await?.map_or(0, Revision::get);
-                return Ok(Some(RegisterResponse { ttl_seconds: 0, left_revision }));
+            (Some(register_request::Request::Deregister(_)), _) => {
+                let deregistered_revision = self.deregister().await?.map_or(0, Revision::get);
+                return Ok(Some(RegisterResponse { ttl_seconds: 0, deregistered_revision }));
             }
             (Some(register_request::Request::KeepAlive(_)), None) => {
                 return Err(Status::failed_precondition("the first message must register the workload"));
@@ -271,7 +271,7 @@ impl Registration {
             (None, _) => return Err(Status::invalid_argument("the request is empty")),
         };
         let ttl_seconds = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
-        Ok(Some(RegisterResponse { ttl_seconds, left_revision: 0 }))
+        Ok(Some(RegisterResponse { ttl_seconds, deregistered_revision: 0 }))
     }
 
     fn client(&self) -> &Client {

@@ -55,9 +55,9 @@ fn checked_in_code_is_fresh() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-fn read_all(folder: &Path) -> Result<BTreeMap<String, Vec<u8>>, Box<dyn Error>> {
+fn read_all(dir: &Path) -> Result<BTreeMap<String, Vec<u8>>, Box<dyn Error>> {
     let mut files = BTreeMap::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         let name = path.file_name().and_then(|name| name.to_str()).ok_or("file name is not UTF-8")?;
         files.insert(name.to_owned(), fs::read(&path)?);

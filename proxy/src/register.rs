@@ -18,7 +18,7 @@ use std::{
 
 use futures_util::stream;
 use proto::mesh::{
-    KeepAlive, Leave, ProbesRequest, RegisterRequest, RegisterResponse, Workload, register_request::Request,
+    Deregister, KeepAlive, ProbesRequest, RegisterRequest, RegisterResponse, Workload, register_request::Request,
     workloads_client::WorkloadsClient,
 };
 use tasks::Backoff;
@@ -41,7 +41,7 @@ use crate::{
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
 /// A new workload waits this long for the name of one that has stopped. Then the name is in use, and the proxy exits.
 const NAME_WAIT: Duration = Duration::from_secs(30);
-/// Keep-alive messages within the registration's time to live.
+/// Keep-alive messages per registration TTL.
 const KEEP_ALIVES: u32 = 3;
 
 /// The registration of one workload.
@@ -190,12 +190,12 @@ impl Registration {
                 () = stop.cancelled() => break,
             }
         }
-        send(Request::Leave(Leave {})).await?;
+        send(Request::Deregister(Deregister {})).await?;
         let revision = loop {
             // Responses to keep-alives may still be in flight.
             let response = next(&mut responses).await?;
             if response.ttl_seconds == 0 {
-                break response.left_revision;
+                break response.deregistered_revision;
             }
         };
         tracing::info!("workload deregistered");

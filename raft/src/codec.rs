@@ -88,7 +88,7 @@ pub(crate) struct Record {
 }
 
 pub(crate) fn encode_entry(entry: &Entry) -> Bytes {
-    seal(payload_bytes(entry) + 64, |out| {
+    with_checksum(payload_bytes(entry) + 64, |out| {
         put_log_id(out, &entry.log_id);
         match &entry.payload {
             EntryPayload::Blank => out.put_u8(0),
@@ -130,14 +130,14 @@ pub(crate) fn payload_bytes(entry: &Entry) -> usize {
 }
 
 fn node_bytes(node: &Node) -> usize {
-    let texts = [&node.name].into_iter().chain(&node.peer_urls).chain(&node.client_urls);
-    1 + 2 * size_of::<u32>() + texts.map(|text| size_of::<u32>() + text.len()).sum::<usize>()
+    let strings = [&node.name].into_iter().chain(&node.peer_urls).chain(&node.client_urls);
+    1 + 2 * size_of::<u32>() + strings.map(|string| size_of::<u32>() + string.len()).sum::<usize>()
 }
 
 /// A proposal that is sent to the leader.
 pub(crate) fn encode_proposal(proposal: &Proposal) -> Bytes {
     let bytes = proposal.bytes() + proposal.commands.len() * size_of::<u32>();
-    seal(bytes + 64, |out| put_proposal(out, proposal))
+    with_checksum(bytes + 64, |out| put_proposal(out, proposal))
 }
 
 pub(crate) fn decode_proposal(bytes: Bytes) -> Result<Proposal, DecodeError> {
@@ -145,7 +145,7 @@ pub(crate) fn decode_proposal(bytes: Bytes) -> Result<Proposal, DecodeError> {
 }
 
 pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
-    seal(32, |out| {
+    with_checksum(32, |out| {
         out.put_u64(vote.leader_id.term);
         out.put_u64(vote.leader_id.voted_for);
         out.put_u8(u8::from(vote.committed));
@@ -160,7 +160,7 @@ pub(crate) fn decode_vote(bytes: Bytes) -> Result<Vote, DecodeError> {
 }
 
 pub(crate) fn encode_log_id(log_id: &LogId) -> Bytes {
-    seal(32, |out| put_log_id(out, log_id))
+    with_checksum(32, |out| put_log_id(out, log_id))
 }
 
 pub(crate) fn decode_log_id(bytes: Bytes) -> Result<LogId, DecodeError> {
@@ -168,7 +168,7 @@ pub(crate) fn decode_log_id(bytes: Bytes) -> Result<LogId, DecodeError> {
 }
 
 pub(crate) fn encode_identity(identity: &Identity) -> Bytes {
-    seal(32, |out| {
+    with_checksum(32, |out| {
         out.put_u64(identity.cluster);
         out.put_u64(identity.member);
         out.put_u64(identity.disk.starts);
@@ -185,7 +185,7 @@ pub(crate) fn decode_identity(bytes: Bytes) -> Result<Identity, DecodeError> {
 }
 
 pub(crate) fn encode_sessions(Sessions { starts, sessions }: &Sessions) -> Bytes {
-    seal(32 + sessions.len() * size_of::<u64>(), |out| {
+    with_checksum(32 + sessions.len() * size_of::<u64>(), |out| {
         out.put_u64(*starts);
         put_count(out, sessions.len());
         for session in sessions {
@@ -206,7 +206,7 @@ pub(crate) fn decode_sessions(bytes: Bytes) -> Result<Sessions, DecodeError> {
 }
 
 pub(crate) fn encode_disk(disk: &Disk) -> Bytes {
-    seal(32, |out| {
+    with_checksum(32, |out| {
         out.put_u64(disk.incarnation);
         out.put_u64(disk.starts);
     })
@@ -218,12 +218,12 @@ pub(crate) fn decode_disk(bytes: Bytes) -> Result<Disk, DecodeError> {
 
 /// What is known of a member. Repeats its disk, to detect that release 0.1 has stored a later start since.
 pub(crate) fn encode_last_seen(known: &LastSeen) -> Bytes {
-    seal(64, |out| {
+    with_checksum(64, |out| {
         out.put_u64(known.disk.incarnation);
         out.put_u64(known.disk.starts);
         out.put_u64(known.session);
-        out.put_u64(known.held.map_or(0, |held| held.starts));
-        put_optional_log_id(out, known.held.map(|held| held.log_id).as_ref());
+        out.put_u64(known.acknowledged.map_or(0, |acknowledged| acknowledged.starts));
+        put_optional_log_id(out, known.acknowledged.map(|acknowledged| acknowledged.log_id).as_ref());
     })
 }
 
@@ -231,17 +231,17 @@ pub(crate) fn decode_last_seen(bytes: Bytes) -> Result<LastSeen, DecodeError> {
     open(bytes, |fields| {
         let disk = Disk { incarnation: fields.u64()?, starts: fields.u64()? };
         let (session, starts) = (fields.u64()?, fields.u64()?);
-        let held = fields.optional_log_id()?.map(|log_id| AcknowledgedEntry { starts, log_id });
-        if held.is_none() && starts != 0 {
+        let acknowledged = fields.optional_log_id()?.map(|log_id| AcknowledgedEntry { starts, log_id });
+        if acknowledged.is_none() && starts != 0 {
             return Err(DecodeError::Value("starts"));
         }
-        Ok(LastSeen { disk, session, held })
+        Ok(LastSeen { disk, session, acknowledged })
     })
 }
 
 pub(crate) fn encode_record(record: &Record) -> Bytes {
     let MemberSet { membership, removed } = &record.member_set;
-    seal(256, |out| {
+    with_checksum(256, |out| {
         put_optional_log_id(out, record.applied.as_ref());
         put_optional_log_id(out, membership.log_id().as_ref());
         put_membership(out, membership.membership());
@@ -260,7 +260,7 @@ pub(crate) fn decode_record(bytes: Bytes) -> Result<Record, DecodeError> {
 }
 
 /// A record with the fields that `write` adds.
-fn seal(bytes: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
+fn with_checksum(bytes: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut out = BytesMut::with_capacity(bytes);
     out.put_u8(FORMAT);
     write(&mut out);
@@ -319,9 +319,9 @@ fn put_membership(out: &mut BytesMut, membership: &Membership) {
     put_count(out, membership.nodes().count());
     for (member, node) in membership.nodes() {
         out.put_u64(*member);
-        put_text(out, &node.name);
-        put_texts(out, &node.peer_urls);
-        put_texts(out, &node.client_urls);
+        put_string(out, &node.name);
+        put_strings(out, &node.peer_urls);
+        put_strings(out, &node.client_urls);
         out.put_u8(u8::from(node.auto_promote));
     }
 }
@@ -333,16 +333,16 @@ fn put_members(out: &mut BytesMut, members: &BTreeSet<u64>) {
     }
 }
 
-fn put_texts(out: &mut BytesMut, texts: &[String]) {
-    put_count(out, texts.len());
-    for text in texts {
-        put_text(out, text);
+fn put_strings(out: &mut BytesMut, strings: &[String]) {
+    put_count(out, strings.len());
+    for string in strings {
+        put_string(out, string);
     }
 }
 
-fn put_text(out: &mut BytesMut, text: &str) {
-    put_count(out, text.len());
-    out.put_slice(text.as_bytes());
+fn put_string(out: &mut BytesMut, string: &str) {
+    put_count(out, string.len());
+    out.put_slice(string.as_bytes());
 }
 
 fn put_count(out: &mut BytesMut, count: usize) {
@@ -420,9 +420,9 @@ impl Fields {
             if nodes.last_key_value().is_some_and(|(last, _)| *last >= member) {
                 return Err(DecodeError::Value("members"));
             }
-            let name = self.text()?;
-            let peer_urls = self.texts()?;
-            let client_urls = self.texts()?;
+            let name = self.string()?;
+            let peer_urls = self.strings()?;
+            let client_urls = self.strings()?;
             let auto_promote = self.flag("auto_promote")?;
             let node = Node { name, peer_urls, client_urls, auto_promote };
             nodes.insert(member, node);
@@ -430,13 +430,13 @@ impl Fields {
         Ok(nodes)
     }
 
-    fn texts(&mut self) -> Result<Vec<String>, DecodeError> {
-        (0..self.count(size_of::<u32>())?).map(|_| self.text()).collect()
+    fn strings(&mut self) -> Result<Vec<String>, DecodeError> {
+        (0..self.count(size_of::<u32>())?).map(|_| self.string()).collect()
     }
 
-    fn text(&mut self) -> Result<String, DecodeError> {
+    fn string(&mut self) -> Result<String, DecodeError> {
         let bytes = self.count(1)?;
-        String::from_utf8(self.rest.split_to(bytes).into()).map_err(|_| DecodeError::Value("text"))
+        String::from_utf8(self.rest.split_to(bytes).into()).map_err(|_| DecodeError::Value("string"))
     }
 
     /// Ids in ascending order.

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Adds the checksum that a record needs to be decoded.
-fn sealed(bytes: &[u8]) -> Bytes {
+fn checksummed(bytes: &[u8]) -> Bytes {
     [bytes, &crc32fast::hash(bytes).to_be_bytes()].concat().into()
 }
 
@@ -29,7 +29,7 @@ fn sealed(bytes: &[u8]) -> Bytes {
 /// # Panics
 /// If it is not.
 pub fn records(bytes: &[u8]) {
-    let record = sealed(bytes);
+    let record = checksummed(bytes);
     same(&record, codec::decode_entry, codec::encode_entry);
     same(&record, codec::decode_proposal, codec::encode_proposal);
     same(&record, codec::decode_vote, codec::encode_vote);
@@ -57,7 +57,7 @@ fn same<T: Debug + PartialEq>(record: &Bytes, decode: fn(Bytes) -> Result<T, Dec
 /// If they are not, or do not.
 pub fn messages(bytes: &[u8]) {
     if let Ok(mut request) = pb::AppendRequest::decode(bytes) {
-        request.entries.iter_mut().for_each(|entry| *entry = sealed(entry));
+        request.entries.iter_mut().for_each(|entry| *entry = checksummed(entry));
         if let Ok(request) = wire::append_from_wire(request) {
             let mut last = request.prev_log_id;
             for entry in &request.entries {
@@ -70,7 +70,7 @@ pub fn messages(bytes: &[u8]) {
         }
     }
     if let Ok(mut offer) = pb::SnapshotOffer::decode(bytes) {
-        offer.record = sealed(&offer.record);
+        offer.record = checksummed(&offer.record);
         let _rejection = CheckpointOffer::read(offer).err();
     }
     // An error is a valid result.
@@ -98,7 +98,7 @@ pub fn log(bytes: &[u8]) {
         let what = rest.get_u8();
         let length = usize::from(rest.get_u8());
         let (record, after) = rest.split_at(length.min(rest.len()));
-        log::put_record(&mut batch, what, sealed(record));
+        log::put_record(&mut batch, what, checksummed(record));
         rest = after;
     }
     engine.write(batch, Durability::Buffered).expect("memory does not fail");
@@ -135,7 +135,7 @@ mod tests {
             (2, codec::encode_log_id(&log_id(2, 4))),
             (3, codec::encode_log_id(&log_id(1, 3))),
             (4, codec::encode_disk(&disk)),
-            (6, codec::encode_last_seen(&LastSeen { disk, session: 3, held: None })),
+            (6, codec::encode_last_seen(&LastSeen { disk, session: 3, acknowledged: None })),
             (7, codec::encode_sessions(&Sessions { starts: 1, sessions: vec![9] })),
             (5, codec::encode_entry(&blank(4))),
             (5, codec::encode_entry(&blank(5))),

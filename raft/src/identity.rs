@@ -40,7 +40,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Limits for a node's texts, and for its URLs of each kind.
+    /// Limits for a node's strings, and for its URLs of each kind.
     pub(crate) const TEXT_BYTES_MAX: usize = 4_096;
     pub(crate) const URLS_MAX: usize = 64;
 

@@ -235,18 +235,18 @@ impl Inner {
         &self,
         offer: pb::SnapshotOffer,
         mut requests: Streaming<pb::InstallSnapshotRequest>,
-        held: ReceivedBytesSender,
+        progress_sender: ReceivedBytesSender,
     ) -> CheckpointOutcome {
         let (permit, end) = self.checkpoint_slot.acquire(self.config.election_timeout).await?;
         let offer = CheckpointOffer::read(offer).map_err(|rejection| self.reject_unreadable(&rejection))?;
         let partial = self.apply_handle.receive_checkpoint(offer.id.clone()).await;
         let partial = partial.map_err(|error| Status::internal(error.to_string()))?;
-        let (bytes, received) = checkpoint_receiver::held_bytes(
+        let (bytes, received) = checkpoint_receiver::received_bytes(
             offer.parts.clone(),
             ReceivedCheckpoint { receiver: partial, execution_mode: self.checkpoint_slot.execution_mode, permit },
         )
         .await?;
-        if held.send(pb::SnapshotProgress { bytes }).is_err() {
+        if progress_sender.send(pb::SnapshotProgress { bytes }).is_err() {
             return Err(Status::cancelled("the sender is gone"));
         }
         let received = checkpoint_receiver::receive_chunks(&offer.parts, received, &mut requests, &end).await?;
@@ -277,7 +277,7 @@ fn checkpoint_response(step: pb::install_snapshot_response::Step) -> pb::Install
 
 #[tonic::async_trait]
 impl Peer for Service {
-    async fn greet(&self, request: Request<pb::GreetRequest>) -> Result<Response<pb::GreetResponse>, Status> {
+    async fn ping(&self, request: Request<pb::PingRequest>) -> Result<Response<pb::PingResponse>, Status> {
         let Inner { peers, raft, applied, leadership, .. } = &*self.0;
         let known_peers = &peers.known;
         let (authenticated, request) = split_request(request);
@@ -286,7 +286,7 @@ impl Peer for Service {
         let own = known_peers.own();
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
-        Ok(Response::new(pb::GreetResponse {
+        Ok(Response::new(pb::PingResponse {
             known: known.collect(),
             term: metrics.current_term,
             leader: metrics.current_leader.unwrap_or(0),
@@ -301,7 +301,7 @@ impl Peer for Service {
                 .filter(|_| leadership.borrow().acting)
                 .map_or(0, Release::number),
             sessions: own.sessions.clone(),
-            found: own.log_end.as_ref().map(wire::log_id_to_wire),
+            log_end_at_start: own.log_end.as_ref().map(wire::log_id_to_wire),
         }))
     }
 
@@ -348,7 +348,7 @@ impl Peer for Service {
         Ok(Response::new(outcomes.chain(end).boxed()))
     }
 
-    async fn beat(&self, request: Request<pb::AppendRequest>) -> Result<Response<pb::AppendResponse>, Status> {
+    async fn heartbeat(&self, request: Request<pb::AppendRequest>) -> Result<Response<pb::AppendResponse>, Status> {
         let (authenticated, request) = split_request(request);
         let sender = self.0.check_caller(authenticated, request.header.as_ref()).await?;
         Inner::own_vote(sender, request.vote.as_ref())?;
@@ -365,13 +365,13 @@ impl Peer for Service {
         }
     }
 
-    type ImageStream = BoxStream<'static, Result<pb::InstallSnapshotResponse, Status>>;
+    type InstallSnapshotStream = BoxStream<'static, Result<pb::InstallSnapshotResponse, Status>>;
 
-    /// Receives a checkpoint. The method keeps the name that it has on the wire.
-    async fn image(
+    /// Receives a checkpoint.
+    async fn install_snapshot(
         &self,
         request: Request<Streaming<pb::InstallSnapshotRequest>>,
-    ) -> Result<Response<Self::ImageStream>, Status> {
+    ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
         use pb::install_snapshot_request::Step;
         let (authenticated, mut requests) = split_request(request);
         let Some(Step::Offer(offer)) = requests.message().await?.and_then(|request| request.step) else {
@@ -379,11 +379,12 @@ impl Peer for Service {
         };
         let sender = self.0.check_caller(authenticated, offer.header.as_ref()).await?;
         Inner::own_vote(sender, offer.vote.as_ref())?;
-        let (held, is_held) = oneshot::channel();
+        let (progress_sender, progress_receiver) = oneshot::channel();
         let inner = Arc::clone(&self.0);
-        let receiving = async move { inner.receive_checkpoint(*offer, requests, held).await };
+        let receiving = async move { inner.receive_checkpoint(*offer, requests, progress_sender).await };
         // The transfer ends when the sender stops listening.
-        let steps = CheckpointSteps { is_held: Some(is_held), receiving: Some(Box::pin(receiving)) };
+        let steps =
+            CheckpointSteps { progress_receiver: Some(progress_receiver), receiving: Some(Box::pin(receiving)) };
         let responses = futures_util::stream::unfold(steps, |mut steps| async move {
             let step = steps.next().await?;
             Some((step.map(checkpoint_response), steps))
@@ -481,7 +482,7 @@ fn append_requests(
 
 /// The responses to one checkpoint: first what is already there, then that it is installed.
 struct CheckpointSteps {
-    is_held: Option<oneshot::Receiver<pb::SnapshotProgress>>,
+    progress_receiver: Option<oneshot::Receiver<pb::SnapshotProgress>>,
     receiving: Option<BoxFuture<'static, CheckpointOutcome>>,
 }
 
@@ -489,12 +490,12 @@ impl CheckpointSteps {
     async fn next(&mut self) -> Option<Result<pb::install_snapshot_response::Step, Status>> {
         use pb::install_snapshot_response::Step;
         let receiving = self.receiving.as_mut()?;
-        if let Some(is_held) = &mut self.is_held {
+        if let Some(progress_receiver) = &mut self.progress_receiver {
             tokio::select! {
                 biased;
-                Ok(held) = is_held => {
-                    self.is_held = None;
-                    return Some(Ok(Step::Held(held)));
+                Ok(progress) = progress_receiver => {
+                    self.progress_receiver = None;
+                    return Some(Ok(Step::Progress(progress)));
                 }
                 result = receiving => {
                     self.receiving = None;

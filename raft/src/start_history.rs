@@ -43,7 +43,7 @@ pub(crate) struct LastSeen {
     pub(crate) disk: Disk,
     /// Session of the start that `disk` counts. 0 if unknown.
     pub(crate) session: u64,
-    pub(crate) held: Option<AcknowledgedEntry>,
+    pub(crate) acknowledged: Option<AcknowledgedEntry>,
 }
 
 /// A committed entry that a member had on its disk.
@@ -64,7 +64,7 @@ pub(crate) enum Mismatch {
     /// It reports that a start had another session than the one that is remembered.
     Session { starts: u64 },
     /// It lacks a committed entry that it had.
-    Log { log_end: LogId, held: LogId },
+    Log { log_end: LogId, acknowledged: LogId },
 }
 
 /// Completes a sentence that begins with the member's name.
@@ -81,11 +81,11 @@ impl fmt::Display for Mismatch {
                     "had another start {starts}: this disk is an older copy, or the member was started on two copies"
                 )
             }
-            Self::Log { log_end, held } => write!(
+            Self::Log { log_end, acknowledged } => write!(
                 f,
                 "had committed entry {} of term {}, but at its start its log ended at entry {} of term {}: this disk is an \
                  older copy",
-                held.index, held.leader_id.term, log_end.index, log_end.leader_id.term
+                acknowledged.index, acknowledged.leader_id.term, log_end.index, log_end.leader_id.term
             ),
         }
     }
@@ -117,9 +117,9 @@ impl StartHistory {
         if session != 0 && known.session != 0 && session != known.session {
             return Some(Mismatch::Session { starts: before });
         }
-        match (self.log_end, known.held) {
-            (Some(log_end), Some(held)) if held.starts < now && held.log_id > log_end => {
-                Some(Mismatch::Log { log_end, held: held.log_id })
+        match (self.log_end, known.acknowledged) {
+            (Some(log_end), Some(acknowledged)) if acknowledged.starts < now && acknowledged.log_id > log_end => {
+                Some(Mismatch::Log { log_end, acknowledged: acknowledged.log_id })
             }
             _ => None,
         }
@@ -133,16 +133,16 @@ impl StartHistory {
 
     /// What other members should remember.
     pub(crate) fn last_seen(&self) -> LastSeen {
-        LastSeen { disk: self.disk, session: self.session(), held: None }
+        LastSeen { disk: self.disk, session: self.session(), acknowledged: None }
     }
 }
 
 impl LastSeen {
     /// Remembers an entry that the member has, if it is later than the one known. Returns whether it is.
-    pub(crate) fn record_acknowledged(&mut self, held: AcknowledgedEntry) -> bool {
-        let more = self.held.is_none_or(|known| known.log_id < held.log_id);
+    pub(crate) fn record_acknowledged(&mut self, acknowledged: AcknowledgedEntry) -> bool {
+        let more = self.acknowledged.is_none_or(|known| known.log_id < acknowledged.log_id);
         if more {
-            self.held = Some(held);
+            self.acknowledged = Some(acknowledged);
         }
         more
     }
@@ -161,14 +161,16 @@ mod tests {
         }
     }
 
-    fn seen(starts: u64, session: u64, held: Option<(u64, u64)>) -> LastSeen {
-        let held = held.map(|(starts, index)| AcknowledgedEntry { starts, log_id: log_id(1, index) });
-        LastSeen { disk: Disk { incarnation: 7, starts }, session, held }
+    fn seen(starts: u64, session: u64, acknowledged: Option<(u64, u64)>) -> LastSeen {
+        let acknowledged = acknowledged.map(|(starts, index)| AcknowledgedEntry { starts, log_id: log_id(1, index) });
+        LastSeen { disk: Disk { incarnation: 7, starts }, session, acknowledged }
     }
 
     #[test]
     fn a_start_on_a_copied_disk_is_detected() {
-        let log = |log_end, held| Some(Mismatch::Log { log_end: log_id(1, log_end), held: log_id(1, held) });
+        let log = |log_end, acknowledged| {
+            Some(Mismatch::Log { log_end: log_id(1, log_end), acknowledged: log_id(1, acknowledged) })
+        };
         let session = |starts| Some(Mismatch::Session { starts });
         let now = history(6, &[66, 55, 44], 100);
         let cases = [
@@ -198,11 +200,11 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_held_entry_does_not_replace_a_later_one() {
+    fn an_earlier_acknowledged_entry_does_not_replace_a_later_one() {
         let mut record = seen(6, 66, None);
-        let held = |index| AcknowledgedEntry { starts: 6, log_id: log_id(1, index) };
-        assert!(record.record_acknowledged(held(5)));
-        assert!(!record.record_acknowledged(held(4)));
-        assert_eq!(record.held, Some(held(5)));
+        let acknowledged = |index| AcknowledgedEntry { starts: 6, log_id: log_id(1, index) };
+        assert!(record.record_acknowledged(acknowledged(5)));
+        assert!(!record.record_acknowledged(acknowledged(4)));
+        assert_eq!(record.acknowledged, Some(acknowledged(5)));
     }
 }

@@ -109,9 +109,9 @@ pub trait Checkpoint: Send + Sync + 'static {
 /// If it is dropped before it is finished, it keeps what was received for a later attempt.
 pub trait CheckpointReceiver: Any + Send {
     /// How many bytes of `part` were received, from its start.
-    fn held(&self, part: &CheckpointPart) -> u64;
+    fn received_bytes(&self, part: &CheckpointPart) -> u64;
 
-    /// Appends `data` to `part`. `offset` equals [`CheckpointReceiver::held`].
+    /// Appends `data` to `part`. `offset` equals [`CheckpointReceiver::received_bytes`].
     ///
     /// # Errors
     /// On a disk error, or if no checkpoint of this state machine has such a part.

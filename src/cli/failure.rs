@@ -110,7 +110,7 @@ impl fmt::Display for Failure {
 /// A hint for a server that cannot be reached.
 fn unreachable(text: &str) -> &'static str {
     match text {
-        text if text.contains(tls::PLAIN_TEXT_SERVER) => "use http:// in --endpoints",
+        text if text.contains(tls::PLAINTEXT_SERVER) => "use http:// in --endpoints",
         text if text.contains(ClientError::TLS_SERVER) => "use https:// in --endpoints, and give its CA by --cacert",
         text if text.contains(tls::UNKNOWN_CA) => "give the CA of the server's certificate by --cacert",
         text if text.contains(tls::CERTIFICATE_REQUIRED) => "give --cert and --key",
@@ -128,7 +128,7 @@ impl From<ClientError> for Failure {
             ClientError::Uncertain { .. } => Some("read the keys before you write again"),
             ClientError::Compacted { .. } => Some("older revisions are compacted; leave out --rev to read the latest"),
             ClientError::Busy { .. } => Some("the server is overloaded: try again later"),
-            // The text says what to do.
+            // The message says what to do.
             ClientError::Denied { text, .. } if text.contains("use 'meshstore") => None,
             ClientError::Denied { .. } => Some("log in by --user, or use another client certificate"),
             ClientError::Rejected { text, .. } if text == LOGIN_FAILED => Some("check --user and its password"),

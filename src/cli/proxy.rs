@@ -27,7 +27,7 @@ use types::{ClusterDomain, Namespace, ServiceAccount};
 
 /// Runs a proxy of the mesh: sidecar or gateway
 ///
-/// On SIGUSR2, a proxy hands its sockets to a new process of the installed binary. No request fails.
+/// On SIGUSR2, a proxy hot-restarts: it hands its sockets to a new process of the installed binary. No request fails.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Proxy {
     /// Runs the sidecar of one workload

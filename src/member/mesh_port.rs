@@ -161,7 +161,7 @@ impl MeshPort {
         let lagging_proxies = federation.with_lagging_peers(lagging_proxies(observe.clone()));
         let policy = registration_policy(control.registrations());
         let hosts = control.hosts().expect("the control plane has a ledger");
-        let tokens = ca::token_service(Arc::clone(&identity.issuer), policy.clone());
+        let tokens = ca::jwt_svid_service(Arc::clone(&identity.issuer), policy.clone());
         let certificates = ca::certificate_service(Arc::clone(&identity.issuer), policy);
         let ca_admin = ca::ca_admin_service(Arc::clone(&identity.issuer), Arc::clone(&lagging_proxies));
         // `control::authorize` decides which clients may call which method.

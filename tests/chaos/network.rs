@@ -21,7 +21,7 @@ pub(crate) struct Link {
     /// Maximum jitter of the latency.
     pub(crate) jitter: Duration,
     /// A connection breaks after this many bytes, in the middle of a message.
-    pub(crate) cut_after_bytes: Option<u64>,
+    pub(crate) reset_after_bytes: Option<u64>,
     /// How often all connections of this link were broken.
     breaks: u64,
 }

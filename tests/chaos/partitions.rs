@@ -34,7 +34,7 @@ enum Fault {
     /// All messages are delayed, by varying times.
     Slow,
     /// Connections break again and again, after some bytes.
-    Cut,
+    Resets,
     /// All connections of a member break at once, several times.
     Flapping,
 }
@@ -46,7 +46,7 @@ const FAULTS: [Fault; 7] = [
     Fault::Pair,
     Fault::Slow,
     Fault::Flapping,
-    Fault::Cut,
+    Fault::Resets,
 ];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,9 +118,9 @@ async fn inject(run: &mut Run, fault: Fault, victim: usize) {
                 });
             }
         }
-        Fault::Cut => {
+        Fault::Resets => {
             let bytes = run.rng.random_range(5_000..50_000);
-            run.net.around(victim, &members, |link| link.cut_after_bytes = Some(bytes));
+            run.net.around(victim, &members, |link| link.reset_after_bytes = Some(bytes));
         }
         Fault::Flapping => {
             for _ in 0..5 {
@@ -151,7 +151,7 @@ async fn inject_in(namespaces: &Namespaces, rng: &mut Xoshiro256PlusPlus, fault:
                 random_pause(rng, FAULT_MAX / 5).await;
             }
         }
-        Fault::Cut => unreachable!("not among the faults in namespaces"),
+        Fault::Resets => unreachable!("not among the faults in namespaces"),
     }
 }
 

@@ -111,7 +111,7 @@ impl InTransit {
     /// Takes the next chunk and whether it is complete: the link may break in its middle.
     fn take(&mut self, link: &Link) -> Option<(Vec<u8>, bool)> {
         let (_, mut chunk) = self.chunks.pop_front()?;
-        let left = link.cut_after_bytes.map_or(u64::MAX, |cut| cut.saturating_sub(self.forwarded_bytes));
+        let left = link.reset_after_bytes.map_or(u64::MAX, |limit| limit.saturating_sub(self.forwarded_bytes));
         let whole = chunk.len() as u64 <= left;
         if !whole {
             chunk.truncate(usize::try_from(left).unwrap_or(usize::MAX));
@@ -213,7 +213,7 @@ mod tests {
     #[tokio::test]
     async fn a_link_forwards_no_more_than_its_limit() {
         let (net, _relay, mut near, mut far) = connected().await;
-        net.change(0, 1, |link| link.cut_after_bytes = Some(3));
+        net.change(0, 1, |link| link.reset_after_bytes = Some(3));
         near.write_all(b"there").await.unwrap();
         let mut received = Vec::new();
         let end = far.read_to_end(&mut received).await;

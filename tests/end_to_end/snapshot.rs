@@ -160,7 +160,7 @@ async fn a_restored_mesh_has_its_ledger_and_accepts_old_credentials() {
     run(meshstore(), &restore).await;
     drop(etcd);
 
-    for name in ["authority", "authority.kek"] {
+    for name in ["ca", "ca.kek"] {
         let (from, to) = (Path::new(&data).join(name), Path::new(&restored).join(name));
         run("cp", &["-a", from.to_str().unwrap(), to.to_str().unwrap()]).await;
     }

@@ -1,6 +1,6 @@
 //! The rotation of the CA, for administrators.
 
-use proto::ca::{ListAuthoritiesResponse, TrustedCa, rotate_authority_request::Step, trusted_ca::Phase};
+use proto::ca::{ListCasResponse, TrustedCa, rotate_ca_request::Step, trusted_ca::Phase};
 use types::SpiffeId;
 
 use crate::{
@@ -33,9 +33,9 @@ pub(super) async fn rotate(issuer: &Issuer, step: Step, administrator: &SpiffeId
     Ok(())
 }
 
-pub(super) async fn list(issuer: &Issuer, proxies: &LaggingProxies) -> Result<ListAuthoritiesResponse, IssueError> {
+pub(super) async fn list(issuer: &Issuer, proxies: &LaggingProxies) -> Result<ListCasResponse, IssueError> {
     let all = issuer.rotation_status(proxies).await?;
-    Ok(ListAuthoritiesResponse { trusted_cas: all.into_iter().map(listed).collect() })
+    Ok(ListCasResponse { trusted_cas: all.into_iter().map(listed).collect() })
 }
 
 fn listed(status: CaStatus) -> TrustedCa {

@@ -6,7 +6,7 @@ use prost_types::{ListValue, Struct, Value, value::Kind};
 use proto::{
     ca::{
         CreateJwtSvidRequest, GetBundleRequest, certificate_authority_client::CertificateAuthorityClient,
-        workload_tokens_client::WorkloadTokensClient,
+        jwt_svids_client::JwtSvidsClient,
     },
     istio_ca::istio_certificate_service_client::IstioCertificateServiceClient,
 };
@@ -52,7 +52,7 @@ impl TestServer {
         let addr = incoming.local_addr().unwrap();
         let services = Server::builder()
             .add_service(certificate_service(setup.issuer.clone(), policy()))
-            .add_service(token_service(setup.issuer.clone(), policy()))
+            .add_service(jwt_svid_service(setup.issuer.clone(), policy()))
             .add_service(ca_admin_service(setup.issuer.clone(), Arc::new(|_| Box::pin(async { Ok(Vec::new()) }))));
         let task = tokio::spawn(services.serve_with_incoming(incoming));
         Self { setup, addr, bundle, task }
@@ -305,7 +305,7 @@ async fn a_proxy_gets_certificates_for_workloads_as_the_policy_says() {
 async fn a_proxy_gets_tokens_for_itself_and_for_workloads() {
     let server = TestServer::start().await;
     let own = server.setup.issuer.issue_own(id("default", "reviews"), vec![], vec![], Duration::from_hours(1)).await;
-    let mut client = WorkloadTokensClient::new(server.channel(Some(own.unwrap().for_tls().unwrap().1)));
+    let mut client = JwtSvidsClient::new(server.channel(Some(own.unwrap().for_tls().unwrap().1)));
     let bundle = client.get_bundle(GetBundleRequest {}).await.unwrap().into_inner().bundle;
     let bundle: serde_json::Value = serde_json::from_str(&bundle).unwrap();
     assert_eq!((&bundle["keys"][0]["use"], &bundle["keys"][1]["use"]), (&"x509-svid".into(), &"jwt-svid".into()));

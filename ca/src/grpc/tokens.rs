@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use proto::ca::{
     CreateJwtSvidRequest, CreateJwtSvidResponse, GetBundleRequest, GetBundleResponse,
-    workload_tokens_server::{WorkloadTokens, WorkloadTokensServer},
+    jwt_svids_server::{JwtSvids, JwtSvidsServer},
 };
 use tls::PeerInfo;
 use tonic::{Request, Response, Status};
@@ -19,17 +19,17 @@ use crate::{
 const MESSAGE_BYTES_MAX: usize = 128 << 10;
 
 /// Issues JWT-SVIDs to workloads. `policy`: which proxies get them for workloads of their hosts.
-pub fn token_service(issuer: Arc<Issuer>, policy: RegistrationPolicy) -> WorkloadTokensServer<impl WorkloadTokens> {
-    WorkloadTokensServer::new(TokenService { issuer, policy }).max_decoding_message_size(MESSAGE_BYTES_MAX)
+pub fn jwt_svid_service(issuer: Arc<Issuer>, policy: RegistrationPolicy) -> JwtSvidsServer<impl JwtSvids> {
+    JwtSvidsServer::new(JwtSvidService { issuer, policy }).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-struct TokenService {
+struct JwtSvidService {
     issuer: Arc<Issuer>,
     policy: RegistrationPolicy,
 }
 
 #[tonic::async_trait]
-impl WorkloadTokens for TokenService {
+impl JwtSvids for JwtSvidService {
     async fn create_jwt_svid(
         &self,
         request: Request<CreateJwtSvidRequest>,
@@ -41,10 +41,10 @@ impl WorkloadTokens for TokenService {
         let requested = WorkloadRequest::new(&spiffe_id, selectors)?;
         let serial = connection.and_then(|connection| connection.serial);
         let issued = if requested.identity == proxy {
-            self.issuer.issue_token(&proxy, serial, &proxy, audience, None).await
+            self.issuer.issue_jwt_svid(&proxy, serial, &proxy, audience, None).await
         } else {
             let (identity, evidence) = requested.check(&self.policy, proxy, serial)?;
-            self.issuer.issue_token(&evidence.proxy, serial, &identity, audience, Some(&evidence.entry)).await
+            self.issuer.issue_jwt_svid(&evidence.proxy, serial, &identity, audience, Some(&evidence.entry)).await
         };
         Ok(Response::new(CreateJwtSvidResponse { token: issued.map_err(status)? }))
     }

@@ -1,4 +1,4 @@
-//! Proofs for outside verifiers: see [`crate::proof`].
+//! Proofs for external verifiers: see [`crate::proof`].
 
 use bytes::Bytes;
 

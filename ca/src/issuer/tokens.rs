@@ -28,7 +28,7 @@ struct Claims<'a> {
 impl Issuer {
     /// Issues a JWT-SVID for `identity` to the proxy with the certificate `serial`. The caller has checked that the proxy may have it. `entry`: the
     /// registration entry that allows it, unless it is the proxy's own identity.
-    pub(crate) async fn issue_token(
+    pub(crate) async fn issue_jwt_svid(
         &self,
         proxy: &SpiffeId,
         serial: Option<[u8; 16]>,
@@ -49,7 +49,7 @@ impl Issuer {
         let exp = now + self.limits.jwt_svid_ttl.as_secs();
         let ca = self.ca.clone();
         let to = audience.join(" ");
-        let signed = move || ca.token_key()?.sign(&Claims { sub, aud: &audience, exp, iat: now });
+        let signed = move || ca.jwt_key()?.sign(&Claims { sub, aud: &audience, exp, iat: now });
         let token = self.compute(signed).await??;
         info!(%proxy, spiffe_id = %identity, audience = to, entry, "JWT-SVID issued");
         Ok(token)
@@ -63,6 +63,6 @@ impl Issuer {
         let trust = self.trust()?;
         let roots = TrustBundle::from_pem(trust.roots.as_bytes());
         let roots = roots.map_err(|_| CaError::Crypto("read the roots"))?;
-        Ok(bundle::write(roots.roots(), &self.ca.token_keys()?, trust.version))
+        Ok(bundle::write(roots.roots(), &self.ca.jwt_keys()?, trust.version))
     }
 }

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{codec::DecodeError, time::Time};
 
-/// Maximum number of tokens in one page, and most rows that it reads.
+/// Maximum number of tokens in one page, and of rows that it reads.
 const PAGE: usize = 1000;
 const ROWS_MAX: usize = 10_000;
 

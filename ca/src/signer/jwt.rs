@@ -23,14 +23,14 @@ const PURPOSE: &[u8] = b"meshstore JWT-SVIDs 1";
 /// Nearly every 256-bit number is a valid private key of the curve. Two invalid ones in a row mean a broken library.
 const ATTEMPTS: u8 = 8;
 
-/// A key that signs tokens.
-pub(crate) struct TokenKey {
+/// A key that signs JWTs.
+pub(crate) struct JwtKey {
     secret: EncodingKey,
     /// The public key, as the trust domain's bundle has it.
     pub(crate) public: Jwk,
 }
 
-impl TokenKey {
+impl JwtKey {
     /// The key that belongs to an issuing key.
     pub(super) fn derive(issuing: &EcdsaKeyPair) -> Result<Self, CaError> {
         let failed = || CaError::Crypto("derive the JWT signing key");
@@ -41,7 +41,7 @@ impl TokenKey {
         Ok(Self { secret, public })
     }
 
-    /// A signed token.
+    /// A signed JWT.
     pub(crate) fn sign(&self, claims: &impl Serialize) -> Result<String, CaError> {
         let header = Header { kid: self.public.common.key_id.clone(), ..Header::new(Algorithm::ES256) };
         jsonwebtoken::encode(&header, claims, &self.secret).map_err(|_| CaError::Crypto("sign a JWT-SVID"))
@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn a_token_is_verified_by_the_published_key() {
         let (issuing, _) = generate().unwrap();
-        let [one, same] = [(); 2].map(|()| TokenKey::derive(&issuing).unwrap());
+        let [one, same] = [(); 2].map(|()| JwtKey::derive(&issuing).unwrap());
         assert_eq!(one.public, same.public, "every member derives the same key");
         let token = one.sign(&json!({ "aud": ["db"], "exp": 4_000_000_000_u64 })).unwrap();
         let verify = |key: &Jwk| {
@@ -78,6 +78,6 @@ mod tests {
             decode::<Value>(&token, &DecodingKey::from_jwk(key).unwrap(), &validation).is_ok()
         };
         assert!(verify(&same.public));
-        assert!(!verify(&TokenKey::derive(&generate().unwrap().0).unwrap().public));
+        assert!(!verify(&JwtKey::derive(&generate().unwrap().0).unwrap().public));
     }
 }

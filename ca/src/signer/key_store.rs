@@ -33,7 +33,7 @@ use crate::{
 };
 
 const DAY: Duration = Duration::from_hours(24);
-/// Lifetime of both certificates. CAs are rotated much earlier; a cluster that was switched off for years still
+/// Lifetime of both certificates. CAs are rotated much earlier; a cluster that was shut down for years still
 /// starts.
 const LIFETIME: Duration = DAY.saturating_mul(3650);
 /// The certificates are valid from this long before their creation, for peers whose clocks are behind.

@@ -5,7 +5,7 @@ use std::{error::Error as StdError, io};
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
 /// The server speaks no TLS.
-pub const PLAIN_TEXT_SERVER: &str = "the server speaks plain text, not TLS";
+pub const PLAINTEXT_SERVER: &str = "the server speaks plaintext, not TLS";
 /// The server's certificate is from an unknown CA.
 pub const UNKNOWN_CA: &str = "the server's certificate was issued by an untrusted CA";
 /// The server wants a certificate from us.
@@ -16,7 +16,7 @@ pub fn handshake_error(error: &(dyn StdError + 'static)) -> Option<String> {
     let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
     let error = inner.and_then(|inner| inner.downcast_ref::<Error>()).or_else(|| error.downcast_ref())?;
     Some(match error {
-        Error::InvalidMessage(InvalidMessage::InvalidContentType) => PLAIN_TEXT_SERVER.to_owned(),
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => PLAINTEXT_SERVER.to_owned(),
         Error::AlertReceived(alert) => alert_message(*alert).to_owned(),
         Error::InvalidCertificate(reason) => certificate(reason),
         Error::PeerIncompatible(_) | Error::NoApplicationProtocol => {
@@ -87,7 +87,7 @@ mod tests {
     fn messages_contain_no_library_type_names() {
         let other = CertificateError::Other(OtherError(Arc::new(PeerError::Missing)));
         let cases = [
-            (Error::InvalidMessage(InvalidMessage::InvalidContentType), PLAIN_TEXT_SERVER),
+            (Error::InvalidMessage(InvalidMessage::InvalidContentType), PLAINTEXT_SERVER),
             (Error::AlertReceived(AlertDescription::CertificateRequired), CERTIFICATE_REQUIRED),
             (Error::InvalidCertificate(CertificateError::UnknownIssuer), UNKNOWN_CA),
             (Error::InvalidCertificate(other), "the server's certificate is not accepted: no certificate"),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// The longest `Duration` of protobuf, 10,000 years, in nanoseconds.
 const NANOS_MAX: u128 = 315_576_000_000 * 1_000_000_000;
-/// Most digits before and after a decimal point. With so few, no product overflows.
+/// Maximum number of digits before and after a decimal point. With so few, no product overflows.
 const DIGITS_MAX: usize = 18;
 
 /// Why a string is not a duration.

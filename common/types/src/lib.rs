@@ -38,6 +38,6 @@ pub use limits::{Limit, LimitError, LimitValue, Limits, limit_name};
 pub use network::host_prefix;
 pub use printable::printable;
 pub use rate_limiter::RateLimiter;
-pub use re2::{RegexError, Substitution, SubstitutionError, regex_bytes, whole_regex};
+pub use re2::{RegexError, Substitution, SubstitutionError, full_match_regex, regex_bytes};
 pub use release::{Release, UnknownRelease};
 pub use revision::{LeaseId, Revision};

@@ -42,11 +42,11 @@ fn error(text: impl Into<String>) -> RegexError {
 }
 
 /// Compiles an expression that must match the whole text.
-pub fn whole_regex(expression: &str) -> Result<Regex, RegexError> {
+pub fn full_match_regex(expression: &str) -> Result<Regex, RegexError> {
     build(&mut RegexBuilder::new(&translate(expression)?.anchored()))
 }
 
-/// An upper bound of the memory of [`whole_regex`] with all states of its DFA, bytes. 0 if the expression is invalid.
+/// An upper bound of the memory of [`full_match_regex`] with all states of its DFA, bytes. 0 if the expression is invalid.
 ///
 /// `None` if the DFA is too large, as that of `[ab]*a[ab]{20}`. Such an expression takes about a hundred times longer per byte.
 pub fn regex_bytes(expression: &str) -> Option<usize> {
@@ -63,7 +63,7 @@ pub fn regex_bytes(expression: &str) -> Option<usize> {
     [PROGRAM_BYTES_MAX / 64, PROGRAM_BYTES_MAX / 8, PROGRAM_BYTES_MAX].into_iter().find(fits)
 }
 
-/// Replaces every match of an expression in a text.
+/// Replaces every match of an expression in a string.
 #[derive(Clone, Debug)]
 pub struct Substitution {
     pattern: Regex,
@@ -329,7 +329,7 @@ mod tests {
             ("é{2}", "éé", true),
             ("[[:digit:]]a", "7a", true),
         ] {
-            let regex = whole_regex(expression).unwrap_or_else(|error| panic!("{expression}: {error}"));
+            let regex = full_match_regex(expression).unwrap_or_else(|error| panic!("{expression}: {error}"));
             assert_eq!(regex.is_match(text.as_bytes()), expected, "{expression} {text}");
         }
     }
@@ -355,7 +355,7 @@ mod tests {
             r"\b{start}a",
             r"\w{1000}\pL{1000}",
         ] {
-            assert!(whole_regex(expression).is_err(), "{expression}");
+            assert!(full_match_regex(expression).is_err(), "{expression}");
         }
     }
 
@@ -392,7 +392,7 @@ mod tests {
 
     #[test]
     fn only_the_groups_that_a_replacement_can_name_capture() {
-        let regex = whole_regex(&format!("{}(?P<last>b|(c))()", "(a)".repeat(9))).expect("valid");
+        let regex = full_match_regex(&format!("{}(?P<last>b|(c))()", "(a)".repeat(9))).expect("valid");
         assert_eq!(regex.captures_len(), 10);
         assert!(regex.is_match(b"aaaaaaaaac"));
     }
@@ -408,7 +408,7 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_text_never_panics(text in r"([a-z/.*+?|(){}\[\]^$\\-]|\\[dwsbpxu]){0,24}") {
-            prop_assert_eq!(whole_regex(&text).is_ok(), Substitution::new(&text, "").is_ok());
+            prop_assert_eq!(full_match_regex(&text).is_ok(), Substitution::new(&text, "").is_ok());
         }
     }
 }

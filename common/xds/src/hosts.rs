@@ -9,7 +9,7 @@ use super::wire::XdsError;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HostIndex {
     exact: HashMap<Box<str>, usize>,
-    /// Without the star, longest first.
+    /// Without the `*`, longest first.
     suffixes: Vec<(Box<str>, usize)>,
     prefixes: Vec<(Box<str>, usize)>,
     /// `HOST:*`, without the end. They are prefixes, too, but a mesh has one for each name of each service.

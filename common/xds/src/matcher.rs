@@ -107,7 +107,7 @@ impl StringMatcher {
             MatchPattern::Prefix(text) => Pattern::Prefix(text.into()),
             MatchPattern::Suffix(text) => Pattern::Suffix(text.into()),
             MatchPattern::Contains(text) => Pattern::Contains(text.into()),
-            MatchPattern::SafeRegex(regex) => Pattern::Regex(whole_regex(&regex)?),
+            MatchPattern::SafeRegex(regex) => Pattern::Regex(full_match_regex(&regex)?),
             MatchPattern::Custom(_) => return Err(XdsError::Unsupported("a custom string matcher".to_owned())),
         };
         Ok(Self { pattern, ignore_case })
@@ -138,8 +138,8 @@ impl StringMatcher {
 }
 
 /// Compiles a regular expression that must match the whole string.
-pub(crate) fn whole_regex(matcher: &RegexMatcher) -> Result<Regex, XdsError> {
-    types::whole_regex(&matcher.regex).map_err(|error| XdsError::bad("regex", error))
+pub(crate) fn full_match_regex(matcher: &RegexMatcher) -> Result<Regex, XdsError> {
+    types::full_match_regex(&matcher.regex).map_err(|error| XdsError::bad("regex", error))
 }
 
 /// Matches a header, or a part of the request line that Envoy treats as a header.
@@ -180,7 +180,7 @@ impl HeaderMatch {
             Some(HeaderMatchSpecifier::PrefixMatch(part)) => plain(Pattern::Prefix(part.into())),
             Some(HeaderMatchSpecifier::SuffixMatch(part)) => plain(Pattern::Suffix(part.into())),
             Some(HeaderMatchSpecifier::ContainsMatch(part)) => plain(Pattern::Contains(part.into())),
-            Some(HeaderMatchSpecifier::SafeRegexMatch(regex)) => plain(Pattern::Regex(whole_regex(&regex)?)),
+            Some(HeaderMatchSpecifier::SafeRegexMatch(regex)) => plain(Pattern::Regex(full_match_regex(&regex)?)),
             Some(HeaderMatchSpecifier::StringMatch(matcher)) => ValueMatcher::String(StringMatcher::compile(matcher)?),
             Some(HeaderMatchSpecifier::RangeMatch(range)) => ValueMatcher::Range(range.start, range.end),
         };
@@ -346,7 +346,7 @@ impl PathMatch {
             PathSpecifier::Prefix(prefix) => Self::Prefix(prefix.into()),
             PathSpecifier::Path(path) => Self::Exact(path.into()),
             PathSpecifier::PathSeparatedPrefix(prefix) => Self::Segments(prefix.into()),
-            PathSpecifier::SafeRegex(regex) => Self::Regex(whole_regex(&regex)?),
+            PathSpecifier::SafeRegex(regex) => Self::Regex(full_match_regex(&regex)?),
             PathSpecifier::ConnectMatcher(_) => Self::Connect,
             PathSpecifier::PathMatchPolicy(_) => return Err(XdsError::Unsupported("path_match_policy".to_owned())),
         })

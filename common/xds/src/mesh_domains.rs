@@ -15,7 +15,7 @@ const NAME_BYTES_MAX: usize = 253;
 #[derive(Debug, Default)]
 pub struct MeshDomains {
     exact: HashSet<Box<str>>,
-    /// `*.PARENT` without its start. The star stands for one label.
+    /// `*.PARENT` without its start. The wildcard matches one label.
     parents: HashSet<Box<str>>,
     /// `10.96.*` without its end: the first half of IPv4 addresses.
     ranges: HashSet<Box<str>>,

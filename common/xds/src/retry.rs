@@ -41,7 +41,7 @@ pub struct RetryPolicy {
     pub(crate) max_interval: Duration,
     /// If set, a retry avoids endpoints that have already failed this request.
     pub host_selection_attempts: Option<u32>,
-    /// If set, a request continues to the next priority after so many attempts.
+    /// If set, a request continues to the next priority after this many attempts.
     pub attempts_per_priority: Option<NonZeroU32>,
 }
 

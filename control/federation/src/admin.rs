@@ -22,7 +22,7 @@ pub(crate) struct AdminService(pub(crate) Arc<Config>);
 impl Federation for AdminService {
     async fn invite(&self, request: Request<InviteRequest>) -> Result<Response<InviteResponse>, Status> {
         require_role(&request, UserRole::Administrator)?;
-        Ok(Response::new(InviteResponse { line: invitation::invite(&self.0, request.into_inner()).await? }))
+        Ok(Response::new(InviteResponse { token: invitation::invite(&self.0, request.into_inner()).await? }))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {

@@ -11,7 +11,7 @@ use std::{collections::HashMap, mem, sync::Arc, time::Duration};
 use config::Peer;
 use control::federation::{FederationView, FederationWatch};
 use prost::Message;
-use proto::federation::{ExportedService, FollowRequest, Topology, Update};
+use proto::federation::{ExportedService, Topology, Update, WatchUpdatesRequest};
 use tokio::{
     sync::watch,
     task::spawn_blocking,
@@ -38,7 +38,7 @@ pub(crate) struct Feed {
     configuration: FederationWatch,
     trust_changes: watch::Receiver<()>,
     /// What the peer has.
-    known: FollowRequest,
+    known: WatchUpdatesRequest,
     /// `None` before the first update.
     topology: Option<Topology>,
     next_comparison: Instant,
@@ -57,7 +57,7 @@ enum Trigger {
 }
 
 impl Feed {
-    pub(crate) fn new(config: Arc<Config>, caller: SpiffeId, known: FollowRequest) -> Self {
+    pub(crate) fn new(config: Arc<Config>, caller: SpiffeId, known: WatchUpdatesRequest) -> Self {
         let configuration = config.configuration.clone();
         let trust_changes = config.issuer.ledger().trust_changes();
         Self {

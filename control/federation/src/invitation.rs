@@ -28,7 +28,7 @@ use crate::{Config, KEY_PREFIX, dial, digest, excerpt, status::now, unavailable}
 
 /// Maximum size of a peering handshake message.
 pub(crate) const BYTES_MAX: usize = 32 << 10;
-const LINE_PREFIX: &str = "meshstore-peer-";
+const TOKEN_PREFIX: &str = "meshstore-peer-";
 const TTL_MAX: Duration = Duration::from_hours(7 * 24);
 
 /// Creates an invitation, and returns its token.
@@ -52,16 +52,16 @@ pub(crate) async fn invite(config: &Config, request: InviteRequest) -> Result<St
     let record = Put { lease: Some(lease), ..Put::new(key(&secret), value) };
     config.store.put(record).await.map_err(unavailable)?;
     info!(peer = request.name, "peer cluster invited");
-    Ok(format!("{LINE_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(invitation.encode_to_vec())))
+    Ok(format!("{TOKEN_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(invitation.encode_to_vec())))
 }
 
 /// Uses the invitation of another cluster.
 pub(crate) async fn join(
     config: &Config,
-    JoinRequest { line, name, own }: JoinRequest,
+    JoinRequest { token, name, own }: JoinRequest,
 ) -> Result<JoinResponse, Status> {
-    let (Invitation { servers, trust_domain, secret, .. }, ca_cert_hash) = parse(&line).ok_or_else(|| {
-        Status::invalid_argument("this is not the whole line that 'meshstore federation invite' has printed")
+    let (Invitation { servers, trust_domain, secret, .. }, ca_cert_hash) = parse(&token).ok_or_else(|| {
+        Status::invalid_argument("this is not the whole token that 'meshstore federation invite' has printed")
     })?;
     let name =
         if name.is_empty() { trust_domain.split('.').next().unwrap_or_default().replace('_', "-") } else { name };
@@ -113,8 +113,8 @@ fn unexpired(value: &[u8]) -> Option<InviteRequest> {
     InviteRequest::decode(request).ok().filter(|_| now() <= u64::from_be_bytes(*expires_at))
 }
 
-fn parse(line: &str) -> Option<(Invitation, CaCertHash)> {
-    let bytes = BASE64_URL_SAFE_NO_PAD.decode(line.trim().strip_prefix(LINE_PREFIX)?).ok()?;
+fn parse(token: &str) -> Option<(Invitation, CaCertHash)> {
+    let bytes = BASE64_URL_SAFE_NO_PAD.decode(token.trim().strip_prefix(TOKEN_PREFIX)?).ok()?;
     let invitation = Invitation::decode(&*bytes).ok().filter(|invitation| !invitation.secret.is_empty())?;
     CaCertHash::parse(&invitation.ca_cert_hash).map(|ca_cert_hash| (invitation, ca_cert_hash))
 }

@@ -10,7 +10,7 @@ use std::{
 use futures_util::stream::{self, BoxStream};
 use parking_lot::Mutex;
 use proto::federation::{
-    ConfirmTrustRequest, ConfirmTrustResponse, FollowRequest, Update,
+    ConfirmTrustRequest, ConfirmTrustResponse, Update, WatchUpdatesRequest,
     peering_server::{Peering, PeeringServer},
 };
 use tonic::{
@@ -49,9 +49,12 @@ struct PeeringService(Arc<Config>);
 
 #[tonic::async_trait]
 impl Peering for PeeringService {
-    type FollowStream = BoxStream<'static, Result<Update, Status>>;
+    type WatchUpdatesStream = BoxStream<'static, Result<Update, Status>>;
 
-    async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Self::FollowStream>, Status> {
+    async fn watch_updates(
+        &self,
+        request: Request<WatchUpdatesRequest>,
+    ) -> Result<Response<Self::WatchUpdatesStream>, Status> {
         let open = self.0.streams.open(&request)?;
         let feed = Feed::new(self.0.clone(), open.spiffe_id().clone(), request.into_inner());
         let updates = stream::try_unfold((feed, open), |(mut feed, open)| async {

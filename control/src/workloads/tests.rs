@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use proto::mesh::{KeepAlive, Leave, workloads_client::WorkloadsClient, workloads_server::WorkloadsServer};
+use proto::mesh::{Deregister, KeepAlive, workloads_client::WorkloadsClient, workloads_server::WorkloadsServer};
 use tokio::{net::TcpListener, sync::mpsc};
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 
@@ -71,7 +71,7 @@ fn keep_alive() -> RegisterRequest {
 }
 
 fn leave() -> RegisterRequest {
-    RegisterRequest { request: Some(register_request::Request::Leave(Leave {})) }
+    RegisterRequest { request: Some(register_request::Request::Deregister(Deregister {})) }
 }
 
 /// A proxy's side of the stream.

@@ -14,7 +14,7 @@ use jsonwebtoken::{
     Algorithm, DecodingKey, Validation, decode, decode_header,
     jwk::{Jwk, JwkSet, PublicKeyUse},
 };
-use proto::ca::{CreateJwtSvidRequest, GetBundleRequest, workload_tokens_client::WorkloadTokensClient};
+use proto::ca::{CreateJwtSvidRequest, GetBundleRequest, jwt_svids_client::JwtSvidsClient};
 use serde_json::Value;
 use tls::Credentials;
 use tokio::{
@@ -78,7 +78,7 @@ impl JwtSvids {
     }
 
     async fn read(&self, channel: Channel) -> Result<JwkSet, Status> {
-        let bundle = WorkloadTokensClient::new(channel).get_bundle(GetBundleRequest {}).await?.into_inner().bundle;
+        let bundle = JwtSvidsClient::new(channel).get_bundle(GetBundleRequest {}).await?.into_inner().bundle;
         let mut keys: JwkSet = serde_json::from_str(&bundle).map_err(|error| Status::internal(error.to_string()))?;
         keys.keys.retain(|key| key.common.public_key_use == Some(PublicKeyUse::Other("jwt-svid".to_owned())));
         Ok(keys)
@@ -98,7 +98,7 @@ impl JwtSvids {
         let request = CreateJwtSvidRequest { spiffe_id, audience, selectors };
         let issued = async {
             let channel = connections.next().await.channel;
-            WorkloadTokensClient::new(channel).create_jwt_svid(request).await
+            JwtSvidsClient::new(channel).create_jwt_svid(request).await
         };
         let token = timeout(REQUEST_TIMEOUT, issued).await.map_err(|_| unavailable())??.into_inner().token;
         self.issued.add();

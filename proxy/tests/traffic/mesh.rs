@@ -470,13 +470,13 @@ impl Workloads for FakeControlPlane {
                     state.registered.lock().unwrap().push(workload);
                     3
                 }
-                Some(register_request::Request::Leave(_)) => {
+                Some(register_request::Request::Deregister(_)) => {
                     state.deregistered.fetch_add(1, Relaxed);
                     0
                 }
                 _ => 3,
             };
-            Ok(RegisterResponse { ttl_seconds, left_revision: 0 })
+            Ok(RegisterResponse { ttl_seconds, deregistered_revision: 0 })
         });
         Ok(Response::new(Box::pin(responses)))
     }

@@ -61,8 +61,8 @@ fn any_record() -> impl Strategy<Value = Record> {
 }
 
 /// Bytes with a valid checksum and format, so that the fields behind them are reached.
-fn any_sealed() -> impl Strategy<Value = Bytes> {
-    vec(any::<u8>(), 0..200).prop_map(|fields| seal(fields.len(), |out| out.put_slice(&fields)))
+fn any_checksummed() -> impl Strategy<Value = Bytes> {
+    vec(any::<u8>(), 0..200).prop_map(|fields| with_checksum(fields.len(), |out| out.put_slice(&fields)))
 }
 
 proptest! {
@@ -71,8 +71,8 @@ proptest! {
         let term = at.leader_id.term;
         let vote = if flag { Vote::new_committed(term, ids[1]) } else { Vote::new(term, ids[1]) };
         let disk = Disk { incarnation: ids[0], starts: at.index };
-        let held = flag.then_some(AcknowledgedEntry { starts: term, log_id: at });
-        let known = LastSeen { disk, session: ids[1], held };
+        let acknowledged = flag.then_some(AcknowledgedEntry { starts: term, log_id: at });
+        let known = LastSeen { disk, session: ids[1], acknowledged };
         let sessions = Sessions { starts: at.index, sessions: ids.to_vec() };
         let identity = Identity { cluster: ids[0], member: ids[1], disk };
         if let EntryPayload::Normal(proposal) = &entry.payload {
@@ -104,7 +104,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_decode_to_a_value_or_an_error(bytes in prop_oneof![any_sealed(), vec(any::<u8>(), 0..200).prop_map(Bytes::from)]) {
+    fn any_bytes_decode_to_a_value_or_an_error(bytes in prop_oneof![any_checksummed(), vec(any::<u8>(), 0..200).prop_map(Bytes::from)]) {
         if let Ok(proposal) = decode_proposal(bytes.clone()) {
             prop_assert_eq!(encode_proposal(&proposal), bytes.clone());
         }
@@ -136,8 +136,8 @@ proptest! {
 }
 
 #[test]
-fn a_start_number_without_a_held_entry_is_rejected() {
-    let bytes = seal(64, |out| {
+fn a_start_number_without_an_acknowledged_entry_is_rejected() {
+    let bytes = with_checksum(64, |out| {
         for number in [7, 2, 9, 1] {
             out.put_u64(number);
         }
@@ -148,7 +148,7 @@ fn a_start_number_without_a_held_entry_is_rejected() {
 
 #[test]
 fn a_count_beyond_the_record_allocates_nothing() {
-    let bytes = seal(64, |out| {
+    let bytes = with_checksum(64, |out| {
         put_log_id(out, &log_id(1, 2));
         out.put_u8(1);
         out.put_slice(&[0; 24]);
@@ -170,7 +170,7 @@ fn impossibly_large_numbers_are_rejected() {
     }
 }
 
-fn sealed_as(format: u8, fields: &[u8]) -> Bytes {
+fn checksummed_as(format: u8, fields: &[u8]) -> Bytes {
     let mut bytes = [&[format], fields].concat();
     let checksum = crc32fast::hash(&bytes);
     bytes.put_u32(checksum);
@@ -179,8 +179,8 @@ fn sealed_as(format: u8, fields: &[u8]) -> Bytes {
 
 #[test]
 fn an_unknown_format_is_named() {
-    assert_eq!(decode_vote(sealed_as(9, &[0, 0])), Err(DecodeError::Format(9)));
-    assert_eq!(decode_vote(sealed_as(0, &[0, 0])), Err(DecodeError::Format(0)));
+    assert_eq!(decode_vote(checksummed_as(9, &[0, 0])), Err(DecodeError::Format(9)));
+    assert_eq!(decode_vote(checksummed_as(0, &[0, 0])), Err(DecodeError::Format(0)));
 }
 
 #[test]
@@ -191,12 +191,12 @@ fn the_first_format_is_still_read() {
     put_count(&mut fields, 1);
     put_members(&mut fields, &BTreeSet::from([7]));
     put_members(&mut fields, &BTreeSet::from([7]));
-    let record = decode_record(sealed_as(1, &fields)).unwrap();
+    let record = decode_record(checksummed_as(1, &fields)).unwrap();
     assert_eq!(record.applied, Some(log_id(3, 9)));
     assert_eq!(record.member_set.membership.voter_ids().collect::<Vec<_>>(), [7]);
     assert_eq!(record.member_set.membership.get_node(&7), Some(&Node::default()));
 
-    let identity = decode_identity(sealed_as(1, &[[0, 0, 0, 0, 0, 0, 0, 5]; 3].concat())).unwrap();
+    let identity = decode_identity(checksummed_as(1, &[[0, 0, 0, 0, 0, 0, 0, 5]; 3].concat())).unwrap();
     assert_eq!(identity, Identity { cluster: 5, member: 5, disk: Disk { incarnation: 0, starts: 5 } });
 }
 

@@ -28,7 +28,7 @@ const META: Space = Space::new("raft_meta");
 const IDENTITY: &str = "identity";
 const SESSIONS: &str = "sessions";
 /// Why this disk must not be used any more, as text.
-const LOST_DATA: &str = "forgetful";
+const LOST_DATA: &str = "lost-data";
 /// Present if the last start had `--force-new-cluster`.
 const FORCED: &str = "forced";
 const VOTE: &str = "vote";
@@ -37,7 +37,7 @@ const PURGED: &str = "purged";
 /// Followed by a member's id, big-endian. Holds the member's disk, in the format of release 0.1.
 const KNOWN_DISKS: &[u8] = b"known/";
 /// Followed by a member's id, big-endian. Holds what release 0.1 does not know of the member.
-const KNOWN_STARTS: &[u8] = b"life/";
+const KNOWN_STARTS: &[u8] = b"starts/";
 
 /// A member's log as it was found at start.
 #[derive(Debug)]
@@ -151,8 +151,9 @@ fn known_peers(engine: &Engine) -> Result<BTreeMap<u64, LastSeen>, RaftError> {
         let record = engine.get(META, &[KNOWN_STARTS, &member.to_be_bytes()].concat())?;
         let record = record.map(codec::decode_last_seen).transpose().map_err(named)?;
         let session = record.filter(|record| record.disk == disk).map_or(0, |record| record.session);
-        let held = record.filter(|record| record.disk.incarnation == disk.incarnation).and_then(|record| record.held);
-        known.insert(member, LastSeen { disk, session, held });
+        let acknowledged =
+            record.filter(|record| record.disk.incarnation == disk.incarnation).and_then(|record| record.acknowledged);
+        known.insert(member, LastSeen { disk, session, acknowledged });
         cursor.next();
     }
     cursor.status()?;

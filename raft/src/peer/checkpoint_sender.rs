@@ -93,13 +93,15 @@ async fn transfer(
             step.map(|step| (pb::InstallSnapshotRequest { step: Some(step) }, (None, queue)))
         });
     let deadline = peers.config.election_timeout * 2;
-    let mut responses = peers.await_response(member, deadline, client.image(requests_out)).await?;
-    let Some(install_snapshot_response::Step::Held(held)) = next(peers, member, deadline, &mut responses).await? else {
+    let mut responses = peers.await_response(member, deadline, client.install_snapshot(requests_out)).await?;
+    let Some(install_snapshot_response::Step::Progress(progress)) =
+        next(peers, member, deadline, &mut responses).await?
+    else {
         return Err(invalid(member, &wire::InvalidMessage::Missing("response")).into());
     };
     let started = Instant::now();
     let chunks = Chunks { peers, checkpoint, requests };
-    let sending = chunks.send(&held.bytes);
+    let sending = chunks.send(&progress.bytes);
     tokio::pin!(sending);
     let early = tokio::select! {
         sent = &mut sending => {
@@ -149,14 +151,14 @@ struct Chunks<'a> {
 }
 
 impl Chunks<'_> {
-    /// Sends the rest of each part. `held` is how much of each part the receiver has.
-    async fn send(self, held: &[u64]) -> Result<(), CheckpointError> {
+    /// Sends the rest of each part. `offsets` is how much of each part the receiver has.
+    async fn send(self, offsets: &[u64]) -> Result<(), CheckpointError> {
         let (chunk_bytes, rate) =
             (self.peers.config.checkpoint_chunk_bytes, self.peers.config.checkpoint_bytes_per_second);
         let started = Instant::now();
         let mut sent = 0_u64;
         for (part, described) in self.checkpoint.data.parts().iter().enumerate() {
-            let mut offset = held.get(part).copied().unwrap_or(0);
+            let mut offset = offsets.get(part).copied().unwrap_or(0);
             while offset < described.bytes {
                 let data = self.read(part, offset, chunk_bytes).await?;
                 if data.is_empty() {

@@ -193,7 +193,7 @@ impl Peers {
         }
     }
 
-    /// Calls `Greet`: both sides learn the other's disk, and this one learns what the other knows of the other members.
+    /// Calls `Ping`: both sides learn the other's disk, and this one learns what the other knows of the other members.
     pub(super) async fn ping(
         &self,
         member: u64,
@@ -201,15 +201,16 @@ impl Peers {
         deadline: Duration,
     ) -> Result<PingReply, CallError> {
         let mut client = self.client(member, node, ConnectionClass::Heartbeat)?;
-        let request = pb::GreetRequest { header: Some(self.header(member)) };
+        let request = pb::PingRequest { header: Some(self.header(member)) };
         let started = Instant::now();
-        let response = self.await_response(member, deadline, client.greet(request)).await?;
+        let response = self.await_response(member, deadline, client.ping(request)).await?;
         let round_trip = started.elapsed();
         let fault = |fault| invalid(member, &fault);
         let known = response.known.iter().map(|known| Ok((known.member, wire::last_seen_from_wire(known)?)));
         let known: BTreeMap<_, _> = known.collect::<Result<_, _>>().map_err(fault)?;
         let own = known.get(&member).ok_or(wire::InvalidMessage::Missing("disk")).map_err(fault)?;
-        let history = wire::start_history_from_wire(own.disk, &response.sessions, response.found).map_err(fault)?;
+        let history =
+            wire::start_history_from_wire(own.disk, &response.sessions, response.log_end_at_start).map_err(fault)?;
         let checked = self.known.check_and_remember(member, &history).await;
         checked
             .map_err(|rejection| CallError::Unreachable { member: MemberId(member), reason: rejection.to_string() })?;
@@ -234,7 +235,7 @@ impl Peers {
         let mut client = self.client(member, None, ConnectionClass::Heartbeat)?;
         let request = AppendEntriesRequest { vote, prev_log_id: None, leader_commit: None, entries: Vec::new() };
         let request = wire::append_to_wire(Some(self.header(member)), &request);
-        let response = self.await_response(member, self.config.election_timeout, client.beat(request)).await?;
+        let response = self.await_response(member, self.config.election_timeout, client.heartbeat(request)).await?;
         let result = wire::append_result_from_wire(response).map_err(|fault| invalid(member, &fault))?;
         Ok(!matches!(result, Err(StreamAppendError::HigherVote(_))))
     }

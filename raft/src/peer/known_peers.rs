@@ -92,29 +92,29 @@ impl KnownPeers {
         }
     }
 
-    /// The header of a call to `addressee`.
-    pub(crate) fn header(&self, addressee: u64) -> pb::Header {
-        let record = self.known.lock().get(&addressee).copied();
+    /// The header of a call to `recipient`.
+    pub(crate) fn header(&self, recipient: u64) -> pb::Header {
+        let record = self.known.lock().get(&recipient).copied();
         let known = record.map(|record| record.known);
         pb::Header {
             cluster: self.cluster,
             sender: self.member,
             sender_incarnation: self.own.disk.incarnation,
             sender_starts: self.own.disk.starts,
-            addressee,
-            addressee_incarnation: known.map_or(0, |known| known.disk.incarnation),
+            recipient,
+            recipient_incarnation: known.map_or(0, |known| known.disk.incarnation),
             sender_release: wire::release_to_wire(self.releases.own()),
             sender_sessions: self.own.sessions.clone(),
             sender_log_end_at_start: self.own.log_end.as_ref().map(wire::log_id_to_wire),
-            addressee_known: known.map(|known| wire::last_seen_to_wire(addressee, &known)),
-            addressee_lost: record.is_some_and(|record| record.has_lost),
+            recipient_known: known.map(|known| wire::last_seen_to_wire(recipient, &known)),
+            recipient_lost: record.is_some_and(|record| record.has_lost),
         }
     }
 
-    /// Checks the caller and the addressee of a call, and returns the caller.
+    /// Checks the caller and the recipient of a call, and returns the caller.
     pub(crate) async fn check_caller(&self, header: Option<&pb::Header>) -> Result<u64, Rejection> {
         let header = header.ok_or(Rejection::Invalid(InvalidMessage::Missing("header")))?;
-        self.check_addressee(header)?;
+        self.check_recipient(header)?;
         if self.fatal.happened() {
             return Err(Rejection::Stopped);
         }
@@ -137,23 +137,23 @@ impl KnownPeers {
         is_later.then_some(known.session)
     }
 
-    fn check_addressee(&self, header: &pb::Header) -> Result<(), Rejection> {
+    fn check_recipient(&self, header: &pb::Header) -> Result<(), Rejection> {
         let sender = MemberId(header.sender);
         if header.cluster != self.cluster {
             let (here, there) = (ClusterId(self.cluster), ClusterId(header.cluster));
-            let (me, addressee) = (MemberId(self.member), MemberId(header.addressee));
+            let (me, recipient) = (MemberId(self.member), MemberId(header.recipient));
             return Err(Rejection::WrongAddress(format!(
-                "member {sender} of cluster {there} tried to reach member {addressee}, but this is member {me} of cluster {here}"
+                "member {sender} of cluster {there} tried to reach member {recipient}, but this is member {me} of cluster {here}"
             )));
         }
-        if header.addressee != self.member || header.sender == self.member {
-            let (me, addressee) = (MemberId(self.member), MemberId(header.addressee));
+        if header.recipient != self.member || header.sender == self.member {
+            let (me, recipient) = (MemberId(self.member), MemberId(header.recipient));
             return Err(Rejection::WrongAddress(format!(
-                "member {sender} tried to reach member {addressee}, but this is member {me}"
+                "member {sender} tried to reach member {recipient}, but this is member {me}"
             )));
         }
-        let is_other = header.addressee_incarnation != 0 && header.addressee_incarnation != self.own.disk.incarnation;
-        let mismatch = match &header.addressee_known {
+        let is_other = header.recipient_incarnation != 0 && header.recipient_incarnation != self.own.disk.incarnation;
+        let mismatch = match &header.recipient_known {
             Some(known) => self.own.mismatch(&wire::last_seen_from_wire(known).map_err(Rejection::Invalid)?),
             None => is_other.then_some(Mismatch::Disk),
         };
@@ -161,7 +161,7 @@ impl KnownPeers {
             self.stop_data_lost(&format!("member {sender} reports that this member {mismatch}"));
             return Err(Rejection::Stopped);
         }
-        if header.addressee_lost && header.addressee_known.is_some_and(|known| known.starts == self.own.disk.starts) {
+        if header.recipient_lost && header.recipient_known.is_some_and(|known| known.starts == self.own.disk.starts) {
             self.stop_data_lost(&format!(
                 "member {sender} reports that this member lost entries that it had acknowledged"
             ));
@@ -201,22 +201,22 @@ impl KnownPeers {
 
     /// Saves a member's start on stable storage. Called with `saving` held.
     async fn remember(&self, member: u64, now: LastSeen) -> Result<(), Rejection> {
-        let before = self.known.lock().get(&member).and_then(|before| before.known.held);
-        let known = LastSeen { held: now.held.or(before), ..now };
+        let before = self.known.lock().get(&member).and_then(|before| before.known.acknowledged);
+        let known = LastSeen { acknowledged: now.acknowledged.or(before), ..now };
         self.peer_store.save(member, known).await.map_err(|_| Rejection::Stopped)?;
         let mut all = self.known.lock();
         let record = all.entry(member).or_insert(PeerRecord::saved(known));
         // A later entry may be known by now.
-        record.known = LastSeen { held: record.known.held.or(known.held), ..known };
+        record.known = LastSeen { acknowledged: record.known.acknowledged.or(known.acknowledged), ..known };
         record.has_lost = false;
         Ok(())
     }
 
     /// Records that a member has a committed entry on its disk.
-    pub(crate) fn record_acknowledged(&self, member: u64, held: AcknowledgedEntry) {
+    pub(crate) fn record_acknowledged(&self, member: u64, acknowledged: AcknowledgedEntry) {
         let mut known = self.known.lock();
         if let Some(record) = known.get_mut(&member)
-            && record.known.record_acknowledged(held)
+            && record.known.record_acknowledged(acknowledged)
         {
             record.is_saved = false;
         }
@@ -261,8 +261,8 @@ impl KnownPeers {
         let known = self.known.lock().get(&member).map(|record| record.known);
         match known {
             Some(known) if known.disk.incarnation == theirs.disk.incarnation => {
-                if let Some(held) = theirs.held {
-                    self.record_acknowledged(member, held);
+                if let Some(acknowledged) = theirs.acknowledged {
+                    self.record_acknowledged(member, acknowledged);
                 }
                 Ok(())
             }
@@ -294,7 +294,7 @@ impl KnownPeers {
 
     /// Records the release that a member reports in its response to a ping. If that member leads, checks whether this
     /// member's release may run in the cluster, and stops if not.
-    pub(crate) fn check_ping_release(&self, member: u64, response: &pb::GreetResponse) {
+    pub(crate) fn check_ping_release(&self, member: u64, response: &pb::PingResponse) {
         let release = Release::from_number(response.release);
         self.releases.record(member, release);
         if response.leader != member {

@@ -139,8 +139,8 @@ impl Link {
         match &result {
             Ok(matched) => {
                 self.acknowledged.record(self.target, request_state.term, *matched);
-                if let Some(held) = (*matched).min(request_state.committed).filter(|_| starts != 0) {
-                    known_peers.record_acknowledged(self.target, AcknowledgedEntry { starts, log_id: held });
+                if let Some(acknowledged) = (*matched).min(request_state.committed).filter(|_| starts != 0) {
+                    known_peers.record_acknowledged(self.target, AcknowledgedEntry { starts, log_id: acknowledged });
                 }
             }
             Err(StreamAppendError::Conflict(at))
@@ -165,7 +165,7 @@ impl Link {
         let mut client =
             self.peers.client(self.target, Some(&self.node), self.class).map_err(|error| rpc_error(&error))?;
         let request = wire::append_to_wire(Some(self.peers.header(self.target)), &request);
-        let response = self.peers.await_response(self.target, option.soft_ttl(), client.beat(request)).await;
+        let response = self.peers.await_response(self.target, option.soft_ttl(), client.heartbeat(request)).await;
         let outcome = self.outcome(response.map_err(|error| rpc_error(&error))?)?;
         self.check_outcome(&request_state, outcome)
     }

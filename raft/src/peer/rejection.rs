@@ -7,7 +7,7 @@ use super::wire::InvalidMessage;
 use crate::MemberId;
 
 /// The trailer with the kind of rejection.
-const KIND: &str = "meshstore-refusal";
+const KIND: &str = "meshstore-rejection";
 /// The trailer with the cluster's version, as a number, for members that are too old for it.
 const VERSION: &str = "meshstore-cluster-version";
 
@@ -43,7 +43,7 @@ impl Rejection {
     /// The value of the trailer, if the sender must act on the rejection.
     fn kind(&self) -> Option<&'static str> {
         match self {
-            Self::LostData(_) => Some("forgetful"),
+            Self::LostData(_) => Some("lost-data"),
             Self::Removed(_) => Some("removed"),
             Self::TooOld { .. } => Some("too-old"),
             Self::WrongAddress(_) | Self::Invalid(_) | Self::Stopped => None,
@@ -82,7 +82,7 @@ pub(crate) enum StopReason {
 /// Whether a rejection requires this member to stop, and why.
 pub(crate) fn stop_reason(status: &Status) -> Option<StopReason> {
     match status.metadata().get(KIND)?.to_str().ok()? {
-        "forgetful" => Some(StopReason::LostData),
+        "lost-data" => Some(StopReason::LostData),
         "removed" => Some(StopReason::Removed),
         "too-old" => {
             let version = status.metadata().get(VERSION)?.to_str().ok()?.parse().ok()?;

@@ -70,15 +70,22 @@ fn bounded_count(number: u64, what: &'static str) -> Result<u64, InvalidMessage>
 }
 
 pub(crate) fn last_seen_to_wire(member: u64, known: &LastSeen) -> pb::Known {
-    let LastSeen { disk: Disk { incarnation, starts }, session, held } = *known;
-    let held_starts = held.map_or(0, |held| held.starts);
-    pb::Known { member, incarnation, starts, session, held: held.map(|held| log_id_to_wire(&held.log_id)), held_starts }
+    let LastSeen { disk: Disk { incarnation, starts }, session, acknowledged } = *known;
+    let acknowledged_starts = acknowledged.map_or(0, |entry| entry.starts);
+    pb::Known {
+        member,
+        incarnation,
+        starts,
+        session,
+        acknowledged: acknowledged.map(|entry| log_id_to_wire(&entry.log_id)),
+        acknowledged_starts,
+    }
 }
 
 pub(crate) fn last_seen_from_wire(known: &pb::Known) -> Result<LastSeen, InvalidMessage> {
-    let at = known.held.map(log_id_from_wire).transpose()?;
-    let held = at.map(|log_id| AcknowledgedEntry { starts: known.held_starts, log_id });
-    Ok(LastSeen { disk: disk_from_wire(known.incarnation, known.starts)?, session: known.session, held })
+    let at = known.acknowledged.map(log_id_from_wire).transpose()?;
+    let acknowledged = at.map(|log_id| AcknowledgedEntry { starts: known.acknowledged_starts, log_id });
+    Ok(LastSeen { disk: disk_from_wire(known.incarnation, known.starts)?, session: known.session, acknowledged })
 }
 
 fn disk_from_wire(incarnation: u64, starts: u64) -> Result<Disk, InvalidMessage> {
@@ -94,10 +101,10 @@ pub(crate) fn sender_from_wire(header: &pb::Header) -> Result<StartHistory, Inva
 pub(crate) fn start_history_from_wire(
     disk: Disk,
     sessions: &[u64],
-    found: Option<pb::LogId>,
+    log_end: Option<pb::LogId>,
 ) -> Result<StartHistory, InvalidMessage> {
     let sessions = sessions.iter().take(SESSIONS_MAX).copied().collect();
-    Ok(StartHistory { disk, sessions, log_end: found.map(log_id_from_wire).transpose()? })
+    Ok(StartHistory { disk, sessions, log_end: log_end.map(log_id_from_wire).transpose()? })
 }
 
 pub(crate) fn vote_request_to_wire(header: pb::Header, request: &VoteRequest<Types>) -> pb::VoteRequest {

@@ -136,7 +136,7 @@ async fn write_chunk(
         return Err(Status::data_loss("a chunk's checksum does not match"));
     }
     run_blocking(received, move |receiver| {
-        if receiver.held(&part) != chunk.offset {
+        if receiver.received_bytes(&part) != chunk.offset {
             return Err(invalid("offset"));
         }
         receiver.write(&part, chunk.offset, chunk.data).map_err(|error| Status::internal(error.to_string()))
@@ -146,7 +146,7 @@ async fn write_chunk(
 
 async fn finish(parts: Vec<CheckpointPart>, received: ReceivedCheckpoint) -> Result<ReceivedCheckpoint, Status> {
     run_blocking(received, move |receiver| {
-        if let Some(short) = parts.iter().find(|part| receiver.held(part) != part.bytes) {
+        if let Some(short) = parts.iter().find(|part| receiver.received_bytes(part) != part.bytes) {
             return Err(Status::aborted(format!("part {} is not complete", short.name)));
         }
         receiver.finish(&parts).map_err(|error| Status::data_loss(error.to_string()))
@@ -166,13 +166,13 @@ async fn run_blocking(
 }
 
 /// How much of each part is already there.
-pub(super) async fn held_bytes(
+pub(super) async fn received_bytes(
     parts: Vec<CheckpointPart>,
     received: ReceivedCheckpoint,
 ) -> Result<(Vec<u64>, ReceivedCheckpoint), Status> {
     let counted = received.execution_mode.run_blocking(move || {
-        let held = parts.iter().map(|part| received.receiver.held(part).min(part.bytes)).collect();
-        (held, received)
+        let received_bytes = parts.iter().map(|part| received.receiver.received_bytes(part).min(part.bytes)).collect();
+        (received_bytes, received)
     });
     counted.await.map_err(|error| Status::internal(error.to_string()))
 }

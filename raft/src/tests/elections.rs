@@ -107,7 +107,7 @@ async fn responses_to_earlier_requests_do_not_confirm_the_leader() {
     // Both followers append an entry, but their responses are delayed.
     let last = cluster.raft(leader).status().log_index;
     for other in &others {
-        cluster.net.cut(*other, leader);
+        cluster.net.partition(*other, leader);
     }
     let proposed = tokio::spawn({
         let raft = cluster.raft(leader);
@@ -116,7 +116,7 @@ async fn responses_to_earlier_requests_do_not_confirm_the_leader() {
     let is_replicated = || others.iter().all(|other| cluster.raft(*other).status().log_index > last);
     cluster.until("the entry on both", || is_replicated().then_some(())).await;
     for other in &others {
-        cluster.net.cut(leader, *other);
+        cluster.net.partition(leader, *other);
     }
     // From here on no member receives messages of the leader.
     let read = tokio::spawn({
@@ -207,7 +207,7 @@ async fn a_leader_does_not_append_after_the_deadline() {
     let follower = cluster.raft(member);
     follower.propose(command(0)).await.unwrap();
     // The command is delayed for longer than its caller waits, but not long enough to lose the leader.
-    cluster.net.cut(member, leader);
+    cluster.net.partition(member, leader);
     let deadline = Instant::now() + Duration::from_millis(200);
     let late = tokio::spawn({
         let follower = follower.clone();
@@ -286,7 +286,7 @@ async fn a_member_that_receives_no_messages_does_not_force_an_election() {
     let leader = cluster.leader().await;
     let (isolated, term) = (cluster.follower().await, cluster.raft(leader).term());
     // It can still send, so without pre-votes it would campaign in ever higher terms.
-    cluster.net.cut(leader, isolated);
+    cluster.net.partition(leader, isolated);
     let others: Vec<u64> = (1..=3).filter(|member| *member != isolated).collect();
     for number in 0..20 {
         cluster.raft(leader).propose(command(number)).await.unwrap();

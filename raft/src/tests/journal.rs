@@ -226,19 +226,19 @@ struct JournalReceiver {
 }
 
 impl CheckpointReceiver for JournalReceiver {
-    fn held(&self, part: &CheckpointPart) -> u64 {
-        self.parts.lock().get(&part.name).map_or(0, |held| held.len() as u64)
+    fn received_bytes(&self, part: &CheckpointPart) -> u64 {
+        self.parts.lock().get(&part.name).map_or(0, |bytes| bytes.len() as u64)
     }
 
     fn write(&mut self, part: &CheckpointPart, offset: u64, data: Bytes) -> Result<(), MachineError> {
-        assert_eq!(offset, self.held(part));
+        assert_eq!(offset, self.received_bytes(part));
         self.written.fetch_add(data.len() as u64, Ordering::Relaxed);
         self.parts.lock().entry(part.name.clone()).or_default().extend_from_slice(&data);
         Ok(())
     }
 
     fn finish(&mut self, parts: &[CheckpointPart]) -> Result<(), MachineError> {
-        assert!(parts.iter().all(|part| self.held(part) == part.bytes));
+        assert!(parts.iter().all(|part| self.received_bytes(part) == part.bytes));
         Ok(())
     }
 }

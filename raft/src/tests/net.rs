@@ -1,7 +1,7 @@
 //! An in-memory network between the members of a test.
 //!
-//! - A connection has one pump for each direction, which holds data back while that direction is cut.
-//! - No connection can be made while either direction is cut.
+//! - A connection has one pump for each direction, which holds data back while that direction is partitioned.
+//! - No connection can be made while either direction is partitioned.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,7 +32,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 #[derive(Clone, Debug, Default)]
 struct Rules {
     /// Directions, from member to member, in which nothing gets through.
-    cut: BTreeSet<(u64, u64)>,
+    partitioned: BTreeSet<(u64, u64)>,
     delay: Duration,
     /// Connections that carry snapshots break after this many bytes.
     checkpoint_bytes_max: Option<u64>,
@@ -64,25 +64,25 @@ impl Net {
         }))
     }
 
-    pub(super) fn cut(&self, from: u64, to: u64) {
-        self.0.rules.send_modify(|rules| rules.cut.extend([(from, to)]));
+    pub(super) fn partition(&self, from: u64, to: u64) {
+        self.0.rules.send_modify(|rules| rules.partitioned.extend([(from, to)]));
     }
 
     /// Partitions a member from all others, in both directions.
     pub(super) fn isolate(&self, member: u64, others: impl IntoIterator<Item = u64>) {
         for other in others.into_iter().filter(|other| *other != member) {
-            self.cut(member, other);
-            self.cut(other, member);
+            self.partition(member, other);
+            self.partition(other, member);
         }
     }
 
     /// Delivers what was held back, too.
     pub(super) fn reconnect(&self, from: u64, to: u64) {
-        self.0.rules.send_if_modified(|rules| rules.cut.remove(&(from, to)));
+        self.0.rules.send_if_modified(|rules| rules.partitioned.remove(&(from, to)));
     }
 
     pub(super) fn heal(&self) {
-        self.0.rules.send_modify(|rules| rules.cut.clear());
+        self.0.rules.send_modify(|rules| rules.partitioned.clear());
     }
 
     pub(super) fn delay(&self, delay: Duration) {
@@ -126,9 +126,10 @@ impl Net {
             self.0.refused.fetch_add(1, Ordering::Relaxed);
             io::Error::from(io::ErrorKind::ConnectionRefused)
         };
-        let cut = |rules: &Rules| rules.cut.contains(&(from, to)) || rules.cut.contains(&(to, from));
+        let is_partitioned =
+            |rules: &Rules| rules.partitioned.contains(&(from, to)) || rules.partitioned.contains(&(to, from));
         let listener = self.0.listeners.lock().get(&to).cloned().ok_or_else(refused)?;
-        if cut(&self.0.rules.borrow()) {
+        if is_partitioned(&self.0.rules.borrow()) {
             return Err(refused());
         }
         let (near, near_end) = duplex(BUFFER_BYTES);
@@ -162,7 +163,7 @@ impl Net {
         let mut ending = rules.clone();
         let carrying = async {
             while let Ok(bytes @ 1..) = from.read(&mut buffer).await {
-                let delay = match rules.wait_for(|rules| !rules.cut.contains(&direction)).await {
+                let delay = match rules.wait_for(|rules| !rules.partitioned.contains(&direction)).await {
                     Ok(rules) => rules.delay,
                     Err(_) => return,
                 };

@@ -156,8 +156,8 @@ async fn an_entry_in_a_newer_format_stops_the_follower() {
             sender: leader,
             sender_incarnation: incarnation,
             sender_starts: starts,
-            addressee: follower,
-            addressee_incarnation: 0,
+            recipient: follower,
+            recipient_incarnation: 0,
             sender_release: THIS.number(),
             ..Header::default()
         }),
@@ -169,7 +169,7 @@ async fn an_entry_in_a_newer_format_stops_the_follower() {
     };
     let dialer = cluster.net.dialer(&Config { member: MemberId(leader), ..cluster.config.clone() });
     let channel = dialer.dial(MemberId(follower), &crate::Node::default(), crate::ConnectionClass::Heartbeat).unwrap();
-    PeerClient::new(channel).beat(request).await.unwrap_err();
+    PeerClient::new(channel).heartbeat(request).await.unwrap_err();
     let error = fatal(&cluster.raft(follower)).await;
     assert!(matches!(&error, RaftError::NewerFormat { what, .. } if what == "the leader's entry"), "{error}");
     cluster.shutdown().await;

@@ -140,7 +140,7 @@ async fn other_members_remember_the_entries_that_a_member_had() {
     // It pings the leader when it starts, and saves what it learns.
     restart(&mut cluster, other).await;
     let known = |raft: crate::Raft<super::Journal>| raft.known().into_iter().find(|(id, _)| *id == member).unwrap().1;
-    cluster.until("held entries", || known(cluster.raft(other)).held.map(drop)).await;
+    cluster.until("acknowledged entries", || known(cluster.raft(other)).acknowledged.map(drop)).await;
     cluster.stop(other).await.unwrap();
     cluster.stop(member).await.unwrap();
     cluster.stop(leader).await.unwrap();

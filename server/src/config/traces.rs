@@ -3,7 +3,7 @@
 /// Where traces are sent, and how many.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TraceConfig {
-    /// `HOST:PORT` of a collector that accepts OTLP over plain-text gRPC. Default `localhost:4317`.
+    /// `HOST:PORT` of a collector that accepts OTLP over plaintext gRPC. Default `localhost:4317`.
     pub address: String,
     /// The service name in traces. Default `etcd`.
     pub service_name: String,

@@ -1,6 +1,6 @@
 //! Keys under `/mesh/` and their leases, which clients cannot use once there is a mesh.
 //!
-//! - The client port may be plain text, where clients are not authenticated. Only the mesh API writes mesh
+//! - The client port may be plaintext, where clients are not authenticated. Only the mesh API writes mesh
 //!   configuration, and only a workload's own proxy keeps its registration alive.
 //! - Any client may read and watch these keys.
 

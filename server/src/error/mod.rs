@@ -157,7 +157,7 @@ pub enum ServerError {
     /// Join tokens and invitations of a lost or restored state are still valid.
     #[error("cannot revoke the join tokens and invitations that may have been used already: {0}")]
     SecretsNotRevoked(String),
-    /// Data on the disk is corrupt. The text says where, and what to do.
+    /// Data on the disk is corrupt. The message says where, and what to do.
     #[error("{0}")]
     Corrupt(String),
     /// A task has failed that cannot be restarted.

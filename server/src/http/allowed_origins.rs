@@ -1,10 +1,10 @@
 //! Protects the client port from web pages.
 //!
 //! - A web page can make its visitor's browser send requests to a server that only the visitor reaches. The browser
-//!   names the page in the header `Origin`. A request with an origin that is not allowed is rejected. Other programs,
+//!   names the page in the header `Origin`. A request with an origin that is not allowed is rejected. Other clients,
 //!   such as curl and etcd's clients, send no such header.
 //! - By DNS rebinding, the name of the page's own host gets the address of this server, and the browser takes both for
-//!   the same origin. So a plain-text request for an unknown host name is rejected. With TLS, the certificate ensures
+//!   the same origin. So a plaintext request for an unknown host name is rejected. With TLS, the certificate ensures
 //!   the name.
 
 use std::net::IpAddr;
@@ -22,7 +22,7 @@ const ANY: &str = "*";
 pub struct HttpAccess {
     /// Origins whose web pages may use the client port, such as `https://ui.example`. `*`: all.
     pub cors: Vec<String>,
-    /// Host names in plain-text requests, besides IP addresses and `localhost`. `*`: all.
+    /// Host names in plaintext requests, besides IP addresses and `localhost`. `*`: all.
     pub host_whitelist: Vec<String>,
 }
 
@@ -33,7 +33,7 @@ impl HttpAccess {
         let host = host(request);
         if !secure && !self.allows_host(&host) {
             let text = format!(
-                "\nthe request was rejected: this server does not serve plain-text requests for host {host:?}\n\n\
+                "\nthe request was rejected: this server does not serve plaintext requests for host {host:?}\n\n\
                  Either\n- use TLS,\n- use the server's IP address, or\n- start the server with --host-whitelist {host:?}\n\n\
                  Without this check any web page could reach the server through a browser (CVE-2018-5702).\n\n"
             );
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_text_is_served_only_for_allowed_hosts() {
+    fn plaintext_is_served_only_for_allowed_hosts() {
         let cases = [
             (list(&["*"]), "evil.example", true),
             (list(&[]), "evil.example", false),

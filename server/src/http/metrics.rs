@@ -20,7 +20,7 @@ use crate::{
     telemetry::process,
     wire::{
         convert,
-        versions::{etcd_api, etcd_minor, program_version},
+        versions::{binary_version, etcd_api, etcd_minor},
     },
 };
 
@@ -53,7 +53,7 @@ fn write_member(core: &Core, page: &mut Page) {
     page.gauge("etcd_cluster_version", "The version of the cluster's API, as a label.")
         .with(&[("cluster_version", etcd_minor(core.version()))], 1);
     page.gauge("meshstore_build_info", "The version of meshstore, as a label.")
-        .with(&[("version", &program_version(core.config.release))], 1);
+        .with(&[("version", &binary_version(core.config.release))], 1);
     page.gauge("meshstore_cluster_version", "The cluster's version, as a label: the oldest release of any member.")
         .with(&[("cluster_version", &core.version().to_string())], 1);
     page.gauge("etcd_server_has_leader", "Whether this member knows of a leader.")

@@ -25,11 +25,11 @@ use crate::{
     core::Core,
     grpc::server::GrpcService,
     http::{allowed_origins::HttpAccess, gateway::Gateway},
-    wire::versions::{etcd_api, etcd_minor, program_version},
+    wire::versions::{binary_version, etcd_api, etcd_minor},
 };
 
 /// The response to a request with a client certificate, if common names are user names: the gateway ignores
-/// certificates. The text is etcd's.
+/// certificates. The message is etcd's.
 const NO_COMMON_NAMES: &str =
     "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
 
@@ -222,7 +222,7 @@ fn version(core: &Core) -> String {
         "etcdserver": etcd_api(release),
         "etcdcluster": etcd_cluster,
         "storage": etcd_cluster,
-        "meshstoreserver": program_version(release),
+        "meshstoreserver": binary_version(release),
         "meshstorecluster": version.to_string(),
     })
     .to_string()

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use proto::member::{IntroduceRequest, peers_client::PeersClient};
+use proto::member::{ListMembersRequest, peers_client::PeersClient};
 use raft::{ClusterId, MemberId};
 use tokio::time::timeout;
 use tracing::{info, warn};
@@ -38,7 +38,7 @@ pub(crate) async fn find_own_id(
     let dialer = PeerDialer::new(security.clone(), raft::Config::new(ClusterId(0), MemberId(0)), Arc::default());
     for addresses in others {
         let mut peers = PeersClient::new(dialer.channel(None, addresses));
-        let responding = peers.introduce(IntroduceRequest { peer_urls: own_urls.to_vec() });
+        let responding = peers.list_members(ListMembersRequest { peer_urls: own_urls.to_vec() });
         let response = match timeout(WAIT_MAX, responding).await {
             Ok(Ok(response)) => response.into_inner(),
             Ok(Err(status)) => {

@@ -2,7 +2,7 @@
 //!
 //! - Each client waits only for the key before its own.
 //! - All requests go through `KV` and `Lease` with the client's own credentials.
-//! - Errors have the same text as there, but no code, as in etcd.
+//! - Errors have the same message as there, but no code, as in etcd.
 
 use std::{collections::VecDeque, sync::Arc};
 

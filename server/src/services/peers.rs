@@ -22,10 +22,10 @@ pub(crate) struct PeersService(pub(crate) Arc<Core>);
 
 #[tonic::async_trait]
 impl Peers for PeersService {
-    async fn introduce(
+    async fn list_members(
         &self,
-        request: Request<pb::IntroduceRequest>,
-    ) -> Result<Response<pb::IntroduceResponse>, Status> {
+        request: Request<pb::ListMembersRequest>,
+    ) -> Result<Response<pb::ListMembersResponse>, Status> {
         let mut peer_urls = request.into_inner().peer_urls;
         peer_urls.sort_unstable();
         self.0.wait_for_read_index().await?;
@@ -35,7 +35,7 @@ impl Peers for PeersService {
             addresses.sort_unstable();
             addresses == peer_urls
         };
-        Ok(Response::new(pb::IntroduceResponse {
+        Ok(Response::new(pb::ListMembersResponse {
             cluster_id: self.0.cluster.0,
             member_id: members.iter().find(has_addresses).map_or(0, |member| member.id.0),
             members: members.into_iter().map(wire_member).collect(),

@@ -12,7 +12,7 @@ use crate::{
         ApplyResult,
         command::{ClusterCommand, Proposal},
     },
-    wire::{status::timed_out, versions::program_version},
+    wire::{status::timed_out, versions::binary_version},
 };
 
 /// The service `meshstore.upgrade.v1.Upgrade`.
@@ -28,7 +28,7 @@ impl Upgrade for UpgradeService {
             release: member.release.map_or_else(String::new, |release| release.to_string()),
         };
         Ok(Response::new(pb::VersionsResponse {
-            version: program_version(self.0.config.release),
+            version: binary_version(self.0.config.release),
             cluster_version: self.0.version().to_string(),
             members: self.0.member_releases().into_iter().map(wire_member).collect(),
         }))

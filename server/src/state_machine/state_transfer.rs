@@ -55,8 +55,8 @@ impl raft::Checkpoint for OutgoingState {
 }
 
 impl CheckpointReceiver for IncomingState {
-    fn held(&self, part: &CheckpointPart) -> u64 {
-        self.0.held(&of(part))
+    fn received_bytes(&self, part: &CheckpointPart) -> u64 {
+        self.0.received_bytes(&of(part))
     }
 
     fn write(&mut self, part: &CheckpointPart, offset: u64, data: Bytes) -> Result<(), MachineError> {

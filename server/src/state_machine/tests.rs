@@ -89,10 +89,10 @@ impl Fixture {
     fn install(&mut self, checkpoint: &dyn Checkpoint) {
         let mut receiver = self.machine.receive_checkpoint(checkpoint.id()).expect("an id");
         for (number, part) in checkpoint.parts().iter().enumerate() {
-            while receiver.held(part) < part.bytes {
-                let held = receiver.held(part);
-                let chunk = checkpoint.read(number, held, 4096).expect("readable");
-                receiver.write(part, held, chunk).expect("writable");
+            while receiver.received_bytes(part) < part.bytes {
+                let received_bytes = receiver.received_bytes(part);
+                let chunk = checkpoint.read(number, received_bytes, 4096).expect("readable");
+                receiver.write(part, received_bytes, chunk).expect("writable");
             }
         }
         receiver.finish(checkpoint.parts()).expect("it is complete");
@@ -177,7 +177,7 @@ fn replacing_the_state_stops_lease_timers_and_invalidates_tokens() {
 fn state_from_another_kind_of_machine_is_rejected() {
     struct Other;
     impl CheckpointReceiver for Other {
-        fn held(&self, _part: &raft::CheckpointPart) -> u64 {
+        fn received_bytes(&self, _part: &raft::CheckpointPart) -> u64 {
             0
         }
         fn write(&mut self, _part: &raft::CheckpointPart, _offset: u64, _data: Bytes) -> Result<(), MachineError> {

@@ -5,11 +5,11 @@ use std::path::Path;
 use ca::KeyStore;
 
 /// The file with the key-encryption key.
-const KEK: &str = "authority.kek";
+const KEK: &str = "ca.kek";
 
 /// The keys of the CA that issues the workloads' certificates.
 pub fn workload_ca_keys(data_dir: &Path) -> KeyStore {
-    KeyStore::new(data_dir.join("authority"), data_dir.join(KEK))
+    KeyStore::new(data_dir.join("ca"), data_dir.join(KEK))
 }
 
 /// The keys of the CA that issues the members' certificates.

@@ -1,9 +1,9 @@
 //! The space that keys need, and how it is reclaimed.
 //!
 //! - Writes are admitted by a cheap estimate. Only when the estimate reaches the limit is the space measured.
-//! - There are two limits: the quota, which counts live data, and the disk, which other programs fill, too. Beyond a
+//! - There are two limits: the quota, which counts live data, and the disk, which other processes fill, too. Beyond a
 //!   limit nothing may grow, but deletes and reads continue.
-//! - Space is reclaimed automatically: the database is rewritten without its compacted history when that is worth it,
+//! - Space is reclaimed automatically: a manual RocksDB compaction drops deleted history when that is worth it,
 //!   and at once when space runs out. Reads and writes continue meanwhile.
 
 use std::{
@@ -28,11 +28,11 @@ const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 const KEY_OVERHEAD_BYTES: u64 = 256;
 /// Cost of a lease. Source: etcd `leaseOverhead`.
 const LEASE_OVERHEAD_BYTES: u64 = 64;
-/// How long a request waits for space to be reclaimed. The rewriting continues after that.
+/// How long a request waits for space to be reclaimed. The compaction continues after that.
 const RECLAIM_WAIT: Duration = Duration::from_secs(1);
 /// How many times written bytes need space: in the log and in the state, each first unsorted and then sorted.
 const COPIES: u64 = 4;
-/// Fewer deleted rows than this are not worth rewriting the database.
+/// Fewer deleted rows than this are not worth a compaction of the database.
 const SWEPT_ROWS_MIN: u64 = 20_000;
 
 /// The space of one member.
@@ -47,7 +47,7 @@ pub(crate) struct SpaceQuota {
     disk_free_bytes: AtomicU64,
     /// Estimated cost of the writes since the last measurement.
     admitted_bytes: AtomicU64,
-    /// The database is being rewritten.
+    /// The database is being compacted.
     reclaiming: AtomicBool,
     reclaimed: Notify,
     reclaimed_rows: AtomicU64,
@@ -130,7 +130,7 @@ impl SpaceQuota {
         self.quota_bytes
     }
 
-    /// Rewrites the database without deleted rows, on a thread of its own, and returns when that is done. If it is
+    /// Compacts the database to drop deleted rows, on a thread of its own, and returns when that is done. If it is
     /// running already, waits for it.
     pub(crate) async fn reclaim(self: &Arc<Self>, view: &View) {
         let done = self.reclaimed.notified();
@@ -139,7 +139,7 @@ impl SpaceQuota {
             let space = Arc::clone(self);
             let view = view.clone();
             // The engine owns this thread, and ends it early at shutdown.
-            drop(tokio::spawn(execution_mode.run_blocking(move || space.rewrite(&view))));
+            drop(tokio::spawn(execution_mode.run_blocking(move || space.compact_database(&view))));
         }
         done.await;
     }
@@ -154,12 +154,12 @@ impl SpaceQuota {
         is_any
     }
 
-    /// Rows deleted since the last rewriting.
+    /// Rows deleted since the last compaction of the database.
     fn swept_rows(&self, view: &View) -> u64 {
         view.swept_rows() - self.reclaimed_rows.load(Ordering::Relaxed)
     }
 
-    fn rewrite(&self, view: &View) {
+    fn compact_database(&self, view: &View) {
         let rows = view.swept_rows();
         match self.engine_dir.engine().reclaim(Store::SPACES).and_then(|()| self.measure()) {
             Ok(bytes) => info!(bytes, "reclaimed the space of compacted history"),
@@ -170,7 +170,7 @@ impl SpaceQuota {
         self.reclaimed.notify_waiters();
     }
 
-    /// Rewriting costs as much as there is data to keep. It is worth it once about as much was deleted, or when space
+    /// Compacting costs as much as there is data to keep. It is worth it once about as much was deleted, or when space
     /// runs out.
     pub(crate) fn is_worth_reclaiming(&self, view: &View) -> bool {
         let swept = self.swept_rows(view);

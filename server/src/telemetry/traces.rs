@@ -1,7 +1,7 @@
 //! Traces of gRPC calls, sent to a collector by OTLP.
 //!
 //! - If a call carries a trace context, its sender decides whether the call is traced. Of the other calls, a configured
-//!   share is, at random.
+//!   fraction is sampled at random.
 //! - Calls do not wait for the collector. If the queue is full, spans are dropped, and a log message says so.
 //!
 //! Source: W3C Trace Context; OpenTelemetry's semantic conventions for gRPC, as in etcd.

@@ -1,6 +1,6 @@
 //! Errors as gRPC statuses.
 //!
-//! - Codes and texts are exactly those of etcd, because clients compare them.
+//! - Codes and messages are exactly those of etcd, because clients compare them.
 //!
 //! Source: etcd `api/v3rpc/rpctypes/error.go`.
 
@@ -66,7 +66,7 @@ pub(crate) fn auth_rejected(rejection: AuthRejection) -> Status {
     }
 }
 
-/// The revision was compacted. A watch that starts at such a revision is cancelled with the same text.
+/// The revision was compacted. A watch that starts at such a revision is cancelled with the same message.
 pub(crate) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
 /// The revision was compacted, or is negative.
@@ -278,7 +278,7 @@ pub(crate) fn server_stopped() -> Status {
     Status::unavailable("etcdserver: server stopped")
 }
 
-/// An error as etcd's lock and election services return it: the same text, but no code.
+/// An error as etcd's lock and election services return it: the same message, but no code.
 pub(crate) fn without_code(status: &Status) -> Status {
     Status::unknown(status.message())
 }
@@ -335,7 +335,7 @@ pub(crate) fn trailers(status: &Status) -> Result<Frame<Bytes>, Status> {
     Ok(Frame::trailers(trailers))
 }
 
-/// A status as Go prints it. etcd's clients search for this text in the cancel reason of a watch.
+/// A status as Go prints it. etcd's clients search for this message in the cancel reason of a watch.
 ///
 /// Source: grpc-go `status.Error.Error`; etcd `clientv3/watch.go`, `shouldRetryWatch`.
 pub(crate) fn go_error_string(status: &Status) -> String {

@@ -23,7 +23,7 @@ pub(crate) fn etcd_minor(release: Release) -> &'static str {
 }
 
 /// This binary's version, or `RELEASE.0` if the member is configured to act as another release.
-pub(crate) fn program_version(release: Release) -> String {
+pub(crate) fn binary_version(release: Release) -> String {
     if release == Release::THIS { env!("CARGO_PKG_VERSION").to_owned() } else { format!("{release}.0") }
 }
 
@@ -42,8 +42,8 @@ mod tests {
     }
 
     #[test]
-    fn the_program_version_follows_the_configured_release() {
-        assert_eq!(program_version(THIS), env!("CARGO_PKG_VERSION"));
-        assert_eq!(program_version(FIRST), "0.1.0");
+    fn the_binary_version_follows_the_configured_release() {
+        assert_eq!(binary_version(THIS), env!("CARGO_PKG_VERSION"));
+        assert_eq!(binary_version(FIRST), "0.1.0");
     }
 }

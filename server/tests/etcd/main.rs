@@ -1,4 +1,4 @@
-//! Tests of etcd's v3 services against a member on a real disk. They are one program, because linking takes long.
+//! Tests of etcd's v3 services against a member on a real disk. They are one test binary, because linking takes long.
 
 mod cluster;
 mod concurrency;

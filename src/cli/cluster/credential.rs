@@ -1,6 +1,6 @@
 //! `cluster credential create`, and the renewal of the administrator's certificate.
 //!
-//! - Private keys are made here and never sent.
+//! - Private keys are generated here and never sent.
 //! - Any command with the administrator's certificate renews it after half of its lifetime. The key stays, so that a single
 //!   file changes.
 

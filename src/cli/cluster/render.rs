@@ -21,7 +21,7 @@ const FAR_BEHIND: u64 = 10_000;
 pub(super) fn print(cluster: &ClusterStatus, output: Output, out: &mut dyn Write) -> Result<(), Failure> {
     output.print(&document(cluster), out, |out| {
         writeln!(out, "{}", summary(cluster))?;
-        let mut header = vec!["NAME", "ROLE", "HEALTH", "LAG", "VERSION", "DISK", "ROUND TRIP"];
+        let mut header = vec!["NAME", "ROLE", "HEALTH", "LAG", "VERSION", "DB SIZE", "ROUND TRIP"];
         if output == Output::Wide {
             header.extend(["ID", "TERM", "INDEX", "PEER URLS", "CLIENT URLS"]);
         }
@@ -146,8 +146,8 @@ fn member(cluster: &ClusterStatus, report: &MemberReport) -> Value {
             value["lag"] = json!(lag(cluster, report));
             value["version"] = json!(version(cluster, report));
             value["etcdVersion"] = json!(status.version);
-            value["diskBytes"] = json!(status.db_size_bytes);
-            value["usedBytes"] = json!(status.db_size_in_use_bytes);
+            value["dbSize"] = json!(status.db_size_bytes);
+            value["dbSizeInUse"] = json!(status.db_size_in_use_bytes);
             value["roundTripMs"] = json!(latency.as_secs_f64() * 1000.0);
             value["term"] = json!(status.raft_term);
             value["index"] = json!(status.raft_index);
@@ -219,10 +219,10 @@ mod tests {
         assert_eq!(
             printed(&cluster, Output::Table),
             "cluster c (version 0.2): 2 of 3 voters are healthy, no more may fail\n\
-             NAME   ROLE       HEALTH        LAG   VERSION   DISK    ROUND TRIP\n\
-             a      leader     healthy       0     0.2.0     20 kB   1.2 ms\n\
-             b      follower   healthy       3     0.2.0     20 kB   1.2 ms\n\
-             c      follower   unreachable   -     -         -       -\n"
+             NAME   ROLE       HEALTH        LAG   VERSION   DB SIZE   ROUND TRIP\n\
+             a      leader     healthy       0     0.2.0     20 kB     1.2 ms\n\
+             b      follower   healthy       3     0.2.0     20 kB     1.2 ms\n\
+             c      follower   unreachable   -     -         -         -\n"
         );
         assert!(printed(&cluster, Output::Wide).contains("https://b:2380"));
         let value: Value = serde_json::from_str(&printed(&cluster, Output::Json)).unwrap();

@@ -34,7 +34,7 @@ pub(crate) struct GetArgs {
 pub(crate) struct GetRequest {
     #[command(flatten)]
     keys: Keys,
-    /// Most keys to get; 0 for all
+    /// Maximum number of keys to get; 0 for all
     #[arg(long, value_name = "COUNT", default_value_t = 0, allow_negative_numbers = true)]
     limit: i64,
     /// Revision to read; 0 for the latest

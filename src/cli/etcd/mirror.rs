@@ -50,7 +50,7 @@ pub(crate) struct MirrorArgs {
     /// First revision to mirror; 0 to copy the existing keys first
     #[arg(long, value_name = "REVISION", default_value_t = 0)]
     rev: i64,
-    /// Most operations in a transaction at the destination
+    /// Maximum number of operations in a transaction at the destination
     #[arg(long, value_name = "COUNT", default_value_t = 128)]
     max_txn_ops: usize,
     #[command(flatten)]

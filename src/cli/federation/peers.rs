@@ -90,7 +90,7 @@ impl JoinArgs {
     pub(super) async fn run(mut self) -> Result<(), Failure> {
         let own = Some(self.own.resolve(&mut self.admin)?);
         let token = if self.token == "-" { io::read_to_string(io::stdin())? } else { self.token };
-        let request = JoinRequest { line: token, name: self.name.unwrap_or_default(), own };
+        let request = JoinRequest { token, name: self.name.unwrap_or_default(), own };
         let client = self.admin.client().await?;
         let JoinResponse { name, trust_domain } = client.federation_join(request).await.map_err(failed)?;
         writeln!(io::stdout(), "Joined {name}, whose trust domain is {trust_domain}.")?;

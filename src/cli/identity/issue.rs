@@ -1,6 +1,6 @@
 //! `identity issue`: a certificate for an application that has no proxy, and handles TLS itself.
 //!
-//! - The private key is made here and never sent.
+//! - The private key is generated here and never sent.
 //! - If the directory has a key, it stays, so that a renewal replaces a single file.
 
 use std::{

@@ -50,7 +50,7 @@ pub(crate) struct RotateArgs {
     /// Remove earlier CAs although their certificates are in use: their holders need new ones
     #[arg(long, conflicts_with = "activate_now")]
     remove_now: bool,
-    /// For how many seconds to follow the rotation, which goes on without this command
+    /// For how many seconds to follow the rotation, which continues without this command
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     follow: u64,
     /// Output format of --status
@@ -71,7 +71,7 @@ impl RotateArgs {
             (_, true) => RotationStep::Remove,
             _ => RotationStep::Publish,
         };
-        client.rotate_authority(step).await.map_err(failed)?;
+        client.rotate_ca(step).await.map_err(failed)?;
         follow(client, &self.admin, Duration::from_secs(self.follow)).await
     }
 }
@@ -107,7 +107,7 @@ async fn follow(mut client: Client, admin: &AdminFlags, timeout: Duration) -> Re
             }
         }
         if Instant::now() >= deadline {
-            writeln!(out, "This goes on by itself. See it with 'meshstore identity rotate --status'")?;
+            writeln!(out, "The rotation continues automatically. See it with 'meshstore identity rotate --status'")?;
             return Ok(());
         }
         sleep(POLL_INTERVAL).await;

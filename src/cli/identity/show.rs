@@ -23,7 +23,7 @@ use crate::cli::{
     mesh::{AdminFlags, failed},
 };
 
-/// Most earlier certificates that are looked up.
+/// Maximum number of earlier certificates that are looked up.
 const RENEWALS_MAX: usize = 100;
 /// Length of a serial number in hexadecimal.
 const SERIAL_DIGITS: usize = 32;

@@ -78,7 +78,7 @@ impl CheckArgs {
         };
         let client = self.admin.client().await?;
         let mut verdicts = client.mesh_check(request).await.map_err(failed)?.verdicts;
-        // A rule may be the substitute of an unreadable resource, which no file has.
+        // A rule may be the fallback for an unreadable resource, which no file has.
         print_warnings(&overview(&client).await?.unreadable)?;
         for verdict in verdicts.iter_mut().filter(|verdict| verdict.workload.is_empty()) {
             "(none yet)".clone_into(&mut verdict.workload);

@@ -34,7 +34,7 @@ pub(crate) struct TapArgs {
     /// Only requests whose path has this prefix
     #[arg(long, value_name = "PATH")]
     path_prefix: Option<String>,
-    /// Most requests per second; more are dropped
+    /// Maximum number of requests per second; more are dropped
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     rate: u32,
     /// Output format

@@ -85,7 +85,7 @@ struct ServiceMetrics {
 }
 
 impl ServiceMetrics {
-    #[expect(clippy::cast_precision_loss, reason = "rates and shares to print")]
+    #[expect(clippy::cast_precision_loss, reason = "rates and percentages to print")]
     fn of(service: &ServiceState, seconds: f64) -> Self {
         let traffic = counts(service);
         let all = observe::requests(&traffic) as f64;

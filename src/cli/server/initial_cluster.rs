@@ -32,7 +32,7 @@ pub(super) struct InitialClusterFlags {
     #[arg(long, value_name = "BOOL", env = variable("force-new-cluster"), value_parser = BoolishValueParser::new(),
         num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     force_new_cluster: Option<bool>,
-    /// Most learners that are not promoted automatically [default: 1]
+    /// Maximum number of learners that are not promoted automatically [default: 1]
     #[arg(long, value_name = "COUNT", alias = "experimental-max-learners", env = renamed_variable("max-learners"))]
     max_learners: Option<usize>,
 }

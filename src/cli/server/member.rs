@@ -41,7 +41,7 @@ pub(crate) struct MemberFlags {
     /// Log entries that a log compaction keeps for members that are behind [default: 5000]
     #[arg(long, value_name = "COUNT", alias = "experimental-snapshot-catchup-entries", env = renamed_variable("snapshot-catchup-entries"))]
     snapshot_catchup_entries: Option<u64>,
-    /// Most operations in a transaction [default: 128]
+    /// Maximum number of operations in a transaction [default: 128]
     #[arg(long, value_name = "COUNT", env = "ETCD_MAX_TXN_OPS")]
     max_txn_ops: Option<usize>,
     /// Largest request in bytes [default: 1572864]
@@ -71,7 +71,7 @@ pub(crate) struct MemberFlags {
 
 /// The longest election timeout. Source: etcd `maxElectionMs`.
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(50);
-/// Fewest heartbeats in an election timeout, as in etcd, so that a lost heartbeat starts no election.
+/// Minimum number of heartbeats in an election timeout, as in etcd, so that a lost heartbeat starts no election.
 const HEARTBEATS_MIN: u32 = 5;
 /// The shortest interval of progress notifications. Source: etcd `minWatchProgressInterval`.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);

@@ -60,7 +60,7 @@ pub(super) struct PortFlags {
     /// Detail of /metrics; extensive adds the latency of RPCs [default: basic]
     #[arg(long, value_enum, env = variable("metrics"))]
     metrics: Option<Detail>,
-    /// Most concurrent requests on a connection; 0 for the default [default: 10000]
+    /// Maximum number of concurrent requests on a connection; 0 for the default [default: 10000]
     #[arg(long, value_name = "COUNT", env = variable("max-concurrent-streams"))]
     max_concurrent_streams: Option<u32>,
     /// Interval of pings on idle client connections; 0s for none [default: 30s]

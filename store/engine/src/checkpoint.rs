@@ -40,7 +40,7 @@ pub struct Checkpoint {
     parts: Vec<Part>,
     source: Source,
     /// The content of the checksums part. Computed on first use.
-    sums: Mutex<Option<Bytes>>,
+    checksums: Mutex<Option<Bytes>>,
 }
 
 #[derive(Debug)]
@@ -75,7 +75,7 @@ impl Checkpoint {
         };
         let bytes = parts.iter().map(|part| checksum_line(part, 0).len() as u64).sum();
         parts.push(Part { name: CHECKSUMS.to_owned(), bytes });
-        Ok(Self { id, parts, source, sums: Mutex::new(None) })
+        Ok(Self { id, parts, source, checksums: Mutex::new(None) })
     }
 
     /// A globally unique id.
@@ -111,19 +111,19 @@ impl Checkpoint {
 
     /// Reads the whole checkpoint the first time.
     fn checksums(&self) -> Result<Bytes, EngineError> {
-        let mut sums = self.sums.lock();
-        if let Some(sums) = &*sums {
-            return Ok(sums.clone());
+        let mut checksums = self.checksums.lock();
+        if let Some(checksums) = &*checksums {
+            return Ok(checksums.clone());
         }
         let mut text = String::new();
         for part in self.parts.iter().filter(|part| part.name != CHECKSUMS) {
-            let sum = match &self.source {
+            let crc = match &self.source {
                 Source::Memory(whole) => crc32c::crc32c(whole),
                 Source::Directory(dir) => file_checksum(&dir.0.join(&part.name), part.bytes)?,
             };
-            text.push_str(&checksum_line(part, sum));
+            text.push_str(&checksum_line(part, crc));
         }
-        Ok(sums.insert(text.into()).clone())
+        Ok(checksums.insert(text.into()).clone())
     }
 }
 
@@ -133,23 +133,23 @@ fn slice(whole: &Bytes, offset: u64, bytes: usize) -> Bytes {
 }
 
 /// One line of the checksums part. Its length does not depend on the checksum.
-pub(crate) fn checksum_line(part: &Part, sum: u32) -> String {
-    format!("{sum:08x} {}\n", part.name)
+pub(crate) fn checksum_line(part: &Part, crc: u32) -> String {
+    format!("{crc:08x} {}\n", part.name)
 }
 
 /// CRC-32C of the first `bytes` bytes of a file.
 pub(crate) fn file_checksum(path: &Path, bytes: u64) -> Result<u32, EngineError> {
     let file = File::open(path).map_err(io_error(path))?;
-    let mut sum = 0;
+    let mut crc = 0;
     let mut at = 0;
     let mut chunk = vec![0; BUFFER_BYTES];
     while at < bytes {
         let length = usize::try_from(bytes - at).map_or(BUFFER_BYTES, |left| left.min(BUFFER_BYTES));
         file.read_exact_at(&mut chunk[..length], at).map_err(io_error(path))?;
-        sum = crc32c::crc32c_append(sum, &chunk[..length]);
+        crc = crc32c::crc32c_append(crc, &chunk[..length]);
         at += length as u64;
     }
-    Ok(sum)
+    Ok(crc)
 }
 
 /// Lists the files of a directory, sorted by name.

@@ -1,6 +1,6 @@
 //! The directory of an engine that can be replaced by a checkpoint of another member.
 //!
-//! Owns: the current database in `db-N`, the checkpoints made of it in `images`, and the checkpoint that is being
+//! Owns: the current database in `db-N`, its checkpoints in `checkpoints`, and the checkpoint that is being
 //!       received in `incoming`.
 //!
 //! - The database with the highest number is the current one. A received checkpoint gets the next number by a rename,
@@ -34,7 +34,7 @@ use crate::{
 };
 
 const DATABASE: &str = "db-";
-const CHECKPOINTS: &str = "images";
+const CHECKPOINTS: &str = "checkpoints";
 const INCOMING: &str = "incoming";
 
 /// An engine that can be replaced by a checkpoint. Clones share it.

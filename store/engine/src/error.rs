@@ -16,7 +16,7 @@ const NO_SPACE: &str = "No space left on device";
 /// unknown.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
-    /// Data on the disk is corrupt. Nothing was repaired or skipped. The text names the file.
+    /// Data on the disk is corrupt. Nothing was repaired or skipped. The message names the file.
     #[error("data is corrupt: {0}")]
     Corrupt(String),
     /// The disk is full.

@@ -46,7 +46,7 @@ pub(crate) enum Target {
     Memory(Arc<Mutex<BTreeMap<String, Vec<u8>>>>),
 }
 
-/// Whether a text is a valid checkpoint id or part name.
+/// Whether a string is a valid checkpoint id or part name.
 pub(crate) fn is_valid_name(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.starts_with('.') && name.bytes().all(is_plain)
@@ -58,19 +58,19 @@ impl IncomingCheckpoint {
     }
 
     /// How many bytes of a part were received. The sender continues there.
-    pub fn held(&self, part: &Part) -> u64 {
+    pub fn received_bytes(&self, part: &Part) -> u64 {
         if !is_valid_name(&part.name) {
             return 0;
         }
-        let held = match &self.target {
+        let received_bytes = match &self.target {
             Target::Directory(dir) => fs::metadata(dir.join(&part.name)).map_or(0, |file| file.len()),
             Target::Memory(parts) => parts.lock().get(&part.name).map_or(0, |bytes| bytes.len() as u64),
         };
         // A longer file belongs to another checkpoint.
-        if held > part.bytes { 0 } else { held }
+        if received_bytes > part.bytes { 0 } else { received_bytes }
     }
 
-    /// Writes bytes of a part at `offset`, which is at most [`held`](IncomingCheckpoint::held). Blocks on the disk.
+    /// Writes bytes of a part at `offset`, which is at most [`Self::received_bytes`]. Blocks on the disk.
     ///
     /// # Errors
     /// [`EngineError::Checkpoint`] if the name or the offset is invalid; I/O errors.
@@ -80,7 +80,7 @@ impl IncomingCheckpoint {
             return Err(EngineError::checkpoint(&part.name, "invalid part name"));
         }
         let end = offset.checked_add(data.len() as u64).filter(|end| *end <= part.bytes);
-        if end.is_none() || offset > self.held(part) {
+        if end.is_none() || offset > self.received_bytes(part) {
             return Err(EngineError::checkpoint(&part.name, format!("unexpected bytes at offset {offset}")));
         }
         match &self.target {
@@ -105,26 +105,28 @@ impl IncomingCheckpoint {
     /// [`EngineError::Checkpoint`] if a part is missing or corrupt. The named part was deleted and must be sent again.
     /// If no part is named, the checkpoint was corrupt at the sender and all parts were deleted. I/O errors.
     pub fn finish(&mut self, parts: &[Part]) -> Result<(), EngineError> {
-        if let Some(part) = parts.iter().find(|part| self.held(part) != part.bytes) {
+        if let Some(part) = parts.iter().find(|part| self.received_bytes(part) != part.bytes) {
             return Err(EngineError::checkpoint(&part.name, "the part is incomplete"));
         }
         for empty in parts.iter().filter(|part| part.bytes == 0) {
             self.write(empty, 0, &[])?;
         }
-        let sums = parts.last().filter(|last| last.name == CHECKSUMS);
-        let sums =
-            self.read(sums.ok_or_else(|| EngineError::checkpoint(CHECKSUMS, "the checksums must be the last part"))?)?;
+        let checksums = parts.last().filter(|last| last.name == CHECKSUMS);
+        let checksums = self.read(
+            checksums.ok_or_else(|| EngineError::checkpoint(CHECKSUMS, "the checksums must be the last part"))?,
+        )?;
         let mut expected = Vec::new();
         for part in &parts[..parts.len() - 1] {
             expected.push((part, checksum_line(part, self.checksum(part)?)));
         }
-        if let Some(differs) = expected.iter().zip(lines(&sums)).find(|((_, ours), theirs)| ours.as_bytes() != *theirs)
+        if let Some(differs) =
+            expected.iter().zip(lines(&checksums)).find(|((_, ours), theirs)| ours.as_bytes() != *theirs)
         {
             let part = differs.0.0;
             self.delete(part)?;
             return Err(EngineError::checkpoint(&part.name, "checksum mismatch"));
         }
-        if expected.iter().map(|(_, line)| line.len()).sum::<usize>() != sums.len() {
+        if expected.iter().map(|(_, line)| line.len()).sum::<usize>() != checksums.len() {
             return Err(EngineError::checkpoint(CHECKSUMS, "the checksums belong to other parts"));
         }
         if let Target::Directory(dir) = &self.target {
@@ -180,8 +182,8 @@ impl IncomingCheckpoint {
     }
 }
 
-fn lines(sums: &Bytes) -> impl Iterator<Item = &[u8]> {
-    sums.split_inclusive(|&byte| byte == b'\n').chain(std::iter::repeat(&[][..]))
+fn lines(checksums: &Bytes) -> impl Iterator<Item = &[u8]> {
+    checksums.split_inclusive(|&byte| byte == b'\n').chain(std::iter::repeat(&[][..]))
 }
 
 fn write_file(path: &Path, offset: u64, data: &[u8], truncate: bool) -> io::Result<()> {

@@ -54,12 +54,12 @@ struct Location {
     segment: Arc<Segment>,
     offset: u64,
     bytes: usize,
-    sum: u32,
+    crc: u32,
 }
 
 impl Location {
     fn read(&self) -> Result<Bytes, ReadError> {
-        self.segment.value(self.offset, self.bytes, self.sum)
+        self.segment.value(self.offset, self.bytes, self.crc)
     }
 }
 
@@ -244,8 +244,8 @@ impl Writer {
             match row {
                 Row::Put { key, offset, value, .. } => {
                     let offset = frame.offset() + offset;
-                    let sum = crc32c::crc32c(value);
-                    let location = Location { segment: Arc::clone(segment), offset, bytes: value.len(), sum };
+                    let crc = crc32c::crc32c(value);
+                    let location = Location { segment: Arc::clone(segment), offset, bytes: value.len(), crc };
                     self.put(index, Bytes::copy_from_slice(key), location);
                 }
                 Row::Delete { key, .. } => self.delete(index, key),
@@ -274,11 +274,11 @@ impl Writer {
             match write {
                 Write::Put(_, key, value) => {
                     let bytes = value.len();
-                    let sum = crc32c::crc32c(&value);
+                    let crc = crc32c::crc32c(&value);
                     self.put(
                         index,
                         key,
-                        Location { segment: Arc::clone(&segment), offset: start + offset, bytes, sum },
+                        Location { segment: Arc::clone(&segment), offset: start + offset, bytes, crc },
                     );
                 }
                 Write::Delete(_, key) => self.delete(index, &key),

@@ -108,7 +108,7 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn text(&mut self) -> Result<String> {
-        String::from_utf8(self.bytes()?.into()).or(malformed("a text is not UTF-8"))
+        String::from_utf8(self.bytes()?.into()).or(malformed("a string is not UTF-8"))
     }
 
     pub(super) fn lease(&mut self) -> Result<LeaseId> {

@@ -54,7 +54,7 @@ pub(crate) struct Entry<'a> {
 /// All current keys in order.
 #[derive(Debug, Default)]
 pub(crate) struct KeyIndex {
-    /// Blocks are never empty. A block's name is at most its first key, and greater than all keys of the previous
+    /// Blocks are never empty. A block's separator key is at most its first key, and greater than all keys of the previous
     /// block.
     blocks: Run<Run<LatestVersion>>,
 }
@@ -91,7 +91,7 @@ impl KeyIndex {
         let key = Arc::<[u8]>::from(prefix);
         if block.len() < BLOCK_KEYS_MAX {
             block.insert(at, Arc::clone(&key), newest);
-            return self.name_first(key);
+            return self.update_first_separator(key);
         }
         // Keys that are inserted in order fill their blocks completely.
         let cut = if at == BLOCK_KEYS_MAX { BLOCK_KEYS_MAX } else { BLOCK_KEYS_MAX / 2 };
@@ -102,13 +102,13 @@ impl KeyIndex {
             block.insert(at, Arc::clone(&key), newest);
         }
         self.blocks.insert(number + 1, Arc::clone(&tail.entries()[0].key), tail);
-        self.name_first(key);
+        self.update_first_separator(key);
     }
 
-    /// Updates the first block's name if `key` is the new first key.
-    fn name_first(&mut self, key: Arc<[u8]>) {
+    /// Updates the first block's separator key if `key` is the new first key.
+    fn update_first_separator(&mut self, key: Arc<[u8]>) {
         if self.blocks.entries().first().is_some_and(|first| key < first.key) {
-            self.blocks.rename_first(key);
+            self.blocks.replace_first_key(key);
         }
     }
 

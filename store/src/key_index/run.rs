@@ -78,7 +78,7 @@ impl<T> Run<T> {
     }
 
     /// Replaces the first key by a smaller one and keeps its value.
-    pub(super) fn rename_first(&mut self, key: Arc<[u8]>) {
+    pub(super) fn replace_first_key(&mut self, key: Arc<[u8]>) {
         self.entries[0].key = key;
         self.update_prefix();
     }

@@ -9,7 +9,7 @@
 //! | leases | lease id | TTL in seconds; remaining TTL at the last checkpoint, if it is less |
 //! | attached | lease id; user key | – |
 //! | alarms | kind; member | – |
-//! | endings | revision; lease id | progress of deleting the keys of a revoked lease: see [`LeaseCleanup`] |
+//! | cleanups | revision; lease id | progress of deleting the keys of a revoked lease: see [`LeaseCleanup`] |
 //! | meta | name | the applied compaction; the swept compaction |
 //!
 //! Users and roles have their own key space: see [`crate::auth`].
@@ -44,7 +44,7 @@ pub(crate) const HISTORY: Space = Space::new("store-history");
 pub(crate) const LEASES: Space = Space::new("store-leases");
 pub(crate) const ATTACHED: Space = Space::new("store-attached");
 pub(crate) const ALARMS: Space = Space::new("store-alarms");
-pub(crate) const LEASE_CLEANUPS: Space = Space::new("store-endings");
+pub(crate) const LEASE_CLEANUPS: Space = Space::new("store-cleanups");
 pub(crate) const META: Space = Space::new("store-meta");
 
 pub(crate) const COMPACTED_KEY: &[u8] = b"compacted";

@@ -5,7 +5,7 @@ use std::{cell::Cell, fs};
 use harness::{Mesh, eventually};
 use net::Connector;
 use proto::{
-    ca::{CreateJwtSvidRequest, workload_tokens_client::WorkloadTokensClient},
+    ca::{CreateJwtSvidRequest, jwt_svids_client::JwtSvidsClient},
     envoy::{
         config::core::v3::Node,
         service::discovery::v3::{
@@ -131,7 +131,7 @@ async fn a_message_of_empty_items_is_not_decoded() {
 async fn denied_requests_do_not_fill_the_log() {
     const SELECTOR_BYTES: usize = 4000;
     let mesh = Mesh::start(&["noisy"]).await;
-    let mut api = WorkloadTokensClient::new(connect(&mesh, "noisy").await);
+    let mut api = JwtSvidsClient::new(connect(&mesh, "noisy").await);
     let request = CreateJwtSvidRequest {
         spiffe_id: "spiffe://cluster.local/ns/default/sa/other".to_owned(),
         audience: vec!["a".to_owned()],

@@ -65,7 +65,7 @@ async fn no_secret_works_after_a_restore_or_a_forced_new_cluster() {
     for expected in ["unused join tokens of default/web", "cluster token create", "invitations of c", "cluster add"] {
         assert!(printed.contains(expected), "{expected:?} is not in\n{printed}");
     }
-    for name in ["authority", "authority.kek"] {
+    for name in ["ca", "ca.kek"] {
         let (from, to) = (Path::new(&data).join(name), Path::new(&restored).join(name));
         assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
     }

@@ -61,7 +61,7 @@ async fn a_cluster_that_returns_to_an_old_state_is_followed_and_reported() {
     east.process("member-0").kill();
     let member = "--data-dir data-0 --name m0 --initial-advertise-peer-urls https://127.0.0.1:3380";
     let restore = format!(
-        "mv data-0 lost && meshstore snapshot restore backup.db {member} && cp -R lost/authority lost/authority.kek data-0/ \
+        "mv data-0 lost && meshstore snapshot restore backup.db {member} && cp -R lost/ca lost/ca.kek data-0/ \
          && meshstore cluster bootstrap {member}"
     );
     east.run(&restore).await.unwrap();

@@ -30,20 +30,20 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("opentelemetry.proto.collector.trace.v1.TraceService", "Export", "wa"),
     (
         "meshstore.ca.v1.CertificateAuthority",
-        "CreateJoinToken ListJoinTokens DeleteJoinToken CreateCredential IssueCertificate Revoke ListIssued RotateAuthority \
-         ListAuthorities Prove",
+        "CreateJoinToken ListJoinTokens DeleteJoinToken CreateCredential IssueCertificate Revoke ListIssued RotateCa \
+         ListCas Prove",
         "a",
     ),
-    ("meshstore.ca.v1.WorkloadTokens", "CreateJwtSvid GetBundle", "wa"),
+    ("meshstore.ca.v1.JwtSvids", "CreateJwtSvid GetBundle", "wa"),
     ("meshstore.ca.v1.Proofs", "Prove", "p"),
     ("meshstore.federation.v1.Federation", "Invite Join ListLagging Verify", "a"),
     ("meshstore.federation.v1.Federation", "ListPeers", "vea"),
     ("meshstore.federation.v1.Invitations", "Accept", "nwhvea"),
-    ("meshstore.federation.v1.Peering", "Follow ConfirmTrust", "p"),
+    ("meshstore.federation.v1.Peering", "WatchUpdates ConfirmTrust", "p"),
     ("meshstore.member.v1.Membership", "Invite", "a"),
     ("meshstore.member.v1.Membership", "Join", "nwhvea"),
     // The peer port serves these.
-    ("meshstore.member.v1.Peers", "Introduce Hash Renew Remaining", ""),
+    ("meshstore.member.v1.Peers", "ListMembers Hash Renew Remaining", ""),
     ("meshstore.mesh.v1.Hosts", "ListHosts DrainHost RemoveHost", "a"),
     ("meshstore.mesh.v1.Mesh", "Apply Delete", "ea"),
     ("meshstore.mesh.v1.Mesh", "Get Check", "vea"),

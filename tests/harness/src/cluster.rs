@@ -136,8 +136,8 @@ impl Cluster {
     pub async fn of(count: usize) -> Self {
         let mut cluster = Self::bootstrap().await;
         for name in ["b2", "c", "d", "e", "f", "g"].into_iter().take(count - 1) {
-            let line = cluster.invite(&["add", name]).await.unwrap();
-            cluster.join(&line, name).await.unwrap();
+            let command = cluster.invite(&["add", name]).await.unwrap();
+            cluster.join(&command, name).await.unwrap();
         }
         cluster.wait_for_voters(count).await;
         cluster
@@ -212,13 +212,13 @@ impl Cluster {
                 _ => break,
             }
         }
-        outcome.map(|line| line.trim().to_owned())
+        outcome.map(|command| command.trim().to_owned())
     }
 
     /// Runs a printed join command and starts the new member. Returns its index.
-    pub async fn join(&mut self, line: &str, name: &str) -> Result<usize, String> {
+    pub async fn join(&mut self, command: &str, name: &str) -> Result<usize, String> {
         let member = Member::new(self.dir.path(), name, &[EXISTING.to_owned()]);
-        self.join_as(line, &member).await?;
+        self.join_as(command, &member).await?;
         self.members.push(member);
         let at = self.members.len() - 1;
         self.start(at).await;
@@ -231,9 +231,9 @@ impl Cluster {
     }
 
     /// Runs a join command for this member.
-    pub async fn join_as(&self, line: &str, member: &Member) -> Result<String, String> {
+    pub async fn join_as(&self, command: &str, member: &Member) -> Result<String, String> {
         let url = member.peer_url();
-        let args: Vec<_> = line.strip_prefix("meshstore ").unwrap().split(' ').collect();
+        let args: Vec<_> = command.strip_prefix("meshstore ").unwrap().split(' ').collect();
         let flags = ["--data-dir", member.data_dir(), "--initial-advertise-peer-urls", &url];
         self.run(&[&args[..], &flags].concat()).await
     }

@@ -54,7 +54,7 @@ impl Mesh {
         let mut mesh = Self { program, server: Vec::new(), processes: Vec::new(), dir, address, clients: etcd };
         let tokens =
             service_accounts.iter().flat_map(|account| ["--join-token".to_owned(), format!("default/{account}")]);
-        // Many tests call a sidecar in plain text.
+        // Many tests call a sidecar in plaintext.
         let bootstrap = ["cluster", "bootstrap", "--trust-domain", "cluster.local", "--mtls", "permissive"];
         let bootstrap = bootstrap.map(str::to_owned).into_iter();
         let dirs =

@@ -153,7 +153,7 @@ impl OpResult {
     }
 }
 
-/// The outcome of a call as its client knows it, with the client's error text.
+/// The outcome of a call as its client knows it, with the client's error message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {

@@ -123,7 +123,7 @@ async fn hold_lease(context: &RunContext, client: &Client, client_id: u32, keys:
     let put = |key: &String| Request::Put { key: key.clone(), value: key.clone(), lease: lease.get(), prev: false };
     let puts = Request::Txn { compares: Vec::new(), success: keys.iter().map(put).collect(), failure: Vec::new() };
     match call(context, client, client_id, puts).await {
-        Ok(_) => context.leases().borrow_mut().promise(&keys, called, granted.ttl),
+        Ok(_) => context.leases().borrow_mut().guarantee(&keys, called, granted.ttl),
         Err(error) => return check_lease_was_due(context, &keys, expires_at, &error),
     }
     for _ in 0..rng.random_range(0..=4) {
@@ -135,7 +135,7 @@ async fn hold_lease(context: &RunContext, client: &Client, client_id: u32, keys:
         match client.lease_keep_alive_once(lease).await {
             Ok(renewed) => {
                 expires_at = called + renewed.ttl;
-                context.leases().borrow_mut().promise(&keys, called, renewed.ttl);
+                context.leases().borrow_mut().guarantee(&keys, called, renewed.ttl);
             }
             Err(error) => return check_lease_was_due(context, &keys, expires_at, &error),
         }
@@ -152,7 +152,7 @@ fn check_lease_was_due(context: &RunContext, keys: &[String], expires_at: Durati
     let now = context.now();
     if error.code() == Some(Code::NotFound) && now < expires_at {
         context.report(format!(
-            "the lease of {keys:?} expired by {now:?}, but was promised until {expires_at:?}: {error}"
+            "the lease of {keys:?} expired by {now:?}, but was guaranteed until {expires_at:?}: {error}"
         ));
     }
 }

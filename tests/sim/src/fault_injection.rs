@@ -23,7 +23,7 @@ pub(crate) struct FaultInjector {
     /// When each stopped member is started again.
     down: BTreeMap<String, Duration>,
     /// When the network is repaired.
-    cut_until: Option<Duration>,
+    repair_at: Option<Duration>,
     /// When each slow disk is fast again.
     slow: Vec<(Duration, Machine)>,
 }
@@ -33,7 +33,7 @@ impl FaultInjector {
         let rng = StdRng::seed_from_u64(!plan.seed);
         let down = BTreeMap::new();
         let slow = Vec::new();
-        Self { plan: plan.clone(), rng, next: Duration::from_millis(500), down, cut_until: None, slow }
+        Self { plan: plan.clone(), rng, next: Duration::from_millis(500), down, repair_at: None, slow }
     }
 
     /// Ends the faults that are due, and may begin a new one.
@@ -46,11 +46,11 @@ impl FaultInjector {
         self.next = now + self.plan.pause.mul_f64(self.rng.random_range(0.3..2.0));
         let faults: Vec<Fault> = self.plan.faults.iter().copied().collect();
         if let Some(fault) = faults.choose(&mut self.rng) {
-            self.make(*fault, sim, machines, now);
+            self.inject(*fault, sim, machines, now);
         }
     }
 
-    fn make(&mut self, fault: Fault, sim: &mut Sim<'_>, machines: &[Machine], now: Duration) {
+    fn inject(&mut self, fault: Fault, sim: &mut Sim<'_>, machines: &[Machine], now: Duration) {
         let up: Vec<&Machine> = machines.iter().filter(|machine| !self.down.contains_key(machine.name())).collect();
         let Some(&victim) = up.choose(&mut self.rng) else { return };
         match fault {
@@ -76,7 +76,7 @@ impl FaultInjector {
                 let (one, other): (Vec<&Machine>, Vec<&Machine>) =
                     machines.iter().partition(|_| self.rng.random_bool(0.5));
                 pairs(&one, &other).for_each(|(one, other)| sim.partition(one.name(), other.name()));
-                self.cut(now);
+                self.schedule_repair(now);
             }
             Fault::OneWay => {
                 let others = machines.iter().filter(|machine| machine.name() != victim.name());
@@ -86,12 +86,12 @@ impl FaultInjector {
                     let (from, to) = if drops_inbound { (other, victim) } else { (victim, other) };
                     sim.partition_oneway(from.name(), to.name());
                 }
-                self.cut(now);
+                self.schedule_repair(now);
             }
             Fault::Stall => {
                 let others = machines.iter().filter(|machine| machine.name() != victim.name());
                 others.for_each(|other| sim.hold(victim.name(), other.name()));
-                self.cut(now);
+                self.schedule_repair(now);
             }
             Fault::Loss => sim.set_fail_rate(self.plan.loss * self.rng.random_range(0.0..2.0)),
             Fault::SlowDisk => {
@@ -122,9 +122,9 @@ impl FaultInjector {
         self.down.insert(machine.name().to_owned(), until);
     }
 
-    fn cut(&mut self, now: Duration) {
+    fn schedule_repair(&mut self, now: Duration) {
         let until = now + self.fault_duration();
-        self.cut_until = Some(self.cut_until.map_or(until, |before| before.max(until)));
+        self.repair_at = Some(self.repair_at.map_or(until, |before| before.max(until)));
     }
 
     fn repair_what_is_due(&mut self, sim: &mut Sim<'_>, machines: &[Machine], now: Duration) {
@@ -137,8 +137,8 @@ impl FaultInjector {
         for name in back {
             start(sim, machines, &name);
         }
-        if self.cut_until.is_some_and(is_due) {
-            self.cut_until = None;
+        if self.repair_at.is_some_and(is_due) {
+            self.repair_at = None;
             repair_network(sim, machines);
         }
         self.slow.retain(|(until, machine)| {

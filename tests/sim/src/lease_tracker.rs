@@ -14,12 +14,12 @@ use types::LeaseId;
 /// replicated.
 const LATE_MAX: Duration = Duration::from_secs(1);
 
-/// Leases that clients requested, and the times that they were promised.
+/// Leases that clients requested, and the times that they were guaranteed.
 #[derive(Default)]
 pub(crate) struct LeaseTracker {
     requested: BTreeMap<LeaseId, Duration>,
     /// By key. No key ever has two leases.
-    promised: BTreeMap<String, Duration>,
+    guaranteed: BTreeMap<String, Duration>,
 }
 
 impl LeaseTracker {
@@ -29,16 +29,16 @@ impl LeaseTracker {
     }
 
     /// Records that the lease of these keys was granted or renewed, by a call that began at `called`.
-    pub(crate) fn promise(&mut self, keys: &[String], called: Duration, ttl: Duration) {
+    pub(crate) fn guarantee(&mut self, keys: &[String], called: Duration, ttl: Duration) {
         for key in keys {
-            let expires_at = self.promised.entry(key.clone()).or_default();
+            let expires_at = self.guaranteed.entry(key.clone()).or_default();
             *expires_at = (*expires_at).max(called + ttl);
         }
     }
 
     /// Records that the lease of these keys is about to be revoked.
     pub(crate) fn release(&mut self, keys: &[String]) {
-        self.promised.retain(|key, _| !keys.contains(key));
+        self.guaranteed.retain(|key, _| !keys.contains(key));
     }
 
     /// Keys that disappeared too early.
@@ -49,10 +49,10 @@ impl LeaseTracker {
             for event in events {
                 let Change::Delete(key) = &event.change else { continue };
                 let seen_at = Duration::from_nanos(at.ns);
-                if let Some(expires_at) = self.promised.get(key).filter(|expires_at| seen_at < **expires_at) {
+                if let Some(expires_at) = self.guaranteed.get(key).filter(|expires_at| seen_at < **expires_at) {
                     let revision = event.revision;
                     early.push(format!(
-                        "{key} expired by {seen_at:?} (revision {revision}), but was promised until {expires_at:?}"
+                        "{key} expired by {seen_at:?} (revision {revision}), but was guaranteed until {expires_at:?}"
                     ));
                 }
             }

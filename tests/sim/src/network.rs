@@ -29,7 +29,7 @@ use turmoil::net::{TcpListener, TcpStream};
 pub(crate) const PEER_PORT: u16 = 2380;
 /// Port for clients.
 pub(crate) const CLIENT_PORT: u16 = 2379;
-/// How often a client probes a silent connection, and how long it waits for the response.
+/// How often a client pings an idle connection, and how long it waits for the response.
 const PROBE: Duration = Duration::from_millis(800);
 
 /// Dials other members.

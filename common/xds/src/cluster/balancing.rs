@@ -27,7 +27,7 @@ pub struct Balancing {
     pub slow_start: Option<SlowStart>,
     /// Whether the weights of localities split the requests of a priority.
     pub by_locality: bool,
-    /// With a smaller share of healthy endpoints, in percent, health is ignored.
+    /// The panic threshold: below this percentage of healthy endpoints, health is ignored.
     pub panic_percent: usize,
 }
 
@@ -49,9 +49,9 @@ pub enum Algorithm {
 pub enum HashTable {
     /// Envoy's `RING_HASH`.
     Ring {
-        /// Fewest entries of the ring.
+        /// Minimum number of entries of the ring.
         size_min: u32,
-        /// Most entries of the ring.
+        /// Maximum number of entries of the ring.
         size_max: u32,
     },
     /// The size is a prime number.
@@ -148,7 +148,7 @@ impl SlowStart {
         Ok(window.map(|window| Self { window, aggression, percent_min }))
     }
 
-    /// The part of its weight that an endpoint of this age has: 1 to 100 percent.
+    /// The fraction of its weight that an endpoint of this age has: 1 to 100 percent.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the result is clamped")]
     pub fn percent(&self, age: Duration) -> u64 {
         let percent = 100.0 * age.div_duration_f64(self.window).powf(self.aggression.recip());

@@ -31,7 +31,7 @@ pub struct Thresholds {
 /// Limits the retries in flight to a percentage of the requests.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct RetryBudget {
-    /// The share, from 0 to 100.
+    /// The percentage, from 0 to 100.
     pub percent: f64,
     /// This many are always allowed.
     pub min_concurrency: u32,
@@ -52,13 +52,13 @@ pub struct OutlierDetection {
     pub consecutive_local: Option<u32>,
     /// Time between two ejection sweeps.
     pub interval: Duration,
-    /// The time of a first ejection.
+    /// The base ejection time.
     pub base_ejection: Duration,
-    /// The longest time of an ejection.
+    /// The maximum ejection time.
     pub max_ejection: Duration,
-    /// The largest share of the endpoints that is ejected.
+    /// The maximum percentage of the endpoints that is ejected.
     pub max_ejection_percent: u32,
-    /// One endpoint may be ejected whatever that share.
+    /// One endpoint may be ejected regardless of that percentage.
     pub always_eject_one: bool,
 }
 

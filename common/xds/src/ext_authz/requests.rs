@@ -55,7 +55,7 @@ enum Service {
 /// How much of a request's body a service gets.
 #[derive(Clone, Copy, Debug)]
 pub struct BodyRules {
-    /// Most bytes that the service gets.
+    /// Maximum number of bytes that the service gets.
     pub bytes_max: usize,
     /// Whether the service gets the beginning of a longer body. Otherwise such a request gets status 413.
     pub allow_partial: bool,

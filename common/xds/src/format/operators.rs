@@ -24,7 +24,7 @@ pub(super) enum Operator {
     Fixed(OperatorValue),
 }
 
-/// A header, or a part of the request's first line.
+/// A header, or a part of the request line.
 #[derive(Clone, Debug)]
 pub(super) enum Name {
     Header(HeaderName),

@@ -16,7 +16,7 @@ const DEFAULT: &str = "%Y-%m-%dT%H:%M:%S%.3fZ";
 const SPECIFIERS: [(&str, &str); 6] =
     [("%E3S", "%S%.3f"), ("%E6S", "%S%.6f"), ("%E9S", "%S%.9f"), ("%E*S", "%S%.f"), ("%Ez", "%:z"), ("%E4Y", "%Y")];
 
-/// A format of `strftime`, with `%3f`, `%6f` and `%9f` for parts of a second.
+/// A format of `strftime`, with `%3f`, `%6f` and `%9f` for fractional seconds.
 #[derive(Clone, Debug)]
 pub(super) struct TimeFormat(Vec<Item<'static>>);
 

@@ -15,7 +15,9 @@ use control::{
 };
 use net::{DecodeLimit, LimitedMessages};
 use prost::Message;
-use proto::federation::{ExportedService, FollowRequest, PeerTrust, Topology, Update, peering_client::PeeringClient};
+use proto::federation::{
+    ExportedService, PeerTrust, Topology, Update, WatchUpdatesRequest, peering_client::PeeringClient,
+};
 use resources::kinds::cluster_peer::{ADDRESSES_MAX, is_host_port};
 use tasks::Backoff;
 use tls::TrustBundle;
@@ -105,7 +107,7 @@ impl UpdateReceiver<'_> {
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
         let trust = self.link.learned.borrow().trust.digest.clone();
         let services = self.imports.iter().map(|(name, import)| (name.clone(), import.digest.clone())).collect();
-        dial::response_of(client.follow(FollowRequest { trust, services })).await
+        dial::response_of(client.watch_updates(WatchUpdatesRequest { trust, services })).await
     }
 
     async fn apply(

@@ -78,7 +78,7 @@ mod tests {
             ("128.0.0.0/1", "200.1.1.1", true),
             ("2001:db8:0::1", "[2001:db8::1]", true),
         ] {
-            let regex = types::whole_regex(&subnet.parse::<Subnet>().expect("valid").regex()).expect("valid");
+            let regex = types::full_match_regex(&subnet.parse::<Subnet>().expect("valid").regex()).expect("valid");
             assert_eq!(regex.is_match(host.as_ref()), expected, "{subnet} {host}");
         }
         assert_eq!("2001:db8::/32".parse::<Subnet>(), Err(SubnetError::Ipv6Range));

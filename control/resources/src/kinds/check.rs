@@ -195,7 +195,7 @@ impl Check {
     pub(crate) fn regex(&mut self, field: impl Display, regex: &str) {
         if regex.is_empty() || regex.len() > REGEX_BYTES_MAX {
             self.issue(field, format!("a regular expression must have 1 to {REGEX_BYTES_MAX} bytes"), "");
-        } else if let Err(error) = types::whole_regex(regex) {
+        } else if let Err(error) = types::full_match_regex(regex) {
             self.issue(field, format!("{regex:?} is not a valid RE2 expression: {error}"), "");
         }
     }
@@ -310,7 +310,7 @@ fn valid_name(name: &str) -> String {
     if is_dns_name(&lower) { format!("use {lower:?}") } else { String::new() }
 }
 
-/// An error in a resource, without the line of its source.
+/// An error in a resource, without its line number.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Issue {
     /// The resource.

@@ -132,7 +132,7 @@ async fn a_called_member_on_another_disk_stops() {
     let (one, two) = (TestMember::start(1, &disk()), TestMember::start(2, &disk()));
     two.call(&one).await.unwrap();
     let emptied = TestMember::start(2, &disk());
-    let header = pb::Header { addressee_known: None, ..one.header(&emptied) };
+    let header = pb::Header { recipient_known: None, ..one.header(&emptied) };
     assert_eq!(emptied.check_caller(header).await, Err(Rejection::Stopped));
     assert_eq!(emptied.reason(), "member 1 reports that this member was on another disk before");
 }
@@ -169,34 +169,34 @@ async fn a_member_that_lost_entries_is_rejected_until_its_next_start() {
     let two = TestMember::start(2, &right);
     two.check_caller(header.clone()).await.unwrap();
     two.call(&one).await.unwrap();
-    assert!(header.addressee_lost && !one.header(&two).addressee_lost);
+    assert!(header.recipient_lost && !one.header(&two).recipient_lost);
     one.known_peers.report_lost_entries(2, &log_id(1, 5));
     assert_eq!(one.call(&two).await, Err(Rejection::Stopped));
     assert_eq!(two.reason(), "member 1 reports that this member lost entries that it had acknowledged");
 }
 
 #[tokio::test]
-async fn held_entries_are_remembered_across_starts_and_shared() {
-    let held = |index| Some(AcknowledgedEntry { starts: 1, log_id: log_id(1, index) });
+async fn acknowledged_entries_are_remembered_across_starts_and_shared() {
+    let acknowledged = |index| Some(AcknowledgedEntry { starts: 1, log_id: log_id(1, index) });
     let (mine, right) = (disk(), disk());
     let (one, two, third) = (TestMember::start(1, &mine), TestMember::start(2, &right), TestMember::start(3, &disk()));
     two.call(&one).await.unwrap();
     two.call(&third).await.unwrap();
-    one.known_peers.record_acknowledged(2, held(5).unwrap());
+    one.known_peers.record_acknowledged(2, acknowledged(5).unwrap());
     one.known_peers.save_changes().await;
     one.shutdown().await;
     two.shutdown().await;
 
     let (one, two) = (TestMember::start(1, &mine), TestMember::start(2, &right));
-    assert_eq!(one.known(2).unwrap().held, held(5), "it is on the disk");
+    assert_eq!(one.known(2).unwrap().acknowledged, acknowledged(5), "it is on the disk");
     assert!(data_lost(two.call(&one).await).contains("its log ended at entry 0"));
-    let found = Some(pb::LogId { term: 1, index: 5 });
-    one.check_caller(pb::Header { sender_log_end_at_start: found, ..two.header(&one) }).await.unwrap();
+    let log_end = Some(pb::LogId { term: 1, index: 5 });
+    one.check_caller(pb::Header { sender_log_end_at_start: log_end, ..two.header(&one) }).await.unwrap();
     one.shutdown().await;
     let one = TestMember::start(1, &mine);
     assert_eq!(
         one.known(2),
-        Some(LastSeen { held: held(5), ..two.known_peers.own().last_seen() }),
+        Some(LastSeen { acknowledged: acknowledged(5), ..two.known_peers.own().last_seen() }),
         "the same holds for a start"
     );
 
@@ -205,8 +205,12 @@ async fn held_entries_are_remembered_across_starts_and_shared() {
     for other in [&third, &fourth] {
         other.known_peers.merge(1, one.known_peers.all()).await;
         let known = other.known(2).unwrap();
-        assert_eq!((known.disk.incarnation, known.held), (two.known_peers.own().disk.incarnation, held(5)));
-        let elsewhere = LastSeen { disk: Disk { incarnation: 1, starts: 9 }, session: 9, held: held(9) };
+        assert_eq!(
+            (known.disk.incarnation, known.acknowledged),
+            (two.known_peers.own().disk.incarnation, acknowledged(5))
+        );
+        let elsewhere =
+            LastSeen { disk: Disk { incarnation: 1, starts: 9 }, session: 9, acknowledged: acknowledged(9) };
         other.known_peers.merge(1, [(2, elsewhere)]).await;
         assert_eq!(other.known(2), Some(known), "another disk's");
     }

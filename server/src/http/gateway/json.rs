@@ -14,7 +14,7 @@ use tonic::Status;
 /// Why JSON could not be converted.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
-    /// The JSON is incomplete. The text is Go's, as in etcd's gateway.
+    /// The JSON is incomplete. The message is Go's, as in etcd's gateway.
     #[error("unexpected EOF")]
     Truncated,
     /// The JSON does not fit the message.

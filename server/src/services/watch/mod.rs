@@ -31,7 +31,7 @@ use crate::{
     wire::status::{COMPACTED, auth_rejected, go_error_string, server_stopped},
 };
 
-/// Batches in the queue of a slow client, and most deliveries in one batch.
+/// Batches in the queue of a slow client, and the maximum number of deliveries in one batch.
 const BATCHES_MAX: usize = 16;
 const BATCH_DELIVERIES_MAX: usize = 64;
 /// A fragment may be longer than a request by this much. Source: etcd `grpcOverheadBytes`.

@@ -84,7 +84,7 @@ impl KeyValueSpec {
 pub(super) struct Pacer {
     permits: Arc<Semaphore>,
     done: Arc<AtomicU64>,
-    /// Most writes that are started and not taken by a client yet.
+    /// Maximum number of writes that are started and not taken by a client yet.
     waiting_max: usize,
 }
 

@@ -19,8 +19,8 @@ use tokio::time::{Instant, interval};
 const TEST: Duration = Duration::from_mins(1);
 /// Interval at which writes are started.
 const TICK: Duration = Duration::from_millis(1);
-/// The share of the rate that the cluster must reach.
-const RATE_SHARE_MIN: f64 = 0.9;
+/// The fraction of the rate that the cluster must reach.
+const RATE_FRACTION_MIN: f64 = 0.9;
 /// The highest latency of a write in seconds.
 const SLOWEST_MAX: f64 = 0.5;
 /// The highest standard deviation of the latency in seconds.
@@ -92,7 +92,7 @@ fn report(outcome: &LoadResult, wanted: u32) -> Result<(), Failure> {
     let rate = outcome.rate();
     let slowest = outcome.slowest();
     let deviation = outcome.standard_deviation();
-    let good = rate > RATE_SHARE_MIN * f64::from(wanted);
+    let good = rate > RATE_FRACTION_MIN * f64::from(wanted);
     let whole = rate.floor() + 1.0;
     print_check(
         good,

@@ -105,7 +105,7 @@ fn summary(restored: &RestoreSummary, data_dir: &str) -> String {
         lines.push(format!(
             "The snapshot has no private keys of trust domain {trust_domain}. Before you start the member,"
         ));
-        lines.push("copy authority/ and authority.kek from the data directory of the saved member".to_owned());
+        lines.push("copy ca/ and ca.kek from the data directory of the saved member".to_owned());
         lines.extend(revoked_lines(revoked));
     }
     lines.push(String::new());
@@ -114,7 +114,7 @@ fn summary(restored: &RestoreSummary, data_dir: &str) -> String {
 
 /// Says that earlier join tokens and invitations are invalid, lists those in the snapshot, and says how to make others.
 fn revoked_lines(revoked: &OpenSecrets) -> Vec<String> {
-    /// Most service accounts that are named.
+    /// Maximum number of service accounts that are named.
     const NAMED_MAX: usize = 20;
     let account = |(id, count): (&SpiffeId, &usize)| {
         let name = id.account().map_or_else(|| id.to_string(), |(namespace, account)| format!("{namespace}/{account}"));

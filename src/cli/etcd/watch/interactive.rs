@@ -24,7 +24,7 @@ struct Line {
     spec: WatchSpec,
 }
 
-/// Opens watches until the input ends or a command fails. If the server cancels a watch, the others go on.
+/// Opens watches until the input ends or a command fails. If the server cancels a watch, the others continue.
 pub(super) async fn run(context: &Context) -> Result<(), Failure> {
     let mut lines = read_lines();
     let mut watches = JoinSet::new();

@@ -1,13 +1,13 @@
 //! The encoding of one batch in a segment.
 //!
 //! ```text
-//! mark     8  the segment's salt: distinguishes its frames from old data of other files
+//! salt     8  the segment's salt: distinguishes its frames from old data of other files
 //! sequence 8  consecutive
 //! bytes    4  length of the rows
-//! sum      4  CRC-32C of the rows
+//! crc      4  CRC-32C of the rows
 //! check    4  CRC-32C of the four fields above
 //! zeros    4
-//! rows        each: kind (1 byte), name of the key space, key, and the fields of that kind; each text follows its length
+//! rows        each: kind (1 byte), then length-prefixed: name of the key space, key, and the fields of that kind
 //! zeros       padding to a multiple of 32, so that a header never crosses a sector boundary
 //! ```
 //! Numbers are little-endian.
@@ -66,27 +66,27 @@ impl Row<'_> {
 /// A frame's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
-    pub(super) mark: u64,
+    pub(super) salt: u64,
     pub(super) sequence: u64,
     pub(super) bytes: u32,
-    sum: u32,
+    crc: u32,
 }
 
 impl Header {
     /// Returns `None` if `from` does not start with a valid header.
     pub(super) fn read(from: &[u8]) -> Option<Self> {
         let fields = from.get(..HEADER_BYTES)?;
-        let (mark, rest) = fields.split_first_chunk()?;
+        let (salt, rest) = fields.split_first_chunk()?;
         let (sequence, rest) = rest.split_first_chunk()?;
         let (bytes, rest) = rest.split_first_chunk()?;
-        let (sum, rest) = rest.split_first_chunk()?;
+        let (crc, rest) = rest.split_first_chunk()?;
         let (check, _) = rest.split_first_chunk()?;
         let checksum_matches = crc32c::crc32c(&fields[..CHECKED_BYTES]) == u32::from_le_bytes(*check);
         checksum_matches.then_some(Self {
-            mark: u64::from_le_bytes(*mark),
+            salt: u64::from_le_bytes(*salt),
             sequence: u64::from_le_bytes(*sequence),
             bytes: u32::from_le_bytes(*bytes),
-            sum: u32::from_le_bytes(*sum),
+            crc: u32::from_le_bytes(*crc),
         })
     }
 }
@@ -96,7 +96,7 @@ impl Header {
 pub(super) fn read(from: &[u8], offset: u64) -> Option<(Header, Frame<'_>)> {
     let header = Header::read(from)?;
     let rows = from.get(HEADER_BYTES..)?.get(..usize::try_from(header.bytes).ok()?)?;
-    (crc32c::crc32c(rows) == header.sum).then_some((header, Frame { rows, offset: offset + HEADER_BYTES as u64 }))
+    (crc32c::crc32c(rows) == header.crc).then_some((header, Frame { rows, offset: offset + HEADER_BYTES as u64 }))
 }
 
 /// The length of a frame whose rows take this many bytes.
@@ -127,8 +127,8 @@ pub(super) fn encode(
         buffer.put_u8(kind);
         buffer.put_u8(u8::try_from(name.len()).map_err(|_| too_large())?);
         buffer.put_slice(name);
-        text(buffer, first)?;
-        let value = second.map_or(Ok(0), |second| text(buffer, second))?;
+        put_length_prefixed(buffer, first)?;
+        let value = second.map_or(Ok(0), |second| put_length_prefixed(buffer, second))?;
         offsets.push(value);
     }
     let bytes = u32::try_from(buffer.len() - HEADER_BYTES).map_err(|_| too_large())?;
@@ -143,11 +143,11 @@ pub(super) fn encode(
     Ok(offsets)
 }
 
-/// Returns where the text starts.
-fn text(buffer: &mut Vec<u8>, text: &[u8]) -> Result<u64, EngineError> {
-    buffer.put_u32_le(u32::try_from(text.len()).map_err(|_| too_large())?);
+/// Returns where the bytes start.
+fn put_length_prefixed(buffer: &mut Vec<u8>, bytes: &[u8]) -> Result<u64, EngineError> {
+    buffer.put_u32_le(u32::try_from(bytes.len()).map_err(|_| too_large())?);
     let at = buffer.len() as u64;
-    buffer.put_slice(text);
+    buffer.put_slice(bytes);
     Ok(at)
 }
 

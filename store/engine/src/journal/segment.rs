@@ -4,8 +4,8 @@
 //! magic  8  file type
 //! number 8  the segment's number, also in its file name
 //! first  8  sequence number of the first frame
-//! salt   8  random mark of this segment's frames
-//! sum    4  CRC-32C of the above
+//! salt   8  random; identifies this segment's frames
+//! crc    4  CRC-32C of the above
 //! zeros  28
 //! frames    consecutive, followed by preallocated zeros
 //! ```
@@ -30,7 +30,7 @@ use crate::{EngineError, directory::sync_dir, error::io_error};
 
 pub(super) const HEADER_BYTES: usize = 64;
 /// The header fields that the checksum covers.
-const SUMMED_BYTES: usize = 32;
+const CHECKSUMMED_BYTES: usize = 32;
 const MAGIC: &[u8; 8] = b"meshjrn1";
 const EXTENSION: &str = "journal";
 /// Segment and frame numbers start at 1 and grow by 1, so a larger number cannot be valid. The limit also rules out
@@ -148,11 +148,11 @@ impl Segment {
     }
 
     /// Reads a value and verifies its checksum.
-    pub(super) fn value(&self, offset: u64, bytes: usize, sum: u32) -> Result<Bytes, ReadError> {
+    pub(super) fn value(&self, offset: u64, bytes: usize, crc: u32) -> Result<Bytes, ReadError> {
         let mut value = vec![0; bytes];
         let read = self.file.read_exact_at(&mut value, offset);
         read.map_err(|error| ReadError::Storage(format!("{}: {error}", self.path.display())))?;
-        if crc32c::crc32c(&value) == sum {
+        if crc32c::crc32c(&value) == crc {
             Ok(value.into())
         } else {
             Err(ReadError::Corrupt(format!("{}: checksum mismatch of the value at byte {offset}", self.path.display())))
@@ -175,19 +175,19 @@ fn corrupt(path: &Path, what: impl AsRef<str>) -> EngineError {
 /// Corrects the checksum of a segment's header.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) fn fix_checksum(content: &mut [u8]) {
-    let sum = crc32c::crc32c(&content[..SUMMED_BYTES]);
-    content[SUMMED_BYTES..SUMMED_BYTES + 4].copy_from_slice(&sum.to_le_bytes());
+    let crc = crc32c::crc32c(&content[..CHECKSUMMED_BYTES]);
+    content[CHECKSUMMED_BYTES..CHECKSUMMED_BYTES + 4].copy_from_slice(&crc.to_le_bytes());
 }
 
 /// Decodes the header: the first sequence number and the salt.
 fn header(bytes: &[u8], number: u64) -> Option<(u64, u64)> {
-    let (fields, rest) = bytes.get(..HEADER_BYTES)?.split_at(SUMMED_BYTES);
-    let (sum, _) = rest.split_first_chunk()?;
+    let (fields, rest) = bytes.get(..HEADER_BYTES)?.split_at(CHECKSUMMED_BYTES);
+    let (crc, _) = rest.split_first_chunk()?;
     let (magic, fields_after) = fields.split_first_chunk::<8>()?;
     let (found, fields_after) = fields_after.split_first_chunk()?;
     let (first, fields_after) = fields_after.split_first_chunk()?;
     let (salt, _) = fields_after.split_first_chunk()?;
-    let checksum_matches = crc32c::crc32c(fields) == u32::from_le_bytes(*sum);
+    let checksum_matches = crc32c::crc32c(fields) == u32::from_le_bytes(*crc);
     let is_valid = checksum_matches && magic == MAGIC && u64::from_le_bytes(*found) == number;
     is_valid.then(|| (u64::from_le_bytes(*first), u64::from_le_bytes(*salt)))
 }
@@ -219,7 +219,7 @@ impl FrameReader {
     pub(super) fn next(&mut self, sequence: u64) -> Result<Option<Frame<'_>>, EngineError> {
         let at = self.at;
         let rest = self.bytes.get(at..).unwrap_or_default();
-        let Some((header, frame)) = frame::read(rest, at as u64).filter(|(header, _)| header.mark == self.salt) else {
+        let Some((header, frame)) = frame::read(rest, at as u64).filter(|(header, _)| header.salt == self.salt) else {
             return Ok(None);
         };
         if header.sequence != sequence {
@@ -240,7 +240,7 @@ impl FrameReader {
             return Err(corrupt(&self.path, format!("frame {sequence} at byte {} is corrupt", self.at)));
         }
         for at in (ALIGNMENT..rest.len()).step_by(ALIGNMENT) {
-            let follows = |header: Header| header.mark == self.salt && frame::read(&rest[at..], 0).is_some();
+            let follows = |header: Header| header.salt == self.salt && frame::read(&rest[at..], 0).is_some();
             if Header::read(&rest[at..]).is_some_and(follows) {
                 let what = format!("frame {sequence} at byte {} is missing, but later frames exist", self.at);
                 return Err(corrupt(&self.path, what));
@@ -255,7 +255,7 @@ impl FrameReader {
         if is_zero(&rest[..rest.len().min(frame::HEADER_BYTES)]) {
             return true;
         }
-        let Some(header) = Header::read(rest).filter(|header| (header.mark, header.sequence) == (self.salt, sequence))
+        let Some(header) = Header::read(rest).filter(|header| (header.salt, header.sequence) == (self.salt, sequence))
         else {
             return false;
         };

@@ -67,16 +67,16 @@ fn copy(checkpoint: &Checkpoint, incoming: &mut IncomingCheckpoint, chunks_max: 
     let mut chunks = 0;
     for (number, part) in checkpoint.parts().iter().enumerate() {
         loop {
-            let held = incoming.held(part);
-            if held == part.bytes {
+            let received_bytes = incoming.received_bytes(part);
+            if received_bytes == part.bytes {
                 break;
             }
             if chunks == chunks_max {
                 return false;
             }
             chunks += 1;
-            let chunk = checkpoint.read(number, held, 700).expect("readable");
-            incoming.write(part, held, &chunk).expect("writable");
+            let chunk = checkpoint.read(number, received_bytes, 700).expect("readable");
+            incoming.write(part, received_bytes, &chunk).expect("writable");
         }
     }
     true
@@ -149,14 +149,14 @@ fn a_crash_before_the_install_keeps_the_old_state_and_the_received_chunks() {
         let checkpoint = from.dir.create_checkpoint().expect("made");
         let mut incoming = to.dir.receive_checkpoint(checkpoint.id()).expect("an id");
         assert!(!copy(&checkpoint, &mut incoming, 3));
-        let held: u64 = checkpoint.parts().iter().map(|part| incoming.held(part)).sum();
+        let received_bytes: u64 = checkpoint.parts().iter().map(|part| incoming.received_bytes(part)).sum();
         drop(incoming);
 
         let to = to.reopen();
         assert_eq!(value(&to.dir.engine(), 7), Some(vec![9].into()));
         let incoming = to.dir.receive_checkpoint(checkpoint.id()).expect("an id");
-        assert!(held > 0);
-        assert_eq!(checkpoint.parts().iter().map(|part| incoming.held(part)).sum::<u64>(), held);
+        assert!(received_bytes > 0);
+        assert_eq!(checkpoint.parts().iter().map(|part| incoming.received_bytes(part)).sum::<u64>(), received_bytes);
         to.dir.install_checkpoint(&receive_all(&checkpoint, &to.dir)).expect("installed");
         assert_eq!(value(&to.dir.engine(), 7), Some(vec![7].into()));
     }
@@ -171,9 +171,9 @@ fn a_new_transfer_deletes_the_files_of_another_checkpoint() {
         let mut incoming = to.dir.receive_checkpoint(old.id()).expect("an id");
         copy(&old, &mut incoming, usize::MAX);
         let incoming = to.dir.receive_checkpoint(new.id()).expect("an id");
-        assert!(new.parts().iter().all(|part| incoming.held(part) == 0));
+        assert!(new.parts().iter().all(|part| incoming.received_bytes(part) == 0));
         let incoming = to.dir.receive_checkpoint(old.id()).expect("an id");
-        assert!(old.parts().iter().all(|part| incoming.held(part) == 0));
+        assert!(old.parts().iter().all(|part| incoming.received_bytes(part) == 0));
     }
 }
 
@@ -181,7 +181,7 @@ fn a_new_transfer_deletes_the_files_of_another_checkpoint() {
 fn a_checkpoint_is_deleted_on_drop_or_at_the_start_after_a_crash() {
     let test_dir = TestDir::on_disk();
     put(&test_dir.dir.engine(), 1, 1);
-    let checkpoints = || fs::read_dir(test_dir.path().join("images")).expect("there").count();
+    let checkpoints = || fs::read_dir(test_dir.path().join("checkpoints")).expect("there").count();
     let checkpoint = test_dir.dir.create_checkpoint().expect("made");
     assert_eq!(checkpoints(), 1);
     drop(checkpoint);
@@ -206,7 +206,7 @@ fn an_incomplete_checkpoint_is_not_installed_and_a_corrupt_part_is_requested_aga
     flip(&to.path().join("incoming").join(checkpoint.id()).join(&table.name), table.bytes / 2);
     let error = incoming.finish(checkpoint.parts()).expect_err("corrupt");
     assert!(matches!(&error, EngineError::Checkpoint { part, .. } if *part == table.name), "{error}");
-    assert_eq!(incoming.held(table), 0);
+    assert_eq!(incoming.received_bytes(table), 0);
     assert!(to.dir.install_checkpoint(&incoming).is_err());
     assert!(copy(&checkpoint, &mut incoming, usize::MAX));
     incoming.finish(checkpoint.parts()).expect("it is complete now");
@@ -219,7 +219,7 @@ fn a_checkpoint_corrupted_at_its_source_is_not_installed() {
     (0..200).for_each(|key| put(&from.dir.engine(), key, key));
     let checkpoint = from.dir.create_checkpoint().expect("made");
     let table = table(&checkpoint);
-    flip(&from.path().join("images").join(checkpoint.id()).join(&table.name), 10);
+    flip(&from.path().join("checkpoints").join(checkpoint.id()).join(&table.name), 10);
     let mut incoming = to.dir.receive_checkpoint(checkpoint.id()).expect("an id");
     copy(&checkpoint, &mut incoming, usize::MAX);
     let error = incoming.finish(checkpoint.parts()).expect_err("corrupt");
@@ -238,15 +238,15 @@ fn path_traversal_and_chunks_at_invalid_offsets_are_rejected() {
         for name in ["", "..", "../../x", "/x", ".hidden"] {
             let part = Part { name: name.to_owned(), bytes: 4 };
             assert!(incoming.write(&part, 0, b"data").is_err(), "{name:?}");
-            assert_eq!(incoming.held(&part), 0);
+            assert_eq!(incoming.received_bytes(&part), 0);
         }
         let part = Part { name: "p".to_owned(), bytes: 4 };
         assert!(incoming.write(&part, 1, b"x").is_err(), "a gap");
         assert!(incoming.write(&part, 0, b"12345").is_err(), "too long");
         assert!(incoming.write(&part, u64::MAX, b"1").is_err(), "nowhere");
         incoming.write(&part, 0, b"12").expect("its start");
-        incoming.write(&part, 1, b"34").expect("over what is held");
-        assert_eq!(incoming.held(&part), 3);
+        incoming.write(&part, 1, b"34").expect("over what was received");
+        assert_eq!(incoming.received_bytes(&part), 3);
         assert!(incoming.finish(&[part]).is_err(), "no checksums");
         assert!(incoming.finish(&[]).is_err(), "nothing at all");
     }

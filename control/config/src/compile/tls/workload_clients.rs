@@ -74,7 +74,7 @@ fn without_prefixes(prefixes: &[&str]) -> String {
 mod tests {
     #[test]
     fn only_workloads_of_the_trust_domain_match() {
-        let workloads = types::whole_regex(&super::workloads_of("spiffe://a.b/")).unwrap();
+        let workloads = types::full_match_regex(&super::workloads_of("spiffe://a.b/")).unwrap();
         for (id, expected) in [
             ("a.b/ns/default/sa/meshstore-hosts", true),
             ("a.b/ns/meshstore-host/sa/x", true),

@@ -213,8 +213,8 @@ fn http_match(check: &mut Check, field: &str, matched: &HttpMatch) {
     // The expression is larger if it ignores case.
     if let Some(regex) = matched.uri.as_ref().and_then(|uri| uri.regex.as_ref())
         && matched.ignore_uri_case
-        && types::whole_regex(regex).is_ok()
-        && let Err(error) = types::whole_regex(&ignoring_case(regex))
+        && types::full_match_regex(regex).is_ok()
+        && let Err(error) = types::full_match_regex(&ignoring_case(regex))
     {
         let message = format!("{regex:?} is not valid together with ignoreUriCase: {error}");
         check.issue(format_args!("{field}.uri.regex"), message, "");
