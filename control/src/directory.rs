@@ -24,7 +24,7 @@ use types::LeaseId;
 use crate::schemas;
 
 const KEY_PREFIX: &str = "/mesh/servers/";
-/// Time between two reads of the directory.
+/// The poll interval of the directory.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Without a successful read for this time, the member has lost its leader. A usual election is shorter.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);

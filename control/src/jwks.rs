@@ -28,14 +28,14 @@ use fetch::Fetcher;
 /// The prefix of all fetched keys in the store. It begins like the configuration's, so one watch covers both.
 const KEY_PREFIX: &str = "/mesh/config-issuer-keys/";
 
-/// How often new URLs are looked for.
+/// The poll interval for new URLs.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The initial backoff for an issuer that fails.
 const RETRY: Duration = Duration::from_secs(4);
 /// The lock of the member that fetches, and the time after which another member takes over.
 const LOCK: &str = "/mesh/jwks-member";
 const LOCK_TTL: Duration = Duration::from_secs(3);
-/// The most concurrent fetches.
+/// Maximum number of concurrent fetches.
 const PARALLEL: usize = 8;
 
 /// When a JWKS is fetched next, and the backoff since the last success.

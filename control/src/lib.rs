@@ -86,25 +86,25 @@ types::limits! {
         pub workload_ttl: Duration = Duration::from_secs(10),
         /// Largest `WorkloadEntry` that a proxy may register, in bytes, including labels and ports.
         pub workload_bytes_max: usize = 32 << 10,
-        /// Most registered workloads per service account, or per joined host.
+        /// Maximum number of registered workloads per service account, or per joined host.
         pub account_workloads_max: usize = 2000,
-        /// Most bytes per hour that the registrations of one service account or joined host may write to the store. One usually takes under 1 KiB.
+        /// Maximum bytes per hour that the registrations of one service account or joined host may write to the store. One usually takes under 1 KiB.
         pub account_registration_bytes_max: u64 = 16 << 20,
         /// Largest xDS request, in bytes. On reconnect, a proxy sends the name and version of every resource that it has.
         pub xds_request_bytes_max: usize = 4 << 20,
         /// Largest xDS node metadata of a proxy, in bytes.
         pub node_bytes_max: usize = 64 << 10,
-        /// Most bytes, per service account, of the names of subscribed xDS resources that do not exist.
+        /// Maximum bytes, per service account, of the names of subscribed xDS resources that do not exist.
         pub account_names_bytes_max: usize = 32 << 20,
-        /// Most hosts that one sidecar may subscribe to by on-demand xDS. Keep it at or above the sidecars' `loaded-hosts-max`.
+        /// Maximum number of hosts that one sidecar may subscribe to by on-demand xDS. Keep it at or above the sidecars' `loaded-hosts-max`.
         pub proxy_hosts_max: usize = 4096,
-        /// Most open streams per service account or joined host, and gRPC method. A proxy needs one for each method.
+        /// Maximum number of open streams per service account or joined host, and gRPC method. A proxy needs one for each method.
         pub account_streams_max: usize = 2000,
-        /// Most open streams per certificate and gRPC method. A new stream evicts the oldest.
+        /// Maximum number of open streams per certificate and gRPC method. A new stream evicts the oldest.
         pub certificate_streams_max: usize = 8,
-        /// Most new streams per minute, per certificate and gRPC method.
+        /// Maximum number of new streams per minute, per certificate and gRPC method.
         pub stream_opens_max: u64 = 120,
-        /// Most log lines per hour about the proxies of one service account or joined host. Further lines are suppressed.
+        /// Maximum number of log lines per hour about the proxies of one service account or joined host. Further lines are suppressed.
         pub account_log_lines_max: u64 = 10_000,
         /// How often the control plane fetches the JWKS of each JWT issuer again.
         pub jwks_refresh_interval: Duration = Duration::from_mins(20),
@@ -122,7 +122,7 @@ types::limits! {
 pub struct Config {
     /// The trust domain of the SPIFFE IDs that proxies accept.
     pub trust_domain: TrustDomain,
-    /// The most operations in one transaction of the store (its `--max-txn-ops`). A call that changes more resources
+    /// Maximum number of operations in one transaction of the store (its `--max-txn-ops`). A call that changes more resources
     /// takes several. etcd's default is 128.
     pub txn_ops_max: usize,
     /// The limits for its callers.

@@ -29,11 +29,11 @@ use crate::{
 
 /// The prefix of the configuration, of the JWKS of issuers, and of the schemas of members.
 const WATCHED: &str = "/mesh/config";
-/// The delays after a failure of the store.
+/// The backoff after a failure of the store.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 /// The time allowed for a changed `PeerAuthentication` to reach all proxies.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
-/// The most batches of changes that are compiled together.
+/// Maximum number of batches of changes that are compiled together.
 const COALESCE_MAX: usize = 1024;
 
 /// Reads the newest configuration.

@@ -147,7 +147,7 @@ pub(crate) fn rate_limited(account: &SpiffeId, what: &str, wait: Duration) -> St
     Status::resource_exhausted(format!("{account} {what}: try again in {} s", wait.as_secs().saturating_add(1)))
 }
 
-/// A stream of a caller. Dropping it ends the count.
+/// A stream of a caller. Dropping it decrements the count.
 #[derive(Debug)]
 pub struct OpenStream {
     limiter: StreamLimiter,
@@ -226,7 +226,7 @@ pub(crate) struct LogLimiter(Arc<Mutex<LogBudgets>>);
 #[derive(Debug)]
 struct LogBudgets {
     allowed: RateLimiter<SpiffeId>,
-    /// The lines that say that others are omitted.
+    /// The notices that log lines are suppressed.
     notices: RateLimiter<SpiffeId>,
 }
 

@@ -53,7 +53,7 @@ impl Store {
         Client::in_process(routes)
     }
 
-    /// Its configuration, once a task follows it.
+    /// Its configuration, once a task watches it.
     pub(crate) fn source(&self) -> Source {
         let publish = watch::Sender::new(None);
         Source {

@@ -1,4 +1,4 @@
-# A TCP server that sends back what it receives, in two versions.
+# A TCP echo server, in two versions.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

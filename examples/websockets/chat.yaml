@@ -1,4 +1,4 @@
-# A WebSocket server behind a gateway. Upgrades need no setting: every HTTP route passes them on.
+# A WebSocket server behind a gateway. Upgrades need no setting: every HTTP route forwards them.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

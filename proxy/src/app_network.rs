@@ -58,7 +58,7 @@ impl AppNetwork {
     /// Connects for a caller, from what [`Self::source_for`] has returned. A loopback `address` stands for the workload.
     ///
     /// # Errors
-    /// The system's. A refused connection may have [`LoopbackOnly`] as its cause.
+    /// The OS error. A refused connection may have [`LoopbackOnly`] as its cause.
     pub(crate) async fn connect(&self, address: SocketAddr, source: Option<Ipv4Addr>) -> io::Result<TcpStream> {
         let Some(workload) = &self.0 else { return TcpStream::connect(address).await };
         workload.connect(address, source, false).await

@@ -15,23 +15,23 @@ pub enum ProxyError {
     Io {
         /// What the proxy tried to do.
         action: &'static str,
-        /// The system's error.
+        /// The OS error.
         source: io::Error,
     },
-    /// The port of the admin server cannot be opened.
+    /// The port of the admin server cannot be bound.
     #[error("cannot listen on the admin address {address}: {}", net::listen_error(.source))]
     Admin {
         /// The address.
         address: SocketAddr,
-        /// The system's error.
+        /// The OS error.
         source: io::Error,
     },
-    /// The socket of the Workload API cannot be opened.
+    /// The socket of the Workload API cannot be bound.
     #[error("cannot open the socket {} of the Workload API: {source}", .path.display())]
     WorkloadApi {
         /// Its path.
         path: PathBuf,
-        /// The system's error.
+        /// The OS error.
         source: io::Error,
     },
     /// The proxy has no identity.

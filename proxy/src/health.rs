@@ -29,7 +29,7 @@ use crate::{
     telemetry::{ProblemSource, Problems},
 };
 
-/// Least time between two checks.
+/// Minimum interval between two checks.
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// An application that the proxy's caller starts is checked at the shortest interval for this time, until it is healthy.
 const STARTUP_PERIOD: Duration = Duration::from_secs(30);

@@ -1,6 +1,6 @@
 //! Hot restart: what a proxy passes to the process that replaces it: its listening sockets, and the lock of its state directory.
 //!
-//! - Both processes use the same sockets. So no connection is refused, and none is lost in a queue.
+//! - Both processes use the same sockets. So no connection is refused, and none is lost in the accept queue.
 //! - The workload stays registered: the child process continues the registration.
 
 use std::{collections::BTreeMap, io, os::fd::OwnedFd, sync::Arc};
@@ -8,10 +8,10 @@ use std::{collections::BTreeMap, io, os::fd::OwnedFd, sync::Arc};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-/// Open files by their purpose. Releases must agree on these names.
+/// File descriptors by their purpose. Releases must agree on these names.
 pub type NamedFiles = BTreeMap<String, Vec<OwnedFd>>;
 
-/// The files that a proxy would hand over. Clones share them. By default it keeps none, and cannot be replaced.
+/// The file descriptors that a proxy would hand over. Clones share them. By default it keeps none, and cannot be replaced.
 #[derive(Clone, Debug, Default)]
 pub struct HotRestart {
     files: Option<Arc<Mutex<NamedFiles>>>,
@@ -20,15 +20,15 @@ pub struct HotRestart {
 }
 
 impl HotRestart {
-    /// For a proxy that can be replaced. `inherited`: the files of its parent process, if it has one.
+    /// For a proxy that can be replaced. `inherited`: the file descriptors of its parent process, if it has one.
     pub fn new(inherited: NamedFiles) -> Self {
         Self { files: Some(Arc::new(Mutex::new(inherited))), replaced: CancellationToken::new() }
     }
 
-    /// The parent process's files of this name, or else those that `open` returns.
+    /// The parent process's file descriptors of this name, or else those that `open` returns.
     ///
     /// # Errors
-    /// That of `open`, or the process has too many files.
+    /// That of `open`, or the process is out of file descriptors.
     pub fn open_all<T>(&self, name: &str, open: impl FnOnce() -> io::Result<Vec<T>>) -> io::Result<Vec<T>>
     where
         T: From<OwnedFd> + Into<OwnedFd>,
@@ -41,7 +41,7 @@ impl HotRestart {
         duplicate(&files[name])
     }
 
-    /// As [`open_all`](Self::open_all), for one file.
+    /// As [`open_all`](Self::open_all), for one file descriptor.
     pub fn open<T>(&self, name: &str, open: impl FnOnce() -> io::Result<T>) -> io::Result<T>
     where
         T: From<OwnedFd> + Into<OwnedFd>,
@@ -49,16 +49,16 @@ impl HotRestart {
         self.open_all(name, || Ok(vec![open()?]))?.pop().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    /// Copies of all files, for a child process.
+    /// Duplicates of all file descriptors, for a child process.
     ///
     /// # Errors
-    /// The process has too many files.
+    /// The process is out of file descriptors.
     pub fn files(&self) -> io::Result<NamedFiles> {
         let Some(files) = &self.files else { return Ok(NamedFiles::new()) };
         files.lock().iter().map(|(name, files)| Ok((name.clone(), duplicate(files)?))).collect()
     }
 
-    /// Closes the kept files whose names `is_closed` accepts.
+    /// Closes the kept file descriptors whose names `is_closed` accepts.
     pub(crate) fn close(&self, is_closed: impl Fn(&str) -> bool) {
         if let Some(files) = &self.files {
             files.lock().retain(|name, _| !is_closed(name));

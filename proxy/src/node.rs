@@ -64,7 +64,7 @@ fn tcp_outbound(TcpOutbound { bind, host, service_port }: &TcpOutbound) -> Json 
     json!({ "bind": bind.ip(), "port": bind.port(), "host": host, "service_port": service_port })
 }
 
-/// A JSON object as Envoy's messages have it.
+/// A JSON object as a protobuf `Struct`.
 fn to_struct(object: &Json) -> Struct {
     let fields = object.as_object().into_iter().flatten();
     Struct { fields: fields.map(|(name, field)| (name.clone(), to_value(field))).collect() }

@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_results_in_a_row_change_the_health() {
+    fn only_consecutive_results_change_the_health() {
         let mut streak = ResultStreak::default();
         let changes = [true, false, true, true, true].map(|contradicts| streak.reaches(2, contradicts));
         assert_eq!(changes, [false, false, false, true, false]);

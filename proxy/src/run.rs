@@ -39,7 +39,7 @@ use crate::{
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// A proxy without inbound ports stops after this time, in which its last report is sent.
 const LAST_REPORT_DELAY: Duration = Duration::from_millis(100);
-/// Time for what an application has sent before it exited, and the proxy has not forwarded yet.
+/// Grace period for forwarding the data that an application sent before it exited.
 const LAST_BYTES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a proxy until `stop` or until it is replaced, then drains connections for the time that [`Limits`](crate::Limits) allow.
@@ -222,7 +222,7 @@ async fn drain(workers: Arc<Workers>, upload_backlogs: &TaskTracker, config: &Co
         upload_backlogs.close();
         let sent = timeout(LAST_BYTES_TIMEOUT, workers.program_connections.wait());
         let (_, aborted) = tokio::join!(sent, workers.finish(LAST_BYTES_TIMEOUT));
-        // Without the mesh, the kernel would go on sending to a slow server.
+        // Without the mesh, the kernel would continue sending to a slow server.
         let _sent = timeout(limits.drain_timeout, upload_backlogs.wait()).await;
         aborted
     } else {

@@ -29,7 +29,7 @@ impl StateDir {
     /// Creates the directory if necessary, sets its mode, and locks it. A proxy shares the lock with its child process.
     ///
     /// # Errors
-    /// [`io::ErrorKind::ResourceBusy`] if another proxy uses it; otherwise the system's error.
+    /// [`io::ErrorKind::ResourceBusy`] if another proxy uses it; otherwise the OS error.
     pub(crate) fn open(path: &Path, hot_restart: &HotRestart) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         fs::set_permissions(path, fs::Permissions::from_mode(0o700))?;

@@ -25,7 +25,7 @@ pub(crate) struct ExtendedConnect {
 }
 
 impl ExtendedConnect {
-    /// Gives the request the form of HTTP/2; `None` if it requests no upgrade.
+    /// Converts the request to an extended `CONNECT`; `None` if it requests no upgrade.
     pub(crate) fn begin<B>(request: &mut Request<B>) -> Option<Self> {
         let protocol = request.headers_mut().remove(UPGRADE)?;
         request.headers_mut().remove(CONNECTION);
@@ -36,7 +36,7 @@ impl ExtendedConnect {
         Some(Self { protocol, key: request.headers().get(SEC_WEBSOCKET_KEY).cloned() })
     }
 
-    /// Gives the endpoint's successful response the form of HTTP/1.1.
+    /// Converts the endpoint's successful response to an HTTP/1.1 upgrade response.
     pub(crate) fn accepted(self, head: &mut response::Parts) {
         head.status = StatusCode::SWITCHING_PROTOCOLS;
         mark_upgrade(&mut head.headers, self.protocol);

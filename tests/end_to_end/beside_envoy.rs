@@ -23,7 +23,7 @@ use self::{
     exchange::exchange,
     outcome::Outcome,
 };
-use crate::envoy::{headers::start_proxy, program};
+use crate::envoy::{envoy_binary, headers::start_proxy};
 
 /// Cases that run at the same time.
 const PARALLEL: usize = 16;
@@ -77,18 +77,18 @@ async fn failures_of(files: &mut [File]) -> Vec<String> {
         gateway: ports.iter().map(|port| (*port, free_port())).collect(),
     });
     apply(&mesh, &backends, &proxies, files).await;
-    for (proxy, program) in proxies.iter().zip([None, Some(program())]) {
+    for (proxy, binary) in proxies.iter().zip([None, Some(envoy_binary())]) {
         let outbound = format!("--http-outbound={}", proxy.sidecar.port());
         start_proxy(
             &mut mesh,
             "sidecar",
             proxy.name,
-            program.as_deref(),
+            binary.as_deref(),
             &[outbound, format!("{LABELS},client={}", proxy.name), ON_DEMAND.to_owned()],
         )
         .await;
         let labels = format!("--labels=proxy={0},gateway.networking.k8s.io/gateway-name={0}", proxy.name);
-        start_proxy(&mut mesh, "gateway", proxy.name, program.as_deref(), &[labels, ON_DEMAND.to_owned()]).await;
+        start_proxy(&mut mesh, "gateway", proxy.name, binary.as_deref(), &[labels, ON_DEMAND.to_owned()]).await;
         for via in [Via::Sidecar, Via::Gateway(80)] {
             let case = Case::get("ready.test/", via);
             let responses =

@@ -20,7 +20,7 @@ use harness::{Log, Server, assert_no_panic, meshstore};
 const ETCDCTL: &str = "MESHSTORE_TEST_ETCDCTL";
 /// Maximum number of output lines that a test has not read yet.
 const LINES_MAX: usize = 1024;
-/// A command that prints nothing for this long hangs.
+/// A command that prints nothing for this long counts as hung.
 const OUTPUT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The output of a call. Of its stderr, only the line with the error.

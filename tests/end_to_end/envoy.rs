@@ -153,7 +153,7 @@ impl Envoy {
         std::fs::write(&file, bootstrap.json().to_string()).unwrap();
         let arguments = ["-c", &file, "--concurrency", "1", "--disable-hot-restart", "--log-level", "warning"];
         let dir = PathBuf::from(mesh.path(""));
-        mesh.adopt(Process::start("envoy", program(), arguments, &dir));
+        mesh.adopt(Process::start("envoy", envoy_binary(), arguments, &dir));
         let ready = || async { (get(envoy.admin, "envoy", "/ready").await?.0 == 200).then_some(()) };
         eventually("Envoy's readiness", ready).await;
         envoy
@@ -186,7 +186,7 @@ impl Envoy {
 }
 
 /// The Envoy that `scripts/setup.sh test` installed, or the one that `MESHSTORE_ENVOY` names.
-pub(crate) fn program() -> PathBuf {
+pub(crate) fn envoy_binary() -> PathBuf {
     std::env::var("MESHSTORE_ENVOY").map_or_else(|_| tools().join("envoy"), PathBuf::from)
 }
 

@@ -42,7 +42,7 @@ impl Http {
         Self { endpoint, client: Client::builder(TokioExecutor::new()).build_http() }
     }
 
-    /// A client for HTTP/2 in plain text.
+    /// A client for HTTP/2 in plaintext (h2c).
     fn http2(endpoint: String) -> Self {
         Self { endpoint, client: Client::builder(TokioExecutor::new()).http2_only(true).build_http() }
     }
@@ -408,7 +408,7 @@ async fn http_and_metrics_can_have_separate_ports() {
 }
 
 #[tokio::test]
-async fn plain_text_requests_need_an_allowed_host() {
+async fn plaintext_requests_need_an_allowed_host() {
     let server =
         Server::start_with(&["--host-whitelist", "127.0.0.1,etcd.example", "--cors", "https://ui.example"]).await;
     let http = Http::new(server.endpoint());

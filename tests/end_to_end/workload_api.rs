@@ -20,7 +20,7 @@ use tokio_rustls::{
 use tonic::{Request, Streaming, transport::Endpoint};
 use types::SpiffeId;
 
-use crate::envoy::{get as get_http, obtain, program};
+use crate::envoy::{envoy_binary, get as get_http, obtain};
 
 /// With these certificates, proxies request new ones after seconds.
 const SHORT_LIVED: [&str; 2] = ["--limit", "svid-ttl=1m"];
@@ -85,7 +85,7 @@ async fn envoy_fetches_and_rotates_its_certificate_by_sds() {
         let file = mesh.path(&format!("{api}.json"));
         std::fs::write(&file, bootstrap(api, &socket, listen).to_string()).unwrap();
         let arguments = ["-c", &file, "--concurrency", "1", "--disable-hot-restart", "--log-level", "warning"];
-        mesh.adopt(Process::start(api, program(), arguments, &PathBuf::from(mesh.path(""))));
+        mesh.adopt(Process::start(api, envoy_binary(), arguments, &PathBuf::from(mesh.path(""))));
 
         let (first, response) = eventually("a response of Envoy", || get(listen, &known)).await;
         assert!(response.ends_with("spiffe://cluster.local/ns/default/sa/client"), "{response}");

@@ -6,7 +6,7 @@
 //!       dashboard.
 //!
 //! - Everything is a pure function of a snapshot: no runtime, no store, no clock.
-//! - Each step costs as much as the change, not as the mesh.
+//! - The cost of each step is proportional to the change, not to the mesh.
 //!
 //! From the bottom up: `mesh` indexes the resources, `compile` turns them into xDS, `validate` checks a change, and
 //! `describe`, `analyze` and `access` serve the queries of the dashboard and the command line.

@@ -16,7 +16,7 @@ use proto::{
 
 use types::names::HTTP_PROXY_ROUTES;
 
-/// The most inbound or outbound listeners that a proxy may declare.
+/// Maximum number of inbound or outbound listeners that a proxy may declare.
 const LISTENERS_MAX: usize = 256;
 
 /// The role of a proxy.

@@ -37,7 +37,7 @@ export function size(bytes: number): string {
   return `${bytes.toFixed(0)}${THIN_SPACE}B`;
 }
 
-/** A length of time in its largest unit: 40 s, 25 min, 23 h, 12 days. */
+/** A duration in its largest unit: 40 s, 25 min, 23 h, 12 days. */
 export function duration(seconds: number): string {
   const steps: [number, string][] = [
     [2 * 86400, "days"],

@@ -7,7 +7,7 @@ import { Command } from "./parts/command";
 const RETRY_MS = 2000;
 const problem = signal("");
 
-/** Uses the token in the URL fragment, if it has one, and finds out whether the user is signed in. */
+/** Uses the token in the URL fragment, if it has one, and checks whether the user is signed in. */
 export async function signInByLink(): Promise<void> {
   const token = new URLSearchParams(location.hash.slice(1)).get("token");
   if (!token && session.value) return;

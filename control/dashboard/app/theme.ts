@@ -8,7 +8,7 @@ const system = matchMedia("(prefers-color-scheme: dark)");
 
 export const theme = signal<Theme>((localStorage.getItem(KEY) as Theme | null) ?? "system");
 
-/** Whether the page is dark now. What draws on a canvas draws again when it changes. */
+/** Whether the page is dark now. Canvases are redrawn when it changes. */
 export const isDark = signal(false);
 
 effect(() => {

@@ -175,7 +175,7 @@ function servicePage(mesh, namespace, name, until) {
     version,
     address: `10.0.3.${17 + at}:9080`,
     state: one.isDown ? "unhealthy" : "serving",
-    reason: one.isDown ? "connection refused, 12 times in a row" : undefined,
+    reason: one.isDown ? "connection refused, 12 consecutive times" : undefined,
     numbers: numbers(
       received.filter((call) => call.to.endsWith(`@${version}`)),
       until,

@@ -1,4 +1,4 @@
-// Two meshes with made-up traffic, for work on the dashboard without a running mesh.
+// Two meshes with mock traffic, for work on the dashboard without a running mesh.
 //
 // A mesh is { services, calls }. A call's source and destination are `NAMESPACE/NAME@VERSION`; its numbers are those of
 // a quiet moment.

@@ -64,7 +64,7 @@ async fn any(mut servers: Vec<String>, connector: &Connector) -> Result<Channel,
 }
 
 async fn connect(server: String, connector: Connector) -> Result<Channel, PeerCallError> {
-    // The connector makes the TLS handshake, whatever the scheme says.
+    // The connector performs the TLS handshake, whatever the scheme says.
     let endpoint = Endpoint::from_shared(format!("http://{server}")).map_err(|_| PeerCallError::Address(server))?;
     let connected = endpoint.connect_with_connector(connector).await;
     connected.map_err(|error| PeerCallError::Connect(excerpt(&net::connect_error(&error))))

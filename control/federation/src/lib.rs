@@ -108,7 +108,7 @@ impl Federation {
         Self(Arc::new(config))
     }
 
-    /// Follows the peers until `tasks` stops. Without peers, it neither writes nor connects.
+    /// Watches the peers until `tasks` stops. Without peers, it neither writes nor connects.
     pub fn start(&self, tasks: &TaskGroup) {
         // Without this task, the mesh port would continue accepting a removed or revoked peer.
         tasks.spawn("federation-trust", supervisor::trust_peers(self.0.clone()));
@@ -189,7 +189,7 @@ impl Config {
     }
 }
 
-/// The first half of SHA-256, as text.
+/// SHA-256, truncated to half, as a string.
 fn digest(content: &[u8]) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(&Sha256::digest(content)[..16])
 }

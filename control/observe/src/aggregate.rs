@@ -83,7 +83,7 @@ impl ObserveState {
         }
         let now = unix_time();
         let extract = self.history.lock().extract(range(&request, now), now, is_wanted);
-        // Hours of a large mesh take a while.
+        // Aggregating hours of a large mesh is slow.
         let summed = tokio::task::spawn_blocking(move || extract.sum()).await;
         let traffic = summed.map_err(|error| Status::internal(format!("cannot aggregate the traffic: {error}")))?;
         Ok(TrafficResponse { members, reporting, ..traffic })

@@ -4,7 +4,7 @@
 //!   certificate is revoked or expires.
 //! - Its token is the session itself, encrypted with the key that all members share. So it works on every member, also after
 //!   a restart, and signing in needs no quorum.
-//! - A link has a random token instead, which the member that made it exchanges for a session once.
+//! - A link has a random token instead, which the member that issued it exchanges for a session once.
 
 use std::{collections::HashMap, time::Duration};
 

@@ -41,7 +41,7 @@ impl Origin {
         }
     }
 
-    /// The problem that an issue of the document is.
+    /// Converts an issue of the document to a problem.
     pub fn locate(&self, Issue { id, field, message, suggestion, code }: Issue) -> Problem {
         Problem { code, ..self.problem(&id, &field, message, suggestion) }
     }

@@ -88,7 +88,7 @@ pub enum Author {
 /// The kind of author that manages a resource. Other authors do not overwrite it.
 #[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Owner {
-    /// Administrators, and what acts for them.
+    /// Administrators, and automation on their behalf.
     #[display("user")]
     User,
     /// The proxies that register workloads.
@@ -129,14 +129,14 @@ pub struct Status {
     pub never_valid: bool,
 }
 
-/// What the store says about a key, besides its value.
+/// The metadata of a key in the store.
 #[derive(Clone, Copy, Debug)]
 pub struct Version {
     /// The revision that created it.
     pub created: Revision,
     /// The revision that last changed it.
     pub modified: Revision,
-    /// 1 when it is created, and one more with each change.
+    /// 1 when it is created, and incremented by each change.
     pub generation: i64,
     /// The lease with which it expires.
     pub lease: Option<LeaseId>,

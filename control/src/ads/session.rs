@@ -25,13 +25,13 @@ use crate::registry::{Progress, Protocol};
 use config::{EncodedResource, ProxyConfig, ResourceType, Resources, Stage};
 use types::{Revision, names::ROOTS_SECRET};
 
-/// The most unacknowledged responses of one type. After that, sending waits for an ACK or NACK.
+/// Maximum number of unacknowledged responses of one type. After that, sending waits for an ACK or NACK.
 const UNACKED_MAX: usize = 32;
-/// The most bytes of resources in one delta response. gRPC clients usually accept messages of up to 4 MB.
+/// Maximum number of bytes of resources in one delta response. gRPC clients usually accept messages of up to 4 MB.
 const RESPONSE_BYTES_MAX: usize = 2 << 20;
-/// The most names of changed resources that a session tracks. After that, it compares all resources.
+/// Maximum number of names of changed resources that a session tracks. After that, it compares all resources.
 const DIRTY_MAX: usize = 1000;
-/// What a session needs for each name that it keeps, besides the name itself. An estimate.
+/// The estimated memory overhead of each name that a session keeps.
 const BYTES_PER_NAME: usize = 100;
 /// The name that subscribes to all resources of a type.
 const WILDCARD: &str = "*";

@@ -28,7 +28,7 @@ use crate::{
     trust::TrustRoots,
 };
 
-/// The most unsent responses to requests for unsupported types. After that, the stream ends.
+/// Maximum number of unsent responses to requests for unsupported types. After that, the stream ends.
 const UNSUPPORTED_MAX: usize = 64;
 /// The longest reason of a rejection that is kept, in characters.
 const REASON_LENGTH_MAX: usize = 1024;
@@ -41,7 +41,7 @@ const CLIENT_VERSION_LENGTH_MAX: usize = 100;
 const REQUESTS_MAX: u64 = 200;
 /// The estimated memory of one on-demand subscription that matches no host.
 const BYTES_PER_UNKNOWN_NAME: usize = 4096;
-/// Such names of a stream that do not count against the limit of its account. Our sidecar keeps no more.
+/// Unmatched subscriptions per stream that do not count against its account's limit. The built-in sidecar keeps no more.
 const UNKNOWN_NAMES_FREE: usize = 32;
 
 /// The responses of one stream.

@@ -13,7 +13,7 @@ use types::{KeyRange, Revision};
 use super::{MeshApi, wire};
 use crate::{editor::blocking, status::status};
 
-/// The most unreadable resources that one response reports.
+/// Maximum number of unreadable resources that one response reports.
 const UNREADABLE_MAX: usize = 100;
 
 pub(super) async fn get(api: &MeshApi, request: GetRequest) -> Result<GetResponse, Status> {

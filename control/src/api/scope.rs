@@ -74,14 +74,14 @@ impl Drop for Charge<'_> {
     }
 }
 
-/// The most bytes that count against the budget of `author`. Deletions are free, so that an editor can always revoke access.
+/// Maximum number of bytes that count against the budget of `author`. Deletions are free, so that an editor can always revoke access.
 pub(super) fn chargeable_bytes(author: &SpiffeId, changes: &[Change]) -> usize {
     let Some((UserRole::Editor, _)) = author.user() else { return 0 };
     changes.iter().map(Change::bytes).sum()
 }
 
 impl MeshApi {
-    /// The most bytes that the control plane stores when it fetches the JWKS that these changes add.
+    /// Maximum number of bytes that the control plane stores when it fetches the JWKS that these changes add.
     pub(super) async fn new_jwks_bytes(&self, changes: &[Change]) -> Result<usize, Status> {
         let mut urls: BTreeSet<_> = changes.iter().filter_map(Change::resource).flat_map(jwks_urls).collect();
         if !urls.is_empty() {

@@ -54,7 +54,7 @@ impl Change {
         Self { is_optional, ..self }
     }
 
-    /// About the bytes that it writes to the store.
+    /// The approximate number of bytes that it writes to the store.
     pub fn bytes(&self) -> usize {
         self.put.as_ref().map_or(0, |parsed| self.key.path().len() + parsed.resource.to_json().len())
     }

@@ -89,11 +89,11 @@ pub struct Outcome {
 pub struct Editor {
     client: Client,
     cipher: Cipher,
-    /// The most comparisons, and the most operations, in one transaction of the store.
+    /// Maximum number of comparisons, and of operations, in one transaction of the store.
     txn_ops_max: usize,
     trust_domain: TrustDomain,
     compiled: watch::Receiver<Option<Arc<Compiled>>>,
-    /// The configuration that the last strict commit used. The lock is their queue: of two at once, one would fail.
+    /// The configuration that the last strict commit used. The lock serializes commits: of two concurrent ones, one would fail.
     known: Arc<Mutex<Option<Arc<Dependents>>>>,
 }
 
@@ -232,7 +232,7 @@ impl Editor {
         timeout(COMPILE_TIMEOUT, async { compiled.wait_for(is_recent).await.ok()?.clone() }).await.ok()?
     }
 
-    /// Brings `known` to `revision` or a later one, and returns it. `None` if that is not compiled in time.
+    /// Advances `known` to `revision` or a later one, and returns it. `None` if that is not compiled in time.
     async fn dependents_at(
         &self,
         revision: Option<Revision>,
@@ -259,7 +259,7 @@ impl Editor {
     }
 }
 
-/// Runs work that takes seconds for a large file, without delaying the proxies' streams.
+/// Runs blocking work, which takes seconds for a large file, without delaying the proxies' streams.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, ClientError> {
     let failed =
         |error| ClientError::Rejected { code: Code::Internal, text: format!("the control plane has failed: {error}") };

@@ -1,4 +1,4 @@
-//! Validates the changes of a commit, and plans their writes. Nothing here waits or touches the store.
+//! Validates the changes of a commit, and plans their writes. It does no I/O.
 
 use std::collections::HashMap;
 
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{cipher::Cipher, schemas::OlderMembers};
 
-/// The most problems that are stored in the status of an invalid resource, and the characters of each.
+/// Maximum number of problems that are stored in the status of an invalid resource, and the characters of each.
 const STATUS_PROBLEMS_MAX: usize = 8;
 const STATUS_CHARACTERS_MAX: usize = 512;
 

@@ -8,7 +8,7 @@ use client::{Client, ClientError, Compare, Comparison, Get, Op, Put, Txn};
 use resources::Key;
 use types::{LeaseId, Revision, names::LAST_CHANGE_KEY};
 
-/// The most bytes of keys and values in one transaction. A member accepts 7 MiB from its control plane.
+/// Maximum number of bytes of keys and values in one transaction. A member accepts 7 MiB from its control plane.
 pub(super) const TXN_BYTES_MAX: usize = 6 << 20;
 
 /// The revision of the last change by a strict commit; `None` if there was none.
@@ -28,7 +28,7 @@ pub(super) struct Write {
 }
 
 impl Write {
-    /// Its share of a transaction.
+    /// The bytes that it adds to a transaction.
     pub(super) fn bytes(&self) -> usize {
         2 * self.key.path().len() + self.value.as_ref().map_or(0, Vec::len)
     }

@@ -10,7 +10,7 @@ use resources::{
 
 use crate::editor::{Change, Editor};
 
-/// The most bytes of one import.
+/// Maximum number of bytes of one import.
 const BYTES_MAX: usize = 256 << 10;
 /// Names and labels count as one more item for each this many bytes.
 const ITEM_BYTES: usize = 512;

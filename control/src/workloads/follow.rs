@@ -11,7 +11,7 @@ use crate::{
     stream_limiter::{OpenStream, stopping},
 };
 
-/// What `read` finds for the stream's proxy: at once, and again after each change.
+/// The result of `read` for the stream's proxy: at once, and again after each change.
 pub(super) fn follow<T: Clone + PartialEq + Send + 'static>(
     config: &Config,
     open: OpenStream,

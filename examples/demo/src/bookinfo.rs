@@ -26,7 +26,7 @@ use super::{
     topology::Topology,
 };
 
-/// Longest wait for one process or service.
+/// Timeout for one process or service to become ready.
 const READY_DEADLINE: Duration = Duration::from_mins(1);
 /// Interval of readiness checks.
 const READY_INTERVAL: Duration = Duration::from_millis(20);

@@ -124,7 +124,7 @@ impl Process {
         self.child.kill().await.with_context(|| format!("cannot kill {}", self.name))
     }
 
-    /// The end of its log, for an error message.
+    /// The tail of its log, for an error message.
     pub(crate) fn log_tail(&self) -> String {
         tail(&self.log).unwrap_or_default()
     }

@@ -38,7 +38,7 @@ impl Processes {
         }
     }
 
-    /// Waits until a process other than the server exits unexpectedly. Returns its name, and forgets it.
+    /// Waits until a process other than the server exits unexpectedly. Returns its name, and stops tracking it.
     ///
     /// # Errors
     /// If the server exited.
@@ -68,7 +68,7 @@ impl Processes {
         )
     }
 
-    /// Kills a process with SIGKILL, and forgets it.
+    /// Kills a process with SIGKILL, and stops tracking it.
     pub(crate) async fn kill(&mut self, name: &str) -> anyhow::Result<()> {
         let index = self.processes.iter().position(|process| process.name() == name);
         self.processes.remove(index.with_context(|| format!("{name} is not running"))?).kill().await

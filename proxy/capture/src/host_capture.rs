@@ -55,7 +55,7 @@ impl Rules {
     /// yet. `route` is the route to the service.
     ///
     /// # Errors
-    /// The user is unknown, a port is taken, or the system would not accept the rules.
+    /// The user is unknown, a port is in use, or the system would not accept the rules.
     pub fn prepare(
         config: &mut Config,
         ports: &[u16],

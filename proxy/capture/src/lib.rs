@@ -8,7 +8,7 @@
 //! - [`Upgrades`] hands the sockets of a running proxy over to its child process.
 //! - Namespaces and redirects are removed by the kernel when their processes exit, even after SIGKILL. A [`Guard`] stays, so that
 //!   the service fails closed.
-//! - Helper processes are the calling binary again. It has to run [`HelperProcess`] as its subcommand `internal`.
+//! - Helper processes re-execute the calling binary. It has to run [`HelperProcess`] as its subcommand `internal`.
 
 mod fd_passing;
 mod host_capture;

@@ -12,7 +12,7 @@ use std::{
 /// Attempts to find a free port that no other command has just found.
 const ATTEMPTS: usize = 16;
 
-/// A port that the proxy of this process will open. Until it is dropped, no other command takes it.
+/// A port that the proxy of this process will bind. Until it is dropped, no other command takes it.
 pub struct ReservedPort {
     /// The port.
     pub number: u16,

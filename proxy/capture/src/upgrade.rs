@@ -1,6 +1,6 @@
 //! Hot restart: replaces a running proxy by a new process of the installed binary, on SIGUSR2.
 //!
-//! The proxy starts its own command line again, and sends its open files to the new process, one message for each name. Both
+//! The proxy re-executes its own command line, and sends its file descriptors to the new process, one message for each name. Both
 //! accept connections until the new one reports that it is ready.
 //!
 //! - If the new process fails or takes too long, the old one continues as before.
@@ -37,7 +37,7 @@ const READY_DEADLINE: Duration = Duration::from_secs(30);
 
 /// This process between its parent process and its child process.
 pub struct Upgrades {
-    /// The open files of the proxy, by name.
+    /// The file descriptors of the proxy, by name.
     pub hot_restart: HotRestart,
     has_parent: bool,
     /// Found at the start: once the file is replaced, the kernel no longer reports its path.
@@ -46,7 +46,7 @@ pub struct Upgrades {
 }
 
 impl Upgrades {
-    /// Takes the files of the parent process, if there is one.
+    /// Inherits the file descriptors of the parent process, if there is one.
     pub fn open() -> anyhow::Result<Self> {
         let has_parent = env::var_os(VARIABLE).is_some();
         let inherited = if has_parent { inherit()? } else { NamedFiles::new() };
@@ -125,7 +125,7 @@ async fn start_child(binary: &Path, hot_restart: &HotRestart) -> anyhow::Result<
     child.0.take().and_then(|process| process.id()).context("the new process has exited")
 }
 
-/// Sends the files, and waits for the response.
+/// Sends the file descriptors, and waits for the response.
 fn hand_over(socket: &OwnedFd, all: &NamedFiles) -> io::Result<String> {
     for (name, files) in all {
         for some in files.chunks(FILES_MAX) {

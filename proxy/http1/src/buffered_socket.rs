@@ -1,4 +1,4 @@
-//! A byte stream with a bounded buffer for what was read from it.
+//! A byte stream with a bounded read buffer.
 
 use std::{
     future::poll_fn,
@@ -24,11 +24,11 @@ const READ_MAX: usize = 32 << 10;
 /// A peer that sends nothing for this time while its bytes are discarded has finished.
 const LINGER_IDLE: Duration = Duration::from_secs(3);
 
-/// A byte stream, and the bytes that were read from it and not used yet.
+/// A byte stream, and the bytes that were read from it and not consumed yet.
 pub struct BufferedSocket {
     /// The byte stream.
     pub io: Io,
-    /// Read, and not used yet.
+    /// Read, and not consumed yet.
     pub input: BytesMut,
     read_bytes: usize,
 }
@@ -39,7 +39,7 @@ impl BufferedSocket {
         Self { io, input: BytesMut::new(), read_bytes: READ_MIN }
     }
 
-    /// Reads more bytes into the buffer. 0 is the end of the stream.
+    /// Reads more bytes into the buffer. 0 means EOF.
     pub fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if self.input.capacity() - self.input.len() < self.read_bytes / 2 {
             self.input.reserve(self.read_bytes);
@@ -73,7 +73,7 @@ impl BufferedSocket {
         }
     }
 
-    /// Waits until there are bytes to use. Returns false if the stream ends first. Cancel-safe.
+    /// Waits until bytes are buffered. Returns false if the stream ends first. Cancel-safe.
     pub async fn has_input(&mut self) -> bool {
         !self.input.is_empty() || poll_fn(|cx| self.poll_fill(cx)).await.is_ok_and(|read| read > 0)
     }

@@ -72,7 +72,7 @@ impl Decoder {
         }
     }
 
-    /// Takes the next part of the body out of `input`.
+    /// Consumes the next part of the body from `input`.
     pub fn decode(&mut self, input: &mut BytesMut) -> Result<Decoded, Malformed> {
         self.decode_next(input).inspect_err(|why| *self = Self::Failed(*why))
     }

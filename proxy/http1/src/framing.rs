@@ -31,7 +31,7 @@ pub enum Malformed {
     /// An invalid or ambiguous length.
     #[error("Content-Length must be one number")]
     ContentLength,
-    /// A means of request smuggling.
+    /// A request smuggling vector.
     #[error("it has both Content-Length and Transfer-Encoding")]
     TwoLengths,
     /// The end of the body cannot be found.
@@ -63,14 +63,14 @@ impl Malformed {
     }
 }
 
-/// How a recipient finds the end of a body.
+/// How a body is framed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BodyLength {
     /// It has this many bytes.
     Exact(u64),
     /// It ends with an empty chunk.
     Chunked,
-    /// It ends with the connection. Only a response can.
+    /// It is close-delimited. Only a response can be.
     UntilClose,
 }
 

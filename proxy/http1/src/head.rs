@@ -47,7 +47,7 @@ pub struct RequestHead {
 pub struct MalformedHead {
     /// What is wrong.
     pub why: Malformed,
-    /// What had arrived of it.
+    /// The bytes received so far.
     pub head: Bytes,
 }
 
@@ -79,7 +79,7 @@ pub(crate) fn head_length(input: &[u8], searched: &mut usize, strict: bool) -> R
     Ok(None)
 }
 
-/// Takes a request's head out of `input`, once it is complete.
+/// Consumes a request's head from `input`, once it is complete.
 pub fn take_request(
     input: &mut BytesMut,
     searched: &mut usize,
@@ -178,7 +178,7 @@ fn uri(method: &Method, target: &Bytes) -> Result<Uri, Malformed> {
     Uri::from_maybe_shared(target.clone()).or_else(|_| Uri::try_from(escape(target))).map_err(|_| Malformed::Target)
 }
 
-/// Takes a response's head out of `input`, once it is complete.
+/// Consumes a response's head from `input`, once it is complete.
 pub fn take_response(
     input: &mut BytesMut,
     searched: &mut usize,
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_is_kept_as_the_message_says() {
+    fn keep_alive_follows_the_version_and_the_connection_header() {
         for (text, expected) in [
             ("GET / HTTP/1.1\r\n\r\n", true),
             ("GET / HTTP/1.1\r\nconnection: x, Close\r\n\r\n", false),

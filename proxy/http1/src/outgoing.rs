@@ -19,7 +19,7 @@ use tokio::io::AsyncWrite;
 use super::{framing::BodyLength, preserved_case::PreservedCase};
 use net::Io;
 
-/// One message on its way out: its head and the part of the body that is written now.
+/// One outgoing message: its head and the part of the body that is written now.
 #[derive(Default)]
 pub struct Outgoing {
     /// The head, and the chunk-size line.
@@ -155,7 +155,7 @@ impl Outgoing {
     /// Adds the next part of the body. What was added before must have been written.
     ///
     /// # Errors
-    /// The body is longer than its head says.
+    /// The body is longer than its `Content-Length`.
     pub fn data(&mut self, data: Bytes) -> io::Result<()> {
         if data.is_empty() {
             return Ok(());
@@ -174,7 +174,7 @@ impl Outgoing {
     /// Ends the body. With trailers, what was added before must have been written.
     ///
     /// # Errors
-    /// The body is shorter than its head says.
+    /// The body is shorter than its `Content-Length`.
     pub fn end(&mut self, trailers: Option<&HeaderMap>) -> io::Result<()> {
         if self.left.is_some_and(|left| left > 0) {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -199,7 +199,7 @@ impl Outgoing {
         self.data.is_empty() && self.tail.is_empty() && (self.head.is_empty() || !self.begun)
     }
 
-    /// Whether only the end of the connection ends the body.
+    /// Whether the body is close-delimited.
     pub fn ends_with_connection(&self) -> bool {
         self.until_close
     }

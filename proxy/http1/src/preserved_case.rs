@@ -1,4 +1,4 @@
-//! What the types of the `http` crate lose of a head, and a forwarded message keeps: the case of header names, the reason
+//! The details of a head that the `http` crate's types lose, and a forwarded message keeps: the case of header names, the reason
 //! phrase, and characters of the query that a `Uri` cannot have. Old servers and clients depend on all three.
 
 use std::ops::Range;
@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use http::{Extensions, HeaderName, StatusCode};
 
-/// A head as it has arrived. It is an extension of its message.
+/// A head as received. It is an extension of its message.
 #[derive(Clone, Debug)]
 pub struct OriginalHead(pub(crate) Bytes);
 

@@ -30,7 +30,7 @@ use self::web_pages::is_from_web_page;
 use crate::{ads::Resources, hot_restart::HotRestart, telemetry::SharedFlag, worker::ProxyShared};
 
 const CONNECTIONS_MAX: usize = 64;
-/// Time for a request's head to arrive, also for the next one on a connection.
+/// Timeout for a request's head to arrive, also for the next one on a connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Backoff after an accept that failed, for example for lack of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);

@@ -48,7 +48,7 @@ pub(crate) struct Client {
     ready: Arc<SharedFlag>,
     open: watch::Sender<BTreeSet<SocketAddr>>,
     /// When to apply the configuration again without a message from the server.
-    apply_again: Option<Instant>,
+    reapply_at: Option<Instant>,
     /// Whether it was logged that no Service uses a port.
     was_unselected: bool,
 }
@@ -73,7 +73,7 @@ impl Client {
             trust,
             ready,
             open: watch::Sender::default(),
-            apply_again: None,
+            reapply_at: None,
             was_unselected: false,
         }
     }
@@ -129,7 +129,7 @@ impl Client {
                 () = stop.cancelled() => return None,
                 done = &mut work => return Some(done),
                 () = endpoints_changed.notified() => {}
-                Some(()) = OptionFuture::from(self.apply_again.map(|at| sleep_until(at.into()))) => {}
+                Some(()) = OptionFuture::from(self.reapply_at.map(|at| sleep_until(at.into()))) => {}
             }
             self.apply();
         }
@@ -183,10 +183,10 @@ impl Client {
             );
         }
         self.shared.telemetry.problems.set(ProblemSource::Service, unselected.into_iter().map(unused));
-        let bind_again = self.listeners.apply(&self.workers, &built.listeners);
-        self.apply_again = built.build_again.into_iter().chain(bind_again).min();
+        let rebind_at = self.listeners.apply(&self.workers, &built.listeners);
+        self.reapply_at = built.rebuild_at.into_iter().chain(rebind_at).min();
         let has_listeners = !built.listeners.is_empty() || !self.config.has_ports();
-        let complete = self.apply_again.is_none() && has_listeners;
+        let complete = self.reapply_at.is_none() && has_listeners;
         if complete && !self.ready.get() {
             self.ready.set(true);
             tracing::info!(listeners = ?self.listeners.names(), "ready");

@@ -1,4 +1,4 @@
-//! The text form of a gRPC-Web request. Source: gRPC's `doc/PROTOCOL-WEB.md`.
+//! Decodes `grpc-web-text` requests. Source: gRPC's `doc/PROTOCOL-WEB.md`.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;

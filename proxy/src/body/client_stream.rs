@@ -30,7 +30,7 @@ pub(crate) struct SharedSocketState {
     request: u64,
     /// The client waits for `100 Continue` before it sends the body.
     expects_continue: bool,
-    /// What is left to write of interim responses.
+    /// The unwritten bytes of interim responses.
     interim: BytesMut,
     /// Wakes the connection's task when the request was read completely.
     watcher: Option<Waker>,
@@ -92,7 +92,7 @@ impl SharedSocket {
     /// Waits until the client has closed the connection. While the request or the next one still arrives, only a failed read or write detects that.
     ///
     /// # Errors
-    /// The connection has failed. Otherwise the client may have closed only its half.
+    /// The connection has failed. Otherwise the client may have half-closed.
     pub(crate) fn poll_disconnected(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.0.lock();
         if !state.decoder.is_done() {

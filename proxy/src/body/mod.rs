@@ -108,7 +108,7 @@ pub(crate) struct BodyStats {
     client_error: AtomicU8,
     /// Whether the response has begun. From then on, the body has no idle timeout.
     responded: AtomicBool,
-    /// Whether the last attempt to read more of the body brought nothing, or an error.
+    /// Whether the last poll of the body was pending, or failed.
     awaits_client: AtomicBool,
 }
 
@@ -128,7 +128,7 @@ impl BodyStats {
             .find(|client_error| *client_error as u8 == self.client_error.load(Relaxed))
     }
 
-    /// Whether the request is held up by its client, and not by the endpoint.
+    /// Whether the request is stalled by its client, and not by the endpoint.
     pub(crate) fn awaits_client(&self) -> bool {
         self.awaits_client.load(Relaxed)
     }
@@ -202,7 +202,7 @@ pub(crate) struct Upload {
     idle_timer: Option<Pin<Box<Sleep>>>,
     /// Only of a gRPC request.
     messages: Option<GrpcMessages>,
-    /// Only of a gRPC-Web request in the text form.
+    /// Only of a `grpc-web-text` request.
     base64: Option<Box<Base64Decoder>>,
     /// One for each mirror that keeps up.
     mirrors: Vec<Tee>,
@@ -245,7 +245,7 @@ impl Upload {
     }
 
     /// Reads ahead until more than `bytes_max` bytes are there, or the body ends. It is sent as if nothing had been read.
-    /// `stop_at_max`: do not find out whether more follows. Returns those bytes, and whether they are the whole body.
+    /// `stop_at_max`: do not check whether more follows. Returns those bytes, and whether they are the whole body.
     pub(crate) async fn peek(&mut self, bytes_max: usize, stop_at_max: bool) -> Result<(Bytes, bool), BodyError> {
         let wanted = if stop_at_max { bytes_max } else { bytes_max.saturating_add(1) };
         while !self.ended && self.read_ahead_bytes() < wanted {

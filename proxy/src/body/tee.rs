@@ -13,10 +13,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use super::BodyError;
 use crate::settings::Limits;
 
-/// The least that a waiting frame counts for. A small frame keeps its whole read buffer alive.
+/// The minimum size that a queued frame is charged. A small frame keeps its whole read buffer alive.
 const FRAME_BYTES_MIN: usize = 1 << 10;
 
-/// What all mirrored requests may hold together.
+/// The memory budget of all mirrored requests.
 pub(crate) struct MirrorBudget {
     pub(crate) requests: Arc<Semaphore>,
     pub(crate) bytes: Arc<Semaphore>,
@@ -49,7 +49,7 @@ pub(crate) struct MirroredBody {
     ended: bool,
 }
 
-/// Both ends of a mirrored body. Its waiting frames take permits of `bytes`.
+/// Both ends of a mirrored body. Its queued frames take permits of `bytes`.
 pub(crate) fn tee(bytes: Arc<Semaphore>, length: Option<u64>) -> (Tee, MirroredBody) {
     let (sender, receiver) = mpsc::unbounded_channel();
     (Tee { parts: sender, bytes }, MirroredBody { parts: receiver, bytes_left: length, ended: false })
@@ -67,7 +67,7 @@ impl Tee {
         permit.is_ok_and(|permit| self.parts.send(MirroredFrame::Frame(mirrored, permit)).is_ok())
     }
 
-    /// Says that the body is complete.
+    /// Signals the end of the body.
     pub(crate) fn finish(self) {
         // The mirrored request may have failed already.
         let _ = self.parts.send(MirroredFrame::End);

@@ -1,6 +1,6 @@
 //! Virtual IP addresses for mesh hosts, allocated for a captured application. Istio calls this address auto-allocation.
 //!
-//! - An address follows from the host's name. So it stays valid when another proxy process takes over.
+//! - An address is derived from the host's name. So it stays valid when another proxy process takes over.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_with_the_same_hash_are_not_confused() {
+    fn hash_collisions_are_resolved() {
         let mut seen = HashMap::new();
         let collides = |host: String| seen.insert(first_slot(&host), host.clone()).map(|other| (other, host));
         let (one, other) = (0..RANGE).map(|number| format!("host-{number}")).find_map(collides).expect("a collision");

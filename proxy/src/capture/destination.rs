@@ -61,7 +61,7 @@ impl CapturedRoutes<'_> {
         destination.clone()
     }
 
-    /// A Service has only its virtual address, whatever the real DNS says about its short name.
+    /// A Service has only its virtual address, whatever the upstream DNS returns for its short name.
     fn is_service(self, name: &str) -> bool {
         self.state.names.find(self.shared.snapshot.load().directory(), name).is_some_and(|name| name.is_service)
     }

@@ -32,7 +32,7 @@ use super::{
 
 /// Concurrent queries and connections. More are dropped.
 const TASKS_MAX: usize = 256;
-/// How long a DNS server is awaited. Source: resolv.conf's default.
+/// Timeout of a query to a DNS server. Source: resolv.conf's default.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Where the application cannot fail over itself, the next server is tried after this time.
 const FAILOVER_DELAY: Duration = Duration::from_millis(500);
@@ -94,7 +94,7 @@ async fn serve_connection(egress: Egress, mut stream: TcpStream) {
     }
 }
 
-/// The response to a query that the application has sent to `server`. `None` for a malformed query, and if the server is silent.
+/// The response to a query that the application has sent to `server`. `None` for a malformed query, and if the server does not respond.
 pub(super) async fn respond(
     egress: &Egress,
     bytes: &[u8],
@@ -135,7 +135,7 @@ pub(super) async fn respond(
     }
 }
 
-/// If the records do not fit into a datagram, the response says so, and the application retries by TCP.
+/// If the records do not fit into a datagram, the response is truncated (TC), and the application retries by TCP.
 fn local_response(
     query: &Message,
     code: ResponseCode,
@@ -222,7 +222,7 @@ async fn query_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     read(&mut stream).await
 }
 
-/// Reads a message after its length, as DNS has it on TCP.
+/// Reads a length-prefixed message, as in DNS over TCP.
 async fn read(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut message = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut message).await?;

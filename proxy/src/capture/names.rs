@@ -1,4 +1,4 @@
-//! The names of the mesh, as a captured application knows them.
+//! The mesh's DNS names, as a captured application resolves them.
 //!
 //! - A host has one virtual address. A headless Service has those of its instances.
 //! - `INSTANCE.SERVICE` is one instance of a Service. The application's own name has its real address, on which it can listen.
@@ -24,7 +24,7 @@ pub(super) struct MeshName {
     /// The full name of the host.
     pub(super) host: String,
     pub(super) instance: Option<String>,
-    /// Only the mesh has records of a Service. A host of a `ServiceEntry` may have more in the real DNS.
+    /// Only the mesh has records of a Service. A host of a `ServiceEntry` may have more in the upstream DNS.
     pub(super) is_service: bool,
 }
 

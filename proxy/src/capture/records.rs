@@ -11,19 +11,19 @@ use hickory_resolver::proto::{
 use super::names::{MeshName, MeshNames};
 use crate::snapshot::Directory;
 
-/// Instances come and go. Source: the default of the `kubernetes` plugin of `CoreDNS`.
+/// Instances are short-lived. Source: the default of the `kubernetes` plugin of `CoreDNS`.
 const TTL_SECONDS: u32 = 5;
 
 /// What the mesh knows about a query.
 pub(super) enum MeshRecords {
-    /// These are all records, which may be none.
+    /// The authoritative records, which may be none.
     Complete(Vec<Record>),
-    /// The name exists, but the real DNS has its records of this type.
+    /// The name exists, but the upstream DNS has its records of this type.
     NameOnly,
     Unknown,
 }
 
-/// The name of a query in lower case, without the final dot.
+/// The name of a query in lower case, without the trailing dot.
 pub(super) fn name_of(query: &Query) -> String {
     query.name().to_ascii().trim_end_matches('.').to_ascii_lowercase()
 }
@@ -68,7 +68,7 @@ fn services(directory: &Directory, name: &MeshName, port_name: Option<&str>) -> 
     records.collect()
 }
 
-/// The name of a virtual address.
+/// The PTR record of a virtual address.
 fn pointer(names: &MeshNames, directory: &Directory, name: &Name) -> Option<RData> {
     let std::net::IpAddr::V4(address) = name.parse_arpa_name().ok()?.addr() else { return None };
     Some(RData::PTR(PTR(dns_name(&names.at(directory, address)?)?)))

@@ -1,6 +1,6 @@
 //! Envoy's bootstrap file, and the SDS files that name its certificate and roots.
 //!
-//! - Envoy watches the state directory, so it takes a renewed certificate at once.
+//! - Envoy watches the state directory, so it reloads a renewed certificate at once.
 
 use std::{net::SocketAddr, path::Path};
 
@@ -20,7 +20,7 @@ const ADMIN_PATHS: [&str; 9] =
 /// What Envoy has to know at its start.
 pub(super) struct Bootstrap<'a> {
     pub(super) node: &'a Node,
-    /// That of the node.
+    /// The metadata of the node.
     pub(super) metadata: Value,
     pub(super) admin: Option<SocketAddr>,
     pub(super) servers: &'a [ServerAddress],

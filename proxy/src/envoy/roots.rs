@@ -1,6 +1,6 @@
 //! Gets the roots of the mesh for Envoy, which reads them from files.
 //!
-//! - This takes a stream of its own. The mesh counts it as a part of Envoy: a response here says that Envoy has the
+//! - This needs a separate ADS stream. The mesh counts it as a part of Envoy: an ACK here confirms that Envoy has the
 //!   roots.
 
 use futures_util::stream;

@@ -6,10 +6,10 @@ use proto::envoy::service::discovery::v3::Resource;
 /// Bytes of one edit: one for the resource, two for the field, one for the kind of change, one for its argument.
 pub(super) const EDIT_BYTES: usize = 5;
 
-/// Numbers that have a special meaning somewhere, or are at the end of a range.
+/// Magic numbers and boundary values.
 const NUMBERS: [u64; 12] = [0, 1, 2, 3, 80, 100, 65_535, 65_536, u32::MAX as u64, i64::MAX as u64, 1 << 63, u64::MAX];
 
-/// Strings that have a special meaning somewhere.
+/// Magic strings.
 const TEXTS: [&str; 20] = [
     "",
     "*",

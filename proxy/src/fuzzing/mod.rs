@@ -116,7 +116,7 @@ fn request_routes(snapshot: &Snapshot, wire: &RouteConfiguration) {
     }
 }
 
-/// Finds the route of a request, and makes the route's changes to it.
+/// Matches the route of a request, and applies the route's mutations.
 fn request_route(table: &RouteTable, authority: &str, path: &str) {
     let mut headers = HeaderMap::new();
     let method = Method::GET;

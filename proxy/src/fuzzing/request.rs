@@ -92,7 +92,7 @@ mod tests {
         ]
     }
 
-    /// A header that describes the framing, or not quite.
+    /// A framing header, valid or malformed.
     fn line() -> impl Strategy<Value = String> {
         prop_oneof![
             "(host|content-length|transfer-encoding|x)[ ]?: ?(chunked|gzip|[0-9]{1,3}|a)(, chunked)?\r?\n",

@@ -104,7 +104,7 @@ impl Exchange {
     }
 
     /// Restores the request for another attempt: the original if it was not sent, else a copy. Returns false if part of
-    /// the body is no longer there.
+    /// the body is no longer buffered.
     pub(crate) fn restore(&mut self, saved_head: Option<Parts>) -> bool {
         if self.request.is_some() {
             return true;

@@ -53,7 +53,7 @@ pub(super) async fn run(
     Ok(route)
 }
 
-/// Makes the changes of the filters and of the listener to a response. `filter_state`: the request's filter state.
+/// Applies the header mutations of the filters and of the listener to a response. `filter_state`: the request's filter state.
 pub(super) fn respond(
     connection: &HttpConnection,
     route: Option<&Route>,

@@ -9,7 +9,7 @@ const DIGITS_MAX: usize = 8;
 /// A shorter delay in the proxy is not worth a new header.
 const DELAY_MIN: Duration = Duration::from_millis(10);
 
-/// The time that the client allows. `None` without a valid header.
+/// The client's timeout. `None` without a valid header.
 pub(super) fn parse(headers: &HeaderMap) -> Option<Duration> {
     let (unit, digits) = headers.get(&GRPC_TIMEOUT)?.as_bytes().split_last()?;
     let number: u64 = str::from_utf8(digits).ok().filter(|_| digits.len() <= DIGITS_MAX)?.parse().ok()?;
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_server_gets_the_time_that_is_left() {
+    fn the_server_gets_the_remaining_timeout() {
         for (sent, forwarded) in
             [("30S", "25000m"), ("300m", "0m"), ("99999999H", "99999999H"), ("123456789S", "123456789S"), ("S", "S")]
         {

@@ -18,14 +18,14 @@ use crate::body::{GrpcMessages, RequestBody};
 /// The first byte of the message that holds the trailers.
 const TRAILERS_FLAG: u8 = 0x80;
 
-/// Makes the body of a request readable for a gRPC server.
+/// Translates the body of a request to gRPC.
 pub(super) fn translate_request(body: &mut RequestBody, encoding: WebEncoding) {
     if let (RequestBody::Streaming(upload), WebEncoding::Base64) = (body, encoding) {
         upload.decode_base64();
     }
 }
 
-/// Makes a response readable for a client of gRPC-Web.
+/// Translates a response to gRPC-Web.
 pub(super) fn translate_response(response: &mut Response<ResponseBody>, encoding: WebEncoding) {
     let status = response.status();
     let headers = response.headers_mut();

@@ -1,4 +1,4 @@
-//! Handles one request: normalize it, match its route, run the filters, then do what the route says.
+//! Handles one request: normalize it, match its route, run the filters, then run the route's action.
 
 use std::{pin::pin, sync::Arc, time::Instant};
 
@@ -248,7 +248,7 @@ fn choose_cluster<'a>(
     Some(Destination { forward, target, cluster })
 }
 
-/// Does what the route says.
+/// Runs the route's action.
 async fn run_action(
     connection: &HttpConnection,
     route: &Route,
@@ -296,7 +296,7 @@ async fn forward(
         Ok(cluster) => Ok(requested_host(connection, cluster, &request).await?),
         missing => missing,
     };
-    // HTTP/2 has an upgrade only for GET without a body. Other requests go on as ordinary ones, as a server may treat them.
+    // HTTP/2 has an upgrade only for GET without a body. Other requests continue as ordinary ones, as a server may treat them.
     let is_http2 = cluster
         .as_ref()
         .is_ok_and(|cluster| matches!(cluster.config.http.protocol, Protocol::Http2 | Protocol::Negotiated));

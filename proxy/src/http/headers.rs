@@ -59,7 +59,7 @@ pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     is_listed.then(|| value.clone())
 }
 
-/// Joins the parts into which HTTP/2 may divide the `cookie` header (RFC 9113, section 8.2.3).
+/// Concatenates the fields into which HTTP/2 may split the `cookie` header (RFC 9113, section 8.2.3).
 pub(crate) fn join_cookies(headers: &mut HeaderMap) {
     let parts: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
     if parts.len() > 1
@@ -157,7 +157,7 @@ pub(crate) fn client_behind_proxies(headers: &HeaderMap) -> Option<IpAddr> {
     forwarded_for(headers).rsplit(',').next()?.trim().parse().ok()
 }
 
-/// A random UUID of version 4. It identifies a request in logs and is not secret.
+/// A random version 4 UUID. It identifies a request in logs and is not secret.
 fn request_id() -> HeaderValue {
     let id = uuid::Builder::from_random_bytes(rand::random()).into_uuid();
     HeaderValue::from_str(id.hyphenated().encode_lower(&mut uuid::Uuid::encode_buffer())).expect("a UUID is ASCII")

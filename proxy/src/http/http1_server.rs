@@ -209,7 +209,7 @@ impl Server {
             let mut handled = pin!(handle(self.connection.clone(), access, request, self.interim.clone()));
             let response = poll_fn(|cx| {
                 let response = handled.as_mut().poll(cx);
-                // A client of HTTP/1.0 would take an interim response for the final one.
+                // An HTTP/1.0 client would mistake an interim response for the final one.
                 for mut head in self.interim.take().into_iter().filter(|_| to.version == Version::HTTP_11) {
                     strip_hop_by_hop(&mut head.headers);
                     self.shared.0.lock().add_interim(&Outgoing::interim(&head));

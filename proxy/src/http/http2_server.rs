@@ -1,7 +1,7 @@
 //! A client's HTTP/2 connection.
 //!
 //! - Each stream is a task of the connection. A change of policy ends only the streams that it denies, and sends no GOAWAY.
-//! - A client that floods the proxy with control frames loses its connection. Cancelled requests are no flood.
+//! - A client that floods the proxy with control frames loses its connection. Cancelled requests do not count as a flood.
 
 use std::{
     future::poll_fn,
@@ -48,9 +48,9 @@ use crate::{
     upstream::InterimResponses,
 };
 
-/// How often an idle mesh client is pinged, and how long it has to respond. TCP keepalive finds other dead clients.
+/// How often an idle mesh client is pinged, and how long it has to respond. TCP keepalive detects other dead clients.
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_mins(1), Duration::from_secs(30));
-/// Streams that the proxy has reset and remembers for a second. Trailers that are in flight on a forgotten one would close
+/// Locally reset streams, whose state is kept for a second. Trailers that are in flight on an evicted one would close
 /// the connection.
 const RESET_STREAMS_MAX: usize = 10_000;
 /// Stream errors that a client may cause on one connection. Each queues an `RST_STREAM`, which takes memory until the client

@@ -115,7 +115,7 @@ impl Report {
         self.record_head(head);
     }
 
-    /// Keeps a record of the request from now on, for the variables in headers.
+    /// Keeps a record of the request from now on, for the command operators in headers.
     pub(crate) fn keep_record(&mut self, head: &Parts) {
         if self.record.is_none() {
             self.record(&head.method, &head.uri, head.version, &head.headers);
@@ -203,7 +203,7 @@ impl Report {
         }
     }
 
-    /// Records what filters found out about the request: that a dry-run policy would have denied it, and which ones
+    /// Records the filter state of the request: that a dry-run policy would have denied it, and which ones
     /// audit it.
     pub(crate) fn record_filter_state(&mut self, filter_state: &Extensions) {
         let audited = filter_state.get::<AuditedRules>();

@@ -1,4 +1,4 @@
-//! The changes that a route makes to a request and to its response.
+//! Applies a route's rewrites and header mutations to a request and to its response.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::HOST};
 use xds::{Forward, Malformed, Route, Target};
@@ -11,7 +11,7 @@ static ORIGINAL_HOST: HeaderName = HeaderName::from_static("x-envoy-original-hos
 static EXPECTED_TIMEOUT: HeaderName = HeaderName::from_static("x-envoy-expected-rq-timeout-ms");
 static X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 
-/// The changes to the requests of a route that go to one of its clusters.
+/// The mutations of the requests of a route that go to one of its clusters.
 pub(super) struct Rewrite<'a> {
     pub(super) route: &'a Route,
     pub(super) forward: &'a Forward,
@@ -21,7 +21,7 @@ pub(super) struct Rewrite<'a> {
 }
 
 impl Rewrite<'_> {
-    /// Headers are changed first, so that their variables see the host and path which the client sent.
+    /// Headers are changed first, so that their command operators see the host and path which the client sent.
     pub(super) fn apply(&self, request: &mut Request<RequestBody>, report: &mut Report) -> Result<(), Failure> {
         self.set_expected_timeout(request.headers_mut());
         for mutations in [&self.target.request, &self.route.request] {
@@ -69,7 +69,7 @@ impl Rewrite<'_> {
     }
 }
 
-/// Changes the headers of a response, whether an endpoint gave it or the proxy itself.
+/// Changes the headers of a response, whether it is from an endpoint or a local reply.
 pub(super) fn rewrite_response(
     response: &mut Response<ResponseBody>,
     route: &Route,

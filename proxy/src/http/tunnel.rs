@@ -49,7 +49,7 @@ impl Tunnel {
     }
 }
 
-/// Gives a client's `CONNECT` over HTTP/2 the form that it has within the proxy.
+/// Converts a client's HTTP/2 `CONNECT` to the proxy's internal form.
 pub(super) fn from_connect(head: &mut request::Parts) {
     head.headers.remove(CONTENT_LENGTH);
     if let Some(protocol) = head.extensions.remove::<Protocol>() {
@@ -60,7 +60,7 @@ pub(super) fn from_connect(head: &mut request::Parts) {
     }
 }
 
-/// Gives the response to such a request the form of HTTP/2.
+/// Converts the response to such a request to its HTTP/2 form.
 pub(super) fn to_connect_response(head: &mut response::Parts, is_open: bool) {
     if is_open {
         head.status = StatusCode::OK;

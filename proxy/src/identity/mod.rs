@@ -239,7 +239,7 @@ impl Identity {
         Ok(key)
     }
 
-    /// Renews the certificate at half of its lifetime, and when another CA issues.
+    /// Renews the certificate at half of its lifetime, and when the active CA changes.
     ///
     /// # Errors
     /// [`IdentityError`] if the certificate was revoked or has expired, and no other credential is accepted.
@@ -278,7 +278,7 @@ impl Identity {
         self.credentials.svid().map(|svid| svid.validity()).ok_or(IdentityError::Revoked)
     }
 
-    /// Waits until another CA issues than that of this certificate, and then for a random time, so that not all
+    /// Waits until the active CA is not this certificate's issuer, and then for a random time, so that not all
     /// workloads renew at once. `known`: the root for which this has happened already.
     async fn ca_rotated(&self, known: Option<&CertificateDer<'static>>) -> CertificateDer<'static> {
         let mut replacements = self.credentials.rotations();
@@ -312,7 +312,7 @@ impl Identity {
         self.ensure(servers, gauges).await
     }
 
-    /// The root of the CA that issues now, if another one has issued this certificate. The mesh sends this root first.
+    /// The root of the active CA, if another one has issued this certificate. The mesh sends this root first.
     fn newer_ca(&self) -> Option<CertificateDer<'static>> {
         let bundle = self.credentials.bundle();
         let svid = self.credentials.svid()?;

@@ -2,7 +2,7 @@
 //!
 //! - Renewal starts near the middle of the certificate's lifetime, by this host's clock. The time by which the CA has
 //!   backdated the certificate does not count.
-//! - A new certificate whose first half is over already shows that this host's clock is ahead. Renewal then backs off
+//! - A new certificate that is already past half of its lifetime shows that this host's clock is ahead. Renewal then backs off
 //!   between certificates, by the monotonic clock, and for longer each time.
 
 use std::time::{Duration, Instant, SystemTime};
@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 /// Renewal starts earlier or later by up to this fraction of the time until then.
 const JITTER: f64 = 0.1;
-/// How often the time of the renewal is checked. This host may sleep, or its clock may jump.
+/// How often the time of the renewal is checked. This host may be suspended, or its clock may jump.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The first backoff if this host's clock is ahead.
 const BACKOFF_MIN: Duration = Duration::from_secs(5);
@@ -23,7 +23,7 @@ pub(crate) struct RenewalSchedule {
     due: SystemTime,
     /// When the certificate arrived; `None` for one of an earlier run.
     arrived: Option<Instant>,
-    /// The time from one certificate to the next, at least.
+    /// The minimum interval between two renewals.
     backoff: Duration,
 }
 

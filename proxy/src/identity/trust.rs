@@ -5,7 +5,7 @@
 //!
 //! - What the mesh sends replaces all that the proxy trusted before, also the administrator's bundle. So a removed root
 //!   is trusted no more.
-//! - It is on disk before the proxy acknowledges it. So a proxy that has acknowledged a new root can always connect again.
+//! - It is on disk before the proxy acknowledges it. So a proxy that has acknowledged a new root can always reconnect.
 
 use std::{io, sync::Arc};
 

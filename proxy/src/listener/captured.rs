@@ -27,7 +27,7 @@ pub(super) enum DetectedProtocol {
     Tcp(Box<Attempt>),
 }
 
-/// Finds out what a connection carries, and by which name the mesh knows the address that it is `called` by.
+/// Detects the protocol of a connection, and by which name the mesh knows the address that it is `called` by.
 ///
 /// # Errors
 /// The client's connection failed.
@@ -79,7 +79,7 @@ async fn client_speaks_first(
             sleep(limits.captured_protocol_detection_timeout).await;
             early.insert(routes.connect(destination).await)
         };
-        // A service may refuse plain connections and still take requests, so its client gets more time.
+        // A service may refuse raw TCP connections and still accept requests, so its client gets more time.
         if !attempt.server_speaks_first().await && destination.address.is_none() {
             sleep(limits.protocol_detection_timeout).await;
         }

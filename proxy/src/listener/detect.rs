@@ -12,14 +12,14 @@ use super::request_line::looks_like_http;
 
 /// The first byte of a TLS record that carries a handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// The most initial bytes that are inspected: one record of TLS.
+/// Maximum number of initial bytes that are inspected: one record of TLS.
 pub(super) const START_BYTES_MAX: usize = 16 << 10;
 /// The backoff between peeks at a client's first bytes.
 const PEEK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(200));
-/// Time for the rest of a request line. A client of another protocol may be waiting for a response.
+/// Timeout for the rest of a request line. A client of another protocol may be waiting for a response.
 pub(super) const LINE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Finds out what the listener's filter chains depend on. `limit`: the time for it, if the listener has no own.
+/// Detects the properties that the listener's filter chains match on. `limit`: the timeout, unless the listener sets one.
 ///
 /// A client that sends nothing may wait for the server to speak first, which a TLS client never does. If the listener
 /// allows it, it counts as plaintext after the limit.
@@ -53,7 +53,7 @@ pub(super) async fn transport_protocol(stream: &TcpStream) -> io::Result<Transpo
     }
 }
 
-/// Reads on after the first byte: a `ClientHello`, which may take `limit`, or a request line.
+/// Continues after the first byte: a `ClientHello`, which may take `limit`, or a request line.
 pub(super) async fn read_start(
     stream: &TcpStream,
     protocol: TransportProtocol,
@@ -94,7 +94,7 @@ pub(super) async fn peek_until<T>(stream: &TcpStream, read: impl Fn(&[u8]) -> Po
         if length == start.len() {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        // While these bytes are not taken, no readiness event signals the next ones.
+        // While these bytes are not consumed, no readiness event signals the next ones.
         backoff.sleep().await;
     }
 }

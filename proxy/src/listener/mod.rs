@@ -4,7 +4,7 @@
 //! In:   the configured listeners, from `ads`.
 //! Out:  connections, to `http` and `tcp`.
 //!
-//! - A port that cannot be opened is retried with exponential backoff. The failure is logged once and reported.
+//! - A port that cannot be bound is retried with exponential backoff. The failure is logged once and reported.
 //! - A listener with unchanged configuration is not touched. A listener with the same address keeps its sockets.
 //! - The listener of an application that the proxy's caller runs stays open until the application has exited.
 //! - New configuration also applies to open connections, at once: see [`serve`].
@@ -46,11 +46,11 @@ use crate::{
     worker::{ProxyShared, Workers},
 };
 
-/// Connections that the kernel queues for one worker.
+/// The listen backlog of one worker.
 const BACKLOG: i32 = 1_024;
 /// With its address, the name under which the sockets of a listener are handed over.
 const HOT_RESTART_PREFIX: &str = "listener ";
-/// Initial and maximum backoff before the next attempt to open a port.
+/// Initial and maximum backoff before the next attempt to bind a port.
 const BIND_RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 
 /// One version of a listener's configuration, ready for use.
@@ -99,7 +99,7 @@ struct OpenListener {
     outlives_drain: bool,
 }
 
-/// A listener whose port cannot be opened.
+/// A listener whose port cannot be bound.
 struct FailedListener {
     address: SocketAddr,
     reason: String,
@@ -138,7 +138,7 @@ impl Listeners {
         }
     }
 
-    /// Opens, updates and closes sockets until they match the configured listeners. If a port could not be opened,
+    /// Opens, updates and closes sockets until they match the configured listeners. If a port could not be bound,
     /// returns when to call it again.
     pub(crate) fn apply(&mut self, workers: &Workers, configured: &[Arc<ListenerConfig>]) -> Option<Instant> {
         let is_removed = |name: &Arc<str>, address: SocketAddr| {
@@ -186,7 +186,7 @@ impl Listeners {
         self.failed.values().map(|failed| failed.next).min()
     }
 
-    /// Logs a new failure, and waits longer after each further one.
+    /// Logs a new failure, and backs off after each further one.
     fn record_failure(&mut self, config: &ListenerConfig, reason: String, now: Instant) {
         let address = config.address;
         let before = self.failed.get(&config.name);
@@ -291,10 +291,10 @@ fn hot_restart_name(address: SocketAddr) -> String {
     format!("{HOT_RESTART_PREFIX}{address}")
 }
 
-/// `count` sockets that share a port, one for each worker. They do not block.
+/// `count` sockets that share a port, one for each worker. They are non-blocking.
 ///
 /// # Errors
-/// The port is taken or forbidden.
+/// The port is in use, or needs privileges.
 pub fn listen(address: SocketAddr, count: usize) -> io::Result<Vec<StdListener>> {
     // The kernel would also let another process of the same user share the port. Binding it alone first detects that conflict.
     drop(StdListener::bind(address)?);

@@ -1,4 +1,4 @@
-//! Parses the header of the PROXY protocol, by which a load balancer names the client of a connection. Versions 1 and 2.
+//! Parses the header of the PROXY protocol, by which a load balancer passes the client's address. Versions 1 and 2.
 
 use std::{io, net::SocketAddr, task::Poll};
 
@@ -7,7 +7,7 @@ use tokio::{io::AsyncReadExt, net::TcpStream};
 
 use super::detect::peek_until;
 
-/// Takes the header, and no byte more. Returns the client's address; `None` for the load balancer's own health checks.
+/// Consumes exactly the header. Returns the client's address; `None` for the load balancer's own health checks.
 ///
 /// # Errors
 /// The connection failed, or does not begin with such a header.

@@ -114,7 +114,7 @@ fn first_line(start: &[u8]) -> FirstLine {
     let is_path = [&b"/"[..], b"http://", b"https://"].iter().any(|prefix| starts_with(target, prefix));
     let is_method = METHODS.iter().any(|known| known.eq_ignore_ascii_case(method));
     let is_version = |word: &[u8]| starts_with(word, b"HTTP/");
-    // Some servers take a line without a version, and some a target with spaces. memcached has `get /key`.
+    // Some servers accept a line without a version, and some a target with spaces. memcached has `get /key`.
     if words.next().is_some_and(is_version)
         || (is_method && words.any(is_version))
         || (is_path && METHODS.contains(&method))
@@ -137,7 +137,7 @@ fn first_line(start: &[u8]) -> FirstLine {
     }
 }
 
-/// What any server takes for white space. Python's has the widest notion.
+/// What any server treats as whitespace. Python's has the widest notion.
 fn is_space(byte: u8) -> bool {
     matches!(byte, b'\t'..=b'\r' | 0x1c..=b' ' | 0x85 | 0xa0)
 }

@@ -82,7 +82,7 @@ fn edge_config(context: &EdgeTls, clients: Option<Arc<EdgeClientVerifier>>, shar
     config
 }
 
-/// The certificates of which the proxy presents one.
+/// Selects the certificate that the proxy presents.
 #[derive(Debug)]
 struct CertificateResolver(Vec<CurrentSecret>);
 

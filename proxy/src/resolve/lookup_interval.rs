@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_to_live_counts_only_where_configured() {
+    fn the_ttl_is_respected_only_where_configured() {
         let mut by_ttl = LookupInterval::new(refresh());
         assert_eq!(by_ttl.responded(300 * SECOND), 300 * SECOND);
         assert_eq!(by_ttl.responded(Duration::ZERO), 5 * SECOND);

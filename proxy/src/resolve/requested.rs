@@ -27,7 +27,7 @@ use crate::{
 /// The port of a host without one.
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
-/// The shortest and the longest time that a response is used.
+/// The minimum and maximum TTL of a cached response.
 const TTL_RANGE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_mins(5));
 /// Hosts that telemetry distinguishes. More have the name of the xDS cluster.
 const NAMED_MAX: usize = 100;

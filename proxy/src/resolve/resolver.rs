@@ -1,8 +1,8 @@
 //! The DNS resolver.
 //!
-//! - Only a response can say that a name has no address. Every other problem is a failure.
+//! - Only NXDOMAIN or an empty response means that a name has no address. Every other problem is a failure.
 //! - Short names are expanded as the system does it, by `search` and `ndots` of resolv.conf.
-//! - Nothing is cached here. The caller decides how long it uses a response.
+//! - Nothing is cached here. The caller decides how long it caches a response.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -23,7 +23,7 @@ use hickory_resolver::{
 use tokio::{sync::Semaphore, time::timeout};
 use xds::Family;
 
-/// Longest lookup, with all its attempts. Source: resolv.conf's defaults, two attempts of five seconds.
+/// Timeout of a lookup, with all its attempts. Source: resolv.conf's defaults, two attempts of five seconds.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Concurrent lookups of all clusters; more wait.
 const LOOKUPS_MAX: usize = 32;
@@ -45,7 +45,7 @@ struct Inner {
 /// A DNS response.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum DnsResponse {
-    /// The addresses in the order of the response, and their time to live.
+    /// The addresses in the order of the response, and their TTL.
     Addresses(Vec<IpAddr>, Duration),
     /// The name has no address.
     NoRecords,
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_expanded_as_resolv_conf_says() {
+    fn names_are_expanded_by_the_search_list() {
         let search = ["corp.example", "example"].map(|domain| Name::from_utf8(domain).expect("a name"));
         for (host, ndots, expected) in [
             ("db", 1, vec!["db.corp.example.", "db.example.", "db."]),

@@ -2,7 +2,7 @@
 //!
 //! - The member sends the list of all members on this connection. If that stream ends, the member is down or delivers
 //!   no changes, and the proxy continues with another one.
-//! - After a connection that lasted, the next member is tried at once. Only repeated failures back off, and not for long: the
+//! - After a stable connection, the next member is tried at once. Only repeated failures back off, and not for long: the
 //!   proxy reconnects soon after an outage of the whole cluster.
 
 use std::{
@@ -113,7 +113,7 @@ async fn use_connection(servers: &Servers, publish: &watch::Sender<Option<Server
     lost.cancel();
     publish.send_replace(None);
     if shared.has_expired() {
-        return tracing::info!("connecting to the mesh again with the new certificate");
+        return tracing::info!("reconnecting to the mesh with the new certificate");
     }
     tracing::warn!(server = %connection.server, reason = net::call_error(&reason), "lost the mesh server, failing over to another");
     servers.mark_failed(connection.server);

@@ -36,7 +36,7 @@ pub(crate) use connection::{ServerConnection, ServerConnections, keep_connected}
 const FILE: &str = "servers";
 /// Maximum number of members that are remembered.
 const SERVERS_MAX: usize = 64;
-/// Time for a DNS lookup, and for each connection with its TLS handshake.
+/// Timeout of a DNS lookup, and of each connection with its TLS handshake.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// An idle connection is pinged after this time, and closed if the ping times out.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);

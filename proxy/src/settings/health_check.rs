@@ -1,10 +1,10 @@
-//! The health check of the workload, as the command line writes it.
+//! The health check of the workload, in its command-line syntax.
 
 use std::str::FromStr;
 
 use http::Uri;
 
-/// How the proxy finds out whether the workload is healthy. Connections go to 127.0.0.1.
+/// How the proxy probes the workload's health. Connections go to 127.0.0.1.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HealthCheck {
     /// The workload always counts as healthy.

@@ -76,7 +76,7 @@ pub struct JoinToken {
 }
 
 impl JoinToken {
-    /// The token as it was issued. Surrounding white space is removed.
+    /// The token as it was issued. Surrounding whitespace is trimmed.
     pub fn new(token: &str) -> Self {
         Self { secret: token.trim().to_owned(), file: None }
     }
@@ -84,7 +84,7 @@ impl JoinToken {
     /// Reads the token from a file, which messages then name.
     ///
     /// # Errors
-    /// The system's error.
+    /// The OS error.
     pub fn from_file(path: &Path) -> io::Result<Self> {
         Ok(Self { file: Some(path.to_owned()), ..Self::new(&fs::read_to_string(path)?) })
     }
@@ -146,7 +146,7 @@ pub struct SocketRequest {
     pub response: oneshot::Sender<OwnedFd>,
 }
 
-/// The sockets by which a proxy serves a captured application. They do not block.
+/// The sockets by which a proxy serves a captured application. They are non-blocking.
 #[derive(Debug)]
 pub struct Capture {
     /// Listeners to which the kernel redirects the application's outgoing connections. They have the configuration of the port
@@ -228,7 +228,7 @@ pub struct Config {
     pub address: Option<IpAddr>,
     /// Inbound listeners. Default none.
     pub inbound: Vec<InboundPort>,
-    /// How the proxy finds out whether the workload is healthy. Other proxies send it no requests while it is not. Default
+    /// How the proxy probes the workload's health. Other proxies send it no requests while it is unhealthy. Default
     /// TCP.
     pub health: HealthCheck,
     /// Port on 127.0.0.1 for the workload's outgoing HTTP requests, sent as to an HTTP proxy or with the service's
@@ -250,7 +250,7 @@ pub struct Config {
     /// Watches the proxy's long-running tasks. The caller may add its own: they count for `/ready` and the metrics, and a fatal
     /// failure stops the proxy. Default a new one.
     pub supervisor: Supervisor,
-    /// The files of a parent process, and those for a child process. Default none.
+    /// The file descriptors of a parent process, and those for a child process. Default none.
     pub hot_restart: HotRestart,
     /// For a gateway: how many proxies, such as a load balancer, are in front of it and add the client's address to
     /// `x-forwarded-for`. `None`: as many as the settings of the mesh say. Default none.
@@ -403,7 +403,7 @@ types::limits! {
         pub captured_hosts_max: usize = 65_536,
         /// An HTTP connection without a request is closed after this time.
         pub downstream_idle_timeout: Duration = Duration::from_mins(5),
-        /// A TCP connection without traffic in either direction is closed after this time; 0 for never. TCP keepalive finds
+        /// A TCP connection without traffic in either direction is closed after this time; 0 for never. TCP keepalive detects
         /// dead peers.
         pub tcp_idle_timeout: Duration = Duration::ZERO,
         /// An idle connection to an endpoint is closed after this time.
@@ -475,7 +475,7 @@ impl Limits {
         Windows { stream, connection: stream.saturating_mul(slow).min(WINDOW_BYTES_MAX) }
     }
 
-    /// Client connections of the whole proxy at once. Endpoints need as many files again.
+    /// Client connections of the whole proxy at once. Upstream connections need as many file descriptors again.
     pub(crate) fn client_connections(&self) -> usize {
         let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         let files = files.and_then(|files| usize::try_from(files).ok()).unwrap_or(usize::MAX);
@@ -524,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn spiffe_ids_follow_from_the_names() {
+    fn spiffe_ids_are_derived_from_the_names() {
         let trust_domain = TrustDomain::parse("cluster.local").expect("valid");
         let own = Config::default().spiffe_id(&trust_domain);
         assert_eq!(own.to_string(), "spiffe://cluster.local/ns/default/sa/default");

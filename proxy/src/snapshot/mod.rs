@@ -94,7 +94,7 @@ pub(crate) struct BuiltSnapshot {
     pub(crate) snapshot: Arc<Snapshot>,
     pub(crate) listeners: Vec<Arc<ListenerConfig>>,
     /// When a resource that waits for another stops waiting. Build again then.
-    pub(crate) build_again: Option<Instant>,
+    pub(crate) rebuild_at: Option<Instant>,
 }
 
 impl SnapshotBuilder {
@@ -209,11 +209,11 @@ impl SnapshotBuilder {
 
     /// Builds the next active snapshot.
     pub(crate) fn build(&mut self, now: Instant) -> BuiltSnapshot {
-        let mut build_again: Option<Instant> = None;
+        let mut rebuild_at: Option<Instant> = None;
         let mut may_wait = |since: Instant| {
             let deadline = since + self.warming;
             if deadline > now {
-                build_again = Some(build_again.map_or(deadline, |other| other.min(deadline)));
+                rebuild_at = Some(rebuild_at.map_or(deadline, |other| other.min(deadline)));
             }
             deadline > now
         };
@@ -258,7 +258,7 @@ impl SnapshotBuilder {
             Arc::new(Snapshot { clusters, routes, loaded, secrets: self.secrets.clone(), directory: OnceLock::new() });
         self.current_listeners = listeners;
         let listeners = self.current_listeners.values().cloned().collect();
-        BuiltSnapshot { snapshot: self.current.clone(), listeners, build_again }
+        BuiltSnapshot { snapshot: self.current.clone(), listeners, rebuild_at }
     }
 }
 

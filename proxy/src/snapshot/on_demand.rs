@@ -32,7 +32,7 @@ pub(crate) fn host_of_table(table: &str) -> Option<&str> {
     table.strip_prefix(HTTP_PROXY_ROUTES)?.strip_prefix('/')
 }
 
-/// The host without its port and without a final dot.
+/// The host without its port and without a trailing dot.
 pub(crate) fn host_of_authority(authority: &str) -> &str {
     let host = without_port(authority);
     host.strip_suffix('.').unwrap_or(host)

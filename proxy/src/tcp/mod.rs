@@ -1,6 +1,6 @@
 //! The TCP proxy: connects a client to an endpoint and copies bytes both ways.
 //!
-//! - After one side has closed its half of the connection, the other side can still send.
+//! - After one side has half-closed the connection, the other side can still send.
 //! - A reset of one side resets the other. So does a policy or a revocation that ends the connection.
 //! - A connection without traffic for the idle timeout is closed.
 
@@ -138,7 +138,7 @@ impl Attempt {
         self.outcome.as_ref().err()
     }
 
-    /// Moves a plain connection to the runtime of this thread, which serves it from now on.
+    /// Moves a plaintext connection to the runtime of this thread, which serves it from now on.
     pub(crate) fn adopt(self) -> Self {
         let adopt = |upstream: Upstream| match upstream.socket.io {
             Io::Plain(tcp) => {

@@ -18,7 +18,7 @@ type ResponseKey = (RequestProtocol, u16, Option<u32>, ResponseFlags);
 #[derive(Default)]
 pub(super) struct LastReported(HashMap<EdgeKey, Totals>);
 
-/// The counts of one edge since the proxy has started.
+/// The cumulative counters of one edge.
 #[derive(Clone, Default, PartialEq)]
 struct Totals {
     traffic: Traffic,
@@ -105,7 +105,7 @@ fn responses(((protocol, status, grpc_status, flags), count): (ResponseKey, u64)
 }
 
 impl Totals {
-    /// What was counted after `before`.
+    /// The delta since `before`.
     fn since(&self, before: &Self) -> Self {
         let now = &self.traffic;
         let old = &before.traffic;

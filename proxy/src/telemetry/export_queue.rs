@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_full_queue_drops_what_is_new() {
+    async fn a_full_queue_drops_new_items() {
         let export_queue = ExportQueue::new(4, |bytes| *bytes);
         for item in [200 << 10, 300 << 10, 600 << 10, 1, 2, 3] {
             export_queue.push(item);

@@ -1,4 +1,4 @@
-//! Metadata exchange: the header by which a sidecar describes its workload to another sidecar. Its form is that of
+//! Metadata exchange: the header by which a sidecar describes its workload to another sidecar. Its format is that of
 //! Istio's sidecars.
 //!
 //! - A proxy sends the header only by mutual TLS, and removes it before the workload sees the request.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 
-/// The parts of the proxy that know of problems, in the order in which they are shown.
+/// The components of the proxy that report problems, in the order in which they are shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ProblemSource {
     Listeners,
@@ -14,12 +14,12 @@ pub(crate) enum ProblemSource {
     Service,
 }
 
-/// The problems of all parts. Clones share them.
+/// The problems of all components. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Problems(Arc<Mutex<BTreeMap<ProblemSource, Vec<String>>>>);
 
 impl Problems {
-    /// Replaces the problems of one part.
+    /// Replaces the problems of one component.
     pub(crate) fn set(&self, part: ProblemSource, problems: impl IntoIterator<Item = String>) {
         self.0.lock().insert(part, problems.into_iter().collect());
     }

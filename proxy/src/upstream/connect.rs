@@ -19,7 +19,7 @@ use super::{
     proxy_protocol,
 };
 
-/// After this time without a connection, other requests prefer other endpoints.
+/// If connecting takes longer than this, other requests prefer other endpoints.
 const SLOW_CONNECT: Duration = Duration::from_secs(1);
 /// Without settings of the cluster, a connection to a proxy closes 40 s after its host has failed. It outlasts an outage of 25 s.
 const MESH_KEEPALIVE: Keepalive =
@@ -72,7 +72,7 @@ impl CertificateExpiry {
         Self { own_not_after, retire_at: now + left / 2 }
     }
 
-    /// Whether a new connection should take over. That is also so after a renewal, since the new one would last longer.
+    /// Whether the connection should be replaced. That is also so after a renewal, since the new one would last longer.
     pub(super) fn should_retire(&self, credentials: &tls::Credentials) -> bool {
         SystemTime::now() >= self.retire_at || credentials.not_after() != Some(self.own_not_after)
     }

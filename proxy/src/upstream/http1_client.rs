@@ -33,7 +33,7 @@ pub(crate) struct Client {
     socket: BufferedSocket,
     limits: HeadLimits,
     outgoing: Outgoing,
-    /// The request's body until it was sent completely.
+    /// The request's body, until it is fully sent.
     upload: Option<RequestBody>,
     /// The last part of the request's body that was sent, until the response begins. Most bodies have only one.
     last_part: Bytes,
@@ -50,7 +50,7 @@ pub(crate) struct Client {
 pub(crate) enum ExchangeFailure {
     /// The endpoint cannot have processed the request, or it is safe to send it again on another connection.
     Unsent(Request<RequestBody>),
-    /// The client's part of the exchange failed.
+    /// The downstream side of the exchange failed.
     Body(BodyError),
     Malformed(Malformed),
     Io(io::Error),
@@ -164,7 +164,7 @@ impl Client {
         }
     }
 
-    /// Sends what it can of the request. An endpoint that reads no more is not an error, because it may still respond.
+    /// Sends what it can of the request. An endpoint that stops reading is not an error, because it may still respond.
     fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BodyError>> {
         loop {
             let Some(body) = &mut self.upload else {

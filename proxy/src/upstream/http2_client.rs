@@ -42,8 +42,8 @@ use crate::{
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// After this time without a response, its streams fail. They outlast a network outage of 25 s, with TCP's backoff.
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
-/// After this many requests were cancelled before their response, a connection gets no more. Servers take many
-/// cancellations for an attack, Envoy from 250 on, and would close the connection under all its streams.
+/// After this many requests were cancelled before their response, a connection gets no more. Servers mistake many
+/// cancellations for a Rapid Reset attack, Envoy from 250 on, and would close the connection under all its streams.
 const CANCELLED_MAX: u32 = 200;
 
 /// Opens streams. The connection closes when this and all its streams are gone.
@@ -107,7 +107,7 @@ impl Client {
         Ok((client, run))
     }
 
-    /// Whether the connection takes another request.
+    /// Whether the connection accepts another request.
     pub(super) fn is_reusable(&self) -> bool {
         let cancelled = self.without_response.load(Relaxed).saturating_sub(self.streams.load(Relaxed));
         cancelled < CANCELLED_MAX && !self.meter.is_unresponsive(PING_INTERVAL) && self.open_sender().is_some()
@@ -163,7 +163,7 @@ impl Client {
 }
 
 impl H2Upload {
-    /// Sends what it can, and removes an upload that is over. An endpoint that reads no more is not an error, because it
+    /// Sends what it can, and removes an upload that is over. An endpoint that stops reading is not an error, because it
     /// may still respond.
     pub(crate) fn progress(upload: &mut Option<Box<Self>>, cx: &mut Context<'_>) -> Result<(), BodyError> {
         let Some(Self { outgoing, body }) = upload.as_deref_mut() else { return Ok(()) };

@@ -9,7 +9,7 @@ use proxy_header::{ProxiedAddress, ProxyHeader};
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use xds::{ConnectionInfo, ProxyProtocol};
 
-/// The two ends of a client's connection.
+/// The source and destination address of a client's connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientAddresses {
     pub(super) source: SocketAddr,
@@ -22,7 +22,7 @@ impl From<&ConnectionInfo> for ClientAddresses {
     }
 }
 
-/// Begins a connection with the header. Without a `client`, the connection is the proxy's own.
+/// Writes the header at the start of a connection. Without a `client`, the connection is the proxy's own.
 pub(super) async fn write(
     stream: &mut TcpStream,
     version: ProxyProtocol,

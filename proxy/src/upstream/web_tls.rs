@@ -15,7 +15,7 @@ use tokio_rustls::{
 };
 use xds::{SecretContent, WebTls};
 
-/// The certificates of the accepted secrets. Each handshake looks here, so a renewed one needs no new cluster. Clones share them.
+/// The certificates of the accepted secrets. Each handshake reads them, so a renewed one needs no new cluster. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClientCertificates(Arc<Mutex<HashMap<Arc<str>, SecretContent>>>);
 

@@ -20,7 +20,7 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    /// Reads some short files.
+    /// Reads a few small files.
     pub(super) fn of(socket: &UnixStream) -> io::Result<Self> {
         let peer = socket.peer_cred()?;
         let uid = peer.uid();

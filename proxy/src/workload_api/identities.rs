@@ -121,7 +121,7 @@ pub(super) struct IdentityWatch {
 }
 
 impl IdentityWatch {
-    /// The caller's identities: at once, and then after each change. It may be cancelled.
+    /// The caller's identities: at once, and then after each change. Cancel-safe.
     ///
     /// # Errors
     /// The status that ends the caller's stream.

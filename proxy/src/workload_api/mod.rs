@@ -47,7 +47,7 @@ const STREAMS_MAX: u32 = 100;
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// An idle connection is pinged after this time.
 const KEEP_ALIVE: Duration = Duration::from_mins(1);
-/// Time for the last responses at shutdown.
+/// Grace period for the last responses at shutdown.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// The tasks that watch the server for the Workload API.
@@ -58,7 +58,7 @@ pub(crate) struct WorkloadApiTasks {
 }
 
 impl WorkloadApiTasks {
-    /// Opens the socket, if the proxy has one, and serves on it until `tasks` stop.
+    /// Binds the socket, if the proxy has one, and serves on it until `tasks` stop.
     pub(crate) fn open(
         config: &Config,
         own: &Credentials,

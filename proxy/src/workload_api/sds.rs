@@ -1,4 +1,4 @@
-//! Envoy's secret discovery service (SDS) v3, so that an unmodified Envoy takes its certificate from this proxy.
+//! Envoy's secret discovery service (SDS) v3, so that an unmodified Envoy fetches its certificate from this proxy.
 //!
 //! - Secrets have the names that Istio and SPIRE use: see [`secrets`].
 //! - At each change, all secrets of a stream are sent again.

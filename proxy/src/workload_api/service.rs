@@ -1,6 +1,6 @@
 //! The SPIFFE Workload API. Source: `SPIFFE_Workload_API.md` and `SPIFFE_Workload_Endpoint.md`.
 //!
-//! - Each response holds everything that the caller has. The first one comes at once.
+//! - Each response holds the caller's full state. The first one comes at once.
 
 use std::{collections::HashMap, pin::Pin, sync::Arc};
 
@@ -22,7 +22,7 @@ use super::{
     jwt_svids::JwtSvids,
 };
 
-/// A defence against server-side request forgery: browsers and simple forwarders do not send this header.
+/// A defence against server-side request forgery: browsers and simple proxies do not send this header.
 const SECURITY_HEADER: &str = "workload.spiffe.io";
 
 /// The service.
@@ -128,7 +128,7 @@ impl SpiffeWorkloadApi for WorkloadApi {
     }
 }
 
-/// JSON as protobuf has it.
+/// JSON as a protobuf `Struct`.
 fn value(json: &Value) -> prost_types::Value {
     let kind = match json {
         Value::Null => Kind::NullValue(0),

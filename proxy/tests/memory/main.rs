@@ -136,7 +136,7 @@ async fn clients_that_do_not_read_cost_little() {
     for _ in 0..200 {
         let mut stream = TcpStream::connect(local(port)).await.unwrap();
         stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
-        // One after another: the endpoint's queue of new connections is shorter than 200.
+        // One after another: the endpoint's listen backlog is shorter than 200.
         stream.read_exact(&mut [0; 1_000]).await.unwrap();
         slow.push(stream);
     }

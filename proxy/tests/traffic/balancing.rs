@@ -1,4 +1,4 @@
-//! How the choice of endpoints changes over time: health checks and outlier detection.
+//! How load balancing changes over time: health checks and outlier detection.
 
 use std::sync::atomic::Ordering::SeqCst;
 

@@ -131,7 +131,7 @@ async fn point_to(fixture: &Fixture, endpoint: &Endpoint) {
     .await;
 }
 
-/// Requests after the first line and `host: a`, and what the endpoint receives. The others get their status and an end.
+/// Requests after the first line and `host: a`, and what the endpoint receives. The others get their status, and the connection closes.
 const REQUESTS: &[(&str, &str, Result<&str, u16>)] = &[
     ("GET /", "\r\n", Ok("GET / HTTP/1.1|host: a|")),
     ("GET /", "content-length: 4\r\n\r\nbody", Ok("GET / HTTP/1.1|host: a|content-length: 4|body")),
@@ -247,7 +247,7 @@ async fn the_framing_of_a_response_is_preserved() {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_request_gets_a_complete_response() {
     let (fixture, endpoint) = fixture("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
-    // More than the sockets hold: the client can read the response only if the proxy continues reading.
+    // More than the socket buffers hold: the client can read the response only if the proxy continues reading.
     let long = "x".repeat(8 << 20);
     let responses = round_trip(fixture.port, &format!("GET / HTTP/1.1\r\nhost: a\r\nx: {long}\r\n\r\n")).await;
     assert_eq!(statuses(&responses), [431]);

@@ -70,15 +70,15 @@ async fn a_protocol_violation_ends_the_stream_or_the_connection() {
     for (what, frames, expected) in [
         ("data on stream 0", vec![frame(DATA, 0, 0, b"x")], (GOAWAY, PROTOCOL_ERROR)),
         ("data on an idle stream", vec![frame(DATA, 0, 1, b"x")], (GOAWAY, PROTOCOL_ERROR)),
-        ("an even stream", vec![frame(HEADERS, 5, 2, GET)], (GOAWAY, PROTOCOL_ERROR)),
-        ("a continuation of nothing", vec![frame(CONTINUATION, 4, 1, GET)], (GOAWAY, PROTOCOL_ERROR)),
+        ("an even stream ID", vec![frame(HEADERS, 5, 2, GET)], (GOAWAY, PROTOCOL_ERROR)),
+        ("CONTINUATION without HEADERS", vec![frame(CONTINUATION, 4, 1, GET)], (GOAWAY, PROTOCOL_ERROR)),
         ("a frame that is too long", vec![frame(DATA, 0, 1, &[0; 20_000])], (GOAWAY, FRAME_SIZE_ERROR)),
         ("settings of 5 bytes", vec![frame(SETTINGS, 0, 0, &[0; 5])], (GOAWAY, FRAME_SIZE_ERROR)),
         ("a ping of 7 bytes", vec![frame(PING, 0, 0, &[0; 7])], (GOAWAY, FRAME_SIZE_ERROR)),
         ("a window above the limit", vec![frame(SETTINGS, 0, 0, &[0, 4, 0x80, 0, 0, 0])], (GOAWAY, FLOW_CONTROL_ERROR)),
-        ("a window that grows by 0", vec![frame(WINDOW_UPDATE, 0, 0, &[0; 4])], (GOAWAY, PROTOCOL_ERROR)),
+        ("a WINDOW_UPDATE of 0", vec![frame(WINDOW_UPDATE, 0, 0, &[0; 4])], (GOAWAY, PROTOCOL_ERROR)),
         ("a window that overflows", vec![frame(WINDOW_UPDATE, 0, 0, &most)], (GOAWAY, FLOW_CONTROL_ERROR)),
-        ("an index that does not exist", vec![frame(HEADERS, 5, 1, &[0xff, 0x7f])], (GOAWAY, COMPRESSION_ERROR)),
+        ("an invalid HPACK index", vec![frame(HEADERS, 5, 1, &[0xff, 0x7f])], (GOAWAY, COMPRESSION_ERROR)),
         ("no path", vec![frame(HEADERS, 5, 1, &[0x82, 0x86, 0x41, 1, b'a'])], (RST_STREAM, PROTOCOL_ERROR)),
         ("two paths", vec![frame(HEADERS, 5, 1, &[GET, &[0x84]].concat())], (RST_STREAM, PROTOCOL_ERROR)),
         ("upper case", vec![frame(HEADERS, 5, 1, &with("Abc", "1"))], (GOAWAY, PROTOCOL_ERROR)),
@@ -89,7 +89,7 @@ async fn a_protocol_violation_ends_the_stream_or_the_connection() {
             vec![frame(HEADERS, 4, 1, &with("content-length", "5")), frame(DATA, 1, 1, b"body")],
             (RST_STREAM, PROTOCOL_ERROR),
         ),
-        ("data after the end", vec![frame(HEADERS, 5, 1, GET), frame(DATA, 1, 1, b"body")], (GOAWAY, STREAM_CLOSED)),
+        ("data after END_STREAM", vec![frame(HEADERS, 5, 1, GET), frame(DATA, 1, 1, b"body")], (GOAWAY, STREAM_CLOSED)),
     ] {
         let found = error_of(fixture.port, &frames).await;
         if found != Some(expected) && found != Some((expected.0, PROTOCOL_ERROR)) {

@@ -16,7 +16,7 @@ use crate::app::local;
 
 /// The response for a name. Unknown names do not exist.
 pub(crate) enum ZoneEntry {
-    /// Addresses, and their time to live in seconds.
+    /// Addresses, and their TTL in seconds.
     Addresses(Vec<Ipv4Addr>, u32),
     /// A server failure.
     ServFail,
@@ -64,7 +64,7 @@ impl NameServer {
         self.zone.lock().unwrap().names.insert(name.to_owned(), entry);
     }
 
-    /// Addresses with a time to live of one minute.
+    /// Addresses with a TTL of one minute.
     pub(crate) fn set_addresses(&self, name: &str, addresses: &[Ipv4Addr]) {
         self.set_entry(name, ZoneEntry::Addresses(addresses.to_vec(), 60));
     }

@@ -177,7 +177,7 @@ async fn a_failing_dns_server_removes_no_endpoint_and_is_shown() {
     fixture.responses_come_from(&["two"]).await;
     eventually("the failure is over", async || fixture.unresolved().await == serde_json::json!([])).await;
 
-    // A response that the name does not exist removes the endpoints.
+    // NXDOMAIN removes the endpoints.
     fixture.names.remove(NAME);
     fixture.responses_come_from(&["503"]).await;
     fixture.proxy.stop().await;
@@ -194,7 +194,7 @@ async fn a_name_that_fails_at_first_gets_requests_after_it_resolves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_response_is_used_for_its_time_to_live() {
+async fn a_response_is_cached_for_its_ttl() {
     #[expect(deprecated, reason = "control planes still send the old forms")]
     let with_ttl = |cluster| Cluster {
         respect_dns_ttl: true,
@@ -205,7 +205,7 @@ async fn a_response_is_used_for_its_time_to_live() {
     fixture.responses_come_from(&["one"]).await;
     fixture.names.set_entry(NAME, ZoneEntry::Addresses(vec![TWO], 3_600));
     fixture.responses_come_from(&["two"]).await;
-    // The new response has a time to live of one hour.
+    // The new response has a TTL of one hour.
     let query_count = fixture.names.query_count();
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     assert_eq!(fixture.names.query_count(), query_count);

@@ -105,8 +105,8 @@ async fn a_cluster_ends_tcp_connections_that_are_idle_or_old() {
     }
 }
 
-/// A proxy whose only endpoint takes HTTP/2 over TLS and never completes a handshake, and the number of its attempts to connect.
-async fn with_silent_endpoint(connect_timeout_ms: i64) -> (Fixture, Arc<AtomicUsize>) {
+/// A proxy whose only endpoint speaks HTTP/2 over TLS and never completes a handshake, and the number of its attempts to connect.
+async fn with_unresponsive_endpoint(connect_timeout_ms: i64) -> (Fixture, Arc<AtomicUsize>) {
     let listener = TcpListener::bind(local(0)).await.unwrap();
     let endpoints = mesh_assignment("c", &[listener.local_addr().unwrap()]);
     let attempts = Arc::<AtomicUsize>::default();
@@ -126,7 +126,7 @@ async fn with_silent_endpoint(connect_timeout_ms: i64) -> (Fixture, Arc<AtomicUs
 #[tokio::test(flavor = "multi_thread")]
 async fn http2_requests_share_a_connection_attempt_and_its_failure() {
     const REQUESTS: usize = 20;
-    let (fixture, attempts) = with_silent_endpoint(1_000).await;
+    let (fixture, attempts) = with_unresponsive_endpoint(1_000).await;
     for reply in join_all((0..REQUESTS).map(|_| get(local(fixture.port), "/", &[]))).await {
         assert!(reply.unwrap().body.ends_with("connection timeout"));
     }
@@ -140,7 +140,7 @@ async fn http2_requests_share_a_connection_attempt_and_its_failure() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_http2_connection_attempt_outlives_the_request_that_began_it() {
-    let (fixture, attempts) = with_silent_endpoint(60_000).await;
+    let (fixture, attempts) = with_unresponsive_endpoint(60_000).await;
     let short_timeout = RouteAction { timeout: millis(50), ..forward("c") };
     let routes = vec![on_prefix("/short", short_timeout)];
     fixture.mesh.state.put("routes", &table("routes", routes));

@@ -41,7 +41,7 @@ use crate::{
     },
 };
 
-/// How long a test waits for what has to happen.
+/// The timeout of a test's waits.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// The caller without a certificate.
 pub(crate) const PLAIN: &str = "plain";
@@ -173,7 +173,7 @@ async fn echo_bytes(socket: impl ByteStream) {
 }
 
 /// Echoes tunnels and the bodies of POST requests as they arrive. `/hang` never reads or responds, and `/small` sends small
-/// messages without end. Other requests get their `x-forwarded-client-cert` back.
+/// messages endlessly. Other requests get their `x-forwarded-client-cert` back.
 pub(crate) async fn streaming_app() -> App {
     App::start(|mut request, _| {
         Box::pin(async move {

@@ -255,7 +255,7 @@ async fn connect_opens_a_tunnel() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tcp_keeps_half_closed_connections() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
-    // It reads to the end and then responds, so the client must be able to close only its half.
+    // It reads to the end and then responds, so the client must be able to half-close.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {

@@ -156,7 +156,7 @@ async fn every_attempt_is_a_span() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unsampled_requests_say_so_and_others_keep_their_headers() {
+async fn the_unsampled_flag_is_propagated_and_other_requests_keep_their_headers() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let state = &fixture.mesh.state;
     let sent = async |name: &str| {
@@ -172,7 +172,7 @@ async fn unsampled_requests_say_so_and_others_keep_their_headers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_are_logged_where_the_configuration_says() {
+async fn requests_are_logged_to_the_configured_sinks() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let state = &fixture.mesh.state;
     let path = fixture.dir.path().join("access.log");

@@ -52,7 +52,7 @@ impl Caller {
         self.connection.is_finished()
     }
 
-    /// Begins a gRPC request with a message of `bytes`, and sends all but the last byte, as far as the server takes it.
+    /// Begins a gRPC request with a message of `bytes`, and sends all but the last byte, as far as the server reads it.
     pub(crate) async fn send_unfinished(&mut self, path: &str, bytes: usize) {
         let request = http::Request::post(format!("http://localhost{path}")).header("content-type", "application/grpc");
         let Ok(Ok(mut ready)) = timeout(WAIT_MAX, self.requests.clone().ready()).await else { return };

@@ -162,7 +162,7 @@ async fn respond(
     let path = head.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
     let mut seen = headers(&head.headers);
     let is_grpc = head.headers.get("content-type").is_some_and(|kind| kind == "application/grpc");
-    // These requests mean the same with and without a length.
+    // These requests are equivalent with and without `content-length`.
     if body_bytes == 0 || is_grpc {
         seen.remove("content-length");
     }

@@ -48,7 +48,7 @@ async fn the_last_member_continues_with_all_its_data() {
         writers.spawn(write(cluster.client(), writer, Arc::clone(&acknowledged)));
     }
     eventually("300 acknowledged puts", || async { (acknowledged.lock().unwrap().len() > 300).then_some(()) }).await;
-    let promised = acknowledged.lock().unwrap().clone();
+    let acknowledged_keys = acknowledged.lock().unwrap().clone();
     // After a linearizable read the member has all acknowledged keys.
     cluster.client_of(survivor).get(Get::key("0/000000")).await.unwrap();
     for at in &lost {
@@ -56,7 +56,7 @@ async fn the_last_member_continues_with_all_its_data() {
     }
     writers.shutdown().await;
     let before = keys_of(&cluster, survivor).await;
-    assert!(promised.is_subset(&before));
+    assert!(acknowledged_keys.is_subset(&before));
     let (hashed, revision) = eventually("a hash", || hash(&cluster, survivor, None)).await;
     cluster.kill(survivor);
 

@@ -1,6 +1,6 @@
 //! Random operations for both servers.
 //!
-//! - An operation follows from a number and the state of the store. So a shrunk sequence still uses revisions around
+//! - An operation is derived from a random number and the state of the store. So a shrunk sequence still uses revisions around
 //!   the current one.
 //! - There are few keys, leases and watches, so that operations conflict.
 

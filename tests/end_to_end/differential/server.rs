@@ -305,7 +305,7 @@ async fn connect(address: SocketAddr) -> Channel {
     .await
 }
 
-/// A directory in memory if possible, since these tests do not depend on the disk.
+/// A directory on tmpfs if possible, since these tests do not depend on the disk.
 fn volatile_dir() -> TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_none| tempfile::tempdir()).unwrap()
 }

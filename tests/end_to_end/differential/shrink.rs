@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{KnownDifferences, Mismatch, run};
 
-/// Longest time for shrinking.
+/// The time budget for shrinking.
 const BUDGET: Duration = Duration::from_secs(90);
 
 /// The shortest failing sequence found, and its failure. `numbers` fails at its last operation.

@@ -55,7 +55,7 @@ pub(crate) enum AuthOp {
 }
 
 impl AuthOp {
-    /// Makes the call. Returns the response as text, and the token if there is one.
+    /// Makes the call. Returns the response as a string, and the token if there is one.
     pub(crate) async fn call(
         self,
         auth: &mut AuthClient<Channel>,

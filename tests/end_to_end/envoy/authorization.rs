@@ -10,18 +10,18 @@ use http_body_util::{BodyExt, Empty};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 
 use super::{
+    envoy_binary,
     headers::{start_echo, start_proxy},
-    program,
 };
 
-/// A policy for both workloads, and the requests that it is tried with.
+/// A policy for both workloads, and the requests that test it.
 struct Case {
     /// The `MeshConfig`.
     mesh: &'static str,
     action: &'static str,
     /// The items of `rules`.
     rules: &'static str,
-    /// Method, path and headers; from a plain text client if it begins with `plain`. Whether it is allowed.
+    /// Method, path and headers; from a plaintext client if it begins with `plain`. Whether it is allowed.
     requests: &'static [(&'static str, bool)],
 }
 
@@ -167,10 +167,10 @@ async fn our_proxy_and_envoy_give_the_same_verdict() {
     let mut mesh = Mesh::start(&["caller"]).await;
     let app = start_echo().await;
     let [ours, envoy] = ["ours", "envoy"].map(|name| Callee { name, inbound: free_port() });
-    for (callee, program) in [(&ours, None), (&envoy, Some(program()))] {
+    for (callee, binary) in [(&ours, None), (&envoy, Some(envoy_binary()))] {
         let flags =
             [format!("--inbound=http={}:{}", callee.inbound, app.port()), format!("--labels=app={}", callee.name)];
-        start_proxy(&mut mesh, "sidecar", callee.name, program.as_deref(), &flags).await;
+        start_proxy(&mut mesh, "sidecar", callee.name, binary.as_deref(), &flags).await;
         let service = format!(
             "{{apiVersion: v1, kind: Service, metadata: {{name: {name}}}, spec: {{selector: {{app: {name}}}, \
              ports: [{{name: http, port: 80, targetPort: http}}]}}}}",
@@ -216,7 +216,7 @@ async fn a_pooled_connection_to_envoy_does_not_keep_the_old_policy() {
     let app = start_echo().await;
     let envoy = Callee { name: "envoy", inbound: free_port() };
     let flags = [format!("--inbound=http={}:{}", envoy.inbound, app.port())];
-    start_proxy(&mut mesh, "sidecar", envoy.name, Some(&program()), &flags).await;
+    start_proxy(&mut mesh, "sidecar", envoy.name, Some(&envoy_binary()), &flags).await;
     let on_new_connection = || verdict(envoy.inbound, &envoy, "plain GET /");
     eventually("Envoy", || async { on_new_connection().await?.then_some(()) }).await;
     let pool = Client::builder(TokioExecutor::new()).build_http::<Empty<Bytes>>();

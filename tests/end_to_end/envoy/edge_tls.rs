@@ -21,7 +21,7 @@ use tokio_rustls::{
     },
 };
 
-use super::{headers::start_proxy, program};
+use super::{envoy_binary, headers::start_proxy};
 
 /// A certificate with its key.
 struct Certificate {
@@ -53,7 +53,7 @@ fn client() -> (String, Certificate) {
     let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
     let mut params = CertificateParams::new(["alice.example.com".to_owned()]).unwrap();
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    // Envoy takes a certificate with its CA's name for a self-signed one.
+    // Envoy treats a certificate with its CA's name as self-signed.
     params.distinguished_name.push(DnType::CommonName, "alice");
     let key = KeyPair::generate().unwrap();
     let certificate = params.signed_by(&key, &ca).unwrap();
@@ -129,17 +129,11 @@ async fn the_sni_selects_the_certificate() {
     let ((ca, alice), (_, untrusted)) = (client(), client());
     let secrets = [shop.secret("shop", None), common.secret("common", None), staff.secret("staff", Some(&ca))];
     mesh.apply_text("secrets.yaml", &secrets.join("\n---\n")).await;
-    let gateways = [("ours", None, free_port()), ("envoy", Some(program()), free_port())];
-    for (name, program, address) in &gateways {
+    let gateways = [("ours", None, free_port()), ("envoy", Some(envoy_binary()), free_port())];
+    for (name, binary, address) in &gateways {
         mesh.apply_text("gateway.yaml", &gateway(name, *address)).await;
-        start_proxy(
-            &mut mesh,
-            "gateway",
-            name,
-            program.as_deref(),
-            &[format!("--labels=istio=gateway,gateway={name}")],
-        )
-        .await;
+        start_proxy(&mut mesh, "gateway", name, binary.as_deref(), &[format!("--labels=istio=gateway,gateway={name}")])
+            .await;
     }
     mesh.apply_text("routes.yaml", ROUTES).await;
 

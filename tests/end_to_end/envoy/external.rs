@@ -38,9 +38,9 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-use super::{headers::start_proxy, program};
+use super::{envoy_binary, headers::start_proxy};
 
-/// The providers, and where they are. `{port}` is the port of the service that the test runs, and `{down}` a closed
+/// The providers and their addresses. `{port}` is the port of the service that the test runs, and `{down}` a closed
 /// one.
 const PROVIDERS: &str = r#"
 apiVersion: networking.istio.io/v1
@@ -118,7 +118,7 @@ fn full(text: impl Into<Bytes>) -> BoxBody<Bytes, Infallible> {
     Full::new(text.into()).boxed()
 }
 
-/// Responds with what it gets.
+/// Echoes the request.
 fn application(head: &Parts, body: &Bytes) -> BoxResponse {
     let headers = head.headers.iter().map(|(name, value)| format!("{name}: {}\n", value.to_str().unwrap()));
     let text =
@@ -238,10 +238,10 @@ struct Callee {
 /// Starts both kinds of proxies with an inbound port of this protocol, and a client's.
 async fn start(mesh: &mut Mesh, protocol: &str, app: SocketAddr) -> ([Callee; 2], SocketAddr) {
     let callees = ["by-ours", "by-envoy"].map(|name| Callee { name, inbound: free_port() });
-    for (callee, program) in callees.iter().zip([None, Some(program())]) {
+    for (callee, binary) in callees.iter().zip([None, Some(envoy_binary())]) {
         let inbound = format!("--inbound={protocol}={}:{}:{protocol}", callee.inbound, app.port());
         let flags = [inbound, "--health=none".to_owned(), format!("--labels=app={}", callee.name)];
-        start_proxy(mesh, "sidecar", callee.name, program.as_deref(), &flags).await;
+        start_proxy(mesh, "sidecar", callee.name, binary.as_deref(), &flags).await;
         let service = format!(
             "{{apiVersion: v1, kind: Service, metadata: {{name: {name}}}, spec: {{selector: {{app: {name}}}, \
              ports: [{{name: {protocol}, port: 80, targetPort: {protocol}}}]}}}}",
@@ -262,7 +262,7 @@ async fn apply(mesh: &Mesh, provider: &str, name: &str, more: &str) {
     mesh.apply_text("policy.yaml", &policy).await;
 }
 
-/// The outcome of a request: its status, the headers of interest, and the body. Names of the callee are left out.
+/// The outcome of a request: its status, the headers of interest, and the body. Names of the callee are omitted.
 async fn send(outbound: SocketAddr, callee: &Callee, path: &str, decide: &str) -> Option<(u16, Vec<String>)> {
     let client = Client::builder(TokioExecutor::new()).build_http::<Full<Bytes>>();
     let request = Request::post(format!("http://{outbound}{path}")).header("host", callee.name);
@@ -367,7 +367,7 @@ async fn our_proxy_and_envoy_send_the_same_checks_and_enforce_the_decisions() {
     }
 }
 
-/// Whether a connection to the proxy reaches the application, which sends everything back.
+/// Whether a connection to the proxy reaches the application, which echoes everything.
 async fn echoes(proxy: SocketAddr) -> Option<bool> {
     let mut stream = TcpStream::connect(proxy).await.ok()?;
     // Envoy needs more than one byte to see that this is not TLS.

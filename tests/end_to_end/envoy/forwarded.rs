@@ -8,7 +8,7 @@ use harness::{Mesh, eventually, free_port};
 use http_body_util::Empty;
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 
-use super::{headers::start_proxy, program};
+use super::{envoy_binary, headers::start_proxy};
 
 /// `x-forwarded-for`, `x-forwarded-proto`, and the expected status.
 type Probe = (&'static str, &'static str, u16);
@@ -57,18 +57,12 @@ spec:
 #[tokio::test(flavor = "multi_thread")]
 async fn gateways_use_forwarded_headers_of_trusted_proxies_only() {
     let mut mesh = Mesh::start(&[]).await;
-    let gateways = [("ours", None), ("envoy", Some(program()))].map(|(name, program)| (name, program, free_port()));
+    let gateways = [("ours", None), ("envoy", Some(envoy_binary()))].map(|(name, binary)| (name, binary, free_port()));
     let resources: String = gateways.iter().map(|(name, _, address)| gateway(name, *address)).collect();
     mesh.apply_text("gateways.yaml", &(resources + "---" + RULES)).await;
-    for (name, program, _) in &gateways {
-        start_proxy(
-            &mut mesh,
-            "gateway",
-            name,
-            program.as_deref(),
-            &[format!("--labels=istio=gateway,gateway={name}")],
-        )
-        .await;
+    for (name, binary, _) in &gateways {
+        start_proxy(&mut mesh, "gateway", name, binary.as_deref(), &[format!("--labels=istio=gateway,gateway={name}")])
+            .await;
     }
     for (settings, expected) in CASES {
         let map = format!(

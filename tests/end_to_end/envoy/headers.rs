@@ -13,10 +13,10 @@ use hyper::service::service_fn;
 use hyper_util::{client::legacy::Client, rt::TokioExecutor, rt::TokioIo, server::conn::auto};
 use tokio::net::TcpListener;
 
-use super::program;
+use super::envoy_binary;
 
-/// Headers that a client may try. Their value is `client`.
-const TRIED: &[&str] = &[
+/// Headers that a client may spoof. Their value is `client`.
+const SPOOFED: &[&str] = &[
     "b3",
     "forwarded",
     "traceparent",
@@ -103,24 +103,18 @@ spec:
 async fn clients_cannot_use_the_headers_of_proxies() {
     let mut mesh = Mesh::start(&["ours", "envoy"]).await;
     let app = start_echo().await;
-    let [ours, envoy] = [("ours", None), ("envoy", Some(program()))].map(|(name, program)| {
+    let [ours, envoy] = [("ours", None), ("envoy", Some(envoy_binary()))].map(|(name, binary)| {
         let [gateway, inbound, outbound] = [free_port(), free_port(), free_port()];
-        (name, program, [gateway, inbound, outbound])
+        (name, binary, [gateway, inbound, outbound])
     });
     mesh.apply_text("echo.yaml", &resources(app, [(ours.0, ours.2[0]), (envoy.0, envoy.2[0])])).await;
-    for (name, program, [_, inbound, outbound]) in [&ours, &envoy] {
+    for (name, binary, [_, inbound, outbound]) in [&ours, &envoy] {
         let inbound = format!("--inbound=http={inbound}:{}", app.port());
         let outbound = outbound.port();
         let sidecar = [inbound, format!("--http-outbound={outbound}"), "--health=none".to_owned()];
-        start_proxy(&mut mesh, "sidecar", name, program.as_deref(), &sidecar).await;
-        start_proxy(
-            &mut mesh,
-            "gateway",
-            name,
-            program.as_deref(),
-            &[format!("--labels=istio=gateway,gateway={name}")],
-        )
-        .await;
+        start_proxy(&mut mesh, "sidecar", name, binary.as_deref(), &sidecar).await;
+        start_proxy(&mut mesh, "gateway", name, binary.as_deref(), &[format!("--labels=istio=gateway,gateway={name}")])
+            .await;
     }
     for (at, position) in ["gateway", "inbound", "outbound"].into_iter().enumerate() {
         let [ours, envoy] = [received(ours.2[at]).await, received(envoy.2[at]).await];
@@ -171,7 +165,7 @@ pub(crate) async fn start_proxy(
         format!("--state-dir={}", mesh.path(&format!("{name}-{role}"))),
         format!("--admin={admin}"),
     ];
-    flags.extend(envoy.map(|program| format!("--envoy={}", program.display())));
+    flags.extend(envoy.map(|binary| format!("--envoy={}", binary.display())));
     let args = ["proxy", role].map(str::to_owned).into_iter().chain(flags).chain(more.iter().cloned());
     let dir = PathBuf::from(mesh.path(""));
     mesh.adopt(Process::start(&format!("{name}-{role}"), meshstore(), args, &dir));
@@ -183,9 +177,9 @@ pub(crate) async fn start_proxy(
 async fn the_admin_port_cannot_stop_a_proxy() {
     let mut mesh = Mesh::start(&["ours", "envoy"]).await;
     let client = Client::builder(TokioExecutor::new()).build_http::<Empty<Bytes>>();
-    for (name, program) in [("ours", None), ("envoy", Some(program()))] {
+    for (name, binary) in [("ours", None), ("envoy", Some(envoy_binary()))] {
         let outbound = format!("--http-outbound={}", free_port().port());
-        let admin = start_proxy(&mut mesh, "sidecar", name, program.as_deref(), &[outbound]).await;
+        let admin = start_proxy(&mut mesh, "sidecar", name, binary.as_deref(), &[outbound]).await;
         let request = async |method: http::Method, path: &str| {
             let request = http::Request::builder().method(method).uri(format!("http://{admin}{path}"));
             Some(client.request(request.body(Empty::new()).unwrap()).await.ok()?.status().as_u16())
@@ -206,7 +200,7 @@ async fn received(proxy: SocketAddr) -> BTreeMap<String, String> {
     let response = eventually(&format!("a response through {proxy}"), || async {
         let request = http::Request::get(format!("http://{proxy}/")).header("host", "echo.example.com");
         let request = request.header("connection", "x-hop");
-        let request = TRIED.iter().fold(request, |request, name| request.header(*name, "client"));
+        let request = SPOOFED.iter().fold(request, |request, name| request.header(*name, "client"));
         let response = client.request(request.body(Empty::new()).unwrap()).await.ok()?;
         (response.status() == 200).then_some(response)
     })

@@ -6,7 +6,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-use super::{headers::start_proxy, program};
+use super::{envoy_binary, headers::start_proxy};
 
 const CONFIG: &str = "
 {apiVersion: v1, kind: ConfigMap, metadata: {name: istio, namespace: istio-system},
@@ -25,7 +25,7 @@ const CONFIG: &str = "
  spec: {host: web.test, trafficPolicy: {proxyProtocol: {version: V1}}}}
 ";
 
-/// Headers of both versions, and the clients that they name.
+/// Headers of both versions, and their source addresses.
 const HEADERS: [(&[u8], &str); 2] = [
     (b"PROXY TCP4 192.0.2.1 127.0.0.1 1000 80\r\n", "192.0.2.1"),
     (b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xc0\0\x02\x02\x7f\0\0\x01\x03\xe8\0\x50", "192.0.2.2"),
@@ -45,7 +45,7 @@ async fn serve(stream: TcpStream) -> std::io::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_server_connection_names_its_own_client() {
+async fn each_upstream_connection_carries_its_own_client_address() {
     let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let config = CONFIG.replace("SERVER", &server.local_addr().unwrap().port().to_string());
     tokio::spawn(async move {
@@ -53,7 +53,7 @@ async fn each_server_connection_names_its_own_client() {
             tokio::spawn(serve(stream));
         }
     });
-    for program in [None, Some(program())] {
+    for binary in [None, Some(envoy_binary())] {
         let mut mesh = Mesh::start(&[]).await;
         let gateway = free_port();
         let file = mesh.path("config.yaml");
@@ -63,7 +63,7 @@ async fn each_server_connection_names_its_own_client() {
             &mut mesh,
             "gateway",
             "edge",
-            program.as_deref(),
+            binary.as_deref(),
             &["--labels=app=edge,istio=ingressgateway".to_owned()],
         )
         .await;
@@ -79,7 +79,7 @@ async fn each_server_connection_names_its_own_client() {
         };
         for (header, client) in HEADERS.repeat(4) {
             let response = eventually("a response", || send(header)).await;
-            assert!(response.contains(&format!("PROXY TCP4 {client} 127.0.0.1 1000 ")), "{program:?}: {response}");
+            assert!(response.contains(&format!("PROXY TCP4 {client} 127.0.0.1 1000 ")), "{binary:?}: {response}");
         }
         assert_eq!(send(b"").await, None);
     }

@@ -13,8 +13,9 @@ use tokio::{net::TcpStream, task::JoinHandle};
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
 use super::{
+    envoy_binary,
     headers::{start_echo, start_proxy},
-    obtain, program,
+    obtain,
     rotation::Load,
 };
 
@@ -87,10 +88,10 @@ async fn only_the_revoked_workload_is_rejected() {
     let mut mesh = Mesh::start(&["ours", "envoy"]).await;
     mesh.apply_text("echo.yaml", SERVICE).await;
     let app = start_echo().await;
-    let servers = [("ours", None, free_port()), ("envoy", Some(program()), free_port())];
-    for (name, program, inbound) in &servers {
+    let servers = [("ours", None, free_port()), ("envoy", Some(envoy_binary()), free_port())];
+    for (name, binary, inbound) in &servers {
         let flags = [format!("--inbound=http={inbound}:{}", app.port()), format!("--labels=app={name}")];
-        start_proxy(&mut mesh, "sidecar", name, program.as_deref(), &flags).await;
+        start_proxy(&mut mesh, "sidecar", name, binary.as_deref(), &flags).await;
     }
     let servers = servers.map(|(name, _, inbound)| (name, inbound));
     let (stolen, unrevoked) = (Workload::join(&mesh, "shop").await, Workload::join(&mesh, "orders").await);

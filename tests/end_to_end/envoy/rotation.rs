@@ -11,7 +11,7 @@ use std::{
 use harness::{Mesh, eventually, free_port};
 use serde_json::Value;
 
-use super::{get, headers::start_proxy, program};
+use super::{envoy_binary, get, headers::start_proxy};
 
 const ROUTES: &str = "
 apiVersion: networking.istio.io/v1
@@ -90,17 +90,11 @@ async fn no_request_fails_during_a_ca_rotation() {
     let mut mesh = Mesh::start(&["bookinfo-ratings", "ours", "envoy"]).await;
     mesh.apply_examples(&["services.yaml", "destination-rules.yaml", "peer-authentication.yaml"]).await;
     mesh.start_pod("ratings", "bookinfo-ratings").await;
-    let gateways = [("ours", None, free_port()), ("envoy", Some(program()), free_port())];
-    for (name, program, address) in &gateways {
+    let gateways = [("ours", None, free_port()), ("envoy", Some(envoy_binary()), free_port())];
+    for (name, binary, address) in &gateways {
         mesh.apply_text("gateway.yaml", &gateway(name, *address)).await;
-        start_proxy(
-            &mut mesh,
-            "gateway",
-            name,
-            program.as_deref(),
-            &[format!("--labels=istio=gateway,gateway={name}")],
-        )
-        .await;
+        start_proxy(&mut mesh, "gateway", name, binary.as_deref(), &[format!("--labels=istio=gateway,gateway={name}")])
+            .await;
     }
     mesh.apply_text("routes.yaml", ROUTES).await;
     let gateways = gateways.map(|(name, _, address)| (name, address));

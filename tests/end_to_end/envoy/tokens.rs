@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 use tokio::{net::TcpListener, task::JoinHandle};
 
 use super::{
+    envoy_binary,
     headers::{start_echo, start_proxy},
-    program,
 };
 
 const AUTHENTICATION: &str = r#"
@@ -95,10 +95,10 @@ fn tokens() -> BTreeMap<&'static str, String> {
 async fn our_proxy_and_envoy_accept_the_same_jwts() {
     let mut mesh = Mesh::start(&[]).await;
     let app = start_echo().await;
-    let proxies = [("ours", None), ("envoy", Some(program()))].map(|(name, program)| (name, program, free_port()));
-    for (name, program, inbound) in &proxies {
+    let proxies = [("ours", None), ("envoy", Some(envoy_binary()))].map(|(name, binary)| (name, binary, free_port()));
+    for (name, binary, inbound) in &proxies {
         let flags = [format!("--inbound=http={inbound}:{}", app.port()), "--health=none".to_owned()];
-        start_proxy(&mut mesh, "sidecar", name, program.as_deref(), &flags).await;
+        start_proxy(&mut mesh, "sidecar", name, binary.as_deref(), &flags).await;
     }
     mesh.apply_text("authentication.yaml", AUTHENTICATION).await;
     let tokens = tokens();
@@ -155,7 +155,7 @@ spec:
 #[tokio::test(flavor = "multi_thread")]
 async fn gateways_route_by_jwt_claims() {
     let mut mesh = Mesh::start(&[]).await;
-    let gateways = [("ours", None), ("envoy", Some(program()))].map(|(name, program)| (name, program, free_port()));
+    let gateways = [("ours", None), ("envoy", Some(envoy_binary()))].map(|(name, binary)| (name, binary, free_port()));
     let gateway = |name: &str, port: u16| {
         format!(
             "---\n{{apiVersion: networking.istio.io/v1, kind: Gateway, metadata: {{name: {name}}}, spec: {{selector: \
@@ -165,15 +165,9 @@ async fn gateways_route_by_jwt_claims() {
     };
     let resources: String = gateways.iter().map(|(name, _, address)| gateway(name, address.port())).collect();
     mesh.apply_text("routes.yaml", &format!("{resources}---{ROUTES}---{AUTHENTICATION}")).await;
-    for (name, program, _) in &gateways {
-        start_proxy(
-            &mut mesh,
-            "gateway",
-            name,
-            program.as_deref(),
-            &[format!("--labels=istio=gateway,gateway={name}")],
-        )
-        .await;
+    for (name, binary, _) in &gateways {
+        start_proxy(&mut mesh, "gateway", name, binary.as_deref(), &[format!("--labels=istio=gateway,gateway={name}")])
+            .await;
     }
     let mut tokens = tokens();
     tokens.insert("carol", sign("secret", &json!({"iss": "partner", "sub": "carol"})));

@@ -88,14 +88,14 @@ async fn redis_sentinel_promotes_a_replica() {
     hosts[0].serve("sentinel", "--protocol tcp --port 26379 -- ./redis-server sentinel.conf --sentinel").await;
     let sentinel = |command: &str| as_shop(&format!("redis-cli -h sentinel -p 26379 sentinel {command}"));
     hosts[0].expect(&format!("{} | grep -A1 -x master-link-status | tail -n 1", sentinel("replicas main")), "ok").await;
-    hosts[0].run("redis-cli -h 10.0.0.2 ping | grep PONG").await.expect_err("plain text is rejected");
+    hosts[0].run("redis-cli -h 10.0.0.2 ping | grep PONG").await.expect_err("plaintext is rejected");
 
     hosts[1].terminate("redis").await;
     hosts[0].expect(&sentinel("get-master-addr-by-name main"), "10.0.0.3\n6379").await;
     hosts[0].expect(&as_shop("redis-cli -h 10.0.0.3 set key other"), "OK").await;
 }
 
-/// The primary admits its replica by address, and a client with two hosts finds the one that takes writes.
+/// The primary admits its replica by address, and a client with two hosts finds the one that accepts writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn postgresql_fails_over_to_its_streaming_replica() {
     let Some(mut hosts) = three_hosts("db").await else { return };

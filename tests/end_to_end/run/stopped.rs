@@ -1,4 +1,4 @@
-//! Graceful shutdown of a program: it leaves the mesh, serves its last requests, and then gets the signal.
+//! Graceful shutdown of a program: it deregisters, serves its last requests, and then gets the signal.
 
 use super::host::{Host, User, signal};
 use harness::eventually;

@@ -31,7 +31,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::envoy::{headers::start_proxy, obtain, program};
+use crate::envoy::{envoy_binary, headers::start_proxy, obtain};
 
 fn credentials(mesh: &Mesh, svid: &Svid) -> Credentials {
     Credentials::new(TrustBundle::from_file(&mesh.roots()).unwrap(), Some(svid.clone())).unwrap()
@@ -234,7 +234,7 @@ async fn hosts_and_administrators_cannot_call_workloads() {
     let host = join_host(&mesh, "vm", &["--service-accounts=web"]).await;
     let [chain, key] = ["admin.crt", "admin.key"].map(|name| mesh.path(&format!("credentials/{name}")));
     let administrator = Svid::from_files(chain.as_ref(), key.as_ref()).unwrap();
-    for (name, envoy) in [("ours", None), ("envoy", Some(program()))] {
+    for (name, envoy) in [("ours", None), ("envoy", Some(envoy_binary()))] {
         let inbound = free_port();
         let flags = [format!("--inbound=http={inbound}:{}", free_port().port()), "--health=none".to_owned()];
         start_proxy(&mut mesh, "sidecar", name, envoy.as_deref(), &flags).await;

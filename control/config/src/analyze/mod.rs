@@ -17,10 +17,10 @@ use crate::{
     wire,
 };
 
-/// How serious a [`Message`] is.
+/// The severity of a [`Message`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Good to know.
+    /// Informational.
     Info,
     /// Something has no effect, or an unexpected one.
     Warning,
@@ -33,7 +33,7 @@ pub enum Level {
 pub struct Message {
     /// Istio's code, such as `IST0101`.
     pub code: String,
-    /// How serious it is.
+    /// Its severity.
     pub level: Level,
     /// The location and the text.
     pub problem: mesh::Problem,

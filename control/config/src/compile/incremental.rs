@@ -12,7 +12,7 @@ use crate::{
     validate::{Dependents, validate, validate_affected},
 };
 
-/// The most specs of a row.
+/// Maximum number of specs of a row.
 const SPECS_MAX: usize = 8;
 /// The specs that each resource may have.
 const RESOURCES: &[(&str, &str, &[&str])] = &[

@@ -129,8 +129,8 @@ pub(super) fn http(
     network_filter("envoy.filters.network.http_connection_manager", any(&manager))
 }
 
-/// Envoy checks a certificate only in the handshake, and keeps the policies of a connection's start. So its callers must connect
-/// again soon. Requests in flight are not interrupted. Only the HTTP connection manager is changed.
+/// Envoy checks a certificate only in the handshake, and keeps the policies of a connection's start. So its callers must
+/// reconnect soon. Requests in flight are not interrupted. Only the HTTP connection manager is changed.
 pub(super) fn limit_connection_age(filter: &mut Filter) {
     let Some(filter::ConfigType::TypedConfig(config)) = &mut filter.config_type else { return };
     edit(config, |manager: &mut HttpConnectionManager| {

@@ -8,7 +8,7 @@
 //! - All types are Envoy's own, so an unmodified Envoy accepts the same configuration as our proxy.
 //! - A part is compiled again only if something changed that it was compiled from, see [`recording`]. A resource with
 //!   unchanged bytes is not sent again.
-//! - A proxy that subscribes on demand costs as much as the hosts that its workload calls.
+//! - The cost of an on-demand proxy is proportional to the hosts that its workload calls.
 
 pub(crate) mod authorization;
 mod canonical;

@@ -15,7 +15,7 @@ use crate::mesh::OrderedMap;
 
 /// The changes that are remembered. A proxy that is further behind compares all resources.
 const CHANGES_MAX: usize = 16;
-/// The most names of one change that are remembered.
+/// Maximum number of names of one change that are remembered.
 const CHANGED_NAMES_MAX: usize = 1000;
 
 /// The version of a resource: a hash of its content, and the revision that created the content.

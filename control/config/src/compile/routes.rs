@@ -442,7 +442,7 @@ pub(super) fn mirror_policies(entry: &HttpRoute, context: Context<'_>) -> Vec<Re
 /// The conditions of a match in Envoy's form.
 pub(super) fn claim_matchers(matched: &HttpMatch) -> Vec<MetadataMatcher> {
     let condition = |(header, value): (&String, &StringMatch), invert| {
-        // Without a condition, the claim has to be there.
+        // Without a condition, the claim has to be present.
         let text = string_matcher(value).unwrap_or_else(|| safe_regex_matcher(".*"));
         Some(MetadataMatcher { invert, ..claim_matcher(&path(header)?, &text) })
     };

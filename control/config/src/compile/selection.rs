@@ -1,7 +1,7 @@
 //! Which hosts a route table of a sidecar is compiled from.
 //!
 //! - Code for sidecars lists hosts and virtual services only through a [`Selection`]. Any other list of them would make a
-//!   change cost as much as the whole mesh. Lookups by name are free to see everything.
+//!   change's cost proportional to the mesh. Lookups by name are not restricted.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -585,7 +585,7 @@ fn a_change_replaces_only_what_depends_on_it() {
         .collect();
     assert_eq!(changed, ["outbound|9080|v3|reviews.default.svc.cluster.local", REVIEWS]);
 
-    // Written again with the same content, as a proxy does that registers anew: nothing is sent.
+    // Written again with the same content, as when a proxy re-registers: nothing is sent.
     let again = Compiled::new(with(&third.snapshot, workload), &trust_domain(), Some(&third));
     let unchanged = again.for_proxy(&proxy, Some(&after));
     assert!(

@@ -3,7 +3,7 @@
 //! - A host is compiled once for all callers that follow the same destination rules for it, unless those distinguish
 //!   them.
 //! - It is compiled again only if its resource, its rules, its workloads or something else that it was compiled from changed.
-//! - The next view costs as much as what changed. Without an earlier one, all hosts are compiled.
+//! - The cost of the next view is proportional to the change. Without an earlier one, all hosts are compiled.
 
 use std::{
     collections::{BTreeSet, HashMap},

@@ -1,11 +1,11 @@
 //! A persistent ordered map: clones share structure, and copy on write.
 //!
 //! - Entries are in chunks, ordered by key. A change copies one chunk, so its cost hardly grows with the map.
-//! - Two maps with a common ancestor are compared by their chunks: that costs as much as they differ.
+//! - Two maps with a common ancestor are compared by their chunks: the cost is proportional to their difference.
 
 use std::{collections::HashSet, fmt, sync::Arc};
 
-/// The most entries of a chunk. A full one is split.
+/// Maximum number of entries of a chunk. A full one is split.
 const CHUNK_MAX: usize = 128;
 
 type Chunk<K, V> = Arc<Vec<(K, V)>>;

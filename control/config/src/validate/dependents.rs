@@ -30,7 +30,7 @@ impl Dependents {
         this
     }
 
-    /// Moves on to `later`, which was [made](Mesh::new) from this configuration in any number of steps.
+    /// Advances to `later`, which was [made](Mesh::new) from this configuration in any number of steps.
     pub fn follow(&mut self, later: Mesh) {
         let affected = self.affected(&later);
         self.mesh = later;

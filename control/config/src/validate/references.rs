@@ -18,7 +18,7 @@ use types::TrustDomain;
 
 use crate::mesh::{Host, Mesh};
 
-/// The most errors of one change for which the whole mesh is searched for a similar name.
+/// Maximum number of errors of one change for which the whole mesh is searched for a similar name.
 const SUGGESTIONS_MAX: usize = 100;
 
 /// What one check of references is about.

@@ -29,7 +29,7 @@ export interface Drawing {
   cards: Map<string, Card>;
   links: Link[];
   direction: Direction;
-  /** Changes when the drawing needs a new layout. Numbers do not change it. */
+  /** Changes when the drawing needs a new layout. Metrics do not change it. */
   key: string;
 }
 

@@ -60,7 +60,7 @@ function useDirection(): Direction {
   return isNarrow ? "down" : "right";
 }
 
-/** The newest layout. It is computed again only when cards or links come or go. A failure goes to the error boundary. */
+/** The newest layout. It is computed again only when cards or links are added or removed. A failure goes to the error boundary. */
 function useLayout(drawing: Drawing, box: { current: HTMLElement | null }): Layout | undefined {
   const [layout, setLayout] = useState<Layout>();
   const [failure, setFailure] = useState<Error>();
@@ -96,7 +96,7 @@ interface SceneProperties {
   view: View;
 }
 
-/** All that moves together. What the layout does not know yet is left out until the next one, a moment later. */
+/** Everything that pans and zooms together. What the layout does not know yet is left out until the next one, a moment later. */
 function Scene({ drawing, layout, view }: SceneProperties) {
   const { x, y, scale, isAnimated } = view.position.value;
   const near = neighbours(drawing, selected.value);

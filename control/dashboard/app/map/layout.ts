@@ -1,4 +1,4 @@
-// Places cards and links.
+// Lays out cards and links.
 import * as dagre from "@dagrejs/dagre";
 import type { Direction } from "./cards";
 import { fold } from "./fold";
@@ -6,7 +6,7 @@ import { groupBy } from "./group";
 
 const MARGIN = 16;
 const GAP = 20;
-/** Text is readable from this scale on. */
+/** The minimum zoom at which text is readable. */
 const READABLE = 0.55;
 
 export interface Point {
@@ -40,12 +40,12 @@ export interface Layout extends Size {
   direction: Direction;
   /** Links of a large mesh have no space for labels. */
   isFolded: boolean;
-  /** The middle of each card. */
+  /** The center of each card. */
   cards: Record<string, Point>;
   links: Record<string, Route>;
 }
 
-/** Cards that call and are called, in the order of the calls, and below them those without a link. */
+/** Connected cards by rank, and below them the isolated ones. */
 export function place(request: LayoutRequest): Layout {
   const linked = new Set(request.links.flatMap(({ from, to }) => [from, to]));
   const arranged = arrange({ ...request, cards: request.cards.filter(({ id }) => linked.has(id)) });

@@ -39,7 +39,7 @@ export function LinkLine({ link, drawing, layout, emphasis }: LineProperties) {
   );
 }
 
-/** Ten times the calls are one pixel more. */
+/** The width is logarithmic: one pixel for each factor of ten. */
 const width = (calls: number) => Math.min(5, Math.max(1.25, 1.75 + Math.log10(Math.max(calls, 0.1)))).toFixed(1);
 
 interface LabelProperties {

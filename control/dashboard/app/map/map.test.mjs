@@ -15,7 +15,7 @@ function layoutOf(graph, direction = "right") {
   return { sizes, layout: place({ key, direction, window, label, links, cards: sizes }) };
 }
 
-test("new numbers do not change the layout, a new call does", () => {
+test("new metrics do not change the layout, a new edge does", () => {
   const first = graphOf(bookinfo(), "until=1000");
   const key = (graph) => draw(graph, "right").key;
   assert.equal(key(graphOf(bookinfo(), "until=2000")), key(first));
@@ -23,8 +23,8 @@ test("new numbers do not change the layout, a new call does", () => {
 });
 
 test("cards do not overlap, in small and large meshes", () => {
-  const withoutCalls = { ...graphOf(large()), edges: [] };
-  for (const graph of [graphOf(bookinfo()), graphOf(large()), withoutCalls]) {
+  const withoutEdges = { ...graphOf(large()), edges: [] };
+  for (const graph of [graphOf(bookinfo()), graphOf(large()), withoutEdges]) {
     for (const direction of ["right", "down"]) {
       const { sizes, layout } = layoutOf(graph, direction);
       const boxes = sizes.map(({ id, width, height }) => ({ id, ...layout.cards[id], width, height }));

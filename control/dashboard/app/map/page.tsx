@@ -1,4 +1,4 @@
-// The first page: the service graph, with request rates, latencies and errors.
+// The home page: the service graph, with request rates, latencies and errors.
 import { useEffect, useState } from "preact/hooks";
 import type { Graph } from "../api.generated";
 import { usePolled } from "../client";
@@ -78,7 +78,7 @@ function Summary({ graph }: { graph: Graph }) {
   );
 }
 
-/** What to do next where the map has nothing to show. */
+/** The empty state of the map, with the next step. */
 function Empty({ graph }: { graph: Graph }) {
   if (minutesAgo.value > 0) return <p class="note">There was no traffic at that time.</p>;
   if (graph.proxies === 0) {
@@ -94,7 +94,7 @@ function Empty({ graph }: { graph: Graph }) {
   );
 }
 
-/** What the numbers on the map are. */
+/** The legend of the map's metrics. */
 function Legend() {
   return (
     <small class="soft">

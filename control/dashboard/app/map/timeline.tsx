@@ -1,4 +1,4 @@
-// Chooses the time that the map shows: now, or a minute of the last hours.
+// Selects the time window of the map: now, or a minute of the last hours.
 import { duration, time } from "../format";
 import { minutesAgo } from "./state";
 

@@ -25,12 +25,12 @@ const SCALE_MAX = 2.5;
 /** A small mesh is not magnified further. */
 const FIT_MAX = 1.15;
 const READABLE = 0.75;
-/** A pointer that moves less has clicked. */
+/** The drag threshold: a shorter move is a click. */
 const CLICK_MAX = 5;
 
 export class View {
   readonly position: Signal<Position> = signal({ x: 0, y: 0, scale: 1, isAnimated: false });
-  /** Whether the user has chosen the position. Then it stays when the window or the graph changes. */
+  /** Whether the user has panned or zoomed. Then it stays when the window or the graph changes. */
   isUserPositioned = false;
   private element: HTMLElement | undefined;
   private drawing: Size = { width: 1, height: 1 };
@@ -100,7 +100,7 @@ export class View {
     return Math.max(SCALE_MIN, Math.min(FIT_MAX, width / this.drawing.width, height / this.drawing.height));
   }
 
-  /** Shows all again, unless the text would become too small for that. */
+  /** Fits the whole graph again, unless the text would become too small for that. */
   private onResize(): void {
     const isTooSmall = this.fittingScale() < Math.min(READABLE, this.position.value.scale);
     if (!this.isUserPositioned && !isTooSmall) this.fit();

@@ -16,15 +16,15 @@ interface Properties {
   /** Seconds of Unix time, one for each value. */
   times: number[];
   lines: Line[];
-  /** Adds the lines up, the first at the bottom, and fills them. */
+  /** Stacks the series as areas, the first at the bottom. */
   isStacked?: boolean;
   format: (value: number) => string;
-  /** The upper end of the axis is at least this. */
+  /** The smallest maximum of the y-axis. */
   atLeast: number;
 }
 
 const HEIGHT = 168;
-/** Seconds between the times below a chart. */
+/** Seconds between the ticks of the time axis. */
 const TIME_STEPS = [60, 300, 900, 3600, 10800];
 
 export function Chart({ title, times, lines, isStacked = false, format, atLeast }: Properties) {
@@ -107,7 +107,7 @@ function settings(
   };
   return {
     legend: { show: false },
-    // On the right, half of the last time has to fit.
+    // On the right, half of the last tick label has to fit.
     padding: [8, 18, 0, 0],
     cursor: { y: false, drag: { x: false, y: false }, points: { show: !isStacked }, sync: { key: "service" } },
     scales: { y: { range: (_, __, highest) => [0, Math.max(highest * 1.1, atLeast)] } },

@@ -45,7 +45,7 @@ export function traffic(numbers: Numbers): string {
   return isTcp ? `${rate(numbers.connectionsPerSecond)} TCP` : rate(numbers.requestsPerSecond);
 }
 
-/** The error rate as a short text; undefined without errors. */
+/** The error rate as a short string; undefined without errors. */
 export function failures(numbers: Numbers): string | undefined {
   if (numbers.errorPercent > 0) return `${percent(numbers.errorPercent)} fail`;
   if (numbers.clientErrorPercent > 0) return `${percent(numbers.clientErrorPercent)} rejected`;

@@ -2,7 +2,7 @@
 import type { ComponentChildren } from "preact";
 import { useMemo, useState } from "preact/hooks";
 
-const ROWS_AT_ONCE = 100;
+const PAGE_SIZE = 100;
 
 export interface Column<Row> {
   title: string;
@@ -25,13 +25,13 @@ interface Properties<Row> {
   rows: Row[];
   rowKey: (row: Row) => string;
   sortedBy?: Sorting;
-  /** In place of a table without rows. */
+  /** The empty state. */
   empty: ComponentChildren;
 }
 
 export function Table<Row>({ label, columns, rows, rowKey, sortedBy, empty }: Properties<Row>) {
   const [sorting, setSorting] = useState(sortedBy);
-  const [limit, setLimit] = useState(ROWS_AT_ONCE);
+  const [limit, setLimit] = useState(PAGE_SIZE);
   const sorted = useMemo(() => sort(rows, columns, sorting), [rows, sorting]);
   if (rows.length === 0) return <p class="empty">{empty}</p>;
   return (
@@ -57,7 +57,7 @@ export function Table<Row>({ label, columns, rows, rowKey, sortedBy, empty }: Pr
         </table>
       </div>
       {rows.length > limit && (
-        <button type="button" class="more" onClick={() => setLimit(limit + ROWS_AT_ONCE * 5)}>
+        <button type="button" class="more" onClick={() => setLimit(limit + PAGE_SIZE * 5)}>
           Show more: {(rows.length - limit).toLocaleString("en")} are hidden
         </button>
       )}
@@ -75,7 +75,7 @@ interface HeadingProperties<Row> {
 function Heading<Row>({ column, at, sorting, onSort }: HeadingProperties<Row>) {
   if (!column.order) return <th class={classes(column)}>{column.title}</th>;
   const isSorted = sorting?.by === at;
-  // Large numbers first, names from A on; a second click reverses the order.
+  // Numbers descending, names ascending; a second click reverses the order.
   const isDescending = isSorted ? !sorting.isDescending : !!column.isNumber;
   const direction = isSorted ? (sorting.isDescending ? "descending" : "ascending") : undefined;
   return (

@@ -1,6 +1,6 @@
 import type { ApiError } from "../client";
 
-/** In place of a page that has no data yet. */
+/** The loading state of a page that has no data yet. */
 export function Waiting({ error }: { error: ApiError | undefined }) {
   if (!error) return <p class="waiting">Loading …</p>;
   return (

@@ -1,4 +1,4 @@
-// Receives the requests of a service as they happen.
+// Streams the live requests of a service.
 import { useEffect, useState } from "preact/hooks";
 import type { TappedRequest } from "../api.generated";
 
@@ -61,7 +61,7 @@ function listen(
     source.onmessage = (event: MessageEvent<string>) => onRequest(JSON.parse(event.data));
     source.onerror = () => {
       onDisconnected(true);
-      // The browser tries again by itself after a lost connection, but not after an error response.
+      // The browser reconnects by itself after a lost connection, but not after an error response.
       if (source.readyState === EventSource.CLOSED) timer = setTimeout(open, RETRY_MS);
     };
   };

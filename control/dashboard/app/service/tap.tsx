@@ -1,4 +1,4 @@
-// Requests of a service as they happen.
+// Live requests of a service.
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { TappedRequest } from "../api.generated";
 import { milliseconds, timeWithSeconds } from "../format";

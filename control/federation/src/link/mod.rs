@@ -1,4 +1,4 @@
-//! The link to one peer: follows its updates, probes its gateways, checks its ledger, and stores the results.
+//! The link to one peer: watches its updates, probes its gateways, checks its ledger, and stores the results.
 //!
 //! - These parts run concurrently and share state by watch channels. So gateways are probed while the peer's servers
 //!   are down.
@@ -28,7 +28,7 @@ use types::RateLimiter;
 
 use crate::{Config, dial, error::PeerCallError, ledger::KnownLedger, status::LinkStatus};
 
-/// The delays after a failure of the store.
+/// The backoff after a failure of the store.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
 /// Maximum number of changes that are charged to the write budget and committed at once.
 const CHANGES_MAX: usize = 100;

@@ -34,9 +34,9 @@ use crate::{
     status::now,
 };
 
-/// A stream without an update for this time is broken.
+/// A stream without an update for this time counts as dead.
 const HEARTBEAT_TIMEOUT: Duration = HEARTBEAT.saturating_mul(4);
-/// The delays before the next connection.
+/// The reconnect backoff.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// The reasons of this many consecutive failures are all stored.
 const FIRST_FAILURES: u64 = 6;
@@ -57,7 +57,7 @@ struct UpdateReceiver<'a> {
     rejections: BTreeMap<String, String>,
 }
 
-/// Follows the peer, and connects again whenever the stream ends.
+/// Watches the peer, and reconnects whenever the stream ends.
 pub(super) async fn follow(link: &Link<'_>) -> Result<Infallible, LinkError> {
     let imports = read_imports(link.peer, &link.config.editor).await?;
     let items = imports.iter().map(|import| import.items).sum();

@@ -1,4 +1,4 @@
-//! The services as a list, and one service in full.
+//! The service list, and the details of one service.
 
 use std::collections::BTreeMap;
 

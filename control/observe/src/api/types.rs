@@ -53,7 +53,7 @@ impl Health {
 #[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct MemberProblem {
     pub(crate) name: String,
-    /// Why the response of this member is missing or out of date.
+    /// Why the response of this member is missing or stale.
     pub(crate) problem: String,
 }
 

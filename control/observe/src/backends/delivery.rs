@@ -33,7 +33,7 @@ struct LastOutcome {
 }
 
 impl DeliveryStatus {
-    /// The state in a word, and the last error.
+    /// The name of the state, and the last error.
     pub(super) fn summary(&self) -> (&'static str, String) {
         let last = self.0.lock();
         let state = match last.failures {

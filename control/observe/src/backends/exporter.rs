@@ -93,6 +93,6 @@ pub(super) trait Exporter: Send + Sync {
         1 << 20
     }
 
-    /// Sends a batch. It can be cancelled at any time; the batch is then sent again.
+    /// Sends a batch. Cancel-safe: the batch is then sent again.
     fn send(&self, signal: Signal, batch: Bytes) -> BoxFuture<'_, Result<ExportAck, ExportError>>;
 }

@@ -73,14 +73,14 @@ fn record(request: &LoggedRequest) -> LogRecord {
     }
 }
 
-/// A request in a line, for example `GET /reviews/1 200`.
+/// A one-line summary of a request, for example `GET /reviews/1 200`.
 fn line(request: &LoggedRequest) -> String {
     let LoggedRequest { method, path, protocol, response_code, details, .. } = request;
     let what = if method.is_empty() { protocol.clone() } else { format!("{method} {path} {response_code}") };
     if details.is_empty() { what } else { format!("{what} {details}") }
 }
 
-/// The fields of a request, by the names of OpenTelemetry's conventions where there is one.
+/// The fields of a request, named by OpenTelemetry's semantic conventions where they apply.
 fn attributes(request: &LoggedRequest) -> Vec<KeyValue> {
     let traffic_peer = |traffic_peer: &Option<TrafficPeer>| traffic_peer.clone().unwrap_or_default();
     let source = traffic_peer(&request.source);

@@ -2,7 +2,7 @@
 //!
 //! - Five-second buckets are kept for 15 minutes, and one-minute buckets for six hours.
 //! - A minute is read from its short buckets as long as they are kept.
-//! - Above the memory limit, the oldest buckets are dropped, and minutes before short buckets.
+//! - Above the memory limit, the oldest buckets are evicted, and minutes before short buckets.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -67,7 +67,7 @@ impl TimeBuckets {
         self.drop_old();
     }
 
-    /// Adds up the short buckets of a minute.
+    /// Rolls up the short buckets of a minute.
     fn close_minute(&mut self, minute: u64) {
         let mut sum = BTreeMap::<_, Traffic>::new();
         for block in self.short.iter().rev().take_while(|block| block.start >= minute) {
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_bounded_and_the_oldest_goes_first() {
+    fn memory_is_bounded_and_the_oldest_is_evicted_first() {
         let mut buckets = TimeBuckets::new(8 << 10);
         for second in (0..3600).step_by(5) {
             for edge in 0..20 {

@@ -27,7 +27,7 @@ use crate::counts::{merge, requests};
 
 pub(crate) use buckets::{MINUTE, SHORT, SHORT_RETENTION};
 
-/// The shortest time that a rate is computed over, so that a single request is no high rate.
+/// The shortest time that a rate is computed over, so that a single request causes no spike.
 const RATE_WINDOW_MIN: Duration = Duration::from_secs(5);
 /// An edge without traffic for this time may be replaced by another one.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
@@ -209,7 +209,7 @@ impl History {
         }
     }
 
-    /// The edges that `is_wanted`, and the buckets of a time range, to be added up without a lock on the history.
+    /// The edges that `is_wanted`, and the buckets of a time range, to be aggregated without a lock on the history.
     pub(crate) fn extract(
         &mut self,
         range: QueryRange,
@@ -270,7 +270,7 @@ pub(crate) struct HistorySlice {
 }
 
 impl HistorySlice {
-    /// Adds up the traffic of each edge. Edges without traffic are left out.
+    /// Aggregates the traffic of each edge. Edges without traffic are left out.
     pub(crate) fn sum(self) -> TrafficResponse {
         let mut sums = HashMap::<EdgeId, (Traffic, Vec<Step>)>::new();
         for block in &self.blocks {

@@ -17,7 +17,7 @@ use crate::series::number;
 const MINUTE: Duration = Duration::from_mins(1);
 const HOUR: Duration = Duration::from_hours(1);
 
-/// Fewer failed requests in the long window are no reason to act.
+/// The minimum number of failed requests in the long window.
 const BAD_MIN: u64 = 10;
 
 /// A long and a short window. Above `threshold` in both, the budget burns.
@@ -28,7 +28,7 @@ struct BurnWindows {
     state: &'static str,
 }
 
-/// The state of an SLO that spends its budget far too fast.
+/// The state of an SLO in a fast burn.
 pub(super) const FAST: &str = "fast burn";
 
 const PAIRS: [BurnWindows; 3] = [
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_burns_if_two_windows_say_so() {
+    fn a_burn_needs_both_windows_above_the_threshold() {
         let cases = [
             ([0, 0, 0], "ok"),
             ([50, 20, 0], "fast burn"),

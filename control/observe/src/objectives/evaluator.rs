@@ -26,9 +26,9 @@ use crate::{ObserveState, report::unix_time};
 const LOCK: &str = "/mesh/objectives-member";
 /// After this time, another member takes over.
 const LOCK_TTL: Duration = Duration::from_secs(10);
-/// Time between two computations.
+/// The evaluation interval.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// Time between two writes of counts to the store.
+/// The interval between writes of counts to the store.
 const SAVE_INTERVAL: Duration = Duration::from_mins(3);
 /// Proxies report a minute's requests until this many seconds after its end.
 const REPORT_DELAY: u64 = 10;

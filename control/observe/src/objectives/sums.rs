@@ -1,4 +1,4 @@
-//! Sums of requests by minute and hour.
+//! Request counts, aggregated by minute and hour.
 //!
 //! - The last six hours are kept per minute. They may change until they are over, because proxies report a little later.
 //! - Earlier times are kept per hour. Each minute is added to its hour once.

@@ -16,7 +16,7 @@ use crate::{
 
 /// Maximum length of a string field of a request. Longer ones are truncated.
 const TEXT_LENGTH_MAX: usize = 2048;
-/// Requests of one message that count. Even an empty one takes kilobytes as a log record. Our proxy sends at most 1,000.
+/// Maximum number of requests in one message. Even an empty one takes kilobytes as a log record. Our proxy sends at most 1,000.
 pub(super) const REQUESTS_MAX: usize = 4096;
 
 /// Receives the requests of a proxy, and sends it the tap filters.

@@ -1,7 +1,7 @@
 //! Merges the log entries that the caller's and the callee's proxy send for one request.
 //!
 //! - Only the callee's proxy knows why it rejected a request; only the caller's knows the whole duration.
-//! - A request waits for the other proxy for a short time, and then continues alone.
+//! - A request waits for the other proxy for a short time, and is then emitted unpaired.
 
 use std::{
     collections::VecDeque,
@@ -12,10 +12,10 @@ use proto::mesh::{LoggedRequest, TrafficPeer};
 
 /// Proxies send requests every 100 ms.
 const WAIT: Duration = Duration::from_millis(700);
-/// Requests that wait at the same time. More continue alone.
+/// Requests that wait at the same time. More are emitted unpaired.
 const WAITING_MAX: usize = 10_000;
 
-/// Requests of which one side is known.
+/// Requests that only one proxy has logged so far.
 #[derive(Default)]
 pub(super) struct Pairs {
     /// In the order of arrival.
@@ -51,19 +51,19 @@ impl Pairs {
         Some(if request.inbound { joined(other, request) } else { joined(request, other) })
     }
 
-    /// When a request has waited for long enough.
+    /// The deadline of the oldest unpaired request.
     pub(super) fn next_due(&self) -> Option<Instant> {
         self.waiting.front().map(|waiting| waiting.since + WAIT)
     }
 
-    /// The requests that have waited for long enough.
+    /// The requests whose deadline has passed.
     pub(super) fn due(&mut self, now: Instant) -> Vec<LoggedRequest> {
         let count = self.waiting.iter().take_while(|waiting| waiting.since + WAIT <= now).count();
         self.waiting.drain(..count).filter(|waiting| !waiting.is_paired).map(|waiting| waiting.request).collect()
     }
 }
 
-/// Whether both are about one request. An application propagates its request's ID, so the called service has to be the same.
+/// Whether both entries belong to one request. An application propagates its request's ID, so the called service has to be the same.
 fn is_same(one: &LoggedRequest, other: &LoggedRequest) -> bool {
     let service =
         |request: &LoggedRequest| request.destination.as_ref().map(|traffic_peer| traffic_peer.service.clone());

@@ -45,7 +45,7 @@ pub(crate) type Ignored = (&'static str, &'static str, &'static [&'static str]);
 
 /// The name of the type that durations are deserialized as.
 const DURATION: &str = "DurationText";
-/// The most values of a wrong type that one document reports.
+/// Maximum number of values of a wrong type that one document reports.
 const TYPE_ERRORS_MAX: usize = 50;
 
 impl Schema {

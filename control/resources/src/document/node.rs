@@ -12,11 +12,11 @@ use super::decode::camel_case;
 
 /// The largest source, in bytes.
 const SOURCE_BYTES_MAX: usize = 32 << 20;
-/// The most documents of a source.
+/// Maximum number of documents of a source.
 const DOCUMENTS_MAX: usize = 100_000;
-/// The most keys and values of a source. Each takes about 100 bytes of memory.
+/// Maximum number of keys and values of a source. Each takes about 100 bytes of memory.
 const NODES_MAX: usize = 4_000_000;
-/// The most anchors, and the most aliases, of a source.
+/// Maximum number of anchors, and of aliases, of a source.
 const ALIASES_MAX: usize = 1_000;
 /// The deepest nesting of lists and maps. Published fields need about 12 levels.
 const DEPTH_MAX: usize = 40;
@@ -154,7 +154,7 @@ impl Node {
         (node, line, rest)
     }
 
-    /// Takes the first step of a path. Returns the child, its line, and the rest of the path.
+    /// Resolves the first segment of a path. Returns the child, its line, and the rest of the path.
     fn step<'a, 'p>(&'a self, path: &'p str) -> Option<(&'a Node, u32, &'p str)> {
         match &self.value {
             Value::List(items) => {

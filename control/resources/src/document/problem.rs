@@ -21,7 +21,7 @@ pub struct Problem {
     pub code: Option<Code>,
 }
 
-/// The least similarity of two words, from 0 to 1, to suggest one for the other.
+/// The minimum similarity of two words, from 0 to 1, to suggest one for the other.
 const SIMILARITY_MIN: f64 = 0.75;
 
 /// The candidate that is most similar to `word`, if any is similar enough.

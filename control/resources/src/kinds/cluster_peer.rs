@@ -85,7 +85,7 @@ impl ClusterPeer {
 /// The namespace of `ClusterPeer`s.
 pub const PEERS_NAMESPACE: &str = types::SYSTEM_NAMESPACE;
 
-/// The most servers, and the most gateways, of one peer.
+/// Maximum number of servers, and of gateways, of one peer.
 pub const ADDRESSES_MAX: usize = 32;
 
 /// Whether `text` is an IP address or a DNS name, with a port.

@@ -29,9 +29,9 @@ message! {
         interval: Option<GoDuration>,
         /// The timeout of one check. Default: `2s`.
         timeout: Option<GoDuration>,
-        /// The failed checks in a row that make an endpoint unhealthy. Default: 3.
+        /// The consecutive failed checks that make an endpoint unhealthy. Default: 3.
         unhealthy_threshold: u32,
-        /// The passed checks in a row that make it healthy again. A new endpoint needs only one. Default: 1.
+        /// The consecutive successful checks that make it healthy again. A new endpoint needs only one. Default: 1.
         healthy_threshold: u32,
         /// Checks with an HTTP request.
         http: Option<HttpCheck>,

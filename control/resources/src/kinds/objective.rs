@@ -184,7 +184,7 @@ pub struct ObjectiveSettings {
     pub sli: Sli,
     /// The ratio of good requests, from 0 to 1.
     pub target: f64,
-    /// The time in which the target holds.
+    /// The rolling window of the target.
     pub window: Duration,
     /// Namespace and name of a `VirtualService` that is rolled back to its earlier state if a change of it burns the
     /// error budget.

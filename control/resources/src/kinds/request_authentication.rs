@@ -13,7 +13,7 @@ use super::{
 };
 use crate::document::{Unsupported, field::message};
 
-/// Most rules of one policy. Istio's limit.
+/// Maximum number of rules in one policy. Istio's limit.
 const RULES_MAX: usize = 4096;
 const URL_BYTES_MAX: usize = 2048;
 

@@ -274,7 +274,7 @@ impl Resource {
             labels: self.labels.clone(),
             annotations: self.annotations.clone(),
         };
-        self.spec.to_json(metadata).expect("structs of text, numbers and text-keyed maps serialize")
+        self.spec.to_json(metadata).expect("structs of strings, numbers and string-keyed maps serialize")
     }
 }
 
@@ -287,7 +287,7 @@ pub struct Stored {
     pub created: Revision,
     /// The revision that last changed it.
     pub modified: Revision,
-    /// The cluster domain of the snapshot that has it, which completes its short host names. Source: Istio's `config.Meta`.
+    /// The cluster domain of the snapshot that has it, which qualifies its short host names. Source: Istio's `config.Meta`.
     pub domain: ClusterDomain,
 }
 

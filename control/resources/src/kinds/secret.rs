@@ -43,7 +43,7 @@ choice! {
     }
 }
 
-/// Text that is never printed.
+/// A secret string that is never printed.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize, derive_more::Debug)]
 #[serde(transparent)]
 #[debug("[confidential]")]
@@ -54,12 +54,12 @@ impl Confidential {
         &self.0
     }
 
-    /// Replaces the text, for the mesh API.
+    /// Redacts the value, for the mesh API.
     pub(crate) fn redact(&mut self) {
         REDACTED.clone_into(&mut self.0);
     }
 
-    /// Whether this is what the mesh API showed instead of the text.
+    /// Whether this is the mesh API's placeholder for a redacted value.
     pub(crate) fn is_redacted(&self) -> bool {
         self.0 == REDACTED
     }
@@ -102,7 +102,7 @@ impl ConfigKind for Secret {
             return check.issue(format_args!("data.{name}"), message, "apply the original secret");
         }
         for (name, _) in self.data.iter().filter(|(_, Confidential(value))| STANDARD.decode(value).is_err()) {
-            check.issue(format_args!("data.{name}"), "the value is not base64", "write plain text into stringData");
+            check.issue(format_args!("data.{name}"), "the value is not base64", "write plaintext into stringData");
         }
         for name in STAPLES.iter().filter(|name| self.get(name).is_some()) {
             let message = "gateways do not staple OCSP responses, since nothing here renews them before they expire";

@@ -45,7 +45,7 @@ message! {
         id: String,
         /// The labels that the subsets of this cluster's `DestinationRule` select by.
         labels: BTreeMap<String, String>,
-        /// Where it runs, as `REGION/ZONE/SUBZONE`. Default: that of the gateway.
+        /// Its locality, as `REGION/ZONE/SUBZONE`. Default: that of the gateway.
         locality: String,
         /// Its load balancing weight. Default: 1.
         weight: u32,

@@ -24,7 +24,7 @@ message! {
         ports: BTreeMap<String, u32>,
         /// The labels that Services, subsets and policies select by.
         labels: BTreeMap<String, String>,
-        /// Where it runs, as `REGION/ZONE/SUBZONE`. Default: from its labels, such as `topology.kubernetes.io/region`.
+        /// Its locality, as `REGION/ZONE/SUBZONE`. Default: from its labels, such as `topology.kubernetes.io/region`.
         locality: String,
         /// Its load balancing weight, relative to other endpoints. Default: 1.
         weight: u32,
@@ -84,7 +84,7 @@ impl ConfigKind for WorkloadEntry {
 }
 
 impl WorkloadEntry {
-    /// Whether its address needs no DNS.
+    /// Whether its address is an IP address.
     pub fn has_ip(&self) -> bool {
         self.address.parse::<IpAddr>().is_ok()
     }
@@ -95,7 +95,7 @@ impl WorkloadEntry {
         self.ports.get(name).copied()
     }
 
-    /// Where it runs: as its field says, else as its labels say.
+    /// Its locality: from its field, else from its labels.
     pub fn locality(&self) -> Locality<'_> {
         if self.locality.is_empty() { Locality::of_labels(&self.labels) } else { Locality::parse(&self.locality) }
     }

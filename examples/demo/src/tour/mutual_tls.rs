@@ -69,7 +69,7 @@ impl Hop {
         }
     }
 
-    /// The two service accounts, short.
+    /// The two service accounts, abbreviated.
     fn accounts(&self) -> String {
         let account = |id: &str| id.rsplit('/').next().unwrap_or_default().trim_start_matches("bookinfo-").to_owned();
         format!("{} to {}", account(&self.source), account(&self.destination))
@@ -115,7 +115,7 @@ pub(super) async fn plaintext_rejected(bookinfo: &Bookinfo) -> anyhow::Result<Ro
     }
     let pods = bookinfo.topology.pods.len();
     Ok(Row {
-        step: "plain text to a sidecar",
+        step: "plaintext to a sidecar",
         expected: format!("refused by all {pods}"),
         measured: if accepted.is_empty() { format!("refused by all {pods}") } else { accepted.join("; ") },
         propagation: None,

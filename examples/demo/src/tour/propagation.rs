@@ -17,7 +17,7 @@ use crate::{
     topology::Pod,
 };
 
-/// Longest wait for a change.
+/// Timeout for a change to propagate.
 const DEADLINE: Duration = Duration::from_secs(30);
 const END_USER: HeaderName = HeaderName::from_static("end-user");
 

@@ -27,7 +27,7 @@ const SPLIT_VISITS: usize = 2_000;
 const DELAYED_VISITS: usize = 24;
 /// The delay in `ratings-delay.yaml`.
 const DELAY: Duration = Duration::from_secs(2);
-/// Responses of one version in a row that rule out chance, if three versions responded before: (1/3)^20.
+/// Consecutive responses of one version that rule out chance, if three versions responded before: (1/3)^20.
 const STREAK_OF_ALL: usize = 20;
 
 /// Routes all requests to version 1.

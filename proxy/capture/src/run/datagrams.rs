@@ -139,7 +139,7 @@ impl Flow {
         }
     }
 
-    /// Gives the application the ICMP error that the flow's own socket has got.
+    /// Relays the ICMP error of the flow's own socket to the application.
     fn report(&self, error: &io::Error) {
         if let Some(what) = Unreachable::of(error) {
             self.packets.udp_unreachable(self.client, self.server, what);
@@ -154,7 +154,7 @@ impl Flow {
         let mut checks = interval(POLICY_INTERVAL);
         let mut last_used = Instant::now();
         loop {
-            // An error is that of an earlier datagram, which the server has not taken.
+            // An error is that of an earlier datagram, which the server has refused.
             tokio::select! {
                 datagram = datagrams.recv() => {
                     let Some(datagram) = datagram else { return Ok(()) };

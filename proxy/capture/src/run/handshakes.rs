@@ -77,7 +77,7 @@ pub(super) async fn serve(log: OwnedFd, packets: Arc<PacketWriter>, egress: Egre
             }
             received = log.recv(&mut buffer) => {
                 let length = match received {
-                    // Packets were lost. The application's kernel sends them again.
+                    // Packets were lost. The application's kernel retransmits them.
                     Err(error) if Errno::from_io_error(&error) == Some(Errno::NOBUFS) => continue,
                     received => received?,
                 };

@@ -36,7 +36,7 @@ pub(crate) use self::namespace_holder::{SYSTEM_PATH, run_with_input};
 pub use self::network::{NetworkNamespace, NetworkSettings};
 use self::{processes::ProgramProcess, signals::Signals};
 
-/// Time for the proxy to deregister the workload, when a signal cuts its drain short.
+/// Grace period for deregistering the workload, when a signal aborts the drain.
 const ABORT_DELAY: Duration = Duration::from_secs(3);
 
 /// The processes that `meshstore run` starts besides the program.
@@ -49,7 +49,7 @@ pub enum HelperProcess {
 }
 
 impl HelperProcess {
-    /// Does the work of this process.
+    /// Runs the helper process.
     pub fn run(self) -> anyhow::Result<()> {
         match self {
             Self::NamespaceHolder(args) => namespace_holder::run(&args),
@@ -103,7 +103,7 @@ pub async fn run(
     };
     let status = match child {
         Ok(Some(child)) => {
-            signals.open_rest();
+            signals.handle_remaining();
             if !is_server {
                 program.registered.cancel();
             }

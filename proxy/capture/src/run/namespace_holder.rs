@@ -3,7 +3,7 @@
 //!
 //! - A socket belongs to the network namespace in which it was created. The holder creates those that the proxy needs,
 //!   and passes them to it.
-//! - The application shares the holder's mount namespace, in which empty mounts cover the mesh's keys and tokens.
+//! - The application shares the holder's mount namespace, in which empty mounts mask the mesh's keys and tokens.
 //! - When the proxy's process has exited, the holder terminates all other processes in the namespace, then exits.
 
 use std::{
@@ -111,7 +111,7 @@ fn hold(proxy: &io::Stdin, args: &Args) -> anyhow::Result<()> {
         Ok((text, files)) => send(proxy, text, &files.iter().map(AsFd::as_fd).collect::<Vec<_>>())?,
         Err(error) => return Ok(send(proxy, &format!("{error:#}"), &[])?),
     }
-    // An error means the same as end of file.
+    // An error is treated as EOF.
     while let Some((request, _)) = receive(proxy).ok().filter(|(request, _)| !request.is_empty()) {
         let domain = if request == IPV6_SOCKETS { Domain::IPV6 } else { Domain::IPV4 };
         let sockets = (0..SOCKETS).map(|_| transparent_socket(domain)).collect::<io::Result<Vec<_>>>()?;
@@ -130,7 +130,7 @@ fn transparent_socket(domain: Domain) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Sets up the namespace. Returns the first message, with the files in the order in which `NetworkNamespace` takes them.
+/// Sets up the namespace. Returns the first message, with the file descriptors in the order in which `NetworkNamespace` takes them.
 fn prepare(args: &Args) -> anyhow::Result<(&'static str, Vec<OwnedFd>)> {
     for (path, value) in args.sysctl.iter().filter_map(|sysctl| sysctl.split_once('=')) {
         // In a container, `/proc/sys` may be read-only.
@@ -208,7 +208,7 @@ fn directory() -> io::Result<OwnedFd> {
     Ok(fsmount(&system, FsMountFlags::FSMOUNT_CLOEXEC, flags)?)
 }
 
-/// Covers a directory with an empty one, and a file with `/dev/null`.
+/// Masks a directory with an empty one, and a file with `/dev/null`.
 fn hide(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         mount("tmpfs", path, "tmpfs", MountFlags::RDONLY, c"mode=0555")?;
@@ -218,7 +218,7 @@ fn hide(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Lets the application's DNS queries pass the proxy, and returns its servers. Only processes in its mount namespace see these files.
+/// Redirects the application's DNS queries to the proxy, and returns its servers. Only processes in its mount namespace see these files.
 fn use_own_dns(namespace: &str, domain: &str) -> io::Result<Vec<Ipv4Addr>> {
     let resolv = Path::new("/etc/resolv.conf");
     let host = fs::read_to_string(resolv).ok();

@@ -40,16 +40,16 @@ use crate::fd_passing::{FILES_MAX, receive, send};
 const READY_DEADLINE: Duration = Duration::from_secs(10);
 /// Timeout for the namespace holder to terminate all other processes and exit.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(15);
-/// Requests for sockets that wait.
+/// Maximum number of pending socket requests.
 const REQUESTS_MAX: usize = 64;
-/// The files of the holder's first message, besides the listeners for IPv4.
+/// The file descriptors in the holder's first message, besides the listeners for IPv4.
 const OTHER_FILES_MAX: usize = 9;
 /// The name of the socket of the Workload API.
 const API_SOCKET: &str = "api.sock";
 /// An IPv6 address that is reserved for documentation.
 const OUTSIDE_V6: &str = "[2001:db8::1]:9";
 
-/// What the namespaces of an application are like.
+/// The settings of an application's namespaces.
 #[derive(Debug)]
 pub struct NetworkSettings<'a> {
     /// The application's namespace in the mesh.
@@ -83,7 +83,7 @@ pub struct NetworkNamespace {
     udp_ports: Vec<Arc<PublishedPort>>,
 }
 
-/// What the namespace holder has opened.
+/// The file descriptors that the namespace holder has opened.
 #[derive(Debug)]
 struct Files {
     directory: OwnedFd,
@@ -244,7 +244,7 @@ impl NetworkNamespace {
         PathBuf::from(format!("/proc/self/fd/{}/proxy", self.files.directory.as_raw_fd()))
     }
 
-    /// The start of a command that runs in the namespace, without its executable.
+    /// The command prefix that enters the namespace.
     pub(super) fn enter(&self) -> Command {
         let mut command = Command::new("nsenter");
         if self.has_user_namespace {
@@ -257,7 +257,7 @@ impl NetworkNamespace {
 
     /// Terminates all processes in the namespace.
     pub(super) async fn close(mut self) {
-        // The namespace holder reads the end of its standard input.
+        // The namespace holder reads EOF on its standard input.
         let _closed = shutdown(&*self.socket, Shutdown::Both);
         if !matches!(timeout(CLOSE_DEADLINE, self.holder.wait()).await, Ok(Ok(status)) if status.success()) {
             // It was killed from outside.
@@ -310,7 +310,7 @@ fn forward_sockets(holder: &OwnedFd, ready: FirstSocketsSender, mut requests: mp
 }
 
 impl Files {
-    /// Takes the files of the namespace holder's first message.
+    /// Takes the file descriptors from the namespace holder's first message.
     fn new(files: Vec<OwnedFd>, has_ipv6_route: bool, sockets: mpsc::Sender<SocketRequest>) -> Option<Self> {
         let mut files = files.into_iter();
         let directory = files.next()?;

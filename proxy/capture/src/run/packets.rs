@@ -1,4 +1,4 @@
-//! Writes IP packets into an application's network namespace, with any source address.
+//! Injects IP packets into an application's network namespace, with any source address.
 
 use std::net::{IpAddr, SocketAddr};
 

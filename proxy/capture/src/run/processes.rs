@@ -15,7 +15,7 @@ use super::signals::is_from_terminal;
 
 /// How long processes may take to exit after SIGTERM. Then they are killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
-/// How long killed processes may take to disappear.
+/// How long killed processes may take to exit.
 const KILL_DEADLINE: Duration = Duration::from_secs(2);
 const INTERVAL: Duration = Duration::from_millis(20);
 /// How often a daemon is checked, which is no child of this process.
@@ -78,7 +78,7 @@ impl ProgramProcess {
         let status = self.child.wait().await?;
         let Some(netns) = self.netns.as_ref().filter(|_| status.success()) else { return Ok(status) };
         loop {
-            // A parent may exit before its child has begun a session.
+            // A parent may exit before its child has called `setsid`.
             sleep(DAEMON_INTERVAL).await;
             self.daemons.retain(|daemon| is_in(*daemon, netns));
             if self.daemons.is_empty() {

@@ -18,7 +18,7 @@ pub struct Args {
     /// The program's directory
     #[arg(long)]
     directory: Option<PathBuf>,
-    /// How many files it may open
+    /// Its limit of open files (`RLIMIT_NOFILE`)
     #[arg(long)]
     open_files: Option<u64>,
     /// Deny it access to the files and the memory of other processes

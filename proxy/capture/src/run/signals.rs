@@ -1,4 +1,4 @@
-//! The signals that reach `meshstore run`, and which of them are the program's.
+//! The signals that reach `meshstore run`, and which of them it forwards to the program.
 
 use std::{future::poll_fn, io, task::Poll};
 
@@ -41,11 +41,11 @@ fn real_time() -> impl Iterator<Item = Signal> {
     (0..).map_while(Signal::rt)
 }
 
-/// The signals that the program gets, too.
+/// The signals that are forwarded to the program.
 pub(super) struct Signals(Vec<(Signal, Source)>);
 
 impl Signals {
-    /// An ignored SIGHUP, as under `nohup`, stays so until [`Self::open_rest`], so that the program inherits that.
+    /// An ignored SIGHUP, as under `nohup`, stays so until [`Self::handle_remaining`], so that the program inherits that.
     pub(super) fn open() -> io::Result<Self> {
         let ignored = status_field(getpid(), "SigIgn:").and_then(|mask| u64::from_str_radix(&mask, 16).ok());
         let ignores_hangup = ignored.is_some_and(|mask| mask & (1 << (Signal::HUP.as_raw() - 1)) != 0);
@@ -54,7 +54,7 @@ impl Signals {
     }
 
     /// Handles all signals, once the program runs. It may have a handler for one that it has inherited as ignored.
-    pub(super) fn open_rest(&mut self) {
+    pub(super) fn handle_remaining(&mut self) {
         let is_open = self.0.iter().any(|(signal, _)| *signal == Signal::HUP);
         self.0.extend((!is_open).then(|| open(Signal::HUP).ok()).flatten());
     }

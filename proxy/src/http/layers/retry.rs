@@ -51,7 +51,7 @@ impl<S: Handle> Handle for WithRetry<S> {
     }
 }
 
-/// A random backoff up to `bound`. This is Envoy's full jitter, which route policies promise; `tasks::Backoff` waits half at least.
+/// A random backoff up to `bound`. This is Envoy's full jitter, which route policies promise; `tasks::Backoff` uses equal jitter.
 fn jittered(bound: Duration) -> Duration {
     bound.mul_f64(rand::random())
 }

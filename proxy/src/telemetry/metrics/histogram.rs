@@ -16,7 +16,7 @@ const BUCKET_BOUNDS: [f64; DurationHistogram::MESH.len()] = {
     bounds
 };
 
-/// Counts values by size.
+/// Counts values by bucket.
 #[derive(Clone, Default)]
 pub(crate) struct Histogram {
     sum: f64,

@@ -22,7 +22,7 @@ pub(super) struct SpanContext {
     pub(super) span: u64,
 }
 
-/// What the headers of a request say about its trace.
+/// The trace context extracted from a request's headers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Incoming {
     /// The parent span of the request.
@@ -55,7 +55,7 @@ impl SpanContext {
         (trace != 0 && span != 0).then_some(Self { trace, span })
     }
 
-    /// Makes it the parent of what the request's receiver does.
+    /// Injects it as the parent of the upstream's spans.
     pub(super) fn write(self, headers: &mut HeaderMap) {
         let Self { trace, span } = self;
         set(headers, &TRACEPARENT, format_args!("00-{trace:032x}-{span:016x}-01"));

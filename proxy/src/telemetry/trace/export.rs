@@ -22,14 +22,14 @@ use xds::SpanTarget;
 use super::span::Attributes;
 use crate::{servers::ServerConnections, telemetry::Telemetry};
 
-/// Time for one call.
+/// Timeout of one call.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Attempts to send a batch, and the wait between them.
+/// Attempts to send a batch, and the backoff between them.
 const ATTEMPTS: usize = 10;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Telemetry {
-    /// Sends spans as they come.
+    /// Exports spans as they arrive.
     pub(crate) async fn send_spans(&self, mut connections: ServerConnections) {
         loop {
             let mut by_target = HashMap::<Arc<SpanTarget>, Vec<Span>>::new();
@@ -45,14 +45,14 @@ impl Telemetry {
         }
     }
 
-    /// Returns false if no member has taken the spans.
+    /// Returns false if no member has accepted the spans.
     async fn send_batch(&self, connections: &mut ServerConnections, target: &SpanTarget, spans: Vec<Span>) -> bool {
         let message = ExportTraceServiceRequest { resource_spans: vec![self.resource_spans(target, spans)] };
         for _ in 0..ATTEMPTS {
             let channel = connections.next().await.channel;
             match timeout(TIMEOUT, export(channel, target, message.clone())).await {
                 Ok(Ok(())) => return true,
-                Ok(Err(status)) if !is_temporary(&status) => {
+                Ok(Err(status)) if !is_retryable(&status) => {
                     tracing::debug!(error = net::call_error(&status), "the server rejects spans");
                     return false;
                 }
@@ -94,8 +94,8 @@ async fn export(channel: Channel, target: &SpanTarget, message: ExportTraceServi
     TraceServiceClient::new(channel).export(request).await.map(drop)
 }
 
-/// Whether another attempt may succeed. Source: OTLP.
-fn is_temporary(status: &Status) -> bool {
+/// Whether the error is retryable. Source: OTLP.
+fn is_retryable(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::Cancelled

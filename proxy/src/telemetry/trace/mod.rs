@@ -26,7 +26,7 @@ const CLIENT_TRACE_ID: &str = "x-client-trace-id";
 #[derive(Debug)]
 pub(crate) struct Trace {
     pub(crate) id: u128,
-    /// The parent span of the request; 0 at the beginning of a trace.
+    /// The parent span of the request; 0 for a root span.
     parent: u64,
     /// The server span. `None`: there are only client spans.
     pub(crate) received: Option<u64>,
@@ -37,7 +37,7 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    /// Continues or begins the trace of a request, and says so in its headers. `None`: it is not sampled.
+    /// Continues or starts the trace of a request, and injects the trace context. `None`: it is not sampled.
     pub(crate) fn begin(config: &HttpConfig, headers: &mut HeaderMap) -> Option<Self> {
         let tracing = config.tracing.as_ref()?;
         let incoming = Incoming::read(headers);

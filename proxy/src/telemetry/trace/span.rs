@@ -1,4 +1,4 @@
-//! The spans of a request, with `OpenTelemetry`'s names for HTTP, and those that Istio's users know.
+//! The spans of a request, with `OpenTelemetry`'s semantic conventions for HTTP, and Istio's tags.
 
 use std::time::{Duration, SystemTime};
 
@@ -110,7 +110,7 @@ impl SpanBuilder<'_> {
         }
     }
 
-    /// Method and service. A path would make too many names.
+    /// Method and service. A path would make span names high-cardinality.
     fn name(&self, sent: bool) -> String {
         let configured = self.tracing.operation(self.record, sent && self.trace.received.is_some());
         configured.filter(|name| !name.is_empty()).unwrap_or_else(|| {
@@ -181,7 +181,7 @@ fn failed(message: String) -> Status {
     Status { message, code: StatusCode::Error.into() }
 }
 
-/// A span without a parent begins a trace.
+/// A span without a parent is the root span.
 fn parent(id: u64) -> Vec<u8> {
     if id == 0 { Vec::new() } else { id.to_be_bytes().to_vec() }
 }

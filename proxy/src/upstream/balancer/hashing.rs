@@ -8,7 +8,7 @@ use xds::{HashTable, xxhash};
 /// Maps a hash to the index of a member.
 #[derive(Debug)]
 pub(super) enum Table {
-    /// Points in order, each with its member. A hash belongs to the next point.
+    /// Points in order, each with its member. A hash maps to the next point on the ring.
     Ring(Vec<(u64, u32)>),
     Maglev(Vec<u32>),
 }
@@ -61,7 +61,7 @@ struct Permutation {
     slot: usize,
     skip: usize,
     share: f64,
-    /// It takes a slot when `round * share` reaches this, which then grows by the largest share.
+    /// It claims a slot when `round * share` reaches this, which then grows by the largest share.
     target_weight: f64,
 }
 

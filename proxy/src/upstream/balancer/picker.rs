@@ -20,11 +20,11 @@ const SLOW_START_STEP_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct Picker {
-    /// The changes of health that it knows.
+    /// The number of health changes when it was built.
     changes: u64,
     /// When an ejection ends, or a weight grows.
     expires_at: Option<Instant>,
-    /// Those that have usable endpoints.
+    /// The priorities that have usable endpoints.
     priorities: Vec<Priority>,
     loads: Weights,
 }
@@ -45,7 +45,7 @@ struct Candidate<'a> {
 }
 
 impl Picker {
-    /// Round robin continues where it was in the picker `before`.
+    /// Round robin resumes from its position in the picker `before`.
     pub(super) fn new(settings: &Balancing, slots: &[Slot], changes: u64, now: Instant, before: Option<&Self>) -> Self {
         let age = |slot: &Slot| slot.healthy_since(now).map(|since| now.saturating_duration_since(since));
         let candidates: Vec<_> =

@@ -1,6 +1,6 @@
 //! How requests are distributed among priorities. Source: Envoy's documentation, "Priority levels" and "Panic threshold".
 //!
-//! - A priority takes all that is left while 72 % of its endpoints are healthy. With fewer, the next one gets a growing part.
+//! - A priority takes all remaining load while 72 % of its endpoints are healthy. With fewer, load spills over to the next one.
 //! - If all together lack capacity, a priority with too few healthy endpoints panics: it uses its unhealthy ones, too.
 
 /// Envoy's default overprovisioning factor: healthy endpoints are assumed to handle this percentage of their usual load.
@@ -13,7 +13,7 @@ pub(super) struct Count {
     pub(super) all: usize,
 }
 
-/// What one priority gets.
+/// The load of one priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Load {
     pub(super) percent: usize,

@@ -1,6 +1,6 @@
-"""Serves HTTP on port 8080. GET names the caller's service account, /slow after three seconds. POST counts the body.
+"""Serves HTTP on port 8080. GET returns the caller's service account, /slow after three seconds. POST counts the body.
 
-/clients lists the last name of each entry of x-forwarded-client-cert.
+/clients lists the service account of each entry of x-forwarded-client-cert.
 """
 import http.server
 import re

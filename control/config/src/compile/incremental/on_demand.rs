@@ -91,7 +91,7 @@ fn routes<'a>(table: &'a RouteConfiguration, authority: &str) -> Option<&'a [Rou
 }
 
 /// The kinds of which a mesh has about as many resources as it has services.
-const NUMEROUS: &[&str] = &[
+const PER_SERVICE_KINDS: &[&str] = &[
     "Service",
     "ServiceEntry",
     "WorkloadEntry",
@@ -102,7 +102,7 @@ const NUMEROUS: &[&str] = &[
     "GRPCRoute",
 ];
 
-/// One list of all hosts or routes in the compiler would make each change cost as much as the whole mesh.
+/// One list of all hosts or routes in the compiler would make the cost of each change proportional to the mesh.
 #[test]
 fn a_proxy_is_not_compiled_from_the_whole_mesh() {
     for spec in 0..SPECS_MAX {
@@ -115,7 +115,7 @@ fn a_proxy_is_not_compiled_from_the_whole_mesh() {
                 compiled.used(&proxy, proxy.on_demand.as_ref().expect("set"), &own, &OnDemandResources::default())
             });
             let is_wide = |read: &&Read| match read {
-                Read::Kind(kind) | Read::KindIn(kind, _) => NUMEROUS.contains(&kind.name()),
+                Read::Kind(kind) | Read::KindIn(kind, _) => PER_SERVICE_KINDS.contains(&kind.name()),
                 other => **other == Read::Hosts,
             };
             assert_eq!(reads.iter().find(is_wide), None);

@@ -1,4 +1,4 @@
-//! Faults that a route injects: delays and aborted requests.
+//! Fault injection: delays and aborts.
 
 use proto::envoy::{
     extensions::filters::{

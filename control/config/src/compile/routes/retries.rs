@@ -1,4 +1,4 @@
-//! Which requests are retried, and how often.
+//! Compiles retry policies.
 
 use proto::envoy::{
     config::route::v3::{

@@ -12,6 +12,6 @@ pub(crate) struct Caller {
     pub(crate) gets_keys: bool,
     /// A gateway's clients choose their version of HTTP without knowing the server.
     pub(crate) is_gateway: bool,
-    /// Envoy cannot tell the instances behind an east-west gateway apart.
+    /// Envoy cannot distinguish the instances behind an east-west gateway.
     pub(crate) is_envoy: bool,
 }

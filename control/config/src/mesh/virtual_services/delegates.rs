@@ -57,7 +57,7 @@ pub(crate) enum DelegateError {
     NotExported,
 }
 
-/// The entry, with names of gateways and mirrors that mean the same in another namespace.
+/// The entry, with names of gateways and mirrors that are fully qualified.
 fn with_full_names(entry: &HttpRoute, namespace: &str, domain: &types::ClusterDomain) -> HttpRoute {
     let mut entry = entry.clone();
     for gateway in entry.r#match.iter_mut().flat_map(|matched| &mut matched.gateways) {

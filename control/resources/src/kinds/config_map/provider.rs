@@ -19,7 +19,7 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_mins(10);
 /// The default status for the client if a check fails. Source: Istio.
 const STATUS_ON_ERROR: u16 = 403;
-/// The most bytes of a request's body that can be sent to a service.
+/// Maximum number of bytes of a request's body that can be sent to a service.
 const BODY_BYTES_MAX: u32 = 16 << 20;
 
 message! {
@@ -139,7 +139,7 @@ impl ExtensionProvider {
 }
 
 impl<'a> Authorizer<'a> {
-    /// Where it is, and what happens if it fails.
+    /// Its address and failure mode.
     pub fn service(self) -> Service<'a> {
         match self {
             Self::Http(HttpAuthorizer {

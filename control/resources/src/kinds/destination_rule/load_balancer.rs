@@ -40,7 +40,7 @@ choice! {
         LeastRequest = "LEAST_REQUEST",
         /// Picks an endpoint at random.
         Random = "RANDOM",
-        /// Takes the endpoints in turn, by weight.
+        /// Weighted round robin.
         RoundRobin = "ROUND_ROBIN",
         /// For a `ServiceEntry`, connects to the address that DNS returns for the host. For a Service, the same as
         /// `RANDOM`.
@@ -97,7 +97,7 @@ message! {
 message! {
     /// Settings of the ring hash algorithm.
     RingHash {
-        /// The least number of entries on the ring, up to 8,388,608. More spread the load more evenly. Default: 1024.
+        /// The minimum number of entries on the ring, up to 8,388,608. More spread the load more evenly. Default: 1024.
         minimum_ring_size: u32,
     }
 }
@@ -157,12 +157,12 @@ impl LoadBalancer {
 }
 
 impl ConsistentHash {
-    /// The least number of entries on the ring; 0 if it is not set.
+    /// The minimum number of entries on the ring; 0 if it is not set.
     pub fn ring_size(&self) -> u32 {
         self.ring_hash.as_ref().map_or(self.minimum_ring_size, |ring| ring.minimum_ring_size)
     }
 
-    /// The most entries of its ring or table. Without a maximum, very unequal weights would make a ring grow to millions of entries.
+    /// Maximum number of entries of its ring or table. Without a maximum, very unequal weights would make a ring grow to millions of entries.
     pub fn entries_max(&self) -> u32 {
         /// Source: Envoy's default.
         const MAGLEV_SIZE: u32 = 65_537;

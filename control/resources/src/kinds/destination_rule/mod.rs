@@ -137,7 +137,7 @@ message! {
 message! {
     /// Settings for all connections.
     TcpPool {
-        /// The most open connections to the destination. Default: unlimited.
+        /// Maximum number of open connections to the destination. Default: unlimited.
         max_connections: u32,
         /// The timeout for connecting, including the TLS handshake. Default: `connectTimeout` of the `MeshConfig`, else
         /// `10s`.
@@ -168,13 +168,13 @@ message! {
 message! {
     /// Settings for HTTP connections and requests.
     HttpPool {
-        /// The most requests that wait for a connection, in any HTTP version. Default: unlimited.
+        /// Maximum number of requests that wait for a connection, in any HTTP version. Default: unlimited.
         http1_max_pending_requests: u32,
-        /// The most active requests to the destination, in any HTTP version. Default: unlimited.
+        /// Maximum number of active requests to the destination, in any HTTP version. Default: unlimited.
         http2_max_requests: u32,
         /// Closes a connection after this many requests; 1 turns keep-alive off. Default: unlimited.
         max_requests_per_connection: u32,
-        /// The most concurrent retries to the destination. Default: unlimited.
+        /// Maximum number of concurrent retries to the destination. Default: unlimited.
         max_retries: u32,
         /// Closes a pooled connection without requests after this time; `0s` never does. Default: `tcp.idleTimeout`,
         /// else `1m` in the built-in proxy and `1h` in Envoy.
@@ -183,7 +183,7 @@ message! {
         h2_upgrade_policy: H2Upgrade,
         /// Forwards each request in the HTTP version that the client used. Overrides `h2UpgradePolicy`.
         use_client_protocol: bool,
-        /// The most concurrent streams on one HTTP/2 connection. Default: the proxy's own limit.
+        /// Maximum number of concurrent streams on one HTTP/2 connection. Default: the proxy's own limit.
         max_concurrent_streams: u32,
         /// Sends HTTP/2 pings to detect dead connections.
         http2_keep_alive: Option<Http2KeepAlive>,
@@ -215,12 +215,12 @@ choice! {
 message! {
     /// Outlier detection (passive health checking): each client proxy temporarily ejects endpoints that keep failing.
     OutlierDetection {
-        /// Ejects an endpoint after this many 5xx responses or connection failures in a row; 0 turns that off. Default:
+        /// Ejects an endpoint after this many consecutive 5xx responses or connection failures; 0 turns that off. Default:
         /// 5.
         consecutive_5xx_errors: Option<u32>,
         /// Deprecated. Used as `consecutive5xxErrors` if that is unset.
         consecutive_errors: u32,
-        /// Ejects an endpoint after this many responses with status 502, 503 or 504 in a row. Default: off.
+        /// Ejects an endpoint after this many consecutive responses with status 502, 503 or 504. Default: off.
         consecutive_gateway_errors: Option<u32>,
         /// The time between sweeps that return ejected endpoints to the pool. Default: `10s`.
         interval: Option<GoDuration>,
@@ -236,7 +236,7 @@ message! {
         /// Counts connection failures, resets and timeouts separately from error responses, against
         /// `consecutiveLocalOriginFailures`.
         split_external_local_origin_errors: bool,
-        /// Ejects an endpoint after this many local-origin failures in a row; 0 turns that off. Needs
+        /// Ejects an endpoint after this many consecutive local-origin failures; 0 turns that off. Needs
         /// `splitExternalLocalOriginErrors`. Default: 5.
         consecutive_local_origin_failures: Option<u32>,
         /// The HTTP statuses that count for `consecutive5xxErrors`. Default: 500 to 599.

@@ -1,4 +1,4 @@
-//! What an editor may write, so that it takes no traffic, Secret, identity or telemetry of another namespace.
+//! What an editor may write, so that it cannot hijack traffic, Secrets, identities or telemetry of another namespace.
 //!
 //! - A resource is *private* if it is exported only to the editor's namespaces. It may then name any host.
 //! - Any other resource may claim only the editor's hosts, and send traffic only to them. The proxies that apply it call its

@@ -107,7 +107,7 @@ pub struct Match {
 pub enum Path {
     /// The whole path.
     Exact(String),
-    /// Without a slash at the end, so the prefix of all paths is empty.
+    /// Without a trailing slash, so the prefix of all paths is empty.
     Prefix(String),
     /// An RE2 expression for the whole path.
     Regex(String),

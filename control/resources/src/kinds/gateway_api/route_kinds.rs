@@ -162,7 +162,7 @@ message! {
     Retry {
         /// HTTP statuses from 400 to 599 that are retried too.
         codes: Vec<u32>,
-        /// The most retries after the first attempt; 0 turns retries off. Default: 2.
+        /// Maximum number of retries after the first attempt; 0 turns retries off. Default: 2.
         attempts: Option<u32>,
         /// The base interval of the exponential backoff. Default: `25ms`.
         backoff: Option<GoDuration>,

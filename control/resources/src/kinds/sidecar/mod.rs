@@ -48,7 +48,7 @@ message! {
         port: Option<SidecarPort>,
         /// With `captureMode: NONE`, the IP address to listen on. Default: `0.0.0.0`.
         bind: String,
-        /// Whether the sidecar opens the port itself.
+        /// Whether the sidecar binds the port itself.
         capture_mode: CaptureMode,
         /// Where the application listens, as `127.0.0.1:PORT` or `[::1]:PORT`. Required with `captureMode: NONE`.
         /// Default: the application's port on `127.0.0.1`.
@@ -66,7 +66,7 @@ message! {
         /// The IP address to listen on, if the sidecar opens the port. A loopback address makes it open the port.
         /// Default: `127.0.0.1`.
         bind: String,
-        /// Whether the sidecar opens the port itself.
+        /// Whether the sidecar binds the port itself.
         capture_mode: CaptureMode,
         /// Required. Entries of the form `NAMESPACE/HOST`, with full host names or wildcards. The namespace may be `*`,
         /// or `.` for the workload's own; a leading `~` excludes the hosts.

@@ -268,7 +268,7 @@ message! {
 message! {
     /// A retry policy.
     HttpRetry {
-        /// The most retries after the first attempt, up to 100. Default: 0, which turns retries off.
+        /// Maximum number of retries after the first attempt, up to 100. Default: 0, which turns retries off.
         attempts: u32,
         /// The timeout for each attempt. Default: only the route's `timeout` applies.
         per_try_timeout: Option<GoDuration>,

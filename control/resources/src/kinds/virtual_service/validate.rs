@@ -14,7 +14,7 @@ use crate::{
 
 /// Largest body of a direct response, bytes: Istio's limit.
 pub const DIRECT_BODY_BYTES_MAX: u32 = 1 << 20;
-/// The most retries of a request.
+/// Maximum number of retries of a request.
 const ATTEMPTS_MAX: u32 = 100;
 /// Envoy's `retry_on` conditions.
 const RETRY_CONDITIONS: &[&str] = &[

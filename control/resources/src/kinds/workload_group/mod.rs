@@ -4,7 +4,7 @@
 //!   wins.
 //! - A workload of the group's service account may name the group instead, by a label. It then gets the group's labels, for its
 //!   entry and for its proxy alike. So a policy that selects the entry is never missing in the proxy.
-//! - What a workload says itself has precedence. A group never changes an identity.
+//! - A workload's own values take precedence. A group never changes an identity.
 
 mod probe;
 

@@ -19,9 +19,9 @@ message! {
         timeout_seconds: u32,
         /// Seconds between probes. Default: 10.
         period_seconds: u32,
-        /// The passed probes in a row that make the workload ready. Default: 1.
+        /// The consecutive successful probes that make the workload ready. Default: 1.
         success_threshold: u32,
-        /// The failed probes in a row that make it unready. Default: 3.
+        /// The consecutive failed probes that make it unready. Default: 3.
         failure_threshold: u32,
         /// Probes with an HTTP request.
         http_get: Option<HttpGet>,
