@@ -27,7 +27,7 @@ pub(crate) struct SharedSocketState {
     decoder: Decoder,
     /// The number of the current request, by which the body of an earlier one knows that it has ended.
     request: u64,
-    /// What is left to write of interim responses.
+    /// The unwritten bytes of interim responses.
     interim: BytesMut,
     /// Wakes the connection's task when the request was read completely.
     watcher: Option<Waker>,
@@ -87,7 +87,7 @@ impl SharedSocket {
     /// Waits until the client has closed the connection. While the request or the next one still arrives, only a failed read or write detects that.
     ///
     /// # Errors
-    /// The connection has failed. Otherwise the client may have closed only its half.
+    /// The connection has failed. Otherwise the client may have half-closed.
     pub(crate) fn poll_disconnected(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.0.lock();
         if !state.decoder.is_done() {

@@ -15,7 +15,9 @@ use control::{
 };
 use net::{DecodeLimit, LimitedMessages};
 use prost::Message;
-use proto::federation::{ExportedService, FollowRequest, PeerTrust, Topology, Update, peering_client::PeeringClient};
+use proto::federation::{
+    ExportedService, PeerTrust, Topology, Update, WatchUpdatesRequest, peering_client::PeeringClient,
+};
 use resources::kinds::cluster_peer::{ADDRESSES_MAX, is_host_port};
 use tasks::Backoff;
 use tls::TrustBundle;
@@ -32,9 +34,9 @@ use crate::{
     status::now,
 };
 
-/// A stream without an update for this time is broken.
+/// A stream without an update for this time counts as dead.
 const HEARTBEAT_TIMEOUT: Duration = HEARTBEAT.saturating_mul(4);
-/// The delays before the next connection.
+/// The reconnect backoff.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// The reasons of this many consecutive failures are all stored.
 const FIRST_FAILURES: u64 = 6;
@@ -55,7 +57,7 @@ struct UpdateReceiver<'a> {
     rejections: BTreeMap<String, String>,
 }
 
-/// Follows the peer, and connects again whenever the stream ends.
+/// Watches the peer, and reconnects whenever the stream ends.
 pub(super) async fn follow(link: &Link<'_>) -> Result<Infallible, LinkError> {
     let imports = read_imports(link.peer, &link.config.editor).await?;
     let items = imports.iter().map(|import| import.items).sum();
@@ -105,7 +107,7 @@ impl UpdateReceiver<'_> {
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
         let trust = self.link.learned.borrow().trust.digest.clone();
         let services = self.imports.iter().map(|(name, import)| (name.clone(), import.digest.clone())).collect();
-        dial::response_of(client.follow(FollowRequest { trust, services })).await
+        dial::response_of(client.watch_updates(WatchUpdatesRequest { trust, services })).await
     }
 
     async fn apply(

@@ -49,7 +49,7 @@ fn an_editor_manages_its_own_services() {
 }
 
 #[test]
-fn an_editor_takes_nothing_of_another_namespace() {
+fn an_editor_hijacks_nothing_of_another_namespace() {
     let pay = "{destination: {host: pay.bank.svc.cluster.local}}";
     let of_bank = "{name: pay, namespace: bank, port: 80}";
     let own_service = "parentRefs: [{group: '', kind: Service, name: web}]";
