@@ -109,7 +109,7 @@ pub struct CreateCredentialRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateCredentialResponse {
-    /// One PEM text for each certificate: the administrator's first, the root last.
+    /// One PEM block for each certificate: the administrator's first, the root last.
     #[prost(string, repeated, tag = "1")]
     pub cert_chain: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "2")]
@@ -133,7 +133,7 @@ pub struct IssueCertificateRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IssueCertificateResponse {
-    /// One PEM text for each certificate: the program's first, the root last.
+    /// One PEM block for each certificate: the application's first, the root last.
     #[prost(string, repeated, tag = "1")]
     pub cert_chain: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "2")]
@@ -217,7 +217,7 @@ pub mod evidence {
         /// It is the certificate of a server.
         #[prost(bool, tag = "4")]
         Server(bool),
-        /// A proxy has attested the program, and this registration entry allows it: `NAMESPACE/NAME`.
+        /// A proxy has attested the workload, and this registration entry allows it: `NAMESPACE/NAME`.
         #[prost(string, tag = "5")]
         RegistrationEntry(::prost::alloc::string::String),
     }
@@ -269,12 +269,12 @@ pub struct ListIssuedResponse {
     pub next: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RotateAuthorityRequest {
-    #[prost(enumeration = "rotate_authority_request::Step", tag = "1")]
+pub struct RotateCaRequest {
+    #[prost(enumeration = "rotate_ca_request::Step", tag = "1")]
     pub step: i32,
 }
-/// Nested message and enum types in `RotateAuthorityRequest`.
-pub mod rotate_authority_request {
+/// Nested message and enum types in `RotateCaRequest`.
+pub mod rotate_ca_request {
     #[derive(
         Clone,
         Copy,
@@ -319,9 +319,9 @@ pub mod rotate_authority_request {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RotateAuthorityResponse {}
+pub struct RotateCaResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListAuthoritiesRequest {}
+pub struct ListCasRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrustedCa {
     /// The identifier of the issuing key, lower-case hexadecimal.
@@ -383,7 +383,7 @@ pub mod trusted_ca {
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListAuthoritiesResponse {
+pub struct ListCasResponse {
     /// Oldest first.
     #[prost(message, repeated, tag = "1")]
     pub trusted_cas: ::prost::alloc::vec::Vec<TrustedCa>,
@@ -624,7 +624,7 @@ pub mod certificate_authority_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Issues a certificate to a program without a proxy, on the administrator's request.
+        /// Issues a certificate to an application without a proxy, on the administrator's request.
         pub async fn issue_certificate(
             &mut self,
             request: impl tonic::IntoRequest<super::IssueCertificateRequest>,
@@ -706,11 +706,11 @@ pub mod certificate_authority_client {
             self.inner.unary(req, path, codec).await
         }
         /// Starts a CA rotation, or forces its next step.
-        pub async fn rotate_authority(
+        pub async fn rotate_ca(
             &mut self,
-            request: impl tonic::IntoRequest<super::RotateAuthorityRequest>,
+            request: impl tonic::IntoRequest<super::RotateCaRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::RotateAuthorityResponse>,
+            tonic::Response<super::RotateCaResponse>,
             tonic::Status,
         > {
             self.inner
@@ -723,24 +723,21 @@ pub mod certificate_authority_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/meshstore.ca.v1.CertificateAuthority/RotateAuthority",
+                "/meshstore.ca.v1.CertificateAuthority/RotateCa",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(
-                    GrpcMethod::new(
-                        "meshstore.ca.v1.CertificateAuthority",
-                        "RotateAuthority",
-                    ),
+                    GrpcMethod::new("meshstore.ca.v1.CertificateAuthority", "RotateCa"),
                 );
             self.inner.unary(req, path, codec).await
         }
         /// Lists the trusted CAs, and what each waits for.
-        pub async fn list_authorities(
+        pub async fn list_cas(
             &mut self,
-            request: impl tonic::IntoRequest<super::ListAuthoritiesRequest>,
+            request: impl tonic::IntoRequest<super::ListCasRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::ListAuthoritiesResponse>,
+            tonic::Response<super::ListCasResponse>,
             tonic::Status,
         > {
             self.inner
@@ -753,15 +750,12 @@ pub mod certificate_authority_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/meshstore.ca.v1.CertificateAuthority/ListAuthorities",
+                "/meshstore.ca.v1.CertificateAuthority/ListCas",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(
-                    GrpcMethod::new(
-                        "meshstore.ca.v1.CertificateAuthority",
-                        "ListAuthorities",
-                    ),
+                    GrpcMethod::new("meshstore.ca.v1.CertificateAuthority", "ListCas"),
                 );
             self.inner.unary(req, path, codec).await
         }
@@ -836,7 +830,7 @@ pub mod certificate_authority_server {
             tonic::Response<super::CreateCredentialResponse>,
             tonic::Status,
         >;
-        /// Issues a certificate to a program without a proxy, on the administrator's request.
+        /// Issues a certificate to an application without a proxy, on the administrator's request.
         async fn issue_certificate(
             &self,
             request: tonic::Request<super::IssueCertificateRequest>,
@@ -858,21 +852,18 @@ pub mod certificate_authority_server {
             tonic::Status,
         >;
         /// Starts a CA rotation, or forces its next step.
-        async fn rotate_authority(
+        async fn rotate_ca(
             &self,
-            request: tonic::Request<super::RotateAuthorityRequest>,
+            request: tonic::Request<super::RotateCaRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::RotateAuthorityResponse>,
+            tonic::Response<super::RotateCaResponse>,
             tonic::Status,
         >;
         /// Lists the trusted CAs, and what each waits for.
-        async fn list_authorities(
+        async fn list_cas(
             &self,
-            request: tonic::Request<super::ListAuthoritiesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListAuthoritiesResponse>,
-            tonic::Status,
-        >;
+            request: tonic::Request<super::ListCasRequest>,
+        ) -> std::result::Result<tonic::Response<super::ListCasResponse>, tonic::Status>;
         /// Proves that the ledger contains a certificate, and that nothing was changed since an earlier tree head.
         async fn prove(
             &self,
@@ -1292,28 +1283,25 @@ pub mod certificate_authority_server {
                     };
                     Box::pin(fut)
                 }
-                "/meshstore.ca.v1.CertificateAuthority/RotateAuthority" => {
+                "/meshstore.ca.v1.CertificateAuthority/RotateCa" => {
                     #[allow(non_camel_case_types)]
-                    struct RotateAuthoritySvc<T: CertificateAuthority>(pub Arc<T>);
+                    struct RotateCaSvc<T: CertificateAuthority>(pub Arc<T>);
                     impl<
                         T: CertificateAuthority,
-                    > tonic::server::UnaryService<super::RotateAuthorityRequest>
-                    for RotateAuthoritySvc<T> {
-                        type Response = super::RotateAuthorityResponse;
+                    > tonic::server::UnaryService<super::RotateCaRequest>
+                    for RotateCaSvc<T> {
+                        type Response = super::RotateCaResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::RotateAuthorityRequest>,
+                            request: tonic::Request<super::RotateCaRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as CertificateAuthority>::rotate_authority(
-                                        &inner,
-                                        request,
-                                    )
+                                <T as CertificateAuthority>::rotate_ca(&inner, request)
                                     .await
                             };
                             Box::pin(fut)
@@ -1325,7 +1313,7 @@ pub mod certificate_authority_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = RotateAuthoritySvc(inner);
+                        let method = RotateCaSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -1341,29 +1329,25 @@ pub mod certificate_authority_server {
                     };
                     Box::pin(fut)
                 }
-                "/meshstore.ca.v1.CertificateAuthority/ListAuthorities" => {
+                "/meshstore.ca.v1.CertificateAuthority/ListCas" => {
                     #[allow(non_camel_case_types)]
-                    struct ListAuthoritiesSvc<T: CertificateAuthority>(pub Arc<T>);
+                    struct ListCasSvc<T: CertificateAuthority>(pub Arc<T>);
                     impl<
                         T: CertificateAuthority,
-                    > tonic::server::UnaryService<super::ListAuthoritiesRequest>
-                    for ListAuthoritiesSvc<T> {
-                        type Response = super::ListAuthoritiesResponse;
+                    > tonic::server::UnaryService<super::ListCasRequest>
+                    for ListCasSvc<T> {
+                        type Response = super::ListCasResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::ListAuthoritiesRequest>,
+                            request: tonic::Request<super::ListCasRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as CertificateAuthority>::list_authorities(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
+                                <T as CertificateAuthority>::list_cas(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -1374,7 +1358,7 @@ pub mod certificate_authority_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = ListAuthoritiesSvc(inner);
+                        let method = ListCasSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -1475,7 +1459,7 @@ pub mod certificate_authority_server {
     }
 }
 /// Generated client implementations.
-pub mod workload_tokens_client {
+pub mod jwt_svids_client {
     #![allow(
         unused_variables,
         dead_code,
@@ -1487,10 +1471,10 @@ pub mod workload_tokens_client {
     use tonic::codegen::http::Uri;
     /// JWT-SVIDs for workloads. Callers need their X.509-SVID as the client certificate.
     #[derive(Debug, Clone)]
-    pub struct WorkloadTokensClient<T> {
+    pub struct JwtSvidsClient<T> {
         inner: tonic::client::Grpc<T>,
     }
-    impl<T> WorkloadTokensClient<T>
+    impl<T> JwtSvidsClient<T>
     where
         T: tonic::client::GrpcService<tonic::body::Body>,
         T::Error: Into<StdError>,
@@ -1508,7 +1492,7 @@ pub mod workload_tokens_client {
         pub fn with_interceptor<F>(
             inner: T,
             interceptor: F,
-        ) -> WorkloadTokensClient<InterceptedService<T, F>>
+        ) -> JwtSvidsClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
@@ -1522,7 +1506,7 @@ pub mod workload_tokens_client {
                 http::Request<tonic::body::Body>,
             >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
-            WorkloadTokensClient::new(InterceptedService::new(inner, interceptor))
+            JwtSvidsClient::new(InterceptedService::new(inner, interceptor))
         }
         /// Compress requests with the given encoding.
         ///
@@ -1555,7 +1539,7 @@ pub mod workload_tokens_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Issues a JWT-SVID to the caller, or to a program of its host.
+        /// Issues a JWT-SVID to the caller, or to a workload on its host.
         pub async fn create_jwt_svid(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateJwtSvidRequest>,
@@ -1573,13 +1557,11 @@ pub mod workload_tokens_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/meshstore.ca.v1.WorkloadTokens/CreateJwtSvid",
+                "/meshstore.ca.v1.JwtSvids/CreateJwtSvid",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("meshstore.ca.v1.WorkloadTokens", "CreateJwtSvid"),
-                );
+                .insert(GrpcMethod::new("meshstore.ca.v1.JwtSvids", "CreateJwtSvid"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the trust bundle, which verifies the X.509-SVIDs and JWT-SVIDs of the trust domain.
@@ -1600,17 +1582,17 @@ pub mod workload_tokens_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/meshstore.ca.v1.WorkloadTokens/GetBundle",
+                "/meshstore.ca.v1.JwtSvids/GetBundle",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("meshstore.ca.v1.WorkloadTokens", "GetBundle"));
+                .insert(GrpcMethod::new("meshstore.ca.v1.JwtSvids", "GetBundle"));
             self.inner.unary(req, path, codec).await
         }
     }
 }
 /// Generated server implementations.
-pub mod workload_tokens_server {
+pub mod jwt_svids_server {
     #![allow(
         unused_variables,
         dead_code,
@@ -1619,10 +1601,10 @@ pub mod workload_tokens_server {
         clippy::let_unit_value,
     )]
     use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with WorkloadTokensServer.
+    /// Generated trait containing gRPC methods that should be implemented for use with JwtSvidsServer.
     #[async_trait]
-    pub trait WorkloadTokens: std::marker::Send + std::marker::Sync + 'static {
-        /// Issues a JWT-SVID to the caller, or to a program of its host.
+    pub trait JwtSvids: std::marker::Send + std::marker::Sync + 'static {
+        /// Issues a JWT-SVID to the caller, or to a workload on its host.
         async fn create_jwt_svid(
             &self,
             request: tonic::Request<super::CreateJwtSvidRequest>,
@@ -1641,14 +1623,14 @@ pub mod workload_tokens_server {
     }
     /// JWT-SVIDs for workloads. Callers need their X.509-SVID as the client certificate.
     #[derive(Debug)]
-    pub struct WorkloadTokensServer<T> {
+    pub struct JwtSvidsServer<T> {
         inner: Arc<T>,
         accept_compression_encodings: EnabledCompressionEncodings,
         send_compression_encodings: EnabledCompressionEncodings,
         max_decoding_message_size: Option<usize>,
         max_encoding_message_size: Option<usize>,
     }
-    impl<T> WorkloadTokensServer<T> {
+    impl<T> JwtSvidsServer<T> {
         pub fn new(inner: T) -> Self {
             Self::from_arc(Arc::new(inner))
         }
@@ -1699,9 +1681,9 @@ pub mod workload_tokens_server {
             self
         }
     }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for WorkloadTokensServer<T>
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for JwtSvidsServer<T>
     where
-        T: WorkloadTokens,
+        T: JwtSvids,
         B: Body + std::marker::Send + 'static,
         B::Error: Into<StdError> + std::marker::Send + 'static,
     {
@@ -1716,11 +1698,11 @@ pub mod workload_tokens_server {
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
             match req.uri().path() {
-                "/meshstore.ca.v1.WorkloadTokens/CreateJwtSvid" => {
+                "/meshstore.ca.v1.JwtSvids/CreateJwtSvid" => {
                     #[allow(non_camel_case_types)]
-                    struct CreateJwtSvidSvc<T: WorkloadTokens>(pub Arc<T>);
+                    struct CreateJwtSvidSvc<T: JwtSvids>(pub Arc<T>);
                     impl<
-                        T: WorkloadTokens,
+                        T: JwtSvids,
                     > tonic::server::UnaryService<super::CreateJwtSvidRequest>
                     for CreateJwtSvidSvc<T> {
                         type Response = super::CreateJwtSvidResponse;
@@ -1734,8 +1716,7 @@ pub mod workload_tokens_server {
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as WorkloadTokens>::create_jwt_svid(&inner, request)
-                                    .await
+                                <T as JwtSvids>::create_jwt_svid(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -1762,11 +1743,11 @@ pub mod workload_tokens_server {
                     };
                     Box::pin(fut)
                 }
-                "/meshstore.ca.v1.WorkloadTokens/GetBundle" => {
+                "/meshstore.ca.v1.JwtSvids/GetBundle" => {
                     #[allow(non_camel_case_types)]
-                    struct GetBundleSvc<T: WorkloadTokens>(pub Arc<T>);
+                    struct GetBundleSvc<T: JwtSvids>(pub Arc<T>);
                     impl<
-                        T: WorkloadTokens,
+                        T: JwtSvids,
                     > tonic::server::UnaryService<super::GetBundleRequest>
                     for GetBundleSvc<T> {
                         type Response = super::GetBundleResponse;
@@ -1780,7 +1761,7 @@ pub mod workload_tokens_server {
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as WorkloadTokens>::get_bundle(&inner, request).await
+                                <T as JwtSvids>::get_bundle(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -1829,7 +1810,7 @@ pub mod workload_tokens_server {
             }
         }
     }
-    impl<T> Clone for WorkloadTokensServer<T> {
+    impl<T> Clone for JwtSvidsServer<T> {
         fn clone(&self) -> Self {
             let inner = self.inner.clone();
             Self {
@@ -1842,8 +1823,8 @@ pub mod workload_tokens_server {
         }
     }
     /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "meshstore.ca.v1.WorkloadTokens";
-    impl<T> tonic::server::NamedService for WorkloadTokensServer<T> {
+    pub const SERVICE_NAME: &str = "meshstore.ca.v1.JwtSvids";
+    impl<T> tonic::server::NamedService for JwtSvidsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -23,7 +23,7 @@ pub struct InviteRequest {
 pub struct InviteResponse {
     /// Secret: "meshstore-peer-", and an Invitation in base64url.
     #[prost(string, tag = "1")]
-    pub line: ::prost::alloc::string::String,
+    pub token: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Invitation {
@@ -40,7 +40,7 @@ pub struct Invitation {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinRequest {
     #[prost(string, tag = "1")]
-    pub line: ::prost::alloc::string::String,
+    pub token: ::prost::alloc::string::String,
     /// What this cluster will call the other one. Empty means the first label of its trust domain.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
@@ -73,7 +73,7 @@ pub struct AcceptRequest {
     pub cluster_info: ::core::option::Option<PeerClusterInfo>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct FollowRequest {
+pub struct WatchUpdatesRequest {
     /// The digests of what the caller has. Services are named NAMESPACE/NAME.
     #[prost(string, tag = "1")]
     pub trust: ::prost::alloc::string::String,
@@ -1232,9 +1232,9 @@ pub mod peering_client {
             self
         }
         /// Sends what differs from the caller's state, and then each change. Without changes, an empty update follows each second.
-        pub async fn follow(
+        pub async fn watch_updates(
             &mut self,
-            request: impl tonic::IntoRequest<super::FollowRequest>,
+            request: impl tonic::IntoRequest<super::WatchUpdatesRequest>,
         ) -> std::result::Result<
             tonic::Response<tonic::codec::Streaming<super::Update>>,
             tonic::Status,
@@ -1249,14 +1249,16 @@ pub mod peering_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/meshstore.federation.v1.Peering/Follow",
+                "/meshstore.federation.v1.Peering/WatchUpdates",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("meshstore.federation.v1.Peering", "Follow"));
+                .insert(
+                    GrpcMethod::new("meshstore.federation.v1.Peering", "WatchUpdates"),
+                );
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Returns which roots and revocations of the caller's cluster are in force here.
+        /// Returns which roots and revocations of the caller's cluster are in effect here.
         pub async fn confirm_trust(
             &mut self,
             request: impl tonic::IntoRequest<super::ConfirmTrustRequest>,
@@ -1298,18 +1300,21 @@ pub mod peering_server {
     /// Generated trait containing gRPC methods that should be implemented for use with PeeringServer.
     #[async_trait]
     pub trait Peering: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the Follow method.
-        type FollowStream: tonic::codegen::tokio_stream::Stream<
+        /// Server streaming response type for the WatchUpdates method.
+        type WatchUpdatesStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::Update, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
         /// Sends what differs from the caller's state, and then each change. Without changes, an empty update follows each second.
-        async fn follow(
+        async fn watch_updates(
             &self,
-            request: tonic::Request<super::FollowRequest>,
-        ) -> std::result::Result<tonic::Response<Self::FollowStream>, tonic::Status>;
-        /// Returns which roots and revocations of the caller's cluster are in force here.
+            request: tonic::Request<super::WatchUpdatesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::WatchUpdatesStream>,
+            tonic::Status,
+        >;
+        /// Returns which roots and revocations of the caller's cluster are in effect here.
         async fn confirm_trust(
             &self,
             request: tonic::Request<super::ConfirmTrustRequest>,
@@ -1395,26 +1400,26 @@ pub mod peering_server {
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
             match req.uri().path() {
-                "/meshstore.federation.v1.Peering/Follow" => {
+                "/meshstore.federation.v1.Peering/WatchUpdates" => {
                     #[allow(non_camel_case_types)]
-                    struct FollowSvc<T: Peering>(pub Arc<T>);
+                    struct WatchUpdatesSvc<T: Peering>(pub Arc<T>);
                     impl<
                         T: Peering,
-                    > tonic::server::ServerStreamingService<super::FollowRequest>
-                    for FollowSvc<T> {
+                    > tonic::server::ServerStreamingService<super::WatchUpdatesRequest>
+                    for WatchUpdatesSvc<T> {
                         type Response = super::Update;
-                        type ResponseStream = T::FollowStream;
+                        type ResponseStream = T::WatchUpdatesStream;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::FollowRequest>,
+                            request: tonic::Request<super::WatchUpdatesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Peering>::follow(&inner, request).await
+                                <T as Peering>::watch_updates(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -1425,7 +1430,7 @@ pub mod peering_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = FollowSvc(inner);
+                        let method = WatchUpdatesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

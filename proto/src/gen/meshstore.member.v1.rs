@@ -84,13 +84,13 @@ pub struct IssuingCa {
     pub shared_secret: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct IntroduceRequest {
+pub struct ListMembersRequest {
     /// The addresses of the calling member.
     #[prost(string, repeated, tag = "1")]
     pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct IntroduceResponse {
+pub struct ListMembersResponse {
     #[prost(uint64, tag = "1")]
     pub cluster_id: u64,
     #[prost(message, repeated, tag = "2")]
@@ -582,11 +582,11 @@ pub mod peers_client {
             self
         }
         /// Returns the members, and which of them the caller is. Any member serves it.
-        pub async fn introduce(
+        pub async fn list_members(
             &mut self,
-            request: impl tonic::IntoRequest<super::IntroduceRequest>,
+            request: impl tonic::IntoRequest<super::ListMembersRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::IntroduceResponse>,
+            tonic::Response<super::ListMembersResponse>,
             tonic::Status,
         > {
             self.inner
@@ -599,11 +599,11 @@ pub mod peers_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/meshstore.member.v1.Peers/Introduce",
+                "/meshstore.member.v1.Peers/ListMembers",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("meshstore.member.v1.Peers", "Introduce"));
+                .insert(GrpcMethod::new("meshstore.member.v1.Peers", "ListMembers"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns a hash of the member's keys and their history. The leader compares them.
@@ -692,11 +692,11 @@ pub mod peers_server {
     #[async_trait]
     pub trait Peers: std::marker::Send + std::marker::Sync + 'static {
         /// Returns the members, and which of them the caller is. Any member serves it.
-        async fn introduce(
+        async fn list_members(
             &self,
-            request: tonic::Request<super::IntroduceRequest>,
+            request: tonic::Request<super::ListMembersRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::IntroduceResponse>,
+            tonic::Response<super::ListMembersResponse>,
             tonic::Status,
         >;
         /// Returns a hash of the member's keys and their history. The leader compares them.
@@ -796,23 +796,23 @@ pub mod peers_server {
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
             match req.uri().path() {
-                "/meshstore.member.v1.Peers/Introduce" => {
+                "/meshstore.member.v1.Peers/ListMembers" => {
                     #[allow(non_camel_case_types)]
-                    struct IntroduceSvc<T: Peers>(pub Arc<T>);
-                    impl<T: Peers> tonic::server::UnaryService<super::IntroduceRequest>
-                    for IntroduceSvc<T> {
-                        type Response = super::IntroduceResponse;
+                    struct ListMembersSvc<T: Peers>(pub Arc<T>);
+                    impl<T: Peers> tonic::server::UnaryService<super::ListMembersRequest>
+                    for ListMembersSvc<T> {
+                        type Response = super::ListMembersResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::IntroduceRequest>,
+                            request: tonic::Request<super::ListMembersRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Peers>::introduce(&inner, request).await
+                                <T as Peers>::list_members(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -823,7 +823,7 @@ pub mod peers_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = IntroduceSvc(inner);
+                        let method = ListMembersSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

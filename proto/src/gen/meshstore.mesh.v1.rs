@@ -299,13 +299,13 @@ pub mod register_request {
         KeepAlive(super::KeepAlive),
         /// Deregisters the workload. The response comes when the workload is removed.
         #[prost(message, tag = "3")]
-        Leave(super::Leave),
+        Deregister(super::Deregister),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeepAlive {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Leave {}
+pub struct Deregister {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Workload {
     #[prost(string, tag = "1")]
@@ -337,7 +337,7 @@ pub struct RegisterResponse {
     pub ttl_seconds: i64,
     /// The store revision at which the workload deregistered.
     #[prost(int64, tag = "2")]
-    pub left_revision: i64,
+    pub deregistered_revision: i64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ServersRequest {}
@@ -359,10 +359,10 @@ pub struct RegistrationEntry {
     /// NAMESPACE/NAME.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The identity of the programs.
+    /// The identity of the workloads.
     #[prost(string, tag = "2")]
     pub spiffe_id: ::prost::alloc::string::String,
-    /// A program needs all of them, for example "unix:uid:70".
+    /// A workload needs all of them, for example "unix:uid:70".
     #[prost(string, repeated, tag = "3")]
     pub selectors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -1127,7 +1127,7 @@ pub mod workloads_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Workloads", "Servers"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Returns the identities that the caller may obtain for programs on its host, and again after each change.
+        /// Returns the identities that the caller may obtain for workloads on its host, and again after each change.
         pub async fn registration_entries(
             &mut self,
             request: impl tonic::IntoRequest<super::RegistrationEntriesRequest>,
@@ -1251,7 +1251,7 @@ pub mod workloads_server {
             >
             + std::marker::Send
             + 'static;
-        /// Returns the identities that the caller may obtain for programs on its host, and again after each change.
+        /// Returns the identities that the caller may obtain for workloads on its host, and again after each change.
         async fn registration_entries(
             &self,
             request: tonic::Request<super::RegistrationEntriesRequest>,
@@ -2313,7 +2313,7 @@ pub struct Edge {
     pub destination: ::core::option::Option<TrafficPeer>,
     #[prost(bool, tag = "3")]
     pub mutual_tls: bool,
-    /// Only the called side reported it.
+    /// Only the destination reported it.
     #[prost(bool, tag = "4")]
     pub inbound: bool,
     #[prost(message, optional, tag = "5")]
@@ -2404,7 +2404,7 @@ pub struct LoggedRequest {
     pub destination: ::core::option::Option<TrafficPeer>,
     #[prost(bool, tag = "4")]
     pub mutual_tls: bool,
-    /// The called side's proxy reports it.
+    /// The destination's proxy reports it.
     #[prost(bool, tag = "5")]
     pub inbound: bool,
     #[prost(string, tag = "6")]

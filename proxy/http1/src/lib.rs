@@ -20,6 +20,8 @@ pub use buffered_socket::BufferedSocket;
 pub use deadline::DeadlineTimer;
 pub use decoder::{Decoded, Decoder};
 pub use framing::{BodyLength, Malformed};
-pub use head::{HeadLimits, MalformedHead, RequestHead, ResponseHead, expects_continue, first_line, take_request, take_response};
+pub use head::{
+    HeadLimits, MalformedHead, RequestHead, ResponseHead, expects_continue, first_line, take_request, take_response,
+};
 pub use outgoing::{Outgoing, ResponseContext, date};
 pub use preserved_case::OriginalHead;

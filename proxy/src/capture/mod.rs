@@ -29,9 +29,9 @@ use std::{
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
+use rand::seq::IndexedRandom;
 use socket2::SockRef;
 use tokio::net::TcpStream;
-use rand::seq::IndexedRandom;
 use xds::{EndpointConfig, HttpConfig, ListenerConfig};
 
 use self::names::MeshNames;

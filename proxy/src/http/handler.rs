@@ -8,8 +8,8 @@ use http_body::Body;
 use tokio::time::sleep;
 use types::names::BLOCK_ALL_ROUTE;
 use xds::{
-    Action, DirectResponse, Forward, GrpcWebCall, Malformed, OriginalPath, Protocol, Redirect, RequestView, ResponseFlags, Route,
-    Routes, Target, is_grpc, normalize,
+    Action, DirectResponse, Forward, GrpcWebCall, Malformed, OriginalPath, Protocol, Redirect, RequestView,
+    ResponseFlags, Route, Routes, Target, is_grpc, normalize,
 };
 
 use super::{
@@ -18,7 +18,8 @@ use super::{
     exchange::{AttemptStats, Exchange, Outcome},
     filters, grpc_timeout, grpc_web,
     headers::{
-        HOPS, take_hops, client_at_edge, client_behind_proxies, join_cookies, set_forwarded, strip_hop_by_hop, strip_internal, upgrade,
+        HOPS, client_at_edge, client_behind_proxies, join_cookies, set_forwarded, strip_hop_by_hop, strip_internal,
+        take_hops, upgrade,
     },
     http2_server,
     layers::{self, Handle},

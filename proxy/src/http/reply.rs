@@ -101,7 +101,9 @@ impl Failure {
         match self {
             Self::Malformed(why) => (StatusCode::BAD_REQUEST, Bytes::from(format!("bad request: {why}"))),
             Self::NoRoute => (StatusCode::NOT_FOUND, Bytes::new()),
-            Self::Loop => (StatusCode::LOOP_DETECTED, Bytes::from_static(b"routing loop: a route leads back to a gateway")),
+            Self::Loop => {
+                (StatusCode::LOOP_DETECTED, Bytes::from_static(b"routing loop: a route leads back to a gateway"))
+            }
             Self::NoCluster(status) => (*status, Bytes::new()),
             Self::NoHealthy => unavailable("no healthy upstream".to_owned()),
             Self::Overflow => unavailable(format!("{RESET}overflow")),

@@ -107,7 +107,8 @@ async fn no_request_fails_while_routes_and_clusters_change() {
         fixture.mesh.state.put(&name, &assignment(&name, &[fixture.b.address]));
         eventually("the new cluster is active alone", async || {
             let dump = json().await;
-            let serves = |name: &str| dump["serving"]["clusters"].as_array().unwrap().iter().any(|one| one["name"] == name);
+            let serves =
+                |name: &str| dump["serving"]["clusters"].as_array().unwrap().iter().any(|one| one["name"] == name);
             serves(&name) && !serves(&old)
         })
         .await;
@@ -192,7 +193,7 @@ async fn the_access_log_has_one_line_for_each_request() {
     get(local(port), "/p?q=1", &[("user-agent", "evil\"\\")]).await.unwrap();
     eventually("the line is written", async || std::fs::read_to_string(&path).is_ok_and(|text| text.ends_with('\n')))
         .await;
-    let line: serde_json::Value = serde_json::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
+    let line: Value = serde_json::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
     for (field, expected) in [
         ("method", "GET"),
         ("path", "/p?q=1"),

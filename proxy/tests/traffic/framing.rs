@@ -18,8 +18,8 @@ use tokio::{
 
 use crate::{
     app::{App, free_port, full, local},
-    protected::{read_until_closed, receive},
     mesh::{Mesh, Proxy, eventually},
+    protected::{read_until_closed, receive},
     resources::{assignment, cluster, forward, http_listener, manager, on_prefix, route_to, table},
     routing::Fixture,
 };

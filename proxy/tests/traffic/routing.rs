@@ -26,7 +26,8 @@ use crate::{
     mesh::{Mesh, Proxy, eventually},
     protected::read_until_closed,
     resources::{
-        bool_true, normalizing_internally, tcp_listener, assignment, cluster, forward, hosts_table, http_listener, manager, number, on_prefix, route_to, table,
+        assignment, bool_true, cluster, forward, hosts_table, http_listener, manager, normalizing_internally, number,
+        on_prefix, route_to, table, tcp_listener,
     },
 };
 

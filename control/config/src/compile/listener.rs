@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use proto::envoy::r#type::http::v3::PathTransformation;
 use proto::{
     envoy::{
         config::{
@@ -20,7 +21,6 @@ use proto::{
     },
     google::protobuf::{Any, Duration},
 };
-use proto::envoy::r#type::http::v3::PathTransformation;
 use resources::{
     Protocol,
     kinds::{config_map::Normalization, virtual_service::DIRECT_BODY_BYTES_MAX},

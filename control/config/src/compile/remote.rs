@@ -171,7 +171,7 @@ impl Remote<'_> {
             instance.ports.contains(&destination.port.number.into())
                 && destination.subset.is_none_or(|subset| selects(&subset.labels, &instance.labels))
         };
-        through_gateways(self.import.instances.iter().filter(serves), &gateways)
+        through_gateways(self.import.instances.iter().filter(serves), gateways)
     }
 }
 

@@ -3,7 +3,10 @@
 //! A few bytes of YAML can ask for millions of xDS clusters, or for gigabytes of hash tables. Rules for one host are merged, and a
 //! wildcard covers many hosts, so only the sum over a namespace bounds the cost.
 
-use std::{cell::OnceCell, collections::{BTreeMap, BTreeSet}};
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use serde_json::Value;
 use types::{ClusterDomain, Substitution};
