@@ -37,7 +37,7 @@ pub enum ProxyError {
     /// The proxy has no identity.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The server does not register the workload, and another attempt cannot succeed.
+    /// The control plane does not register the workload, and another attempt cannot succeed.
     #[error("the server refused to register the workload: {}", .0.message())]
     Registration(Box<Status>),
     /// No administrator has bound the labels or the role of the proxy to its identity.

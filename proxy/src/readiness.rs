@@ -1,9 +1,9 @@
 //! Runs the readiness probe of the workload's `WorkloadGroup`.
 //!
-//! In:   the probe from the server, again after each change.
+//! In:   the probe from the control plane, again after each change.
 //! Out:  whether the workload is ready. It is registered only then.
 //!
-//! - A workload is not ready before the server has said whether it has a probe. Without one it is ready.
+//! - A workload is not ready before the control plane has said whether it has a probe. Without one it is ready.
 //! - A new probe, or a lost server, changes nothing by itself: only results do.
 
 use std::{collections::HashMap, convert::Infallible, io, net::SocketAddr, time::Duration};
@@ -40,7 +40,7 @@ pub(crate) struct Readiness {
 }
 
 impl Readiness {
-    /// Watches the server's probes and runs them, forever.
+    /// Watches the control plane's probes and runs them, forever.
     pub(crate) async fn run(self, connections: ServerConnections) -> Infallible {
         let (publish, mut probes) = watch::channel(None);
         let start = Instant::now();

@@ -7,7 +7,7 @@
 //! - The workload is registered while it is ready: its inbound listeners are open, it is healthy, and its group's probe passes.
 //! - The registration belongs to the workload. It moves to another member without a gap.
 //! - A workload that stops being ready is deregistered at once. Its entry does not have to expire.
-//! - A gateway registers too, so that a Service can select it. If the server rejects that, the gateway serves traffic
+//! - A gateway registers too, so that a Service can select it. If the control plane rejects that, the gateway serves traffic
 //!   anyway.
 
 use std::{
@@ -69,7 +69,7 @@ impl Registration {
     /// revision of the store since when it has no entry, or 0.
     ///
     /// # Errors
-    /// The server's rejection, if the workload was never registered and its settings or its token have to change.
+    /// The control plane's rejection, if the workload was never registered and its settings or its token have to change.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<i64, Status> {
         let (ready, is_ready) = watch::channel(false);
         let app = AppNetwork::new(&self.config);
@@ -203,7 +203,7 @@ impl Registration {
     }
 }
 
-/// Returns only if the server rejects the proxy's labels or role. It then gets no configuration either, so it would
+/// Returns only if the control plane rejects the proxy's labels or role. It then gets no configuration either, so it would
 /// wait forever.
 pub(crate) async fn wait_for_denial(config: Config, mut connections: ServerConnections) -> Status {
     let mut backoff = BACKOFF;

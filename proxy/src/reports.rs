@@ -1,4 +1,4 @@
-//! Reports to the server: the proxy's state, and its traffic by caller and callee.
+//! Reports to the control plane: the proxy's state, and its traffic by caller and callee.
 //!
 //! - A report has the traffic since the last one. A lost report is not resent.
 

@@ -11,7 +11,7 @@ use super::{
     token::label,
 };
 use crate::{allocator, host_address};
-use capture::{Guard, Rules, Upgrades};
+use capture::{Guard, HotRestarter, Rules};
 use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME};
 use futures_util::future::OptionFuture;
 use proxy::{AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, OutboundUser, Role, TcpOutbound};
@@ -195,8 +195,8 @@ impl Proxy {
         match self {
             Self::Sidecar(sidecar) => Box::pin(sidecar.run()).await,
             Self::Gateway(gateway) => {
-                let (join_config, host, upgrades) = gateway.proxy.start().await?;
-                Box::pin(serve_until_stopped(gateway.resolve(join_config)?, None, host, upgrades)).await
+                let (join_config, host, restarter) = gateway.proxy.start().await?;
+                Box::pin(serve_until_stopped(gateway.resolve(join_config)?, None, host, restarter)).await
             }
             Self::Release(ReleaseArgs { name, namespace }) => Ok(Guard::of(&namespace, &name)?.release()?),
         }
@@ -207,9 +207,9 @@ async fn serve_until_stopped(
     config: Config,
     rules: Option<Rules>,
     host: Option<JoinedHost>,
-    upgrades: Upgrades,
+    restarter: HotRestarter,
 ) -> Result<(), Failure> {
-    let served = signals::until_stopped(|stop| Box::pin(serve(config, rules, upgrades, stop)));
+    let served = signals::until_stopped(|stop| Box::pin(serve(config, rules, restarter, stop)));
     host::renewing(host, served).await
 }
 
@@ -217,20 +217,20 @@ async fn serve_until_stopped(
 async fn serve(
     config: Config,
     rules: Option<Rules>,
-    upgrades: Upgrades,
+    restarter: HotRestarter,
     stop: CancellationToken,
 ) -> Result<(), Failure> {
     let ready = config.ready.clone();
     let is_envoy = config.envoy.is_some();
     let when_ready = stop.run_until_cancelled(async {
         if is_envoy {
-            upgrades.refuse("an Envoy cannot hand over its sockets").await;
+            restarter.refuse("an Envoy cannot hand over its sockets").await;
             return Ok(());
         }
         ready.cancelled().await;
-        let rules_lost = rules.map(|rules| rules.enforce(&upgrades.hot_restart)).transpose()?;
+        let rules_lost = rules.map(|rules| rules.enforce(&restarter.hot_restart)).transpose()?;
         tokio::select! {
-            () = upgrades.run() => Ok(()),
+            () = restarter.run() => Ok(()),
             Some(error) = OptionFuture::from(rules_lost) => Err(error),
         }
     });
@@ -242,7 +242,7 @@ async fn serve(
 
 impl SidecarArgs {
     async fn run(self) -> Result<(), Failure> {
-        let (join_config, host, upgrades) = self.proxy.start().await?;
+        let (join_config, host, restarter) = self.proxy.start().await?;
         let config = self.proxy.resolve(join_config)?;
         let health = self.health.unwrap_or_else(|| config.health.clone());
         let mut config = Config {
@@ -254,7 +254,7 @@ impl SidecarArgs {
             ..config
         };
         if self.capture.is_empty() && self.capture_user.is_none() {
-            return serve_until_stopped(config, None, host, upgrades).await;
+            return serve_until_stopped(config, None, host, restarter).await;
         }
         request_service(&mut config.labels);
         let guard = Guard::of(&config.namespace, &config.name)?;
@@ -263,7 +263,7 @@ impl SidecarArgs {
         let route = capture::host_route(config.address.into_iter().chain(host_address::find()), self.publish_loopback);
         let served = async {
             let rules = Rules::prepare(&mut config, &self.capture, self.capture_user.as_deref(), route)?;
-            serve_until_stopped(config, Some(rules), host, upgrades).await
+            serve_until_stopped(config, Some(rules), host, restarter).await
         };
         match Box::pin(served).await {
             // The rules belong to the child process now.
@@ -307,13 +307,13 @@ fn failed(error: proxy::ProxyError) -> Failure {
 
 impl ProxyArgs {
     /// Prepares the process. Returns the settings with which the proxy joins the mesh, and its host if that has joined.
-    async fn start(&self) -> Result<(Config, Option<JoinedHost>, Upgrades), Failure> {
+    async fn start(&self) -> Result<(Config, Option<JoinedHost>, HotRestarter), Failure> {
         allocator::disable_huge_pages();
-        let upgrades = Upgrades::open()?;
+        let restarter = HotRestarter::open()?;
         self.logging.start()?;
         let host = if self.trust_bundle.is_none() { self.host.joined().await? } else { None };
-        let join_config = Config { hot_restart: upgrades.hot_restart.clone(), ..self.join_config(host.as_ref())? };
-        Ok((join_config, host, upgrades))
+        let join_config = Config { hot_restart: restarter.hot_restart.clone(), ..self.join_config(host.as_ref())? };
+        Ok((join_config, host, restarter))
     }
 
     /// The trust bundle and the credentials with which the proxy joins the mesh.

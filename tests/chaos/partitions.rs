@@ -135,7 +135,7 @@ async fn inject(run: &mut Run, fault: Fault, victim: usize) {
 async fn inject_in(namespaces: &Namespaces, rng: &mut Xoshiro256PlusPlus, fault: Fault, victim: usize) {
     let others = [(victim + 1) % 3, (victim + 2) % 3];
     match fault {
-        Fault::Isolated => namespaces.unplug(victim),
+        Fault::Isolated => namespaces.set_link_down(victim),
         Fault::OutboundDropped => others.iter().for_each(|other| namespaces.drop_packets(victim, *other)),
         Fault::InboundDropped => others.iter().for_each(|other| namespaces.drop_packets(*other, victim)),
         Fault::Pair => {
@@ -145,7 +145,7 @@ async fn inject_in(namespaces: &Namespaces, rng: &mut Xoshiro256PlusPlus, fault:
         Fault::Slow => (0..3).for_each(|at| namespaces.limit_bandwidth(at)),
         Fault::Flapping => {
             for _ in 0..5 {
-                namespaces.unplug(victim);
+                namespaces.set_link_down(victim);
                 random_pause(rng, FAULT_MAX / 5).await;
                 namespaces.heal();
                 random_pause(rng, FAULT_MAX / 5).await;
@@ -180,7 +180,7 @@ fn packets_are_dropped_until_the_network_is_healed() {
     assert!(!connects(), "connected although responses are dropped");
     namespaces.heal();
     assert!(healed());
-    namespaces.unplug(0);
+    namespaces.set_link_down(0);
     assert!(!connects(), "connected although the member is partitioned");
     namespaces.heal();
     assert!(healed());

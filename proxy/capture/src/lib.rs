@@ -5,7 +5,7 @@
 //! Out:  listening sockets for the proxy.
 //!
 //! - [`run()`] starts an application in a network namespace. [`Rules`] captures a service in the host's network namespace.
-//! - [`Upgrades`] hands the sockets of a running proxy over to its child process.
+//! - [`HotRestarter`] hands the sockets of a running proxy over to its child process.
 //! - Namespaces and redirects are removed by the kernel when their processes exit, even after SIGKILL. A [`Guard`] stays, so that
 //!   the service fails closed.
 //! - Helper processes re-execute the calling binary. It has to run [`HelperProcess`] as its subcommand `internal`.
@@ -13,13 +13,13 @@
 mod fd_passing;
 mod host_capture;
 mod host_network;
+mod hot_restart;
 pub mod open_files;
 mod reserved_port;
 mod run;
-mod upgrade;
 
 pub use host_capture::{Guard, Rules};
 pub use host_network::{host_route, uid_of};
+pub use hot_restart::HotRestarter;
 pub use reserved_port::ReservedPort;
 pub use run::{HelperProcess, Launch, NetworkNamespace, NetworkSettings, run};
-pub use upgrade::Upgrades;

@@ -1,13 +1,13 @@
 //! The ADS client: receives the configuration from the control plane and applies it.
 //!
 //! Owns: the delta ADS stream, the accepted resources, the current snapshot, and the copy on disk.
-//! In:   resources from the server, or from disk at start.
+//! In:   resources from the control plane, or from disk at start.
 //! Out:  a snapshot for `http` and `tcp`, listeners for `listener`, and an ACK or NACK for each response.
 //!
 //! - Resources of one response are accepted one by one: an invalid one is rejected (NACK) by name, and the valid ones
 //!   apply. The same holds for the virtual hosts of a route table.
 //! - A resource that arrives again unchanged changes nothing; connections stay open.
-//! - Without the server, the last accepted configuration stays active, also after a restart.
+//! - Without the control plane, the last accepted configuration stays active, also after a restart.
 
 mod disk;
 mod resources;
@@ -47,7 +47,7 @@ pub(crate) struct Client {
     trust: TrustStore,
     ready: Arc<SharedFlag>,
     open: watch::Sender<BTreeSet<SocketAddr>>,
-    /// When to apply the configuration again without a message from the server.
+    /// When to apply the configuration again without a message from the control plane.
     reapply_at: Option<Instant>,
     /// Whether it was logged that no Service uses a port.
     was_unselected: bool,
@@ -83,7 +83,7 @@ impl Client {
         self.open.subscribe()
     }
 
-    /// Serves the configuration on disk until the server sends a newer one.
+    /// Serves the configuration on disk until the control plane sends a newer one.
     pub(crate) fn restore(&mut self, dir: &StateDir) {
         let saved = match disk::load(dir) {
             Ok(saved) => saved,
@@ -105,7 +105,7 @@ impl Client {
         tracing::info!("serving the saved configuration");
     }
 
-    /// Applies the server's updates until `stop`, then closes the listeners.
+    /// Applies the control plane's updates until `stop`, then closes the listeners.
     pub(crate) async fn run(mut self, mut connections: ServerConnections, stop: CancellationToken) {
         while let Some(connection) = self.apply_while(connections.next(), &stop).await {
             let end = session::run(&mut self, &connection, &stop).await;
@@ -171,7 +171,7 @@ impl Client {
         self.shared.awaited_hosts.snapshot_replaced.notify_waiters();
         let unused = |port| format!("no Service uses inbound port {port}: check its selector, --labels and --inbound");
         let unselected: Vec<_> = self.builder.unselected_ports().map(|port| port.to_string()).collect();
-        // A Service that the server creates comes with the registration.
+        // A Service that the control plane creates comes with the registration.
         if !unselected.is_empty()
             && !self.config.requests_service()
             && !std::mem::replace(&mut self.was_unselected, true)

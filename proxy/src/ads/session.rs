@@ -28,7 +28,7 @@ use crate::{
     snapshot::{RESOURCE_TYPES, ResourceType, host_of_table},
 };
 
-/// Requests that wait to be sent. If the server does not read this many, the stream ends.
+/// Requests that wait to be sent. If the control plane does not read this many, the stream ends.
 const REQUESTS_QUEUE: usize = 64;
 /// The error code of a NACK. Source: `google.rpc.Code.INVALID_ARGUMENT`.
 const INVALID_ARGUMENT: i32 = 3;
@@ -105,7 +105,7 @@ struct Session {
 impl Session {
     /// Sends the first requests, which say what the proxy has already.
     fn open(&mut self, client: &mut Client) -> Result<(), SessionEnd> {
-        // The server has to know the loaded hosts first, or it would remove their clusters. New hosts come last, or their routes
+        // The control plane has to know the loaded hosts first, or it would remove their clusters. New hosts come last, or their routes
         // would arrive before their clusters: the calls that wait for them request them again.
         client.builder.forget_unresolved_hosts();
         client.shared.awaited_hosts.snapshot_replaced.notify_waiters();
@@ -122,7 +122,7 @@ impl Session {
             })?;
             self.subscribe(client, false)?;
         }
-        // The server responds to the first request for clusters, listeners and routes even if nothing has changed.
+        // The control plane responds to the first request for clusters, listeners and routes even if nothing has changed.
         let routes =
             self.subscribed.iter().filter(|(url, names)| **url == RouteConfiguration::type_url() && !names.is_empty());
         let wildcards = RESOURCE_TYPES.iter().filter(|known| known.names.is_none()).map(|known| known.type_url);

@@ -126,8 +126,7 @@ impl Egress {
         let destination = routes.named(&state.destination(shared, server), None).await;
         let cluster = routes.cluster(&destination).await.ok()?;
         // Gossip uses the same port for TCP and UDP.
-        if matches!(destination.instance_in(&cluster.config.name), Some(Instance::At(address)) if address.ip() == server.ip())
-        {
+        if matches!(destination.instance_in(&cluster.config.name), Some(Instance::At(_))) {
             return Some(server);
         }
         let current = cluster.balancer.endpoints().find(|endpoint| Some(endpoint.address) == current);

@@ -8,8 +8,8 @@
 use std::{pin::Pin, sync::Arc, time::Instant};
 
 use bytes::Bytes;
-use http::{Uri, request::Parts};
-use xds::{Authorizer, AuthzError, AuthzResponse, BufferedBody, Decision, RequestAge, Route};
+use http::{StatusCode, request::Parts};
+use xds::{Authorizer, AuthzError, AuthzResponse, BufferedBody, Decision, LocalReply, RequestAge, Route};
 
 use super::{
     connection::{ConnectionVersions, HttpConnection},
@@ -28,8 +28,8 @@ pub(super) struct RequestAuthorization {
 pub(super) struct AuthorizedRequest {
     /// Normalized, and not yet changed by a filter.
     pub(super) head: Parts,
-    /// The target that the endpoint has got, if that is not the normalized one. A new policy on paths must allow both.
-    pub(super) original_target: Option<Uri>,
+    /// Whether the endpoint has got a path that differs from the normalized one.
+    pub(super) has_original_path: bool,
     pub(super) route: Option<Arc<Route>>,
     pub(super) has_body: bool,
     pub(super) started: Instant,
@@ -78,19 +78,15 @@ impl RequestAuthorization {
 
 impl AuthorizedRequest {
     async fn authorize(&mut self, connection: &HttpConnection) -> Result<(), Failure> {
-        if let Some(target) = self.original_target.clone() {
-            self.authorize_target(connection, target).await?;
-        }
-        self.authorize_target(connection, self.head.uri.clone()).await
-    }
-
-    async fn authorize_target(&mut self, connection: &HttpConnection, target: Uri) -> Result<(), Failure> {
         let mut head = self.head.clone();
-        head.uri = target;
         head.extensions.insert(RequestAge(self.started.elapsed()));
         let mut request = connection.filter_request(&mut head);
         let filters = connection.config.filters.of_route(self.route.as_ref().map(|route| &route.filters));
         let filters: Vec<_> = filters.filter(|filter| filter.controls_access()).collect();
+        // A new policy on paths cannot know how the endpoint has interpreted the original one.
+        if self.has_original_path && filters.iter().any(|filter| filter.reads_path()) {
+            return Err(Failure::Filter(Box::new(LocalReply::new(StatusCode::FORBIDDEN, "RBAC: access denied"))));
+        }
         let earlier = std::mem::take(&mut self.checks);
         for filter in filters {
             let mut decision = filter.request(&mut request);

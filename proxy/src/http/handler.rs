@@ -3,7 +3,7 @@
 use std::{pin::pin, sync::Arc, time::Instant};
 
 use futures_util::future::OptionFuture;
-use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header, request::Parts};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts};
 use http_body::Body;
 use tokio::time::sleep;
 use types::names::BLOCK_ALL_ROUTE;
@@ -18,8 +18,8 @@ use super::{
     exchange::{AttemptStats, Exchange, Outcome},
     filters, grpc_timeout, grpc_web,
     headers::{
-        HOPS, client_at_edge, client_behind_proxies, join_cookies, set_forwarded, strip_hop_by_hop, strip_internal,
-        take_hops, upgrade,
+        HOPS, HOPS_MAX, client_at_edge, client_behind_proxies, join_cookies, set_forwarded, strip_hop_by_hop,
+        strip_internal, take_hops, upgrade,
     },
     http2_server,
     layers::{self, Handle},
@@ -39,8 +39,6 @@ use crate::{
 };
 
 const UPSTREAM_TIME: &str = "x-envoy-upstream-service-time";
-/// A request may pass this many gateways. Without a limit, a route back to its gateway would use up that gateway's connections.
-const HOPS_MAX: u8 = 5;
 
 /// A normalized request.
 struct NormalizedRequest {
@@ -51,7 +49,7 @@ struct NormalizedRequest {
     /// The protocol that the client wants to switch to.
     upgrade: Option<HeaderValue>,
     interim: Arc<InterimResponses>,
-    /// At a gateway, the number of gateways that the request has passed before.
+    /// At a gateway, the number of gateways that the request has passed, with this one.
     hops: Option<u8>,
 }
 
@@ -147,8 +145,8 @@ fn receive(
         join_cookies(&mut head.headers);
     }
     interim.begin(!body.is_end_stream() && http1::expects_continue(&head));
-    let hops = take_hops(&mut head.headers, &connection.config);
-    if hops.is_some_and(|hops| hops >= HOPS_MAX) {
+    let hops = take_hops(&mut head.headers, &connection.config).map(|before| before.saturating_add(1));
+    if hops.is_some_and(|hops| hops > HOPS_MAX) {
         return Err(Failure::Loop);
     }
     set_forwarded(&mut head.headers, &connection.config, &connection.downstream);
@@ -209,7 +207,8 @@ async fn serve(
             last.as_deref().and_then(|last| choose_cluster(connection, last, &received.head, &snapshot, report));
     }
     let target = destination.as_ref().map(|destination| destination.target);
-    if (filter_failure.is_some() || target.is_none()) && received.head.version == Version::HTTP_2 {
+    let is_local_reply = filter_failure.is_some() || target.is_none();
+    if is_local_reply && received.head.version == Version::HTTP_2 && !received.interim.awaits_continue() {
         Box::pin(http2_server::discard_short_body(&mut received.body)).await;
     }
     let outcome = match (filter_failure, &last) {
@@ -218,10 +217,10 @@ async fn serve(
         (None, Some(last)) => {
             let has_body = received.body_stats.is_some();
             let route = Some(last.clone());
-            let original_target = restore_path(connection, last, &mut received.head);
+            let has_original_path = target.is_some() && restore_path(connection, last, &mut received.head);
             access.set(original.map(|head| AuthorizedRequest {
                 head,
-                original_target,
+                has_original_path,
                 route,
                 has_body,
                 started: report.started(),
@@ -238,11 +237,10 @@ async fn serve(
     response
 }
 
-/// Gives a request the path that its client has sent, where the configuration allows that. Returns the target if it has changed.
-fn restore_path(connection: &HttpConnection, route: &Route, head: &mut Parts) -> Option<Uri> {
-    let original = head.extensions.get::<OriginalPath>().filter(|_| connection.config.forwards_original_path(route))?;
-    head.uri = original.in_place_of(&head.uri)?;
-    Some(head.uri.clone())
+/// Gives a request the path that its client has sent, where the configuration allows that. Returns whether that has changed it.
+fn restore_path(connection: &HttpConnection, route: &Route, head: &mut Parts) -> bool {
+    let original = head.extensions.get::<OriginalPath>().filter(|_| connection.config.forwards_original_path(route));
+    original.and_then(|original| original.in_place_of(&head.uri)).map(|target| head.uri = target).is_some()
 }
 
 /// Prepares the report for a route, and chooses its cluster if it forwards.
@@ -310,7 +308,7 @@ async fn forward(
     Rewrite { route, forward, target, envoy_headers }.apply(&mut request, report)?;
     if let Some(hops) = hops {
         // After the route's changes, which must not reset it.
-        request.headers_mut().insert(&HOPS, u16::from(hops + 1).into());
+        request.headers_mut().insert(&HOPS, u16::from(hops).into());
     }
     grpc_timeout::subtract(request.headers_mut(), report.started().elapsed());
     let cluster = match cluster {
@@ -325,7 +323,7 @@ async fn forward(
     if let Some(protocol) = &upgrade {
         accept_upgrade(connection, &mut request, protocol)?;
     } else if request.method() != Method::CONNECT {
-        mirror::send_mirrors(connection, forward, &mut request);
+        mirror::send_mirrors(connection, forward, &mut request, hops);
     }
     let (hash, cookie) = cluster.as_ref().ok().and_then(|cluster| hash(connection, cluster, &request)).unzip();
     // An HTTP/2 connection may carry the requests of many clients.

@@ -14,14 +14,23 @@ pub(crate) static X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-
 pub(crate) static X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 /// The number of gateways that a request has passed.
 pub(crate) static HOPS: HeaderName = HeaderName::from_static("x-meshstore-hops");
+/// A request may pass this many gateways. Without a limit, a route back to its gateway would use up that gateway's connections.
+pub(crate) const HOPS_MAX: u8 = 5;
 static X_ENVOY_EXTERNAL_ADDRESS: HeaderName = HeaderName::from_static("x-envoy-external-address");
 static X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 static PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
 
 /// Headers that a `connection` header cannot remove: the proxy's own, and those that frame the message.
-const PROTECTED: [&str; 6] =
-    ["host", "content-length", "x-forwarded-client-cert", "x-forwarded-for", "x-forwarded-proto", "x-request-id"];
+const PROTECTED: [&str; 7] = [
+    "host",
+    "x-meshstore-hops",
+    "content-length",
+    "x-forwarded-client-cert",
+    "x-forwarded-for",
+    "x-forwarded-proto",
+    "x-request-id",
+];
 
 /// What follows `x-envoy-` in the headers by which a client could change how Envoy treats its request. Envoy trusts
 /// them only from addresses that its configuration trusts, and ours names none. Applications may trust them as well.

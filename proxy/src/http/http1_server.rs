@@ -290,7 +290,11 @@ impl Server {
         }
         // The endpoint may continue reading the request while it responds.
         // But a client that gets no `100 Continue` may never send its body.
-        let readable = (body.is_streaming() && !self.interim.awaits_continue()) || self.shared.finish_request();
+        let readable = if body.is_streaming() {
+            !self.interim.awaits_continue() || self.shared.is_request_read()
+        } else {
+            self.shared.finish_request()
+        };
         let keep_alive = keep_alive && readable && !self.connection.drains();
         let length = body.size_hint().exact().map_or(BodyLength::Chunked, BodyLength::Exact);
         self.timer.set(self.connection.idle_timeout());

@@ -15,12 +15,18 @@ use xds::{Forward, without_port};
 use super::{
     connection::HttpConnection,
     exchange::{Exchange, head_of},
+    headers::{HOPS, HOPS_MAX},
     layers::{self, Handle},
 };
 use crate::body::{RequestBody, tee};
 
-/// Mirrors a request that is about to be sent.
-pub(super) fn send_mirrors(connection: &HttpConnection, forward: &Forward, request: &mut Request<RequestBody>) {
+/// Mirrors a request that is about to be sent. `hops`: at a gateway, the gateways that it has passed, with this one.
+pub(super) fn send_mirrors(
+    connection: &HttpConnection,
+    forward: &Forward,
+    request: &mut Request<RequestBody>,
+    hops: Option<u8>,
+) {
     let shared = &connection.shared;
     for mirror in forward.mirrors.iter().filter(|mirror| mirror.fraction.sample()) {
         let Some(cluster) = shared.snapshot.load().clusters.get(&mirror.cluster).cloned() else { continue };
@@ -30,6 +36,10 @@ pub(super) fn send_mirrors(connection: &HttpConnection, forward: &Forward, reque
         let mut mirrored = Request::from_parts(head_of(request), RequestBody::Empty);
         if mirror.appends_shadow_suffix {
             append_shadow_suffix(mirrored.headers_mut());
+        }
+        // It may pass one more gateway. Otherwise mirrors in a routing loop would multiply at each hop.
+        if let Some(hops) = hops {
+            mirrored.headers_mut().insert(&HOPS, u16::from(hops.max(HOPS_MAX - 1)).into());
         }
         if let RequestBody::Streaming(upload) = request.body_mut() {
             let (tee, body) = tee(shared.mirrors.bytes.clone(), upload.size_hint().exact());

@@ -137,6 +137,8 @@ impl Failure {
         let (status, text) = self.status_and_text();
         let grpc = match self {
             Self::Filter(local_reply) if local_reply.grpc_status.is_some() => local_reply.grpc_status,
+            // The gateways before this one recognize the status, which no route can change.
+            Self::Loop => None,
             Self::DeadlineExceeded => Some(tonic::Code::DeadlineExceeded as u32),
             _ => grpc_client.then(|| grpc_status(status)),
         };

@@ -9,10 +9,10 @@
 //! - Each attempt chooses its credential: the certificate; once that has expired, the host's credentials, else a new token of
 //!   the [`TokenSource`](crate::TokenSource), else an unused token. With none left, the proxy exits.
 //! - A revoked certificate is replaced only by a token that an administrator gives to the proxy.
-//! - With a valid certificate on disk, the proxy starts without a token and without the server.
+//! - With a valid certificate on disk, the proxy starts without a token and without the control plane.
 //! - The state directory of another workload or of another mesh is rejected, and not changed.
 //! - A proxy whose token is rejected exits, since no further attempt can succeed. It keeps its first key until it has a
-//!   certificate: for a retried request, the server returns the certificate of the first.
+//!   certificate: for a retried request, the control plane returns the certificate of the first.
 
 mod host;
 mod request;
@@ -104,7 +104,7 @@ pub enum IdentityError {
     /// No server is reachable, or they presented another identity. Another attempt may succeed.
     #[error(transparent)]
     Connect(#[from] ServersUnreachable),
-    /// The server rejected the request; its message says what to do.
+    /// The control plane rejected the request; its message says what to do.
     #[error("the server refused to issue a certificate: {}", .0.message())]
     Rejected(Box<tonic::Status>),
     /// The join token was used, has expired or was revoked.
@@ -228,7 +228,7 @@ impl Identity {
         Ok(self.dir.remove(FIRST_KEY_FILE)?)
     }
 
-    /// The key for the first certificate. It survives a restart, since the server issues a token's certificate for one key.
+    /// The key for the first certificate. It survives a restart, since the control plane issues a token's certificate for one key.
     fn first_key(&self) -> Result<KeyPair, IdentityError> {
         let saved = self.dir.read(FIRST_KEY_FILE)?.and_then(|saved| String::from_utf8(saved).ok());
         if let Some(key) = saved.and_then(|saved| KeyPair::from_pem(&saved).ok()) {

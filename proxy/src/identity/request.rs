@@ -49,7 +49,7 @@ pub(super) async fn request_reissue(
     attestation: Attestation<'_>,
 ) -> Result<IssuedCertificate, IdentityError> {
     let mut params = CertificateParams::default();
-    // The server compares it with the token's, before the token is consumed.
+    // The control plane compares it with the token's, before the token is consumed.
     params.subject_alt_names.push(SanType::URI(id.to_string().as_str().try_into()?));
     let csr = params.serialize_request(key)?.pem()?;
     let channel = servers.connect().await?.channel;

@@ -22,7 +22,7 @@ use self::lookups::Lookups;
 use crate::telemetry::Telemetry;
 
 pub(crate) use self::{
-    requested::{HostFailure, RequestedHosts},
+    requested::{HostFailure, RequestedHosts, is_own},
     resolver::Resolver,
 };
 

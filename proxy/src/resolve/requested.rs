@@ -159,7 +159,7 @@ fn host_and_port(authority: &str, default_port: u16) -> (&str, u16) {
 }
 
 /// Whether a connection to `address` would reach the listener at `own`. The unspecified address means this host.
-fn is_own(address: SocketAddr, own: SocketAddr) -> bool {
+pub(crate) fn is_own(address: SocketAddr, own: SocketAddr) -> bool {
     let ip = address.ip().to_canonical();
     let own_ip = own.ip().to_canonical();
     address.port() == own.port() && (ip == own_ip || ip.is_unspecified())

@@ -28,7 +28,7 @@ pub use self::{
     server_address::{InvalidServerAddress, ServerAddress},
 };
 
-/// The kind of proxy. It decides which configuration the server sends.
+/// The kind of proxy. It decides which configuration the control plane sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Runs beside one workload.

@@ -2,10 +2,10 @@
 //!
 //! Owns: the hosts that requests wait for, the subscribed ones, and when each was used.
 //! In:   `ProxyShared::load_host` from requests, captured connections and DNS queries.
-//! Out:  subscriptions to route tables `http_proxy/HOST`. The server adds the clusters that they name.
+//! Out:  subscriptions to route tables `http_proxy/HOST`. The control plane adds the clusters that they name.
 //!
-//! - The server decides: if its table `http_proxy` lists no domains of the mesh, it is complete.
-//! - A name that may belong to the mesh is never treated as external. Without the server's response, the call fails.
+//! - The control plane decides: if its table `http_proxy` lists no domains of the mesh, it is complete.
+//! - A name that may belong to the mesh is never treated as external. Without the control plane's response, the call fails.
 //! - A host that is loaded, and a name outside the mesh, need no server and take no lock.
 //! - At the limit, the least recently used host is evicted.
 

@@ -19,7 +19,7 @@ use xds::{ConnectionInfo, Discovery, EndpointConfig, EndpointId, ResponseFlags, 
 use self::{relayed::Relayed, report::Report};
 use crate::{
     downstream::{Downstream, Instance},
-    resolve::HostFailure,
+    resolve::{HostFailure, is_own},
     telemetry::PeerLabelsId,
     upstream::{Cluster, ConnectFailure, InFlightGuard, Permit, Resource},
     worker::ProxyShared,
@@ -68,9 +68,9 @@ pub(crate) fn cluster(shared: &ProxyShared, name: &Arc<str>) -> Result<Arc<Clust
 
 /// Rejects a cluster that leads back to the client's listener. One connection would become as many as the proxy can hold.
 pub(crate) fn without_loop(cluster: Arc<Cluster>, client: &ConnectionInfo) -> Result<Arc<Cluster>, Failure> {
-    let own = SocketAddr::new(client.local_address.ip().to_canonical(), client.local_address.port());
     // A captured application has its sidecar's address, in another network namespace.
-    let is_loop = !cluster.config.is_inbound() && cluster.endpoints.iter().any(|endpoint| endpoint.address == own);
+    let is_loop =
+        !cluster.config.is_inbound() && cluster.endpoints.iter().any(|one| is_own(one.address, client.local_address));
     if is_loop { Err(Failure::Loop) } else { Ok(cluster) }
 }
 

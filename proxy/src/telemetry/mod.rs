@@ -2,7 +2,7 @@
 //!
 //! Owns: counters, their labels, log lines, and spans.
 //! In:   one record for each request and connection, from the worker that served it.
-//! Out:  Istio's metrics in Prometheus' text format and log lines; to the server a report a second, spans, and the
+//! Out:  Istio's metrics in Prometheus' text format and log lines; to the control plane a report a second, spans, and the
 //! requests that are logged or tapped.
 //!
 //! - Each worker counts in a shard of its own. A scrape merges the shards. Only the worker and the scrape lock a shard.

@@ -50,6 +50,8 @@ impl RequestResult {
         let by_status = if matches!(head.status.as_u16(), 502..=504) { Self::GatewayError } else { Self::ServerError };
         match (errors, head.headers.get("grpc-status").map(http::HeaderValue::as_bytes)) {
             (Some(errors), _) if errors.contains(&head.status) => by_status,
+            // A client can provoke it by `x-meshstore-hops`.
+            (None, _) if head.status == StatusCode::LOOP_DETECTED => Self::Success,
             (None, _) if head.status.is_server_error() => by_status,
             // DEADLINE_EXCEEDED, UNAVAILABLE
             (None, Some(b"4" | b"14")) => Self::GatewayError,

@@ -1,7 +1,7 @@
 //! The registration entries for this proxy: which workloads of its host get which identity from it.
 //!
 //! Owns: the entries, in memory and on disk.
-//! In:   the server's list, again after each change.
+//! In:   the control plane's list, again after each change.
 //!
 //! - Before the first list, no caller can be matched. Later the last one counts, also after a restart.
 
@@ -33,7 +33,7 @@ pub(super) struct Entry {
 /// The entries, oldest first. `None` before the first list.
 pub(super) type KnownEntries = Option<Arc<[Entry]>>;
 
-/// Watches the server's list.
+/// Watches the control plane's list.
 pub(super) struct Entries {
     known: watch::Sender<KnownEntries>,
     dir: StateDir,

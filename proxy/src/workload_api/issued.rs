@@ -1,7 +1,7 @@
 //! The certificates of workloads that have an identity of their own.
 //!
 //! Owns: one certificate for each registration entry in use, and its renewal.
-//! In:   the server, which checks the entry again and records the workload.
+//! In:   the control plane, which checks the entry again and records the workload.
 //!
 //! - A certificate is requested for the first workload that needs it, and renewed as long as one uses it.
 //! - The keys are in memory only.

@@ -1,7 +1,7 @@
 //! JWT-SVIDs for Workload API clients, and the JWT bundle that verifies them.
 //!
 //! Owns: the keys of the trust domain, in memory.
-//! In:   the server, which signs each token and has the keys.
+//! In:   the control plane, which signs each token and has the keys.
 //!
 //! - The keys are fetched again when the roots change, since both are replaced together, and every few minutes.
 
@@ -31,7 +31,7 @@ use crate::{servers::ServerConnections, telemetry::Counter};
 const REFRESH: Duration = Duration::from_mins(5);
 /// Backoff after a failed fetch.
 const RETRY: Duration = Duration::from_secs(1);
-/// Timeout for the server's response.
+/// Timeout for the control plane's response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The allowed clock skew, in seconds.
 const LEEWAY: u64 = 30;

@@ -50,7 +50,7 @@ const KEEP_ALIVE: Duration = Duration::from_mins(1);
 /// Grace period for the last responses at shutdown.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// The tasks that watch the server for the Workload API.
+/// The tasks that watch the control plane for the Workload API.
 pub(crate) struct WorkloadApiTasks {
     entries: Entries,
     jwt_svids: Arc<JwtSvids>,
@@ -84,7 +84,7 @@ impl WorkloadApiTasks {
         Ok(Some(Self { entries, jwt_svids, own: own.clone() }))
     }
 
-    /// Watches the server until `tasks` stop.
+    /// Watches the control plane until `tasks` stop.
     pub(crate) fn subscribe(self, connections: ServerConnections, tasks: &TaskGroup) {
         let Self { entries, jwt_svids, own } = self;
         tasks.spawn("registration-entries", entries.subscribe(connections.clone()));

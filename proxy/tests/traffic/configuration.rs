@@ -60,7 +60,7 @@ async fn the_last_configuration_outlives_the_server_and_a_restart() {
     let proxy = Proxy::ready(config).await;
     assert_eq!(get(local(fixture.port), "/", &[]).await.unwrap().app(), "b");
 
-    // When the server is back, changes apply again.
+    // When the control plane is back, changes apply again.
     fixture.mesh.state.put("routes", &table("routes", vec![route_to("a")]));
     fixture.mesh.resume();
     eventually("the new change is active", async || get(local(fixture.port), "/", &[]).await.unwrap().app() == "a")

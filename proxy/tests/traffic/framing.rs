@@ -286,6 +286,37 @@ async fn the_endpoint_decides_whether_a_client_sends_its_body() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_body_that_does_not_wait_for_100_continue_arrives_whole() {
+    // It responds first, and reads the body afterwards.
+    let listener = TcpListener::bind(local(0)).await.unwrap();
+    let fixture = Fixture::of_cluster(&cluster("late"), &assignment("late", &[listener.local_addr().unwrap()])).await;
+    let mut client = TcpStream::connect(local(fixture.port)).await.unwrap();
+    let head = "POST / HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\ntransfer-encoding: chunked\r\n\r\n";
+    client.write_all(head.as_bytes()).await.unwrap();
+    let (mut endpoint, _) = listener.accept().await.unwrap();
+    // Until all buffers on the way are full.
+    let chunk = format!("100\r\n{}\r\n", "#".repeat(256));
+    let mut sent = 0;
+    let mut unsent = chunk.as_bytes();
+    while let Ok(written) = tokio::time::timeout(Duration::from_millis(300), client.write(unsent)).await {
+        unsent = &unsent[written.unwrap()..];
+        if unsent.is_empty() {
+            unsent = chunk.as_bytes();
+            sent += 256;
+        }
+    }
+    endpoint.write_all(b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\n!\r\n").await.unwrap();
+    receive(&mut client, "!").await.unwrap();
+    let rest = [unsent, b"1\r\n$\r\n0\r\n\r\n"].concat();
+    let mut endpoint = BufReader::new(endpoint);
+    let mut body = Vec::new();
+    tokio::try_join!(client.write_all(&rest), endpoint.read_until(b'$', &mut body)).unwrap();
+    assert_eq!(body.split(|byte| *byte == b'#').count() - 1, sent + 256);
+    drop((client, endpoint));
+    fixture.proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_stalled_request_times_out() {
     let mesh = Mesh::start();
     let dir = tempfile::tempdir().unwrap();

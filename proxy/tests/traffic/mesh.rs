@@ -67,7 +67,7 @@ const ORDER: [&str; 5] = [
 /// By type and name: version, the proxy that gets the resource (`None` is all), and content.
 type Stored = BTreeMap<String, BTreeMap<String, (u64, Option<String>, Any)>>;
 
-/// The CA and the state of the server.
+/// The CA and the state of the control plane.
 pub(crate) struct State {
     issuer: CertifiedIssuer<'static, KeyPair>,
     lifetime: Duration,
@@ -90,7 +90,7 @@ pub(crate) struct State {
 pub(crate) struct Mesh {
     pub(crate) state: Arc<State>,
     pub(crate) address: SocketAddr,
-    /// The server's own runtime. Its end closes all connections.
+    /// The control plane's own runtime. Its end closes all connections.
     runtime: Option<Runtime>,
 }
 
@@ -210,7 +210,7 @@ impl Mesh {
         mesh
     }
 
-    /// Stops the server and closes its connections. Its state stays.
+    /// Stops the control plane and closes its connections. Its state stays.
     pub(crate) fn kill(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             // On a thread of its own, because a runtime cannot wait for the end of another.
@@ -218,7 +218,7 @@ impl Mesh {
         }
     }
 
-    /// Starts the server again at the same address.
+    /// Starts the control plane again at the same address.
     pub(crate) fn resume(&mut self) {
         let server = self.state.credentials(SERVER);
         let config = tls::server_config(&server, tls::ClientAuth::Optional, tls::ExpectedPeer::OwnTrustDomain, tls::H2);

@@ -7,7 +7,7 @@ use proto::envoy::config::{
     core::v3::{HeaderValue, HeaderValueOption, header_value_option::HeaderAppendAction},
     endpoint::v3::ClusterLoadAssignment,
     route::v3::{
-        DirectResponseAction, HeaderMatcher, QueryParameterMatcher, RedirectAction, Route, RouteAction,
+        DirectResponseAction, HeaderMatcher, QueryParameterMatcher, RedirectAction, RetryPolicy, Route, RouteAction,
         WeightedCluster,
         header_matcher::HeaderMatchSpecifier,
         query_parameter_matcher::QueryParameterMatchSpecifier,
@@ -234,18 +234,29 @@ async fn a_routing_loop_ends() {
         fixture.mesh.state.put(name, &cluster(name));
         fixture.mesh.state.put(name, &assignment(name, &[local(port)]));
     }
-    let hiding = Route { request_headers_to_remove: vec!["x-meshstore-hops".to_owned()], ..route_to("http-loop") };
+    // The route tries to hide the counter, and to multiply the request.
+    let retry_policy = Some(RetryPolicy { retry_on: "5xx".to_owned(), num_retries: number(3), ..Default::default() });
+    let header = Some(HeaderValue { key: "connection".into(), value: "x-meshstore-hops".into(), ..Default::default() });
+    let hiding = Route {
+        request_headers_to_remove: vec!["x-meshstore-hops".to_owned()],
+        request_headers_to_add: vec![HeaderValueOption { header, ..Default::default() }],
+        ..on_prefix("/", RouteAction { retry_policy, ..forward("http-loop") })
+    };
     fixture.mesh.state.put("loop", &table("loop", vec![hiding]));
     let gateway = HttpConnectionManager { use_remote_address: bool_true(), ..manager("loop") };
     fixture.mesh.state.put("tcp", &tcp_listener("tcp", tcp, &[("tcp-loop", 1)]));
     fixture.mesh.state.put("gateway", &http_listener("gateway", http, &gateway));
-    let is_detected = async || get(local(http), "/", &[]).await.is_ok_and(|reply| reply.status == 508);
-    eventually("the loop is detected", is_detected).await;
-    eventually("the TCP port is open", async || TcpStream::connect(local(tcp)).await.is_ok()).await;
+    for port in [http, tcp] {
+        eventually("the port is open", async || TcpStream::connect(local(port)).await.is_ok()).await;
+    }
+    assert_eq!(get(local(http), "/", &[("content-type", "application/grpc")]).await.unwrap().status, 508);
     read_until_closed(&mut TcpStream::connect(local(tcp)).await.unwrap()).await;
-    let metrics = get(fixture.proxy.admin, "/metrics", &[]).await.unwrap().body;
-    let opened = metrics.lines().filter(|line| line.starts_with("istio_tcp_connections_opened_total"));
-    let opened: u32 = opened.map(|line| line.rsplit(' ').next().unwrap().parse::<u32>().unwrap()).sum();
-    assert!((1..=2).contains(&opened), "{metrics}");
+    let count = async |metric: &str| {
+        let metrics = get(fixture.proxy.admin, "/metrics", &[]).await.unwrap().body;
+        let lines = metrics.lines().filter(|line| line.starts_with(metric));
+        lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u32>().unwrap()).sum::<u32>()
+    };
+    eventually("each hop has had one request", async || count("istio_requests_total").await == 6).await;
+    assert!((1..=2).contains(&count("istio_tcp_connections_opened_total").await));
     fixture.proxy.stop().await;
 }

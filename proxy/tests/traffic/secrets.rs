@@ -1,4 +1,4 @@
-//! Certificates that the server sends.
+//! Secrets that the control plane sends by SDS.
 
 use std::sync::Arc;
 

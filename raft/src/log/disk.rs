@@ -28,7 +28,7 @@ const META: Space = Space::new("raft_meta");
 const IDENTITY: &str = "identity";
 const SESSIONS: &str = "sessions";
 /// Why this disk must not be used any more, as text.
-const LOST_DATA: &str = "lost-data";
+const LOST_DATA: &str = "forgetful";
 /// Present if the last start had `--force-new-cluster`.
 const FORCED: &str = "forced";
 const VOTE: &str = "vote";
@@ -37,7 +37,7 @@ const PURGED: &str = "purged";
 /// Followed by a member's id, big-endian. Holds the member's disk, in the format of release 0.1.
 const KNOWN_DISKS: &[u8] = b"known/";
 /// Followed by a member's id, big-endian. Holds what release 0.1 does not know of the member.
-const KNOWN_STARTS: &[u8] = b"starts/";
+const KNOWN_STARTS: &[u8] = b"life/";
 
 /// A member's log as it was found at start.
 #[derive(Debug)]

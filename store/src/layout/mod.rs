@@ -44,7 +44,7 @@ pub(crate) const HISTORY: Space = Space::new("store-history");
 pub(crate) const LEASES: Space = Space::new("store-leases");
 pub(crate) const ATTACHED: Space = Space::new("store-attached");
 pub(crate) const ALARMS: Space = Space::new("store-alarms");
-pub(crate) const LEASE_CLEANUPS: Space = Space::new("store-cleanups");
+pub(crate) const LEASE_CLEANUPS: Space = Space::new("store-endings");
 pub(crate) const META: Space = Space::new("store-meta");
 
 pub(crate) const COMPACTED_KEY: &[u8] = b"compacted";

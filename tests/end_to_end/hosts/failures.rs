@@ -49,7 +49,7 @@ async fn a_mesh_survives_the_loss_of_any_process_and_any_host() {
         all_servers_respond(&site).await;
         expect_failures(&loads, 0, &format!("with the {name} again")).await;
     }
-    site.unplug(SERVERS[0]);
+    site.set_link_down(SERVERS[0]);
     expect_failures(&loads, 0, "without the host of a server").await;
     site.heal();
     all_servers_respond(&site).await;
@@ -66,7 +66,7 @@ async fn a_mesh_survives_the_loss_of_any_process_and_any_host() {
     let [first, second] = loads;
     // Requests on the lost host itself do not count.
     drop(second);
-    site.unplug(WORKLOADS[1]);
+    site.set_link_down(WORKLOADS[1]);
     expect_failures(&[first], LOST_MAX, "without the second host").await;
 }
 

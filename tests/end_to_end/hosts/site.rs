@@ -89,8 +89,8 @@ impl Site {
     }
 
     /// Partitions a host from all others.
-    pub(super) fn unplug(&self, host: Ipv4Addr) {
-        self.network.unplug(self.index(host));
+    pub(super) fn set_link_down(&self, host: Ipv4Addr) {
+        self.network.set_link_down(self.index(host));
     }
 
     /// Connects all hosts again.

@@ -56,6 +56,27 @@ async fn both_sides_see_what_they_see_without_the_mesh() {
     }
 }
 
+/// Uses one port for TCP and UDP.
+const GOSSIP: &str = "import socket
+tcp = socket.create_server(('', 7003))
+udp = socket.socket(type=socket.SOCK_DGRAM)
+udp.bind(('', 7003))
+while True:
+    udp.sendto(*udp.recvfrom(65536))
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn gossip_reaches_the_port_of_a_service_by_name() {
+    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    host.start("server", "meshstore server");
+    host.write("gossip.py", GOSSIP);
+    host.serve("peer", "--name one --port 7003 --udp-port 7003 -- python3 gossip.py").await;
+    for name in ["peer", "one.peer"] {
+        let call = format!("python3 transparency.py call {name} datagrams | grep -o '(9000'");
+        host.expect(&format!("meshstore run --service shop -- {call}"), "(9000").await;
+    }
+}
+
 const DENY_ADMIN: &str = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: admin},
  spec: {action: DENY, rules: [{to: [{operation: {ports: ['7002'], paths: ['/admin*']}}]}]}}";
 
@@ -69,7 +90,11 @@ async fn a_policy_on_paths_makes_the_application_get_the_path_that_it_has_checke
         format!("{curl} | grep -o 'GET [^ ]*\\|RBAC'")
     };
     host.expect(&call("/admin/../public"), "GET /admin/../public").await;
+    let stream = "python3 transparency.py call peer held_upgrade";
+    host.start("stream", &format!("meshstore run --service shop --name stream -- {stream}"));
+    harness::eventually("an open stream", || async { host.log("stream").contains("is open").then_some(()) }).await;
     host.apply(DENY_ADMIN).await;
+    harness::eventually("its end", || async { host.log("stream").contains("held_upgrade:").then_some(()) }).await;
     host.expect(&call("/admin/../public"), "GET /public").await;
     host.expect(&call("/public/../admin"), "RBAC").await;
 }

@@ -81,7 +81,8 @@ async fn a_running_service_is_captured_and_its_proxy_upgraded() {
     second.run("mv meshstore good && cp /bin/false meshstore").await.unwrap();
     let mut proxy = second.process("sidecar").id();
     signal(proxy, Signal::USR2);
-    eventually("a failed upgrade", || async { second.log("sidecar").contains("upgrade failed").then_some(()) }).await;
+    eventually("a failed upgrade", || async { second.log("sidecar").contains("hot restart failed").then_some(()) })
+        .await;
     second.run("mv good meshstore").await.unwrap();
     for upgrade in 0..2 {
         signal(proxy, Signal::USR2);

@@ -105,7 +105,7 @@ impl Namespaces {
     }
 
     /// Partitions a host from all others.
-    pub fn unplug(&self, at: usize) {
+    pub fn set_link_down(&self, at: usize) {
         self.change(&["-n", &self.hub(), "link", "set", &port(at), "down"]);
     }
 

@@ -1,5 +1,5 @@
 // Details of the selected card or link, beside the graph.
-import type { Graph, GraphEdge, GraphNode, Numbers } from "../api.generated";
+import type { Graph, GraphEdge, GraphNode, TrafficStats } from "../api.generated";
 import { milliseconds, percent, rate, size } from "../format";
 import { Command } from "../parts/command";
 import { HealthMark, HealthPill, Lock, traffic } from "../parts/health";
@@ -109,7 +109,7 @@ function Reason({ health, reason }: Pick<GraphNode, "health" | "reason">) {
   );
 }
 
-function NumberList({ numbers }: { numbers: Numbers }) {
+function NumberList({ numbers }: { numbers: TrafficStats }) {
   const rows: [string, string, string?][] = [
     ["Requests", rate(numbers.requestsPerSecond)],
     ["Error rate", percent(numbers.errorPercent), numbers.errorPercent > 0 ? "bad" : undefined],

@@ -1,5 +1,5 @@
 // Health, by colour, shape and word.
-import type { Health, Numbers } from "../api.generated";
+import type { Health, TrafficStats } from "../api.generated";
 import { milliseconds, percent, rate } from "../format";
 import { Icon } from "./icons";
 
@@ -40,25 +40,25 @@ export function Lock({ mutualTls }: { mutualTls: boolean | null }) {
 }
 
 /** The rate of requests, or of connections for non-HTTP traffic. */
-export function traffic(numbers: Numbers): string {
+export function traffic(numbers: TrafficStats): string {
   const isTcp = numbers.requestsPerSecond === 0 && numbers.connectionsPerSecond > 0;
   return isTcp ? `${rate(numbers.connectionsPerSecond)} TCP` : rate(numbers.requestsPerSecond);
 }
 
 /** The error rate as a short string; undefined without errors. */
-export function failures(numbers: Numbers): string | undefined {
+export function failures(numbers: TrafficStats): string | undefined {
   if (numbers.errorPercent > 0) return `${percent(numbers.errorPercent)} fail`;
   if (numbers.clientErrorPercent > 0) return `${percent(numbers.clientErrorPercent)} rejected`;
   return undefined;
 }
 
 /** The p99 latency; undefined without requests. */
-export function p99({ p99Ms }: Numbers): string | undefined {
+export function p99({ p99Ms }: TrafficStats): string | undefined {
   return p99Ms === null ? undefined : `p99 ${milliseconds(p99Ms)}`;
 }
 
 /** One line for a screen reader. */
-export function accessibleText(numbers: Numbers): string {
+export function accessibleText(numbers: TrafficStats): string {
   const parts = [
     traffic(numbers),
     failures(numbers),

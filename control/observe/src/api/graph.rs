@@ -11,7 +11,7 @@ use proto::mesh::{Edge, Traffic, TrafficPeer};
 use super::{
     catalog::{Catalog, Name, NodeKey},
     health::HealthStatus,
-    types::{GraphEdge, GraphNode, Health, NodeKind, Numbers},
+    types::{GraphEdge, GraphNode, Health, NodeKind, TrafficStats},
 };
 use crate::counts::{merge, requests, was_connected};
 
@@ -203,7 +203,7 @@ impl<'a> Drawing<'a> {
             to: to.id(),
             mutual_tls: link.mutual_tls(),
             health: HealthStatus::of(&link.traffic).health,
-            numbers: Numbers::new(&link.traffic, seconds),
+            numbers: TrafficStats::new(&link.traffic, seconds),
         });
         (nodes.collect(), edges.collect())
     }
@@ -272,7 +272,7 @@ fn node(
         services,
         health: health_status.health,
         reason: health_status.reason,
-        numbers: Numbers::new(received, seconds),
+        numbers: TrafficStats::new(received, seconds),
     }
 }
 

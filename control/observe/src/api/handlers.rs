@@ -18,7 +18,7 @@ use super::{
     search::{RESULTS_MAX, search as find},
     service_page,
     status::{status as describe, with_problems},
-    types::{Graph, Numbers, Session},
+    types::{Graph, Session, TrafficStats},
 };
 use crate::{
     ObserveState,
@@ -62,7 +62,7 @@ pub(super) async fn graph(
         Ok(Graph {
             until: if until == 0 { unix_time().as_secs() } else { until },
             seconds: u64::from(seconds),
-            total: Numbers::new(&total, view.traffic.seconds),
+            total: TrafficStats::new(&total, view.traffic.seconds),
             nodes,
             edges,
             proxies_with_problems: with_problems(&view.proxies),

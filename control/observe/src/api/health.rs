@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use proto::mesh::Traffic;
 
-use super::types::{Health, Numbers};
+use super::types::{Health, TrafficStats};
 use crate::counts::{error_percent, quantile, requests};
 
 /// Percent of failed requests from which a service is degraded, and above which it fails.
@@ -14,7 +14,7 @@ const ERRORS: [f64; 2] = [1.0, 10.0];
 /// The same for 4xx responses.
 const CLIENT_ERRORS: [f64; 2] = [10.0, 20.0];
 
-impl Numbers {
+impl TrafficStats {
     /// `seconds`: the length of the time range.
     #[expect(clippy::cast_precision_loss, reason = "rates and percentages for display")]
     pub(crate) fn new(traffic: &Traffic, seconds: f64) -> Self {
@@ -59,7 +59,7 @@ impl HealthStatus {
 
     /// The health that the requests of a time range show.
     pub(crate) fn of(traffic: &Traffic) -> Self {
-        let numbers = Numbers::new(traffic, 1.0);
+        let numbers = TrafficStats::new(traffic, 1.0);
         let mostly_no_response = traffic.no_response * 2 > traffic.server_errors + traffic.no_response;
         let failed = if mostly_no_response { "get no response" } else { "fail" };
         let checks = [

@@ -13,7 +13,9 @@ use super::{
     series::series,
     split::splits,
     telemetry,
-    types::{AppliedResource, Instance, InstanceState, Neighbour, Numbers, Port, Service, ServiceSummary, Services},
+    types::{
+        AppliedResource, Instance, InstanceState, Neighbour, Port, Service, ServiceSummary, Services, TrafficStats,
+    },
     view::{MeshView, TimeRange},
 };
 use crate::{ObserveState, counts::merge};
@@ -54,7 +56,7 @@ impl ServiceHealth {
     fn summary(self, seconds: f64) -> ServiceSummary {
         let Self { name: (namespace, name), health_status: HealthStatus { health, reason }, endpoints, received } =
             self;
-        ServiceSummary { namespace, name, health, reason, endpoints, numbers: Numbers::new(&received, seconds) }
+        ServiceSummary { namespace, name, health, reason, endpoints, numbers: TrafficStats::new(&received, seconds) }
     }
 }
 
@@ -180,7 +182,7 @@ fn neighbours<'a>(view: &MeshView, peers: impl Iterator<Item = (&'a NodeKey, &'a
         is_service: node_key.service().is_some(),
         mutual_tls: link.mutual_tls(),
         health: HealthStatus::of(&link.traffic).health,
-        numbers: Numbers::new(&link.traffic, view.traffic.seconds),
+        numbers: TrafficStats::new(&link.traffic, view.traffic.seconds),
     };
     joined.into_iter().map(neighbour).collect()
 }
@@ -191,7 +193,7 @@ fn instances(view: &MeshView, service: &Name, host: &str) -> Vec<Instance> {
         let mut traffic = Traffic::default();
         let edges = view.traffic.edges.iter().filter(|edge| is_call(edge, host, workload));
         edges.for_each(|edge| merge(&mut traffic, edge.traffic.as_ref().unwrap_or(&Traffic::default())));
-        Numbers::new(&traffic, view.traffic.seconds)
+        TrafficStats::new(&traffic, view.traffic.seconds)
     };
     let described = view.catalog.description(service).map(|service| service.endpoints.as_slice()).unwrap_or_default();
     let mut instances: Vec<_> = described

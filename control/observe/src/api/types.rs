@@ -9,7 +9,7 @@ use serde::Serialize;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Numbers {
+pub(crate) struct TrafficStats {
     pub(crate) requests_per_second: f64,
     /// Percent of requests without a response, with a 5xx status, or with a gRPC status other than OK.
     pub(crate) error_percent: f64,
@@ -69,7 +69,7 @@ pub(crate) struct Graph {
     /// The length of the time range.
     pub(crate) seconds: u64,
     /// Of the whole mesh; each request counts once.
-    pub(crate) total: Numbers,
+    pub(crate) total: TrafficStats,
     pub(crate) nodes: Vec<GraphNode>,
     pub(crate) edges: Vec<GraphEdge>,
     /// Proxies that are behind, reject configuration, or are disconnected.
@@ -115,7 +115,7 @@ pub(crate) struct GraphNode {
     #[cfg_attr(test, ts(optional))]
     pub(crate) reason: Option<String>,
     /// Of the requests that it received.
-    pub(crate) numbers: Numbers,
+    pub(crate) numbers: TrafficStats,
 }
 
 #[derive(Debug, Serialize)]
@@ -127,7 +127,7 @@ pub(crate) struct GraphEdge {
     /// null: no connection was made.
     pub(crate) mutual_tls: Option<bool>,
     pub(crate) health: Health,
-    pub(crate) numbers: Numbers,
+    pub(crate) numbers: TrafficStats,
 }
 
 /// `GET /v1/mesh/services?seconds=60`
@@ -147,7 +147,7 @@ pub(crate) struct ServiceSummary {
     #[cfg_attr(test, ts(optional))]
     pub(crate) reason: Option<String>,
     pub(crate) endpoints: usize,
-    pub(crate) numbers: Numbers,
+    pub(crate) numbers: TrafficStats,
 }
 
 /// `GET /v1/mesh/services/NAMESPACE/NAME?until=UNIX&seconds=900`
@@ -202,7 +202,7 @@ pub(crate) struct Neighbour {
     pub(crate) is_service: bool,
     pub(crate) mutual_tls: Option<bool>,
     pub(crate) health: Health,
-    pub(crate) numbers: Numbers,
+    pub(crate) numbers: TrafficStats,
 }
 
 /// One route that forwards requests to this service: the configured weights, beside the observed shares.
@@ -253,7 +253,7 @@ pub(crate) struct Instance {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, ts(optional))]
     pub(crate) reason: Option<String>,
-    pub(crate) numbers: Numbers,
+    pub(crate) numbers: TrafficStats,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -449,7 +449,7 @@ mod tests {
             format!(
                 "// Generated from control/observe/src/api/types.rs. Do not edit. To regenerate:\n// {REGENERATE}\n"
             ),
-            declaration::<Numbers>(),
+            declaration::<TrafficStats>(),
             declaration::<Health>(),
             declaration::<MemberProblem>(),
             declaration::<Graph>(),

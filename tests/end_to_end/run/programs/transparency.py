@@ -190,6 +190,13 @@ class Cases:
         connection.sendall(b"break off\n")
         return switched, break_off(connection)
 
+    def held_upgrade(host):
+        connection = request(host, b"/%61dmin/../upgrade", b"Connection: Upgrade\r\nUpgrade: SPDY/3.1\r\n")
+        connection.settimeout(None)
+        if b"101" in head(connection)[0]:
+            print("the stream is open", flush=True)
+        return until_end(connection)
+
     def unreachable(_):
         """No network has a route to the first address, and no host has the second."""
         errors = []

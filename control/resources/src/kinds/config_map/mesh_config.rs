@@ -47,7 +47,7 @@ message! {
         access_log_format: String,
         /// The encoding of access log files.
         access_log_encoding: LogEncoding,
-        /// How proxies normalize request paths before authorization and routing. Default: `BASE`.
+        /// How proxies normalize request paths before authorization and routing.
         path_normalization: Option<PathNormalization>,
         /// Settings for all proxies.
         default_config: Option<ProxyConfig>,

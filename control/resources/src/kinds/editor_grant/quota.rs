@@ -104,7 +104,8 @@ impl Usage {
                     let secrets = rule.credentials().map(|tls| &tls.credential_name);
                     let secrets = secrets.flat_map(|name| [name.clone(), format!("{name}-cacert")]);
                     // Each caller resolves the name in its own namespace.
-                    let ca_bytes = secrets.map(|name| certificates.bytes(&name, None)).max();
+                    let callers = rule.selector().map(|_| namespace);
+                    let ca_bytes = secrets.map(|name| certificates.bytes(&name, callers)).max();
                     merged.bytes += resource.to_json().len() + ca_bytes.unwrap_or_default();
                     merged.hash_entries = merged.hash_entries.max(largest_table(rule));
                 }
@@ -202,10 +203,13 @@ impl<'a> CaCertificates<'a> {
         Self(by_name)
     }
 
-    /// The largest with this name: in `namespace`, or else in any.
+    /// The largest with this name: in `namespace`, or else the largest Secret of any.
     fn bytes(&self, name: &str, namespace: Option<&str>) -> usize {
         let named = self.0.get(name).into_iter().flatten();
-        let visible = named.filter(|(object, _)| namespace.is_none_or(|namespace| object.id.namespace == namespace));
+        let visible = named.filter(|(object, _)| match namespace {
+            Some(namespace) => object.id.namespace == namespace,
+            None => object.id.kind == Kind::Secret,
+        });
         visible.map(|(object, bytes)| *bytes.get_or_init(|| object.to_json().len())).max().unwrap_or_default()
     }
 }

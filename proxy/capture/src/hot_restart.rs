@@ -36,7 +36,7 @@ const READY: &str = "ready";
 const READY_DEADLINE: Duration = Duration::from_secs(30);
 
 /// This process between its parent process and its child process.
-pub struct Upgrades {
+pub struct HotRestarter {
     /// The file descriptors of the proxy, by name.
     pub hot_restart: HotRestart,
     has_parent: bool,
@@ -45,7 +45,7 @@ pub struct Upgrades {
     requests: Signal,
 }
 
-impl Upgrades {
+impl HotRestarter {
     /// Inherits the file descriptors of the parent process, if there is one.
     pub fn open() -> anyhow::Result<Self> {
         let has_parent = env::var_os(VARIABLE).is_some();
@@ -60,7 +60,7 @@ impl Upgrades {
     /// Logs, at each signal, the reason why this proxy cannot be replaced.
     pub async fn refuse(mut self, reason: &str) {
         while self.requests.recv().await.is_some() {
-            tracing::error!(reason, "no upgrade: restart the proxy instead");
+            tracing::error!(reason, "no hot restart: restart the proxy instead");
         }
     }
 
@@ -79,7 +79,7 @@ impl Upgrades {
                     return self.hot_restart.replaced.cancel();
                 }
                 Err(error) => {
-                    tracing::error!(error = format!("{error:#}"), "upgrade failed, this process keeps serving");
+                    tracing::error!(error = format!("{error:#}"), "hot restart failed, this process keeps serving");
                 }
             }
         }
@@ -90,7 +90,7 @@ fn inherit() -> anyhow::Result<NamedFiles> {
     let mut all = NamedFiles::new();
     loop {
         match receive(io::stdin()).context("cannot take the sockets of the running proxy")? {
-            (name, _) if name.is_empty() => bail!("the running proxy exited during the upgrade"),
+            (name, _) if name.is_empty() => bail!("the running proxy exited during the hot restart"),
             (name, _) if name == END => return Ok(all),
             (name, files) => all.entry(name).or_default().extend(files),
         }
