@@ -94,7 +94,7 @@ types::limits! {
         pub xds_request_bytes_max: usize = 4 << 20,
         /// Largest xDS node metadata of a proxy, in bytes.
         pub node_bytes_max: usize = 64 << 10,
-        /// Maximum bytes, per service account, of the names of subscribed xDS resources that do not exist.
+        /// Maximum bytes, per service account, for the names of subscribed xDS resources that do not exist, and for the ports of a proxy beyond its first eight, at 8 KiB each.
         pub account_names_bytes_max: usize = 32 << 20,
         /// Maximum number of hosts that one sidecar may subscribe to by on-demand xDS. Keep it at or above the sidecars' `loaded-hosts-max`.
         pub proxy_hosts_max: usize = 4096,

@@ -190,7 +190,7 @@ impl OpenStream {
         let max = self.limiter.0.limits.account_names_bytes_max;
         if bytes > self.bytes && others + bytes > max {
             let text = format!(
-                "the proxies of {} subscribe to too many resources that do not exist: their names take more than {max} bytes",
+                "the proxies of {} have too many ports, or subscribe to too many resources that do not exist: that takes more than {max} bytes (--limit account-names-bytes-max)",
                 self.certificate.origin
             );
             return Err(Status::resource_exhausted(text));

@@ -363,6 +363,8 @@ impl Registration {
         }
         self.allow(&resource, found.as_ref())?;
         if let Some(service) = own_service::wanted(&resource) {
+            let compiled = self.shared.config.editor.newest().await.map_err(|error| status(&error))?;
+            own_service::check_quota(&service, &compiled.snapshot)?;
             // An existing Service stays, which the commit reports as a problem.
             self.commit(Change::put(service).if_revision(None)).await?;
         }

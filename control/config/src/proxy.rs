@@ -81,6 +81,11 @@ pub(crate) struct TcpOutbound {
 pub struct NodeError(String);
 
 impl Proxy {
+    /// Its inbound and TCP outbound ports, each of which has a listener.
+    pub fn port_count(&self) -> usize {
+        self.inbound.len() + self.tcp_outbound.len()
+    }
+
     /// Whether its command line names this port, for a listener or for the workload.
     pub(super) fn uses_port(&self, port: u16) -> bool {
         self.http_proxy_port == Some(port)

@@ -4,7 +4,7 @@
 /**
  * The traffic in a time range, of one edge or one node.
  */
-export type Numbers = { requestsPerSecond: number,
+export type TrafficStats = { requestsPerSecond: number,
 /**
  * Percent of requests without a response, with a 5xx status, or with a gRPC status other than OK.
  */
@@ -29,7 +29,7 @@ export type Health = "idle" | "healthy" | "degraded" | "failing" | "down";
 
 export type MemberProblem = { name: string,
 /**
- * Why the response of this member is missing or out of date.
+ * Why the response of this member is missing or stale.
  */
 problem: string, };
 
@@ -47,7 +47,7 @@ seconds: number,
 /**
  * Of the whole mesh; each request counts once.
  */
-total: Numbers, nodes: Array<GraphNode>, edges: Array<GraphEdge>,
+total: TrafficStats, nodes: Array<GraphNode>, edges: Array<GraphEdge>,
 /**
  * Proxies that are behind, reject configuration, or are disconnected.
  */
@@ -83,25 +83,25 @@ reason?: string,
 /**
  * Of the requests that it received.
  */
-numbers: Numbers, };
+numbers: TrafficStats, };
 
 export type GraphEdge = { from: string, to: string,
 /**
  * null: no connection was made.
  */
-mutualTls: boolean | null, health: Health, numbers: Numbers, };
+mutualTls: boolean | null, health: Health, numbers: TrafficStats, };
 
 /**
  * `GET /v1/mesh/services?seconds=60`
  */
 export type Services = { services: Array<ServiceSummary>, };
 
-export type ServiceSummary = { namespace: string, name: string, health: Health, reason?: string, endpoints: number, numbers: Numbers, };
+export type ServiceSummary = { namespace: string, name: string, health: Health, reason?: string, endpoints: number, numbers: TrafficStats, };
 
 /**
  * `GET /v1/mesh/services/NAMESPACE/NAME?until=UNIX&seconds=900`
  */
-export type Service = { host: string, ports: Array<Port>, series: Series, callers: Array<Neighbour>, callees: Array<Neighbour>, splits: Array<Split>, resources: Array<AppliedResource>, instances: Array<Instance>, objectives: Array<Objective>, namespace: string, name: string, health: Health, reason?: string, endpoints: number, numbers: Numbers, };
+export type Service = { host: string, ports: Array<Port>, series: Series, callers: Array<Neighbour>, callees: Array<Neighbour>, splits: Array<Split>, resources: Array<AppliedResource>, instances: Array<Instance>, objectives: Array<Objective>, namespace: string, name: string, health: Health, reason?: string, endpoints: number, numbers: TrafficStats, };
 
 export type Port = { name: string, number: number, protocol: string, };
 
@@ -122,7 +122,7 @@ export type Neighbour = { namespace: string, name: string,
 /**
  * Whether it has a page of its own.
  */
-isService: boolean, mutualTls: boolean | null, health: Health, numbers: Numbers, };
+isService: boolean, mutualTls: boolean | null, health: Health, numbers: TrafficStats, };
 
 /**
  * One route that forwards requests to this service: the configured weights, beside the observed shares.
@@ -160,7 +160,7 @@ address: string, state: InstanceState,
 /**
  * Why callers send it no requests.
  */
-reason?: string, numbers: Numbers, };
+reason?: string, numbers: TrafficStats, };
 
 export type InstanceState = "serving" | "unhealthy" | "disconnected";
 

@@ -62,7 +62,7 @@ pub(crate) enum VerifyError {
 /// Why a part of a peer's update was rejected. The other parts still apply.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UpdateRejection {
-    #[error("they exceed the limit peer-trust-bytes-max")]
+    #[error("they exceed the limit peer-trust-bytes-max, so no traffic passes between the clusters")]
     TrustTooLarge,
     #[error(transparent)]
     Trust(#[from] CredentialsError),

@@ -58,7 +58,7 @@ types::limits! {
     pub struct Limits {
         /// Services that one federated cluster exports to this one; more are ignored.
         pub peer_services_max: usize = 5000,
-        /// Ports, subsets, service accounts and instances of all these services together; further services are ignored.
+        /// Ports, subsets, service accounts and instances of all these services together, with each port counted ten times; further services are ignored.
         pub peer_service_items_max: usize = 50_000,
         /// Bytes of a federated cluster's roots and CRLs.
         pub peer_trust_bytes_max: usize = 1 << 20,

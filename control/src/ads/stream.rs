@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 
-use config::{Compiled, Proxy, ResourceType, Role, with_secrets_from, with_workload_clients_only};
+use config::{Compiled, Proxy, ResourceType, Role, hardened_for_envoy, with_secrets_from};
 use futures_util::{Stream, stream};
 use prost::Message;
 use proto::envoy::config::core::v3::Node;
@@ -43,6 +43,11 @@ const REQUESTS_MAX: u64 = 200;
 const BYTES_PER_UNKNOWN_NAME: usize = 4096;
 /// Unmatched subscriptions per stream that do not count against its account's limit. The built-in sidecar keeps no more.
 const UNKNOWN_NAMES_FREE: usize = 32;
+
+/// The estimated memory of the listener and the cluster of one port of a proxy.
+const BYTES_PER_PORT: usize = 8192;
+/// Ports per stream that do not count against its account's limit.
+const PORTS_FREE: usize = 8;
 
 /// The responses of one stream.
 pub(super) fn responses<F: XdsVariant>(
@@ -138,7 +143,7 @@ impl<F: XdsVariant> Connection<F> {
         }
         if proxy.is_envoy && response.resource_type == ResourceType::Listener {
             for resource in &mut response.resources {
-                *resource = Arc::new(with_workload_clients_only(resource));
+                *resource = Arc::new(hardened_for_envoy(resource));
             }
         }
         let bytes = response.resources.iter().map(|resource| resource.body.value.len()).sum();
@@ -169,10 +174,10 @@ impl<F: XdsVariant> Connection<F> {
         if resource_type == ResourceType::Route {
             self.update_on_demand(&request.names)?;
         }
-        if let Some((_, session)) = &mut self.state {
+        if let Some((proxy, session)) = &mut self.state {
             session.request(resource_type, request);
             let unknown_names = session.config().unknown_names().saturating_sub(UNKNOWN_NAMES_FREE);
-            self.open.keep(session.missing_bytes() + unknown_names * BYTES_PER_UNKNOWN_NAME)?;
+            self.open.keep(port_bytes(proxy) + session.missing_bytes() + unknown_names * BYTES_PER_UNKNOWN_NAME)?;
         }
         Ok(())
     }
@@ -224,6 +229,7 @@ impl<F: XdsVariant> Connection<F> {
             return Err(Status::permission_denied(text));
         }
         check_name(&proxy)?;
+        self.open.keep(port_bytes(&proxy))?;
         self.certificate = certificate_of(self.config.ledger.as_ref(), &self.open).await?;
         let compiled = self.compiled.wait_for(Option::is_some).await;
         let compiled = compiled.ok().and_then(|compiled| compiled.clone());
@@ -264,6 +270,11 @@ impl<F: XdsVariant> Connection<F> {
             session.set_config(Arc::new(config));
         }
     }
+}
+
+/// What the ports of a proxy count against its account's limit.
+fn port_bytes(proxy: &Proxy) -> usize {
+    proxy.port_count().saturating_sub(PORTS_FREE) * BYTES_PER_PORT
 }
 
 /// Checks the labels and the role of a node.

@@ -19,7 +19,7 @@ use proto::{
             aggregated_discovery_service_server::AggregatedDiscoveryServiceServer,
         },
     },
-    google::protobuf::{Struct, Value, value::Kind},
+    google::protobuf::{ListValue, Struct, Value, value::Kind},
 };
 use tls::PeerInfo;
 use tokio::{net::TcpListener, sync::mpsc, time::timeout};
@@ -218,6 +218,29 @@ async fn a_proxy_that_subscribes_to_too_many_missing_resources_is_rejected() {
     };
     assert_eq!(rejected.code(), tonic::Code::ResourceExhausted, "{rejected}");
     assert!((3..10).contains(&sent), "rejected after {sent} requests");
+}
+
+#[tokio::test]
+async fn the_ports_of_a_proxy_count_against_its_account() {
+    let fixture = Fixture::with_limits(RATINGS, Limits { account_names_bytes_max: 100_000, ..Limits::default() }).await;
+    for (ports, is_served) in [(20, true), (21, false)] {
+        let inbound = |port| {
+            let fields = [
+                ("name", text(&format!("p{port}"))),
+                ("port", text(&format!("{port}"))),
+                ("app_port", text("80")),
+                ("bind", text("127.0.0.1")),
+            ];
+            let fields = fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+            Value { kind: Some(Kind::StructValue(Struct { fields })) }
+        };
+        let mut node = node("bookinfo-ratings");
+        let list = Value { kind: Some(Kind::ListValue(ListValue { values: (1..=ports).map(inbound).collect() })) };
+        node.metadata.get_or_insert_default().fields.insert("MESHSTORE_INBOUND".to_owned(), list);
+        let mut proxy = Proxy::open(&fixture, delta(ResourceType::Route, &["http_proxy"], Some(node))).await.unwrap();
+        let expected = if is_served { Ok(()) } else { Err(tonic::Code::ResourceExhausted) };
+        assert_eq!(proxy.next().await.map(drop).map_err(|status| status.code()), expected);
+    }
 }
 
 #[tokio::test]

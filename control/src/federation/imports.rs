@@ -12,6 +12,8 @@ use crate::editor::{Change, Editor};
 
 /// Maximum number of bytes of one import.
 const BYTES_MAX: usize = 256 << 10;
+/// A port becomes an xDS cluster of every Envoy. With its subset of all endpoints, it counts as ten items.
+const PORT_ITEMS: usize = 9;
 /// Names and labels count as one more item for each this many bytes.
 const ITEM_BYTES: usize = 512;
 
@@ -35,7 +37,7 @@ impl Import {
         let id = &resource.id;
         let (service, _) = ServiceImport::service_and_peer(id).filter(|(_, from)| *from == peer)?;
         let import = ServiceImport::of(&resource.spec)?;
-        let ports = import.ports.iter().map(|port| 1 + port.subsets.len());
+        let ports = import.ports.iter().map(|port| PORT_ITEMS + port.subsets.len());
         let instances = import.instances.iter().map(|instance| instance.ports.len().max(1));
         Some(Self {
             id: id.clone(),

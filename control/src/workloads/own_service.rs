@@ -2,7 +2,9 @@
 //!
 //! - It has the name of the workload's service account, and selects that `app`. So no account can take another's name.
 //! - An existing Service is never changed.
+//! - It outlives its workloads, and a host may make up accounts. So the ports of a namespace are bounded.
 
+use config::Snapshot;
 use resources::{
     Id, Kind, Resource, Spec,
     kinds::{
@@ -10,7 +12,11 @@ use resources::{
         workload_entry::app_ports,
     },
 };
+use tonic::Status;
 use types::names::CREATE_SERVICE_LABEL;
+
+/// Workloads create no Service beyond this many ports in their namespace. Each port is an xDS cluster of every Envoy.
+const NAMESPACE_PORTS_MAX: usize = 5_000;
 
 /// The Service that a workload requests, if it may have one and it is valid.
 pub(super) fn wanted(workload: &Resource) -> Option<Resource> {
@@ -29,6 +35,24 @@ pub(super) fn wanted(workload: &Resource) -> Option<Resource> {
     errors.is_empty().then_some(service)
 }
 
+/// Checks that the namespace of a [`wanted`] Service can take it, unless it exists.
+pub(super) fn check_quota(wanted: &Resource, snapshot: &Snapshot) -> Result<(), Status> {
+    let Spec::Service(new) = &wanted.spec else { return Ok(()) };
+    if snapshot.get(&wanted.id).is_some() {
+        return Ok(());
+    }
+    let namespace = &wanted.id.namespace;
+    let existing = snapshot.all::<Service>().filter(|(stored, _)| stored.id().namespace == *namespace);
+    let ports = new.ports.len() + existing.map(|(_, service)| service.ports.len()).sum::<usize>();
+    if ports <= NAMESPACE_PORTS_MAX {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "the Services of namespace {namespace} would have {ports} ports, and workloads create none beyond \
+         {NAMESPACE_PORTS_MAX}: delete unused Services, or let an administrator apply this one"
+    )))
+}
+
 #[cfg(test)]
 mod tests {
     use resources::kinds::workload_entry::WorkloadEntry;
@@ -36,6 +60,22 @@ mod tests {
     use super::*;
 
     const LABEL: &str = CREATE_SERVICE_LABEL;
+
+    #[test]
+    fn workloads_do_not_fill_a_namespace_with_ports() {
+        let ports = (1..=250).map(|port| format!("{{name: p{port}, port: {port}}}")).collect::<Vec<_>>().join(", ");
+        let service = |number| {
+            format!(
+                "---\n{{apiVersion: v1, kind: Service, metadata: {{name: s{number}}}, spec: {{ports: [{ports}]}}}}\n"
+            )
+        };
+        let full = config::testing::mesh(&(0..20).map(service).collect::<String>());
+        for (namespace, name, fits) in [("default", "new", false), ("default", "s0", true), ("other", "new", true)] {
+            let spec = Service { ports: vec![ServicePort::default()], ..Service::default() };
+            let wanted = Resource::new(Id::new(Kind::Service, namespace, name), Spec::Service(spec));
+            assert_eq!(check_quota(&wanted, &full).is_ok(), fits, "{namespace}/{name}");
+        }
+    }
 
     #[test]
     fn a_workload_gets_no_name_but_that_of_its_account() {

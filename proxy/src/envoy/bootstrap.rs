@@ -1,6 +1,7 @@
 //! Envoy's bootstrap file, and the SDS files that name its certificate and roots.
 //!
 //! - Envoy watches the state directory, so it reloads a renewed certificate at once.
+//! - The address of the control plane is in a file of its own, which names the member that this process is connected to.
 
 use std::{net::SocketAddr, path::Path};
 
@@ -8,7 +9,10 @@ use proto::envoy::config::core::v3::Node;
 use serde_json::{Value, json};
 use types::{SpiffeId, names::ROOTS_SECRET};
 
-use crate::{identity, settings::ServerAddress};
+use crate::identity;
+
+/// The endpoints of the cluster `mesh`.
+pub(super) const MEMBER_FILE: &str = "mesh.json";
 
 /// The secret with the certificate, as the mesh's configuration names it.
 const CERTIFICATE: &str = "default";
@@ -23,7 +27,6 @@ pub(super) struct Bootstrap<'a> {
     /// The metadata of the node.
     pub(super) metadata: Value,
     pub(super) admin: Option<SocketAddr>,
-    pub(super) servers: &'a [ServerAddress],
     /// The SPIFFE ID of the servers.
     pub(super) server_id: &'a SpiffeId,
     /// The state directory, as an absolute path.
@@ -79,8 +82,7 @@ impl Bootstrap<'_> {
         });
         if let Some(admin) = self.admin {
             let allowed: Vec<_> = ADMIN_PATHS.iter().map(|path| json!({ "prefix": path })).collect();
-            bootstrap["admin"] =
-                json!({ "address": socket(&admin.ip().to_string(), admin.port()), "allow_paths": allowed });
+            bootstrap["admin"] = json!({ "address": socket(admin), "allow_paths": allowed });
         }
         bootstrap
     }
@@ -91,16 +93,14 @@ impl Bootstrap<'_> {
         json!({ "id": self.node.id, "cluster": self.node.cluster, "metadata": metadata })
     }
 
-    /// The mesh servers, by mutual TLS. Envoy checks their SPIFFE ID, and fails over if one is unresponsive.
+    /// The control plane, by mutual TLS. Envoy checks its SPIFFE ID, and reconnects if it is unresponsive.
     fn servers(&self) -> Value {
-        let endpoint = |server: &ServerAddress| json!({ "endpoint": { "address": socket(&server.host, server.port) } });
-        let endpoints: Vec<_> = self.servers.iter().map(endpoint).collect();
         let names = [json!({ "san_type": "URI", "matcher": { "exact": self.server_id.to_string() } })];
         json!({
             "name": "mesh",
-            "type": "STRICT_DNS",
+            "type": "EDS",
             "connect_timeout": "1s",
-            "load_assignment": { "cluster_name": "mesh", "endpoints": [{ "lb_endpoints": endpoints }] },
+            "eds_cluster_config": { "eds_config": self.source(MEMBER_FILE) },
             "typed_extension_protocol_options": {
                 "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
                     "@type": "type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions",
@@ -128,12 +128,26 @@ impl Bootstrap<'_> {
     }
 
     fn secret(&self, name: &str) -> Value {
-        let path = self.dir.join(format!("{name}.json"));
-        let source = json!({ "path": path, "watched_directory": { "path": self.dir } });
-        json!({ "name": name, "sds_config": { "resource_api_version": "V3", "path_config_source": source } })
+        json!({ "name": name, "sds_config": self.source(&format!("{name}.json")) })
+    }
+
+    fn source(&self, file: &str) -> Value {
+        let source = json!({ "path": self.dir.join(file), "watched_directory": { "path": self.dir } });
+        json!({ "resource_api_version": "V3", "path_config_source": source })
     }
 }
 
-fn socket(host: &str, port: u16) -> Value {
-    json!({ "socket_address": { "address": host, "port_value": port } })
+/// The content of [`MEMBER_FILE`].
+pub(super) fn member(address: SocketAddr) -> Value {
+    let endpoint = json!({ "endpoint": { "address": socket(address) } });
+    let assignment = json!({
+        "@type": "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment",
+        "cluster_name": "mesh",
+        "endpoints": [{ "lb_endpoints": [endpoint] }],
+    });
+    json!({ "resources": [assignment] })
+}
+
+fn socket(address: SocketAddr) -> Value {
+    json!({ "socket_address": { "address": address.ip().to_string(), "port_value": address.port() } })
 }

@@ -16,17 +16,19 @@ use tokio::{
     net::TcpStream,
     process::{Child, Command},
     sync::watch,
+    task::spawn_blocking,
     time::sleep,
 };
 use tokio_util::sync::CancellationToken;
 use types::SpiffeId;
 
-use self::bootstrap::Bootstrap;
+use self::bootstrap::{Bootstrap, MEMBER_FILE, member};
 use crate::{
     agent::Agent,
     error::{ProxyError, cannot},
     identity::Identity,
     node::{metadata, node},
+    servers::ServerConnections,
     settings::{Config, InboundPort},
     state_dir::StateDir,
     telemetry::Problems,
@@ -58,16 +60,17 @@ pub(crate) async fn run(config: Config, binary: &Path, stop: CancellationToken) 
         node: &node,
         metadata: metadata(&config, address),
         admin: config.admin,
-        servers: &agent.servers.all(),
         server_id: &server_id,
         dir: &path,
     };
     trust.save().map_err(cannot("write the state directory"))?;
-    for (name, content) in bootstrap.files() {
+    let member = (MEMBER_FILE.to_owned(), member(connection.address));
+    for (name, content) in bootstrap.files().into_iter().chain([member]) {
         dir.write(&name, content.to_string().as_bytes()).map_err(cannot("write the state directory"))?;
     }
     let mut envoy = start(binary, &path.join("envoy.json"))?;
 
+    tasks.spawn("envoy-failover", follow_connection(connections.clone(), dir.clone()));
     tasks.spawn("envoy-roots", roots::watch(node, trust, connections));
     let (publish, open) = watch::channel(BTreeSet::new());
     tasks.spawn("envoy-listeners", watch_listeners(config.inbound.clone(), publish));
@@ -101,6 +104,19 @@ fn start(binary: &Path, bootstrap: &Path) -> Result<Child, ProxyError> {
         let text = format!("{}: {error}", binary.display());
         cannot("start Envoy")(io::Error::new(error.kind(), text))
     })
+}
+
+/// Points Envoy to each member that this process fails over to. Envoy knows neither the other members, nor which of them have a leader.
+async fn follow_connection(mut connections: ServerConnections, dir: StateDir) {
+    loop {
+        let connection = connections.next().await;
+        let content = member(connection.address).to_string();
+        let dir = dir.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || dir.write(MEMBER_FILE, content.as_bytes())).await {
+            tracing::warn!(%error, "cannot write the state directory, Envoy does not fail over");
+        }
+        connection.lost.cancelled().await;
+    }
 }
 
 /// Publishes which inbound listeners accept connections, until all do.

@@ -116,6 +116,16 @@ pub(crate) async fn has_peers(client: &Client) -> Result<bool, Failure> {
     Ok(!client.federation_peers().await.map_err(failed)?.peers.is_empty())
 }
 
+/// Fails if there are peers that have not confirmed a revocation.
+pub(crate) fn fail_if_lagging(lagging: &[String]) -> Result<(), Failure> {
+    if lagging.is_empty() {
+        return Ok(());
+    }
+    let text = format!("the revocation is in effect here, but not yet in these clusters: {}", lagging.join(", "));
+    let hint = "'meshstore federation status' there says why, and 'meshstore federation remove' there removes the trust at once";
+    Err(Failure::error(text).hint(hint))
+}
+
 /// Waits until all peers, or `only` one, have this cluster's roots and revocations. Returns those that have not confirmed it in
 /// time, each with the reason.
 pub(crate) async fn await_confirmations(client: &Client, only: Option<&str>) -> Result<Vec<String>, Failure> {

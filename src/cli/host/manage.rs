@@ -5,6 +5,7 @@ use std::io;
 use client::hosts::JoinedHost;
 use serde_json::json;
 
+use crate::cli::federation::{await_confirmations, fail_if_lagging, has_peers};
 use crate::cli::{
     document::Output,
     expiry,
@@ -140,6 +141,10 @@ impl RemoveArgs {
                 out,
                 "host {host} removed; certificates revoked: {certificates}, workloads deregistered: {workloads}"
             )
-        })
+        })?;
+        if has_peers(&client).await? {
+            fail_if_lagging(&await_confirmations(&client, None).await?)?;
+        }
+        Ok(())
     }
 }

@@ -12,7 +12,7 @@ use client::ca::RevocationTarget;
 use super::unaffected;
 use crate::cli::{
     failure::Failure,
-    federation::{await_confirmations, has_peers},
+    federation::{await_confirmations, fail_if_lagging, has_peers},
     mesh::{AdminFlags, failed},
 };
 
@@ -72,12 +72,7 @@ impl RevokeArgs {
         }
         let mut out = io::stdout().lock();
         writeln!(out, "Revoked: {}", count(revoked.certificates, revoked.tokens))?;
-        if let lagging @ [_, ..] = &lagging?[..] {
-            let text =
-                format!("the revocation is in effect here, but not yet in these clusters: {}", lagging.join(", "));
-            let hint = "they get it as soon as their link is back; 'meshstore federation remove' there removes the trust at once";
-            return Err(Failure::error(text).hint(hint));
-        }
+        fail_if_lagging(&lagging?)?;
         writeln!(out, "Connected proxies and members reject them within a second.")?;
         let account = account.as_deref().unwrap_or("NAMESPACE/SERVICE_ACCOUNT");
         // Users and hosts do not join by a workload's token.

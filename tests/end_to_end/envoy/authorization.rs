@@ -267,3 +267,31 @@ async fn verdict(outbound: SocketAddr, callee: &Callee, request: &str) -> Option
         _ => None,
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn envoy_denies_methods_in_lower_case_and_resumes_no_session() {
+    let mut mesh = Mesh::start(&[]).await;
+    let app = start_echo().await;
+    let inbound = free_port();
+    let deny = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: no-delete},
+                 spec: {action: DENY, rules: [{to: [{operation: {methods: [DELETE]}}]}]}}";
+    mesh.apply_text("policy.yaml", deny).await;
+    let flags = [format!("--inbound=http2={inbound}:{}", app.port())];
+    start_proxy(&mut mesh, "sidecar", "envoy", Some(&envoy_binary()), &flags).await;
+    let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http::<Empty<Bytes>>();
+    let status = async |method: &str| {
+        let request = http::Request::builder().method(method).uri(format!("http://{inbound}/"));
+        Some(client.request(request.body(Empty::new()).unwrap()).await.ok()?.status().as_u16())
+    };
+    assert_ne!(eventually("Envoy", || status("GET")).await, 403);
+    assert_eq!(status("delete").await, Some(403));
+
+    mesh.command("identity", &["issue", "default/shop", "--out", "shop"]).await.unwrap();
+    let connect = format!(
+        "for session in -sess_out -sess_in; do true | openssl s_client -connect {inbound} -alpn h2 -tls1_2 \
+         -cert shop/tls.crt -key shop/tls.key $session session; done; echo"
+    );
+    let output = tokio::process::Command::new("sh").args(["-c", &connect]).current_dir(mesh.path("")).output().await;
+    let output = String::from_utf8_lossy(&output.unwrap().stdout).into_owned();
+    assert!(output.contains("New, TLSv1.2") && !output.contains("Reused"), "{output}");
+}

@@ -87,7 +87,7 @@ async fn moving_gateway(east: &mut Site, west: &mut Site) {
 async fn a_peer_cannot_fill_the_members_with_ports() {
     let Some([east, mut west]) = Site::several([1, 1]).await else { return };
     west.process("member-0").kill();
-    west.server_flags = "--limit peer-service-items-max=440";
+    west.server_flags = "--limit peer-service-items-max=2200";
     west.start_member(0);
     harness::eventually("the mesh API", || async { west.try_admin("mesh status").await.ok() }).await;
     let exported = |number| {
@@ -101,4 +101,18 @@ async fn a_peer_cannot_fill_the_members_with_ports() {
     west.expect_peer_status("east", "the limit", |east| east.to_string().contains("peer-service-items-max")).await;
     // Each has one port, with the subset of all its endpoints.
     assert_eq!(west.admin("mesh get serviceimports").await.lines().skip(1).count(), 220);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_envoy_gets_policies_after_the_loss_of_its_member() {
+    let Some([mut east]) = Site::several([3]).await else { return };
+    east.start_shop().await;
+    east.uses_envoy = true;
+    east.start_reviews().await;
+    east.expect_response("reviews", "east").await;
+    east.process("member-0").kill();
+    let deny_all = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: none}, spec: {}}";
+    east.write("deny.yaml", deny_all);
+    harness::eventually("a new leader", || async { east.try_admin("mesh apply -f deny.yaml").await.ok() }).await;
+    east.expect_response("reviews", "403").await;
 }

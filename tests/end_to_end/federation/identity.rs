@@ -40,6 +40,23 @@ async fn new_roots_and_revocations_reach_the_peer_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_peer_whose_revocations_are_rejected_is_not_trusted() {
+    let Some([mut east, mut west]) = Site::several([1, 1]).await else { return };
+    east.federate(&west).await;
+    tokio::join!(east.export_reviews(""), west.start_shop());
+    west.expect_response(EAST_REVIEWS, "east").await;
+    for (flags, account, expected) in [("--limit peer-trust-bytes-max=100", "a", "503"), ("", "b", "east")] {
+        east.process("member-0").kill();
+        east.server_flags = flags;
+        east.start_member(0);
+        west.admin(&format!("identity issue default/{account} --out {account}")).await;
+        let revoked = west.try_admin(&format!("identity revoke default/{account}")).await;
+        assert!(flags.is_empty() || revoked.is_err_and(|error| error.contains("not yet in these clusters: east")));
+        west.expect_response(EAST_REVIEWS, expected).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_that_returns_to_an_old_state_is_followed_and_reported() {
     let Some([mut east, west]) = Site::several([1, 1]).await else { return };
     let join = format!("federation join {}", east.admin("federation invite west").await);

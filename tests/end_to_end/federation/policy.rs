@@ -90,7 +90,10 @@ async fn forged_identities(east: &Site) {
         format!("curl -skf -m 5 --cert hostile.pem --connect-to ::127.0.0.1:15443 {url} || echo refused")
     };
     east.expect(&call("hostile", &[&own]), "east").await;
-    let forgeries: [(_, &[&str]); 6] = [
+    let embedding = format!("{own},By={local};URI={local}");
+    let forgeries: [(_, &[&str]); 8] = [
+        ("hostile", &[&embedding]),
+        ("hostile", &["spiffe://cluster.local/ns/default/sa/admin", &own]),
         ("hostile", &[&local]),
         ("hostile", &[&third]),
         ("hostile", &[&local, &own]),

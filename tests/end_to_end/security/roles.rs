@@ -224,8 +224,10 @@ async fn the_jwks_that_an_editor_names_count_as_its_writes() {
     let policy = "{apiVersion: security.istio.io/v1, kind: RequestAuthentication, metadata: {name: a},
                    spec: {jwtRules: [{issuer: a, jwksUri: 'https://a.example/jwks'}]}}";
     fs::write(mesh.path("jwt.yaml"), policy).unwrap();
-    let applied = run_as(&mesh, "credentials-ed", &["mesh", "apply", "-f", "jwt.yaml", "-n", "shop"]).await;
-    assert!(applied.unwrap_err().contains("editor-written-bytes-max"));
+    let apply = async || run_as(&mesh, "credentials-ed", &["mesh", "apply", "-f", "jwt.yaml", "-n", "shop"]).await;
+    apply().await.unwrap();
+    fs::write(mesh.path("jwt.yaml"), policy.replace("a.example", "b.example")).unwrap();
+    assert!(apply().await.unwrap_err().contains("editor-written-bytes-max"));
 }
 
 /// A mesh with the viewer `vera`, and `ed`, the editor of `shop`.

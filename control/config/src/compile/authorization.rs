@@ -26,7 +26,6 @@ use resources::{
     Protocol,
     kinds::{authorization_policy::Action, cluster_peer::ClusterPeer},
 };
-use types::TrustDomain;
 
 use super::{
     Compiled,
@@ -34,7 +33,7 @@ use super::{
     http_filters,
     jwt::{self, claim_matcher},
     listener::network_filter,
-    wire::{any, prefix_matcher},
+    wire::any,
 };
 use crate::{
     mesh::policies::{AppliedPolicy, authorization_policies},
@@ -45,8 +44,8 @@ use condition::PermissionTest;
 pub(crate) use condition::{Condition, PrincipalTest};
 pub(crate) use rule::{Port, rule_conditions};
 
-const HTTP: &str = "envoy.filters.http.rbac";
-const NETWORK: &str = "envoy.filters.network.rbac";
+pub(super) const HTTP: &str = "envoy.filters.http.rbac";
+pub(super) const NETWORK: &str = "envoy.filters.network.rbac";
 /// As in Istio, so that its dashboards find the results of dry runs.
 const DRY_RUN_PREFIX: &str = "istio_dry_run_";
 /// The rule that denies TCP on an undeclared port to which a `RequestAuthentication` applies. `mesh tap` shows its name.
@@ -169,16 +168,6 @@ impl Authorization {
         let deny_tcp =
             evades_jwt.then(|| Rules::denying(deny(UNDECLARED_WITH_JWT, vec![principal(Condition::Always(true))])));
         custom.chain(self.rules(port).chain(deny_tcp).map(filter)).collect()
-    }
-
-    /// The filter that denies a certificate of this federated trust domain if it also has a SPIFFE ID of another known
-    /// one. Our proxy accepts only one URI SAN. Envoy accepts several, and a policy would match any of them.
-    pub(super) fn deny_second_identity(&self, peer: &TrustDomain) -> Filter {
-        let others = self.trust_domains.iter().chain(&self.federated).filter(|other| *other != peer.as_str());
-        let claims =
-            others.map(|other| Condition::Test(PrincipalTest::Identity(prefix_matcher(format!("spiffe://{other}/")))));
-        let rules = Some(deny("second-identity", claims.map(principal).collect()));
-        network_filter(NETWORK, any(&NetworkRbac { rules, stat_prefix: "peer.".to_owned(), ..NetworkRbac::default() }))
     }
 
     /// In Istio's order: `AUDIT`, `DENY`, `ALLOW`. So a request is audited even if it is then denied.

@@ -32,7 +32,7 @@ use resources::{
 };
 
 use super::{
-    Authorization, Compiled, cluster, endpoint, listener, tls,
+    Compiled, cluster, endpoint, listener, tls,
     wire::{duration, socket},
 };
 use crate::{
@@ -281,15 +281,13 @@ pub(super) fn gateway(compiled: &Compiled, proxy: &Proxy) -> Option<(Listener, V
 pub(super) fn admit_peers<'a>(
     mut listener: Listener,
     snapshot: &Snapshot,
-    authorization: &Authorization,
     hosts: impl Iterator<Item = &'a Host>,
 ) -> Listener {
     let exports: Vec<_> = hosts.filter_map(|host| export_of(snapshot, host)).collect();
     let mut peers = Peer::all(snapshot);
-    peers.retain(|peer| exports.iter().any(|export| export.is_for(peer.name())));
+    peers.retain(|peer| peer.is_trusted() && exports.iter().any(|export| export.is_for(peer.name())));
     let own = &listener.filter_chains;
-    let chains: Vec<_> =
-        peers.iter().flat_map(|peer| own.iter().filter_map(move |own| chain_for(peer, own, authorization))).collect();
+    let chains: Vec<_> = peers.iter().flat_map(|peer| own.iter().filter_map(move |own| chain_for(peer, own))).collect();
     let inspector = listener::tls_inspector();
     if !chains.is_empty() && !listener.listener_filters.contains(&inspector) {
         listener.listener_filters.push(inspector);
@@ -299,11 +297,10 @@ pub(super) fn admit_peers<'a>(
 }
 
 /// A copy of a chain for the callers of `peer`. `None` unless the chain terminates mutual TLS.
-fn chain_for(peer: &Peer, own: &FilterChain, authorization: &Authorization) -> Option<FilterChain> {
+fn chain_for(peer: &Peer, own: &FilterChain) -> Option<FilterChain> {
     let transport_socket = Some(tls::downstream_for(peer, own.transport_socket.clone()?));
     let mut chain = FilterChain { name: format!("{}-{}", own.name, domain(peer)), transport_socket, ..own.clone() };
     chain.filter_chain_match.get_or_insert_default().server_names = vec![format!("*.{}", domain(peer))];
-    chain.filters.insert(0, authorization.deny_second_identity(peer.trust_domain()));
     Some(chain)
 }
 

@@ -89,7 +89,7 @@ pub(super) fn listeners(compiled: &Compiled, proxy: &Proxy, authorization: &Auth
         protocol_detection::inbound((inbound.bind, inbound.port), protocol, accepts, snapshot, serve)
     };
     let hosts = |inbound| serving(catalog, proxy, inbound).map(|(host, _)| host);
-    proxy.inbound.iter().map(|inbound| admit_peers(one(inbound), snapshot, authorization, hosts(inbound))).collect()
+    proxy.inbound.iter().map(|inbound| admit_peers(one(inbound), snapshot, hosts(inbound))).collect()
 }
 
 /// The HTTP connection manager of a workload's port. It has no routes.

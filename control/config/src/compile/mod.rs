@@ -15,6 +15,7 @@ mod canonical;
 mod cluster;
 pub(crate) mod east_west;
 mod endpoint;
+mod envoy_hardening;
 mod ext_authz;
 mod gateway;
 mod gateway_api;
@@ -75,10 +76,11 @@ use weak_map::WeakMap;
 pub(crate) use authorization::Authorization;
 pub use endpoint::TLS_MODE_LABEL;
 pub(crate) use endpoint::{app_port, own_name};
+pub use envoy_hardening::hardened_for_envoy;
 pub(crate) use inbound::connection_manager;
 pub use resource::{EncodedResource, ResourceMap, Resources, named};
 pub use resource_type::{ResourceType, Stage};
-pub use tls::{roots_secret, with_secrets_from, with_workload_clients_only};
+pub use tls::{roots_secret, with_secrets_from};
 
 /// The number of revisions that are remembered. A proxy may be further behind.
 const RECENT_MAX: usize = 100;

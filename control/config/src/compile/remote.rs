@@ -90,7 +90,11 @@ fn serving<'a>(destination: &Destination<'a>) -> Vec<Remote<'a>> {
             import.subset(destination.port.number, if by_instance { "" } else { destination.subset_name() })?;
         Some(Remote { peer, import, subset, by_instance })
     };
-    imports(destination.snapshot, destination.host).into_iter().filter_map(remote).collect()
+    imports(destination.snapshot, destination.host)
+        .into_iter()
+        .filter(|(peer, _)| peer.is_trusted())
+        .filter_map(remote)
+        .collect()
 }
 
 /// The TLS settings for each peer. They override the `tls` of a destination rule.

@@ -4,7 +4,6 @@
 //! - Certificates are the proxy's own secrets `default` and `ROOTCA`. They are never in the store.
 
 mod server;
-mod workload_clients;
 
 use proto::envoy::{
     config::{
@@ -44,10 +43,9 @@ use super::{
 use crate::mesh::Peer;
 
 pub(crate) use server::{downstream, edge, istio_mutual};
-pub use workload_clients::with_workload_clients_only;
 
 /// The secret with the proxy's certificate and key.
-const CERTIFICATE: &str = "default";
+pub(super) const CERTIFICATE: &str = "default";
 /// The system trust store on most Linux distributions. Our proxy maps this path to its host's store, wherever that is.
 const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 

@@ -29,6 +29,8 @@ pub struct Peer {
 pub struct Learned {
     /// Before the first contact: the roots of the `ClusterPeer`, without a digest.
     pub trust: PeerTrust,
+    /// Whether a newer `trust` was rejected.
+    pub suspended: bool,
     /// Its mesh ports.
     pub servers: Vec<String>,
     /// Its gateways, by IP address.
@@ -101,21 +103,30 @@ impl Peer {
 
     /// The `PeerState` that holds `learned`.
     pub fn state_with(&self, learned: Learned) -> Resource {
-        let Learned { trust: PeerTrust { digest, roots, revocations }, servers, gateways } = learned;
+        let Learned { trust: PeerTrust { digest, roots, revocations }, suspended, servers, gateways } = learned;
         let gateway = |Gateway { address, locality, unreachable }| PeerGateway { address, locality, unreachable };
         let gateways = gateways.into_iter().map(gateway).collect();
-        let state = PeerState { first_roots: self.spec().roots.clone(), digest, roots, revocations, servers, gateways };
+        let state = PeerState {
+            first_roots: self.spec().roots.clone(),
+            digest,
+            roots,
+            revocations,
+            suspended,
+            servers,
+            gateways,
+        };
         Resource::new(self.state_id(), Spec::PeerState(state))
     }
 
     /// What was learned from it.
     pub fn learned(&self) -> Learned {
         let first = || PeerState { roots: self.spec().roots.clone(), ..PeerState::default() };
-        let PeerState { digest, roots, revocations, servers, gateways, .. } =
+        let PeerState { digest, roots, revocations, suspended, servers, gateways, .. } =
             self.state().cloned().unwrap_or_else(first);
         let gateway = |PeerGateway { address, locality, unreachable }| Gateway { address, locality, unreachable };
         Learned {
             trust: PeerTrust { digest, roots, revocations },
+            suspended,
             servers,
             gateways: gateways.into_iter().map(gateway).collect(),
         }
@@ -124,6 +135,11 @@ impl Peer {
     /// Its roots and its CRLs, PEM.
     pub(crate) fn trust(&self) -> (&str, &str) {
         self.state().map_or((&self.spec().roots, ""), |state| (&state.roots, &state.revocations))
+    }
+
+    /// Whether its workloads may call and be called. They may not while its revocations are unknown.
+    pub(crate) fn is_trusted(&self) -> bool {
+        self.state().is_none_or(|state| !state.suspended)
     }
 
     pub(crate) fn gateways(&self) -> &[PeerGateway] {

@@ -2,6 +2,7 @@
 //!
 //! - A part that is rejected is reported, and does not block the others. So a bad service never delays a
 //!   revocation.
+//! - If its roots and CRLs are rejected, the peer is suspended: the old ones would admit what it has revoked.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -124,6 +125,10 @@ impl UpdateReceiver<'_> {
         }
         if let Some(trust) = trust {
             let outcome = self.apply_trust(trust);
+            if outcome.is_err() {
+                // Without a digest, the next stream gets them again.
+                change(&link.learned, |learned| (learned.suspended, learned.trust.digest) = (true, String::new()));
+            }
             self.record_outcome("roots", outcome);
         }
         if let Some(topology) = topology {
@@ -150,7 +155,7 @@ impl UpdateReceiver<'_> {
         let bundle = TrustBundle::federated(peer.trust_domain(), trust.roots.as_bytes(), trust.revocations.as_bytes());
         // Proxies get only the certificates that were checked, without any text around them.
         let roots = bundle?.to_pem();
-        change(learned, |learned| learned.trust = PeerTrust { roots, ..trust });
+        change(learned, |learned| (learned.suspended, learned.trust) = (false, PeerTrust { roots, ..trust }));
         Ok(())
     }
 

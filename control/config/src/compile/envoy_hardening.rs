@@ -1,0 +1,176 @@
+//! Configures an Envoy to reject what our proxy rejects without any configuration.
+//!
+//! - The certificates of hosts and administrators, on mesh mTLS ports.
+//! - Resumed TLS sessions, where clients have certificates. Envoy does not verify the certificate again, so an expired one would work.
+//! - A peer's certificate with an identity of another trust domain, also inside its own. Envoy copies all into `x-forwarded-client-cert`.
+//! - Methods in lower case, where policies apply. Policies compare them exactly, but many applications ignore their case.
+//!
+//! Envoy's SAN matchers cannot be negated, and RE2 has no lookahead. So the expressions spell out everything else.
+
+use std::collections::BTreeMap;
+
+use proto::envoy::{
+    config::{
+        core::v3::transport_socket::ConfigType,
+        listener::v3::{Filter, FilterChain, Listener, filter},
+        rbac::v3::{
+            Permission, Policy, Principal, Rbac,
+            permission::Rule,
+            principal::{Authenticated, Identifier},
+            rbac::Action,
+        },
+        route::v3::{HeaderMatcher, header_matcher::HeaderMatchSpecifier},
+    },
+    extensions::{
+        filters::{
+            http::rbac::v3::Rbac as HttpRbac,
+            network::{http_connection_manager::v3::HttpConnectionManager, rbac::v3::Rbac as NetworkRbac},
+        },
+        transport_sockets::tls::v3::{
+            CommonTlsContext, DownstreamTlsContext, common_tls_context::ValidationContextType,
+            downstream_tls_context::SessionTicketKeysType,
+        },
+    },
+    r#type::matcher::v3::{StringMatcher, string_matcher::MatchPattern},
+};
+use types::{RESERVED_NAMESPACES, SpiffeId};
+
+use super::{
+    EncodedResource, authorization, http_filters,
+    listener::network_filter,
+    tls::CERTIFICATE,
+    wire::{any, edit, regex},
+};
+
+/// The same resource with these settings, if it is a listener.
+pub fn hardened_for_envoy(resource: &EncodedResource) -> EncodedResource {
+    let mut body = resource.body.clone();
+    edit(&mut body, |listener: &mut Listener| {
+        listener.filter_chains.iter_mut().chain(&mut listener.default_filter_chain).for_each(harden);
+    });
+    EncodedResource { name: resource.name.clone(), version: resource.version, body }
+}
+
+fn harden(chain: &mut FilterChain) {
+    let FilterChain { filters, transport_socket, .. } = chain;
+    for filter in filters.iter_mut() {
+        if let Some(filter::ConfigType::TypedConfig(config)) = &mut filter.config_type {
+            edit(config, deny_lower_case_methods);
+        }
+    }
+    let Some(ConfigType::TypedConfig(context)) = transport_socket.as_mut().and_then(|one| one.config_type.as_mut())
+    else {
+        return;
+    };
+    edit(context, |tls: &mut DownstreamTlsContext| {
+        let Some(common) = tls.common_tls_context.as_mut().filter(|one| one.validation_context_type.is_some()) else {
+            return;
+        };
+        filters.splice(..0, peer_domain(common).map(deny_other_identities));
+        restrict(common);
+        tls.session_ticket_keys_type = Some(SessionTicketKeysType::DisableStatelessSessionResumption(true));
+        tls.disable_stateful_session_resumption = true;
+    });
+}
+
+fn deny_lower_case_methods(manager: &mut HttpConnectionManager) {
+    if manager.http_filters.iter().any(|filter| filter.name == authorization::HTTP) {
+        let header_match_specifier = Some(HeaderMatchSpecifier::StringMatch(matching(".*[a-z].*")));
+        let method = HeaderMatcher { name: ":method".to_owned(), header_match_specifier, ..Default::default() };
+        let rules = Some(denying("method-in-lower-case", Rule::Header(method), Identifier::Any(true)));
+        let config = any(&HttpRbac { rules, ..Default::default() });
+        manager.http_filters.insert(0, http_filters::filter(authorization::HTTP, config));
+    }
+}
+
+/// The trust domain of the peer whose roots verify the clients.
+fn peer_domain(context: &CommonTlsContext) -> Option<&str> {
+    let Some(ValidationContextType::CombinedValidationContext(combined)) = &context.validation_context_type else {
+        return None;
+    };
+    combined.validation_context_sds_secret_config.as_ref()?.name.strip_prefix("spiffe://")
+}
+
+/// Envoy matches a principal against each SAN, and against the subject.
+fn deny_other_identities(trust_domain: &str) -> Filter {
+    let principal_name = Some(matching(&identities_outside(trust_domain)));
+    let principal = Identifier::Authenticated(Authenticated { principal_name });
+    let rules = Some(denying("identity-outside-the-trust-domain", Rule::Any(true), principal));
+    let config = NetworkRbac { rules, stat_prefix: "tcp.".to_owned(), ..Default::default() };
+    network_filter(authorization::NETWORK, any(&config))
+}
+
+/// An expression for the names that are, or contain, a SPIFFE ID of another trust domain.
+fn identities_outside(trust_domain: &str) -> String {
+    format!("(?is).+spiffe://.*|spiffe://{}", without_prefixes(&[&format!("{trust_domain}/")]))
+}
+
+fn denying(name: &str, rule: Rule, identifier: Identifier) -> Rbac {
+    let policy = Policy {
+        permissions: vec![Permission { rule: Some(rule) }],
+        principals: vec![Principal { identifier: Some(identifier) }],
+        ..Default::default()
+    };
+    Rbac { action: Action::Deny.into(), policies: [(name.to_owned(), policy)].into(), ..Default::default() }
+}
+
+fn matching(expression: &str) -> StringMatcher {
+    StringMatcher { match_pattern: Some(MatchPattern::SafeRegex(regex(expression))), ..Default::default() }
+}
+
+/// Excludes the identities of [`RESERVED_NAMESPACES`].
+fn restrict(context: &mut CommonTlsContext) {
+    if !context.tls_certificate_sds_secret_configs.iter().any(|secret| secret.name == CERTIFICATE) {
+        return;
+    }
+    let Some(ValidationContextType::CombinedValidationContext(combined)) = &mut context.validation_context_type else {
+        return;
+    };
+    let names = combined.default_validation_context.iter_mut().flat_map(|one| &mut one.match_typed_subject_alt_names);
+    for pattern in names.filter_map(|name| name.matcher.as_mut()?.match_pattern.as_mut()) {
+        match pattern {
+            MatchPattern::Prefix(domain) => *pattern = MatchPattern::SafeRegex(regex(&workloads_of(domain))),
+            // Without any matcher, Envoy would accept every client.
+            MatchPattern::Exact(uri) if SpiffeId::parse(uri).is_ok_and(|id| id.is_reserved()) => uri.insert(0, '!'),
+            _ => {}
+        }
+    }
+}
+
+/// An expression for the SPIFFE IDs of workloads. `domain`: `spiffe://TRUST_DOMAIN/`.
+fn workloads_of(domain: &str) -> String {
+    let reserved = RESERVED_NAMESPACES.map(|namespace| format!("ns/{namespace}/"));
+    domain.replace('.', r"\.") + &without_prefixes(&reserved.each_ref().map(String::as_str))
+}
+
+/// An expression for all strings that start with none of `prefixes`, whose only special character is the dot.
+fn without_prefixes(prefixes: &[&str]) -> String {
+    let mut rests = BTreeMap::<&str, Vec<&str>>::new();
+    for (first, rest) in prefixes.iter().map(|prefix| prefix.split_at(1)) {
+        rests.entry(first).or_default().push(rest);
+    }
+    let mut choices = vec![format!("[^{}].*", rests.keys().copied().collect::<String>())];
+    let unfinished = rests.iter().filter(|(_, rests)| !rests.contains(&""));
+    choices
+        .extend(unfinished.map(|(first, rests)| format!("{}{}", first.replace('.', r"\."), without_prefixes(rests))));
+    format!("(?:{})?", choices.join("|"))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_workloads_of_the_trust_domain_match() {
+        let workloads = types::full_match_regex(&super::workloads_of("spiffe://a.b/")).unwrap();
+        for (id, expected) in [
+            ("a.b/ns/default/sa/meshstore-hosts", true),
+            ("a.b/ns/meshstore-host/sa/x", true),
+            ("a.b/ns/meshstore-systems/sa/x", true),
+            ("a.b/other/path", true),
+            ("a.b/ns/meshstore-hosts/sa/x", false),
+            ("a.b/ns/meshstore-system/sa/admin", false),
+            ("axb/ns/default/sa/x", false),
+        ] {
+            assert_eq!(workloads.is_match(format!("spiffe://{id}").as_ref()), expected, "{id}");
+        }
+    }
+}
