@@ -50,7 +50,7 @@ async fn a_peer_whose_revocations_are_rejected_is_not_trusted() {
         east.server_flags = flags;
         east.start_member(0);
         west.admin(&format!("identity issue default/{account} --out {account}")).await;
-        let revoked = west.try_admin(&format!("identity revoke default/{account}")).await;
+        let revoked = west.try_admin(&format!("identity revoke default/{account} --reason stolen")).await;
         assert!(flags.is_empty() || revoked.is_err_and(|error| error.contains("not yet in these clusters: east")));
         west.expect_response(EAST_REVIEWS, expected).await;
     }
