@@ -35,7 +35,7 @@ use resources::kinds::workload_entry::GATEWAY_TLS_MODE;
 use resources::{Author, Id, Kind, Record, Resource, Spec, kinds::workload_entry::WorkloadEntry};
 use tls::PeerInfo;
 use tokio::{
-    sync::watch,
+    sync::{Semaphore, watch},
     time::{Instant, sleep, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -110,6 +110,8 @@ struct WorkloadsState {
     proxy_waits: StreamLimiter,
     /// The bytes that each account has written.
     written: Mutex<RateLimiter<SpiffeId>>,
+    /// One at a time, so that the quota of each new Service counts those before it.
+    service_creation: Semaphore,
 }
 
 impl Workloads {
@@ -117,6 +119,7 @@ impl Workloads {
         let streams = || StreamLimiter::new(&config.limits, &config.stop).by_host(config.ledger.clone());
         let written = config.limits.account_registration_bytes_max;
         Self(Arc::new(WorkloadsState {
+            service_creation: Semaphore::new(1),
             registrations: streams(),
             server_lists: streams(),
             identities: streams(),
@@ -363,10 +366,7 @@ impl Registration {
         }
         self.allow(&resource, found.as_ref())?;
         if let Some(service) = own_service::wanted(&resource) {
-            let compiled = self.shared.config.editor.newest().await.map_err(|error| status(&error))?;
-            own_service::check_quota(&service, &compiled.snapshot)?;
-            // An existing Service stays, which the commit reports as a problem.
-            self.commit(Change::put(service).if_revision(None)).await?;
+            self.create_missing(service).await?;
         }
         let granted = self.client().lease_grant(self.shared.config.limits.workload_ttl, None).await;
         let granted = granted.map_err(|error| status(&error))?;
@@ -379,6 +379,23 @@ impl Registration {
         }
         self.registered = Some(Registered { described, resource, lease: granted.id });
         Ok(granted.ttl)
+    }
+
+    /// Creates the workload's Service, unless it exists.
+    async fn create_missing(&self, service: Resource) -> Result<(), Status> {
+        let config = &self.shared.config;
+        if config.newest().await?.snapshot.get(&service.id).is_some() {
+            return Ok(());
+        }
+        let _permit = self.shared.service_creation.acquire().await;
+        own_service::check_quota(&service, &config.newest().await?.snapshot)?;
+        // A Service that exists by now stays, which the commit reports as a problem.
+        if let Some(revision) = self.commit(Change::put(service).if_revision(None)).await?.revision {
+            let has_it =
+                |compiled: &Option<Arc<Compiled>>| compiled.as_ref().is_some_and(|one| one.revision() >= revision);
+            config.compiled.clone().wait_for(has_it).await.map_err(|_| stopping())?;
+        }
+        Ok(())
     }
 
     /// The entry that the store has under the workload's name.

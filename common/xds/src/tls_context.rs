@@ -179,6 +179,8 @@ pub(crate) fn upstream(socket: TransportSocket) -> Result<Transport, XdsError> {
     if context.common_tls_context.as_ref().is_some_and(is_web) {
         return web(context).map(Transport::Web);
     }
+    // This proxy resumes no session within the mesh.
+    context.max_session_keys = None;
     let common = common(context.common_tls_context.take().ok_or(XdsError::Missing("common_tls_context"))?)?;
     if let Certificate::Secret(name) = common.certificate {
         return Err(XdsError::Unsupported(format!("certificate {name:?} towards endpoints, other than \"default\",")));

@@ -59,7 +59,7 @@ types::limits! {
         /// Services that one federated cluster exports to this one; more are ignored.
         pub peer_services_max: usize = 5000,
         /// Ports, subsets, service accounts and instances of all these services together, with each port counted ten times; further services are ignored.
-        pub peer_service_items_max: usize = 50_000,
+        pub peer_service_items_max: usize = 60_000,
         /// Bytes of a federated cluster's roots and CRLs.
         pub peer_trust_bytes_max: usize = 1 << 20,
         /// Bytes that the updates of one federated cluster write to the store in an hour; further updates wait.

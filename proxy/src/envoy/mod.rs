@@ -36,6 +36,8 @@ use crate::{
 
 /// How often the proxy checks whether Envoy's inbound listeners are open.
 const LISTENERS_CHECK: Duration = Duration::from_millis(250);
+/// The wait after a failed write of the member's address.
+const WRITE_RETRY: Duration = Duration::from_secs(5);
 
 /// Runs Envoy until `stop`.
 pub(crate) async fn run(config: Config, binary: &Path, stop: CancellationToken) -> Result<(), ProxyError> {
@@ -110,10 +112,14 @@ fn start(binary: &Path, bootstrap: &Path) -> Result<Child, ProxyError> {
 async fn follow_connection(mut connections: ServerConnections, dir: StateDir) {
     loop {
         let connection = connections.next().await;
-        let content = member(connection.address).to_string();
-        let dir = dir.clone();
-        if let Ok(Err(error)) = spawn_blocking(move || dir.write(MEMBER_FILE, content.as_bytes())).await {
-            tracing::warn!(%error, "cannot write the state directory, Envoy does not fail over");
+        while !connection.lost.is_cancelled() {
+            let content = member(connection.address).to_string();
+            let dir = dir.clone();
+            let Ok(Err(error)) = spawn_blocking(move || dir.write(MEMBER_FILE, content.as_bytes())).await else {
+                break;
+            };
+            tracing::warn!(%error, "cannot write the state directory, so Envoy does not fail over yet");
+            sleep(WRITE_RETRY).await;
         }
         connection.lost.cancelled().await;
     }

@@ -85,7 +85,9 @@ impl AuthorizedRequest {
         let filters: Vec<_> = filters.filter(|filter| filter.controls_access()).collect();
         // A new policy on paths cannot know how the endpoint has interpreted the original one.
         if self.has_original_path && filters.iter().any(|filter| filter.reads_path()) {
-            return Err(Failure::Filter(Box::new(LocalReply::new(StatusCode::FORBIDDEN, "RBAC: access denied"))));
+            let details = Some("path_not_normalized_before_the_policy".into());
+            let denial = LocalReply { details, ..LocalReply::new(StatusCode::FORBIDDEN, "RBAC: access denied") };
+            return Err(Failure::Filter(Box::new(denial)));
         }
         let earlier = std::mem::take(&mut self.checks);
         for filter in filters {

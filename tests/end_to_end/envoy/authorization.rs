@@ -289,9 +289,9 @@ async fn envoy_denies_methods_in_lower_case_and_resumes_no_session() {
     mesh.command("identity", &["issue", "default/shop", "--out", "shop"]).await.unwrap();
     let connect = format!(
         "for session in -sess_out -sess_in; do true | openssl s_client -connect {inbound} -alpn h2 -tls1_2 \
-         -cert shop/tls.crt -key shop/tls.key $session session; done; echo"
+         -cert shop/tls.crt -cert_chain shop/tls.crt -key shop/tls.key $session session 2>&1; done"
     );
     let output = tokio::process::Command::new("sh").args(["-c", &connect]).current_dir(mesh.path("")).output().await;
     let output = String::from_utf8_lossy(&output.unwrap().stdout).into_owned();
-    assert!(output.contains("New, TLSv1.2") && !output.contains("Reused"), "{output}");
+    assert!(output.contains("New, TLSv1.2") && !output.contains("Reused") && !output.contains("alert"), "{output}");
 }

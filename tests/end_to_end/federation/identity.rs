@@ -44,15 +44,20 @@ async fn a_peer_whose_revocations_are_rejected_is_not_trusted() {
     let Some([mut east, mut west]) = Site::several([1, 1]).await else { return };
     east.federate(&west).await;
     tokio::join!(east.export_reviews(""), west.start_shop());
+    tokio::join!(west.export_reviews(""), east.start_shop());
+    let west_reviews = "reviews.default.west.mesh";
     west.expect_response(EAST_REVIEWS, "east").await;
-    for (flags, account, expected) in [("--limit peer-trust-bytes-max=100", "a", "503"), ("", "b", "east")] {
+    east.expect_response(west_reviews, "west").await;
+    let steps = [("--limit peer-trust-bytes-max=100", "a", ["503", "503"]), ("", "b", ["east", "west"])];
+    for (flags, account, [inbound, outbound]) in steps {
         east.process("member-0").kill();
         east.server_flags = flags;
         east.start_member(0);
         west.admin(&format!("identity issue default/{account} --out {account}")).await;
         let revoked = west.try_admin(&format!("identity revoke default/{account} --reason stolen")).await;
         assert!(flags.is_empty() || revoked.is_err_and(|error| error.contains("not yet in these clusters: east")));
-        west.expect_response(EAST_REVIEWS, expected).await;
+        west.expect_response(EAST_REVIEWS, inbound).await;
+        east.expect_response(west_reviews, outbound).await;
     }
 }
 

@@ -102,7 +102,9 @@ fn deny_other_identities(trust_domain: &str) -> Filter {
 
 /// An expression for the names that are, or contain, a SPIFFE ID of another trust domain.
 fn identities_outside(trust_domain: &str) -> String {
-    format!("(?is).+spiffe://.*|spiffe://{}", without_prefixes(&[&format!("{trust_domain}/")]))
+    // In older Envoys, a dot does not match a byte that is not UTF-8.
+    let others = without_prefixes(&[&format!("{trust_domain}/")]).replace(".*", r"\C*");
+    format!(r"(?i)\C+spiffe://\C*|spiffe://{others}")
 }
 
 fn denying(name: &str, rule: Rule, identifier: Identifier) -> Rbac {

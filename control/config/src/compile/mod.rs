@@ -342,7 +342,7 @@ impl Compiled {
             }
         };
         secrets.extend(cluster::transport::secrets(&self.mesh, proxy));
-        secrets.extend(Peer::all(&self.snapshot).iter().map(tls::peer_roots_secret));
+        secrets.extend(Peer::all(&self.snapshot).iter().filter(|peer| peer.is_trusted()).map(tls::peer_roots_secret));
         cluster::tcp::add_to_listeners(&mut listeners, &self.mesh, proxy);
         telemetry::add(&mut listeners, proxy, self);
         let clusters = self.encode(&clusters, |cluster| &cluster.name, own(ResourceType::Cluster));

@@ -38,7 +38,7 @@ use types::names::ROOTS_SECRET;
 
 use super::{
     EncodedResource,
-    wire::{edit, exact_matcher, from_ads, inline, prefix_matcher, transport_socket},
+    wire::{edit, exact_matcher, from_ads, inline, number, prefix_matcher, transport_socket},
 };
 use crate::mesh::Peer;
 
@@ -67,7 +67,8 @@ pub(super) fn upstream(accept: &SanPolicy, server_name: String, protocol: Protoc
     let common_tls_context = Some(common(names, client_alpn(protocol)));
     transport_socket(
         "envoy.transport_sockets.tls",
-        &UpstreamTlsContext { common_tls_context, sni: server_name, ..Default::default() },
+        // Envoy does not verify the certificate of a resumed session again.
+        &UpstreamTlsContext { common_tls_context, sni: server_name, max_session_keys: number(0), ..Default::default() },
     )
 }
 
