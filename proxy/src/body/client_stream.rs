@@ -108,7 +108,20 @@ impl SharedSocket {
         decoder.is_done()
     }
 
-    /// The same, after the response. The request's body cannot be read any more.
+    /// Discards the rest of the request's body as it arrives. Ready also if the client gives up, or the body is malformed.
+    pub(crate) fn poll_discard(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut state = self.0.lock();
+        let SharedSocketState { socket: Some(socket), decoder, .. } = &mut *state else { return Poll::Ready(()) };
+        loop {
+            match decoder.decode(&mut socket.input) {
+                Ok(Decoded::Data(_) | Decoded::Trailers(_)) => {}
+                Ok(Decoded::Incomplete) if ready!(socket.poll_fill(cx)).is_ok_and(|read| read > 0) => {}
+                Ok(Decoded::Incomplete | Decoded::End) | Err(_) => return Poll::Ready(()),
+            }
+        }
+    }
+
+    /// As [`Self::finish_request`], after the response. The request's body cannot be read any more.
     pub(crate) fn end_request(&self) -> bool {
         self.0.lock().request += 1;
         let finished = self.finish_request();

@@ -2,6 +2,7 @@
 //!
 //! - One request at a time: the next one is read after the response was written.
 //! - The task that forwards a request reads its body from the connection. Nothing reads ahead of it.
+//! - An endpoint that responds early gets the rest of the request afterwards. What it does not take is discarded.
 //! - A client that sends a malformed request gets a response, and time to read it, before the connection closes.
 //! - A client cannot be signalled to disconnect between two requests. When its connection drains, it gets a moment for one
 //!   more request, whose response has `Connection: close`.
@@ -288,10 +289,10 @@ impl Server {
             // If the client has closed its socket, it resets the connection when the response arrives.
             self.fin = ClientFin::HalfCloses;
         }
-        // The endpoint may continue reading the request while it responds.
+        // The endpoint may continue reading the request during and after its response.
         // But a client that gets no `100 Continue` may never send its body.
-        let readable = if body.is_streaming() {
-            !self.interim.awaits_continue() || self.shared.is_request_read()
+        let readable = if body.takes_request() && head.status != StatusCode::SWITCHING_PROTOCOLS {
+            self.shared.is_request_read() || !(self.interim.awaits_continue() || body.endpoint_closes())
         } else {
             self.shared.finish_request()
         };
@@ -308,7 +309,14 @@ impl Server {
         if self.ended {
             body.finish();
         }
-        let sent = access.guard(pin!(poll_fn(|cx| self.poll_send(cx, &mut body)))).await;
+        let sending = async {
+            poll_fn(|cx| self.poll_send(cx, &mut body)).await?;
+            if body.is_end_stream() && body.takes_request() {
+                self.finish_upload(&mut body).await;
+            }
+            io::Result::Ok(())
+        };
+        let sent = access.guard(pin!(sending)).await;
         match sent {
             Ok(sent) => sent?,
             Err(denial) => {
@@ -319,8 +327,30 @@ impl Server {
         if let Some(tunnel) = body.take_tunnel() {
             return Ok(AfterResponse::Tunnel(Box::new(tunnel)));
         }
+        drop(body);
+        if keep_alive && !self.shared.is_request_read() {
+            // The client was promised the connection, and may send its next request without noticing a close.
+            self.timer.set(self.connection.shared.limits.lingering_close_timeout);
+            poll_fn(|cx| if self.shared.poll_discard(cx).is_ready() { Poll::Ready(()) } else { self.timer.poll(cx) })
+                .await;
+        }
         let read = self.shared.end_request();
         Ok(if read && keep_alive { AfterResponse::Request } else { AfterResponse::Close { sending: !read } })
+    }
+
+    /// Sends the rest of the request to an endpoint that has responded early, unless it stalls for the body's idle timeout.
+    async fn finish_upload(&mut self, body: &mut ResponseBody) {
+        let limit = self.connection.shared.limits.body_timeout;
+        self.timer.set(limit);
+        poll_fn(|cx| {
+            if body.poll_upload(cx).is_ready() || self.timer.poll(cx).is_ready() {
+                return Poll::Ready(());
+            }
+            // Whatever has woken the task counts as progress.
+            self.timer.set(limit);
+            self.timer.poll(cx)
+        })
+        .await;
     }
 
     /// Writes the response. While the client is slow, the request continues.

@@ -19,8 +19,8 @@ use crate::{
 /// A response's body on its way to the client.
 pub(crate) struct ResponseBody {
     inner: Inner,
+    /// The request may continue after its response has ended: on this connection over HTTP/1.1, and as `upload` over HTTP/2.
     pooled: Option<PooledConnection>,
-    /// Over HTTP/2, the request may continue after its response has ended.
     upload: Option<Box<H2Upload>>,
     deadline: Option<Pin<Box<Sleep>>>,
     report: Option<Report>,
@@ -90,13 +90,32 @@ impl ResponseBody {
     pub(crate) fn poll_progress(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
         match (&self.inner, &mut self.pooled) {
             (Inner::H1, Some(pooled)) => pooled.h1().map_or(Ok(()), |connection| connection.poll_progress(cx)),
+            (Inner::Empty, Some(_)) => {
+                let _progress = self.poll_upload(cx);
+                Ok(())
+            }
             _ => H2Upload::progress(&mut self.upload, cx),
         }
     }
 
+    /// Whether the endpoint may still read the request.
+    pub(super) fn takes_request(&self) -> bool {
+        self.pooled.is_some() || self.upload.is_some()
+    }
+
+    /// Whether the endpoint has announced that it closes its connection, so that it may never read the rest of the request.
+    pub(super) fn endpoint_closes(&mut self) -> bool {
+        self.pooled.as_mut().and_then(PooledConnection::h1).is_some_and(|connection| !connection.keeps_alive())
+    }
+
     /// Sends the rest of the request after the response has ended.
     pub(super) fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.poll_progress(cx).is_ok() && self.upload.is_some() { Poll::Pending } else { Poll::Ready(()) }
+        if let Some(connection) = self.pooled.as_mut().and_then(PooledConnection::h1) {
+            ready!(connection.poll_rest(cx));
+            self.release();
+        }
+        let is_sending = H2Upload::progress(&mut self.upload, cx).is_ok() && self.upload.is_some();
+        if is_sending { Poll::Pending } else { Poll::Ready(()) }
     }
 
     /// Ends a response that a new policy denies.
@@ -133,11 +152,21 @@ impl ResponseBody {
             Inner::Empty | Inner::Full(_) | Inner::Tunnel(_) => false,
         };
         if ended {
-            self.inner = Inner::Empty;
-            self.deadline = None;
-            if let Some(mut pooled) = self.pooled.take() {
-                pooled.finish();
-            }
+            self.end();
+        }
+    }
+
+    fn end(&mut self) {
+        self.inner = Inner::Empty;
+        self.deadline = None;
+        if !self.pooled.as_mut().and_then(PooledConnection::h1).is_some_and(|connection| connection.is_uploading()) {
+            self.release();
+        }
+    }
+
+    fn release(&mut self) {
+        if let Some(mut pooled) = self.pooled.take() {
+            pooled.finish();
         }
     }
 
@@ -198,10 +227,7 @@ impl Body for ResponseBody {
         if let Some(frame) = &frame {
             this.record_frame(frame);
         } else {
-            if let Some(mut pooled) = this.pooled.take() {
-                pooled.finish();
-            }
-            this.inner = Inner::Empty;
+            this.end();
         }
         this.release_at_end();
         if matches!(this.inner, Inner::Empty)

@@ -1,7 +1,8 @@
 //! An HTTP/1.1 connection to an endpoint.
 //!
 //! - The request's body is sent while the response is awaited and read, by the task that polls the response.
-//! - An endpoint may respond and close before it has read the request. Its response is still read.
+//! - An endpoint may respond and close before it has read the request. Its response is still read. If it does not close, it gets
+//!   the rest of the request.
 //! - An endpoint may close an idle connection just when a request is sent. The request is returned if nothing of it was
 //!   written, or if its method is idempotent. If the endpoint advertises a keep-alive timeout, the connection is retired before.
 
@@ -91,7 +92,7 @@ impl Client {
 
     /// Whether the last exchange was complete, and the endpoint allows keep-alive.
     pub(crate) fn is_complete(&self) -> bool {
-        self.keep_alive && self.decoder.is_done() && self.upload.is_none() && self.outgoing.is_empty()
+        self.keep_alive && self.decoder.is_done() && !self.is_uploading()
     }
 
     /// Sends a request and waits for the response's head.
@@ -231,13 +232,28 @@ impl Client {
 
     /// Sends more of the request while the client reads no more of the response.
     pub(crate) fn poll_progress(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
-        if self.upload.is_none() && self.outgoing.is_empty() {
+        if !self.is_uploading() {
             return Ok(());
         }
         match self.poll_upload(cx) {
             Poll::Ready(result) => result,
             Poll::Pending => Ok(()),
         }
+    }
+
+    /// Whether a part of the request is not sent yet.
+    pub(crate) fn is_uploading(&self) -> bool {
+        self.upload.is_some() || !self.outgoing.is_empty()
+    }
+
+    /// Whether the endpoint keeps the connection after this exchange.
+    pub(crate) fn keeps_alive(&self) -> bool {
+        self.keep_alive
+    }
+
+    /// Sends the rest of the request after the response has ended, until either side gives up.
+    pub(crate) fn poll_rest(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.poll_upload(cx).is_ready() { Poll::Ready(()) } else { self.socket.poll_fill(cx).map(drop) }
     }
 
     /// Whether the response's body was read completely.

@@ -7,6 +7,8 @@
 import os, queue, re, socket, struct, sys, threading, time
 
 TCP, HTTP, UDP, CLOSED, UNDECLARED = 7001, 7002, 7003, 7004, 7005
+# More than the sockets hold.
+EARLY_BYTES = 16 << 20
 # What proxies add to a message of HTTP.
 ADDED = re.compile(rb"^(x-|date:|connection:)[^\n]*\n", re.I | re.M)
 seen_by_server = queue.Queue()
@@ -67,6 +69,13 @@ def serve_http(connection):
             return serve_tcp(connection)
         if b"/hints" in request[0]:
             connection.sendall(b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\n")
+        if b"/early" in request[0]:
+            connection.sendall(b"HTTP/1.1 202 Accepted\r\nContent-Length: 0\r\n\r\n")
+            left = EARLY_BYTES
+            while left and (part := connection.recv(min(left, 65536))):
+                left -= len(part)
+            seen_by_server.put(left)
+            continue
         if b"/unchanged" in request[0]:
             return connection.sendall(b"HTTP/1.1 304 Not Modified\r\nContent-Length: 7\r\n\r\n")
         if b"/too-large" in request[0]:
@@ -153,6 +162,13 @@ class Cases:
 
     def paths(host):
         return [response(request(host, path)) for path in (b"//bucket/a/../%7Ekey?sig=1", b"/a|b\\c")]
+
+    def early_response(host):
+        upload = b"POST /early HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s" % (EARLY_BYTES, bytes(EARLY_BYTES))
+        connection = send(host, HTTP, upload)
+        accepted = head(connection)
+        connection.sendall(b"GET /next HTTP/1.1\r\nHost: a\r\n\r\n")
+        return accepted, response(connection), until_end(send(host, TCP, b"report\n"))
 
     def not_modified(host):
         return head(request(host, b"/unchanged"))
